@@ -49,7 +49,7 @@ pub struct Finding {
     /// Identifies it within its kind, such as a mount point or a unit. The text may change while the key stays.
     pub key: String,
     pub severity: Severity,
-    /// What is wrong.
+    /// What is wrong. It begins with a short [`title`].
     pub text: String,
     /// What to do; empty if the text says it.
     pub remedy: String,
@@ -149,6 +149,12 @@ impl Display for Finding {
         let separator = if self.remedy.is_empty() { "" } else { SEPARATOR };
         write!(out, "{}{separator}{}", self.text, self.remedy)
     }
+}
+
+/// The title of a finding with this message. A text names the fault first, and then its details or its effect.
+pub fn title(message: &str) -> &str {
+    let end = [": ", SEPARATOR, ", so "].iter().filter_map(|separator| message.find(separator)).min();
+    end.and_then(|end| message.get(..end)).unwrap_or(message)
 }
 
 /// `key` within [`MAX_KEY_CHARS`]. A longer one ends in a digest, so that different keys stay different.

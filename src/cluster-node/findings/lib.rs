@@ -16,7 +16,7 @@ pub mod legacy_key;
 mod list;
 pub mod unit;
 
-pub use finding::{Finding, MAX_KEY_CHARS, Severity, short_key};
+pub use finding::{Finding, MAX_KEY_CHARS, Severity, short_key, title};
 pub use key::key_of;
 pub use kind::Kind;
 pub use list::Findings;

@@ -4,6 +4,7 @@
 //! the clocks, and of Kubernetes.
 #![forbid(unsafe_code)]
 
+pub mod addresses;
 pub mod checks;
 mod clocks;
 pub mod disks;

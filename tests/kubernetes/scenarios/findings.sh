@@ -19,7 +19,7 @@ shows() {
     echo "$2" >>"${SEEN_FINDINGS:-/dev/null}"
     eventually 60 says "$1" nodes "$3" || because "$(on "$1" node-agent nodes)"
 }
-recovers() { is_posted 300 "[^ ]* recovered from: .*$1"; }
+recovers() { is_posted 300 "[^ ]* recovered[^:]*: .*$1"; }
 is_not_posted() { ! has_post "$1" || because "it was posted: $(has_post "$1")"; }
 
 # `remedy_prints NAME TEXT` types the remedy for that workload.

@@ -50,7 +50,8 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     // The second node is unable to post.
     assert!(post.ends_with(&format!("(sent by {})", names[2])), "{post}");
     cluster.power_on(1, off);
-    receiver.awaits(&format!("{}: recovered: it is back", names[0]));
+    let post = receiver.awaits(": it is back");
+    assert!(post.starts_with(&format!("{}: recovered", names[0])), "{post}");
     assert_eq!((receiver.posts(": missing").len(), receiver.posts("a new member")), (1, vec![]));
 
     for number in [2, 3] {

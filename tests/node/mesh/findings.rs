@@ -67,7 +67,7 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
         eventually("all are shown", || {
             // The machine's units withdraw what they did not find.
             appliance_status::update(&Paths::new(faulty.path("")), |it| it.problems.clone_from(&all)).expect("a file");
-            let is_posted = |it: &Finding| !site.receiver.posts(&format!(": {it}\n")).is_empty();
+            let is_posted = |it: &Finding| !site.receiver.posts(&format!("{it}\n")).is_empty();
             if !all.iter().all(|it| is_posted(it) == why_not_posted(&it.kind).is_none()) {
                 return false;
             }
@@ -108,8 +108,9 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
     is_shown(&site, faulty, other, " % of its inodes");
     assert!(!passes_check(faulty));
 
-    site.receiver.awaits("n2: recovered from: the unit web keeps restarting");
-    assert_eq!(site.receiver.posts("recovered from: the last run").len(), 0, "a muted fault has no recovery");
+    let recovery = site.receiver.awaits("n2: recovered after ");
+    assert!(recovery.contains(": the unit web keeps restarting\n"), "{recovery}");
+    assert_eq!(site.receiver.posts("recovered").len(), 1, "a muted fault has no recovery");
 }
 
 /// Tags: long

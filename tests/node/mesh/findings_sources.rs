@@ -75,13 +75,15 @@ fn each_kind_is_in_the_status_in_nodes_and_in_a_post() {
         "rollouts.json is damaged",
         "the disk /dev/sda (WD 7) fails its SMART check",
         "is too warm: 85 C",
-        "accepts a repair stick with a key that the expelled n2 knew",
     ] {
         shows(machine, text);
         machine.finds(text);
         eventually(&format!("nodes has {text:?}"), || machine.shell("node-agent nodes").1.contains(text));
         site.receiver.awaits(text);
     }
+
+    machine.finds("accepts a repair stick with a key that the expelled n2 knew");
+    assert!(!machine.run("node-agent alerts").contains("repair stick"));
 
     let status = machine.status();
     assert!(status.contains("/dev/sdb gives no SMART verdict"), "{status}");

@@ -106,3 +106,45 @@ fn an_upgrade_replaces_the_programs_of_another_directory() {
     machine.settles_on("2");
     assert_ne!(mark(), "other");
 }
+
+#[test]
+fn an_edit_tries_its_new_addresses_and_a_wrong_one_is_a_finding() {
+    need!("an_edit_tries_its_new_addresses", no_machines());
+    let site = Site::new();
+    let machine = site.plan(1).start();
+    eventually("a logs in", || logs_in(&site, "a", &machine));
+    let share = |settings: String| {
+        succeeded("an edit", site.share("a", &[&machine.address], &(site.laptop.login(&["a"]) + &settings)))
+    };
+
+    let said = share(site.alerts().replace("/alert", "/alert/404") + &site.channel("3d"));
+    assert!(said.contains("warning: a test post to the new alerts.url has failed"), "{said}");
+    assert!(said.contains("warning: unable to read the channel") && !said.contains("secret"), "{said}");
+    machine.finds("a test post to the new alerts.url has failed");
+    machine.finds("unable to use the upgrade channel");
+
+    let said = share(site.alerts() + &site.channel("3d"));
+    assert!(!said.contains("warning: a test post") && !said.contains("unable to read the channel"), "{said}");
+    assert!(!machine.status().contains("a test post"), "{}", machine.status());
+}
+
+/// Tags: long
+#[test]
+fn a_muted_shutdown_hides_no_death_and_the_removal_leaves_no_alert() {
+    need!("a_muted_shutdown_hides_no_death", no_machines());
+    let site = Site::new();
+    let machines = [1, 2].map(|number| site.plan(number).settings(&site.alerts()).start());
+    let [first, second] = &machines;
+    connected(&machines);
+    eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
+    assert_eq!(first.shell("node-agent alerts mute n2/mising").0, Some(1));
+    first.run("node-agent alerts mute n2/missing/shutdown");
+
+    second.power_off();
+    site.receiver.awaits("n2: missing; check its power");
+    first.run("node-agent remove n2");
+    first.finds("accepts a repair stick");
+    let heartbeats = site.receiver.heartbeats();
+    eventually("two more rounds", || site.receiver.heartbeats() > heartbeats + 1);
+    assert!(!first.run("node-agent alerts").contains("open: "), "{}", first.run("node-agent alerts"));
+}

@@ -5,12 +5,15 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use clap::ValueEnum;
+use log::warn;
 
 use crate::alerts::delivery::{self, Request};
 use base::text::printable;
+use cluster::alerts::journal::is_id;
 use cluster::alerts::message::Message;
 use cluster::alerts::post::test_text;
 use cluster::summary::PORT;
+use health::addresses;
 use node::health::current;
 use node::report::Document;
 use node::state::stored::ALERT_STATUS;
@@ -78,7 +81,10 @@ fn set_muted(host: &Host, id: &str, is_muted: bool) -> Result<(), Failure> {
         return Err(failed(&format!("this node has no alerts.url; run the command on {other}")));
     }
     if !is_listed() && !status().open.contains_key(id) {
-        return Err(failed("no open or muted fault has this ID; 'node-agent alerts' lists them"));
+        if !is_muted || !is_id(id) {
+            return Err(failed("no open or muted fault has this ID; 'node-agent alerts' lists them"));
+        }
+        warn!("no fault with this ID is open now; the mute applies when one is");
     }
 
     let own = current::read(paths)?.own.address;
@@ -117,5 +123,6 @@ fn test(host: &Host) -> Result<(), Failure> {
         }
         print_text(&format!("sent {what}\n"))?;
     }
+    addresses::clear(paths);
     Ok(())
 }

@@ -114,6 +114,11 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
         warn!("{} shows no valid record: the nodes get another key, but cannot refuse its identity", printable(&name));
     }
     info!("{}", key_change::recipients_line(&progress));
+    if host.is_machine() {
+        warn!(
+            "each machine still accepts a repair stick with the former key; 'node-agent status' there says what to do"
+        );
+    }
 
     // If an earlier identity was expelled by id, the tags under that name are those of a current member.
     let is_taken = progress.nodes.iter().any(|node| node.name.eq_ignore_ascii_case(&name));

@@ -11,8 +11,8 @@ pub(super) fn items(journal: &Journal, after: Duration) -> Vec<Item> {
     let select = |news_of: &dyn Fn(&Subject, &Entry) -> Option<News>| -> Vec<Item> {
         let item = |(subject, entry): (&Subject, &Entry)| {
             let news = news_of(subject, entry)?;
-            let posts = entry.posts;
-            Some(Item { news, subject: subject.clone(), node: entry.node.clone(), text: entry.text.clone(), posts })
+            let Entry { node, text, posts, .. } = entry.clone();
+            Some(Item { news, subject: subject.clone(), node, text, lasted: None, posts })
         };
         journal.unsettled().filter_map(item).collect()
     };

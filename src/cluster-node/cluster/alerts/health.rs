@@ -49,6 +49,17 @@ impl Health {
         self.findings.iter().any(|finding| finding.kind == Kind::K3s && finding.is_error())
     }
 
+    /// Whether `finding` only repeats that a file system of this node takes no writes.
+    pub(super) fn is_due_to_storage(&self, finding: &Finding) -> bool {
+        let mut causes = self.findings.iter().filter(|cause| cause.kind == Kind::Storage);
+        match finding.kind {
+            Kind::DiskFull => causes.any(|cause| cause.key == finding.key),
+            // The node cannot store its statements.
+            Kind::Membership => finding.key.starts_with("unable-to-write") && causes.any(Finding::is_error),
+            _ => false,
+        }
+    }
+
     /// Adds the findings that went ahead. A repeated answer has sent them again.
     pub(super) fn with(mut self, ahead: Vec<Finding>) -> Health {
         let Some(total) = self.total.take() else { return self };

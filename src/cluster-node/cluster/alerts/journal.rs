@@ -32,6 +32,8 @@ const MAX_TEXT_CHARS: usize = 300;
 /// The open faults are listed again after this time, which is entered in steps.
 const REMINDER_INTERVAL: Duration = Duration::from_hours(24);
 const REMINDER_STEP: Duration = Duration::from_mins(15);
+/// The text of a member that is missing after an orderly shutdown, as in the journals of all versions.
+pub(super) const SHUT_DOWN: &str = "missing since it was shut down";
 /// The kinds of the entries that are no findings.
 const MUTE: &str = "mute";
 const REMINDER: &str = "reminder";
@@ -51,12 +53,36 @@ impl Subject {
     pub fn id(&self) -> String {
         let parts = [&self.node, self.kind.word(), self.key.trim_start_matches('/')];
         let id = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
-        short_key(&id).replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-_./".contains(letter), "_")
+        short_key(&id).replace(|letter| !is_id_letter(letter), "_")
+    }
+
+    /// The id that mutes its fault with this text. That of a shutdown is its own, so that a death is still posted.
+    pub(super) fn id_for(&self, text: &str) -> String {
+        if self.kind == Kind::Missing && text.starts_with(SHUT_DOWN) { self.shutdown_id() } else { self.id() }
+    }
+
+    pub(super) fn shutdown_id(&self) -> String {
+        Subject { key: "shutdown".to_owned(), ..self.clone() }.id()
+    }
+
+    /// Whether one of these muted ids covers its fault with this text.
+    pub(super) fn is_muted(&self, text: &str, ids: &BTreeSet<String>) -> bool {
+        !ids.is_empty() && (ids.contains(&self.id()) || ids.contains(&self.id_for(text)))
     }
 
     fn of_journal(kind: &str, key: &str) -> Subject {
         Subject { kind: Kind::Other(kind.to_owned()), node: String::new(), key: short_key(key) }
     }
+}
+
+/// Whether a fault could have this id.
+pub fn is_id(id: &str) -> bool {
+    let is_plain = id.len() <= MAX_KEY_CHARS && id.chars().all(is_id_letter);
+    is_plain && id.split('/').take(2).any(|part| Kind::ALL.iter().any(|kind| kind.word() == part))
+}
+
+fn is_id_letter(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || "-_./".contains(letter)
 }
 
 fn short(text: &str, max_chars: usize) -> String {
@@ -109,6 +135,8 @@ pub struct Item {
     pub node: String,
     /// The problem, and what to do.
     pub text: String,
+    /// How long a fault that has ended has lasted, if this node has seen it begin.
+    pub(super) lasted: Option<Duration>,
     pub(super) posts: u32,
 }
 
@@ -340,7 +368,8 @@ impl Journal {
     /// Settles the muted faults, and returns the muted ids.
     pub(super) fn settle_muted(&mut self) -> BTreeSet<String> {
         let ids: BTreeSet<String> = self.mutes().map(|mute| mute.key.clone()).collect();
-        let muted = self.faults().map(|(subject, _)| subject).filter(|it| !ids.is_empty() && ids.contains(&it.id()));
+        let muted =
+            self.faults().filter(|(subject, entry)| subject.is_muted(&entry.text, &ids)).map(|(subject, _)| subject);
         for subject in muted.cloned().collect::<Vec<_>>() {
             self.update(&subject, Entry::close);
         }

@@ -10,6 +10,7 @@ use super::message::{Delivery, Health, Message, Standby};
 use super::observation::Round;
 use super::post::{Outcome, Post};
 use super::requests::{self, Failure, Heartbeats, Posts, Running};
+use super::spans::Spans;
 use super::status::Status;
 use super::view::{Presence, Settings, View};
 use crate::span::{divided, millis, times};
@@ -117,6 +118,7 @@ pub struct Alerts {
     settings: Settings,
     view: Option<View>,
     journal: Journal,
+    spans: Spans,
     election: Election,
     rounds: Rounds,
     /// The nodes that wait for the running inspection; `None` if none runs.
@@ -134,6 +136,7 @@ impl Alerts {
             settings,
             view: None,
             journal: Journal::load(stored),
+            spans: Spans::default(),
             election: Election { sender: None, term: 0, delivery: Delivery::Ok, witness: None },
             rounds: Rounds { due: now + times(settings.interval(), 2), last_began: now, ..Rounds::default() },
             askers: None,
@@ -174,7 +177,7 @@ impl Alerts {
             post_failure: self.posts.failure.as_ref().map(|failure| failure.cause.clone()),
             heartbeat_failure: self.heartbeats.failure.clone(),
             older: mute.chain(&self.rounds.older).filter(|_| self.is_sender()).cloned().collect(),
-            open: open.map(|(subject, entry)| (subject.id(), entry.text.clone())).collect(),
+            open: open.map(|(subject, entry)| (subject.id_for(&entry.text), entry.text.clone())).collect(),
             muted: self.journal.mutes().map(|mute| mute.key.clone()).collect(),
         }
     }
@@ -324,7 +327,10 @@ impl Alerts {
             Message::Mute(id, is_muted) if from == self.own && self.settings.has_url => {
                 self.journal.set_muted(&id, is_muted)
             }
-            Message::Entries(entries) if self.settings.has_url => self.journal.merge(entries),
+            Message::Entries(entries) if self.settings.has_url => {
+                self.journal.merge(entries);
+                self.spans.follow(now, &self.journal);
+            }
             // A sender that has restarted counts its terms anew, so its term may be lower than this node's.
             Message::Handover(term) if self.election.sender.as_ref() == Some(&from) => {
                 self.election.term = self.election.term.max(term);
@@ -433,6 +439,7 @@ impl Alerts {
             return;
         }
         let mut messages = round.record(&mut self.journal);
+        self.spans.follow(now, &self.journal);
 
         let lost = view.count(&[Presence::Lost]);
         let is_cut_off = lost >= view.count(&[Presence::Alive, Presence::Mute]);
@@ -441,6 +448,7 @@ impl Alerts {
 
         let mut due = due::items(&self.journal, after);
         for item in &mut due {
+            item.lasted = self.spans.of(&item.subject);
             if let Some(message) = messages.remove(&item.subject).filter(|message| !message.is_empty()) {
                 item.text = message;
             }

@@ -15,6 +15,7 @@ mod observation;
 pub mod post;
 mod requests;
 pub mod smart;
+mod spans;
 pub mod status;
 pub mod url_owners;
 pub mod view;

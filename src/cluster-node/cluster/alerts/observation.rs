@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::health::Health;
-use super::journal::{Entry, FLAP_WEIGHT, Journal, MAX_ENTRIES, Subject};
+use super::journal::{Entry, FLAP_WEIGHT, Journal, MAX_ENTRIES, SHUT_DOWN, Subject};
 use super::post::{ERROR_PREFIX, plain_name};
 use super::view::{Presence, View};
 use findings::{Finding, Kind};
@@ -26,7 +26,7 @@ struct Seen<'a> {
     finding: Finding,
     /// What its start adds to the flaps.
     weight: u8,
-    /// Whether it follows from the fault of another node.
+    /// Whether it follows from the fault of another node, or from a disk that takes no writes.
     is_explained: bool,
 }
 
@@ -35,10 +35,9 @@ impl Round<'_> {
     pub(super) fn record(&self, journal: &mut Journal) -> BTreeMap<Subject, String> {
         let muted = journal.settle_muted();
         let mut seen = self.findings(journal);
-        // A fault that was told has not ended because another one would explain it now.
+        // A fault that was told has not ended because another one would explain it now. No muted one is open.
         let is_open = |subject: &Subject| journal.entries().get(subject).is_some_and(Entry::is_open);
-        let is_muted = |subject: &Subject| !muted.is_empty() && muted.contains(&subject.id());
-        seen.retain(|subject, it| (!it.is_explained || is_open(subject)) && !is_muted(subject));
+        seen.retain(|subject, it| is_open(subject) || !it.is_explained && !subject.is_muted(&it.finding.text, &muted));
         self.arrivals(journal, &mut seen);
 
         let unseen = journal.faults().map(|(subject, _)| subject).filter(|subject| !seen.contains_key(subject));
@@ -143,7 +142,8 @@ impl Round<'_> {
 
                 let scope = if finding.is_cluster_wide { String::new() } else { node.clone() };
                 let subject = Subject { kind: finding.kind.clone(), node: scope, key: finding.key.clone() };
-                let is_explained = self.is_explained(&finding);
+                let is_explained =
+                    self.is_explained(&finding) || answer.is_some_and(|it| it.is_due_to_storage(&finding));
                 seen.entry(subject).or_insert(Seen { node, finding, weight, is_explained });
             }
         }
@@ -160,7 +160,10 @@ impl Round<'_> {
 
         match presence {
             Presence::Mute | Presence::Unknown => None,
-            Presence::Left => missing("missing since it was shut down", "switch it on"),
+            Presence::Left => {
+                let id = Subject { kind: Kind::Missing, node: node.to_owned(), key: String::new() }.shutdown_id();
+                missing(SHUT_DOWN, &format!("switch it on; if that is its habit: node-agent alerts mute {id}"))
+            }
             Presence::Lost => missing("missing", "check its power and its network"),
             Presence::Alive if self.is_deaf() => {
                 let remedy = "check that its UDP port for WireGuard is open, and run 'node-agent nodes' there";

@@ -1,11 +1,13 @@
 //! The text of a post, and its body for each service.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::journal::{Item, News};
 use base::text::printable;
-use findings::Kind;
+use findings::{Kind, title};
 
 /// Discord takes 2,000 characters, a section of Slack 3,000, and ntfy 4,096 bytes.
 pub const MAX_TEXT_BYTES: usize = 1900;
@@ -69,7 +71,7 @@ impl Post {
         let mut unnamed = 0;
         for item in &rest {
             let state = if item.news == News::Recovery { "ended" } else { "fault" };
-            let line = format!("{state}: {}\n", item.subject.id());
+            let line = format!("{state}: {}\n", item.subject.id_for(&item.text));
             if text.len() + line.len() + COUNT_BYTES + signature.len() <= MAX_TEXT_BYTES {
                 text += &line;
             } else {
@@ -105,28 +107,44 @@ fn signature(sender: &str) -> String {
 fn line(item: &Item) -> String {
     // Apps make a link of a URL even in plain text.
     let text = printable(&item.text).replace("://", ":/ /");
-    let start = text.split("; ").next().unwrap_or_default();
-    let text = match (item.news, &item.subject.kind) {
-        (News::Recovery, Kind::Missing) => "recovered: it is back".to_owned(),
-        (News::Recovery, Kind::Unhealthy) if text.starts_with(ERROR_PREFIX) => {
-            "recovered: it is healthy again".to_owned()
+    let title = title(text.strip_prefix(ERROR_PREFIX).unwrap_or(&text));
+    let text = match item.news {
+        News::Recovery => {
+            let what = match item.subject.kind {
+                Kind::Missing => "it is back",
+                Kind::Unhealthy if text.starts_with(ERROR_PREFIX) => "it is healthy again",
+                Kind::Unhealthy => "it answers again",
+                _ => title,
+            };
+            format!("recovered{}: {what}", item.lasted.map(after).unwrap_or_default())
         }
-        (News::Recovery, Kind::Unhealthy) => "recovered: it answers again".to_owned(),
-        (News::Recovery, _) => format!("recovered from: {start}"),
-        (News::Reminder, _) => {
-            format!("still open: {start}; to accept it: node-agent alerts mute {}", item.subject.id())
+        News::Reminder => {
+            format!("still open: {title}; to accept it: node-agent alerts mute {}", item.subject.id_for(&item.text))
         }
-        (News::Flapping, _) => format!("again and again: {text}"),
-        (News::Fault | News::Event, _) => text,
+        News::Flapping => format!("again and again: {text}"),
+        News::Fault | News::Event => text,
     };
-    format!("{}: {text}\n", place(item))
+    place(item).map_or_else(|| format!("{text}\n"), |place| format!("{place}: {text}\n"))
 }
 
-/// Whom a line is about. The server that has looked at Kubernetes is not to blame for what it has found.
-fn place(item: &Item) -> String {
-    let is_of_cluster =
-        item.subject.node.is_empty() && (item.subject.kind.is_of_kubernetes() || item.subject.kind == Kind::K3s);
-    if is_of_cluster { "Kubernetes".to_owned() } else { plain_name(&item.node) }
+fn after(lasted: Duration) -> String {
+    match lasted.as_secs() {
+        secs @ ..90 => format!(" after {secs} s"),
+        secs @ 90..5400 => format!(" after {} min", (secs + 30) / 60),
+        secs @ 5400..172_800 => format!(" after {} h", (secs + 1800) / 3600),
+        secs => format!(" after {} days", (secs + 43_200) / 86_400),
+    }
+}
+
+/// Whom a line is about. The node that has found a matter of the whole cluster is not to blame for it.
+fn place(item: &Item) -> Option<String> {
+    match &item.subject.kind {
+        kind if !item.subject.node.is_empty() || matches!(kind, Kind::NewMember | Kind::NewGuest) => {
+            Some(plain_name(&item.node))
+        }
+        kind if kind.is_of_kubernetes() || *kind == Kind::K3s => Some("Kubernetes".to_owned()),
+        _ => None,
+    }
 }
 
 /// Another node has chosen the name, and the owner pastes the advice into a shell.
@@ -160,7 +178,7 @@ pub fn body(location: &str, text: &str) -> (&'static str, String) {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{Item, Kind, MAX_TEXT_BYTES, News, Post, body};
+    use super::{Duration, Item, Kind, MAX_TEXT_BYTES, News, Post, body};
     use crate::alerts::journal::Subject;
     use findings::Finding;
 
@@ -171,6 +189,7 @@ mod tests {
             subject,
             node: node.to_owned(),
             text: Finding::from_message(findings::Severity::Warning, Kind::Smart, "", text).sanitized().to_string(),
+            lasted: None,
             posts: 0,
         }
     }
@@ -193,6 +212,21 @@ mod tests {
         let content = "```\n_here_: <!channel> ''' [x](http:/ /e) & @everyone\n(sent by a)\n```";
         let discord = json!({"content": content, "allowed_mentions": {"parse": []}, "flags": 4});
         assert_eq!(parsed("https://discord.com:443/api/webhooks/1/x"), discord);
+    }
+
+    #[test]
+    fn a_recovery_has_only_the_title_and_a_matter_of_the_cluster_has_no_node() {
+        let line = |item| Post::new("a", vec![item]).text.replace("\n(sent by a)", "");
+        let full = item(News::Recovery, "b", "unhealthy: /var is full, so this node stores nothing: delete files");
+        assert_eq!(line(full.clone()), "b: recovered: /var is full");
+        assert_eq!(
+            line(Item { lasted: Some(Duration::from_mins(130)), ..full }),
+            "b: recovered after 2 h: /var is full"
+        );
+
+        let mut blocked = item(News::Fault, "b", "the upgrade is blocked: c is off; start it");
+        blocked.subject.node.clear();
+        assert_eq!(line(blocked), "the upgrade is blocked: c is off; start it");
     }
 
     #[test]

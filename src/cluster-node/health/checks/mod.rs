@@ -12,6 +12,7 @@ use crate::{Survey, sources};
 use config::Config;
 use findings::{Finding, Findings, Kind, Severity};
 use k3s::k3s_binary;
+pub(crate) use network::channel;
 use node::{Host, Paths, supervisor};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
@@ -61,7 +62,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
         (Check::Kubernetes, &|| with_config(&of_kubernetes)),
         (Check::PodTraffic, &|| with_config(&|config| unit("k3s").and_then(|_| network::pods(paths, config)))),
-        (Check::Channel, &|| with_config(&|config| network::channel(paths, config))),
+        (Check::Channel, &|| with_config(&|config| channel(paths, config))),
     ];
 
     let wanted = checks.into_iter().filter(|(check, _)| is_wanted(check));

@@ -63,7 +63,7 @@ fn any_answers(source: Option<Ipv4Addr>, targets: impl Iterator<Item = Ipv4Addr>
     node::runtime().is_ok_and(|runtime| runtime.block_on(path_mtu::any_answers(source, targets.take(MAX_TARGETS))))
 }
 
-pub(super) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
+pub(crate) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
     let url = file_url(config.upgrade().channel?, INDEX_NAME);
     let paths = paths.clone();
     let (sender, receiver) = mpsc::channel();

@@ -64,6 +64,7 @@ fn keys_of(config: &Config) -> impl Iterator<Item = Zeroizing<Vec<u8>>> {
 }
 
 /// The finding about a key of `config` that an expelled node may know. Until the cluster has a new key, there is none.
+/// It is a note, because an ordinary `remove` leaves the same statements as the expulsion of a stolen machine.
 pub fn leaked_key(config: &Config, membership: &Stored) -> Option<Finding> {
     let ledger = membership.ledger();
     let keys = keys_of(config).filter_map(|key| Secret::new(&key));
@@ -75,7 +76,7 @@ pub fn leaked_key(config: &Config, membership: &Stored) -> Option<Finding> {
         format!("this machine accepts a repair stick with a key that the expelled {}{others} knew", names.first()?);
     let also = if config.discovery.encrypt_key.is_some() { ", and remove encrypt_key" } else { "" };
     let remedy = format!("with 'node-agent config edit', set the auth_key that 'node-agent invite' prints{also}");
-    Some(Finding::warning(Kind::LeakedSecret, "repair", text, remedy))
+    Some(Finding::note(Kind::LeakedSecret, "repair", text, remedy))
 }
 
 /// The machine that a file is for, in lower case; `None` if it is no repair file.

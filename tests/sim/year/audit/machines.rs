@@ -211,7 +211,9 @@ impl World {
             Matter::Job => plain(self.has(at, Defect::FailingJob) && has_units),
             Matter::DroppedUnits => plain(!has_units),
             Matter::ReadOnlyDisk => defect(Defect::ReadOnlyDisk),
-            Matter::NoInodes | Matter::FewInodes => defect(Defect::NoInodes),
+            Matter::NoInodes => defect(Defect::NoInodes),
+            // The line about the lack of inodes stands for it.
+            Matter::FewInodes => Truth { witnesses: 0, ..defect(Defect::NoInodes) },
             Matter::FullDisk if self.audit.machines[at].muted_since.is_some() => {
                 Truth { witnesses: 0, ..defect(Defect::FullDisk) }
             }

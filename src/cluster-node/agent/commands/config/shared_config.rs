@@ -157,6 +157,9 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     print_text(&preview(&draft, &state))?;
     k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
     print_text(&consequences(paths, &draft, &history))?;
+    // An address counts even if this machine's node.yaml overrides it.
+    let former = history.layer().map(|layer| layer.file.as_bytes()).unwrap_or_default();
+    let addresses = health::addresses::try_new(paths, former, draft.file.as_bytes(), is_forced)?;
 
     let signature = match appended {
         [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(unsigned)?,
@@ -194,6 +197,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     lock.publish(paths, &state).map_err(config_state::failure)?;
     let outlook = shared_config::outlook(paths);
     drop(lock);
+    addresses.publish(paths);
 
     if draft.procedure == Procedure::Store {
         return print_text(&format!("version {version} is signed; {outlook}"));

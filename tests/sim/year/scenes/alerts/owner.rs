@@ -10,6 +10,28 @@ fn workloads(count: usize) -> Vec<Finding> {
 }
 
 #[test]
+fn a_muted_shutdown_hides_no_death() {
+    let mut house = World::house(3, 0);
+    house.tell_alerts(0, Event::Message(name(0), Message::Mute("pc2/missing/shutdown".to_owned(), true)));
+    for (absence, news) in [(Presence::Left, vec![]), (Presence::Lost, vec![News::Fault, News::Recovery])] {
+        house.off(2, absence);
+        house.play(60 * MINUTE);
+        house.on(2);
+        house.play(60 * MINUTE);
+        assert_eq!(Vec::from_iter(house.news().into_iter().map(|(news, ..)| news)), news);
+    }
+}
+
+#[test]
+fn a_disk_that_takes_no_writes_is_told_once() {
+    let mut house = World::house(1, 0);
+    let unsaved = Finding::error(Kind::Membership, "unable-to-write-membership.json", "unsaved", "");
+    house.health(0).findings = vec![Finding::error(Kind::Storage, "/var", "no writes", ""), unsaved, full_disk()];
+    house.play(20 * MINUTE);
+    assert_eq!(house.news(), [(News::Fault, Kind::Storage, 0)]);
+}
+
+#[test]
 fn an_open_fault_hides_no_later_one() {
     let mut house = World::house(3, 0);
     for kind in [Kind::K3sFiles, Kind::DataDisks] {

@@ -1,0 +1,38 @@
+//! How long each fault has lasted. The journal must be equal on the nodes of all versions, so it has no room for that.
+//! A node that has restarted during a fault does not know.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::journal::{Journal, Subject};
+use base::Time;
+
+#[derive(Debug)]
+struct Span {
+    began: Time,
+    ended: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Spans(BTreeMap<Subject, Span>);
+
+impl Spans {
+    /// Notes the faults that have begun or ended in `journal`.
+    pub fn follow(&mut self, now: Time, journal: &Journal) {
+        let is_known =
+            |subject: &Subject| journal.entries().get(subject).is_some_and(|it| it.is_open() || it.is_present);
+        self.0.retain(|subject, _| is_known(subject));
+
+        for (subject, entry) in journal.faults() {
+            if let Some(span) = self.0.get_mut(subject) {
+                span.ended = (!entry.is_present).then(|| span.ended.unwrap_or(now - entry.lasted));
+            } else if entry.is_present && !entry.is_open() {
+                self.0.insert(subject.clone(), Span { began: now - entry.lasted, ended: None });
+            }
+        }
+    }
+
+    pub fn of(&self, subject: &Subject) -> Option<Duration> {
+        self.0.get(subject).and_then(|span| Some(span.ended?.since(span.began)))
+    }
+}

@@ -1,0 +1,58 @@
+//! Tries the addresses that an edit gives to `alerts.url` and `upgrade.channel`. No trial would notice a typo there, and
+//! the owner would learn of it only by silence.
+
+use crate::checks;
+use cluster::alerts::post::test_text;
+use config::NodeYaml;
+use findings::{Finding, Kind, Severity};
+use node::machine::appliance_status;
+use node::report::Document;
+use node::{Failure, Paths, http, print_text};
+
+/// What the try of an edit's addresses has found. Pass it to [`Tried::publish`] once the edit is made.
+pub struct Tried {
+    has_new_url: bool,
+    post_failure: Option<Finding>,
+}
+
+/// Tries those addresses of the settings `new` that `old` lacks, and warns of each failure. It fails if the owner is at
+/// a terminal, and gives the edit up.
+pub fn try_new(paths: &Paths, old: &[u8], new: &[u8], is_forced: bool) -> Result<Tried, Failure> {
+    let [old, new] = [old, new].map(|content| NodeYaml::parse(content).config);
+    let url = new.alerts().url;
+    let has_new_url = url != old.alerts().url;
+    let has_new_channel = new.upgrade().channel != old.upgrade().channel;
+
+    let post_failure = url.filter(|_| has_new_url).and_then(|url| post(paths, &url));
+    let channel_failure = has_new_channel.then(|| checks::channel(paths, &new)?.err()).flatten();
+    let failures = Vec::from_iter(post_failure.iter().chain(&channel_failure));
+    failures.iter().try_for_each(|failure| print_text(&format!("warning: {failure}\n")))?;
+
+    if !failures.is_empty() && !is_forced && node::confirm("Use that address all the same?") == Some(false) {
+        return Err(Failure::failed("unable to use the new address: it does not work; nothing was changed"));
+    }
+    Ok(Tried { has_new_url, post_failure })
+}
+
+fn post(paths: &Paths, url: &str) -> Option<Finding> {
+    let own = Document::read(paths).ok().flatten().map(|document| document.own.name);
+    let cause = http::notify(paths, url, Some(&test_text(own.as_deref().unwrap_or("node-agent")))).cause()?;
+    let message =
+        format!("a test post to the new alerts.url has failed: {cause}; 'node-agent alerts test' tries again");
+    Some(Finding::from_message(Severity::Warning, Kind::Alerts, "new-url", message))
+}
+
+impl Tried {
+    /// Lists a failed post as a finding. The sender then has an alert that it cannot post, and ends the heartbeat. The
+    /// machines that read the channel report that one themselves.
+    pub fn publish(self, paths: &Paths) {
+        if self.has_new_url {
+            appliance_status::publish(paths, &Kind::Alerts, Vec::from_iter(self.post_failure));
+        }
+    }
+}
+
+/// Ends the finding, after a post that has worked.
+pub fn clear(paths: &Paths) {
+    appliance_status::publish(paths, &Kind::Alerts, Vec::new());
+}
