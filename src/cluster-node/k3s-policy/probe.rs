@@ -9,6 +9,8 @@ use super::drain::objects::{Node, Pod};
 
 /// The probe's manifest, in the directory that k3s gives to kubelet.
 pub const MANIFEST_FILE: &str = "/var/lib/rancher/k3s/agent/pod-manifests/clusteros-probe.json";
+/// The same for a restart of k3s, which may come while an image still waits for its own probe.
+pub const RESTART_MANIFEST_FILE: &str = "/var/lib/rancher/k3s/agent/pod-manifests/clusteros-restart-probe.json";
 /// The configuration that k3s writes for containerd.
 pub const CONTAINERD_FILE: &str = "/var/lib/rancher/k3s/agent/etc/containerd/config.toml";
 const PREFIX: &str = "clusteros-probe-";

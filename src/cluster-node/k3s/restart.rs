@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::installation::enabled_role;
+use crate::trial_checks::{self, RunChecks};
 use crate::watch::readiness;
 use config::Config;
 use findings::{Finding, Kind};
@@ -16,15 +17,12 @@ use node::files::json::JsonFile;
 use node::state::stored::K3S_RENEWAL;
 use node::{Paths, clock, supervisor};
 use units::unit::UnitState;
-use upkeep::checks::{Check, Results};
+use upkeep::checks::Check;
 use upkeep::k3s_restart::{State, Trial};
 use upkeep::lease::Reason;
 
 /// Wakes the task that advances the trial.
 pub(crate) static BEGUN: Notify = Notify::const_new();
-
-/// Runs all checks that trials compare, or only these. It blocks.
-pub type RunChecks = fn(&Paths, Option<&BTreeSet<Check>>) -> Results;
 
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 struct Restart {
@@ -64,7 +62,7 @@ fn store(paths: &Paths, restart: Option<&Restart>) {
 
 /// Restarts k3s if it runs, and returns whether a trial has begun. The caller has the lease for `reason`.
 pub(crate) fn begin(paths: &Paths, config: &Config, reason: Reason, checks: RunChecks) -> base::Result<bool> {
-    let awaited = checks(paths, None).passed();
+    let awaited = trial_checks::before_restart(paths, checks).passed();
     let trial = Trial::begin(observe(paths, config), clock::uptime());
     supervisor::try_restart("k3s").map_err(base::Error::new)?;
 
@@ -86,6 +84,10 @@ pub(crate) fn advance(paths: &Paths, config: &Config, checks: RunChecks) -> Opti
         fault = results.regressions(&before.awaited).next().map(|(_, finding)| finding.text.clone());
         awaited.is_empty()
     });
+
+    if !awaited.contains(&Check::NewPod) || trial.is_none() {
+        trial_checks::end(paths);
+    }
 
     let after = trial.map(|trial| Restart { reason: before.reason, trial, awaited, fault });
     if after.as_ref() != Some(&before) {

@@ -29,6 +29,8 @@ pub enum Check {
     Peer,
     /// k3s is up, and its Node is Ready.
     Kubernetes,
+    /// A pod has started since the last start of k3s. It is run only on request, since it starts one.
+    NewPod,
     /// A pod answers.
     PodTraffic,
     /// The channel's index can be read.
@@ -52,14 +54,14 @@ impl Check {
 
     /// Whether 0.3.0 can read it.
     pub(crate) fn is_in_all_releases(&self) -> bool {
-        !matches!(self, Check::Signature | Check::NoErrorBut(_))
+        !matches!(self, Check::NewPod | Check::Signature | Check::NoErrorBut(_))
     }
 
     /// Whether it needs k3s on this node, and the API of Kubernetes.
     pub fn needs_kubernetes(&self) -> bool {
         match self {
             Check::Unit(name) => name == "k3s" || name == "k3s-node",
-            other => matches!(other, Check::Kubernetes | Check::PodTraffic),
+            other => matches!(other, Check::Kubernetes | Check::NewPod | Check::PodTraffic),
         }
     }
 }

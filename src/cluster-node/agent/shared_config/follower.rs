@@ -151,6 +151,7 @@ impl FollowerDriver {
                 self.follower.leased(lease::take(paths, &config, reason, Urgency::Owner).map(drop));
             }
             Step::ReleaseLease => {
+                k3s::trial_checks::end(paths);
                 lease::release(paths, Reason::Settings);
                 lease::release(paths, Reason::K3sSettings);
             }

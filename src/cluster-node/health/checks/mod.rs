@@ -11,12 +11,13 @@ use std::collections::BTreeSet;
 use crate::{Survey, sources};
 use config::Config;
 use findings::{Finding, Findings, Kind, Severity};
-use k3s::k3s_binary;
+use k3s::{evidence, k3s_binary, lease, trial_checks};
 pub(crate) use network::channel;
 use node::{Host, Paths, supervisor};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
 use upkeep::checks::{Check, Results, describe};
+use upkeep::lease::Reason;
 use upkeep::settings::checked_trial::Examination;
 
 /// The result of a check; `None` if it does not apply.
@@ -55,12 +56,13 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         }
         _ => kubernetes(paths, config, unit("k3s")?),
     };
-    let checks: [(Check, &dyn Fn() -> Outcome); 7] = [
+    let checks: [(Check, &dyn Fn() -> Outcome); 8] = [
         (Check::Address, &|| Some(network::address())),
         (Check::K3sSupply, &|| k3s_supply(host)),
         (Check::Login, &|| login::check(host, &units)),
         (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
         (Check::Kubernetes, &|| with_config(&of_kubernetes)),
+        (Check::NewPod, &|| only.and(unit("k3s")).and_then(|unit| new_pod(paths, unit))),
         (Check::PodTraffic, &|| with_config(&|config| unit("k3s").and_then(|_| network::pods(paths, config)))),
         (Check::Channel, &|| with_config(&|config| channel(paths, config))),
     ];
@@ -74,10 +76,20 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
 /// Like [`run`], with the further facts by which a change of settings is judged.
 pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
     let switch = k3s_binary::switch(paths);
-    let results = run(paths, only);
+    let restarts_k3s = only.is_none() && lease::reasons(paths).contains(&Reason::K3sSettings);
+    let results = if restarts_k3s { trial_checks::before_restart(paths, run) } else { run(paths, only) };
     let findings = sources::unit_findings(paths, &supervisor::fresh_status().unwrap_or_default().units);
     let k3s_failure = findings.into_iter().find(|finding| finding.key == "k3s").map(|finding| finding.text);
     Examination { results, k3s_failure, switch }
+}
+
+fn new_pod(paths: &Paths, k3s: &UnitStatus) -> Outcome {
+    let failed = |text: String| Finding::error(Kind::K3s, "no-new-pod", text, "see 'initctl logs k3s'");
+    Some(match evidence::has_new_pod(paths, k3s.pid)? {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(failed("no new pod starts on this node".to_owned())),
+        Err(cause) => Err(failed(format!("no new pod starts on this node: {cause}"))),
+    })
 }
 
 fn k3s_supply(host: &Host) -> Outcome {

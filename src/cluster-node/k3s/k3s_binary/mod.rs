@@ -6,7 +6,6 @@ mod listed;
 mod sharing;
 mod store;
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
 use std::net::Ipv4Addr;
@@ -19,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::drain::own::{drain_for_upgrade, uncordon};
 use crate::installation::program;
+use crate::trial_checks::{self, RunChecks};
 use crate::{container_problem, lease};
 use base::Context;
 use base::logging::reason;
@@ -40,7 +40,6 @@ use node::state::stored::K3S_TRIAL;
 use node::supervisor::ActiveState;
 use node::{Failure, Paths, supervisor};
 use store::Store;
-use upkeep::checks::{Check, Results};
 use upkeep::k3s_binary::supply::{Demand, Supply};
 use upkeep::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch};
 use upkeep::lease::{Reason, Urgency};
@@ -59,9 +58,6 @@ const CHOICE_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration
 /// What the unit works on, and how far it is.
 const REPORT: JsonFile<(Request, Switch)> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/appliance/k3s-switch.json")));
-
-/// Runs all checks of a trial, or only the given ones.
-pub type RunChecks = fn(&Paths, Option<&BTreeSet<Check>>) -> Results;
 
 /// What a node.yaml asks for.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -348,11 +344,12 @@ impl Host<'_> {
                 Ok(())
             }
             Action::ReleaseLease => {
+                trial_checks::end(self.paths);
                 lease::release(self.paths, Reason::K3sBinary);
                 Ok(())
             }
             Action::NoteChecks => {
-                keeper.noted(&(self.run_checks)(self.paths, None));
+                keeper.noted(&trial_checks::before_restart(self.paths, self.run_checks));
                 Ok(())
             }
             Action::RepeatChecks => {

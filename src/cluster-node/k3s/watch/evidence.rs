@@ -2,15 +2,16 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use log::warn;
 
 use crate::installation::{enabled_role, living_servers};
 use crate::k3s_binary;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::trial_checks::{PROBE_INTERVAL, PROBE_TIMEOUT};
 use base::bail;
 use config::Config;
 use k3s_policy::drain::objects::{List, Node, Pod};
@@ -22,24 +23,30 @@ use node::{Host, Paths};
 use units::logs::line::stamp;
 use upkeep::upgrade::pod_evidence::{Expectation, Observation, PodState, Pods, SETTLED_TIME};
 
-/// How long Kubernetes gets before an upgrade to show that it works. kubelet reads its manifests every 20 s.
-const BASELINE_TIMEOUT: Duration = Duration::from_secs(90);
-const BASELINE_INTERVAL: Duration = Duration::from_secs(3);
-
-/// Runs a probe, until this value is dropped.
+/// Runs a probe. That of an image ends when this value is dropped.
 pub struct Observer {
     paths: Paths,
     id: u64,
     image: Option<String>,
+    manifest: &'static str,
 }
 
-fn manifest_path(paths: &Paths) -> PathBuf {
-    paths.resolve(Path::new(probe::MANIFEST_FILE))
-}
-
-/// Removes the probe, also one that a power cut has left.
+/// Removes the probe of an image, also one that a power cut has left.
 pub fn remove_probe(paths: &Paths) {
-    drop(fs::remove_file(manifest_path(paths)));
+    drop(fs::remove_file(paths.resolve(Path::new(probe::MANIFEST_FILE))));
+}
+
+/// Whether a pod has started under the k3s with this `pid`. It begins one, which stays until [`crate::trial_checks::end`].
+/// `None` if k3s is off, or has named no image for it.
+pub fn has_new_pod(paths: &Paths, pid: Option<i32>) -> Option<base::Result<bool>> {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let observer = Observer {
+        paths: paths.clone(),
+        id: base::text::hash(format!("{boot} {pid:?}").into_bytes()),
+        image: Some(sandbox_image(paths)?),
+        manifest: probe::RESTART_MANIFEST_FILE,
+    };
+    Some(observer.observe()?.pods.map(|pods| pods.has_probe))
 }
 
 impl Observer {
@@ -48,7 +55,7 @@ impl Observer {
         let mut bytes = [0; 32];
         let id =
             node::random(&mut bytes).map_or_else(|_| node::clock::unix_time().secs(), |()| base::text::hash(bytes));
-        Observer { paths: paths.clone(), id, image }
+        Observer { paths: paths.clone(), id, image, manifest: probe::MANIFEST_FILE }
     }
 
     /// Kubernetes on this node; `None` if node.yaml turns k3s off.
@@ -85,7 +92,7 @@ impl Observer {
 
     fn start_probe(&self) {
         let Some(manifest) = self.image.as_ref().map(|image| probe::manifest(self.id, image)) else { return };
-        let path = manifest_path(&self.paths);
+        let path = self.paths.resolve(Path::new(self.manifest));
         if fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
             return;
         }
@@ -98,7 +105,9 @@ impl Observer {
 
 impl Drop for Observer {
     fn drop(&mut self) {
-        remove_probe(&self.paths);
+        if self.manifest == probe::MANIFEST_FILE {
+            remove_probe(&self.paths);
+        }
     }
 }
 
@@ -138,7 +147,7 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
 
     loop {
         best = Expectation::of(&observer.observe()?, observer.image.clone(), server_program.clone()).or(best);
-        if best.as_ref().is_some_and(|it| it.probe_image == observer.image) || began.elapsed() >= BASELINE_TIMEOUT {
+        if best.as_ref().is_some_and(|it| it.probe_image == observer.image) || began.elapsed() >= PROBE_TIMEOUT {
             match &best {
                 None => warn!("this node is not Ready in Kubernetes, so the trial boot will not test Kubernetes"),
                 Some(Expectation { probe_image: None, .. }) => {
@@ -148,6 +157,6 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
             }
             return best.map(|best| (best, observer));
         }
-        sleep(BASELINE_INTERVAL);
+        sleep(PROBE_INTERVAL);
     }
 }
