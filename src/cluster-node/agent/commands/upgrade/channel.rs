@@ -52,7 +52,7 @@ pub fn install_now(host: &Host, without: &[String]) -> Result<(), Failure> {
     let paths = &host.paths;
     let single = open_lock(host)?;
     let channel = Channel { paths, url: host.config()?.upgrade().channel.ok_or_else(|| failed(NO_CHANNEL))? };
-    if single.try_lock().is_err() {
+    if !lock::take_now(&single) {
         info!("waiting, because this machine reads the channel or upgrades another one");
         single.lock().map_err(|error| failed(reason(&error)))?;
     }
@@ -77,7 +77,9 @@ pub fn install_now(host: &Host, without: &[String]) -> Result<(), Failure> {
 pub fn follow(host: &Host) -> Result<(), Failure> {
     let paths = &host.paths;
     let single = open_lock(host)?;
-    single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
+    if !lock::take_now(&single) {
+        return Err(failed("the same command runs already; see 'initctl logs node-agent'"));
+    }
 
     // The rollout lock is held from one turn to the next.
     let mut scheduler = upgrade_state::scheduler(paths);
