@@ -1,5 +1,5 @@
 //! What no change may do: spread although it fails, cost etcd its quorum, or lock the owner out.
-//! Each exception stands in `src/docs/development/automation.md` or `src/docs/guide/settings.md`.
+//! Each exception stands in `src/docs/development/automation.md` or `src/docs/reference/settings.md`.
 
 use std::collections::BTreeMap;
 

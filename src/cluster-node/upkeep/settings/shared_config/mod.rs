@@ -3,7 +3,7 @@
 //! The owner signs each version with an SSH key. The signed statements form a chain (`link`), and a machine stores that
 //! chain and the newest file (`history`). It takes another chain only from a link on that a key has signed which may
 //! log in there now, so other nodes merely carry versions. `authoring` makes a version. `follower` polls the peers,
-//! and tries each version when it is this machine's turn. `docs/guide/settings.md` has the rules for users.
+//! and tries each version when it is this machine's turn. `docs/reference/settings.md` has the rules for users.
 
 pub mod authoring;
 pub mod follower;
