@@ -6,7 +6,7 @@ use base::{Time, UnixTime};
 use clusteros_init::cluster::k3s::condition::Condition;
 use clusteros_init::cluster::k3s::removal::quorum::{self, EtcdMember};
 use clusteros_init::cluster::k3s::renewal::certificates::{Certificate, Certificates, Validity};
-use clusteros_init::cluster::k3s::renewal::lock::{Cluster, Lock};
+use clusteros_init::cluster::k3s::renewal::legacy_lock::{Cluster, Lock};
 use clusteros_init::cluster::k3s::renewal::{Facts, Step, Surroundings};
 use clusteros_init::cluster::k3s::{Role, api};
 use clusteros_init::rng::Rng;

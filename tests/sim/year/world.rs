@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use base::UnixTime;
 use clusteros_init::cluster::alerts::view::Presence;
-use clusteros_init::cluster::k3s::renewal::lock::Lock;
+use clusteros_init::cluster::k3s::renewal::legacy_lock::Lock;
 use clusteros_init::logs::line::stamp;
 use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::upkeep::upgrade::{BootEntry, Version};

@@ -4,7 +4,7 @@
 //! Kubernetes, which is all that servers of older versions know.
 
 pub mod certificates;
-pub mod lock;
+pub mod legacy_lock;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::role::Role;
 use base::{Time, UnixTime};
 use certificates::{Certificates, DAY, Stage};
-use lock::{Cluster, Lock};
+use legacy_lock::{Cluster, Lock};
 
 /// A lock that has not changed for this long is of a server that is off, or whose k3s does not start.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1800);

@@ -2,7 +2,7 @@
 //! any of them acts.
 
 use super::certificates::{Certificate, Certificates, DAY, Validity};
-use super::lock::{Cluster, Lock};
+use super::legacy_lock::{Cluster, Lock};
 use super::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
 use crate::Role;
 use base::rng::{Rng, SplitMix64};

@@ -18,7 +18,7 @@ use k3s_policy::Role;
 use k3s_policy::certificates::Certificates;
 use k3s_policy::drain::requests;
 use k3s_policy::facts::DATA_DIR;
-use k3s_policy::renewal::lock::{self, Cluster, Lock};
+use k3s_policy::renewal::legacy_lock::{self, Cluster, Lock};
 use k3s_policy::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
 use node::state::stored::K3S_RENEWAL;
 use node::{Paths, files};
@@ -120,7 +120,7 @@ impl Surroundings for Performer<'_> {
             self.api.send(&requests::read_node(&self.api.node), deadline())?;
             return Ok(Cluster::default());
         }
-        let locks = self.api.list(&lock::read(), deadline())?;
+        let locks = self.api.list(&legacy_lock::read(), deadline())?;
         Ok(Cluster::of(locks.first(), &self.api.list(&requests::nodes(), deadline())?))
     }
 }
