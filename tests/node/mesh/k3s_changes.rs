@@ -19,11 +19,15 @@ use kit::need;
 const FIRST: &str = "1.34.2";
 
 /// It lists its starts in `/shared/starts`. A version that ends in 13 exits at once, and so does any while
-/// `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`.
+/// `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`. While `/shared/pods` exists, a static pod runs,
+/// unless the version ends in 14.
 const K3S: &str = r#"
 case $* in
 --version) echo "k3s version v$version+k3s1" ;;
 'api GET /version' | 'api GET /cacerts') cat /tmp$3 ;;
+"api GET "*/pods\?field*) [ -e /shared/pods ] && [ "${version##*.}" != 14 ] &&
+    sed 's/^{/{"items": [{"status": {"conditions": [{"type": "Ready", "status": "True"}]},/; s/$/]}/' \
+        /var/lib/rancher/k3s/agent/pod-manifests/*.json || true ;;
 server | agent)
     echo "$(hostname) $version" >>/shared/starts
     [ "${version##*.}" != 13 ] && [ ! -e /shared/broken ] || exit 1
@@ -142,6 +146,30 @@ fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
     stuck.run("initctl start k3s");
     eventually("its start is refused", || stuck.log("k3s").contains("cannot use data that 1.35.13 has run with"));
     assert_eq!(["1.34.13", "1.35.13"].map(|version| starters(&site, version).len()), [1, 1]);
+}
+
+#[test]
+fn a_k3s_that_starts_no_pod_goes_back_and_reaches_no_second_machine() {
+    need!("k3s_changes::a_k3s_that_starts_no_pod", no_machines());
+    let site = Site::new();
+    let machines = cluster(&site, ["server", "agent"]);
+    let agent = "/var/lib/rancher/k3s/agent";
+    let containerd = format!("{agent}/etc/containerd");
+    fs::write(site.shared.join("pods"), "").expect("a file");
+    for machine in &machines {
+        machine.run(&format!("mkdir -p {containerd} && echo 'sandbox = \"pause\"' >{containerd}/config.toml"));
+    }
+
+    share(&site, &machines[0], "1.34.14");
+    let first = first_to_try(&site, &machines, "1.34.14");
+    // The trial fails after eight minutes.
+    kit::wait_until("the finding", Duration::from_secs(720), || {
+        std::thread::sleep(Duration::from_secs(5));
+        first.status().contains("no new pod starts on this node")
+    });
+    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    assert_eq!(starters(&site, "1.34.14").len(), 1);
+    eventually("the probe is removed", || first.run(&format!("ls {agent}/pod-manifests")).is_empty());
 }
 
 /// Writes the list of k3s that each later boot finds in its image. The first version is the default.
