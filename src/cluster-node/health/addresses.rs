@@ -1,5 +1,5 @@
-//! Tries the addresses that an edit gives to `alerts.url` and `upgrade.channel`. No trial would notice a typo there, and
-//! the owner would learn of it only by silence.
+//! Tries the addresses that an edit gives to `alerts.url` and `upgrade.channel`. No trial would notice a typo there,
+//! and the owner would learn of it only by silence.
 
 use crate::checks;
 use cluster::alerts::post::test_text;

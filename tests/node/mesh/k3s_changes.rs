@@ -19,8 +19,8 @@ use kit::need;
 const FIRST: &str = "1.34.2";
 
 /// It lists its starts in `/shared/starts`. A version that ends in 13 exits at once, and so does any while
-/// `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`. While `/shared/pods` exists, a static pod runs,
-/// unless the version ends in 14.
+/// `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`. While `/shared/pods` exists, a static pod
+/// runs, unless the version ends in 14.
 const K3S: &str = r#"
 case $* in
 --version) echo "k3s version v$version+k3s1" ;;

@@ -6,8 +6,9 @@
 //! says what happens, and `audit` compares what the machines do and say with that.
 //!
 //! A year has weekly releases, of which a third have a [`release::Flaw`], good and wrong [edits](owner::Edit), power cuts,
-//! partitions, crashes, outages of a NAS, a dead disk, an expiring certificate, a machine that is off in each window, and
-//! each [`calendar::Defect`]. A storm is four days in which these overlap. `scenes` has short scripts on the same world.
+//! partitions, crashes, outages of a NAS, a dead disk, an expiring certificate, a machine that is off in each window,
+//! and each [`calendar::Defect`]. A storm is four days in which these overlap.
+//! `scenes` has short scripts on the same world.
 //!
 //! After each event, at most one machine may have run a change that fails within its trial, no change may have cost etcd
 //! its quorum, and exactly the keys of the newest version that has reached a machine must log in there.

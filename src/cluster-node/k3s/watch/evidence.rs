@@ -36,8 +36,8 @@ pub fn remove_probe(paths: &Paths) {
     drop(fs::remove_file(paths.resolve(Path::new(probe::MANIFEST_FILE))));
 }
 
-/// Whether a pod has started under the k3s with this `pid`. It begins one, which stays until [`crate::trial_checks::end`].
-/// `None` if k3s is off, or has named no image for it.
+/// Whether a pod has started under the k3s with this `pid`. It begins one, which stays
+/// until [`crate::trial_checks::end`]. `None` if k3s is off, or has named no image for it.
 pub fn has_new_pod(paths: &Paths, pid: Option<i32>) -> Option<base::Result<bool>> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let observer = Observer {

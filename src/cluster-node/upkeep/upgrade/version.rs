@@ -42,8 +42,8 @@ impl Version {
     pub fn age_warning(&self, now: UnixTime) -> Option<String> {
         let days = (now.secs() / 86_400).checked_sub(self.day()?).filter(|days| *days > MAX_AGE_DAYS)?;
         Some(format!(
-            "the image {self} is {days} days old: it lacks the security fixes since, unless the clock is wrong; install \
-             a newer one with 'node-agent upgrade', or from a channel with '{INSTALL_NOW}'"
+            "the image {self} is {days} days old: it lacks the security fixes since, unless the clock is wrong; \
+             install a newer one with 'node-agent upgrade', or from a channel with '{INSTALL_NOW}'"
         ))
     }
 
