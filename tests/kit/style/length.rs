@@ -31,13 +31,13 @@ const MAX_WORDS: &[(&str, usize)] = &[
     ("one-command", 350),
     ("recovery", 1400),
     ("services", 550),
-    ("settings", 2900),
+    ("settings", 1200),
     ("shutdown", 500),
-    ("status", 2200),
+    ("status", 450),
     ("supervisord", 550),
     ("theft", 800),
     ("three-pcs", 950),
-    ("upgrade", 3900),
+    ("upgrade", 1700),
     ("virtual-machines", 300),
 ];
 

@@ -80,6 +80,27 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
 
 /// Tags: long
 #[test]
+fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_back() {
+    need!("an_image_that_drops_the_owners_units", no_machines());
+    let site = Site::new();
+    let machine = site.plan(1).settings(&site.channel("3d")).units(&format!("{WEB}\nneeds = ['ssh']")).start();
+
+    // The image runs the step of `/init` that the stand-in lacks, and hides the units from that stand-in.
+    let renames = "sed -i s/unit.ssh/unit.renamed/ etc/cluster-os/units.d/*
+        applianced config units || true
+        sed -i s/unit.renamed/unit.ssh/ etc/cluster-os/units.d/*
+        mount -t tmpfs none config/units.d";
+    install_briefly(&site, &machine, "2", renames);
+    let told = rolls_back(&machine, "2", Check::NoErrorBut([].into()));
+    assert!(told.contains("units.d of the partition config is left out"), "{told}");
+
+    install_briefly(&site, &machine, "3", &format!("echo {} >etc/cluster-os/upgrade.pub", release::public_key()));
+    let told = rolls_back(&machine, "3", Check::Signature);
+    assert!(told.contains("would refuse the channel's next release"), "{told}");
+}
+
+/// Tags: long
+#[test]
 fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_baseline() {
     need!("an_image_that_breaks_logins_or_services", no_machines());
     let site = Site::new();

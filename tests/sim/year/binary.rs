@@ -180,6 +180,7 @@ impl World {
             has_run: true,
             service: if self.is_k3s_up(at) { Service::Up } else { Service::Starting },
             starts: if self.is_k3s_crashing(at) { (self.uptime(at) / RUN_SECS) as u32 } else { 0 },
+            keeps_restarting: self.is_k3s_crashing(at),
             is_confirmed: true,
             must_restart: system.must_restart.is_some(),
             must_uncordon: system.must_uncordon,
@@ -193,7 +194,8 @@ impl World {
             self.log(NAMES[at], format!("k3s-binary: {action:?}").split('(').next().unwrap_or_default());
         }
 
-        let results = self.run_checks(at, None);
+        let trial = self.machines[at].system().binary.keeper.trial().filter(|_| action == Action::RepeatChecks);
+        let results = self.run_checks(at, trial.map(|trial| &trial.before));
         let (disk, system) = self.machines[at].running();
         let store = &mut disk.k3s;
         let keeper = &mut system.binary.keeper;

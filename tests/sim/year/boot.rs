@@ -6,13 +6,13 @@ use base::UnixTime;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::Renewal;
+use clusteros_init::upkeep::judge::Judge;
 use clusteros_init::upkeep::lease::Register;
 use clusteros_init::upkeep::settings::change::State;
 use clusteros_init::upkeep::settings::shared_config::follower::Follower;
 use clusteros_init::upkeep::settings::shared_config::history::History;
 use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::upkeep::upgrade::participant::Participant;
-use clusteros_init::upkeep::upgrade::pod_evidence::Streak;
 use clusteros_init::upkeep::upgrade::soak::Faults;
 use clusteros_init::upkeep::upgrade::trial::{Boot, BootFacts, DEFAULT_TRIAL_TIMEOUT, Health, TrialAction};
 use clusteros_init::upkeep::upgrade::{BootEntry, UpgradeStatus, Version};
@@ -44,8 +44,7 @@ impl World {
         self.audit_boot(at, &version, is_trial);
         self.machines[at].image = Some(version.clone());
 
-        if let Some((flaw @ (Flaw::Panic | Flaw::Reset), _)) = flaw {
-            self.machines[at].disk.has_panic_log = flaw == Flaw::Panic;
+        if let Some((Flaw::Panic, _)) = flaw {
             return self.after(at, Timer::Boot, 30..120);
         }
         self.start_system(at, version);
@@ -67,11 +66,10 @@ impl World {
             Boot::Uncounted => unreachable!("the disk can be written"),
         };
 
-        let has_panicked = std::mem::take(&mut disk.has_panic_log);
-        if let (UpgradeStatus::RolledBack(..), Some(soak), Some(baseline)) = (&status, &mut disk.soak, &disk.baseline)
+        if let (UpgradeStatus::RolledBack(..), Some(soak)) = (&status, &mut disk.soak)
             && soak.version > version
         {
-            soak.rolled_back(UnixTime::from_secs(self.now), baseline, has_panicked);
+            soak.rolled_back(UnixTime::from_secs(self.now));
         }
 
         disk.history = History::parse(&serde_json::to_vec(&disk.history).expect("JSON")).expect("a valid history");
@@ -95,7 +93,7 @@ impl World {
             members: std::array::from_fn(|other| if other == at { Presence::Alive } else { Presence::Lost }),
         });
 
-        self.bar_if_blamed(at);
+        self.bar_if_final(at);
         self.after(at, Timer::Soak, 30..31);
         self.after(at, Timer::Binary, 1..5);
         self.after(at, Timer::AgentStart, 1..5);
@@ -124,7 +122,7 @@ impl World {
             rollout: None,
             participant: Participant::new(machine.disk.runs.clone()),
             install: None,
-            streak: Streak::default(),
+            evidence: Judge::until(Time::MAX),
             is_first: false,
             renewal: Renewal::default(),
         });
@@ -139,7 +137,8 @@ impl World {
     }
 
     pub fn poll_trial(&mut self, at: usize) {
-        let checks = self.run_checks(at, None);
+        let expected = self.machines[at].system().trial.as_ref().map(|trial| trial.checks());
+        let checks = self.run_checks(at, expected.as_ref());
         let health = Health { checks, kubernetes: Some(self.observe_pods(at)) };
         let Machine { disk, system: Some(system), .. } = &mut self.machines[at] else { return };
         let Some(trial) = &mut system.trial else { return };

@@ -1,11 +1,9 @@
 //! A machine in its turn: it answers the coordinator, installs the image, drains itself and reboots.
 
-use std::time::Duration;
-
-use base::UnixTime;
+use base::{Time, UnixTime};
 use clusteros_init::upkeep::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
 use clusteros_init::upkeep::upgrade::participant::{ImageFacts, Reaction, coordinator};
-use clusteros_init::upkeep::upgrade::pod_evidence::{Expectation, STEADY_TIME};
+use clusteros_init::upkeep::upgrade::pod_evidence::Expectation;
 use clusteros_init::upkeep::upgrade::rollout::{Phase, RemoteAction, Report, Request};
 use clusteros_init::upkeep::upgrade::soak::Soak;
 use clusteros_init::upkeep::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
@@ -73,7 +71,7 @@ impl World {
     pub fn gather_evidence(&mut self, at: usize) {
         let Some(verdict) = self.unproven(at).map(|it| it.assess(Some(&self.observe_pods(at)))) else { return };
         let (disk, _, agent) = self.machines[at].parts();
-        if agent.streak.extend(Duration::from_secs(self.now), &verdict, STEADY_TIME) {
+        if verdict.proves(&mut agent.evidence, Time::from_secs(self.now)) {
             disk.baseline.as_mut().expect("a baseline").kubernetes = None;
         }
     }
@@ -98,6 +96,9 @@ impl World {
             }
             return self.refuse(at, "the download has failed");
         }
+        if self.shows(at, Flaw::OtherKey) {
+            return self.refuse(at, "its signature is not of this system's key");
+        }
         let server_program = self.machines[at].is_server.then(|| "k3s".to_owned());
         let kubernetes = Expectation::of(&self.observe_pods(at), Some("pause".to_owned()), server_program);
         self.log(NAMES[at], format_args!("has installed {version}; expects pods: {}", kubernetes.is_some()));
@@ -105,7 +106,7 @@ impl World {
         let checks = self.run_checks(at, None).passed();
         let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), checks, 1) };
         let (disk, system, agent) = self.machines[at].parts();
-        disk.soak = Some(Soak::installed(version.clone(), disk.soak.as_ref()));
+        disk.soak = (!self.is_attended).then(|| Soak::installed(version.clone(), disk.soak.as_ref()));
         disk.fallback = None;
         let before = disk.entries.clone();
         disk.entries.retain(|entry| is_retained(&before, &system.version, &entry.version));
@@ -125,7 +126,8 @@ impl World {
             return self.refuse(at, "the drain has failed");
         }
         let lacks_baseline = !had_pods && self.role(at).is_some();
-        if let Some(cause) = self.machines[at].disk.ledger.objection(lacks_baseline, self.is_needed_by_etcd(at)) {
+        let objection = self.machines[at].disk.ledger.objection(lacks_baseline, self.is_needed_by_etcd(at));
+        if let Some(cause) = objection.filter(|_| !self.is_attended) {
             return self.refuse(at, cause);
         }
 

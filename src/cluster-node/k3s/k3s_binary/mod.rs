@@ -6,7 +6,6 @@ mod listed;
 mod sharing;
 mod store;
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
 use std::net::Ipv4Addr;
@@ -19,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::drain::own::{drain_for_upgrade, uncordon};
 use crate::installation::program;
+use crate::trial_checks::{self, RunChecks};
 use crate::{container_problem, lease};
 use base::Context;
 use base::logging::reason;
@@ -40,7 +40,6 @@ use node::state::stored::K3S_TRIAL;
 use node::supervisor::ActiveState;
 use node::{Failure, Paths, supervisor};
 use store::Store;
-use upkeep::checks::{Check, Results};
 use upkeep::k3s_binary::supply::{Demand, Supply};
 use upkeep::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch};
 use upkeep::lease::{Reason, Urgency};
@@ -59,9 +58,6 @@ const CHOICE_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration
 /// What the unit works on, and how far it is.
 const REPORT: JsonFile<(Request, Switch)> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/appliance/k3s-switch.json")));
-
-/// Runs all checks of a trial, or only the given ones.
-pub type RunChecks = fn(&Paths, Option<&BTreeSet<Check>>) -> Results;
 
 /// What a node.yaml asks for.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -282,6 +278,7 @@ impl Host<'_> {
 
     fn facts(&self, document: Option<&Document>) -> Facts {
         let units = supervisor::units();
+        let unit = units.iter().find(|unit| unit.name == "k3s");
         Facts {
             elapsed: self.elapsed(),
             stored: self.store.list(),
@@ -294,7 +291,8 @@ impl Host<'_> {
                 Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound) => Service::Down,
                 _ => Service::Starting,
             },
-            starts: units.iter().find(|unit| unit.name == "k3s").map_or(0, |unit| unit.restarts),
+            starts: unit.map_or(0, |unit| unit.restarts),
+            keeps_restarting: unit.and_then(|it| findings::unit::finding(it, node::clock::clocks().unix())).is_some(),
             is_confirmed: is_confirmed(self.paths, self.request),
             must_restart: self.path(MUST_RESTART).exists(),
             must_uncordon: self.path(MUST_UNCORDON).exists(),
@@ -346,11 +344,12 @@ impl Host<'_> {
                 Ok(())
             }
             Action::ReleaseLease => {
+                trial_checks::end(self.paths);
                 lease::release(self.paths, Reason::K3sBinary);
                 Ok(())
             }
             Action::NoteChecks => {
-                keeper.noted(&(self.run_checks)(self.paths, None));
+                keeper.noted(&trial_checks::before_restart(self.paths, self.run_checks));
                 Ok(())
             }
             Action::RepeatChecks => {

@@ -1,23 +1,15 @@
-//! The trial of a new k3s: what is stored of it, and when it has passed or failed.
+//! The trial of a new k3s: what is stored of it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::Check;
+use crate::checks::{Check, known_checks};
 use config::k3s_binary::Checksum;
-
-/// How long one process of the new k3s must pass all checks. A Node stays Ready for 50 s after its last report.
-const STEADY_PERIOD: Duration = Duration::from_secs(60);
-/// A k3s that has kept restarting, or has been down, for this long has failed.
-const CRASHING_PERIOD: Duration = Duration::from_secs(60);
-/// Fewer restarts are no failure: a server exits when it loses an election.
-const MIN_RESTARTS: u32 = 3;
-const TIMEOUT: Duration = Duration::from_secs(480);
 
 /// A trial that runs or has failed. It is on the disk before the new binary is selected.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(from = "Stored", into = "Stored")]
 pub struct Trial {
     /// The new binary.
     pub binary: Checksum,
@@ -43,61 +35,40 @@ pub enum Phase {
     Withdrawn(String),
 }
 
-/// What this process has seen of the new k3s. After a power cut it begins anew. Times count from the
-/// start of the unit.
-pub(super) struct Observation {
-    began: Duration,
-    /// The unit's count of starts at the last look.
-    starts: u32,
-    /// When the first restart was seen, and the count before it.
-    first_restart: Option<(Duration, u32)>,
-    down_since: Option<Duration>,
-    good_since: Option<Duration>,
-    /// What the last checks have missed.
-    regression: Option<String>,
+/// After a rollback of the image, 0.3.0 reads this file. It would refuse a later check in `before`.
+#[derive(Deserialize, Serialize)]
+struct Stored {
+    binary: Checksum,
+    previous: Option<Checksum>,
+    before: BTreeSet<Check>,
+    #[serde(default, deserialize_with = "known_checks")]
+    later_checks: BTreeSet<Check>,
+    phase: Phase,
 }
 
-impl Observation {
-    pub fn new(elapsed: Duration, starts: u32) -> Observation {
-        Observation {
-            began: elapsed,
-            starts,
-            first_restart: None,
-            down_since: None,
-            good_since: None,
-            regression: None,
-        }
+impl From<Trial> for Stored {
+    fn from(Trial { binary, previous, before, phase }: Trial) -> Stored {
+        let (before, later_checks) = before.into_iter().partition(Check::is_in_all_releases);
+        Stored { binary, previous, before, later_checks, phase }
     }
+}
 
-    /// Takes the state of the unit `k3s`. Returns the cause if the trial has failed.
-    pub fn failure(&mut self, elapsed: Duration, starts: u32, is_down: bool) -> Option<String> {
-        if starts != self.starts {
-            let (since, count) = *self.first_restart.get_or_insert((elapsed, self.starts));
-            self.starts = starts;
-            self.good_since = None;
-            if elapsed >= since + CRASHING_PERIOD && starts.saturating_sub(count) > MIN_RESTARTS {
-                return Some("it keeps restarting".to_owned());
-            }
-        }
-
-        self.down_since = is_down.then(|| self.down_since.unwrap_or(elapsed));
-        if self.down_since.is_some_and(|since| elapsed >= since + CRASHING_PERIOD) {
-            return Some("it does not start".to_owned());
-        }
-
-        let cause = self.regression.as_deref().unwrap_or("it is not ready");
-        self.is_over(elapsed).then(|| format!("after {} s, {cause}", TIMEOUT.as_secs()))
+impl From<Stored> for Trial {
+    fn from(Stored { binary, previous, before, later_checks, phase }: Stored) -> Trial {
+        Trial { binary, previous, before: &before | &later_checks, phase }
     }
+}
 
-    /// Whether the time of the trial is over.
-    pub fn is_over(&self, elapsed: Duration) -> bool {
-        elapsed >= self.began + TIMEOUT
-    }
+#[cfg(test)]
+mod tests {
+    use super::{Check, Checksum, Phase, Trial};
 
-    /// Takes the result of the checks. Returns whether the trial has passed.
-    pub fn has_passed(&mut self, elapsed: Duration, regression: Option<String>) -> bool {
-        self.good_since = regression.is_none().then(|| self.good_since.unwrap_or(elapsed));
-        self.regression = regression.or(self.regression.take());
-        self.good_since.is_some_and(|since| elapsed >= since + STEADY_PERIOD)
+    #[test]
+    fn a_later_check_is_stored_where_older_releases_ignore_it() {
+        let before = [Check::Peer, Check::NoErrorBut([].into())].into();
+        let trial = Trial { binary: Checksum([1; 32]), previous: None, before, phase: Phase::Running };
+        let json = serde_json::to_value(&trial).unwrap();
+        assert_eq!(json["before"], serde_json::json!(["peer"]));
+        assert_eq!(serde_json::from_value::<Trial>(json).unwrap(), trial);
     }
 }

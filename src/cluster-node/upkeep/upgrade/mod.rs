@@ -15,6 +15,7 @@ pub mod image_findings;
 pub mod initramfs;
 pub mod kernel_arguments;
 pub mod ledger;
+mod legacy_blame;
 pub mod legacy_grub;
 pub mod manifest;
 pub mod participant;
@@ -37,7 +38,7 @@ mod version;
 pub mod window;
 
 pub use architecture::Architecture;
-pub use boot_assessment::Baseline;
+pub use boot_assessment::{Baseline, Signatures};
 pub use boot_entry::BootEntry;
 pub use manifest::Manifest;
 pub use signers::TrustedKeys;
