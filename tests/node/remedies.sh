@@ -11,6 +11,7 @@
 #   - free, repair or replace a disk (storage, disk_full, smart, warm_disk, stored_file)
 #   - correct a URL, a clock or a port list, or load a module (alerts, clock, firewall)
 #   - read a log, or upgrade a node (unit, job, crash, membership)
+#   - choose a side, after two nodes have expelled each other (membership)
 # The commands for a firewall of the host are typed in mesh/advice.rs.
 set -uo pipefail
 umask 022
@@ -170,6 +171,39 @@ copied_disk() {
         finds "$copy" 'has expelled this node' && unit "$copy" stop gossip && connects
 }
 
+# The node has stayed on since its removal.
+forget_and_invite() { rm -r "$scratch/$1/var/lib/cluster-os" && invite "$1"; }
+removed_node() {
+    on "$seed" node-agent remove "$pc" && cures "$pc" 'has expelled this node' forget_and_invite "$pc" && connects
+}
+
+# The other member is off, so the node cannot fetch what it has lost.
+damaged_membership() {
+    unit "$seed" stop node-agent && unit "$pc" stop node-agent || return
+    truncate -s 20 "$scratch/$pc/var/lib/cluster-os/membership.json" && unit "$pc" start node-agent &&
+        cures "$pc" 'membership.json was damaged' unit "$seed" start node-agent && connects
+}
+
+drop_advertised_address() { sed -i '/^  advertise:/d' "$(settings_of "$pc")"; }
+wrong_address() {
+    sed -i "s/^discovery:/&\n  advertise: 192.168.1.$first_number/" "$(settings_of "$pc")" && restart_node "$pc" &&
+        cures "$pc" 'this node announces .* which is the address of' drop_advertised_address && connects
+}
+
+# The owner fills the placeholder in.
+unknown_seeds() {
+    local lost=${supervisor}lost
+    new_host "$lost" 3 && invite "$lost" && sed -i 's/^  - 192.168.1.[0-9]*/  - 192.168.1.250/' "$(settings_of "$lost")" &&
+        restart_node "$lost" && finds "$lost" "^alone .*'node-agent join ADDRESS'" || return
+    on "$lost" node-agent join "192.168.1.$first_number" && within 120 lacks "$lost" '^alone ' &&
+        within 120 has_nodes "$seed" 3 || because "it stays alone: $(status "$lost")" || return
+
+    # A guest with a tunnel to that node needs a new file once the node is gone.
+    on "$seed" node-agent guest add laptop --via "$lost" --public-key "$(wg genkey | wg pubkey)" >/dev/null &&
+        on "$seed" node-agent remove "$lost" && unit "$lost" stop gossip &&
+        cures "$seed" 'review the guest laptop' && on "$seed" node-agent guest remove laptop && connects
+}
+
 names_no_initctl() {
     local log
     log=$(on "$pc" journalctl --unit 'clusteros-*') && [[ $log == *'node-agent: '* ]] && ! grep initctl <<<"$log"
@@ -186,6 +220,7 @@ first_number=10
 for supervisor in init systemd; do
     seed=${supervisor}seed pc=${supervisor}pc first_number=$((first_number + 10))
     steps=(stopped_gossip stopped_interface stopped_agent second_agent foreign_interface all_settings copied_disk)
+    steps+=(damaged_membership wrong_address unknown_seeds removed_node)
     if is_systemd; then
         steps+=(broken_settings restart_keeps_the_interface leave names_no_initctl)
     else

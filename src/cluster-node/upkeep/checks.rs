@@ -125,6 +125,19 @@ impl Results {
         }
     }
 
+    /// Adds a failure for each unit that has worked `before`, and is not among the `units` any more.
+    pub fn add_vanished(&mut self, before: &BTreeSet<Check>, units: &[UnitStatus]) {
+        for check in before {
+            if let Check::Unit(name) = check
+                && units.iter().all(|unit| unit.name != *name)
+            {
+                let text = format!("the unit {name} has vanished");
+                let remedy = "to retire a unit, first give it 'enabled = false' in one release";
+                self.0.entry(check.clone()).or_insert(Err(Finding::warning(Kind::Unit, name, text, remedy)));
+            }
+        }
+    }
+
     /// The checks that have passed.
     pub fn passed(&self) -> BTreeSet<Check> {
         self.0.iter().filter(|(_, result)| result.is_ok()).map(|(check, _)| check.clone()).collect()
@@ -214,14 +227,20 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_whose_condition_has_vanished_is_a_regression_and_a_stopped_one_is_none() {
-        let results = |state| {
-            let unit = |name: &str| UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() };
-            Results::of_units(&["watchdog", "k3s"].map(unit), &Findings::default())
+    fn a_unit_that_has_vanished_or_is_skipped_is_a_regression_and_a_stopped_one_is_none() {
+        let units = |state| {
+            ["watchdog", "k3s"].map(|name| UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() })
         };
-        let before = results(UnitState::Up).passed();
-        let failed = |state| Vec::from_iter(results(state).regressions(&before).map(|(check, _)| check.clone()));
-        assert_eq!(failed(UnitState::Skipped), [Check::Unit("watchdog".to_owned())]);
-        assert_eq!(failed(UnitState::Off), []);
+        let before = Results::of_units(&units(UnitState::Up), &Findings::default()).passed();
+        let failed = |units: &[UnitStatus]| {
+            let mut results = Results::of_units(units, &Findings::default());
+            results.add_vanished(&before, units);
+            Vec::from_iter(results.regressions(&before).map(|(check, _)| check.clone()))
+        };
+
+        let watchdog = [Check::Unit("watchdog".to_owned())];
+        assert_eq!(failed(&units(UnitState::Skipped)), watchdog);
+        assert_eq!(failed(&units(UnitState::Up)[1..]), watchdog);
+        assert_eq!(failed(&units(UnitState::Off)), []);
     }
 }

@@ -97,6 +97,10 @@ fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_
     install_briefly(&site, &machine, "3", &format!("echo {} >etc/cluster-os/upgrade.pub", release::public_key()));
     let told = rolls_back(&machine, "3", Check::Signature);
     assert!(told.contains("would refuse the channel's next release"), "{told}");
+
+    install_briefly(&site, &machine, "4", "mount -t tmpfs none config/units.d");
+    let told = rolls_back(&machine, "4", Check::Unit("web".to_owned()));
+    assert!(told.contains("the unit web has vanished"), "{told}");
 }
 
 /// Tags: long

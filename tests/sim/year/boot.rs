@@ -144,7 +144,7 @@ impl World {
         let Some(trial) = &mut system.trial else { return };
         for action in trial.poll(Duration::from_secs(self.now - system.booted), &health) {
             match action {
-                TrialAction::StoreBaseline(baseline) => disk.baseline = Some(baseline),
+                TrialAction::StoreBaseline(baseline) => disk.baseline = Some(*baseline),
                 TrialAction::MarkGood => {
                     let own = disk.entries.iter_mut().find(|entry| entry.version == system.version);
                     own.expect("its entry").tries_left = None;

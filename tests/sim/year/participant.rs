@@ -10,6 +10,7 @@ use clusteros_init::upkeep::upgrade::{Baseline, BootEntry, UpgradeStatus, Versio
 
 use crate::audit::Cause;
 use crate::machine::{NAMES, index};
+use crate::release::Flaw;
 use crate::world::{Timer, World};
 
 impl World {

@@ -295,7 +295,8 @@ impl Serf {
                 format!("serf: {}{forced}: {}", kind.log_name(), member.name)
             }
         };
-        self.log(Level::Info, text);
+        // A node changes its tags often.
+        self.log(if kind == MemberEventKind::Update { Level::Debug } else { Level::Info }, text);
 
         if let Some(snapshot) = &mut self.snapshot {
             match (kind, member.socket()) {

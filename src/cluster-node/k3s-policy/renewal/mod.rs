@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::role::Role;
 use base::{Time, UnixTime};
 use certificates::{Certificates, DAY, Stage};
+/// Its name in 0.1.0.
+pub use legacy_lock as lock;
 use legacy_lock::{Cluster, Lock};
 
 /// A lock that has not changed for this long is of a server that is off, or whose k3s does not start.

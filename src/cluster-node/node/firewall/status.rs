@@ -52,7 +52,7 @@ impl Status {
         let status = Status::recorded(paths)?;
         let count = || Nftables::open()?.rule_count(Family::Inet);
         if status.mesh == Mesh::Closed && count().is_ok_and(|count| count < status.rules) {
-            let cause = "another program has deleted rules; is 'node-agent start' running?".to_owned();
+            let cause = "another program has deleted rules; run 'initctl restart node-agent'".to_owned();
             return Some(Status { mesh: Mesh::Open, ports_closed: false, cause: Some(cause), ..status });
         }
         Some(status)

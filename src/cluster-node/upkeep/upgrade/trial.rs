@@ -59,7 +59,7 @@ pub struct Health {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrialAction {
     /// Stores the baseline with its latest problem, so that the old image can report that even after a crash.
-    StoreBaseline(Baseline),
+    StoreBaseline(Box<Baseline>),
     /// Marks the image good, and ends the trial.
     MarkGood,
     /// Reboots because of this problem, and ends the trial.
@@ -116,6 +116,11 @@ impl Trial {
         self.baseline.kubernetes.as_ref().filter(|_| self.runs_k3s)
     }
 
+    /// The checks that were seen to pass before the upgrade.
+    pub fn passed_before(&self) -> &BTreeSet<Check> {
+        &self.baseline.checks
+    }
+
     /// What [`Check::Signature`] verifies.
     pub fn signatures(&self) -> Option<&Signatures> {
         self.baseline.signatures.as_ref()
@@ -145,7 +150,7 @@ impl Trial {
         let before = self.baseline.clone();
         let must_stay = self.awaits_spare(elapsed, health.kubernetes.as_ref());
         let end = self.judge(elapsed, health).filter(|end| !(must_stay && matches!(end, TrialAction::Reboot(_))));
-        let store = (self.baseline != before).then(|| TrialAction::StoreBaseline(self.baseline.clone()));
+        let store = (self.baseline != before).then(|| TrialAction::StoreBaseline(Box::new(self.baseline.clone())));
         store.into_iter().chain(end).collect()
     }
 
@@ -304,7 +309,7 @@ pub(super) mod tests {
         for second in 0..seconds {
             for action in trial.poll(Duration::from_secs(second), &health(second)) {
                 match action {
-                    StoreBaseline(baseline) => *stored = baseline,
+                    StoreBaseline(baseline) => *stored = *baseline,
                     end => return Some((second, end)),
                 }
             }

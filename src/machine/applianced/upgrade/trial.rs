@@ -16,7 +16,7 @@ use base::logging::reason;
 use k3s::evidence::{self, Observer};
 use node::machine::appliance_status;
 use node::machine::image::RunningImage;
-use node::supervisor::reboot;
+use node::supervisor::{self, reboot};
 use node::{Failure, Paths};
 use upkeep::checks::Check;
 use upkeep::upgrade::esp::EspFacts;
@@ -166,6 +166,7 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
         let elapsed = began.elapsed();
         let kubernetes = observer.as_ref().and_then(Observer::observe);
         let mut checks = ::health::checks::run(paths, Some(&due));
+        checks.add_vanished(trial.passed_before(), &supervisor::units());
         if let Some(signatures) = trial.signatures().filter(|_| due.contains(&Check::Signature)) {
             let product = RunningImage::read(paths).map(|image| image.product).unwrap_or_default();
             checks.0.insert(Check::Signature, signatures.check(&product, signature::trusted_keys(paths)));
