@@ -49,7 +49,7 @@ network:
 #alerts:
 #  url: https://YOUR-SERVER/YOUR-TOPIC
 
-# Nightly backups. Keep a copy of these lines outside of the house:
+# Nightly backups. Keep a copy of these lines off site:
 #backup:
 #  to: s3:https://YOUR-SERVER/YOUR-BUCKET
 #  password: 'YOUR PASSWORD'
