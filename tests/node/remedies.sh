@@ -96,7 +96,9 @@ begin() {
         restart_node "$seed" && within 60 on "$seed" node-agent status --check
 }
 
-renew_invitation() { has_one_problem && invite "$pc" && { is_systemd || unit "$pc" restart node-agent; }; }
+renew_invitation() {
+    has_one_problem && invite "$pc" && { is_systemd || { key_in_a_variable "$pc" && unit "$pc" restart node-agent; }; }
+}
 outdated_key() {
     invite "$pc" && on "$seed" node-agent keys rotate && restart_node "$pc" &&
         cures "$pc" 'key is superseded' renew_invitation && connects
@@ -124,7 +126,8 @@ foreign_interface() {
 
 correct_settings() { sed -i '/^mistake/d' "$(settings_of "$pc")"; }
 broken_settings() {
-    echo 'mistake: [' >>"$(settings_of "$pc")" && cures "$pc" '^wrong .*unable to use' correct_settings && connects
+    echo 'mistake: [' >>"$(settings_of "$pc")" && ! restart_node "$pc" &&
+        within 20 on "$pc" systemctl is-active clusteros-gossip && cures "$pc" 'unable to use' correct_settings && connects
 }
 
 all_settings() {
@@ -134,14 +137,15 @@ all_settings() {
         sed -i 's/^discovery:/&\n  node_name: renamed/; s/listen_port: .*/listen_port: 51821\n  interface: mesh0/' "$file" || return
     restart_node "$pc" && within 60 says "$seed" '^renamed .*:51821 .* connected$' || because "$(status "$pc"; status "$seed")" || return
     on "$pc" ip link show mesh0 && ! on "$pc" ip link show wg0 || because "the interface keeps its name" || return
+    on "$seed" node-agent nodes || because "the former name is still listed" || return
     cp "$scratch/settings" "$file" && restart_node "$pc" && connects
 }
 
 waiting_settings() {
     local file
     file=$(settings_of "$pc")
-    cp "$file" "$scratch/settings" && sed -i 's/^discovery:/&\n  node_name: renamed/' "$file" &&
-        unit "$pc" restart node-agent && cures "$pc" 'not in force yet: name' && finds "$pc" '^node +renamed' &&
+    cp "$file" "$scratch/settings" && sed -i 's/^discovery:/&\n  node_name: renamed\n  bind_addr: 192.168.1.'$((first_number + 1))/ "$file" &&
+        unit "$pc" restart node-agent && cures "$pc" 'not in force yet: name, bind address' && finds "$pc" '^node +renamed' &&
         cp "$scratch/settings" "$file" && restart_node "$pc" && connects
 }
 
@@ -150,6 +154,26 @@ restart_keeps_the_interface() {
     before=$(on "$pc" ip -o link show wg0) && restart_node "$pc" || return
     [ "$(on "$pc" ip -o link show wg0)" = "$before" ] || because "wg0 was made anew" || return
     connects
+}
+
+has_no_ipv6() { [ -z "$(on "$pc" ip -6 address show wg0 scope global 2>&1)" ]; }
+has_no_route() { [ -z "$(on "$pc" ip route show "$1")" ]; }
+other_addresses() {
+    local file
+    file=$(settings_of "$pc")
+    cp "$file" "$scratch/settings" && sed -i 's/^networking:/&\n  ipv6: false/' "$file" && restart_node "$pc" || return
+    within 30 has_no_ipv6 || because "wg0 keeps its IPv6 address" || return
+
+    # This subnet would cut the host off from its router's other networks.
+    sed -i 's|subnet: .*|subnet: 192.168.0.0/16|' "$file" && restart_node "$pc" --no-block && finds "$pc" overlap || return
+    within 30 has_no_route 192.168.0.0/16 || because "the mesh has taken the host's network" || return
+    cp "$scratch/settings" "$file" && restart_node "$pc" && connects
+}
+
+restart_without_an_address() {
+    on "$pc" ip address flush eth0 && on "$pc" timeout 60 systemctl restart clusteros-node || because "it hangs" || return
+    on "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 && on "$pc" ip route add default via 192.168.1.1 &&
+        connects
 }
 
 is_gossip_inactive() { [ "$(on "$pc" systemctl is-active clusteros-gossip)" = inactive ]; }
@@ -204,6 +228,11 @@ unknown_seeds() {
         cures "$seed" 'review the guest laptop' && on "$seed" node-agent guest remove laptop && connects
 }
 
+# `docker exec` gives a command the variables of the container, which would undo a new key in node.yaml.
+key_in_a_variable() {
+    [[ $(on "$1" CLUSTER_AUTH_KEY=key node-agent status) == *'create its container anew with that CLUSTER_AUTH_KEY'* ]]
+}
+
 names_no_initctl() {
     local log
     log=$(on "$pc" journalctl --unit 'clusteros-*') && [[ $log == *'node-agent: '* ]] && ! grep initctl <<<"$log"
@@ -222,7 +251,7 @@ for supervisor in init systemd; do
     steps=(stopped_gossip stopped_interface stopped_agent second_agent foreign_interface all_settings copied_disk)
     steps+=(damaged_membership wrong_address unknown_seeds removed_node)
     if is_systemd; then
-        steps+=(broken_settings restart_keeps_the_interface leave names_no_initctl)
+        steps+=(other_addresses restart_without_an_address broken_settings restart_keeps_the_interface leave names_no_initctl)
     else
         steps+=(waiting_settings)
     fi

@@ -3,11 +3,13 @@
 
 use crate::checks;
 use cluster::alerts::post::test_text;
-use config::NodeYaml;
+use config::{Config, NodeYaml};
 use findings::{Finding, Kind, Severity};
 use node::machine::appliance_status;
 use node::report::Document;
 use node::{Failure, Paths, http, print_text};
+
+const KEY_PREFIX: &str = "new-url/";
 
 /// What the try of an edit's addresses has found. Pass it to [`Tried::publish`] once the edit is made.
 pub struct Tried {
@@ -39,7 +41,18 @@ fn post(paths: &Paths, url: &str) -> Option<Finding> {
     let cause = http::notify(paths, url, Some(&test_text(own.as_deref().unwrap_or("node-agent")))).cause()?;
     let message =
         format!("a test post to the new alerts.url has failed: {cause}; 'node-agent alerts test' tries again");
-    Some(Finding::from_message(Severity::Warning, Kind::Alerts, "new-url", message))
+    Some(Finding::from_message(Severity::Warning, Kind::Alerts, key(url), message))
+}
+
+/// The key has too few bits of a digest to tell anything of the URL, which is a secret.
+fn key(url: &str) -> String {
+    format!("{KEY_PREFIX}{:04x}", base::text::hash(url.bytes()) & 0xffff)
+}
+
+/// Whether this is the finding about a URL that has been replaced since, as by an edit on another machine.
+pub(crate) fn is_outdated(finding: &Finding, config: Option<&Config>) -> bool {
+    let url = config.and_then(|config| config.alerts().url);
+    finding.key.starts_with(KEY_PREFIX) && url.is_none_or(|url| finding.key != key(&url))
 }
 
 impl Tried {

@@ -1,5 +1,6 @@
 //! Reads the findings that only a machine has.
 
+use crate::addresses;
 use config::Config;
 use findings::{Finding, Kind};
 use node::machine::image::RunningImage;
@@ -8,7 +9,7 @@ use node::state::membership_file;
 use node::{Paths, clock};
 
 /// What the boot and the machine's own units have put into the status document.
-pub(crate) fn published(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+pub(crate) fn published(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let status = appliance_status::read(paths).unwrap_or_default();
     let moved = status.disks.filter(|disks| disks.boot != disks.node).map(|disks| {
         let first = if paths.resolve(&disks.boot).exists() { "take the stick out, and " } else { "" };
@@ -19,7 +20,7 @@ pub(crate) fn published(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 
     // The finding about the data partition already has the reason for running from memory.
     let others = status.problems.into_iter().filter(|finding| status.in_memory != Some(finding.to_string()));
-    moved.into_iter().chain(others).collect()
+    moved.into_iter().chain(others).filter(|finding| !addresses::is_outdated(finding, config)).collect()
 }
 
 pub(crate) fn shared_config(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {

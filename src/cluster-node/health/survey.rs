@@ -130,14 +130,14 @@ impl Survey {
     }
 
     /// The line of `node-agent status --check`. Fails if the list has an error.
-    pub fn check(&self) -> Result<String, Failure> {
+    pub fn check(&self, paths: &Paths) -> Result<String, Failure> {
         let with_warnings = |line: String| {
             let further = self.findings.warnings().map(Finding::to_string).filter(|message| !line.contains(message));
             printable(&further.fold(line.clone(), |line, message| format!("{line}; warning: {message}")))
         };
         let Some(problem) = self.findings.problem() else {
             let document = self.report.as_ref().map_err(Failure::clone)?;
-            return Ok(with_warnings(node::health::summary(document, clock::uptime())));
+            return Ok(with_warnings(paths.advice(&node::health::summary(document, clock::uptime()))));
         };
 
         let code = match self.findings.errors().next().map(|error| &error.kind) {
@@ -173,7 +173,8 @@ mod tests {
     fn every_finding_reaches_the_check_of_a_node_that_is_not_up() {
         let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-health-{}", std::process::id())));
         let add = |finding| appliance_status::update(&paths, |status| status.problems.push(finding)).unwrap();
-        let check = || Survey::take(&Host::with_config(&paths, Config::default()), Depth::Check).check().unwrap_err();
+        let check =
+            || Survey::take(&Host::with_config(&paths, Config::default()), Depth::Check).check(&paths).unwrap_err();
 
         add(Finding::warning(Kind::Clock, "late", "late", ""));
         let text = check().text;

@@ -84,7 +84,7 @@ impl Credential {
     pub const fn remedy(self) -> &'static str {
         match self {
             Credential::Token => {
-                "change it with k3s.token_file and 'k3s token rotate', in the order of \"Change the token\" in theft.md"
+                "change it with k3s.token_file and 'k3s token rotate', in the order of \"Change the token\" in credentials.md"
             }
             Credential::ClientCertificates | Credential::AdminKubeconfig => {
                 "Kubernetes revokes no certificate, so keep port 6443 closed or replace the CA"

@@ -42,7 +42,7 @@ impl Leaks {
     pub fn findings(&self, token: &Token) -> Vec<Finding> {
         let finding = |Leak { name, .. }: &Leak| {
             let text = format!("the expelled node {name} knows the token of k3s, which still works");
-            let remedy = "follow \"Change the token\" in theft.md";
+            let remedy = "follow \"Change the token\" in credentials.md";
             Finding::warning(Kind::LeakedSecret, format!("k3s-token/{name}"), text, remedy).cluster_wide()
         };
         let digest = digest(token);

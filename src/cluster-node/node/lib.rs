@@ -23,6 +23,7 @@ pub mod health;
 mod host;
 mod host_resources;
 pub mod http;
+pub mod listeners;
 pub mod lock;
 pub mod machine;
 pub mod netconf;

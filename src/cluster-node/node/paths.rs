@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use config::Platform;
-use findings::advice::{NODE_SERVICE, Supervisor};
+use findings::advice::{NODE_SERVICE, RESTART, Supervisor};
 
 /// The paths of the agent's files, all below one root.
 #[derive(Clone, Debug)]
@@ -168,7 +168,13 @@ impl Paths {
         let supervisor = self.supervisor();
         // The services of systemd get no variables, so they are configured like a machine.
         let platform = if supervisor == Supervisor::Systemd { Platform::Machine } else { self.platform() };
-        supervisor.advice(&platform.advice(text))
+        let text = match overriding_variable(text).filter(|_| platform == Platform::Container) {
+            Some(name) => {
+                text.replace(RESTART, &format!("then create its container anew with that {name} and its volume"))
+            }
+            None => platform.advice(text),
+        };
+        supervisor.advice(&text)
     }
 
     /// The ids of the last rollouts in which this node has taken part.
@@ -316,4 +322,13 @@ impl Paths {
     pub fn resolve(&self, path: &Path) -> PathBuf {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
+}
+
+/// The variable that has the setting which `advice` wants changed. It would undo an edit of node.yaml at each restart.
+/// A command in a container has the container's variables.
+fn overriding_variable(advice: &str) -> Option<&'static str> {
+    let settings = [("'node-agent invite'", "CLUSTER_AUTH_KEY"), ("NODE_ADVERTISE", "NODE_ADVERTISE")];
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let needs_restart = |words| advice.lines().any(|line| line.contains(words) && line.contains(RESTART));
+    settings.into_iter().find(|(words, name)| needs_restart(*words) && is_set(*name)).map(|(_, name)| name)
 }

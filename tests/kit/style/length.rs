@@ -15,7 +15,7 @@ const MAX_WORDS: &[(&str, usize)] = &[
     ("channel", 500),
     ("containers", 750),
     ("credentials", 900),
-    ("debian", 600),
+    ("debian", 650),
     ("etcd", 400),
     ("firewall", 750),
     ("go-back", 950),

@@ -105,12 +105,13 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
 
     faulty.run("touch /run/fixed; initctl start backup; mkdir /var/many; cd /var/many; touch $(seq 2000) 2>&-; :");
     is_shown(&site, faulty, other, "has no inodes left");
-    is_shown(&site, faulty, other, " % of its inodes");
+    faulty.finds(" % of its inodes");
     assert!(!passes_check(faulty));
 
     let recovery = site.receiver.awaits("n2: recovered after ");
     assert!(recovery.contains(": the unit web keeps restarting\n"), "{recovery}");
     assert_eq!(site.receiver.posts("recovered").len(), 1, "a muted fault has no recovery");
+    assert_eq!(site.receiver.posts("inodes").concat().matches("inodes").count(), 1, "one cause gives one line");
 }
 
 /// Tags: long

@@ -1,7 +1,7 @@
 //! The owner types `node-agent upgrade --channel --now`, as a post has named it.
 
 use clusteros_init::upkeep::lease::{Quorum, Reason, Urgency};
-use clusteros_init::upkeep::upgrade::channel::INSTALL_NOW;
+use clusteros_init::upkeep::upgrade::INSTALL_NOW;
 use clusteros_init::upkeep::upgrade::manifest::Claim;
 use clusteros_init::upkeep::upgrade::rollout::Plan;
 use clusteros_init::upkeep::upgrade::turn::Turn;
@@ -43,7 +43,9 @@ impl World {
             self.take_lease(at, Reason::Image, Urgency::Owner).expect("the lease");
 
             let now = self.unix_time();
-            let attempt = self.machines[at].disk.ledger.begin(&target.name, &version, now).clone();
+            let attempt = self.machines[at].disk.ledger.begin(&target.name, &version, now);
+            attempt.was_healthy = !excused.contains(&target.name);
+            let attempt = attempt.clone();
             self.share_with_all(at);
             let plan = match to == at {
                 true => Plan { own: Some(target), ..Plan::default() },

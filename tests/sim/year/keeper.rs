@@ -6,7 +6,6 @@ use std::time::Duration;
 use clusteros_init::upkeep::lease::{Reason, Urgency};
 use clusteros_init::upkeep::upgrade::channel::Listing;
 use clusteros_init::upkeep::upgrade::coordinator::{Action, Coordinator, Event};
-use clusteros_init::upkeep::upgrade::ledger::Ledger;
 use clusteros_init::upkeep::upgrade::manifest::Claim;
 use clusteros_init::upkeep::upgrade::rollout::{MemberState, RemoteAction, Report};
 use clusteros_init::upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Settings, Step};
@@ -77,13 +76,16 @@ impl World {
 
     fn poll_channel(&mut self, at: usize, settings: &Settings) {
         let keepers = (0..at).filter_map(|to| self.share(at, to)).filter(|report| report.has_channel);
-        let keepers: Vec<Ledger> = keepers.take(KEEPERS).filter_map(|report| report.ledger).collect();
+        let rank = keepers.take(KEEPERS).count();
         let now = self.unix_time();
-        let disk = &mut self.machines[at].disk;
-        if !disk.scheduler.ranked(now, settings, keepers.len()) {
-            return keepers.iter().for_each(|other| disk.ledger.merge(other));
-        }
+        let is_keeper = self.machines[at].disk.scheduler.ranked(now, settings, rank);
         let reports = self.share_with_all(at);
+        let disk = &mut self.machines[at].disk;
+        disk.scheduler.learn(reports.iter(), &mut disk.ledger);
+        if !is_keeper {
+            return;
+        }
+
         let now = self.clock(at);
         let is_online = self.reads_channel(at);
         let version =
@@ -93,7 +95,6 @@ impl World {
             file: name.into(),
         };
         let disk = &mut self.machines[at].disk;
-        disk.scheduler.learn(reports.iter(), &mut disk.ledger);
         let index = if is_online {
             Ok(ARCHITECTURES.map(listing).to_vec())
         } else {

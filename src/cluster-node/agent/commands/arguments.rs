@@ -590,7 +590,7 @@ impl KeysArgs {
 #[derive(Debug, Args)]
 pub(super) struct UpgradeArgs {
     /// The .upgrade file of a release or a build, or its http or https URL.
-    #[arg(required_unless_present_any = ["confirm", "channel"], value_hint = ValueHint::FilePath)]
+    #[arg(required_unless_present_any = ["confirm", "channel", "now"], value_hint = ValueHint::FilePath)]
     pub file: Option<OsString>,
     /// With --all: the files or URLs for the machines of other architectures.
     #[arg(requires = "all", value_hint = ValueHint::FilePath)]

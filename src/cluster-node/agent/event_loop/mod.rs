@@ -64,14 +64,16 @@ fn lock_out_others(paths: &Paths) -> Result<Option<File>, Failure> {
     Ok(Some(file))
 }
 
-/// Restarts the unit wg0 if the interface has another name or the node another identity. A restart of the node's
-/// service leaves that unit alone, so that an upgrade keeps the tunnels. The loop applies all other settings itself.
+/// Restarts the unit wg0 if the interface has another name, identity or address. Only that unit checks a new subnet
+/// against the host's networks. A restart of the node's service leaves it alone otherwise, so that an upgrade keeps the
+/// tunnels. The loop applies all other settings itself.
 fn replace_former_interface(paths: &Paths, node: &Node) {
-    if let Ok(Some(last)) = Document::read(paths)
-        && wg::down_former(&Settings::of(node), &last.own.interface, &last.own.node_id)
+    let Ok(Some(Document { own: last, .. })) = Document::read(paths) else { return };
+    let is_former = wg::down_former(&Settings::of(node), &last.interface, &last.node_id);
+    if (is_former || (last.address, last.ula) != (node.address, node.ula()))
         && let Err(cause) = supervisor::restart("wg0")
     {
-        warn!("unable to replace {}: {cause}; run 'initctl restart wg0'", last.own.interface);
+        warn!("unable to replace {}: {cause}; run 'initctl restart wg0'", last.interface);
     }
 }
 

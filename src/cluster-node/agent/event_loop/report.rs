@@ -13,7 +13,7 @@ use findings::advice::RESTART;
 use findings::{Finding, Kind, Severity};
 use node::report::staleness::Freshness;
 use node::report::{Document, missing};
-use node::{Paths, clock, underlay};
+use node::{Paths, clock, listeners, underlay};
 
 /// For this long after a key change, gossip's reports of a closed UDP port are ignored.
 const KEY_CHANGE_GRACE: Duration = REASON_LIFETIME.saturating_mul(2);
@@ -107,11 +107,13 @@ impl Agent<'_> {
         let discovery = &self.node.config.discovery;
         let is_literal = discovery.advertised_name().is_none();
         let address = discovery.advertised_address().filter(|it| is_literal && !self.node.subnet.contains(*it));
+        let is_bound = || listeners::on_port(own.port).contains(&discovery.bind_addr);
 
         let settings = [
             ("key", self.node.has_waiting_key()),
             ("name", discovery.node_name.as_ref().is_some_and(|name| *name != self.node.name)),
             ("gossip port", discovery.bind_port != own.port),
+            ("bind address", !discovery.bind_addr.is_unspecified() && !is_bound()),
             ("advertised address", address.is_some_and(|it| it.to_canonical() != own.addr.to_canonical())),
         ];
         let waiting: Vec<&str> = settings.into_iter().filter(|(_, waits)| *waits).map(|(name, _)| name).collect();

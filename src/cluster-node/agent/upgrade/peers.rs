@@ -58,6 +58,17 @@ impl Peers<'_> {
         Ok(self.queries.members().map_err(failed)?.into_iter().map(see).collect())
     }
 
+    /// The same, with the dead members that gossip has forgotten, as it does after a day.
+    pub fn all_members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
+        let mut members = self.members()?;
+        for missing in node::health::current::read(self.paths)?.missing {
+            if members.iter().all(|(name, _)| *name != missing.name) {
+                members.push((missing.name, MemberState::FORGOTTEN));
+            }
+        }
+        Ok(members)
+    }
+
     /// Sends a gossip query to a node. Returns `None` if the node is not alive, or does not answer.
     pub fn ask(&self, node: &str, act: RemoteAction) -> Option<Report> {
         self.queries

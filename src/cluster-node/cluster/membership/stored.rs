@@ -296,13 +296,13 @@ impl Stored {
     }
 
     /// Forgets `key` if it was recorded without being used, as the agents before 0.4.0 did with a key that `init` had
-    /// yet to apply. That is certain only on a node that has never had another member or another key. Returns whether
+    /// yet to apply. That is certain only on a node that has never had another member, a guest or another key. Returns whether
     /// it has forgotten the key.
     pub fn forget_unused(&mut self, key: &Secret) -> bool {
         let ledger = self.ledger();
         let has_history = self.damaged || self.has_peers() || ledger.origin().is_some() || !self.legacy.is_empty();
         let is_used = *key == self.key || ledger.keys().contains(key.id());
-        !has_history && !is_used && self.former.remove(&key.fingerprint())
+        !has_history && self.guests.is_empty() && !is_used && self.former.remove(&key.fingerprint())
     }
 
     /// Classifies a changed configured key. `previous` is the state from before the last [`Configured::New`].

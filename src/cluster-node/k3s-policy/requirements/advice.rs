@@ -44,7 +44,7 @@ pub(super) enum Lack<'a> {
 
 /// The appliance's image provides everything that k3s needs, so only a change or a fault can have removed it.
 const APPLIANCE_REMEDY: &str = "remove your changes of units.d from the partition config and reboot; without any, \
-                                this image is faulty: install another with 'node-agent upgrade'";
+                                this image is faulty: type 'node-agent rollback', or install another";
 
 impl NodeKind {
     /// Whether the node shares its kernel with a host.

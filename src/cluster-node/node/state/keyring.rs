@@ -96,8 +96,9 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     let mut stored = primary.map_or(Ok(None), |primary| membership_file::load(&paths.membership(), &primary))?;
     let shown = path.display();
     let mut made_of = made_of.filter(|made_of| *made_of != configured);
-    // A node with seeds has met others, and has lost the record of that.
+    // A node with seeds has met others, and has lost the record of that. A first node waits for no invitation.
     if let (Some(stored), Some(key)) = (&mut stored, Secret::new(&key))
+        && config.discovery.bootstrap != Some(true)
         && seeds::read(paths).is_empty()
         && stored.forget_unused(&key)
     {

@@ -9,8 +9,6 @@
 use crate::upgrade::manifest::Claim;
 use base::Error;
 
-/// The command that installs the release of the channel, in spite of `wait`, the window and a bar.
-pub const INSTALL_NOW: &str = "node-agent upgrade --channel --now";
 pub const INDEX_NAME: &str = "channel.txt";
 pub const MAX_INDEX_BYTES: u64 = 4096;
 const FORMAT_LINE: &str = "clusteros channel 1";

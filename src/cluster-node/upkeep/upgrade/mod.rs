@@ -44,3 +44,6 @@ pub use manifest::Manifest;
 pub use signers::TrustedKeys;
 pub use status::UpgradeStatus;
 pub use version::Version;
+
+/// The command that installs the release of the channel, in spite of `wait`, the window and a bar.
+pub const INSTALL_NOW: &str = "node-agent upgrade --channel --now";

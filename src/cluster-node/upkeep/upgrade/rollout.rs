@@ -221,6 +221,16 @@ impl Report {
         }
     }
 
+    /// Makes a later version than that of its file count as that one, so that the machine is left as it is.
+    fn cap_version(&mut self, files: &[Claim]) {
+        let running = self.version.as_ref().and_then(|text| text.parse::<Version>().ok());
+        if let Some(file) = files.iter().find(|file| file.architecture == self.architecture)
+            && running.is_some_and(|running| running > file.version)
+        {
+            self.version = Some(file.version.to_string());
+        }
+    }
+
     /// Takes the errors away, since a release may be their fix. Such a machine still tests no release for the others.
     pub(crate) fn overlook_errors(&mut self) {
         self.is_kubernetes_down |= self.problem.take().is_some();
@@ -245,6 +255,16 @@ pub enum MemberState {
     Away(&'static str),
     /// It has no valid record: it is no node of the cluster.
     Stranger,
+}
+
+impl MemberState {
+    /// A member that is off, and that gossip no longer lists.
+    pub const FORGOTTEN: MemberState = MemberState::Away("missing");
+
+    /// Whether it answers as a server of k3s on which Kubernetes does not work.
+    pub(crate) fn is_down_server(&self) -> bool {
+        matches!(self, MemberState::Report(report) if report.is_server && report.is_kubernetes_down)
+    }
 }
 
 /// Why a rollout does not begin.
@@ -416,6 +436,8 @@ impl Plan {
     /// Like [`Plan::new`], for an owner who wants the channel's release now. It leaves out the members that gossip does
     /// not show as alive, and takes the others whatever errors they have. Also returns the names of both kinds.
     ///
+    /// Any `without` may cost etcd its quorum, so it has to name each member that may be a server which is down.
+    ///
     /// # Errors
     /// The first reason not to reboot any node now.
     pub fn insisting(
@@ -430,8 +452,16 @@ impl Plan {
         let mut present = Vec::new();
         for (name, state) in members {
             let mut state = state.clone();
+            if let MemberState::Report(report) = &mut state {
+                report.cap_version(files);
+            }
+
+            let has_release = |it: &Report| files.iter().any(|file| it.version == Some(file.version.to_string()));
             match &mut state {
                 _ if without.contains(name) => {}
+                state if !without.is_empty() && (state.is_down_server() || matches!(state, MemberState::Away(_))) => {}
+                // This very release may be its error.
+                MemberState::Report(report) if report.is_unproven && has_release(report) => {}
                 MemberState::Away(word) => {
                     away.push((name.clone(), format!("gossip shows it as {word}")));
                     excused.push(name.clone());
@@ -453,6 +483,10 @@ impl Plan {
         let mut plan = Plan::new(own, &present, files, moves_pods, without)
             .map_err(|obstacle| Obstacle { is_transient: obstacle.is_transient || has_rival, ..obstacle })?;
         plan.left_out.extend(away);
+
+        // etcd can spare a server that is down, and the release may be its fix.
+        let is_down = |target: &Target| members.iter().any(|(name, it)| *name == target.name && it.is_down_server());
+        plan.others.sort_by_key(|target| !is_down(target));
         Ok((plan, excused))
     }
 }
@@ -613,6 +647,24 @@ mod tests {
         assert_eq!((names(&plan), plan.own.is_some(), plan.left_out.len()), (vec!["b"], true, 1));
         assert_eq!(excused, ["b", "c"]);
         assert!(insist(Report { on_trial: true, ..node("2") }).is_err());
+
+        let unproven = |version| Report { is_unproven: true, problem: Some("no pod".to_owned()), ..node(version) };
+        assert!(insist(unproven("2")).is_err() && insist(unproven("1")).is_ok());
+        assert_eq!(insist(node("5")).unwrap().0.done.len(), 1, "a machine that is ahead stays as it is");
+    }
+
+    #[test]
+    fn an_owner_who_risks_the_quorum_names_every_server_that_may_be_down() {
+        let problem = Some("not Ready".to_owned());
+        let down = Report { is_server: true, is_kubernetes_down: true, problem, ..node("1") };
+        let mut all = members(&[("a", node("1")), ("b", Report { is_server: true, ..node("1") }), ("c", down)]);
+        all.extend(["d", "e"].map(|name| (name.to_owned(), MemberState::FORGOTTEN)));
+        let insist = |without: &str| {
+            Plan::insisting("a", &all, &two(), true, &Vec::from_iter(without.chars().map(String::from)))
+        };
+
+        assert_eq!(names(&insist("").unwrap().0), ["c", "b"]);
+        assert_eq!(["cd", "de", "cde"].map(|without| insist(without).is_ok()), [false, false, true]);
     }
 
     #[test]

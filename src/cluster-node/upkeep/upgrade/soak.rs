@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::{Check, Results};
-use crate::upgrade::channel::INSTALL_NOW;
+use crate::upgrade::INSTALL_NOW;
 use crate::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 use crate::upgrade::{Version, legacy_blame};
 use base::UnixTime;

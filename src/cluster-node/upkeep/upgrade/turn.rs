@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::upgrade::INSTALL_NOW;
 use crate::upgrade::Version;
-use crate::upgrade::channel::INSTALL_NOW;
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
@@ -282,9 +282,10 @@ impl Troubles {
             matches!(state, MemberState::Away(_)) && !self.containers.contains(name)
         };
         if survey.members.iter().any(may_be_rival) && !survey.has_majority() {
-            return Choice::Blocked(
-                "half of the members or more are missing; start them, or type 'node-agent remove NAME'".to_owned(),
-            );
+            let away = Vec::from_iter(survey.away().map(String::as_str)).join(", ");
+            return Choice::Blocked(format!(
+                "half of the members or more are missing: {away}; start or remove them, or type '{INSTALL_NOW}'"
+            ));
         }
 
         // A machine that answers takes part, whatever errors it has.
@@ -315,7 +316,8 @@ impl Troubles {
                 "Kubernetes is down there, so it cannot test the release; start or remove the missing members"
                     .to_owned()
             } else if may_stop_etcd && !self.has_awaited_spare(now) {
-                let without: String = survey.away().map(|name| format!(" --without {name}")).collect();
+                let down = survey.members.iter().filter(|(_, state)| state.is_down_server()).map(|(name, _)| name);
+                let without: String = survey.away().chain(down).map(|name| format!(" --without {name}")).collect();
                 format!(
                     "Kubernetes cannot spare this server; have three healthy servers, or else it is upgraded after \
                      {SPARE_SERVER_TIMEOUT_DAYS} days or by '{INSTALL_NOW}{without}', which stops the API for some \

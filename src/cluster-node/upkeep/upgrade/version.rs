@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::upgrade::channel::INSTALL_NOW;
+use crate::upgrade::INSTALL_NOW;
 use base::UnixTime;
 
 /// Maximum length. The version is part of file names.

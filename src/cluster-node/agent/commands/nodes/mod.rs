@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::summary::own::Stage;
 use base::text::{self, printable};
 use cluster::Status;
-use cluster::membership::Stored;
+use cluster::membership::{Standing, Stored};
 use cluster::summary::Summary;
 use k3s_policy::version_report::VersionReport;
 use node::health::current;
@@ -145,7 +145,14 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let ephemeral = stored.as_ref().map(Stored::ephemeral_ids).unwrap_or_default();
     let is_gone = |peer: &Peer| {
         let is_absent = peer.status != Status::Alive.word();
-        peer.node_id.as_ref().is_some_and(|id| removed.contains(id) || is_absent && ephemeral.contains(id))
+        // Gossip lists a node that was renamed without a leave under both names.
+        let is_renamed = |id: &String| {
+            *id == document.own.node_id
+                || document.peers.iter().any(|it| it.verified && it.node_id.as_ref() == Some(id))
+        };
+        peer.node_id.as_ref().is_some_and(|id| {
+            removed.contains(id) || is_absent && (ephemeral.contains(id) || !peer.verified && is_renamed(id))
+        })
     };
     for peer in document.peers.iter().filter(|peer| !is_gone(peer)) {
         let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
@@ -157,7 +164,9 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     }
 
     // A node that has shut down is no peer, and gossip does not remember a failed one over a restart.
-    let members = stored.map(|stored| stored.member_names()).unwrap_or_default();
+    // One that is shut out knows nothing of the others.
+    let is_member = document.membership.standing == Standing::Member;
+    let members = stored.filter(|_| is_member).map(|stored| stored.member_names()).unwrap_or_default();
     for name in members.iter().filter(|name| **name != document.own.name) {
         if document.peers.iter().all(|peer| peer.name != *name) {
             let problem = format!(

@@ -119,7 +119,7 @@ pub fn mesh_json(paths: &Paths) -> Result<(), Failure> {
 /// Prints one line about this node's connection to the mesh, and its state in Kubernetes if k3s runs here. Fails if it
 /// is not connected, or not ready.
 pub fn check(host: &Host) -> Result<(), Failure> {
-    print_text(&(Survey::take(host, Depth::Check).check()? + "\n"))
+    print_text(&(Survey::take(host, Depth::Check).check(&host.paths)? + "\n"))
 }
 
 /// The text of `node-agent status`.
@@ -173,7 +173,8 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
         (text.clone() + &end).lines().filter_map(|it| it.get(LABEL_WIDTH + 1..)).map(str::to_owned).collect();
     // The first finding about tunnels has the cause of the others.
     let repeats = Vec::from_iter(document.findings.errors().filter(|it| it.kind == Kind::Tunnel).skip(1));
-    for finding in document.findings.errors().chain(document.findings.warnings()).filter(|it| !repeats.contains(it)) {
+    let is_said = |it: &Finding| repeats.contains(&it) || it.kind == Kind::Membership && it.key == "expelled";
+    for finding in document.findings.errors().chain(document.findings.warnings()).filter(|it| !is_said(it)) {
         let message = Some(printable(&finding.to_string())).filter(|message| !known.contains(message));
         text.push_str(&labelled(if finding.is_error() { "wrong" } else { "warning" }, &message));
     }

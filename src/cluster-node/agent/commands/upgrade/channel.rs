@@ -160,9 +160,11 @@ impl Keeper<'_> {
     fn poll(&mut self, must_read: bool) -> Result<Option<String>, Failure> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
         let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
-        let keepers: Vec<_> = keepers.take(KEEPERS).collect();
-        if !self.scheduler.ranked(clock::unix_time(), &self.settings, keepers.len()) {
-            keepers.iter().filter_map(|keeper| keeper.ledger.as_ref()).for_each(|other| self.ledger.merge(other));
+        let is_keeper = self.scheduler.ranked(clock::unix_time(), &self.settings, keepers.take(KEEPERS).count());
+
+        // Any machine may become a keeper, and must then know those that are off.
+        self.scheduler.learn(self.peers.share_with_all(&self.ledger).iter(), &mut self.ledger);
+        if !is_keeper {
             if !must_read {
                 return Ok(None);
             }
@@ -172,7 +174,6 @@ impl Keeper<'_> {
 
         // A machine that cannot store must not download the same file every minute.
         self.store()?;
-        self.scheduler.learn(self.peers.share_with_all(&self.ledger).iter(), &mut self.ledger);
         let wanted = self.channel.index().and_then(|index| self.scheduler.wanted(index, &self.ledger));
         let files: Result<Vec<Claim>, _> = wanted.and_then(|wanted| {
             // The replaced release makes room first.
@@ -205,8 +206,7 @@ impl Keeper<'_> {
     /// All members with their states, their ledgers, and whether etcd needs them.
     fn members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
         let peers = &self.peers;
-        let paths = self.peers.paths;
-        let mut members = peers.members()?;
+        let mut members = peers.all_members()?;
         for (name, state) in &mut members {
             let MemberState::Report(report) = state else { continue };
             if report.is_server {
@@ -215,13 +215,6 @@ impl Keeper<'_> {
             match peers.share(name, &self.ledger) {
                 Some(answer) => report.ledger = answer.ledger,
                 None => *state = MemberState::Silent,
-            }
-        }
-
-        // Gossip forgets a dead member after a day.
-        for missing in node::health::current::read(paths)?.missing {
-            if members.iter().all(|(name, _)| *name != missing.name) {
-                members.push((missing.name, MemberState::Away("missing")));
             }
         }
         Ok(members)

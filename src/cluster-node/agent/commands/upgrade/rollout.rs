@@ -12,6 +12,7 @@ use crate::upgrade::progress::Meter;
 use crate::upgrade::reboot::drain_and_reboot;
 use crate::upgrade::source::{Source, UpgradeFile};
 use base::logging::reason;
+use k3s::etcd::quorum;
 use k3s::lease;
 use node::http::{Route, is_proxied, server};
 use node::machine::{appliance_status, upgrade_state};
@@ -34,7 +35,10 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     let _lock = lock(paths)?;
     let files = sources.into_iter().map(|source| open(paths, source)).collect::<Result<Vec<_>, _>>()?;
     let planner: Planner = |own, members, files, can_drain, without| {
-        Ok((Plan::new(own, members, files, can_drain, without)?, without.to_vec()))
+        let counts =
+            |(name, state): &&(String, MemberState)| *state != MemberState::FORGOTTEN || without.contains(name);
+        let members = Vec::from_iter(members.iter().filter(counts).cloned());
+        Ok((Plan::new(own, &members, files, can_drain, without)?, without.to_vec()))
     };
     command(paths, &files, planner, without)
 }
@@ -137,7 +141,7 @@ impl Rollout<'_> {
         let can_drain = k3s::is_server(paths, &own.config)?;
         let started = Instant::now();
         loop {
-            match planner(&own.name, &self.peers.members()?, self.claims, can_drain, without) {
+            match planner(&own.name, &self.peers.all_members()?, self.claims, can_drain, without) {
                 Ok(plan) => return Ok(plan),
                 Err(obstacle) if !obstacle.is_transient || started.elapsed() >= OBSTACLE_TIMEOUT => {
                     return Err(failed(format!("{} (nothing was changed)", obstacle.text)));
@@ -147,8 +151,8 @@ impl Rollout<'_> {
         }
     }
 
-    /// Performs `plan`. The nodes in `without` may be unreachable.
-    pub fn run(&self, plan: Plan, without: &[String]) -> Result<(), Stop> {
+    /// Performs `plan`. The `excused` nodes may be unreachable, or have errors.
+    pub fn run(&self, plan: Plan, excused: &[String]) -> Result<(), Stop> {
         let paths = self.peers.paths;
         let config = &self.peers.own.config;
         let is_unattended = self.peers.is_unattended;
@@ -156,7 +160,7 @@ impl Rollout<'_> {
         if k3s::is_server(paths, config)?
             && let Err(cause) = k3s::uncordon_drained(paths, config)
             && !is_unattended
-            && !without.contains(&self.peers.own.name)
+            && !excused.contains(&self.peers.own.name)
         {
             Err(failed(format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)")))?;
         }
@@ -167,7 +171,7 @@ impl Rollout<'_> {
         let started = Instant::now();
         let mut meter = None;
         let mut recorded = None;
-        let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, without.to_vec(), Duration::ZERO);
+        let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, excused.to_vec(), Duration::ZERO);
 
         loop {
             // The last line of a turn would count only one machine.
@@ -184,7 +188,7 @@ impl Rollout<'_> {
                     if let RemoteAction::Install { version, .. } = &request
                         && recorded.replace(node.clone()).as_ref() != Some(&node)
                     {
-                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version))?;
+                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version, excused))?;
                     }
                     self.answer(&node, request, &mut meter)
                 }
@@ -195,7 +199,7 @@ impl Rollout<'_> {
                 Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
                 Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
                 Action::UpgradeSelf(file) => {
-                    self.begin_turn(&self.peers.own.name, &self.claims[file].version)?;
+                    self.begin_turn(&self.peers.own.name, &self.claims[file].version, excused)?;
                     return self.upgrade_own(&self.files[file], &self.claims[file].version);
                 }
                 Action::End(result) => {
@@ -209,13 +213,15 @@ impl Rollout<'_> {
 
     /// Takes the lease for the owner's upgrade of `node`, and records that in the ledgers. If the machine does not return,
     /// no channel repeats the version. A channel's keeper has done both.
-    fn begin_turn(&self, node: &str, version: &Version) -> Result<(), Failure> {
+    fn begin_turn(&self, node: &str, version: &Version, excused: &[String]) -> Result<(), Failure> {
         let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
         lease::await_turn(paths, &own.config, Reason::Image)
             .map_err(|obstacle| failed(format!("{obstacle}; run the same command again to go on")))?;
 
         let is_needed = self.peers.is_needed_by_etcd(node) == Some(true);
-        let quorum = Quorum { servers: k3s::etcd::quorum::count_servers(paths), is_needed };
+        // Only etcd knows a server that gossip has forgotten.
+        let servers = quorum::count_servers(paths).max(quorum::without_own(paths, &own.config, &[]).servers);
+        let quorum = Quorum { servers, is_needed };
         if !quorum.allows(self.urgency) {
             return Err(failed(format!("{node}: {}, and run the same command again", Obstacle::Quorum)));
         }
@@ -224,7 +230,7 @@ impl Rollout<'_> {
         }
 
         let mut ledger = upgrade_state::ledger(paths).ledger;
-        ledger.begin(node, version, clock::unix_time());
+        ledger.begin(node, version, clock::unix_time()).was_healthy = excused.iter().all(|name| name != node);
         self.peers.share_with_all(&ledger);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The image of each machine, as a keeper has last seen it, and how far a rollout is by that.
+//! The image of each machine, as this machine has last seen it, and how far a rollout is by that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -85,9 +85,8 @@ impl Fleet {
 
     /// Notes which machines lag at the time `now`, which is trusted.
     pub fn time_lags(&mut self, now: UnixTime, release: &Release, ledger: &Ledger) {
-        let is_proven = matches!(self.rollout(release, ledger), Rollout::Waiting(names) if names.len() < self.0.len());
-        let versions = self.0.values().map(|machine| &machine.image.version);
-        let newest = versions.filter(|version| !ledger.bars(version)).max().cloned();
+        let is_proven = ledger.open_attempt().is_none() && self.0.values().any(|machine| machine.has(release));
+        let newest = self.0.values().map(|machine| &machine.image.version).max().cloned();
 
         for machine in self.0.values_mut() {
             let offered = release.version_for(&machine.image.architecture);
@@ -148,5 +147,12 @@ mod tests {
 
         fleet.see("off", Some(claim(3)));
         assert_eq!(fleet.laggards(day(12)).count(), 0);
+
+        // The owner has insisted on a barred release.
+        let mut ledger = Ledger::default();
+        ledger.bar(claim(4).version);
+        fleet.see("on", Some(claim(4)));
+        fleet.time_lags(day(12), &release(4), &ledger);
+        assert_eq!(fleet.laggards(day(20)).count(), 1);
     }
 }

@@ -5,8 +5,8 @@
 //! one [`Turn`] after another. It stores nothing that the rollout needs: if it dies, the other keeper goes on.
 //!
 //! ```text
-//! Step::Poll     ask the machines with smaller names  -> ranked   (a keeper goes on)
-//!                exchange ledgers with all members    -> learn
+//! Step::Poll     ask the machines with smaller names  -> ranked
+//!                exchange ledgers with all members    -> learn    (a keeper goes on)
 //!                read the index                       -> wanted
 //!                download and verify the files        -> polled
 //! Step::Survey   ask all members                      -> surveyed
@@ -219,11 +219,12 @@ impl Scheduler {
     }
 
     /// Begins a poll. `rank` living machines with smaller names have a channel; counting may stop at [`KEEPERS`].
-    /// Returns whether this machine is a keeper. Otherwise the poll is over.
+    /// Returns whether this machine is a keeper. Otherwise the poll ends with [`Scheduler::learn`].
     pub fn ranked(&mut self, now: UnixTime, settings: &Settings, rank: usize) -> bool {
         self.standby_polls = if rank < KEEPERS { 0 } else { self.standby_polls.saturating_add(1) };
         if self.channel != settings.channel || self.standby_polls == MAX_STANDBY_POLLS {
-            *self = Scheduler { channel: settings.channel.clone(), ..Scheduler::default() };
+            let fleet = std::mem::take(&mut self.fleet);
+            *self = Scheduler { channel: settings.channel.clone(), fleet, ..Scheduler::default() };
         }
         self.rank = rank;
         self.polled_at = Some(now);

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fleet::{Fleet, Rollout};
 use super::{PollError, Scheduler, Settings};
-use crate::upgrade::channel::INSTALL_NOW;
+use crate::upgrade::INSTALL_NOW;
 use crate::upgrade::ledger::Ledger;
 use crate::upgrade::releases::Release;
 use base::UnixTime;
@@ -123,7 +123,11 @@ impl Scheduler {
 
     /// A finding for each machine that misses its turns. It is not posted while that machine is reported as missing.
     fn laggards(&self, rollout: &Rollout<'_>) -> impl Iterator<Item = Finding> {
-        let first = if *rollout == Rollout::Barred { "publish a corrected release, and " } else { "" };
+        let first = match rollout {
+            Rollout::Barred => "publish a corrected release, or ",
+            Rollout::Trying(_) => "wait for the upgrade that is under way, and ",
+            Rollout::Waiting(_) | Rollout::Done(_) => "",
+        };
         self.fleet.laggards(self.polled_at.unwrap_or_default()).map(move |(name, version)| {
             let text = format!("{name} lacks a release that other machines have had for a week: it runs {version}");
             let remedy = format!("{first}type '{INSTALL_NOW}' while it is on");
