@@ -12,7 +12,7 @@ const DEFAULT_MAX_WORDS: usize = 800;
 const MAX_WORDS: &[(&str, usize)] = &[
     ("apps", 950),
     ("backup", 800),
-    ("channel", 500),
+    ("channel", 550),
     ("containers", 750),
     ("credentials", 900),
     ("debian", 650),

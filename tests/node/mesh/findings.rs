@@ -98,7 +98,7 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
     is_shown(&site, faulty, other, "the last run of the job backup has failed");
     eventually("the node is healthy", || passes_check(faulty));
 
-    assert_eq!(faulty.shell("node-agent alerts mute n2/unit/typo").0, Some(1));
+    assert_eq!(faulty.shell("node-agent alerts mute n2/uint/web").0, Some(1));
     eventually("the fault is listed", || faulty.run("node-agent alerts").contains("\nopen: n2/job/backup: "));
     faulty.run("node-agent alerts mute n2/job/backup");
     eventually("both know the mute", || other.run("node-agent alerts").contains("\nmuted: n2/job/backup\n"));

@@ -56,13 +56,18 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
          [unit.late]\nexec = ['sleep', '9999']\nneeds = ['upgrade']\n\
          [unit.proxy]\nexec = ['sleep', '9999']\nneeds = ['web']",
     );
-    plan.image = r#"printf '[unit.old]\nexec = ["sleep", "9999"]\n' >etc/cluster-os/units.d/old.toml"#.to_owned();
+    let old_unit = |is_enabled| {
+        format!(
+            r#"printf '[unit.old]\nexec = ["sleep", "9999"]\nenabled = {is_enabled}\n' >etc/cluster-os/units.d/old.toml"#
+        )
+    };
+    plan.image = old_unit(true);
     let machine = plan.start();
     eventually("the last unit", || machine.shell("initctl status late").0 == Some(0));
 
     let traces = || machine.run("stat -c '%n %i %z' /etc/dropbear /etc/dropbear/*; cat /etc/dropbear/*");
     let before = traces();
-    install(&site, &machine, "2", "rm usr/bin/httpd");
+    install(&site, &machine, "2", &format!("rm usr/bin/httpd\n{}", old_unit(false)));
     assert_eq!(traces(), before);
     eventually("one SSH server is left", || machine.run("pidof dropbear").split_whitespace().count() == 1);
 

@@ -117,6 +117,8 @@ fn an_edit_tries_its_new_addresses_and_a_wrong_one_is_a_finding() {
         succeeded("an edit", site.share("a", &[&machine.address], &(site.laptop.login(&["a"]) + &settings)))
     };
 
+    // The first version is on trial.
+    share(String::new());
     let said = share(site.alerts().replace("/alert", "/alert/404") + &site.channel("3d"));
     assert!(said.contains("warning: a test post to the new alerts.url has failed"), "{said}");
     assert!(said.contains("warning: unable to read the channel") && !said.contains("secret"), "{said}");

@@ -54,7 +54,7 @@ impl Input {
                 after: alerts.after,
                 urls_digest: BuildHasherDefault::<DefaultHasher>::default().hash_one((&alerts.url, &alerts.heartbeat)),
             },
-            view: View::of(reconciler),
+            view: View::of(reconciler, node::clock::unix_time()),
             addresses: records.map(|record| (record.name.clone(), record.address)).collect(),
             keyring: reconciler.membership().keyring(),
             urls: alerts,

@@ -21,7 +21,9 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     let config = host.config().ok();
     let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
     let unproven = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
+    let ledger = ledger(paths).ledger;
     let soak = soak_state::standing(host).and_then(|standing| match standing {
+        Standing::Suspended(version) | Standing::Retry(version) if ledger.bars(&version) => None,
         Standing::Soaking(left) => {
             Some(format!("this image soaks for {} more min", left.as_secs().div_ceil(60).max(1)))
         }
@@ -36,7 +38,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     let Some(settings) = settings(paths, config) else { return own.collect() };
     let line = match lost_ledger(paths) {
         Some(_) => format!("{}: this machine has lost the list of barred releases, and begins none", settings.channel),
-        None => scheduler(paths).line(clock::unix_time(), &settings, &ledger(paths).ledger),
+        None => scheduler(paths).line(clock::unix_time(), &settings, &ledger),
     };
     let of_channel = findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string);
     [line].into_iter().chain(own).chain(of_channel).collect()

@@ -4,14 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::membership::Standing;
+use crate::sightings::Missing;
 use crate::span::divided;
 use crate::{Reconciler, Status};
+use base::UnixTime;
 use mesh::record::{self, SOFTWARE_TAG};
 
 /// The longest interval of the rounds.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// A fault is seen in at least this many rounds before it is reported.
 const MIN_ROUNDS: u64 = 5;
+/// A member that was shut down longer ago may have died while it was off. A weekend is shorter.
+const MAX_SHUTDOWN: Duration = Duration::from_hours(72);
 
 /// The section `alerts:` of a node, without its secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +74,7 @@ pub struct View {
 
 impl View {
     /// The view of a node; `None` if it is no member.
-    pub fn of(reconciler: &Reconciler) -> Option<View> {
+    pub fn of(reconciler: &Reconciler, now: UnixTime) -> Option<View> {
         let membership = reconciler.membership();
         let own = &reconciler.local().record;
         // A node that is shut out would report all others as missing.
@@ -89,8 +93,7 @@ impl View {
             members.insert(join.name.clone(), member(&join.node, Presence::Lost));
         }
         for missing in reconciler.sightings().missing() {
-            let presence = if missing.left { Presence::Left } else { Presence::Lost };
-            members.insert(missing.name.clone(), member(&missing.node_id, presence));
+            members.insert(missing.name.clone(), member(&missing.node_id, absence(missing, now)));
         }
         for peer in reconciler.roster().verified().filter(|peer| membership.ledger().is_member(&peer.record().node_id))
         {
@@ -130,5 +133,30 @@ impl View {
     /// The names of the members that have this presence.
     pub fn names(&self, presence: Presence) -> impl Iterator<Item = &String> {
         self.members.iter().filter(move |(_, member)| member.presence == presence).map(|(name, _)| name)
+    }
+}
+
+fn absence(missing: &Missing, now: UnixTime) -> Presence {
+    let is_overdue = missing.last_seen.is_some_and(|seen| now.since(seen) > MAX_SHUTDOWN);
+    if missing.left && !is_overdue { Presence::Left } else { Presence::Lost }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Missing, Presence, UnixTime, absence};
+    use mesh::Identity;
+
+    #[test]
+    fn a_member_that_does_not_return_from_a_shutdown_is_lost() {
+        let missing = Missing {
+            name: "pc2".to_owned(),
+            node_id: Identity::from_seed(&[2; 32]).node_id().clone(),
+            last_seen: Some(UnixTime::EPOCH),
+            left: true,
+            is_left_out: false,
+            addresses: Vec::new(),
+        };
+        let after = |hours: u64| absence(&missing, UnixTime::from_secs(hours * 3600));
+        assert_eq!([64, 73].map(after), [Presence::Left, Presence::Lost]);
     }
 }

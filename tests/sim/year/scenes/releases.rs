@@ -1,6 +1,7 @@
 //! Releases from the channel. They are numbered from 1.
 
 use clusteros_init::findings::Kind;
+use clusteros_init::upkeep::upgrade::INSTALL_NOW;
 
 use crate::calendar::{ARCHITECTURES, Calendar, DAY, Defect, HOUR, Incident, MINUTE, Shape};
 use crate::release::{BROKEN, Flaw, Quality};
@@ -89,18 +90,33 @@ fn an_outage_of_a_nas_delays_a_good_release_and_a_second_one_leaves_a_command() 
     }
 }
 
+/// While pc0 is off, pc2 is a keeper in its place.
 #[test]
 fn a_machine_that_is_off_in_each_window_is_named_with_a_command() {
-    let mut calendar = Calendar::weekly(0, (3, 1));
-    calendar.add_sleeper(2, 0..3);
-    let mut world = World::settled(calendar.sorted());
-    world.suffer(Incident::Release(Quality::Good));
-    world.pass(13 * DAY);
-    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1, 1, 0], vec![]));
+    for (sleeper, versions) in [(2, [1, 1, 0]), (0, [0, 1, 1])] {
+        let mut calendar = Calendar::weekly(0, (3, 0));
+        calendar.add_sleeper(sleeper, 0..3);
+        let mut world = World::settled(calendar.sorted());
+        world.suffer(Incident::Release(Quality::Good));
+        world.pass(13 * DAY);
+        assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (versions.to_vec(), vec![]));
 
-    world.pass(2 * DAY);
-    world.type_command(&world.advised_command(2).expect("a command"));
-    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; 3], vec!["behind/pc2", "done"]));
+        world.pass(2 * DAY);
+        world.type_command(&world.advised_command(sleeper).expect("a command"));
+        assert_eq!(world.versions(), [1; 3]);
+        assert_eq!(world.notices(&Kind::Upgrade), [&format!("behind/pc{sleeper}"), "done"]);
+    }
+}
+
+#[test]
+fn an_old_error_does_not_hold_up_the_owners_command() {
+    let mut world = World::settled(Calendar::weekly(0, (2, 0)));
+    world.suffer(Incident::Breaks(0, Defect::NoInodes));
+    world.suffer(Incident::Release(Quality::Good));
+    world.pass(2 * HOUR);
+    world.type_command(INSTALL_NOW);
+    world.pass(4 * HOUR);
+    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; 2], vec!["done"]));
 }
 
 #[test]

@@ -40,7 +40,8 @@ use notices::ChannelFailure;
 
 /// The number of machines that download the releases.
 pub const KEEPERS: usize = 2;
-/// The interval between reads of the channel; after a refused file, which is large; and with a doubtful clock.
+/// The interval between reads of the channel; after a refused file, which is large; and while the
+/// clock or the version of a machine is in doubt.
 const POLL_INTERVAL: Duration = Duration::from_secs(3600);
 const REFUSED_POLL_INTERVAL: Duration = Duration::from_secs(3 * 3600);
 const DOUBTFUL_POLL_INTERVAL: Duration = Duration::from_secs(600);
@@ -169,9 +170,12 @@ fn overdue(Attempt { node, version, .. }: &Attempt) -> String {
 impl Scheduler {
     /// What is due at the time `now`.
     pub fn step(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Step {
+        // The machine that has barred a release may not have booted its former image yet.
+        let offered = self.barred.as_ref().or(self.releases.last()).filter(|_| self.is_keeper());
+        let expects_rollback = offered.is_some_and(|it| it.is_barred(ledger) && !self.fleet.lacks(it));
         let pause = match &self.failure {
             Some(failure) if failure.is_refusal => REFUSED_POLL_INTERVAL,
-            _ if self.doubtful_polls > 0 => DOUBTFUL_POLL_INTERVAL,
+            _ if self.doubtful_polls > 0 || expects_rollback => DOUBTFUL_POLL_INTERVAL,
             _ => POLL_INTERVAL,
         };
         let poll = after(self.polled_at.filter(|_| self.channel == settings.channel), pause, now);
@@ -196,7 +200,7 @@ impl Scheduler {
         }
         // The other keeper has seen the result first.
         if self.followed != ledger.serial() {
-            return Some(after(self.surveyed_at, BUSY_SURVEY_INTERVAL, now));
+            return Some(after(self.surveyed_at, BUSY_SURVEY_INTERVAL + stagger, now));
         }
 
         let window = settings.window.as_ref()?;

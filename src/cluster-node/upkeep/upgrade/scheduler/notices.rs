@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::fleet::{Fleet, Rollout};
 use super::{PollError, Scheduler, Settings};
 use crate::upgrade::INSTALL_NOW;
-use crate::upgrade::ledger::Ledger;
+use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::releases::Release;
 use base::UnixTime;
 use findings::{Finding, Kind, Severity};
@@ -171,9 +171,10 @@ fn describe(now: UnixTime, release: &Release, rollout: &Rollout<'_>, settings: &
     match (rollout, &settings.window) {
         (Rollout::Done(_), _) => "nothing to install".to_owned(),
         (Rollout::Barred, _) => format!("{name} is barred, because a machine has left it; to insist: {INSTALL_NOW}"),
-        (Rollout::Trying(attempt), _) => {
-            format!("{name} waits for the result of {} on {}", attempt.version, attempt.node)
+        (Rollout::Trying(Attempt { node, version, .. }), _) if release.follows(version) => {
+            format!("{name} waits for the result of {version} on {node}")
         }
+        (Rollout::Trying(Attempt { node, version, .. }), _) => format!("{version} is being tried on {node}"),
         (Rollout::Waiting(_), None) => format!("{name} is available; to install it: {INSTALL_NOW}"),
         (Rollout::Waiting(_), Some(_)) if release.seen.is_none() => format!("{name} waits for a trusted clock"),
         (Rollout::Waiting(machines), Some(window)) => {
