@@ -182,7 +182,10 @@ fn the_warnings_of_a_machine_are_posted() {
     sender.has_posted(&Kind::NewGuest);
 
     faulty.run("echo '# mine' >/etc/cluster-os/units.d/mine.toml");
-    for text in [" days old", "SSH has a temporary host key", "the edit of /etc/cluster-os/units.d/mine.toml"] {
+    // Other machines have the same image, so that line names no node.
+    faulty.finds(" days old");
+    assert!(site.receiver.awaits(" days old").lines().any(|line| line.starts_with("the image 1-20200101 is ")));
+    for text in ["SSH has a temporary host key", "the edit of /etc/cluster-os/units.d/mine.toml"] {
         is_shown(&site, &faulty, &sender, text);
     }
     faulty.run("echo damaged >/run/appliance/config/state.json; initctl restart node-agent");

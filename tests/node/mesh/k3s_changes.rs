@@ -25,6 +25,8 @@ const K3S: &str = r#"
 case $* in
 --version) echo "k3s version v$version+k3s1" ;;
 'api GET /version' | 'api GET /cacerts') cat /tmp$3 ;;
+"api GET "*/nodes\?field*) [ ! -e /shared/pods ] ||
+    echo '{"items": [{"status": {"conditions": [{"type": "Ready", "status": "True"}]}}]}' ;;
 "api GET "*/pods\?field*) [ -e /shared/pods ] && [ "${version##*.}" != 14 ] &&
     sed 's/^{/{"items": [{"status": {"conditions": [{"type": "Ready", "status": "True"}]},/; s/$/]}/' \
         /var/lib/rancher/k3s/agent/pod-manifests/*.json || true ;;

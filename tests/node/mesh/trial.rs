@@ -96,7 +96,7 @@ fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_
         sed -i s/unit.renamed/unit.ssh/ etc/cluster-os/units.d/*
         mount -t tmpfs none config/units.d";
     install_briefly(&site, &machine, "2", renames);
-    let told = rolls_back(&machine, "2", Check::NoErrorBut([].into()));
+    let told = rolls_back(&machine, "2", Check::Unit("web".to_owned()));
     assert!(told.contains("units.d of the partition config is left out"), "{told}");
 
     install_briefly(&site, &machine, "3", &format!("echo {} >etc/cluster-os/upgrade.pub", release::public_key()));

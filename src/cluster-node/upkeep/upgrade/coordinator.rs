@@ -235,7 +235,14 @@ impl Coordinator {
         if self.without.contains(&target.name) && !report.is_unproven {
             report.problem = None;
         }
-        report.is_back(&self.versions[target.file])
+
+        let version = &self.versions[target.file];
+        match report.is_back(version) {
+            Progress::Wait(cause) if report.version.as_ref() == Some(version) && !report.on_trial => {
+                Progress::Wait(format!("{cause}; 'node-agent rollback' there undoes the upgrade"))
+            }
+            progress => progress,
+        }
     }
 
     fn end_node(&mut self, now: Duration, target: &Target) -> Action {
@@ -399,6 +406,17 @@ mod tests {
         rollout.reply(ask("a", RemoteAction::Restart), rolled_back());
         rollout.reply(ask("a", RemoteAction::Report), rolled_back());
         assert_eq!(rollout.failure(), "a: it has rolled back: the new image failed its trial boots; wg0; not begun: b");
+    }
+
+    #[test]
+    fn a_machine_that_the_release_has_broken_is_told_the_way_back() {
+        let mut rollout = Rollout::new(false, false);
+        rollout.install("a");
+        while !matches!(rollout.action, Action::End(_)) && rollout.seconds < 3600 {
+            let broken = Report { problem: Some("no disk".to_owned()), ..running("2") };
+            rollout.reply(rollout.action.clone(), answer(broken));
+        }
+        assert!(rollout.failure().contains("no disk; 'node-agent rollback' there"), "{}", rollout.failure());
     }
 
     #[test]
