@@ -260,14 +260,17 @@ impl Troubles {
             && self.on_trial_since.values().all(|since| now.since(*since) >= MAX_TRIAL)
     }
 
-    /// Chooses the next machine for `release`. If the last attempt is still
-    /// `open`, only its machine may be next: otherwise each build with the same fault would take one more.
+    /// Chooses the next machine for `release`. If the last attempt is still `open`, only its machine may be next:
+    /// otherwise each build with the same fault would take one more.
     pub fn choose(&mut self, now: UnixTime, survey: Survey<'_>, release: &Release, open: Option<&Attempt>) -> Choice {
         let has_waited = self.observe(now, survey);
         if survey.lacking(release).next().is_none() {
             return Choice::Done;
         }
-        if !has_waited {
+
+        // A machine may fail its soak after its attempt was settled.
+        let is_suspended = |report: &Report| matches!(&report.soak, Some(Standing::Suspended(it)) if release.has(it));
+        if !has_waited || survey.reports().any(|(_, report)| is_suspended(report)) {
             return Choice::Wait;
         }
 
