@@ -126,7 +126,7 @@ impl Results {
     }
 
     /// Adds a failure for each unit that has worked `before`, and is not among the `units` any more.
-    pub fn add_vanished(&mut self, before: &BTreeSet<Check>, units: &[UnitStatus]) {
+    pub(crate) fn add_vanished(&mut self, before: &BTreeSet<Check>, units: &[UnitStatus]) {
         for check in before {
             if let Check::Unit(name) = check
                 && units.iter().all(|unit| unit.name != *name)

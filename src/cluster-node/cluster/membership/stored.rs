@@ -296,8 +296,8 @@ impl Stored {
     }
 
     /// Forgets `key` if it was recorded without being used, as the agents before 0.4.0 did with a key that `init` had
-    /// yet to apply. That is certain only on a node that has never had another member, a guest or another key. Returns whether
-    /// it has forgotten the key.
+    /// yet to apply. That is certain only on a node that has never had another member, a guest or another key.
+    /// Returns whether it has forgotten the key.
     pub fn forget_unused(&mut self, key: &Secret) -> bool {
         let ledger = self.ledger();
         let has_history = self.damaged || self.has_peers() || ledger.origin().is_some() || !self.legacy.is_empty();

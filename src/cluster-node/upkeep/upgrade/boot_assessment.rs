@@ -36,6 +36,9 @@ pub struct Baseline {
     /// The checks that passed before the upgrade. They stay when the image is marked good. 0.2.0 stores none.
     #[serde(default, deserialize_with = "known_checks", skip_serializing_if = "BTreeSet::is_empty")]
     pub checks: BTreeSet<Check>,
+    /// Whether the trial is that of a return to the previous image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback: bool,
     /// Those of the upgrade file, for [`Check::Signature`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signatures: Option<Signatures>,

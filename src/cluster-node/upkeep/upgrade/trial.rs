@@ -11,6 +11,7 @@ use crate::upgrade::pod_evidence::{Expectation, Observation, Verdict};
 use crate::upgrade::{Baseline, BootEntry, Signatures, UpgradeStatus, Version};
 use base::Time;
 use findings::{Finding, Severity};
+use units::control::status::UnitStatus;
 
 /// Time limit for a trial boot to become healthy, unless the unit table sets another.
 pub const DEFAULT_TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -116,9 +117,11 @@ impl Trial {
         self.baseline.kubernetes.as_ref().filter(|_| self.runs_k3s)
     }
 
-    /// The checks that were seen to pass before the upgrade.
-    pub fn passed_before(&self) -> &BTreeSet<Check> {
-        &self.baseline.checks
+    /// Adds the units that have worked before, and are not among the `units`. The previous image may well lack some.
+    pub fn add_vanished(&self, results: &mut Results, units: &[UnitStatus]) {
+        if !self.baseline.is_rollback {
+            results.add_vanished(&self.baseline.checks, units);
+        }
     }
 
     /// What [`Check::Signature`] verifies.

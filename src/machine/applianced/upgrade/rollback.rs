@@ -18,7 +18,7 @@ use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, print_text, supervisor};
 use upkeep::upgrade::boot_loader::{BootLoader, Part};
 use upkeep::upgrade::esp::{EspFacts, Rollback};
-use upkeep::upgrade::{UpgradeStatus, Version, initramfs, uki};
+use upkeep::upgrade::{Baseline, UpgradeStatus, Version, initramfs, uki};
 
 /// Where the previous image's programs are unpacked. The root is in memory, so a full disk does not prevent a rollback.
 const PREVIOUS_ROOT: &str = "/previous-image";
@@ -94,7 +94,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     // An image that does not know kernel_arguments marks itself good without them, so its trial must lack them too.
     let is_plain = content.is_some_and(|content| NodeYaml::parse(&content).config.added_arguments().is_empty());
     let plan = facts.try_again(&running, &previous, if is_plain { &[] } else { &facts.arguments });
-    health::store_baseline(paths, &health::present(paths, &previous));
+    health::store_baseline(paths, &Baseline { is_rollback: true, ..health::present(paths, &previous) });
     if caller == Caller::Owner {
         upgrade_state::record_rollback(paths, &running);
     }

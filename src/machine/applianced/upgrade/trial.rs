@@ -166,7 +166,7 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
         let elapsed = began.elapsed();
         let kubernetes = observer.as_ref().and_then(Observer::observe);
         let mut checks = ::health::checks::run(paths, Some(&due));
-        checks.add_vanished(trial.passed_before(), &supervisor::units());
+        trial.add_vanished(&mut checks, &supervisor::units());
         if let Some(signatures) = trial.signatures().filter(|_| due.contains(&Check::Signature)) {
             let product = RunningImage::read(paths).map(|image| image.product).unwrap_or_default();
             checks.0.insert(Check::Signature, signatures.check(&product, signature::trusted_keys(paths)));
