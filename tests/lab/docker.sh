@@ -89,7 +89,8 @@ wrap_from_the_image() {
     docker build --quiet --tag wrap-user "$context" || return
     docker run --rm --network none wrap-user /busybox sh -c '[ $$ != 1 ] && /busybox ls /licences/LICENSE /licences/rust-std-*' || return
 
-    install "$repo"/target/images/context/"$(dpkg --print-architecture)"/command/clusteros-wrap "$scratch/docker-init" || return
+    docker run --rm --network none wrap-user /busybox cat /clusteros-wrap >"$context/clusteros-wrap" &&
+        install "$context/clusteros-wrap" "$scratch/docker-init" || return
     [ "$(docker run --rm --network none --init --entrypoint /busybox wrap-user cat /proc/1/comm)" = clusteros-init ]
 }
 
