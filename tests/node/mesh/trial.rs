@@ -85,23 +85,6 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
 
 /// Tags: long
 #[test]
-fn the_previous_image_needs_no_unit_that_a_later_one_has_added() {
-    need!("the_previous_image_needs_no_unit", no_machines());
-    let site = Site::new();
-    let machine = site.plan(1).start();
-    let adds = r#"printf '[unit.new]\nexec = ["sleep", "9999"]\n' >etc/cluster-os/units.d/new.toml"#;
-    install(&site, &machine, "2", adds);
-    machine.shell("initctl reboot");
-    machine.settles_on("2");
-    machine.run("initctl status new");
-
-    machine.shell("node-agent rollback");
-    machine.settles_on("1");
-    assert_eq!(machine.boots(), ["1", "2", "1"]);
-}
-
-/// Tags: long
-#[test]
 fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_back() {
     need!("an_image_that_drops_the_owners_units", no_machines());
     let site = Site::new();

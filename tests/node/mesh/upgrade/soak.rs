@@ -21,7 +21,8 @@ fn start<const N: usize>(site: &Site, numbers: [u8; N]) -> [Machine; N] {
 
 /// Publishes a release, and waits until its soak has begun on a machine.
 fn begin_soak<'a>(site: &Site, machines: &'a [Machine], version: &str) -> &'a Machine {
-    site.release("a", version, ":");
+    // A rollback must work although the previous image lacks this unit.
+    site.release("a", version, r#"printf '[unit.new]\nexec = ["sleep", "9999"]\n' >etc/cluster-os/units.d/new.toml"#);
     let first = || machines.iter().find(|machine| machine.version() == version);
     eventually("the release boots", || {
         machines[0].shell("node-agent upgrade --channel");
@@ -66,6 +67,7 @@ fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the
     fs::remove_file(site.shared.join("nas-is-off")).expect("a mark");
     let post = site.receiver.awaits("rolled back from 2 to 1 during its soak");
     assert!(post.contains("tries once more after a day"), "{post}");
+    machine.settles_on("1");
     assert!(!machine.run("cat /var/lib/cluster-os/upgrade-ledger.json").contains(r#""barred":["2"]"#));
 
     let _command = machine.spawn("exec node-agent upgrade --channel --now");
