@@ -13,7 +13,7 @@ const PAGE: &str = include_str!("../../../src/docs/reference/k3s-findings.md");
 fn the_page_is_current() {
     let mut tables = String::new();
     for (topic, findings) in TOPICS {
-        tables += &format!("\n## {topic}\n\n| finding | level | requirement | repair |\n|---|---|---|---|\n");
+        tables += &format!("\n## {topic}\n\n| name | level | requirement | repair |\n|---|---|---|---|\n");
         for (name, need, requirement, repair) in *findings {
             assert_eq!(catalog::validate(name), Ok(()));
             tables += &format!("| `{name}` | {} | {requirement} | {repair} |\n", format!("{need:?}").to_lowercase());

@@ -66,7 +66,7 @@ fn a_name_that_overrides_nothing() {
     assert_eq!(
         refused(&sandbox),
         [
-            "unable to start k3s: NODE_K3S_IGNORE: kmgs is not a finding; did you mean kmsg?; correct it and start the node again"
+            "unable to start k3s: NODE_K3S_IGNORE: kmgs is not a requirement; did you mean kmsg?; correct it and start the node again"
         ]
     );
 }
@@ -84,7 +84,7 @@ fn a_misspelt_key_in_node_yaml() {
         refused(&sandbox),
         [
             "unable to start k3s: k3s.server.disabel: k3s has no such key; did you mean disable?; k3s.server.cluster-cidr: \
-             10.42.0.0/17 overlaps the mesh, 10.42.0.0/16; k3s.ignore in node.yaml: kmgs is not a finding; did you mean \
+             10.42.0.0/17 overlaps the mesh, 10.42.0.0/16; k3s.ignore in node.yaml: kmgs is not a requirement; did you mean \
              kmsg?; correct it and start the node again"
         ]
     );

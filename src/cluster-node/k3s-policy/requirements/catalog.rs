@@ -1,10 +1,10 @@
-//! The list of all findings. The tables of `docs/reference/k3s-findings.md` are generated from it.
+//! The list of all requirements. The tables of `docs/reference/k3s-findings.md` are generated from it.
 
 use super::finding::Need::{self, May, Must, Should};
 use crate::transition::is_override;
 use base::suggest::nearest;
 
-/// The name of a finding, its importance, its requirement, and the repair. The texts are Markdown.
+/// The name of a requirement, its importance, its text, and the repair. The texts are Markdown.
 pub type Entry = (&'static str, Need, &'static str, &'static str);
 
 #[rustfmt::skip]
@@ -16,7 +16,7 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
         ("modules", Should, "The kernel has `br_netfilter`, `nf_conntrack`, `vxlan`, `veth` and `bridge`.", "Loads them."),
     ]),
     ("Cgroups", &[
-        ("cgroup-v2", Must, "The host has only cgroup v2, or k3s is older than 1.35.", "None. If you ignore this finding, kubelet is told to accept cgroup v1."),
+        ("cgroup-v2", Must, "The host has only cgroup v2, or k3s is older than 1.35.", "None. If you ignore this requirement, kubelet is told to accept cgroup v1."),
         ("controllers", Must, "`/sys/fs/cgroup` is writable, and has the controllers `cpu`, `cpuset`, `memory` and `pids`.", "Remounts it for writing. A missing controller cannot be repaired."),
         ("cgroup-namespace", Must, "A container has its own tree of cgroups, and not the host's.", "None."),
         ("evacuated", Must, "A container's root cgroup has no processes, and passes those four controllers on. PID 1 arranges that.", "None."),
@@ -49,7 +49,7 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
         ("node-name", Must, "The node's name, in lower case, is valid in Kubernetes. A node that has joined Kubernetes [still has the same name](../guide/k3s.md#the-nodes-name).", "None."),
         ("node-password", Must, "A node that has been in a cluster still has `/etc/rancher/node/password`. Without it, the servers refuse the node.", "If `/etc/rancher/node` is missing, links it into the data directory, so that the password is kept. Replaces an empty password. A lost password cannot be repaired."),
         ("clock", Must, "The clock shows 1980 or later.", "None. The unit tries again."),
-        ("environment", Must, "k3s inherits no variable that would override its configuration, such as `K3S_URL`. It does not inherit the cluster key either.", "They are always withheld, so this finding is always `fine`. It lists them."),
+        ("environment", Must, "k3s inherits no variable that would override its configuration, such as `K3S_URL`. It does not inherit the cluster key either.", "They are always withheld, so `k3s --check` always says `fine`, and lists them."),
         ("machine-id", Should, "`/etc/machine-id` exists, and is not empty.", "Writes it."),
         ("files", Should, "`/etc/hosts`, `/etc/nsswitch.conf`, `/etc/ssl/certs`, `/etc/passwd`, `/etc/group` and `/etc/os-release` exist.", "Writes the first two. The others must come with the image."),
         ("reaper", May, "PID 1 is an init that is known to reap orphans, such as `clusteros-init`, systemd or tini.", "None."),
@@ -60,12 +60,12 @@ pub fn all() -> impl Iterator<Item = &'static Entry> {
     TOPICS.iter().flat_map(|(_, entries)| *entries)
 }
 
-/// Fails, with advice, unless a finding or an override has this name.
+/// Fails, with advice, unless a requirement or an override has this name.
 pub fn validate(name: &str) -> base::Result<()> {
     match nearest(name, all().map(|(name, ..)| *name)) {
         _ if is_override(name) || name == crate::founding::OVERRIDE => Ok(()),
         Some(near) if near == name => Ok(()),
-        Some(near) => Err(format!("{name} is not a finding; did you mean {near}?").into()),
-        None => Err(format!("{name} is not a finding; 'node-agent k3s --check' names them").into()),
+        Some(near) => Err(format!("{name} is not a requirement; did you mean {near}?").into()),
+        None => Err(format!("{name} is not a requirement; 'node-agent k3s --check' names them").into()),
     }
 }
