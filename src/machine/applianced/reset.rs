@@ -17,7 +17,7 @@ use appliance::power::Urgency;
 use appliance::reset;
 use base::logging::reason;
 use base::text::printable;
-use config::disks::LOCAL_PATH_DIRECTORY;
+use config::disks::{KEPT_DIRECTORIES, LOCAL_PATH_DIRECTORY};
 use node::machine::appliance_status;
 use node::{Failure, Node, Paths, confirm, files, print_text};
 use units::unit::Goal;
@@ -99,8 +99,11 @@ fn invitation() -> base::Result<Zeroizing<Vec<u8>>> {
 
 /// What is lost, what stays, and what the owner has to do afterwards.
 fn consequences(paths: &Paths, rejoin: bool) -> String {
-    let mut text =
-        "A reset wipes this node's identity, its SSH host key, and all else on its data partition.\n".to_owned();
+    let mut text = format!(
+        "A reset wipes this node's identity, its SSH host key, and all else on its data partition.\n\
+         That includes your files in /root, {}.\n",
+        KEPT_DIRECTORIES.join(", ")
+    );
 
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     for volume in files::entries(LOCAL_PATH_DIRECTORY).filter(|it| device(&it.path()) == device(Path::new("/var"))) {
@@ -118,7 +121,8 @@ fn consequences(paths: &Paths, rejoin: bool) -> String {
         true => "The settings and further disks stay. The machine joins its cluster as a new node.\n",
         false => {
             "The partition config loses the cluster's key, manifests, images and all other files but units.d and \
-             upgrade.pub.\nnode.yaml keeps only login, network and firewall. Further disks keep their data.\n"
+             upgrade.pub.\nnode.yaml keeps only login, network, firewall and kernel_arguments. Further disks keep \
+             their data.\n"
         }
     };
 
