@@ -13,7 +13,7 @@ first() {
     says 'no backup of its volumes (default/photos); have the host save' findings &&
         has_finding 'no backup of its volumes' agent backup status --json || return
 
-    serve && configure && says 'outside of this house' agent backup now && has_no_finding
+    serve && configure && says 'off site' agent backup now && has_no_finding
 }
 
 restores_a_deletion() {

@@ -29,7 +29,7 @@ use upkeep::backup::record::{Position, Predecessor, Saved};
 use upkeep::backup::state::{Fork, Live, LiveCause, State};
 use upkeep::backup::volume;
 
-const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes outside of this house, \
+const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes off site, \
                            such as in a password manager: without them no backup can be restored";
 /// The first upload of a source of this size may take days.
 const LARGE_BYTES: u64 = 1 << 30;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use log::warn;
 use tokio::task::spawn_blocking;
 
-use base::Time;
+use base::{Time, UnixTime};
 use node::files::watch::FileWatch;
 use node::machine::appliance_status;
 use node::state::backup::{self, Settings};
@@ -52,14 +52,23 @@ pub(crate) async fn run(paths: Paths) {
     }
 }
 
-/// Whether a run is due by the schedule, or after a failure, and the node is ready for it.
+/// When the next run is due: by the schedule or after a failure, and on a server not before k3s has had time to start.
+pub(crate) fn next_run(paths: &Paths, settings: &Settings, now: UnixTime) -> Option<UnixTime> {
+    let due = settings.state(paths).due(&settings.timetable(paths), now)?;
+    let uptime = clock::uptime().since(Time::ZERO);
+    Some(after_k3s_start(due, now, uptime).filter(|_| k3s::etcd::is_saved(paths)).unwrap_or(due))
+}
+
+/// The time to which a server puts off a run that is `due`, if it has just booted.
+fn after_k3s_start(due: UnixTime, now: UnixTime, uptime: Duration) -> Option<UnixTime> {
+    K3S_START_TIME.checked_sub(uptime).map(|rest| due.max(now + rest))
+}
+
+/// Whether a run is due, and the node is ready for it.
 pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
     let now = clock::unix_time();
     let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
-    let is_early = clock::uptime().since(Time::ZERO) < K3S_START_TIME && k3s::etcd::is_saved(paths);
-    settings.state(paths).due(&settings.timetable(paths), now).is_some_and(|due| due <= now)
-        && !is_on_trial
-        && !is_early
+    next_run(paths, settings, now).is_some_and(|due| due <= now) && !is_on_trial
 }
 
 fn should_begin(host: &Host) -> bool {
@@ -86,4 +95,21 @@ fn start_if_due(host: &Host) -> Option<Child> {
     command.arg0("node-agent").args(["backup", "scheduled", "--root"]).arg(paths.resolve("/".as_ref()));
     let spawned = command.stdin(Stdio::null()).env_remove("NOTIFY_SOCKET").spawn();
     spawned.inspect_err(|error| warn!("unable to start the backup: {error}; trying again")).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, UnixTime, after_k3s_start};
+
+    #[test]
+    fn a_server_puts_off_its_backup_until_ten_minutes_after_the_boot() {
+        let put_off = |due, uptime| {
+            let [due, now] = [due, 5000].map(UnixTime::from_secs);
+            after_k3s_start(due, now, Duration::from_secs(uptime)).map(UnixTime::secs)
+        };
+
+        assert_eq!([put_off(5000, 100), put_off(1000, 100)], [Some(5500); 2]);
+        assert_eq!(put_off(9000, 100), Some(9000));
+        assert_eq!(put_off(1000, 601), None);
+    }
 }

@@ -105,7 +105,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
 
     let state = settings.state(paths);
     let progress = PROGRESS.intact(paths).filter(|_| backup::is_running(paths));
-    let due = state.due(&settings.timetable(paths), clock::unix_time());
+    let due = task::next_run(paths, &settings, clock::unix_time());
     let saved = sources::all(paths, config, &settings.backup);
     let saved = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
     let left_out = Coverage::new(paths, config, &settings.backup).disks();
@@ -134,7 +134,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     rows.extend(saved.into_iter().map(|name| ("saves", name)));
     rows.extend(left_out.into_iter().map(|point| ("leaves out", format!("{point}; add it to backup.disks"))));
     rows.extend(ssh_key.map(|key| ("SSH key", key)));
-    let kept = format!("backup.to, backup.password, backup.env and the name {}, outside of this house", settings.node);
+    let kept = format!("backup.to, backup.password, backup.env and the name {}, off site", settings.node);
     rows.push(("keep", kept));
     rows.extend(warnings);
     print(rows)
