@@ -78,7 +78,9 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
     let paths = &host.paths;
     let single = open_lock(host)?;
     if !lock::take_now(&single) {
-        return Err(failed("the same command runs already; see 'initctl logs node-agent'"));
+        return Err(failed(
+            "this machine is reading it or upgrading a machine; try again later, or see 'initctl logs node-agent'",
+        ));
     }
 
     // The rollout lock is held from one turn to the next.
