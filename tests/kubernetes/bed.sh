@@ -33,8 +33,13 @@ unit() {
 }
 unit_is() { [ "$(unit "$1" "$2" state)" = "$3" ]; }
 
-# `k3s_is_new K PID` succeeds if k3s is up on node K, with a pid other than PID.
-k3s_is_new() { unit_is "$1" k3s up && [ "$(unit "$1" k3s pid)" != "$2" ]; }
+# `k3s_is_new K PID` succeeds if k3s is up on node K, with a pid other than PID. The pid is read first, because the
+# state `up` may still be that of the old process.
+k3s_is_new() {
+    local pid
+    pid=$(unit "$1" k3s pid)
+    [ -n "$pid" ] && [ "$pid" != null ] && [ "$pid" != "$2" ] && unit_is "$1" k3s up
+}
 
 # Runs kubectl as the admin, on the first server that has power.
 kube() {

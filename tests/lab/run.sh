@@ -537,8 +537,6 @@ shared_values() { (cd /proc/sys && cat vm/overcommit_memory vm/panic_on_oom kern
 # `ready_are STATE N` succeeds if the lab in the directory STATE reports all its N nodes as Ready in Kubernetes.
 ready_are() { LAB_STATE=$1 lab status >"$checks/k3s.said" 2>&1 && grep -q "^$2 of $2 nodes Ready in Kubernetes\$" "$checks/k3s.said"; }
 
-# `is_anew K PID` succeeds if k3s is up on node K, with a pid other than PID.
-is_anew() { unit_is "$1" k3s up && [ "$(unit "$1" k3s pid)" != "$2" ]; }
 # `killed_k3s STATE K` kills k3s on node K of the lab in STATE. It checks that k3s restarts, and that its old containerd
 # is gone.
 killed_k3s() {
@@ -547,7 +545,7 @@ killed_k3s() {
     # pidof may also find k3s under the name containerd, so its pid is filtered out.
     containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") || because "k3s on node$2 has no containerd" || return
     lab exec "$2" kill -9 "$pid"
-    within 60 is_anew "$2" "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
+    within 60 is_back "$2" k3s "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
     lab exec "$2" test ! -d "/proc/$containerd" || because "the containerd of a killed k3s still runs on node$2"
 }
 
