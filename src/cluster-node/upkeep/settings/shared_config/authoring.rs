@@ -79,8 +79,8 @@ impl Draft {
         let early = history.head().is_none().then(|| common_values::changed_too_early(state.confirmed(), content));
         if let Some(key) = early.flatten() {
             base::bail!(
-                "the first version takes {key} over from the machines' node.yaml, and cannot change it yet; save it as it \
-                 was, and change it in a second version"
+                "the first version takes {key} over from the machines' node.yaml, and cannot change it yet; save and \
+                 confirm it as it was, and change it in a second version"
             );
         }
 
