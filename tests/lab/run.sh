@@ -633,7 +633,8 @@ if [ "$failed" != 0 ]; then
     summary
     exit 1
 fi
-ids=$(for k in "${nodes[@]}"; do identity "$k"; done)
+# No node exists if CHECKS has left out `up`.
+ids=$(for k in "${nodes[@]}"; do identity "$k"; done 2>/dev/null)
 addresses=$(for k in "${nodes[@]}"; do mesh "$k"; done)
 check up-again second_up
 check handshakes encrypted
