@@ -5,11 +5,13 @@
 # shellcheck shell=bash disable=SC2154
 
 # `read_guide NAME [HEADING]` sets `commands` and `outputs`, from the whole page or from its section `## HEADING`. Their
-# index is the place on the page: 100 times the line, plus a count.
+# index is the place on the page: 100 times the line, plus a count. NAME is a guide, or a path such as reference/upgrade.
 read_guide() {
     local heading=${2:-} line number=0 fence='' block='' section='' at
     # shellcheck disable=SC2016 # the backquotes are Markdown
     local code='`([^`]*)`(.*)' command='^([a-z./][^ :]*|[A-Z_]+=[^ ]+) [^=]'
+    local directory=$repo/src/docs
+    [[ $1 == */* ]] || directory+=/guide
     guide=$1.md commands=() outputs=()
     while IFS= read -r line; do
         at=$((++number * 100))
@@ -30,7 +32,7 @@ read_guide() {
             done
             ;;
         esac
-    done <"$repo/src/docs/guide/$guide"
+    done <"$directory/$guide"
 }
 
 # `take PART` removes the first remaining command that contains PART, and sets `typed`, `shown` and `place`.
