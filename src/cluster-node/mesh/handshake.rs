@@ -1,8 +1,8 @@
 //! The first message of a WireGuard handshake (Noise IKpsk2), used to probe whether a peer is at an endpoint. It does
 //! not lead to a session.
 
+use blake2::digest::Mac;
 use blake2::digest::consts::U16;
-use blake2::digest::{KeyInit as _, Mac};
 use blake2::{Blake2s256, Blake2sMac, Digest};
 use chacha20poly1305::aead::AeadInPlace;
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit as _, Nonce, Tag};
@@ -73,7 +73,7 @@ impl Handshake {
             message.extend(sealed);
         }
 
-        let mut mac = Blake2sMac::<U16>::new(&(*digest(&[MAC1, &peer.0])).into());
+        let mut mac = <Blake2sMac<U16> as Mac>::new(&(*digest(&[MAC1, &peer.0])).into());
         mac.update(&message);
         message.extend(mac.finalize().into_bytes());
         // The cookie is empty, so a peer under load does not answer.

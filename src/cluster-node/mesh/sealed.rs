@@ -65,7 +65,7 @@ impl PairKey {
     }
 
     fn mac(&self, message: &[u8]) -> Blake2sMac<U16> {
-        <Blake2sMac<U16> as blake2::digest::KeyInit>::new((&*self.0).into()).chain_update(message)
+        <Blake2sMac<U16> as Mac>::new((&*self.0).into()).chain_update(message)
     }
 }
 

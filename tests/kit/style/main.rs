@@ -13,6 +13,7 @@ mod manual;
 mod package;
 mod shape;
 mod source;
+mod versions;
 
 use source::Finding;
 
