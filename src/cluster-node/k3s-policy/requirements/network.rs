@@ -11,6 +11,8 @@ use crate::{Facts, Finding, Fix, Need};
 
 /// The file for the name servers that pods can reach.
 const RESOLV_CONF: &str = "/run/cluster-os/resolv.conf";
+/// What Docker writes on a network that a user or compose has made, whatever `--dns` says.
+const DOCKER_RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// The findings of this file.
 pub(super) fn all(checker: &Checker<'_>) -> Vec<Finding> {
@@ -90,10 +92,12 @@ fn dns(checker: &Checker<'_>) -> Finding {
     };
     if reachable.is_empty() {
         let role = checker.facts.role.word();
-        let remedy = format!(
-            "{}, or set resolv-conf under k3s.{role} in node.yaml; without either k3s has pods ask 8.8.8.8",
-            checker.remedy(Lack::NameServer)
-        );
+        let setting = format!("set resolv-conf under k3s.{role} in node.yaml");
+        let remedy = if local_only.contains(&DOCKER_RESOLVER) {
+            format!("{setting} to a file with a server that they can reach; without it k3s has pods ask 8.8.8.8")
+        } else {
+            format!("{}, or {setting}; without either k3s has pods ask 8.8.8.8", checker.remedy(Lack::NameServer))
+        };
         return check.cannot(seen, remedy);
     }
 

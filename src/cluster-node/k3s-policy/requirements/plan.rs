@@ -471,6 +471,8 @@ mod tests {
     fn items_16_to_18_names_and_the_mesh() {
         let mut facts = with(|facts| facts.resolv_conf = Some("nameserver 127.0.0.11\n".into()));
         assert_eq!(find(&facts, &Failures::new(), "dns").state, State::Cannot);
+        let remedy = find(&facts, &Failures::new(), "dns").remedy.unwrap_or_default();
+        assert!(remedy.starts_with("set resolv-conf under k3s."), "--dns leaves Docker's resolver: {remedy}");
         facts.resolv_conf = Some("nameserver 127.0.0.11\n# ExtServers: [10.0.0.2]\n".into());
         let argument = "start k3s with resolv-conf: /run/cluster-os/resolv.conf";
         todo(&facts, "dns", &["write /run/cluster-os/resolv.conf", argument]);
