@@ -78,4 +78,30 @@ mod tests {
             assert_eq!(*sizes.entry(slots.as_ptr()).or_insert(bytes), bytes, "{size}");
         }
     }
+
+    #[test]
+    fn freed_blocks_serve_their_class_until_they_are_released() {
+        let layout = Layout::from_size_align(4000, 8).unwrap();
+        let (slots, _) = class_of(layout).unwrap();
+        let cached = || slots.each_ref().map(|slot| slot.load(Ordering::Acquire));
+
+        // SAFETY: the layout is not empty.
+        let blocks = [(); BLOCKS_PER_CLASS + 1].map(|()| unsafe { Caching.alloc(layout) });
+        for block in blocks {
+            // SAFETY: it was allocated with this layout.
+            unsafe { Caching.dealloc(block, layout) };
+        }
+        assert_eq!(cached(), blocks[..BLOCKS_PER_CLASS]);
+
+        let similar = Layout::from_size_align(4096, 16).unwrap();
+        // SAFETY: the layout is not empty.
+        let reused = unsafe { Caching.alloc(similar) };
+        assert_eq!(reused, blocks[0]);
+        assert!(!cached().contains(&reused));
+
+        // SAFETY: it was allocated with this layout.
+        unsafe { Caching.dealloc(reused, similar) };
+        release();
+        assert_eq!(cached(), [null_mut(); BLOCKS_PER_CLASS]);
+    }
 }

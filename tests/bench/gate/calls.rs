@@ -153,7 +153,8 @@ impl<'a> Traced<'a> {
         figures.push(self.average_calls("down", |unit| self.initctl("stop", unit)));
         figures.push(self.average_calls("up", |unit| self.initctl("start", unit)));
         figures.push(self.average_calls("restart", |unit| self.restart(unit)));
-        figures.push(("heap", self.heap_calls.get().round()));
+        // This figure follows the layout of the heap, and so the paths and variables of the host. It has no limit.
+        crate::line(&format!("# calls/{}/heap-{}: {}", self.reaper, self.units, self.heap_calls.get().round()));
         let mut figures: Vec<_> =
             figures.into_iter().map(|(what, calls)| (format!("{what}-{}", self.units), calls)).collect();
         // The following figures do not depend on the number of units.
