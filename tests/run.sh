@@ -40,6 +40,8 @@ fail() {
 # shellcheck source=tests/kit/runner/schedule.sh
 . tests/kit/runner/schedule.sh
 
+# Other users must be able to read what the tests make.
+umask 022
 # The tests read the messages of programs.
 export LC_ALL=C NEED=${NEED:-} CARGO_TERM_COLOR=never RUST_BACKTRACE=${RUST_BACKTRACE:-0}
 # No build of a test asks k3s's servers for its releases.

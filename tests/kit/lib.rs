@@ -19,7 +19,7 @@ pub mod skip;
 pub mod unit_sim;
 
 use std::fs::{self, File};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -76,7 +76,8 @@ pub fn directory(name: &str) -> PathBuf {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let path = Path::new("/var/tmp").join(format!("clusteros-{}-{number}-{name}", std::process::id()));
-    fs::DirBuilder::new().mode(0o755).create(&path).expect("a temporary directory");
+    fs::create_dir(&path).expect("a temporary directory");
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("open to all");
     path
 }
 
@@ -125,6 +126,19 @@ pub fn init() -> PathBuf {
 /// `logd` or `initctl` of the same build as [`init`].
 pub fn beside_init(name: &str) -> PathBuf {
     init().with_file_name(name)
+}
+
+/// Copies [`init`], `logd` and `initctl` into a directory that every user can reach, and returns the path of the first.
+/// The checkout may be in a home of mode 700.
+pub fn public_init() -> PathBuf {
+    let directory = directory("programs");
+    for name in ["logd", "initctl"] {
+        copy_program(beside_init(name), directory.join(name));
+    }
+
+    let program = directory.join(init().file_name().expect("a name"));
+    copy_program(init(), &program);
+    program
 }
 
 /// The settings with which a node will be started.

@@ -129,7 +129,8 @@ fn a_volume_of_another_owner_is_usable_if_the_unit_can_write_to_it() {
     let unit = |name: &str| format!("[unit.{name}]\nexec = [\"sleep\", \"1000\"]\nfolders = [\"{at}/{name}\"]\n");
     let user =
         "sh -c 'chown 1000 /run; exec setpriv --reuid=1000 --regid=1000 --clear-groups --pdeathsig=KILL \"$@\"' sh {}";
-    let node = Plan::new("fs-group").table(&["shared", "closed"].map(unit).concat()).started_as(user).start();
+    let table = ["shared", "closed"].map(unit).concat();
+    let node = Plan::new("fs-group").program(&kit::public_init()).table(&table).started_as(user).start();
     node.wait_state("shared", "up");
     node.wait_for("out", &format!("{at}/shared: operation not permitted; going on, as shared can write there"));
     node.wait_for("out", &format!("unable to start closed: folder {at}/closed: operation not permitted"));

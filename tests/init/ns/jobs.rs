@@ -115,7 +115,8 @@ fn jobs_run_without_a_writable_run() {
         ("any-user", "true", user, "/dev/shm/cluster-os-12345"),
     ] {
         let call = format!("sh -c '{prepare} && exec {user} \"$@\"' sh {{}}");
-        let node = Plan::new(name).table(&job("backup", EVERY_SECOND, "echo saved")).started_as(&call).start();
+        let table = job("backup", EVERY_SECOND, "echo saved");
+        let node = Plan::new(name).program(&kit::public_init()).table(&table).started_as(&call).start();
         let runs = || node.read("out").matches("backup is done").count();
         wait_until("it has run twice", SOON, || runs() >= 2);
         assert!(node.read("out").contains(&format!("the status is in {directory}")), "{}", node.read("out"));

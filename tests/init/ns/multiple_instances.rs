@@ -69,7 +69,7 @@ fn two_instances_share_a_runtime_directory() {
 #[test]
 fn another_users_pid_1_has_a_status_of_its_own() {
     need!("another_users_pid_1", kit::no_namespaces());
-    let init = kit::init().display().to_string();
+    let init = kit::public_init().display().to_string();
     let other = format!(
         "[unit.other]\nexec = [\"unshare\", \"--pid\", \"--fork\", \"--kill-child\", \"--mount-proc\", \"setpriv\", \"--reuid=65534\", \
          \"--regid=65534\", \"--clear-groups\", {init:?}, \"--units\", \"@/other.toml\"]\n"
@@ -106,7 +106,7 @@ fn a_missing_runtime_directory_is_logged_with_a_remedy() {
     let left = "sh -c 'mkdir /run/cluster-os; for at in /dev/shm /tmp; do mount -o bind,ro $at $at; done; \
                 exec setpriv --reuid=65534 --regid=65534 --clear-groups \"$@\"' sh {}";
     let table = format!("{WEB}[unit.job]\ntype = \"oneshot\"\nexec = [\"true\"]\nschedule = \"every 1h\"\n");
-    let mut node = Plan::new("unwritable").table(&table).started_as(left).start();
+    let mut node = Plan::new("unwritable").program(&kit::public_init()).table(&table).started_as(left).start();
     node.wait_for("out", "web is up");
     node.wait_for("out", "unable to make /run/cluster-os-65534 anew: permission denied; status is in the log");
     node.wait_for("out", "initctl and jobs need a writable /run, /dev/shm or /tmp: docker run --tmpfs /tmp");
@@ -208,7 +208,9 @@ fn only_pid_1_reads_the_table_by_itself() {
 #[test]
 fn below_another_init_any_user_runs_the_default_table_or_is_warned() {
     need!("below_another_init_any_user", kit::no_namespaces());
-    let [init, initctl] = [kit::init().display().to_string(), kit::beside_init("initctl").display().to_string()];
+    let public = kit::public_init();
+    let init = public.display();
+    let initctl = public.with_file_name("initctl").display().to_string();
     let script = format!(
         "mount -t tmpfs none /dev/shm; mkdir -p /etc/cluster-os/units.d; cd /etc/cluster-os
          echo 'unit.web.exec = [\"sleep\", \"1000\"]' >units.toml; sed s/web/more/ units.toml >units.d/more.toml

@@ -163,16 +163,18 @@ fn check_modes(modes: [Mode; 2]) {
                     assert_eq!(short.node.end(), status, "{what}\n{}", short.node.read("out"));
                     continue;
                 }
+                // libc lets no program block these two, and they end a receiver unless it has inherited SIG_IGN. So
+                // they get a node of their own, whose log is checked. No unit can ask for them.
+                "Forward" if [32, 33].contains(&signal) && mode != Mode::Appliance => {
+                    let own = Fixture::new(mode);
+                    own.node.signal(signal);
+                    own.wait_for_output(0, &format!("passing signal {signal} on to pid "));
+                    continue;
+                }
                 _ => fixture.node.signal(signal),
             }
             match word {
-                // These two are never pending: libc does not let a program block them, and the receivers ignore
-                // them. So the log is checked.
-                "Forward" if [32, 33].contains(&signal) => {
-                    if mode != Mode::Appliance {
-                        fixture.wait_for_output(out, &format!("passing signal {signal} on to pid "));
-                    }
-                }
+                "Forward" if [32, 33].contains(&signal) => {}
                 "Forward" => {
                     // A stop signal removes a pending CONT, and CONT removes pending stop signals. So each signal is
                     // checked before the next one is sent.

@@ -60,7 +60,8 @@ start() {
     [ "${load[$1]}" != idle ] || prefix=(nice -n 19)
     say "$1: started"
     # The output goes to a file, because a pipe would stay open if a process outlives the tests.
-    setsid "${prefix[@]}" timeout "${JOB_LIMIT:-$limit}" "$self" --job "$1" >"$logs/$1.out" 2>&1 </dev/null 7>&- &
+    # A job inherits no ignored signal: nohup ignores HUP, and bash INT and QUIT for a command in the background.
+    setsid env --default-signal "${prefix[@]}" timeout "${JOB_LIMIT:-$limit}" "$self" --job "$1" >"$logs/$1.out" 2>&1 </dev/null 7>&- &
     running[$1]=$! began[$1]=$SECONDS
 }
 
