@@ -1,4 +1,5 @@
-# Five nodes as containers. node1 begins the cluster, the others join it.
+# Five nodes as containers. node1 begins the cluster, the others join it. None depends on another: a node retries its
+# join, and a server of k3s becomes healthy only together with the others.
 #
 #   export CLUSTER_AUTH_KEY=$(head -c 32 /dev/urandom | base64)     # keep it: it is the cluster
 #   images/build && docker compose -f images/compose.yaml up -d
@@ -49,9 +50,6 @@ x-joining: &joining
   <<: *environment
   NODE_JOIN: 10.90.0.10:7946
 
-x-after: &after
-  node1: { condition: service_healthy }
-
 services:
   node1:
     <<: *node
@@ -68,7 +66,6 @@ services:
     environment: { <<: *joining, NODE_NAME: node2 }
     networks: { cluster_net: { ipv4_address: 10.90.0.11 } }
     volumes: ["node2-var:/var", "/lib/modules:/lib/modules:ro"]
-    depends_on: *after
   node3:
     <<: *node
     container_name: cluster-os-node3
@@ -76,7 +73,6 @@ services:
     environment: { <<: *joining, NODE_NAME: node3 }
     networks: { cluster_net: { ipv4_address: 10.90.0.12 } }
     volumes: ["node3-var:/var", "/lib/modules:/lib/modules:ro"]
-    depends_on: *after
   node4:
     <<: *node
     container_name: cluster-os-node4
@@ -84,7 +80,6 @@ services:
     environment: { <<: *joining, NODE_NAME: node4 }
     networks: { cluster_net: { ipv4_address: 10.90.0.13 } }
     volumes: ["node4-var:/var", "/lib/modules:/lib/modules:ro"]
-    depends_on: *after
   node5:
     <<: *node
     container_name: cluster-os-node5
@@ -92,7 +87,6 @@ services:
     environment: { <<: *joining, NODE_NAME: node5 }
     networks: { cluster_net: { ipv4_address: 10.90.0.14 } }
     volumes: ["node5-var:/var", "/lib/modules:/lib/modules:ro"]
-    depends_on: *after
 
 networks:
   cluster_net:

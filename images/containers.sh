@@ -1,21 +1,18 @@
 #!/usr/bin/env bash
-# Runs a local cluster with one Docker container per node, as defined in images/compose.yaml. Needs a running Docker
-# daemon (DOCKER_HOST is honoured), and docker compose or docker-compose.
+# Runs a local cluster with one Docker container per node, as defined in images/compose.yaml. `images/lab.sh --docker`
+# calls it, and lists the commands. Needs a running Docker daemon (DOCKER_HOST is honoured), and docker compose or
+# docker-compose.
 #
-#   images/lab.sh --docker up [N]        build the image, start nodes 1..N (default 5), wait for the mesh; exit 0 only if
-#                                        every node reaches every other over wg0
-#   images/lab.sh --docker status        print each node's address, peers, pings and units
-#   images/lab.sh --docker exec NODE CMD...
-#   images/lab.sh --docker logs NODE [-f]
-#   images/lab.sh --docker stop NODE     stop the container of NODE; `start NODE` starts it again
-#   images/lab.sh --docker down [--purge]   stop and remove the containers; --purge removes the nodes' volumes and key too
-#   images/lab.sh --docker --k3s K3S up [N]   run privileged containers of the image `k3s`; K3S is a file, a version or `stable`
+# With --k3s the containers are privileged, and the nodes keep that k3s until `down --purge`. They always have Docker's
+# route to the internet.
 #
 # Environment variables and their defaults:
-#   LAB_STATE       /var/lib/clusteros-lab/docker   where the cluster's key is kept
+#   LAB_STATE       /var/lib/clusteros-lab/docker   has the cluster's key and k3s; called STATE below
 #   LAB_BIN         built by cargo                  directory with clusteros-init, logd, initctl, gossipd and node-agent
-#   LAB_WAIT        90                              the timeout of each wait, in seconds
+#   LAB_WAIT        90, with k3s 300                the timeout of each wait, in seconds
 #   CLUSTEROS_IMAGE cluster-os-node:latest          if set, this image is used and none is built
+#
+# Each line NAME=VALUE of the optional file STATE/nodeK/knobs sets an environment variable of that node, at the next `up`.
 set -euo pipefail
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
@@ -23,15 +20,14 @@ repo=$(dirname "$(dirname "$self")")
 state=${LAB_STATE:-/var/lib/clusteros-lab/docker}
 # shellcheck disable=SC2034 # timeout in seconds, read by nodes.sh
 wait_limit=${LAB_WAIT:-90}
-# shellcheck disable=SC2034 # command name for the error messages of nodes.sh
-lab='images/lab.sh --docker'
+# This command, as the user types it.
+lab="${SUDO_USER:+sudo }images/lab.sh --docker"
 # shellcheck source=images/lib/nodes.sh
 . "$repo/images/lib/nodes.sh"
-
-usage() {
-    sed -n '5,12s/^# \{0,1\}//p' "$self" >&2
-    exit 64
-}
+# shellcheck source=images/lib/lab-arguments.sh
+. "$repo/images/lib/lab-arguments.sh"
+# shellcheck source=images/lib/sysctls.sh
+. "$repo/images/lib/sysctls.sh"
 
 # --- one node ------------------------------------------------------------------------------------------------------
 
@@ -87,41 +83,88 @@ make_volume() {
 
 # --- compose -------------------------------------------------------------------------------------------------------
 
+# Prints a file for compose that has the variables of the nodes' knobs. compose would expand a single dollar sign.
+knobs_for_compose() {
+    local k
+    for k in {1..5}; do
+        { grep -sE '^[A-Za-z_][A-Za-z0-9_]*=' "$state/node$k/knobs" || true; } |
+            jq --null-input --raw-input --arg node "node$k" '{($node): {environment: [inputs | gsub("[$]"; "$$")]}}'
+    done | jq --slurp '{services: add}'
+}
+
 # `compose ARGUMENT...` runs `docker compose` or `docker-compose`, whichever is installed.
 compose() {
+    (umask 077 && knobs_for_compose >"$state/knobs.json")
     if docker compose version >/dev/null 2>&1; then
-        docker compose --project-name cluster-os --file "$repo/images/compose.yaml" "$@"
+        docker compose --project-name cluster-os --file "$repo/images/compose.yaml" --file "$state/knobs.json" "$@"
     else
         # docker-compose 1.29 rejects the keys `name` and `cgroup`, so they are removed. --project-name sets the name,
         # and on cgroup v2 Docker defaults to a private cgroup namespace.
         sed '/^name:/d; /^  cgroup: private$/d' "$repo/images/compose.yaml" >"$state/compose.yaml"
-        docker-compose --project-name cluster-os --file "$state/compose.yaml" "$@"
+        docker-compose --project-name cluster-os --file "$state/compose.yaml" --file "$state/knobs.json" "$@"
     fi
 }
 
-up() {
-    local n=${1:-5} started_at=$SECONDS
-    [[ $n =~ ^[1-5]$ ]] || fail "unable to start '$n' nodes: not a number from 1 to 5; images/lab.sh --docker up 5"
-    if [ -z "${CLUSTEROS_IMAGE:-}" ]; then
-        if [ -n "$k3s" ]; then
-            "$repo/images/build" --k3s "$k3s" k3s
-            export CLUSTEROS_IMAGE=cluster-os-node:k3s
-        else
-            "$repo/images/build" node
-        fi
+# --- commands ------------------------------------------------------------------------------------------------------
+
+# Builds the nodes' image, and names it in CLUSTEROS_IMAGE.
+build_image() {
+    if [ -z "$k3s" ]; then
+        "$repo/images/build" node
+        return
     fi
-    local nodes=() k
+
+    k3s=$("$repo/images/k3s-releases" binary "$k3s")
+    "$repo/images/build" --k3s "$k3s" k3s
+    export CLUSTEROS_IMAGE=cluster-os-node:k3s
+    # The next `up` needs the same version, though `stable` has moved or the file is gone.
+    install -m 755 "$k3s" "$state/k3s.new"
+    mv "$state/k3s.new" "$state/k3s"
+}
+
+up() {
+    local n=${1:-5} started_at=$SECONDS nodes=() k
+    [[ $n =~ ^[1-5]$ ]] || fail "unable to start '$n' nodes: not a number from 1 to 5; $lab up 5"
+    if [ -z "$k3s" ] && [ -e "$state/k3s" ]; then k3s=$state/k3s; fi
+    if [ -n "$k3s" ]; then
+        export CLUSTEROS_PRIVILEGED=${CLUSTEROS_PRIVILEGED:-true}
+        export CLUSTEROS_START_PERIOD=${CLUSTEROS_START_PERIOD:-${k3s_wait_limit}s}
+        wait_limit=${LAB_WAIT:-$k3s_wait_limit}
+    fi
+    [ -n "${CLUSTEROS_IMAGE:-}" ] || build_image
+
+    # Only root could restore them.
+    if [[ -n $k3s && $CLUSTEROS_PRIVILEGED == true && $(id -u) == 0 ]]; then keep_values; fi
     for ((k = 1; k <= n; k++)); do nodes+=("node$k"); done
     # docker-compose 1.29 creates the volumes of all nodes.
     for k in {1..5}; do make_volume "$k"; done
-    CLUSTEROS_LAB=yes compose up -d "${nodes[@]}" 9>&- || fail "unable to start the nodes: see above; images/lab.sh --docker logs node1 shows more"
+    CLUSTEROS_LAB=yes compose up -d "${nodes[@]}" 9>&- || fail "unable to start the nodes: see above; $lab logs node1 shows more"
+
     meet "$n"
-    say "up after $((SECONDS - started_at)) s; try: docker exec cluster-os-node1 initctl status"
+    conclude "$((SECONDS - started_at))" "$lab up --k3s stable"
+}
+
+# Prints the kubeconfig of the first server that runs. Docker's bridge gives this host a route to it.
+kubeconfig() {
+    local k nodes
+    mapfile -t nodes < <(running)
+    [ "${#nodes[@]}" != 0 ] || fail "unable to print a kubeconfig: no node runs; $lab up --k3s stable"
+    [ -n "$(k3s_nodes "${nodes[@]}")" ] || fail "unable to print a kubeconfig: the lab has no k3s; $lab up --k3s stable"
+    k=$(first_server "${nodes[@]}") || fail "unable to print a kubeconfig: no server of k3s runs; $lab up"
+    inside "$k" node-agent kubeconfig
+}
+
+# `container_of NODE` prints the name of that node's container, and exits with an error if there is none.
+container_of() {
+    local k
+    k=$(number "$1") || exit
+    docker container inspect "cluster-os-node$k" >/dev/null 2>&1 || fail "unable to find node$k: it has no container; $lab up"
+    echo "cluster-os-node$k"
 }
 
 status() {
     local nodes k well=0
-    [ -n "$(running)" ] || fail "unable to show a lab: no node runs; images/lab.sh --docker up"
+    [ -n "$(running)" ] || fail "unable to show a lab: no node runs; $lab up"
     mapfile -t nodes < <(wanted)
     ping_all 3 "${nodes[@]}"
     table "${nodes[@]}" || well=1
@@ -132,30 +175,21 @@ status() {
 }
 
 down() {
-    if [ "${1:-}" = --purge ]; then
-        compose down --volumes
-        rm -rf "${state:?}"/{cluster.key,labelled,compose.yaml,apt.log}
+    compose down ${purge:+--volumes}
+    restore_values
+
+    if [ -n "$purge" ]; then
+        rm -rf "${state:?}"/{cluster.key,labelled,compose.yaml,knobs.json,k3s,k3s.new,node{1..5},apt.log}
         rmdir "$state" 2>/dev/null || true
         say "down; nothing is left of the nodes"
     else
-        compose down
         say "down; the nodes' state is kept in volumes of Docker, the key in $state"
     fi
 }
 
-k3s=
-if [ "${1:-}" = --k3s ]; then
-    k3s=${2:-}
-    [ -n "$k3s" ] || usage
-    export CLUSTEROS_PRIVILEGED=${CLUSTEROS_PRIVILEGED:-true}
-    # The first start of k3s is slow: it unpacks its binaries and generates the cluster's certificates.
-    export CLUSTEROS_START_PERIOD=${CLUSTEROS_START_PERIOD:-300s}
-    shift 2
-fi
-command=${1:-}
-[ -n "$command" ] || usage
-shift
-case "$command $*" in 'down ' | 'down --purge') ;; down*) usage ;; esac
+docker=yes
+read_arguments "$@"
+set -- "${operands[@]}"
 case $command in
 up | down)
     if ! mkdir -p "$state" 2>/dev/null || ! [ -w "$state" ]; then
@@ -165,11 +199,8 @@ up | down)
     CLUSTER_AUTH_KEY=${CLUSTER_AUTH_KEY:-$(<"$state/cluster.key")}
     export CLUSTER_AUTH_KEY
     ;;
-# With docker-compose, `compose` writes $state/compose.yaml.
-status | exec | logs | start | stop) mkdir -p "$state" 2>/dev/null || true ;;
-*) usage ;;
 esac
-[ "$command" = up ] || command -v docker >/dev/null || fail "unable to reach Docker: there is none here; images/lab.sh --docker up installs it"
+[ "$command" = up ] || command -v docker >/dev/null || fail "unable to reach Docker: there is none here; $lab up installs it"
 if ! command -v docker >/dev/null || ! { docker compose version || command -v docker-compose; } >/dev/null 2>&1; then
     # The package names vary by release: some ship the client separately as docker-cli, and only some have
     # docker-compose-v2.
@@ -179,24 +210,22 @@ install_packages jq:jq
 docker version >/dev/null 2>&1 || fail "unable to reach Docker: no engine answers; start it (systemctl start docker), or name it in DOCKER_HOST"
 case $command in up | down | start | stop) refuse_foreign ;; esac
 case $command in
-up) up "${1:-}" ;;
+up) up "$@" ;;
 status) status ;;
-down) down "${1:-}" ;;
+kubeconfig) kubeconfig ;;
+down) down ;;
 exec)
-    [ $# -ge 2 ] || usage
-    k=$(number "$1")
-    shift
+    container=$(container_of "$1")
     terminal=()
     if [ -t 0 ] && [ -t 1 ]; then terminal=(-t); fi
-    exec docker exec -i "${terminal[@]}" "cluster-os-node$k" "$@"
+    exec docker exec -i "${terminal[@]}" "$container" "${@:2}"
     ;;
 logs)
-    [ $# -ge 1 ] || usage
-    exec docker logs ${2:+"$2"} "cluster-os-node$(number "$1")"
+    container=$(container_of "$1")
+    exec docker logs ${follow:+--follow} "${@:2}" "$container"
     ;;
 start | stop)
-    [ $# = 1 ] || usage
-    docker "$command" "cluster-os-node$(number "$1")"
+    container=$(container_of "$1")
+    docker "$command" "$container"
     ;;
-*) usage ;;
 esac

@@ -11,10 +11,10 @@
 #   images/lab.sh status             print each node's address, peers, pings, units and state in Kubernetes
 #   images/lab.sh exec NODE CMD...   run CMD inside NODE (node2, or just 2)
 #   images/lab.sh logs NODE [-f]     print the output of NODE's PID 1
-#   images/lab.sh stop NODE          send SIGTERM to NODE's PID 1, and SIGKILL after LAB_WAIT seconds
+#   images/lab.sh stop NODE          shut NODE down
 #   images/lab.sh start NODE
 #   images/lab.sh down [--purge]     stop all; leaves no process, link or mount; --purge removes the nodes' state too
-#   images/lab.sh --docker ...       run the nodes as Docker containers (see images/containers.sh)
+#   images/lab.sh --docker ...       the same in Docker containers; N is at most 5, and by default 5 (images/containers.sh)
 #
 # Environment variables and their defaults:
 #   LAB_STATE    /var/lib/clusteros-lab   the state directory, called STATE below
@@ -22,7 +22,7 @@
 #   LAB_NET      198.18.86.0/24           the nodes' network: a /24 that overlaps no route of the host
 #   LAB_BIN      built by cargo           directory with clusteros-init, logd, initctl, gossipd and node-agent
 #   LAB_WITH     none                     host programs to copy into every node, such as "serf strace"
-#   LAB_WAIT     110, with k3s 300        the timeout of each wait, in seconds
+#   LAB_WAIT     110, with k3s 300        the timeout of each wait, in seconds; a node that stops is then killed
 #   LAB_DNS      those of this host       the name servers for --internet, such as "9.9.9.9 1.1.1.1"
 # The bridge name, the network and the k3s binary are stored in STATE, so later calls need only LAB_STATE. The nodes
 # keep k3s and --internet until `down --purge`.
@@ -39,6 +39,15 @@ umask 022
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
 repo=$(dirname "$(dirname "$self")")
+# shellcheck source=images/lib/lab-arguments.sh
+. "$repo/images/lib/lab-arguments.sh"
+docker=
+case ${1:-} in
+__hold | __cgroup | __node) command=$1 operands=("${@:2}") ;;
+*) read_arguments "$@" ;;
+esac
+[ -z "$docker" ] || exec "$repo/images/containers.sh" "$@"
+
 state=${LAB_STATE:-/var/lib/clusteros-lab}
 # Only `up` and `start` accept a new bridge or network. Other commands use the stored ones, so that they never touch
 # another lab.
@@ -46,23 +55,20 @@ kept_bridge='' kept_net=''
 { read -r kept_bridge kept_net <"$state/net"; } 2>/dev/null || true
 bridge=${LAB_BRIDGE:-${kept_bridge:-clos0}}
 net=${LAB_NET:-${kept_net:-198.18.86.0/24}}
-case ${1:-} in
+case $command in
 up | start) ;;
 *) bridge=${kept_bridge:-$bridge} net=${kept_net:-$net} ;;
 esac
 wait_limit=${LAB_WAIT:-110}
 node_path=/usr/sbin:/usr/bin:/sbin:/bin
-# shellcheck disable=SC2034 # command name for the error messages of nodes.sh
-lab=images/lab.sh
+# This command, as the user types it.
+lab=${SUDO_USER:+sudo }images/lab.sh
 # shellcheck source=images/lib/nodes.sh
 . "$repo/images/lib/nodes.sh"
+# shellcheck source=images/lib/sysctls.sh
+. "$repo/images/lib/sysctls.sh"
 # shellcheck source=images/lib/uplink.sh
 . "$repo/images/lib/uplink.sh"
-
-usage() {
-    sed -n '5,/^$\|^#$/s/^# \{0,1\}//p' "$self" >&2
-    exit 64
-}
 
 # --- one node ------------------------------------------------------------------------------------------------------
 
@@ -95,7 +101,7 @@ running() {
 # `inside K CMD...` runs CMD in node K's namespaces and root directory.
 inside() {
     local pid
-    pid=$(pid_of "$1") || fail "unable to enter node$1: it does not run; images/lab.sh start node$1"
+    pid=$(pid_of "$1") || fail "unable to enter node$1: it does not run; $lab start node$1"
     shift
     nsenter --target "$pid" --mount --uts --ipc --net --pid --cgroup --root --wd=/ -- \
         /usr/bin/busybox env -i PATH="$node_path" HOME=/root TERM="${TERM:-dumb}" "$@"
@@ -137,7 +143,7 @@ lay_tables() {
 # `start_node K` starts node K and connects it to the bridge. It returns once the node has executed clusteros-init.
 start_node() {
     local k=$1 dir=$state/node$1 image pid
-    image=$(readlink -f "$state/image") || fail "unable to start node$k: nothing was built yet; run images/lab.sh up"
+    image=$(readlink -f "$state/image") || fail "unable to start node$k: nothing was built yet; run $lab up"
     if has_k3s && ! has_knob "$k" private-sysctls; then keep_values; fi
     # The node's pid namespace would not see the processes to move.
     if has_k3s; then vacate_root_cgroup; fi
@@ -237,34 +243,6 @@ remove_cgroups() {
     done < <(hierarchies)
 }
 
-# A node with k3s changes these sysctls, which are not namespaced. So the lab saves them, and `down` restores them.
-shared_values=(
-    vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys
-    kernel/keys/root_maxbytes fs/inotify/max_user_watches fs/inotify/max_user_instances
-)
-keep_values() {
-    [ -e "$state/values" ] || (cd /proc/sys && grep -s '' "${shared_values[@]}") >"$state/values" || true
-}
-restore_values() {
-    local name value
-    [ -e "$state/values" ] || return 0
-    while IFS=: read -r name value; do
-        echo "$value" >"/proc/sys/$name" || warn "unable to restore $name to $value: see above"
-    done <"$state/values"
-    rm "$state/values"
-}
-
-# `mask_values ROOT` covers each of these sysctls below ROOT with a plain file that has its value.
-mask_values() {
-    local name
-    for name in "${shared_values[@]}"; do
-        [ -e "/proc/sys/$name" ] || continue
-        cat "/proc/sys/$name" >"$1/run/sysctl"
-        mount --bind "$1/run/sysctl" "$1/proc/sys/$name"
-        rm "$1/run/sysctl"
-    done
-}
-
 # `become_node K` runs as PID 1 of the new namespaces, sets up their mounts, and executes clusteros-init.
 become_node() {
     local k=$1 dir=$state/node$1 root=$state/node$1/root pid environment device options=()
@@ -362,7 +340,7 @@ check_net() {
     local nodes
     nodes=$(running | sed 's/^/node/' | paste -sd ' ')
     if [ -n "$nodes" ] && [ -n "$kept_net" ] && [ "$bridge $net" != "$kept_bridge $kept_net" ]; then
-        fail "unable to use LAB_BRIDGE=$bridge and LAB_NET=$net: $nodes run on $kept_bridge in $kept_net, and would not be reached; leave both out, or images/lab.sh down first"
+        fail "unable to use LAB_BRIDGE=$bridge and LAB_NET=$net: $nodes run on $kept_bridge in $kept_net, and would not be reached; leave both out, or $lab down first"
     fi
     [[ $net =~ ^([0-9]{1,3}\.){3}0/24$ ]] || fail "unable to use LAB_NET=$net: not of the form A.B.C.0/24; name a free /24"
     [ "${#bridge}" -le 10 ] || fail "unable to use LAB_BRIDGE=$bridge: longer than 10 characters; shorten it"
@@ -398,7 +376,7 @@ open_firewall() {
     iptables -w -S FORWARD 2>/dev/null | grep -- '-P FORWARD DROP' >/dev/null || return 0
     iptables -w -C "${passage[@]}" 2>/dev/null && return
     if iptables -w -I "${passage[@]}"; then
-        say "this machine's firewall drops forwarded packets: a rule lets those on $bridge through, until images/lab.sh down"
+        say "this machine's firewall drops forwarded packets: a rule lets those on $bridge through, until $lab down"
     else
         warn "unable to let packets on $bridge through this machine's firewall: see above; if the nodes do not meet, have it accept them"
     fi
@@ -463,45 +441,30 @@ tail_of() { tail -n 15 "$state/node$1/console.log" | sed "s/^/    node$1: /" >&2
 
 # --- commands ------------------------------------------------------------------------------------------------------
 
-# `up [N] [--k3s K3S] [--internet]` builds the programs, starts those of the nodes 1 to N that are not running, and
-# waits for the mesh.
+# `up [N]` builds the programs, starts those of the nodes 1 to N that are not running, and waits for the mesh.
 up() {
-    local n='' k3s='' internet='' k bin started_at=$SECONDS new=() kept=()
-    while [ $# -gt 0 ]; do
-        case $1 in
-        --k3s)
-            [ -n "${2:-}" ] || usage
-            k3s=$2
-            shift
-            ;;
-        --internet) internet=1 ;;
-        *)
-            [ -z "$n" ] || usage
-            n=$1
-            ;;
-        esac
-        shift
-    done
+    local n=${1:-} k bin started_at=$SECONDS new=() kept=()
     [ -n "$n" ] || n=$(cat "$state/size" 2>/dev/null || echo 5)
-    [[ $n =~ ^([1-9]|1[0-9]|20)$ ]] || fail "unable to start '$n' nodes: not a number from 1 to 20; images/lab.sh up 5"
+    [[ $n =~ ^([1-9]|1[0-9]|20)$ ]] || fail "unable to start '$n' nodes: not a number from 1 to 20; $lab up 5"
     install_packages wg:wireguard-tools ip:iproute2 ping:iputils-ping busybox:busybox-static unshare:util-linux jq:jq
+    unshare --fork --pid --mount --net true 2>/dev/null ||
+        fail "unable to run a lab: root may not create namespaces here; run it on a host, or in a privileged container"
     check_net
     if [ -n "$internet" ] && ! has_internet; then
         [ -n "$k3s" ] || has_k3s || fail "unable to use --internet: it is for nodes with k3s; add --k3s stable"
-        [ -z "$(running)" ] || fail "unable to use --internet: the nodes run without it; images/lab.sh down first"
+        [ -z "$(running)" ] || fail "unable to use --internet: the nodes run without it; $lab down first"
     fi
     if [ -n "$k3s" ]; then
         k3s=$("$repo/images/k3s-releases" binary "$k3s" 9>&-)
         for k in $(running); do
             grep -qx NODE_K3S_ENABLED=true "$state/node$k/environment" ||
-                fail "unable to give node$k a k3s: it runs without one; images/lab.sh down first"
+                fail "unable to give node$k a k3s: it runs without one; $lab down first"
         done
         install -m 755 "$k3s" "$state/k3s.new" && mv "$state/k3s.new" "$state/k3s"
     fi
     if has_k3s; then
         install_packages iptables:iptables conntrack:conntrack ipset:ipset update-ca-certificates:ca-certificates
-        # The first start of k3s is slow: it unpacks its binaries and generates the cluster's certificates.
-        [ -n "${LAB_WAIT:-}" ] || wait_limit=300
+        wait_limit=${LAB_WAIT:-$k3s_wait_limit}
     fi
     if [ -n "$internet" ] || has_internet; then store_name_servers; fi
     bin=$(build dev)
@@ -517,7 +480,7 @@ up() {
     done
     [ "${#kept[@]}" = 0 ] || say "${kept[*]} ran already and stay as they are"
     meet "$n"
-    say "up after $((SECONDS - started_at)) s; try: images/lab.sh exec node1 wg show"
+    conclude "$((SECONDS - started_at))" "$lab down && $lab up --k3s stable --internet"
 }
 
 # Prints the numbers of the nodes that were started and not stopped, including those that have died.
@@ -530,14 +493,14 @@ wanted() {
 
 status() {
     local nodes k well=0
-    [ -n "$(running)" ] || fail "unable to show a lab: no node runs; images/lab.sh up"
+    [ -n "$(running)" ] || fail "unable to show a lab: no node runs; $lab up"
     mapfile -t nodes < <(wanted)
     # Docker may have been installed since `up`, and its firewall rules would drop the lab's packets.
     open_firewall
     ping_all 3 "${nodes[@]}"
     table "${nodes[@]}" || well=1
     for k in "${nodes[@]}"; do
-        pid_of "$k" >/dev/null || warn "node$k has died (exit $(cat "$state/node$k/exit" 2>/dev/null || echo unknown)): images/lab.sh logs node$k; images/lab.sh start node$k"
+        pid_of "$k" >/dev/null || warn "node$k has died (exit $(cat "$state/node$k/exit" 2>/dev/null || echo unknown)): $lab logs node$k; $lab start node$k"
     done
     return "$well"
 }
@@ -545,17 +508,14 @@ status() {
 # Prints the kubeconfig of the first server that runs. The host reaches it by an address on the bridge.
 kubeconfig() {
     local k
-    has_k3s || fail "unable to print a kubeconfig: the lab has no k3s; images/lab.sh up --k3s stable"
-    for k in $(running); do
-        if inside "$k" test -e /etc/rancher/k3s/k3s.yaml; then
-            add_host_address
-            # The printed file must still work after `down` and `up`.
-            touch "$state/kubeconfig-printed"
-            inside "$k" node-agent kubeconfig
-            return
-        fi
-    done
-    fail "unable to print a kubeconfig: no server of k3s runs; images/lab.sh up"
+    has_k3s || fail "unable to print a kubeconfig: the lab has no k3s; $lab down && $lab up --k3s stable"
+    # shellcheck disable=SC2046 # each node number is one argument
+    k=$(first_server $(running)) || fail "unable to print a kubeconfig: no server of k3s runs; $lab up"
+
+    add_host_address
+    # The printed file must still work after `down` and `up`.
+    touch "$state/kubeconfig-printed"
+    inside "$k" node-agent kubeconfig
 }
 
 # `gone K PID` succeeds if node K's PID 1 has exited and its veth is gone.
@@ -598,7 +558,7 @@ down() {
     elif ip link show dev "$bridge" >/dev/null 2>&1; then
         warn "the link $bridge stays: it is not of the lab in $state, but perhaps of one with another LAB_STATE"
     fi
-    if [ "${1:-}" = --purge ]; then
+    if [ -n "$purge" ]; then
         # Only the lab's own files are removed, since the directory may have others.
         rm -rf "${state:?}"/{node{1..99},image,image.new,k3s,k3s.new,cluster.key,kubeconfig-printed,net,resolv.conf,size,apt.log}
         sweep_images
@@ -611,14 +571,8 @@ down() {
     fi
 }
 
-command=${1:-}
-case $command in '' | -h | --help | help) usage ;; esac
-if [ "$command" = --docker ]; then
-    shift
-    exec "$repo/images/containers.sh" "$@"
-fi
-shift
 [ "$(id -u)" = 0 ] || fail "unable to run a lab: not root; run it with sudo"
+set -- "${operands[@]}"
 case $command in
 __hold) hold "$1" ;;
 __cgroup) enter_cgroups "$@" ;;
@@ -626,19 +580,16 @@ __node) become_node "$1" ;;
 status) status ;;
 kubeconfig) kubeconfig ;;
 exec)
-    [ $# -ge 2 ] || usage
     k=$(number "$1")
     shift
     inside "$k" "$@"
     ;;
 logs)
-    [ $# -ge 1 ] || usage
     k=$(number "$1")
-    [ -e "$state/node$k/console.log" ] || fail "unable to show node$k's log: it never ran; images/lab.sh up"
-    if [ "${2:-}" = -f ]; then exec tail -n 100 -f "$state/node$k/console.log"; else exec cat "$state/node$k/console.log"; fi
+    [ -e "$state/node$k/console.log" ] || fail "unable to show node$k's log: it never ran; $lab up"
+    if [ -n "$follow" ]; then exec tail -n 100 -f "$state/node$k/console.log"; else exec cat "$state/node$k/console.log"; fi
     ;;
 up | start | stop | down)
-    case "$command $*" in 'down ' | 'down --purge') ;; down*) usage ;; esac
     mkdir -p "$state"
     exec 9>"$state/lock"
     flock -w 5 9 || {
@@ -647,19 +598,17 @@ up | start | stop | down)
     }
     case $command in
     up) up "$@" ;;
-    down) down "${1:-}" ;;
+    down) down ;;
     start)
-        [ $# = 1 ] || usage
         k=$(number "$1")
         if runs "$k"; then say "node$k runs already"; else
-            [ -e "$state/image" ] || fail "unable to start node$k: nothing was built yet; run images/lab.sh up"
+            [ -e "$state/image" ] || fail "unable to start node$k: nothing was built yet; run $lab up"
             check_net
             lay_bridge
             start_node "$k"
         fi
         ;;
     stop)
-        [ $# = 1 ] || usage
         k=$(number "$1")
         if runs "$k"; then
             pid=$(pid_of "$k")
@@ -670,9 +619,5 @@ up | start | stop | down)
         fi
         ;;
     esac
-    ;;
-*)
-    printf 'lab: error: unable to read the command line: there is no command "%s"; there are these:\n' "$command" >&2
-    usage
     ;;
 esac

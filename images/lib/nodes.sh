@@ -14,6 +14,10 @@ fail() {
     exit 1
 }
 
+# The seconds for each wait with k3s, whose first start unpacks its binaries and generates the cluster's certificates.
+# shellcheck disable=SC2034 # read by the labs
+k3s_wait_limit=300
+
 # `number NODE` prints the number of a node that is given as "node3" or "3".
 number() {
     local k=${1#node}
@@ -100,14 +104,24 @@ k3s_nodes() {
     for k; do [ "$(k3s_unit "$k")" = - ] || echo "$k"; done
 }
 
+# `first_server K...` prints the number of the first of these nodes that is a k3s server, and fails if none is.
+first_server() {
+    local k
+    for k; do
+        if (inside "$k" test -e /etc/rancher/k3s/k3s.yaml) 2>/dev/null; then
+            echo "$k"
+            return
+        fi
+    done
+    return 1
+}
+
 # `kubectl ARGUMENT... -- K...` runs kubectl on the first of these nodes that is a k3s server.
 kubectl() {
     local k words=()
     while [ "$1" != -- ]; do words+=("$1") && shift; done
     shift
-    for k; do
-        ! (inside "$k" test -e /etc/rancher/k3s/k3s.yaml) 2>/dev/null || break
-    done
+    k=$(first_server "$@") || k=$1
     inside "$k" k3s kubectl "${words[@]}"
 }
 
@@ -217,21 +231,34 @@ meet() {
     fi
 }
 
+# `conclude SECONDS COMMAND` ends the output of `up` with what to type next. COMMAND gives the lab a k3s.
+conclude() {
+    if [ -n "$(k3s_nodes 1)" ]; then
+        say "up after $1 s; try: $lab exec node1 k3s kubectl get nodes"
+    else
+        say "these nodes run no Kubernetes; for that: $2"
+        say "up after $1 s; try: $lab exec node1 wg show"
+    fi
+}
+
 # --- building ------------------------------------------------------------------------------------------------------
 
-# `build PROFILE` builds the programs with that cargo profile, and prints their directory. If LAB_BIN is set, it only
-# prints that directory.
+# The arguments of cargo that select the programs of a node, without those of a machine.
+node_programs=(--no-default-features --features 'ctl,userspace' --bins)
+
+# `build PROFILE` builds the programs of a node with that cargo profile, and prints their directory. If LAB_BIN is set,
+# it only prints that directory.
 build() {
     if [ -n "${LAB_BIN:-}" ]; then
         readlink -f "$LAB_BIN"
         return
     fi
+    require_rust "$repo"
     install_packages "${linker_packages[@]}" >&2
-    command -v cargo >/dev/null || fail "unable to build: no cargo here; install Rust 1.95 or later, or name built programs in LAB_BIN"
     say "building the programs with the profile $1" >&2
     (
         trap 'give_back "$repo"' EXIT
-        cd "$repo" && cargo build --profile "$1" --bins 9>&- >&2
+        cd "$repo" && cargo build --profile "$1" "${node_programs[@]}" 9>&- >&2
     ) || fail "unable to build: cargo failed; its messages are above"
     printf '%s/%s/%s\n' "$(cd "$repo" && realpath "${CARGO_TARGET_DIR:-target}")" "$(rustc -vV | sed -n 's/^host: //p')" "${1/#dev/debug}"
 }
