@@ -47,7 +47,7 @@ jobs:
         with: { persist-credentials: false }
       - run: >-
           docker run --rm --volume "$PWD:/repo" --workdir /repo rust:1.95-bookworm
-          sh -ec 'cargo build --locked --release --bins; tests/backup/programs.sh'
+          sh -ec 'tests/backup/programs.sh; cargo build --locked --release --bins'
       # Above 85 %, a full disk is a finding.
       - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: sudo sysctl fs.inotify.max_user_instances=1024
@@ -79,7 +79,7 @@ jobs:
         with: { persist-credentials: false }
       - run: |
           git config --global --add safe.directory '*'
-          rustup target add aarch64-unknown-linux-gnu
+          rustup target add aarch64-unknown-linux-gnu aarch64-unknown-linux-musl x86_64-unknown-linux-musl
       - run: .github/publish
         env:
           SIGNING_KEY: ${{ secrets.APPLIANCE_KEY }}

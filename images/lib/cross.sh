@@ -15,6 +15,23 @@ machine_of() {
     esac
 }
 
+# `has_target TRIPLE` succeeds if the host's Rust has the standard library for that target.
+has_target() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*" >/dev/null; }
+
+# `how_to_add_targets TRIPLE...` prints the advice for a Rust that lacks these targets. It ends with a command for this
+# host. Debian's Rust has no rustup, and host.sh prefers a Rust that rustup has installed beside it.
+how_to_add_targets() {
+    if command -v rustup >/dev/null; then
+        echo "run: rustup target add $*"
+        return
+    fi
+
+    local IFS=, sudo='' get_curl=''
+    [[ $(id -u) == 0 && -z ${SUDO_USER:-} ]] || sudo='sudo '
+    command -v curl >/dev/null || get_curl="${sudo}apt-get install -y curl ca-certificates && "
+    echo "to get rustup's Rust, run: ${get_curl}curl --fail https://sh.rustup.rs | sh -s -- -y --target $*"
+}
+
 # `check_programs ARCH DIR` exits with an error unless the programs in DIR are for ARCH, by the field e_machine of ELF.
 check_programs() {
     local -A numbers=([amd64]=62 [arm64]=183)
@@ -110,7 +127,7 @@ debian_rust() {
     local rust=$cross/rust-$1 libraries
     if [ ! -x "$rust/rustc" ]; then
         (apt_for "$1" && apt-cache "${apt_options[@]}" show libstd-rust-web-dev >/dev/null 2>&1) ||
-            fail "unable to build for $1: neither this Rust nor Debian has its standard library; run rustup target add $triple"
+            fail "unable to build for $1: neither this Rust nor Debian has its standard library; $(how_to_add_targets "$triple")"
         (apt_for "$1" && unpack "$rust/std" libstd-rust-web-dev) || exit
         (
             apt_for "$host_arch"
@@ -128,7 +145,7 @@ debian_rust() {
 }
 
 # `rust_for ARCH` calls `debian_rust` if the host's Rust cannot build for $triple.
-rust_for() { compgen -G "$(rustc --print target-libdir --target "$triple")/libstd-*" >/dev/null || debian_rust "$1"; }
+rust_for() { has_target "$triple" || debian_rust "$1"; }
 
 # `cross_cargo ARCH COMMAND ARGUMENT...` runs a command of cargo for ARCH. The results are in $cross/TRIPLE.
 cross_cargo() (

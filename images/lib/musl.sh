@@ -7,12 +7,22 @@ container_target=${CARGO_TARGET_DIR:-$repo/target}/container
 # `container_programs ARCH` prints the directory to which `build_container_programs` writes.
 container_programs() { echo "$container_target/$(machine_of "$1")-unknown-linux-musl/release"; }
 
-has_musl_target() {
-    compgen -G "$(rustc --print target-libdir --target "$(machine_of "$1")-unknown-linux-musl")/libstd-*" >/dev/null
-}
+has_musl_target() { has_target "$(machine_of "$1")-unknown-linux-musl"; }
+
+# Prints the path of Rust's own LLD. Debian's Rust has none.
+rust_lld() { echo "$(rustc --print target-libdir)/../bin/rust-lld"; }
 
 # `can_build_for_musl ARCH` succeeds if Rust has the target, or if micromamba can fetch the source of its library.
-can_build_for_musl() { has_musl_target "$1" || command -v micromamba >/dev/null; }
+can_build_for_musl() { has_musl_target "$1" || { command -v micromamba >/dev/null && [ -x "$(rust_lld)" ]; }; }
+
+# `require_musl ARCH...` exits with an error unless Rust can build for musl on each. One command adds all that it lacks.
+require_musl() {
+    local arch lacking=()
+    for arch; do
+        can_build_for_musl "$arch" || lacking+=("$(machine_of "$arch")-unknown-linux-musl")
+    done
+    [ "${#lacking[@]}" = 0 ] || fail "unable to build for musl: Rust lacks ${lacking[*]}; $(how_to_add_targets "${lacking[@]}")"
+}
 
 # `compile_musl_sysroot ARCH DIR` compiles Rust's standard library for $musl_triple into the sysroot DIR, with Debian's musl.
 compile_musl_sysroot() {
@@ -24,7 +34,7 @@ compile_musl_sysroot() {
     say "compiling Rust's standard library for $musl_triple, which rustup has not installed"
     micromamba create --yes --quiet --root-prefix "$work/mamba" --prefix "$work/source" --no-deps --override-channels \
         --channel conda-forge "rust-src=$version" >"$work/log" 2>&1 ||
-        fail "unable to fetch the source of Rust $version: $(tail -n 1 "$work/log"); run rustup target add $musl_triple"
+        fail "unable to fetch the source of Rust $version: $(tail -n 1 "$work/log"); $(how_to_add_targets "$musl_triple")"
 
     (apt_for "$1" && unpack "$work/musl" musl-dev) || exit
     cp "$work/musl/usr/lib/${musl_triple/-unknown/}"/{libc.a,*.o} "$libraries/self-contained/"
@@ -47,13 +57,13 @@ compile_musl_sysroot() {
 # `musl_cargo ARCH COMMAND ARGUMENT...` runs a command of cargo for musl. The results are in target/container.
 musl_cargo() (
     musl_triple=$(machine_of "$1")-unknown-linux-musl || exit
-    can_build_for_musl "$1" || fail "unable to build for musl: Rust lacks that target; run rustup target add $musl_triple"
+    require_musl "$1"
     mkdir -p "$cross"
     alone "$cross"
     install_packages "${linker_packages[@]}"
 
     # Panic messages contain source paths. These are remapped, so that the programs do not depend on the build directory.
-    flags=("-Clinker=$(rustc --print target-libdir)/../bin/rust-lld" --remap-path-prefix={"$repo=.","${CARGO_HOME:-$HOME/.cargo}=cargo"})
+    flags=("-Clinker=$(rust_lld)" --remap-path-prefix={"$repo=.","${CARGO_HOME:-$HOME/.cargo}=cargo"})
     if ! has_musl_target "$1"; then
         sysroot=$cross/$musl_triple-$(rustc --version | cut -d ' ' -f 2)
         [ -d "$sysroot" ] || compile_musl_sysroot "$1" "$sysroot"
