@@ -5,11 +5,12 @@
 # shellcheck source=images/lib/cross.sh
 . "$repo/images/lib/cross.sh"
 
-# `prepare_build COMMAND:PACKAGE...` installs each package whose command is missing, and a linker if cargo has to build.
-# It then locks $out against other builds.
+# Checks for Rust and installs a linker, if cargo has to build. It then locks $out against other builds.
 prepare_build() {
-    [ -n "${LAB_BIN:-}" ] || set -- "$@" "${linker_packages[@]}"
-    install_packages "$@"
+    if [ -z "${LAB_BIN:-}" ]; then
+        require_rust "$repo"
+        install_packages "${linker_packages[@]}"
+    fi
     mkdir -p "$out"
     alone "$out"
 }
@@ -39,7 +40,8 @@ kernel_package() {
 kernel() {
     local directory=$1 meta=$2 package
     if ! compgen -G "$directory/boot/vmlinuz-*" >/dev/null; then
-        [ -n "${arch:-}" ] || [ "$host_arch" = amd64 ] || fail "unable to fetch a kernel: this one is for amd64 alone; build there"
+        [ -n "${arch:-}" ] || [ "$host_arch" = amd64 ] ||
+            fail "unable to fetch a kernel: this one is for amd64 alone; build there, or only the disk with images/appliance/disk/build"
         package=$(kernel_package "$meta")
         if [ -z "$package" ]; then
             apt-get "${apt_options[@]}" update >/dev/null || fail "unable to read Debian's package lists: apt-get update failed; its messages are above"

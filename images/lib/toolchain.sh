@@ -45,33 +45,57 @@ wrap_toolchain() {
         "$1/bin/as" --noexecstack -o "$1/packages.o"
 }
 
-# `build_with_toolchain ARCH [ARGUMENT...]` builds release programs. The arguments go to cargo.
-build_with_toolchain() {
-    local arch=$1 directory=$repo/target/shipped/$1 machine triple inputs flags
+# `prepare_toolchain ARCH` fetches all that a build for ARCH needs, and sets $arch, $directory, $machine and $triple.
+# It keeps the lock, so call it in a subshell.
+prepare_toolchain() {
+    arch=$1 directory=$repo/target/shipped/$1
     machine=$(machine_of "$arch")
     triple=$machine-unknown-linux-gnu
+    require_rust "$repo"
     # The host's compiler links only what runs during the build.
     install_packages "${linker_packages[@]}" "$debian_keyring:debian-archive-keyring"
+
     mkdir -p "$directory" "$cross"
     alone "$cross"
     rust_for "$arch"
     fetch_toolchain "$directory"
     wrap_toolchain "$directory"
+}
+
+# `links_with_lld FLAG...` succeeds if rustc links for $triple with its own LLD. Only rustup's Rust on amd64 does, and only
+# for amd64. It exits with an error if an empty program does not link at all.
+links_with_lld() {
+    local command
+    command=$("${RUSTC:-rustc}" --target "$triple" "$@" --print link-args -o "$directory/empty" - <<<'fn main() {}') ||
+        fail "unable to build: rustc cannot link a program for $triple; its messages are above"
+    [[ $command == *-fuse-ld=lld* ]]
+}
+
+# `build_with_toolchain ARCH [ARGUMENT...]` builds release programs. The arguments go to cargo.
+build_with_toolchain() {
+    local arch directory machine triple inputs flags encoded
+    prepare_toolchain "$1"
+
     # cargo does not notice a new C library or compiler. The kernel's headers change often, and add no code.
     inputs=$(grep -hv ^linux-libc-dev "$directory"/{libraries,compiler}/.complete "$directory/bin/cc")
     if [ "$inputs" != "$(cat "$directory/inputs" 2>/dev/null)" ]; then
         rm -rf "$directory/cargo/$triple"
         echo "$inputs" >"$directory/inputs"
     fi
-    # Panic messages contain source paths. These are remapped, so that the programs do not depend on the build directory.
-    printf -v flags '\037%s' -Ctarget-feature=+crt-static -Clinker="$directory/bin/cc" -Clink-arg="$directory/packages.o" \
-        --remap-path-prefix={"$repo=.","${CARGO_HOME:-$HOME/.cargo}=cargo"}
-    say "building the programs for $arch (some minutes the first time)"
+
     cd "$repo" || exit
+    # Panic messages contain source paths. These are remapped, so that the programs do not depend on the build directory.
+    flags=(-Ctarget-feature=+crt-static -Clinker="$directory/bin/cc" -Clink-arg="$directory/packages.o"
+        --remap-path-prefix={"$repo=.","${CARGO_HOME:-$HOME/.cargo}=cargo"})
+    # src/build.rs makes the programs smaller only if the flags name LLD.
+    if links_with_lld "${flags[@]}"; then flags+=(-Clink-arg=-fuse-ld=lld); fi
+    printf -v encoded '\037%s' "${flags[@]}"
+
+    say "building the programs for $arch (some minutes the first time)"
     # The programs have the date of the commit. Another date for the image would make cargo compile them again.
     [ ! -e .git ] || unset SOURCE_DATE_EPOCH
     # The crate ring has C code. A compiler cache daemon would keep the lock on descriptor 8.
-    env CARGO_ENCODED_RUSTFLAGS="${flags:1}" "CC_${triple//-/_}=$directory/bin/cc" "AR_${triple//-/_}=$directory/bin/ar" \
+    env CARGO_ENCODED_RUSTFLAGS="${encoded:1}" "CC_${triple//-/_}=$directory/bin/cc" "AR_${triple//-/_}=$directory/bin/ar" \
         cargo build --release --locked --target "$triple" --target-dir "$directory/cargo" "${@:2}" 8>&- ||
         fail "unable to build: cargo failed; its messages are above"
 }

@@ -1,0 +1,182 @@
+#!/usr/bin/env bash
+# Checks that the scripts that build a release or a disk ask for all that they need before they compile, that their advice
+# can be typed, and that the workflow's job `publish` has what they ask for. It runs them in a copy of the checkout. Scripts
+# stand for Rust, apt, Debian's archive and GitHub, so nothing is compiled, installed or fetched.
+#
+#   tests/machine/prerequisites.sh
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=tests/kit/check.sh
+. "$repo/tests/kit/check.sh"
+
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch" "$checks"' EXIT
+clone=$scratch/clone host=$scratch/host key=$scratch/key.pem
+other=arm64
+[ "$(uname -m)" = x86_64 ] || other=amd64
+
+# `program FILE...` writes a script with the lines on standard input to each FILE.
+program() { { echo '#!/bin/bash' && cat; } | tee "$@" >/dev/null && chmod +x "$@"; }
+
+copy_the_checkout() {
+    mkdir "$clone" && cp -R "$repo"/{.github,images,Cargo.toml} "$clone/" || return
+
+    # The host lacks every package until a script has asked for it.
+    cat >>"$clone/images/lib/host.sh" <<'END'
+install_packages() { printf '%s\n' "${@##*:}" >>"$HOME/installed"; }
+END
+    cat >>"$clone/images/appliance/debian.sh" <<'END'
+read_debian_lists() { echo "Debian's lists for $arch" >>"$HOME/installed"; }
+fetch_current() { mkdir -p "$1" && echo "$3" | tee "$1/.complete" >>"$HOME/installed"; }
+missing_libraries() { echo libc6; }
+END
+    cat >>"$clone/images/lib/toolchain.sh" <<'END'
+wrap_toolchain() { install -D /dev/null "$1/bin/cc"; }
+END
+    cat >>"$clone/images/appliance/disk/raspberry-pi.sh" <<'END'
+fetch_kernel() { fetch_current "$1" true "$2"; }
+record_packages() { :; }
+END
+    git init --quiet "$clone" && git -C "$clone" add --all &&
+        git -C "$clone" -c user.name=Test -c user.email=test@example.org commit --quiet --message Copy
+}
+
+write_the_stand_ins() {
+    mkdir "$scratch"/{bin,rust} && ln -s /usr/bin/* "$scratch/bin/" || return
+    rm -f "$scratch"/bin/{cargo*,rust*,micromamba,curl,gh}
+    program "$scratch/bin/gh" </dev/null
+
+    # The first build ends the script.
+    program "$scratch/rust/cargo" <<'END'
+echo "$CARGO_ENCODED_RUSTFLAGS" >"$HOME/compiled"
+exit 101
+END
+    program "$scratch/rust/rustc" <<'END'
+case $* in
+--version) echo "rustc ${RUST_VERSION:-1.999.0}" ;;
+*link-args*) echo "cc ${LINKS_WITH:-}" ;;
+*) echo "$HOME/targets/${*: -1}" ;;
+esac
+END
+    program "$scratch/rust/rustup" <<'END'
+[ "$1 $2" = 'target add' ] || exit 1
+for name in "${@:3}"; do install -D /dev/null "$HOME/targets/$name/libstd-0.rlib"; done
+END
+    program "$scratch/installer" <<END
+[ "\$1 \$2" = '-y --target' ] || exit 1
+install -D -t "\$HOME/.cargo/bin" "$scratch"/rust/*
+"\$HOME/.cargo/bin/rustup" target add \$(echo "\$3" | tr , ' ')
+END
+    program "$scratch/bin/curl" <<END
+[ "\${*: -1}" = https://sh.rustup.rs ] && cat "$scratch/installer"
+END
+}
+
+prepare() {
+    copy_the_checkout && write_the_stand_ins && openssl genpkey -algorithm ed25519 -out "$key" || return
+    jq --null-input '{source: "https://k3s.example/k3s", sha256: ("0" * 64)} as $binary |
+        {default: "v1.36.2+k3s1", releases: [{version: "v1.36.2+k3s1", binaries: {amd64: $binary, arm64: $binary}}]}' >"$scratch/k3s.json"
+}
+
+# `on_host [VARIABLE=VALUE...] COMMAND...` runs COMMAND in the copy, and sets $said.
+on_host() {
+    said=$(env -i -C "$clone" HOME="$host" PATH="$host/bin:$scratch/bin" BUILD_K3S_LIST="$scratch/k3s.json" "$@" 2>&1)
+    echo "$said"
+}
+
+# `new_host [PROGRAM...]` makes a host with these programs of Rust, and only its own target.
+new_host() {
+    local name
+    rm -rf "$host" "$clone/target" && mkdir -p "$host/bin" || return
+    for name; do cp "$scratch/rust/$name" "$host/bin/"; done
+    on_host "$scratch/rust/rustup" target add "$(uname -m)-unknown-linux-gnu"
+}
+# This host has every target.
+new_complete_host() { new_host cargo rustc rustup && on_host rustup target add {x86_64,aarch64}-unknown-linux-{gnu,musl}; }
+
+# `compiles COMMAND...` checks that COMMAND gets as far as its first build.
+compiles() {
+    on_host "$@"
+    [ -e "$host/compiled" ] || because "$* stops before it compiles: $said"
+}
+
+# `refuses TEXT COMMAND...` checks that COMMAND stops with TEXT, and has not compiled.
+refuses() {
+    on_host "${@:2}"
+    [ ! -e "$host/compiled" ] || because "${*:2} compiles first" || return
+    [[ $said == *"error: "*"$1"* ]] || because "${*:2} does not say \"$1\", but: $said"
+}
+
+has_installed() {
+    local name
+    for name; do grep -qxF "$name" "$host/installed" || because "it compiles before it has $name" || return; done
+}
+
+# It runs the job's own steps in Rust's image, which has rustup and only its own target.
+the_job_can_publish() {
+    local steps
+    steps=$(sed -n '/^  publish:/,$ { /- run: |/,/- run: \./ s/^ \{10\}//p }' "$repo/.github/workflows/weekly.yml")
+    new_host cargo rustc rustup && on_host bash -ec "$steps" || return
+    compiles SIGNING_KEY="$(<"$key")" GITHUB_{REPOSITORY=owner/fork,SERVER_URL=https://github.example} .github/publish || return
+
+    has_installed debhelper mtools qemu-{utils,user,system-x86,system-arm,efi-aarch64} ovmf "Debian's lists for $other"
+}
+
+# `advice_helps PROGRAM...` types the command with which the refusal ends, on a host with these programs of Rust.
+advice_helps() {
+    new_host "$@" && on_host "$scratch/rust/rustup" target add {x86_64,aarch64}-unknown-linux-gnu || return
+    refuses 'unable to build for musl' images/release || return
+    on_host bash -e -o pipefail -c "${said##*run: }" && [ -z "$said" ] || because "the advice fails: $said" || return
+    compiles images/release
+}
+
+rust_is_checked() {
+    local command
+    for command in 'images/release --draft' 'images/release-disks target/disks' images/appliance/{,disk/}build; do
+        # shellcheck disable=SC2086 # the command is split into its words
+        new_host && refuses 'no cargo' $command && new_complete_host && refuses 'this is 1.85.0' RUST_VERSION=1.85.0 $command || return
+    done
+}
+
+settings_are_checked() {
+    local publish=(images/publish "$host/channel")
+    new_complete_host && echo 'neither a key nor a list' >"$host/text" || return
+    refuses 'no private Ed25519 key' APPLIANCE_KEY="$host/text" images/release &&
+        refuses 'APPLIANCE_WORDS' APPLIANCE_WORDS=quiet images/release &&
+        refuses "list of k3s's releases" BUILD_K3S_LIST= images/release &&
+        refuses 'no list of k3s' BUILD_K3S_LIST="$host/text" images/release-disks target/disks &&
+        refuses 'unable to write' APPLIANCE_IMAGE="$host/none/disk.img" images/appliance/disk/build &&
+        refuses 'APPLIANCE_NEXT_KEY' APPLIANCE_KEY="$key" APPLIANCE_NEXT_KEY="$host/none.pem" "${publish[@]}" &&
+        refuses 'APPLIANCE_CHANNEL' APPLIANCE_KEY="$key" APPLIANCE_CHANNEL=files.example "${publish[@]}" &&
+        refuses 'no such firmware' APPLIANCE_KEY="$key" APPLIANCE_FIRMWARE=efi "${publish[@]}" || return
+
+    program "$host/bin/unshare" <<<'exit 1'
+    refuses 'no network namespace' APPLIANCE_KEY="$key" "${publish[@]}"
+}
+
+a_disk_fetches_first() {
+    new_complete_host && compiles images/release-disks target/disks && has_installed qemu-utils linux-image-amd64 busybox systemd-boot-efi
+}
+
+# src/build.rs passes arguments that only LLD knows if the flags name it.
+lld_is_named_if_it_links() {
+    new_complete_host && compiles images/appliance/disk/build || return
+    ! grep -F fuse-ld "$host/compiled" || because "it names LLD for a Rust that has none" || return
+    compiles LINKS_WITH=-fuse-ld=lld images/appliance/disk/build || return
+    grep -F -- -Clink-arg=-fuse-ld=lld "$host/compiled" || because "it does not name LLD"
+}
+
+check the-copy prepare
+if [ "$failed" = 0 ]; then
+    check the-job-can-publish the_job_can_publish
+    check advice-with-rustup advice_helps cargo rustc rustup
+    check advice-with-debians-rust advice_helps cargo rustc
+    check rust-is-checked-first rust_is_checked
+    check settings-are-checked-first settings_are_checked
+    check a-disk-fetches-first a_disk_fetches_first
+    check lld-is-named-if-it-links lld_is_named_if_it_links
+fi
+summary
