@@ -89,6 +89,8 @@ build_with_toolchain() {
         --remap-path-prefix={"$repo=.","${CARGO_HOME:-$HOME/.cargo}=cargo"})
     # src/build.rs makes the programs smaller only if the flags name LLD.
     if links_with_lld "${flags[@]}"; then flags+=(-Clink-arg=-fuse-ld=lld); fi
+    # A relative relocation then takes a bit, which saves 60 KB. The programs for arm64 have fixed addresses.
+    [ "$arch" != amd64 ] || flags+=('-Clink-arg=-Wl,-z,pack-relative-relocs')
     printf -v encoded '\037%s' "${flags[@]}"
 
     say "building the programs for $arch (some minutes the first time)"

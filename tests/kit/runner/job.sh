@@ -13,10 +13,8 @@ simulate() {
 # `one COMMAND...` counts a command that prints no totals as one test.
 one() { "$@" && printf '\ntest result: ok. 1 passed; 0 failed\n'; }
 
-# shellcheck source=images/lib/cross.sh
-repo=$PWD && . images/lib/cross.sh
-# shellcheck source=images/lib/musl.sh
-. images/lib/musl.sh
+# shellcheck source=tests/kit/release-build.sh
+. tests/kit/release-build.sh
 
 # Gives CI the init as it is shipped, and debug builds of the other programs. Optimising those would take ten minutes.
 collect_ci_programs() {
