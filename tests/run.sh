@@ -47,7 +47,7 @@ export LC_ALL=C NEED=${NEED:-} CARGO_TERM_COLOR=never RUST_BACKTRACE=${RUST_BACK
 # No build of a test asks k3s's servers for its releases.
 export BUILD_K3S_LIST=none
 [[ $NEED =~ ^(all)?$ ]] || say "warning: NEED=$NEED is ignored; write NEED=all" >&2
-command -v cargo >/dev/null || fail "unable to find cargo: Rust is not installed; see https://rustup.rs"
+require_rust "$PWD"
 case $PWD in
 /run/* | /var/lib/* | /var/log/*)
     # A test node has its own mounts there, which would hide the programs.

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests the build scripts in an ordinary user's clone of the repository: cloned under umask 077, and built with sudo in
-# a German locale. It needs root, busybox and wg. Stand-ins replace cargo and apt-get.
+# a German locale. It needs root, busybox and wg. Stand-ins replace cargo, Docker and apt-get. It also links a program
+# as a plain release build does, and gives both labs their command lines.
 #
 #   tests/lab/clone.sh
 #
@@ -25,7 +26,9 @@ if [ "$(id -u)" != 0 ]; then
 fi
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch" "$checks"' EXIT
-unset CARGO_TARGET_DIR LAB_BIN SUDO_USER
+unset CARGO_TARGET_DIR LAB_BIN SUDO_USER CLUSTEROS_IMAGE
+# No lab starts here, but one of the user may run on the default bridge.
+export LAB_BRIDGE=closclone LAB_NET=172.31.89.0/24
 clone=$scratch/clone programs=$scratch/programs tools=$scratch/tools
 mkdir "$clone" "$programs" "$tools"
 cp -R "$repo"/{images,rootfs,Cargo.toml,LICENSE} "$clone"
@@ -53,7 +56,11 @@ open_to_others() {
 
 program "$tools"/{cc,cpio,depmod,aarch64-linux-gnu-gcc,x86_64-linux-gnu-gcc} <<<'#!/bin/sh'
 program "$tools/cargo" <<<$'#!/bin/sh\nmkdir -p target/release && exit 101'
-program "$tools/rustc" <<<$'#!/bin/sh\necho "${0%/*}"'
+program "$tools/rustc" <<'END'
+#!/bin/sh
+if [ "$1" = --version ]; then echo "rustc ${RUST:-1.100.0}"; else echo "${0%/*}"; fi
+END
+program "$tools/docker" <<<$'#!/bin/sh\n[ -z "${ENGINE_IS_OFF:-}" ]'
 touch "$tools/libstd-0.rlib"
 program "$tools/apt-cache" <<'END'
 #!/bin/sh
@@ -79,9 +86,63 @@ by_sudo() {
     [ -z "$(find "$clone" ! -user nobody)" ] || because "this is root's: $(find "$clone" ! -user nobody | tr '\n' ' ')"
 }
 
+# --- before a build ------------------------------------------------------------------------------------------------
+
+# `refuses_early TEXT COMMAND...` succeeds if COMMAND fails with TEXT, before it has called cargo.
+refuses_early() {
+    local said
+    rm -rf "$clone/target"
+    ! said=$(cd "$clone" && PATH=$tools:$PATH LAB_STATE=$scratch/lab "${@:2}" 2>&1) || because "it succeeds" || return
+    [[ $said == *"$1"* ]] || because "it says: $said" || return
+    [ ! -e "$clone/target/release" ] || because "cargo has run"
+}
+
+# `links_with LINKER` runs src/build.rs as cargo does for a release, and links a small program with its arguments.
+links_with() {
+    local triple arguments
+    triple=$(rustc --print host-tuple)
+    [ -e "$scratch/build-script" ] || rustc --edition 2024 "$repo/src/build.rs" -o "$scratch/build-script" || return
+    env -C "$clone" PROFILE=release OUT_DIR="$scratch" HOST="$triple" TARGET="$triple" CARGO_ENCODED_RUSTFLAGS= \
+        CARGO_CFG_TARGET_{OS=linux,ARCH="$(uname -m)",ENV=gnu} "$scratch/build-script" >"$scratch/printed" || return
+
+    mapfile -t arguments < <(sed -nE 's/^cargo:rustc-link-arg(-bin=logd|-bins)?=/-Clink-arg=/p' "$scratch/printed")
+    rustc -Cpanic=abort "-Clink-arg=-fuse-ld=$1" "${arguments[@]}" -o "$scratch/program" - <<<'fn main() {}' || return
+    "$scratch/program"
+}
+
+# --- the labs' command line ----------------------------------------------------------------------------------------
+
+# Each line gets as far as its k3s, which does not exist, in both labs.
+options_stand_anywhere() {
+    local docker line words
+    for line in 'up --k3s absent' '--k3s absent up' 'up 3 --k3s absent --internet' '--internet --k3s absent up 3'; do
+        read -ra words <<<"$line"
+        for docker in '' --docker; do
+            refuses_early "unable to find the k3s 'absent'" images/lab.sh $docker "${words[@]}" || return
+        done
+        refuses_early "unable to find the k3s 'absent'" images/lab.sh "${words[@]}" --docker || return
+    done
+}
+
+mistakes_are_named() {
+    local docker
+    for docker in '' --docker; do
+        refuses_early 'there is no option --k3' images/lab.sh $docker up --k3 stable || return
+        refuses_early '--k3s needs a file' images/lab.sh $docker up --k3s || return
+        refuses_early "down does not take 'purge'" images/lab.sh $docker down purge || return
+        refuses_early 'unable to print a kubeconfig' images/lab.sh $docker kubeconfig || return
+    done
+}
+
 case $(uname -m) in x86_64) other=arm64 ;; *) other=amd64 ;; esac
 check open-to-others open_to_others
 check node-by-sudo by_sudo images/build node
 check cross-built-by-sudo by_sudo images/build --arch "$other" command
 check appliance-by-sudo by_sudo images/appliance/build --initramfs
+check old-rust refuses_early 'later is needed, and this is 1.63.0; ' env RUST=1.63.0 images/lab.sh up
+check engine-is-off refuses_early 'docker does not answer' env ENGINE_IS_OFF=yes images/build node
+check missing-program refuses_early 'unable to add absent' images/build --with absent node
+check links-with-gnu-ld links_with bfd
+check options-stand-anywhere options_stand_anywhere
+check mistakes-are-named mistakes_are_named
 summary

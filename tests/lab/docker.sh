@@ -258,7 +258,6 @@ down_keeps_and_purge_does_not() {
     lab down || return
     [ -z "$(docker ps --all --quiet)" ] || because "containers are left" || return
     [ "$(docker volume ls --quiet | wc -l)" = 5 ] || because "the volumes are gone" || return
-    # node1 now remembers its peers and tries to contact them, but it must become healthy before they are started.
     lab up || because "the cluster does not start again" || return
     lab down --purge || return
     [ -z "$(docker volume ls --quiet)" ] || because "volumes are left" || return
@@ -356,6 +355,26 @@ debian_tools() {
     done
 }
 
+# A server of k3s that has run before is ready only once it reaches another one, as etcd's quorum demands.
+two_servers_return() {
+    lab down --purge || return
+    mkdir -p "$LAB_STATE/node2"
+    echo NODE_ROLES=server >"$LAB_STATE/node2/knobs"
+    cat - "$repo/tests/kit/k3s-daemon" >"$scratch/k3s" <<'END'
+#!/usr/bin/perl -w
+if ("@ARGV" eq 'server') {
+    sleep 1 while -e '/var/lib/rancher/ran' && `wg show wg0 latest-handshakes` !~ /\t[1-9]/;
+    open my $mark, '>', '/var/lib/rancher/ran';
+}
+END
+
+    lab up 2 --k3s "$scratch/k3s" || return
+    on 2 test -e /var/lib/rancher/ran || because "node2 is no server" || return
+    lab down || return
+    lab up 2 | tee "$checks/said" || because "the servers do not return" || return
+    grep -qx '2 of 2 nodes Ready in Kubernetes' "$checks/said" || because "the nodes have lost k3s"
+}
+
 # Runs the same images under Podman.
 podman_node() { "$repo/tests/lab/podman.sh" "$scratch/podman"; }
 
@@ -406,6 +425,7 @@ check k3s-lines k3s_says
 check k3s-follows k3s_follows
 check debian-tools debian_tools
 check kmsg-remedy kmsg_remedy
+check two-servers-return two_servers_return
 if command -v podman >/dev/null; then check podman podman_node; else skip podman "there is no podman here"; fi
 check nothing-is-left nothing_is_left
 summary

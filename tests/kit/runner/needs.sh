@@ -1,6 +1,12 @@
 # What a job of tests/jobs.txt can need of the host. tests/run.sh sources this file.
 # shellcheck shell=bash disable=SC2034
 
+repo=$PWD
+# shellcheck source=images/lib/cross.sh
+. images/lib/cross.sh
+# shellcheck source=images/lib/musl.sh
+. images/lib/musl.sh
+
 static_busybox=/var/lib/dpkg/info/busybox-static.list:busybox-static
 namespaces='unshare:util-linux setpriv:util-linux'
 network="$namespaces ip:iproute2 ping:iputils-ping wg:wireguard-tools sysctl:procps jq:jq"
@@ -63,8 +69,8 @@ lack() {
     qemu | disk) [ "$(uname -m)" = x86_64 ] && grep -qsx ID=debian /etc/os-release || echo 'it needs Debian on amd64' ;;
     bed | micromamba) command -v micromamba >/dev/null || echo 'micromamba, which fetches servers from conda-forge, is not installed' ;;
     musl)
-        compgen -G "$(rustc --print target-libdir --target "$(uname -m)-unknown-linux-musl")/libstd-*" >/dev/null ||
-            command -v micromamba >/dev/null || echo "Rust cannot build for musl; run rustup target add $(uname -m)-unknown-linux-musl"
+        can_build_for_musl "$host_arch" ||
+            echo "Rust cannot build for musl; $(how_to_add_targets "$(uname -m)-unknown-linux-musl")"
         ;;
     debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
     history) git cat-file -e '4729dd7^{commit}' 2>/dev/null || echo 'it needs a clone with the whole history' ;;
