@@ -1,18 +1,24 @@
 #!/usr/bin/env bash
 # Runs the examples of the README verbatim. Each `sh` block below a comment `prints:` must print that comment's lines in
-# order. Other lines may come between them, and a line may have more text at its end. It needs root.
+# order. Other lines may come between them, and a line may have more text at its end.
 #
-#   tests/init/readme.sh DIR      DIR holds the built programs
+#   tests/init/readme.sh DIR      as root, with the built programs in DIR
+#   tests/init/readme.sh          as a user with sudo, with the installed programs; the examples leave their files
 set -uo pipefail
 readme=$(dirname "$(readlink -f "$0")")/../../README.md
-PATH=$(cd "$1" && pwd):$PATH
 passed=0 failed=0
 
-# The examples must not write to the host's /run and /var/log.
-if [ "${2:-}" != inside ]; then
-    exec unshare --mount --propagation private bash "$0" "$1" inside
+if [ $# != 0 ]; then
+    # The examples must not write to the host's /run and /var/log.
+    [ "${2:-}" = inside ] || exec unshare --mount --propagation private bash "$0" "$1" inside
+    mount -t tmpfs none /run && mount -t tmpfs none /var/log || exit 70
+
+    PATH=$(cd "$1" && pwd):$PATH
+    # The real one would replace PATH.
+    # shellcheck disable=SC2317,SC2329 # the examples call it
+    sudo() { "$@"; }
+    export -f sudo
 fi
-mount -t tmpfs none /run && mount -t tmpfs none /var/log || exit 70
 scratch=$(mktemp -d) && cd "$scratch" || exit 70
 trap 'rm -rf "$scratch"' EXIT
 

@@ -4,6 +4,9 @@
 # its output. A test must run each command, or give the reason why it does not.
 # shellcheck shell=bash disable=SC2154
 
+# The seconds that one command may take. A test whose commands build something raises them.
+command_limit=300
+
 # `read_guide NAME [HEADING]` sets `commands` and `outputs`, from the whole page or from its section `## HEADING`. Their
 # index is the place on the page: 100 times the line, plus a count. NAME is a guide, or a path such as reference/upgrade.
 read_guide() {
@@ -58,7 +61,7 @@ generalized() {
 attempt() {
     local lacking status=0
     # A daemon that the command leaves would hold a pipe open.
-    "$@" timeout 300 bash -e -o pipefail -c "$typed" >"$checks/printed" 2>&1 </dev/null || status=$?
+    "$@" timeout "$command_limit" bash -e -o pipefail -c "$typed" >"$checks/printed" 2>&1 </dev/null || status=$?
     printed=$(<"$checks/printed")
     printf '$ %s\n%s\n' "${typed%$'\n'}" "$printed"
     [ "$status" = 0 ] || because "$place exits with $status" || return

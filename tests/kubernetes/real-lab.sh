@@ -4,6 +4,9 @@
 # It needs check.sh, bed.sh, backups.sh and images/lib/host.sh, and the variables of real.sh.
 # shellcheck shell=bash disable=SC2154
 
+# shellcheck source=tests/kubernetes/oom-scores.sh
+. "$repo/tests/kubernetes/oom-scores.sh"
+
 lan=${LAB_NET%.*}
 downloads=$LAB_STATE/lan/downloads
 
@@ -45,24 +48,6 @@ serve() {
 remove_lab() { rm -rf "${LAB_STATE:?}/lan" && bed_down >/dev/null 2>&1; }
 
 # --- the nodes -----------------------------------------------------------------------------------------------------
-
-has_sys_resource() { (($(sed -n 's/^CapBnd:\t/0x/p' /proc/self/status) >> 24 & 1)); }
-
-# node-agent writes this setting only for containerd 2. For an older one, it tells the owner to write a template.
-restrict_oom_scores() {
-    install -D -m 644 /dev/stdin "$1/agent/etc/containerd/config.toml.tmpl" <<'END'
-[plugins.cri]
-  restrict_oom_score_adj = true
-  stream_server_address = "127.0.0.1"
-  stream_server_port = "10010"
-  sandbox_image = "{{ .NodeConfig.AgentConfig.PauseImage }}"
-[plugins.cri.cni]
-  bin_dir = "{{ .NodeConfig.AgentConfig.CNIBinDir }}"
-  conf_dir = "{{ .NodeConfig.AgentConfig.CNIConfDir }}"
-[plugins.cri.containerd.runtimes.runc]
-  runtime_type = "io.containerd.runc.v2"
-END
-}
 
 # `lay_node K VERSION YAML [KNOB...]` gives node K an empty disk, with that node.yaml, and an image that lists VERSION.
 lay_node() {
