@@ -13,12 +13,21 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 
 enter_namespaces "${1:-}" prepare_root
 
+# The renewal that follows logs in with the recovered key.
+recover_key() {
+    local file=$scratch/laptop/home/me/mesh.key
+    mv "$file" "$scratch/lost.key" || return
+    next_guide guests "Recover a laptop's private key" && follow mesh.conf on_laptop || return
+    cmp "$file" "$scratch/lost.key" || because "mesh.key is not the laptop's key" || return
+    [ "$(stat -c '%u %a' "$file")" = "$(stat -c '%u 600' "$scratch/lost.key")" ] || because "mesh.key is not private"
+}
+
 laptop() {
     read_guide debian 'A home and a rented server'
     boot server internet 203.0.113.7 && boot pc1 home 192.168.1.10 && boot pc2 home 192.168.1.11 &&
         boot laptop home 192.168.1.50 || return
     not_run 'apt install ./clusteros-node_*_amd64.deb' 'tests/node/packages.sh builds and installs the package' &&
-        form_cluster on server && admit_laptop &&
+        form_cluster on server && admit_laptop && recover_key &&
         next_guide guests "Renew a guest's file" && follow 'wg-quick down' on_laptop && reaches server && reaches pc2 &&
         await hostname on_laptop &&
         next_guide guests 'Add a phone' && not_run 'ssh -t' 'it only names the option' &&
@@ -62,9 +71,34 @@ keys() {
         follow 'guest list' on node1 && follow 'node-agent invite' on node1 && nothing_remains
 }
 
+# Prints each key that node1 lists, with the nodes that hold it and those that use it.
+listed_keys() { on node1 node-agent keys list | awk 'NR > 1 { print $1, $2, $5 }'; }
+
+# It goes on with the three nodes that `keys` leaves.
+own_key() {
+    local before k
+    before=$(listed_keys) || return
+    read_guide reference/keys 'Changing the key' && take 'keys install --file' || return
+
+    # The page removes its file, which the test needs for a comparison.
+    typed=${typed/FINGERPRINT/${before%% *}}
+    typed=${typed/rm new.key/mv new.key own.key}
+    attempt on node1 || return
+
+    for k in 1 2 4; do
+        [ "$(jq -r '.[]' "$scratch/node$k/var/lib/cluster-os/keyring")" = "$(<"$scratch/node1/root/own.key")" ] ||
+            because "the new key is not the only one of node$k: $(listed_keys)" || return
+    done
+
+    # Its node.yaml still has an earlier key.
+    on node2 systemctl restart clusteros-node || return
+    within 120 has_nodes node2 3 || because "node2 is not back: $(on node2 node-agent status)"
+}
+
 CHECKS='*' check network network
 check laptop laptop
 power_off
 check keys keys
+check keys-of-your-own own_key
 power_off
 summary
