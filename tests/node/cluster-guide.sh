@@ -95,10 +95,23 @@ own_key() {
     within 120 has_nodes node2 3 || because "node2 is not back: $(on node2 node-agent status)"
 }
 
+has_stopped() { [[ $(on node2 systemctl is-active clusteros-gossip) == @(inactive|failed) ]]; }
+
+# A failed service would make the whole host `degraded`.
+stop_service() {
+    read_guide debian 'The services' && follow 'systemctl stop clusteros-node' on node2 || return
+    within 30 has_stopped || because "gossip still runs" || return
+    ! on node2 systemctl is-failed 'clusteros-*' || because "the stop leaves a failed service" || return
+
+    follow 'systemctl restart' on node2 || return
+    within 120 has_nodes node2 3 || because "node2 is not back: $(on node2 node-agent status)"
+}
+
 CHECKS='*' check network network
 check laptop laptop
 power_off
 check keys keys
 check keys-of-your-own own_key
+check keys-and-a-stop stop_service
 power_off
 summary
