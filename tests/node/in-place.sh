@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Upgrades a node from an earlier release in place, with the commands of reference/upgrade.md. The node has the root file
-# system of our image, so the commands meet its BusyBox. It needs root.
+# Upgrades a node from an earlier release in place, with the commands of reference/upgrade.md. The node has the root
+# file system of our image, so the commands meet its BusyBox. It needs root.
 #
 #   LAB_BIN=DIR RELEASES=DIR tests/node/in-place.sh COMMIT    RELEASES/COMMIT holds the programs of the earlier release
 set -uo pipefail
@@ -91,6 +91,10 @@ lasting_pids() { echo "$(init_of node2) $(pid_of service) $(pid_of wg0)"; }
 
 # `runs_new PID PROGRAM` compares the file that the process executes, because two builds may have one version.
 runs_new() { cmp "/proc/$(init_of node2)/root/proc/$1/exe" "$new/$2"; }
+runs_new_logd() { runs_new "$(pid_of logd)" logd; }
+runs_new_wireguard() {
+    on node2 grep -x DEVTYPE=wireguard /sys/class/net/wg0/uevent || runs_new "$(pid_of wg0)" node-agent
+}
 
 # The peer's pings are numbered from 0, so without loss the last one has the number of the earlier answers.
 answers() { grep -c 'bytes from' "$scratch/pings"; }
@@ -107,7 +111,7 @@ upgrade() {
 
     read_guide reference/upgrade 'In place, without restarting services'
     follow 'tar x' in_node2 || return
-    not_run 'initctl reexec' 'it only names the command' && nothing_remains || return
+    not_run 'initctl reexec' 'it only names the command' || return
 
     runs_new 1 clusteros-init || because "PID 1 runs the old program" || return
     within 30 runs_new_logd || because "logd runs the old program" || return
@@ -120,9 +124,12 @@ upgrade() {
     connect || return
     [ "$(lasting_pids)" = "$before" ] || because "the pids $before have become $(lasting_pids)" || return
     within 30 has_more_answers "$(answers)" || because "node2 no longer answers" || return
-    loses_no_ping || because "the tunnel has lost packets"
+    loses_no_ping || because "the tunnel has lost packets" || return
+
+    follow 'restart wg0' in_node2 && nothing_remains || return
+    within 30 runs_new_wireguard || because "WireGuard runs the old program" || return
+    connect
 }
-runs_new_logd() { runs_new "$(pid_of logd)" logd; }
 
 CHECKS='*' check earlier-release start_nodes
 check upgrade-in-place upgrade

@@ -57,8 +57,7 @@ change_to_the_package() {
 
     read_guide ./upgrade-notes 'From systemd services of your own to the Debian package'
     follow 'apt install' on pc || return
-    on pc sh -c 'rm /etc/systemd/system/GOSSIP.service /etc/systemd/system/AGENT.service /etc/systemd/system/WG0.service &&
-        rm /usr/local/bin/node-agent /usr/local/bin/gossipd' || return
+    on pc rm /etc/systemd/system/{GOSSIP,AGENT,WG0}.service /usr/local/bin/{node-agent,gossipd} || return
 
     connects || return
     within 60 on pc node-agent status --check || because "pc is not healthy: $(on pc node-agent status)" || return
