@@ -1,0 +1,140 @@
+#!/usr/bin/env bash
+# Types the commands of guide/backup.md and reference/backup.md, as those pages have them. It needs root.
+#
+#   LAB_BIN=DIR tests/backup/manual.sh
+# shellcheck disable=SC2119 # no scene gives `configure` a line
+set -uo pipefail
+# shellcheck source=tests/backup/node.sh
+. "$(dirname "${BASH_SOURCE[0]}")/node.sh"
+repo=$here/../..
+# shellcheck source=tests/kit/page.sh
+. "$repo/tests/kit/page.sh"
+watch_restic
+
+# The pages' commands have no --root.
+mkdir node-path
+printf '#!/bin/sh\nexec %s --root %s "$@"\n' "$(command -v node-agent)" "$root" >node-path/node-agent
+chmod +x node-path/node-agent
+on_node() { PATH=$work/node-path:$PATH "$@"; }
+
+with_repository() { RESTIC_REPOSITORY=$to/n1 RESTIC_PASSWORD=$password RESTIC_CACHE_DIR=cache "$@"; }
+
+night() { put "$photos" "$1" && agent backup now; }
+files_of_the_server() { find server/n1 -type f -exec md5sum {} + | sort; }
+
+turn_backups_on() {
+    local password
+    read_guide backup 'Turn backups on'
+    follow /dev/urandom env || return
+    password=$printed
+
+    rm -r server/n1
+    configure && put "$photos" photo || return
+    follow 'backup now' on_node || return
+    follow 'backup list' on_node || return
+    grep 'default/photos.*complete\|complete.*default/photos' <<<"$printed"
+}
+
+volume_of_a_day() {
+    configure || return
+    clock '2026-02-28 02:00' && night earlier || return
+    clock '2026-03-01 23:00' && night wanted || return
+    clock '2026-03-02 02:00' && night mistake || return
+
+    read_guide backup 'Restore a volume or a disk'
+    follow '--at 2026-03-01' on_node || return
+    has "$photos" wanted || return
+    has "$(grep -o "$storage/.set-aside/[^; ]*" <<<"$printed")" mistake
+}
+
+volume_of_another_node() {
+    local anew=$storage/pvc-7_default_photos
+    node=node2 configure && night photo || return
+    computer survivor && configure && mkdir -p "$anew" || return
+
+    read_guide backup 'Restore a volume or a disk'
+    follow '--from node2' on_node || return
+    has "$anew" photo
+}
+
+backups_of_an_earlier_computer() {
+    local former before
+    configure && former=$(node_id) && night former || return
+    restored successor && night present || return
+
+    read_guide reference/backup 'Which backups stay'
+    follow 'restic snapshots' with_repository || return
+    grep -F "node=$former" <<<"$printed" || return
+
+    before=$(files_of_the_server)
+    take 'restic forget --tag' || return
+    typed=${typed/node=ID/node=$former}
+    attempt with_repository || return
+    [ "$(files_of_the_server)" = "$before" ] || because 'the dry run has changed the repository' || return
+
+    typed=${typed/--dry-run/}
+    attempt with_repository || return
+    has_kinds _photos complete && restored last && has "$photos" present
+}
+
+# restic reads the new password from its input, if that is no terminal.
+new_password() {
+    local old=$password password=$password
+    configure && night photo || return
+
+    read_guide reference/backup 'Change the password'
+    take 'restic key passwd' || return
+    typed="echo another | $typed"
+    attempt with_repository || return
+
+    password=another
+    configure && succeeds || return
+    password=$old refuses 'wrong password' plain snapshots || return
+    restored new && has "$photos" photo
+}
+
+rehearsal_of_a_volume() {
+    local before directory
+    node=node1 configure && night photo || return
+    before=$(find server/node1 -type f | sort)
+    computer spare && configure || return
+
+    read_guide reference/backup 'Rehearse a restore'
+    follow '--from node1' on_node || return
+    directory=$(grep -o "$root/[^;, ]*" <<<"$printed" | tail -n 1)
+    has "$directory" photo || return
+    [ "$(find server/node1 -type f | sort)" = "$before" ] || because 'the rehearsal has changed the repository'
+}
+
+# The saved settings name the real place, which the spare must not go back to.
+rehearsal_of_a_node() {
+    local before to=$to
+    configure && night photo || return
+    before=$(files_of_the_server)
+    to=$(mktemp -d -p "$work") && cp -r server/n1 "$to" || return
+
+    restored spare && has "$photos" photo && night rehearsed || return
+    [ "$(files_of_the_server)" = "$before" ] || because 'the spare has written to the real repository'
+}
+
+plain_restic() {
+    local id
+    configure && put "$photos/other" other && night photo || return
+    id=$(plain snapshots --json --path "$photos" | jq -r '.[0].short_id')
+
+    read_guide reference/backup 'Restore with plain restic'
+    take 'restic restore' || return
+    typed=${typed/s3:https:\/\/s3.example\/bucket\/node1/$to/n1}
+    typed=${typed/YOUR PASSWORD/$password}
+    typed=${typed/ ID / $id }
+    attempt env RESTIC_CACHE_DIR=cache || return
+    has "restored$photos" photo && rm -r restored || return
+
+    typed="${typed%$'\n'} --include $photos/other/file"
+    attempt env RESTIC_CACHE_DIR=cache || return
+    has "restored$photos/other" other && [ ! -e "restored$photos/file" ]
+}
+
+scenes turn_backups_on volume_of_a_day volume_of_another_node backups_of_an_earlier_computer new_password \
+    rehearsal_of_a_volume rehearsal_of_a_node plain_restic
+summary
