@@ -10,11 +10,13 @@ const IN_TWO_VERSIONS: &[&str] = &[
     "base64",
     // ssh-key
     "block-buffer",
+    "cipher",
     "cpufeatures",
     "crypto-common",
     "curve25519-dalek",
     "digest",
     "hmac",
+    "inout",
     "rand_core",
     // tun-rs
     "getrandom",
