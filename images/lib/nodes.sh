@@ -96,8 +96,6 @@ ping_all() {
 
 # `k3s_unit K` prints the state of the unit k3s on node K, or "-" if that unit is missing, off or skipped.
 k3s_unit() { ask "$1" /run/cluster-os/status.json '.units[] | select(.name == "k3s" and .state != "off" and .state != "skipped") | .state'; }
-k3s_up() { [ "$(k3s_unit "$1")" = up ]; }
-k3s_up_or_failed() { [[ $(k3s_unit "$1") =~ ^(up|failed)$ ]]; }
 # `k3s_nodes K...` prints the numbers of those of these nodes that run k3s, one per line.
 k3s_nodes() {
     local k
@@ -163,29 +161,33 @@ table() {
     [ "$all" = "$wanted" ] && [ "$ready" = "$members" ]
 }
 
-# `join_kubernetes K...` waits until those of these nodes that run k3s are Ready in Kubernetes.
+# `kubernetes_has_settled K...` succeeds if these nodes are all Ready, or if the k3s of one has failed. PID 1 does not
+# restart that one, and the other nodes may wait for it for ever.
+kubernetes_has_settled() {
+    local k states='' listed
+    for k; do states+=" $(k3s_unit "$k")"; done
+    [[ $states != *failed* ]] || return 0
+    [ -z "${states// up/}" ] || return 1
+
+    listed=$(kubectl get nodes --no-headers --request-timeout=10s -- "$@" 2>/dev/null) || return 1
+    for k; do grep -qE "^node$k +Ready([ ,]|\$)" <<<"$listed" || return 1; done
+}
+
+# `join_kubernetes K...` waits until those of these nodes that run k3s are Ready in Kubernetes. On a busy host a server
+# may lose its lease and start again meanwhile.
 join_kubernetes() {
     # Each poll takes CPU time from k3s, so the pause is long.
-    local k members names=() said end=$((SECONDS + wait_limit)) pause=2
+    local k members pause=2
     mapfile -t members < <(k3s_nodes "$@")
     [ "${#members[@]}" != 0 ] || return 0
     say "waiting until Kubernetes has ${#members[@]} nodes Ready (at most $wait_limit s)"
+    await Kubernetes "$wait_limit" kubernetes_has_settled "${members[@]}" || true
+
     for k in "${members[@]}"; do
-        await "" "$((end > SECONDS ? end - SECONDS : 0))" k3s_up_or_failed "$k" || true
-        if k3s_up "$k"; then
-            names+=("node/node$k")
-        else
-            warn "k3s on node$k is $(k3s_unit "$k"); the end of its log:"
-            inside "$k" initctl logs k3s 2>/dev/null | tail -n 10 | sed "s/^/    node$k: /" >&2
-            # The wait ends here: PID 1 does not restart a failed k3s, and the other nodes may wait for it for ever.
-            end=$SECONDS
-        fi
+        [ "$(k3s_unit "$k")" != up ] || continue
+        warn "k3s on node$k is $(k3s_unit "$k"); the end of its log:"
+        inside "$k" initctl logs k3s 2>/dev/null | tail -n 10 | sed "s/^/    node$k: /" >&2
     done
-    [ "${#names[@]}" != 0 ] || return 0
-    # An agent may be up before it has registered its node, and `kubectl wait` fails at once for an unknown node.
-    await "" "$((end > SECONDS ? end - SECONDS : 0))" kubectl get "${names[@]}" -- "$@" >/dev/null 2>&1 || true
-    said=$(kubectl wait --for=condition=Ready "--timeout=$((end > SECONDS ? end - SECONDS : 1))s" "${names[@]}" -- "$@" 2>&1) ||
-        warn "waited in vain for Kubernetes: $said"
 }
 
 # `ready N K` succeeds if node K has a mesh address and has verified at least N - 1 peers. It may have more peers, since
