@@ -14,5 +14,7 @@ while [[ ${1:--} != -* ]]; do words+=("$1") && shift; done
 
 suite=(cargo test --locked --test "${words[0]}" --)
 names=$(tagged "${words[0]}" "${words[*]:1}" "${suite[@]}")
+# Other users must be able to read the tests' files, and the nodes would inherit ignored signals.
+umask 022
 # shellcheck disable=SC2086 # each name is one word
-exec "${suite[@]}" --include-ignored --exact $names "$@"
+exec env --default-signal "${suite[@]}" --include-ignored --exact $names "$@"

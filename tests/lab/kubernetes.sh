@@ -204,7 +204,7 @@ stage() {
     local k
     check "$@"
     [ "$failed" != 0 ] || return 0
-    for k in 1 2 3 4 5; do docker logs --tail 15 "cluster-os-node$k" 2>&1 | sed "s/^/    node$k: /"; done
+    for k in 1 2 3 4 5; do docker logs --tail 10 "cluster-os-node$k" 2>&1 | cut -c 1-200 | sed "s/^/    node$k: /"; done
     summary
     exit 1
 }
