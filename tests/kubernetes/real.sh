@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Tests three servers with a real k3s, in the lab of images/lab.sh: an app, a power cut, a patch release, the loss of
-# one disk and of all, removals, an agent, and restores of etcd. It needs root on Debian or Ubuntu, 6 GB of memory,
-# 15 GB of disk, and about half an hour. It changes no sysctl that the nodes share with the host.
+# one disk and of all, removals, an agent, and restores of etcd. Then come the steps of real-manual.sh. It needs
+# root on Debian or Ubuntu, 6 GB of memory, 15 GB of disk, and about half an hour.
+# It changes no sysctl that the nodes share with the host.
 #
 #   tests/kubernetes/real.sh [VERSION]   a version such as v1.36.2+k3s1; the default is `stable`
 #   tests/kubernetes/real.sh FILE        this binary, and nodes without the internet
@@ -41,12 +42,17 @@ BED=${BED:-closreal}
 . "$repo/images/lib/host.sh"
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# real-lab.sh replaces its `await`.
+# shellcheck source=tests/kit/page.sh
+. "$repo/tests/kit/page.sh"
 # shellcheck source=tests/kubernetes/bed.sh
 . "$repo/tests/kubernetes/bed.sh"
 # shellcheck source=tests/kubernetes/backups.sh
 . "$bed_sources/backups.sh"
 # shellcheck source=tests/kubernetes/real-lab.sh
 . "$bed_sources/real-lab.sh"
+# shellcheck source=tests/kubernetes/real-manual.sh
+. "$bed_sources/real-manual.sh"
 # Unlike the other tests, this one asks for k3s's releases.
 [ "$BUILD_K3S_LIST" != none ] || unset BUILD_K3S_LIST
 
@@ -323,7 +329,7 @@ prepare_host
 
 steps=(ready app backup power_cut patch_release one_disk all_disks remove agent etcd_restore lost_quorum)
 [ -n "$earlier" ] || steps[4]=start_new_pods
-for step in "${steps[@]}"; do
+for step in "${steps[@]}" "${manual_steps[@]}"; do
     : >"$checks/figures"
     check "${step//_/-}" "$step"
     cat "$checks/figures"
