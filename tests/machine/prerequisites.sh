@@ -100,7 +100,7 @@ new_complete_host() { new_host cargo rustc rustup && on_host rustup target add {
 # `compiles COMMAND...` checks that COMMAND gets as far as its first build.
 compiles() {
     on_host "$@"
-    [ -e "$host/compiled" ] || because "$* stops before it compiles: $said"
+    [ -e "$host/compiled" ] || because "it stops before it compiles: $said"
 }
 
 # `refuses TEXT COMMAND...` checks that COMMAND stops with TEXT, and has not compiled.

@@ -129,6 +129,29 @@ keeps_four() {
     [ "$kept" = 'channel.txt index.html r2 r3 r4 r5' ] || because "the channel has $kept"
 }
 
+# `image_trusts NUMBER KEY...` checks that the image of that release has exactly these keys, and that the first has signed it.
+image_trusts() {
+    local key unpacked=$run/r$1
+    mkdir "$unpacked" && tail -n +7 "$channel/$file" >"$unpacked/uki" && objcopy -O binary -j .initrd "$unpacked"/{uki,initrd} &&
+        unpack_initramfs "$unpacked"/{initrd,root} || return
+    for key in "${@:2}"; do openssl pkey -in "$key" -pubout; done | diff - "$unpacked/root/etc/cluster-os/upgrade.pub" || return
+
+    head -n 5 "$channel/$file" >"$run/manifest" && sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" &&
+        openssl pkeyutl -verify -rawin -inkey "$2" -in "$run/manifest" -sigfile "$run/signature"
+}
+# The empty commits raise the version. tests/machine/signing-keys.sh has a machine take such images.
+changes_the_key() {
+    local old=$APPLIANCE_KEY new=$run/next.pem next
+    openssl genpkey -algorithm ed25519 -out "$new" && next=$(sed -n 's/.* r\([0-9]*\)-.*/\1/p' "$channel/channel.txt") || return
+
+    commit Both --allow-empty && APPLIANCE_NEXT_KEY=$new publishes $((++next)) 'the keys have changed' && image_trusts "$next" "$old" "$new" || return
+    # A weekly job goes on with both keys until every machine has them.
+    APPLIANCE_NEXT_KEY=$new publish && said 'nothing has changed' && is_as_before || return
+
+    commit New --allow-empty && APPLIANCE_KEY=$new publishes $((++next)) 'the keys have changed' && image_trusts "$next" "$new" || return
+    ! publish && said 'APPLIANCE_KEY is another key' && is_as_before
+}
+
 step() { [ "$failed" != 0 ] || check "$@"; }
 step sources prepare
 step machines-begin machines_begin
@@ -146,4 +169,5 @@ step leftovers-go after_a_power_cut
 step newer-sources-are-a-release newer_sources
 step debian-counts-and-the-version-must-rise newer_debian
 step the-fifth-release-prunes keeps_four
+step the-key-changes-in-two-releases changes_the_key
 summary
