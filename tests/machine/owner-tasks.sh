@@ -1,0 +1,143 @@
+#!/usr/bin/env bash
+# Types the manual's procedures for settings, addresses, disks and a reset, for two machines in QEMU. The
+# owner reaches them by SSH. A command that copies a file stands for the editor.
+#
+#   tests/machine/owner-tasks.sh       LAB_BIN names prebuilt programs; without it, cargo builds release ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/machine/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+# shellcheck source=tests/machine/owner.sh
+. "$repo/tests/machine/owner.sh"
+export APPLIANCE_FIRMWARE=bios APPLIANCE_WAIT=${APPLIANCE_WAIT:-300}
+editor='EDITOR="cp /tmp/edited"'
+
+# `on K COMMAND...` runs COMMAND by SSH at the address 10.99.0.K.
+on() { in_lan ssh "root@10.99.0.$1" "${@:2}" 2>&1; }
+# `prints K TEXT COMMAND` succeeds if COMMAND on machine K prints TEXT.
+prints() { [[ $(on "$1" "$3" </dev/null) == *"$2"* ]]; }
+awaits() { within "$APPLIANCE_WAIT" slowly prints "$@" || because "'$3' does not print \"$2\", but: $(on "$1" "$3" </dev/null)"; }
+# `will_save K` takes the file that the editor on machine K will save from standard input.
+will_save() { on "$1" 'cat >/tmp/edited'; }
+own_file() { on "$1" applianced config read node.yaml </dev/null; }
+# `edits K [OPTION...]` runs `config edit` on the serial port, since a change may cut SSH off.
+edits() { appliance exec "$1" sh -c "$editor node-agent config edit ${*:2}"; }
+are_two_healthy() { [ "$(inside node-agent nodes | grep -c ' healthy ')" = 2 ]; }
+have_met() { within "$APPLIANCE_WAIT" slowly are_two_healthy || because "$(inside node-agent nodes)"; }
+
+images() { set_up_home && first; }
+
+# Each machine writes to a temporary copy of the empty disk.
+start() {
+    login="login: {ssh_authorized_keys: [$(<"$home/.ssh/id_ed25519.pub")]}"
+    truncate -s 200M "$run/empty" || return
+    APPLIANCE_QEMU="-drive if=none,id=data,format=raw,snapshot=on,file=$run/empty -device virtio-blk-pci,drive=data,serial=S4EVNX0R,addr=10" \
+        APPLIANCE_CONFIG=$login appliance 2 && awaits 1 node1 hostname && awaits 2 node2 hostname
+}
+
+# --- one machine -----------------------------------------------------------------------------------------------------
+
+runs_an_own_unit() {
+    printf '#!/bin/sh\nexec sleep 1d\n' >"$home/web" && chmod +x "$home/web" || return
+    read_guide machine 'Your own units' && type_own scp in_lan && type_on_machine 'initctl reload'
+}
+
+sends_a_copy() {
+    own_file 1 | sed 's/node_name: node1/node_name: pc1/' >"$home/node.yaml" || return
+    read_guide settings 'Change one machine' && type_own 'apply - <node.yaml' in_lan && awaits 1 pc1 hostname && have_met
+}
+
+finds_the_serial_number() {
+    read_guide network-and-disks 'Add a data disk' && own_file 1 >"$run/former" || return
+    { cat "$run/former" && yaml_of '/data:' | sed s/S4EVNX0R/unknown/; } | will_save 1 && edits 1 || return
+    awaits 1 S4EVNX0R 'node-agent status' || return
+
+    { cat "$run/former" && yaml_of '/data:'; } | will_save 1 && has "$(edits 1)" 'these units restart: data-disks' 'stored, and in force' || return
+    take 'df -h' && awaits 1 /dev/vdb "$typed" && within 120 inside node-agent status --check
+}
+
+edits_the_partition() {
+    on 1 'mount -t vfat /dev/config /media && echo "firewall: {allow: [22, 8080]}" >>/media/node.yaml && umount /media' </dev/null || return
+    has "$(inside env EDITOR=true node-agent config edit --timeout 10)" 8080 'on trial' && awaits 1 'was rolled back' 'node-agent status' || return
+    [[ $(own_file 1) != *8080* ]] || because "the next boot has the edit that was not confirmed" || return
+    has "$(inside applianced config read before-trial.yaml)" 8080
+}
+
+# `tries_network PART` edits the section of the page into the former file, with the test's router as the gateway.
+tries_network() {
+    { cat "$run/former" && yaml_of "$1" | sed 's/192\.168\.1\.1\b/10.99.0.254/g; s/192\.168\.1\./10.99.0./g'; } >"$run/edited" &&
+        inside sh -c "echo $(base64 -w 0 "$run/edited") | base64 -d >/tmp/edited" && has "$(edits 1 --timeout 900)" 'on trial'
+}
+has_route() { [[ $(inside ip route) == *"$1"* ]]; }
+routes() { within 120 has_route "$1" || because "there is no route \"$1\": $(inside ip route)"; }
+
+# No change of these is confirmed, so each replaces the one before.
+other_networks() {
+    own_file 1 >"$run/former" && read_guide network-and-disks 'Other networks' || return
+    tries_network '/32' && routes 'default via 172.31.1.1' || return
+    read_guide reference/network-and-disks && tries_network 'mtu:' && routes '10.7.0.0/16 via 10.99.0.2' || return
+    has "$(inside ip link show eth0)" 'mtu 9000'
+}
+
+sets_a_static_address() {
+    read_guide network-and-disks 'Set a static address' && tries_network 'address:' && awaits 10 pc1 hostname || return
+    take 'config confirm' && typed=${typed/192.168.1./10.99.0.} && attempt in_lan && have_met || return
+
+    will_save 10 <"$run/former" && edits 1 && awaits 1 'confirmed, and stored' 'node-agent config confirm' && have_met
+}
+
+# --- all machines ----------------------------------------------------------------------------------------------------
+
+has_no_firewall() { ! inside grep -q ^firewall: /etc/cluster-os/node.yaml && prints 1 'node id' 'node-agent status'; }
+
+# The owner misses the confirmation, and passes the saved edit to `apply --all`.
+changes_all_machines() {
+    read_guide settings 'Change all machines' || return
+    yaml_of 'firewall:' | sed "s|ssh-ed25519 AAAA.*|$(<"$home/.ssh/id_ed25519.pub")|" | will_save 1 && take_own 'edit --all' || return
+    typed=${typed/node-agent config edit --all/"'$editor' node-agent config edit --all"} shown=''
+    attempt in_lan && has "$printed" 'is in force on this machine, on trial' && awaits 1 'open ports: 22, 80, 443' 'node-agent status' || return
+    within "$APPLIANCE_WAIT" slowly has_no_firewall || because "the version stays without a confirmation" || return
+
+    has "$(in_lan ssh -A root@10.99.0.1 node-agent config apply --all /run/appliance/config/last-edit.yaml 2>&1 </dev/null)" 'on trial' &&
+        type_own 'config confirm' in_lan && awaits 2 'open ports: 22, 80, 443' 'node-agent status'
+}
+
+signs_settings_at_home() {
+    on 1 node-agent config export </dev/null | sed 's/443/8443/' >"$home/cluster.yaml" || return
+    read_guide reference/settings 'Who can sign' && type_own 'config statement' in_lan && awaits 2 'open ports: 22, 80, 8443' 'node-agent status'
+}
+
+is_not_on_trial() { said=$(on 2 node-agent reset --yes "$@" </dev/null) || [[ $said != *'is on trial'* ]]; }
+
+# `resets OPTION...` resets machine 2, and logs in again. The machine refuses while it still tries the last cluster.yaml.
+resets() {
+    local boots
+    boots=$(grep -ac 'screen is up' "$run/node2/console.log")
+    within "$APPLIANCE_WAIT" slowly is_not_on_trial "$@" || because "$said" || return
+    within "$APPLIANCE_WAIT" has_booted 2 $((boots + 1)) || because "it does not reboot: $said" || return
+    ssh-keygen -R 10.99.0.2 -f "$home/.ssh/known_hosts" && awaits 2 Linux uname
+}
+has_booted() { [ "$(grep -ac 'screen is up' "$run/node$1/console.log")" = "$2" ]; }
+
+starts_afresh() {
+    local command
+    resets --rejoin || return
+    command=$(grep -o 'node-agent remove [0-9A-Za-z]\+' <<<"$said") || because "it names no command: $said" || return
+    awaits 2 pc1 'node-agent status' && on 1 "$command" </dev/null && have_met
+}
+
+step() { [ "$failed" != 0 ] || check "$@"; }
+step images images
+step start start
+step an-own-unit runs_an_own_unit
+step a-copy-of-node-yaml-renames sends_a_copy
+step a-disk-without-a-label finds_the_serial_number
+step an-edit-of-the-partition edits_the_partition
+step other-networks other_networks
+step a-static-address sets_a_static_address
+step a-missed-confirmation changes_all_machines
+step settings-are-signed-at-home signs_settings_at_home
+step a-reset-in-the-same-cluster starts_afresh
+summary
