@@ -10,7 +10,7 @@
 #   LAB_STATE       /var/lib/clusteros-lab/docker   has the cluster's key and k3s; called STATE below
 #   LAB_BIN         built by cargo                  directory with clusteros-init, logd, initctl, gossipd and node-agent
 #   LAB_WAIT        90, with k3s 300                the timeout of each wait, in seconds
-#   CLUSTEROS_IMAGE cluster-os-node:latest          if set, this image is used and none is built
+#   CLUSTEROS_IMAGE cluster-os-node:latest          if set, this image is used, none is built, and no k3s is kept
 #
 # Each line NAME=VALUE of the optional file STATE/nodeK/knobs sets an environment variable of that node, at the next `up`.
 set -euo pipefail
@@ -87,7 +87,7 @@ make_volume() {
 knobs_for_compose() {
     local k
     for k in {1..5}; do
-        { grep -sE '^[A-Za-z_][A-Za-z0-9_]*=' "$state/node$k/knobs" || true; } |
+        { grep -sE "$variable_knob" "$state/node$k/knobs" || true; } |
             jq --null-input --raw-input --arg node "node$k" '{($node): {environment: [inputs | gsub("[$]"; "$$")]}}'
     done | jq --slurp '{services: add}'
 }
@@ -118,14 +118,17 @@ build_image() {
     "$repo/images/build" --k3s "$k3s" k3s
     export CLUSTEROS_IMAGE=cluster-os-node:k3s
     # The next `up` needs the same version, though `stable` has moved or the file is gone.
-    install -m 755 "$k3s" "$state/k3s.new"
-    mv "$state/k3s.new" "$state/k3s"
+    install -m 755 "$k3s" "$state/docker-k3s.new"
+    mv "$state/docker-k3s.new" "$state/docker-k3s"
 }
 
 up() {
     local n=${1:-5} started_at=$SECONDS nodes=() k
     [[ $n =~ ^[1-5]$ ]] || fail "unable to start '$n' nodes: not a number from 1 to 5; $lab up 5"
-    if [ -z "$k3s" ] && [ -e "$state/k3s" ]; then k3s=$state/k3s; fi
+    if [ -z "$k3s${CLUSTEROS_IMAGE:-}" ] && [ -e "$state/docker-k3s" ]; then
+        k3s=$state/docker-k3s
+        say "the nodes keep k3s and their privileges until: $lab down --purge"
+    fi
     if [ -n "$k3s" ]; then
         export CLUSTEROS_PRIVILEGED=${CLUSTEROS_PRIVILEGED:-true}
         export CLUSTEROS_START_PERIOD=${CLUSTEROS_START_PERIOD:-${k3s_wait_limit}s}
@@ -133,6 +136,7 @@ up() {
     fi
     [ -n "${CLUSTEROS_IMAGE:-}" ] || build_image
 
+    warn_of_knobs "$variable_knob"
     # Only root could restore them.
     if [[ -n $k3s && $CLUSTEROS_PRIVILEGED == true && $(id -u) == 0 ]]; then keep_values; fi
     for ((k = 1; k <= n; k++)); do nodes+=("node$k"); done
@@ -158,6 +162,7 @@ kubeconfig() {
 container_of() {
     local k
     k=$(number "$1") || exit
+    [ "$k" -le 5 ] || fail "unable to find node$k: this lab has only node1 to node5"
     docker container inspect "cluster-os-node$k" >/dev/null 2>&1 || fail "unable to find node$k: it has no container; $lab up"
     echo "cluster-os-node$k"
 }
@@ -179,7 +184,9 @@ down() {
     restore_values
 
     if [ -n "$purge" ]; then
-        rm -rf "${state:?}"/{cluster.key,labelled,compose.yaml,knobs.json,k3s,k3s.new,node{1..5},apt.log}
+        rm -rf "${state:?}"/{cluster.key,labelled,compose.yaml,knobs.json,docker-k3s,docker-k3s.new,node{1..5}/knobs,apt.log}
+        # The other lab may have its nodes' data there.
+        rmdir "$state"/node{1..5} 2>/dev/null || true
         rmdir "$state" 2>/dev/null || true
         say "down; nothing is left of the nodes"
     else

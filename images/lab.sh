@@ -467,6 +467,7 @@ up() {
         wait_limit=${LAB_WAIT:-$k3s_wait_limit}
     fi
     if [ -n "$internet" ] || has_internet; then store_name_servers; fi
+    warn_of_knobs "$variable_knob|^(-[A-Za-z0-9_]+|no-tun|no-net-admin|private-sysctls)\$"
     bin=$(build dev)
     lay_image "$bin"
     echo "$n" >"$state/size"

@@ -24,6 +24,8 @@ read_arguments() {
         fi
 
         case $1 in
+        # A script may pass an empty variable.
+        '') ;;
         --docker) docker=yes ;;
         --internet) internet=yes ;;
         --purge) purge=yes ;;
@@ -35,8 +37,8 @@ read_arguments() {
             ;;
         -h | --help) usage ;;
         -*)
-            # Docker's lab passes one option of `docker logs` on, such as --timestamps.
-            [ "$command${docker:+ in Docker}" = 'logs in Docker' ] || misuse "there is no option $1"
+            # Docker's lab passes an option of `docker logs` on, such as --timestamps. `status` ignores its arguments.
+            [[ $command =~ ^(logs|status|kubeconfig)$ ]] || misuse "there is no option $1"
             operands+=("$1")
             ;;
         *) if [ -z "$command" ]; then command=$1; else operands+=("$1"); fi ;;
@@ -54,4 +56,5 @@ read_arguments() {
     *) misuse "there is no command \"$command\"" ;;
     esac
     [ -z "$purge" ] || [ "$command" = down ] || misuse "only down takes --purge"
+    [ -z "$k3s" ] || [ "$command" != start ] || printf 'lab: warning: start ignores --k3s; only up applies it\n' >&2
 }

@@ -25,6 +25,18 @@ number() {
     printf '%s\n' "$k"
 }
 
+# The pattern of a line in a node's file `knobs` that sets a variable.
+# shellcheck disable=SC2034 # read by the labs
+variable_knob='^[A-Za-z_][A-Za-z0-9_]*='
+
+# `warn_of_knobs PATTERN` warns of each line in the nodes' knobs that is no comment, and does not match PATTERN.
+warn_of_knobs() {
+    local place
+    while read -r place; do
+        warn "$place is ignored: this lab has no such knob; write NAME=VALUE, without spaces around the sign"
+    done < <(grep -HnsvE "^ *(#|\$)|$1" "$state"/node*/knobs | sed -E 's/(:[0-9]+):.*/\1/')
+}
+
 # `started PID` prints the start time of a process, in clock ticks since boot. It fails if the process does not exist or
 # is a zombie.
 started() {

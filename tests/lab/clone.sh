@@ -28,7 +28,7 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch" "$checks"' EXIT
 unset CARGO_TARGET_DIR LAB_BIN SUDO_USER CLUSTEROS_IMAGE
 # No lab starts here, but one of the user may run on the default bridge.
-export LAB_BRIDGE=closclone LAB_NET=172.31.89.0/24
+export LAB_BRIDGE=closclone LAB_NET=198.18.89.0/24
 clone=$scratch/clone programs=$scratch/programs tools=$scratch/tools
 mkdir "$clone" "$programs" "$tools"
 cp -R "$repo"/{images,rootfs,Cargo.toml,LICENSE} "$clone"

@@ -19,7 +19,7 @@ if [ "$(id -u)" != 0 ]; then
     exit
 fi
 
-export LAB_STATE=${LAB_STATE:-/var/lib/clusteros-lab-test} LAB_BRIDGE=${LAB_BRIDGE:-clostest} LAB_NET=${LAB_NET:-172.31.87.0/24} LAB_WAIT=${LAB_WAIT:-60}
+export LAB_STATE=${LAB_STATE:-/var/lib/clusteros-lab-test} LAB_BRIDGE=${LAB_BRIDGE:-clostest} LAB_NET=${LAB_NET:-198.18.87.0/24} LAB_WAIT=${LAB_WAIT:-60}
 lab() { "$repo/images/lab.sh" "$@"; }
 if [ -z "${LAB_BIN:-}" ]; then
     (cd "$repo" && cargo build --bins) || exit 1
@@ -478,11 +478,11 @@ purge() {
 # bridge. Also checks that LAB_NET cannot be changed while nodes run.
 other_state() {
     local state=$checks/other
-    LAB_STATE=$state LAB_BRIDGE=closother LAB_NET=172.31.88.0/24 lab up 1 || return
+    LAB_STATE=$state LAB_BRIDGE=closother LAB_NET=198.18.88.0/24 lab up 1 || return
     LAB_STATE=$state lab down --purge || return
     [ -e "/sys/class/net/${LAB_BRIDGE}n1" ] || because "the link of this lab's node1 is gone" || return
     [ ! -e /sys/class/net/closother ] || because "the other bridge is left" || return
-    ! LAB_NET=172.31.88.0/24 lab up "${#nodes[@]}" 2>"$checks/said" || because "it is up in two networks" || return
+    ! LAB_NET=198.18.88.0/24 lab up "${#nodes[@]}" 2>"$checks/said" || because "it is up in two networks" || return
     grep -q 'and would not be reached' "$checks/said" || because "up in another network says: $(tail -n 1 "$checks/said")"
 }
 
