@@ -194,7 +194,6 @@ down() {
     fi
 }
 
-docker=yes
 read_arguments "$@"
 set -- "${operands[@]}"
 case $command in

@@ -1,5 +1,4 @@
-# Reads the command line of both labs, images/lab.sh and images/containers.sh. The caller defines $repo, and sets $docker
-# to what holds without --docker.
+# Reads the command line of both labs, images/lab.sh and images/containers.sh. The caller defines $repo.
 # shellcheck shell=bash disable=SC2034,SC2154
 
 usage() {
