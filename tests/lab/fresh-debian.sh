@@ -117,7 +117,11 @@ lab_runs() {
 }
 
 tests_pass() {
-    type_line 'tests/run.sh' || return
+    if ! type_line 'tests/run.sh'; then
+        # The system is removed at the end, with its logs.
+        grep -a -A 3 -E 'panicked at|^not ok' "$root$clone"/target/test-logs/*.out | cut -c 1-400 | sed 's/^/# /' >&3
+        return 1
+    fi
     echo "# tests/run.sh: $(tail -n 1 <<<"$printed")" >&3
     [[ $(tail -n 1 <<<"$printed") =~ ^[1-9][0-9]*' passed, 0 failed, 0 skipped'$ ]] || because "not every test has run"
 }

@@ -266,7 +266,8 @@ fn reexec_waits_for_the_new_program() {
 #[test]
 fn it_waits_where_no_inotify_instance_is_left() {
     need!("it_waits_where", kit::no_namespaces());
-    let initctl = kit::beside_init("initctl").display().to_string();
+    let init = kit::public_init();
+    let initctl = init.with_file_name("initctl").display().to_string();
     let script = format!(
         "until [ -s /var/log/cluster-os/web.log ]; do sleep 0.02; done; \
          {initctl} restart web --wait && {initctl} reload && {initctl} logs --follow --lines 1 web | head -n 5 | wc -l; \
@@ -278,7 +279,7 @@ fn it_waits_where_no_inotify_instance_is_left() {
     );
     let without =
         "unshare --user --map-root-user sh -c 'echo 0 >/proc/sys/user/max_inotify_instances; exec \"$@\"' sh {}";
-    let node = Plan::new("inotify").table(&table).started_as(without).start();
+    let node = Plan::new("inotify").program(&init).table(&table).started_as(without).start();
     node.wait_for("log/cluster-os/asks.log", "instances: 0");
     let log = node.read("log/cluster-os/asks.log");
     let log: Vec<&str> = log.lines().filter_map(|line| line.split_once(' ')).map(|(_, text)| text).collect();

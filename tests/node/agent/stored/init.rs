@@ -89,7 +89,11 @@ fn pid_1_can_continue_from_the_snapshot() {
 fn jobd_keeps_the_time_of_a_job() {
     let unshare = || {
         let mut command = Command::new("unshare");
-        command.args(["--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc"]);
+        // In a user namespace, root would lose its way into another user's home.
+        if !nix::unistd::geteuid().is_root() {
+            command.arg("--map-root-user");
+        }
+        command.args(["--net", "--pid", "--kill-child", "--mount-proc"]);
         command
     };
     if !unshare().arg("true").output().is_ok_and(|output| output.status.success()) {
