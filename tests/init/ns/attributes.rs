@@ -200,7 +200,9 @@ fn every_failure_is_named_and_nothing_runs() {
         ("setpcap", "capabilities = [\"KILL\"]", "capabilities: operation not permitted"),
     ] {
         let table = format!("[unit.web]\nexec = [\"touch\", \"@/ran\"]\n{keys}\n");
-        let without = with_accounts().replacen("sh {}", &format!("sh setpriv --bounding-set=-{dropped} {{}}"), 1);
+        // sudo gives root a supplementary group. PID 1 would then fail earlier, when it drops that.
+        let setpriv = format!("sh setpriv --clear-groups --bounding-set=-{dropped} {{}}");
+        let without = with_accounts().replacen("sh {}", &setpriv, 1);
         let node = Plan::new("unable").table(&table).started_as(&without).start();
         node.wait_for("out", &format!("unable to start web: {cause}"));
         assert!(!node.dir.join("ran").exists(), "{keys}");
