@@ -39,7 +39,7 @@ serve() {
     server=$!
     within 30 bash -c ': </dev/tcp/127.0.0.1/8000' 2>/dev/null
 }
-stop_server() { [ -z "${server:-}" ] || { kill "$server" && wait "$server"; server=; }; }
+stop_server() { [ -z "${server:-}" ] || { end_jobs "$server" && server=''; }; }
 
 # `says TEXT COMMAND...` passes if COMMAND prints TEXT, whatever its status.
 says() {

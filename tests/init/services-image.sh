@@ -73,7 +73,7 @@ sed -i 's/^;*auth_type = .*/auth_type = any/' "$root/etc/pgbouncer/pgbouncer.ini
 # `start NUMBER [CHANGES]` starts a container with the NUMBERth unit table of the page, and with CHANGES as a file in
 # units.d. It sets resource limits, because Podman's defaults are higher than some hosts allow.
 start() {
-    podman rm --force services >/dev/null 2>&1
+    podman rm --force services >/dev/null 2>&1 || true
     awk -v wanted="$1" '/^```toml/ { number++; inside = 1; next } /^```/ { inside = 0 } inside && number == wanted' \
         "$repo/src/docs/reference/recipes.md" >"$root/etc/cluster-os/units.toml"
     rm -rf "${root:?}"/run/* "$root/etc/cluster-os/units.d"

@@ -7,25 +7,105 @@ export LC_ALL=C
 # No build of a test asks k3s's servers for its releases.
 export BUILD_K3S_LIST=${BUILD_K3S_LIST:-none}
 passed=0 failed=0 skipped=0 why=
+# The checks that have reached their end despite a failed line. They count at the end, so the later steps still run.
+failed_midway=0
 checks=$(mktemp -d)
 # If CHECKS is set, only the checks whose name matches that pattern run.
 
 # `check NAME FUNCTION [ARG...]` runs FUNCTION, counts the result, and prints `ok NAME (seconds)` or `not ok NAME: why`.
-# The reason is the text that FUNCTION passed to `because`, or else the last line of its output.
+#
+# The check also fails if one of its lines fails outside of a condition. Where that is expected, write `|| true` or
+# `|| status=$?`. Such a line does not end FUNCTION.
 check() {
-    local name=$1 began=$EPOCHREALTIME
+    local name=$1 began=$EPOCHREALTIME check_status check_depth=$((${#FUNCNAME[@]} + 2))
     shift
     # shellcheck disable=SC2053 # CHECKS is a glob pattern
     [[ $name == ${CHECKS:-*} ]] || return 0
-    why=
-    if "$@" >"$checks/output" 2>&1; then
-        passed=$((passed + 1))
-        printf 'ok %s (%d.%01d s)\n' "$name" $(((${EPOCHREALTIME/./} - ${began/./}) / 1000000)) $(((${EPOCHREALTIME/./} - ${began/./}) / 100000 % 10))
-    else
+    why='' failed_lines=()
+    : >"$checks/timeouts"
+
+    run_traced "$@" >"$checks/output" 2>&1
+
+    if [ "$check_status" != 0 ]; then
         failed=$((failed + 1))
-        printf 'not ok %s: %s\n' "$name" "${why:-$(tail -n 1 "$checks/output")}"
-        tail -n 40 "$checks/output" | sed 's/^/    /'
+        explain_failure "$name"
+    elif [ "${#failed_lines[@]}" != 0 ]; then
+        failed_midway=$((failed_midway + 1))
+        printf 'not ok %s: a line has failed, and the check went on\n' "$name"
+        { quote_lines failed "${failed_lines[@]}" && tail -n 40 "$checks/output"; } | sed 's/^/    /'
+    else
+        local tenths=$(((${EPOCHREALTIME/./} - ${began/./}) / 100000))
+        passed=$((passed + 1))
+        printf 'ok %s (%d.%d s)\n' "$name" $((tenths / 10)) $((tenths % 10))
     fi
+}
+
+# `run_traced COMMAND...` sets check_status, and writes each command that runs to $checks/trace, with its values.
+run_traced() {
+    local - trace_descriptor BASH_XTRACEFD check_pid=$BASHPID failed_depth=0
+    # shellcheck disable=SC2016 # bash expands it for each command
+    local PS4='+${#FUNCNAME[@]} ${BASH_SOURCE[0]:-}:$LINENO: '
+    # What an earlier check has left in the background goes on writing to the old file.
+    rm -f "$checks/trace"
+    exec {trace_descriptor}>>"$checks/trace"
+    BASH_XTRACEFD=$trace_descriptor
+
+    trap 'note_failed_line "$LINENO"' ERR
+    trap 'note_return $?' RETURN
+    set +o errexit -o errtrace -o functrace -o xtrace
+    # In a condition, this would run no trap of ERR.
+    "$@"
+    check_status=$?
+    set +o xtrace
+    trap - ERR RETURN
+    exec {trace_descriptor}>&-
+}
+
+# `note_failed_line NUMBER` ignores subshells, whose status is their caller's business, and the lines of this file.
+note_failed_line() {
+    if [ "$BASHPID" = "$check_pid" ] && [ "${BASH_SOURCE[1]}" != "${BASH_SOURCE[0]}" ]; then
+        failed_lines+=("${BASH_SOURCE[1]}:$1")
+        failed_depth=${#FUNCNAME[@]}
+    fi
+}
+
+# `note_return STATUS` forgets a failed line that was the last of its function. The caller sees that status, and may
+# expect it: bash runs the trap of ERR even inside of `! FUNCTION`.
+note_return() {
+    if [ "${#FUNCNAME[@]}" = "$failed_depth" ]; then
+        [ "$1" = 0 ] || unset 'failed_lines[-1]'
+        failed_depth=0
+    fi
+}
+
+# Prints the commands of the last check, without those of this file. Each has its depth of calls and its place in front.
+traced_commands() {
+    grep -aE '^\++[0-9]+ ' "$checks/trace" | grep -avF -e " ${BASH_SOURCE[0]}:" -e ': note_failed_line ' -e ': note_return '
+}
+
+# `explain_failure NAME` prints the reason, the line at which the check has ended, its last output and its last commands.
+# The reason is the text that was passed to `because`, or the last line of the output, or the wait that has timed out.
+explain_failure() {
+    local reason place
+    reason=${why:-$(cat "$checks"/{timeouts,output} | tail -n 1)}
+    place=$(traced_commands | grep -aE "^\++$check_depth " | tail -n 1 | cut -d ' ' -f 2)
+
+    printf 'not ok %s: %s\n' "$1" "${reason:-it has ended with status $check_status}"
+    {
+        [ -z "$place" ] || quote_lines 'ended at' "${place%:}"
+        quote_lines failed "${failed_lines[@]}" | grep -vF " $place " || true
+        tail -n 1 "$checks/timeouts" | cut -c 1-300
+        tail -n 40 "$checks/output"
+        traced_commands | tail -n 12 | sed -E 's,^\++[0-9]+ ([^ ]*/)?,+ ,' | cut -c 1-300
+    } | sed 's/^/    /' || true
+}
+
+# `quote_lines LABEL FILE:LINE...` prints the first ten different places, each with its line.
+quote_lines() {
+    local place
+    for place in "${@:2}"; do
+        echo "$1 $place: $(sed -n "${place##*:}s/^ *//p" "${place%:*}" 2>/dev/null)"
+    done | awk '!seen[$0]++ && ++count <= 10'
 }
 
 # `skip NAME REASON` reports a skipped check. With NEED=all, it counts as a failure.
@@ -52,10 +132,13 @@ because() {
 # `within SECONDS COMMAND...` repeats COMMAND until it succeeds, and fails after SECONDS. It pauses for twice the time of
 # an attempt, between 0.1 and 3 s, because a question to an emulated machine takes the processor from its real work.
 within() {
-    local end=$((SECONDS + $1)) asked_us pause_ms
+    local within_seconds=$1 end=$((SECONDS + $1)) asked_us pause_ms
     shift
     until asked_us=${EPOCHREALTIME/./} && "$@"; do
-        [ "$SECONDS" -lt "$end" ] || return 1
+        if [ "$SECONDS" -ge "$end" ]; then
+            [ -z "${check_pid:-}" ] || echo "not within $within_seconds s: $*" >>"$checks/timeouts"
+            return 1
+        fi
         pause_ms=$(((${EPOCHREALTIME/./} - asked_us) / 500))
         pause_ms=$((pause_ms < 100 ? 100 : pause_ms > 3000 ? 3000 : pause_ms))
         sleep "$((pause_ms / 1000)).$((pause_ms % 1000 / 100))"
@@ -64,6 +147,12 @@ within() {
 
 # `slowly COMMAND...` pauses if COMMAND fails. It is for `within`, where each attempt is expensive.
 slowly() { "$@" || { sleep 5 && false; }; }
+
+# `end_jobs PID...` ends these background jobs, unless they have ended, and waits for them.
+end_jobs() {
+    kill "$@" 2>/dev/null || true
+    wait "$@" 2>/dev/null || true
+}
 
 # `has_finding TEXT COMMAND...` succeeds if the JSON of COMMAND has a finding with TEXT. It records the kind for
 # tests/run.sh.
@@ -77,6 +166,7 @@ has_finding() {
 # Prints the totals, which must be the last line of the output, and fails if a check has failed.
 summary() {
     rm -rf "$checks"
+    failed=$((failed + failed_midway)) failed_midway=0
     printf '%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"
     [ "$failed" = 0 ]
 }

@@ -46,8 +46,8 @@ engine_stop() {
     [ -n "$holder" ] || return 0
     # When unshare dies, so does its child, the init of the pid namespace. The kernel then kills the rest of that
     # namespace.
-    kill -KILL "$holder" 2>/dev/null
-    wait "$holder" 2>/dev/null
+    kill -KILL "$holder" 2>/dev/null || true
+    wait "$holder" 2>/dev/null || true
     holder=
     for cgroup in /sys/fs/cgroup/*/"$engine_cgroup" /sys/fs/cgroup/"$engine_cgroup"; do
         [ ! -d "$cgroup" ] || within 5 empty_cgroup "$cgroup"

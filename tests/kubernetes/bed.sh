@@ -104,7 +104,7 @@ bed_up() {
 
 # `bed_kill K` cuts the power of node K. Its veth is deleted first, because open connections would keep it for a while.
 bed_kill() {
-    ip link delete "${LAB_BRIDGE}n$1" 2>/dev/null
+    ip link delete "${LAB_BRIDGE}n$1" 2>/dev/null || true
     LAB_WAIT=0 lab stop "$1" >/dev/null 2>&1
 }
 

@@ -179,12 +179,11 @@ node_name() {
 }
 
 node_password() {
-    local joined
+    local joined ended=0
     joined=/var/lib/containers/storage/volumes/node1-var/_data/lib/rancher/k3s/agent
     mkdir -p "$joined" && touch "$joined/client-kubelet.crt"
     refused node-password "${all[@]}" && advised 'k3s kubectl delete node node1; then start again with NODE_K3S_IGNORE=node-password' &&
-        taken "${all[@]}" -e NODE_K3S_IGNORE=node-password
-    local ended=$?
+        taken "${all[@]}" -e NODE_K3S_IGNORE=node-password || ended=$?
     rm -r "$joined"
     return "$ended"
 }

@@ -36,8 +36,8 @@ prepare() {
 
 # `start SETTINGS [FLAG...]` replaces the container. Its /var stays.
 start() {
-    docker stop node >/dev/null 2>&1
-    docker rm node >/dev/null 2>&1
+    docker stop node >/dev/null 2>&1 || true
+    docker rm node >/dev/null 2>&1 || true
     printf '%s\n' "cluster: {auth_key: $key}" 'discovery: {bootstrap: true, node_name: node}' "$1" >"$scratch/node.yaml"
     docker run --detach --name node --cap-add NET_ADMIN --device /dev/net/tun --volume var:/var --volume "$scratch/web:/web:ro" \
         --volume "$scratch/bin:/usr/local/sbin:ro" --volume "$scratch/test.toml:/etc/cluster-os/units.d/test.toml:ro" \

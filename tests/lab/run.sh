@@ -52,9 +52,8 @@ since() { tail -c "+$(($2 + 1))" "$1" 2>/dev/null; }
 new_says() { since "$1" "$2" | grep -E -- "$3" >/dev/null; }
 
 mesh_pings() {
-    local wanted=$((${#nodes[@]} * (${#nodes[@]} - 1))) said
-    said=$(lab up "${#nodes[@]}" 2>&1)
-    local ended=$?
+    local wanted=$((${#nodes[@]} * (${#nodes[@]} - 1))) said ended=0
+    said=$(lab up "${#nodes[@]}" 2>&1) || ended=$?
     echo "$said"
     if [ $ended != 0 ] || ! grep -q "^$wanted of $wanted pings\$" <<<"$said"; then
         because "no full mesh: $(grep -E 'pings$' <<<"$said" || tail -n 1 <<<"$said")"

@@ -139,7 +139,7 @@ has_loaded() {
 }
 # The result is in a file, because bash forgets a job's status once its pid is reused.
 hung() {
-    wait "$hanging" 2>/dev/null
+    wait "$hanging" 2>/dev/null || true
     [ -e "$run/restarted" ] || because "$(tail -n 1 "$run/hung")"
 }
 

@@ -14,8 +14,7 @@ agent() {
         "$id" "$1" "${3:-}" >&"$to"
     while [[ $line != *$'\xff{"return":'"$id}" ]] && read -r -t 120 line <&"$from"; do :; done
     [ $# = 1 ] || read -r -t 120 reply <&"$from"
-    kill "$relay"
-    wait "$relay"
+    end_jobs "$relay"
     [ $# = 1 ] || { [ -n "$reply" ] && jq -e "$2" <<<"$reply"; } || because "the reply to guest-$1 is: ${reply:-none}"
 }
 

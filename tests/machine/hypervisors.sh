@@ -36,7 +36,7 @@ boot() {
     local volume=()
     [[ $* != *drive=volume* ]] || volume=(-drive "if=none,id=volume,format=raw,file=$run/volume")
     [[ $* != *-cd,drive=volume* ]] || volume[1]+=,media=cdrom
-    [ -z "${qemu:-}" ] || { kill "$qemu" 2>/dev/null; wait "$qemu"; }
+    [ -z "${qemu:-}" ] || end_jobs "$qemu"
     : >"$run/node1/console.log"
     nsenter -t "$namespace" -n qemu-system-x86_64 -nodefaults -display none -m 1024 -device VGA \
         -serial "file:$run/node1/console.log" -drive "if=none,id=disk,format=raw,file=$run/disk" "${volume[@]}" \

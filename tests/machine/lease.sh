@@ -48,14 +48,14 @@ router() {
     server=$!
 }
 stop_router() {
-    [ -z "$server" ] || { kill "$server" && wait "$server"; }
+    [ -z "$server" ] || end_jobs "$server"
     server=
 }
 # `unit ETH0 [KEYS [LINKS]]` restarts the unit with these settings for eth0, and more keys and interfaces. A veth
 # interface is no NIC, so it is only used if node.yaml names it.
 daemon=
 unit() {
-    [ -z "$daemon" ] || { kill "$daemon" && wait "$daemon"; }
+    [ -z "$daemon" ] || end_jobs "$daemon"
     echo "network: {links: {eth0: {$1}${3:-}}, ${2:-}}" >$root/etc/cluster-os/node.yaml
     chroot $root /usr/bin/applianced dhcp >>/run/said 2>&1 &
     daemon=$!
@@ -145,7 +145,7 @@ advertisements() {
     soon resolves 'nameserver 10.99.2.1;nameserver fd99::53;search six.example' && soon has_route 'proto ra' || return
     # The lifetime is cut short here, because that of dnsmasq is two minutes or more.
     stop_router
-    kill "$daemon" && wait "$daemon"
+    end_jobs "$daemon"
     daemon=
     jq --argjson at "$(($(cut -d . -f 1 /proc/uptime) + 3))" '.advertised[].expires = $at' $root/run/cluster-os/network.json >/run/state &&
         cp /run/state $root/run/cluster-os/network.json
@@ -154,7 +154,7 @@ advertisements() {
 }
 # The router has forgotten its leases, and has many addresses to choose from. The machine has lost /run.
 rebooted() {
-    kill "$daemon" && wait "$daemon"
+    end_jobs "$daemon"
     daemon=
     rm $root/run/cluster-os/network.json && ip -4 address flush dev eth0 || return
     last=250 router 10.99.2
@@ -180,6 +180,6 @@ check an-address-by-dhcp first
 [ "$failed" != 0 ] || check name-servers-of-advertisements advertisements
 [ "$failed" != 0 ] || check the-same-address-after-a-reboot rebooted
 [ "$failed" != 0 ] || check no-address-and-an-on-link-gateway no_address
-[ -z "$daemon" ] || { kill "$daemon" && wait "$daemon"; }
+[ -z "$daemon" ] || end_jobs "$daemon"
 umount -R $root
 summary

@@ -46,7 +46,7 @@ on() { nsenter --target "$(init_of "$1")" --all env -i -C /root HOME=/root PATH=
 power_off() {
     local file
     for file in "$scratch"/*.pid; do
-        [ ! -e "$file" ] || { kill -KILL "$(<"$file")" && wait "$(<"$file")"; } 2>/dev/null
+        [ ! -e "$file" ] || { kill -KILL "$(<"$file")" && wait "$(<"$file")"; } 2>/dev/null || true
         rm -f "$file"
     done
 }

@@ -95,7 +95,7 @@ boot() {
 init_of() { ps -o pid= --ppid "$(<"$scratch/$1.pid")" | tr -d ' '; }
 stop() {
     kill -9 "$(init_of "$1")"
-    wait "$(<"$scratch/$1.pid")"
+    wait "$(<"$scratch/$1.pid")" || true
 }
 on() {
     local name=$1

@@ -26,8 +26,7 @@ node_names_the_clock() {
     within 90 grep -F "warning: $too_far" "$LAB_STATE/node3/log/node-agent.log" || because "the log does not say it" || ended=1
     on 3 iptables -w -D "${rule[@]}" && within 180 unit_is 3 k3s up || because "k3s is not back" || ended=1
     ! status_names_the_clock || because "a node that has joined still says it" || ended=1
-    kill "$answerer"
-    wait "$answerer"
+    end_jobs "$answerer"
     on 1 initctl start node-agent && return "$ended"
 }
 

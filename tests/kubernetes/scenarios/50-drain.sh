@@ -52,7 +52,7 @@ loses_no_request() {
     nsenter -t "$(pid1 "$2")" -n "$bed_sources/requests.pl" "$address" >"$log" &
     client=$!
     within 60 grep -q . "$log" && restart "$1" || status=1
-    kill "$client" && wait "$client"
+    end_jobs "$client"
     echo "node$1: $(grep -c '^ok$' "$log") requests answered; $(last_drain "$1")"
     [ "$status" = 0 ] || return
     ! grep -v '^ok$' "$log" || because "$(grep -vc '^ok$' "$log") of $(wc -l <"$log") requests were lost; $(last_drain "$1")"

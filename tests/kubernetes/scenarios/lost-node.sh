@@ -60,9 +60,8 @@ suspicion_loses_nothing() {
         nsenter -t "$(cut -d ' ' -f 1 "$LAB_STATE/node3/pid")" -n "$bed_sources/requests.pl" "$(service_address "$name")" >>"$log" &
         senders+=($!)
     done
-    suspect_falsely
-    status=$?
-    kill "${senders[@]}" && wait "${senders[@]}"
+    suspect_falsely && status=0 || status=$?
+    end_jobs "${senders[@]}"
     [ "$status" = 0 ] && grep -qx ok "$log" && ! grep -vx ok "$log"
 }
 

@@ -56,7 +56,7 @@ stop_loses_no_request() {
     nsenter -t "$(pid1 3)" -n "$bed_sources/requests.pl" "$(service_address web-all)" >"$log" &
     client=$!
     lab stop "$1" && within 30 has_lines "$log" $(($(wc -l <"$log") + 100)) || status=1
-    kill "$client" && wait "$client"
+    end_jobs "$client"
     sort "$log" | uniq -c
     [ "$status" = 0 ] || because "the stop has failed, or a request hangs" || return
     ! grep -qv '^ok$' "$log" || because "requests were lost"
