@@ -13,6 +13,8 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 . "$repo/tests/kit/check.sh"
 # shellcheck source=tests/kit/engine.sh
 . "$repo/tests/kit/engine.sh"
+# shellcheck source=tests/kit/page.sh
+. "$repo/tests/kit/page.sh"
 
 if [ "$(id -u)" != 0 ]; then
     skip image "not root: an engine cannot be started"
@@ -375,6 +377,37 @@ END
     grep -qx '2 of 2 nodes Ready in Kubernetes' "$checks/said" || because "the nodes have lost k3s"
 }
 
+is_connected() { docker exec node1 node-agent peers | grep '^node2 .* connected$'; }
+
+# Starts two nodes as the guide does, and replaces the container of one as guide/upgrade.md says.
+replaced_container() {
+    local first second before
+    lab down --purge || return
+    read_guide containers 'One node with docker run'
+    take 'name node1' && first=$typed || return
+    take 'name node2' && second=$typed || return
+
+    # The check `images` has run the first line. Both nodes need the key of the second.
+    typed="${first#images/build$'\n'}${second}echo \$CLUSTER_AUTH_KEY >$scratch/key"
+    attempt env || return
+    within 120 is_connected || return
+
+    before=$(docker exec node2 cat /var/lib/cluster-os/identity.json) || return
+    docker exec node2 sh -c 'echo "firewall: {allow: [8443]}" >/tmp/own; grep -v "^firewall: " /etc/cluster-os/node.yaml >>/tmp/own'
+    docker exec node2 cp /tmp/own /etc/cluster-os/node.yaml
+
+    docker cp node2:/etc/cluster-os/node.yaml "$scratch/node.yaml" || return
+    docker stop node2 && docker rm node2 || return
+    typed=${second/-v /-v $scratch/node.yaml:/etc/cluster-os/node.yaml -v }
+    attempt env CLUSTER_AUTH_KEY="$(<"$scratch/key")" || return
+
+    within 120 docker exec node2 node-agent status --check || return
+    within 120 is_connected || return
+    [ "$(docker exec node2 cat /var/lib/cluster-os/identity.json)" = "$before" ] || because "node2 is another node" || return
+    docker exec node2 node-agent status | grep 8443 || because "node2 has lost its settings" || return
+    docker rm --force node1 node2
+}
+
 # Runs the same images under Podman.
 podman_node() { "$repo/tests/lab/podman.sh" "$scratch/podman"; }
 
@@ -426,6 +459,7 @@ check k3s-follows k3s_follows
 check debian-tools debian_tools
 check kmsg-remedy kmsg_remedy
 check two-servers-return two_servers_return
+check replaced-container replaced_container
 if command -v podman >/dev/null; then check podman podman_node; else skip podman "there is no podman here"; fi
 check nothing-is-left nothing_is_left
 summary
