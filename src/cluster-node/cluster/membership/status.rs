@@ -24,7 +24,7 @@ const RESERVE_BYTES: usize = 64 << 10;
 /// The message for a full ledger. A node compacts only its own statements.
 pub(super) const FULL: &str = "the record of this cluster's members is full: upgrade every node, expel those that are \
                                gone, and run 'node-agent keys rotate' on each node; if it stays full, give every node \
-                               a new CLUSTER_AUTH_KEY (with k3s, first follow 'Replace CLUSTER_AUTH_KEY' in the manual)";
+                               a new CLUSTER_AUTH_KEY (with k3s, first read 'A full history' in the manual)";
 
 /// The state of a node with a damaged file, and the advice for it.
 pub(super) const DAMAGED: &str = "membership.json was damaged, and this node waits for the statements of another member; \
