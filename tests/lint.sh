@@ -1,16 +1,68 @@
 #!/usr/bin/env bash
-# Runs rustfmt, clippy and shellcheck on all code, the tests too.
+# Runs the lints on all code, the tests too.
+#
+#   tests/lint.sh [format|shellcheck|dependencies|clippy]...     the default is all of them
+#   tests/lint.sh advisories      asks RustSec's database, so its result changes without a commit
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 # shellcheck source=tests/kit/check.sh
 . tests/kit/check.sh
 
-{ cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
-mapfile -t scripts < <(grep -rlE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' .ci .github images tests --exclude='*.rs' --exclude-dir=golden)
+target=${CARGO_TARGET_DIR:-$PWD/target}
+# The fuzzer is a workspace of its own.
+fuzzer=tests/sim/fuzz/Cargo.toml
 
-check format cargo fmt --check
-check shellcheck shellcheck -x "${scripts[@]}"
-check clippy cargo clippy --quiet --locked --all-targets -- -D warnings
-# --all-targets leaves out the suites with `test = false`, even if they are named beside it.
-check clippy-suites cargo clippy --quiet --locked --test '*' -- -D warnings
+# `require_component NAME COMMAND` installs that part of Rust, unless cargo has the command.
+require_component() { cargo "$2" --version >/dev/null 2>&1 || rustup component add "$1"; }
+
+format() {
+    require_component rustfmt fmt || return
+    cargo fmt --check
+    cargo fmt --check --manifest-path "$fuzzer"
+}
+
+shell_scripts() {
+    grep -rlZE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' .ci .github images tests --exclude='*.rs' --exclude-dir=golden |
+        xargs -0 -n 20 -P "$(nproc)" shellcheck -x
+}
+
+# `deny CHECK...` runs cargo-deny, which .cargo/deny.toml configures. Debian has no package of it.
+deny() {
+    local prefix=$target/cargo-deny-0.19.0
+    [ -x "$prefix/bin/cargo-deny" ] || micromamba create --yes --quiet --always-copy --root-prefix "$checks/mamba" \
+        --prefix "$prefix" --no-deps --override-channels --channel conda-forge cargo-deny=0.19.0 || return
+    "$prefix/bin/cargo-deny" --locked check "$@"
+}
+
+fuzzer_is_locked() {
+    cargo tree --locked --manifest-path "$fuzzer" >/dev/null ||
+        because "the fuzzer's Cargo.lock is out of date; run: cargo update --workspace --manifest-path $fuzzer"
+}
+
+# With that variable, libfuzzer-sys compiles no C++.
+clippy_of_fuzzer() {
+    CUSTOM_LIBFUZZER_PATH=$target/libfuzzer.a \
+        cargo clippy --quiet --locked --manifest-path "$fuzzer" --target-dir "$target" --examples -- -D warnings
+}
+
+[ $# != 0 ] || set -- format shellcheck dependencies clippy
+for lint; do
+    case $lint in
+    format) check format format ;;
+    shellcheck) check shellcheck shell_scripts ;;
+    dependencies)
+        check licences-and-versions deny bans licenses sources
+        check lock-of-the-fuzzer fuzzer_is_locked
+        ;;
+    advisories) check advisories deny advisories ;;
+    clippy)
+        require_component clippy clippy
+        check clippy cargo clippy --quiet --locked --all-targets -- -D warnings
+        # --all-targets leaves out the suites with `test = false`, even if they are named beside it.
+        check clippy-suites cargo clippy --quiet --locked --test '*' -- -D warnings
+        check clippy-fuzzer clippy_of_fuzzer
+        ;;
+    *) sed -n '2,5s/^# \{0,1\}//p' tests/lint.sh >&2 && exit 64 ;;
+    esac
+done
 summary

@@ -2,7 +2,9 @@
 # Runs the jobs of tests/jobs.txt. tests/README.md lists them.
 #
 #   tests/run.sh             the tier quick: one debug build, the unit tests, a real PID 1 and a small cluster
-#   tests/run.sh ci          the tier ci: the lints, and all else that .ci/run adds to the tier quick
+#   tests/run.sh SUBJECT     CI's jobs for one of init, node, kubernetes, machine, sim and lint
+#   tests/run.sh static      the checks that need no build. .ci/run begins with them
+#   tests/run.sh ci          the tier ci: all else that .ci/run adds to the tier quick
 #   tests/run.sh release     what guards data, logins and the way back. Its halves are release-upgrades and release-data
 #   tests/run.sh weekly      the other platforms, packages and guides, and new seeds
 #   tests/run.sh all         all of these tiers. Like release, its halves and weekly, it continues after an interruption
@@ -19,7 +21,7 @@
 set -uo pipefail
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
-case ${1:-} in -h | --help) exec sed -n '2,18s/^# \{0,1\}//p' "$self" ;; esac
+case ${1:-} in -h | --help) exec sed -n '2,20s/^# \{0,1\}//p' "$self" ;; esac
 for name in CARGO_TARGET_DIR JOB_TABLE K3S LAB_BIN; do [[ ${!name:-/} == /* ]] || export "$name=$PWD/${!name}"; done
 cd "${self%/*/*}" || exit 70
 say() { printf 'run: %s\n' "$*"; }
@@ -57,6 +59,12 @@ case $PWD in
 esac
 target=${CARGO_TARGET_DIR:-$PWD/target}
 logs=$target/test-logs
+
+# Optimised programs name their commit. If that were HEAD, each commit would link them all again.
+if [ -z "${BUILD_COMMIT:-}" ]; then
+    BUILD_COMMIT=$(git log -1 --format=%H -- .cargo 'Cargo.*' src ':!*.md' 2>/dev/null)
+    export BUILD_COMMIT
+fi
 
 # Only tests/soak.sh tries new seeds, so an unrelated edit neither causes nor hides a failure.
 for name in "${seed_variables[@]}"; do export "$name=${!name:-1}"; done
@@ -146,9 +154,16 @@ esac
 
 words=$*
 for word in "${@:-quick}"; do
-    found=$(jobs_of "$word") || fail "there is no job or tier $word; 'tests/run.sh --list all' names the jobs" 64
+    found=$(jobs_of "$word") || fail "there is no job, tier or subject $word; 'tests/run.sh --list all' names the jobs" 64
     for job in $found; do has "$job" "${selected[@]}" || selected+=("$job"); done
 done
+
+# The job `unit` belongs to every subject, and runs only the tests of those that were named.
+export SUBJECTS=$words
+for word in "${@:-quick}"; do
+    is_subject "$word" || SUBJECTS=''
+done
+
 for need in $(needs_of "${selected[@]}"); do lacking[$need]=$(lack "$need"); done
 if [ -n "$is_listing" ]; then
     for job in "${selected[@]}"; do

@@ -9,12 +9,27 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 60
     # The tests need Debian, and make namespaces and containers of their own. Their overlays cannot be on overlayfs.
-    container: { image: "rust:1.95-bookworm", options: --privileged --init, volumes: [/tmp, /var/tmp, /var/lib] }
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
+    strategy:
+      fail-fast: false
+      matrix:
+        subject: [init, kubernetes, lint, machine, node, sim]
     steps:
-      # The tests also build the released commits.
+      # The tests also build the last release.
       - uses: actions/checkout@v5
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/prepare
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.subject }}
+          cache-directories: target/releases
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: NEED=all tests/run.sh ${{ matrix.subject }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with: { name: "logs-${{ matrix.subject }}", path: target/test-logs }

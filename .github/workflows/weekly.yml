@@ -11,7 +11,10 @@ jobs:
 
   release:
     runs-on: ubuntu-24.04
-    container: { image: "rust:1.95-bookworm", options: --privileged --init, volumes: [/tmp, /var/tmp, /var/lib] }
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
     strategy:
       fail-fast: false
       matrix:
@@ -21,11 +24,17 @@ jobs:
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/prepare
       - run: NEED=all tests/run.sh ${{ matrix.half }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with: { name: "logs-${{ matrix.half }}", path: target/test-logs }
 
   # GitHub ends a job after six hours, so the jobs of this tier are dealt out, the longest first.
   weekly:
     runs-on: ubuntu-24.04
-    container: { image: "rust:1.95-bookworm", options: --privileged --init, volumes: [/tmp, /var/tmp, /var/lib] }
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
     strategy:
       fail-fast: false
       matrix:
@@ -37,6 +46,9 @@ jobs:
       - run: |
           tests/run.sh --list weekly | sort -k 3,3nr | awk 'NR % ${{ strategy.job-total }} == ${{ matrix.part }} { print $1 }' | xargs tests/run.sh
         shell: bash
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with: { name: "logs-weekly-${{ matrix.part }}", path: target/test-logs }
 
   # The nodes run on the runner itself, because a container cannot load modules. Only the builds need Debian.
   k3s:
@@ -62,7 +74,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
-      - run: cargo install --locked cargo-audit && cargo audit
+      - uses: ./.github/actions/prepare
+      - run: tests/lint.sh advisories
 
   # The secret APPLIANCE_KEY holds the private key. Without it nothing is published.
   publish:

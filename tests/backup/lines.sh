@@ -138,7 +138,7 @@ few_starts() {
 
 # 0.3.0 has saved a node, restored it, and saved the successor under the same id.
 repository_of_0_3_0() {
-    local stored=$here/../data/stored/f24160e8 vm=$storage/pvc-2_default_vm
+    local stored=$here/../data/stored/0.3.0 vm=$storage/pvc-2_default_vm
     cp -r "$stored/repository/." server/n1 && computer small 50m && replace_node && agent restore n1 && starts || return
     has "$photos" second && [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
 
@@ -148,9 +148,9 @@ repository_of_0_3_0() {
     restored new && has "$photos" third
 }
 
-# A successor goes back to 0.3.0 for a night.
+# A successor goes back to the last release, or to that of ROLLBACK_TO, for a night.
 rollback() {
-    local old=$RELEASES/f24160e8/node-agent
+    local old=$RELEASES/${ROLLBACK_TO:-0.4.0}/node-agent
     configure && night first && restored new && night second || return
     put "$photos" third && "$old" --root "$root" backup now && rm "$photos/file" || return
     "$old" --root "$root" restore --volume default/photos && has "$photos" third || return

@@ -3,7 +3,7 @@
 # in QEMU, so they have the same share of the host. A busy guest's clock counts one nanosecond for each instruction, so
 # the load of the host matters little. It needs root and the history.
 #
-#   tests/bench/power-on.sh [COMMIT [OPTION]]     the default is 9a9763c; OPTION is for both builds, such as --k3s-tools
+#   tests/bench/power-on.sh [COMMIT [OPTION]]     the default is 0.1.0c; OPTION is for both builds, such as --k3s-tools
 #
 # BENCH_ROUNDS is 3, and BENCH_MACHINES is 2. BENCH_IMAGES names a directory that keeps the images for later runs.
 # LAB_BIN and RELEASED_BIN name release programs of this checkout and of COMMIT; without them, cargo builds them.
@@ -12,7 +12,7 @@ set -uo pipefail
 export APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-amd64} APPLIANCE_WAIT=1800
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../machine/machines.sh"
-commit=${1:-9a9763c} machines=${BENCH_MACHINES:-2} images=${BENCH_IMAGES:-$run}
+commit=${1:-0.1.0c} machines=${BENCH_MACHINES:-2} images=${BENCH_IMAGES:-$run}
 # The date is later than that of the images, so no machine sets its clock.
 power_on=2027-02-01T00:00:00
 export APPLIANCE_QEMU="-icount shift=0 -rtc clock=vm,base=$power_on"

@@ -17,13 +17,15 @@ pub mod port;
 pub mod random_source;
 pub mod skip;
 pub mod unit_sim;
+mod wait;
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+
+pub use wait::{SOON, seen, seen_output, wait_until, within};
 
 /// Skips the test with a message if this host lacks a requirement. With `NEED=all` in the
 /// environment the test fails instead.
@@ -36,26 +38,6 @@ macro_rules! need {
         }
     };
 }
-
-/// Waits until `holds`. Fails with the text `what` after `limit`.
-pub fn wait_until(what: &str, limit: Duration, holds: impl FnMut() -> bool) {
-    assert!(within(limit, holds), "not within {limit:?}: {what}");
-}
-
-/// Whether `holds` becomes true within `limit`.
-pub fn within(limit: Duration, mut holds: impl FnMut() -> bool) -> bool {
-    let end = Instant::now() + limit;
-    while !holds() {
-        if Instant::now() >= end {
-            return false;
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    true
-}
-
-/// The usual time limit. It is long, since the host may be busy, but ends before PID 1's timers of 30 s.
-pub const SOON: Duration = Duration::from_secs(25);
 
 /// Arguments for a node whose shutdown may take longer than the 9 s of a container on a busy host.
 pub const LONG_BUDGET: &[&str] = &["--budget", "1h"];
@@ -88,6 +70,7 @@ pub fn program(name: &str) -> PathBuf {
 
 /// Copies a program, by another process. A child of another test would inherit our descriptor of the copy until its
 /// exec, and meanwhile the kernel refuses to execute the copy (`ETXTBSY`).
+#[track_caller]
 pub fn copy_program(from: impl AsRef<Path>, to: impl AsRef<Path>) {
     let from = from.as_ref();
     let to = to.as_ref();
@@ -112,6 +95,7 @@ pub fn seconds_after(text: &str, before: &str) -> Option<f64> {
 pub const INIT: &str = concat!(env!("PROFILE_DIRECTORY"), "/clusteros-init");
 
 /// The program of `tests/kit/api-server`.
+#[track_caller]
 pub fn api_server() -> &'static str {
     let path = concat!(env!("PROFILE_DIRECTORY"), "/examples/api-server");
     assert!(Path::new(path).exists(), "{path} is missing; run 'cargo build --example api-server'");
@@ -223,6 +207,7 @@ impl Plan {
     /// Starts the node in new mount, uts and ipc namespaces, and waits until the program runs. `/run`, `/var/log` and
     /// `/var/lib` are in the node's directory. `/tmp` is made a mount point: otherwise PID 1 of a machine would mount
     /// over it and hide its files, which may include this repository.
+    #[track_caller]
     pub fn start(self) -> Node {
         let mut node = self.launch();
         node.wait_for_program();
@@ -283,6 +268,7 @@ pub struct Node {
 
 impl Node {
     /// Waits until the program runs, or the node has ended.
+    #[track_caller]
     pub fn wait_for_program(&mut self) {
         wait_until("the node is our program", SOON, || {
             self.pid = self.find();
@@ -310,6 +296,7 @@ impl Node {
     }
 
     /// Waits until the node has ended, and returns its exit status.
+    #[track_caller]
     pub fn end(&mut self) -> i32 {
         let mut status = None;
         wait_until("the node ends", 4 * SOON, || {
@@ -324,6 +311,7 @@ impl Node {
     }
 
     /// Stops its PID 1, and waits until the signal has taken effect.
+    #[track_caller]
     pub fn pause(&self) {
         self.signal(nix::libc::SIGSTOP);
         wait_until("PID 1 is paused", SOON, || self.fact("State").starts_with('T'));
@@ -340,6 +328,7 @@ impl Node {
     }
 
     /// Waits until its PID 1 has slept for 300 ms, which is three times the interval of the status document.
+    #[track_caller]
     pub fn wait_idle(&self) {
         let mut before = None;
         let mut polls = 0;
@@ -353,6 +342,7 @@ impl Node {
 
     /// The targets of all open descriptors of its PID 1, sorted. They are read while it sleeps, because at work it opens
     /// further files for a moment.
+    #[track_caller]
     pub fn open_files(&self) -> Vec<String> {
         let mut open = Vec::new();
         wait_until("PID 1 sleeps", SOON, || {
@@ -368,40 +358,34 @@ impl Node {
 
     /// The contents of a file in its directory; empty if there is none.
     pub fn read(&self, name: &str) -> String {
-        fs::read(self.dir.join(name)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+        seen(name, self.read_quietly(name))
+    }
+
+    fn read_quietly(&self, name: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.dir.join(name)).unwrap_or_default()).into_owned()
     }
 
     /// Waits until a file in its directory contains `text`.
+    #[track_caller]
     pub fn wait_for(&self, file: &str, text: &str) {
-        let end = Instant::now() + SOON;
-        while !self.read(file).contains(text) {
-            assert!(
-                Instant::now() < end,
-                "{file} has no {text:?} but:\n{}\nand out:\n{}",
-                self.read(file),
-                self.read("out")
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_until(&format!("{file} has {text:?}"), SOON, || self.read(file).contains(text));
     }
 
     /// The line of `unit` in the status document.
     pub fn unit(&self, unit: &str) -> String {
-        let status = self.read("run/cluster-os/status.json");
+        let status = self.read_quietly("run/cluster-os/status.json");
         let wanted = format!("{{\"name\":\"{unit}\"");
-        status.lines().find(|line| line.starts_with(&wanted)).unwrap_or_default().to_owned()
+        let line = status.lines().find(|line| line.starts_with(&wanted)).unwrap_or_default();
+        seen(format_args!("the status of {unit}"), line.to_owned())
     }
 
     /// Waits until `unit` has this state in the status document. A unit is `up` at its exec: its shell may not have run
     /// any command yet, and logd may not have written the line about it.
+    #[track_caller]
     pub fn wait_state(&self, unit: &str, state: &str) {
         // The first state is the current one. Those after it belong to the history.
         let is = |line: &str| line.split("\"state\":\"").nth(1).and_then(|rest| rest.split('"').next()) == Some(state);
-        let end = Instant::now() + SOON;
-        while !is(&self.unit(unit)) {
-            assert!(Instant::now() < end, "{unit} is not {state} but {}\n{}", self.unit(unit), self.read("out"));
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_until(&format!("{unit} is {state}"), SOON, || is(&self.unit(unit)));
     }
 
     /// The pid of a unit's main process in the namespace of the test.
@@ -411,6 +395,7 @@ impl Node {
 
     /// Like [`Node::unit_pid`], but waits until the status document names a running process. The document may lag by
     /// 100 ms.
+    #[track_caller]
     pub fn running(&self, unit: &str) -> i32 {
         let mut pid = None;
         wait_until(&format!("{unit} runs"), SOON, || {
@@ -421,6 +406,7 @@ impl Node {
     }
 
     /// Like [`Node::running`], but waits until the process has executed the program `name`.
+    #[track_caller]
     pub fn running_as(&self, unit: &str, name: &str) -> i32 {
         let mut pid = None;
         wait_until(&format!("{unit} runs {name}"), SOON, || {
@@ -464,6 +450,7 @@ impl Drop for Node {
 }
 
 /// Sends `signal` to `pid`.
+#[track_caller]
 pub fn kill(pid: i32, signal: i32) {
     assert!(pid > 1, "no pid to signal");
     let sent = sys::signal::send(pid, signal);
@@ -485,10 +472,11 @@ pub fn zombies(pid: i32) -> usize {
 pub fn fact(pid: i32, key: &str) -> String {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
-    line.unwrap_or_default().trim().to_owned()
+    seen(format_args!("{key} of process {pid}"), line.unwrap_or_default().trim().to_owned())
 }
 
 /// Waits until `pid` runs `sleep` and has exactly these descriptors. A program opens further ones while it is loaded.
+#[track_caller]
 pub fn wait_sleeps_with(pid: i32, descriptors: &[u32]) {
     let mut open: Vec<u32> = Vec::new();
     let held = within(SOON, || {

@@ -5,6 +5,8 @@
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/releases.sh
+. "$repo/tests/kit/releases.sh"
 
 if [ "$(uname -m)" != x86_64 ] || grep -qsx ID=ubuntu /etc/os-release || [ "$(id -u)" != 0 ]; then
     skip "$(basename "$0" .sh)" "it needs root on Debian for amd64"
@@ -29,10 +31,10 @@ export APPLIANCE_KEY=$run/key.pem
 # shellcheck disable=SC2034 # read by the scripts that source this file
 url=http://10.99.0.254/clusteros.upgrade
 
-# `version_of DAY [COMMIT]` prints the version of an image that `build` makes of this checkout, or of COMMIT.
+# `version_of DAY [RELEASE]` prints the version of an image that `build` makes of this checkout, or of RELEASE.
 version_of() {
     local manifest
-    if [ -n "${2:-}" ]; then manifest=$(git -C "$repo" show "$2:Cargo.toml"); else manifest=$(<"$repo/Cargo.toml"); fi
+    if [ -n "${2:-}" ]; then manifest=$(git -C "$repo" show "$(commit_of "$2"):Cargo.toml"); else manifest=$(<"$repo/Cargo.toml"); fi
     printf '%s-202701%02d.000000\n' "$(sed -n 's/^version = "\(.*\)"/\1/p' <<<"$manifest" | head -n 1)" $(($1 + 1))
 }
 
@@ -61,11 +63,11 @@ first() {
     printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >"$run/k3s"
     openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" && build image 0 '' "$@"
 }
-# `build_released COMMIT [ARGUMENT...]` is `first` with the scripts and the programs of COMMIT.
+# `build_released RELEASE [ARGUMENT...]` is `first` with the scripts and the programs of RELEASE.
 build_released() {
     local programs
     programs=${RELEASED_BIN:-${RELEASES:-$("$repo/tests/kit/build-releases.sh" release "$1")}/$1} || return
-    mkdir -p "$run/released/target" && git -C "$repo" archive "$1" | tar -x -C "$run/released" || return
+    mkdir -p "$run/released/target" && git -C "$repo" archive "$(commit_of "$1")" | tar -x -C "$run/released" || return
     # The Debian packages of that build are kept for the next run.
     mkdir -p "$repo/target/appliance" && ln -s "$repo/target/appliance" "$run/released/target/" || return
     LAB_BIN=$programs repo=$run/released first "${@:2}"
@@ -88,9 +90,9 @@ power_on() {
 }
 # Cuts the power of all machines.
 power_off() {
-    [ -z "${powering:-}" ] || kill "$powering" 2>/dev/null
+    [ -z "${powering:-}" ] || kill "$powering" 2>/dev/null || true
     appliance stop
-    [ -z "${powering:-}" ] || wait "$powering"
+    [ -z "${powering:-}" ] || wait "$powering" || true
     powering=
 }
 

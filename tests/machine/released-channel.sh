@@ -2,7 +2,7 @@
 # Two machines of a release have a cluster.yaml and a barred version, and take this version from their channel. The older
 # keeper waits for the soak of the first machine. One machine then rolls back. No login, setting or bar may be lost.
 #
-#   tests/machine/released-channel.sh COMMIT      4d8a198 or later; LAB_BIN and RELEASED_BIN are as for released.sh
+#   tests/machine/released-channel.sh RELEASE      0.2.0 or later; LAB_BIN and RELEASED_BIN are as for released.sh
 #
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
@@ -11,8 +11,8 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/machine/time.sh
 . "$repo/tests/machine/time.sh"
-commit=${1:?name a released commit}
-old=$(version_of 0 "$commit") new=$(version_of 1) barred=$(version_of 2)
+release=${1:?name a release, such as 0.4.0}
+old=$(version_of 0 "$release") new=$(version_of 1) barred=$(version_of 2)
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
 
 # `by_ssh KEY K COMMAND...` runs COMMAND on machine K. A changed host key fails the login.
@@ -45,7 +45,7 @@ END
     awaits $((3 - $2)) 'is in force' "initctl logs node-agent | grep 'cluster.yaml $3-'"
 }
 publish() { cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade; }
-# Prints what a machine must keep. With the key soak, 4d8a198 wrongly warns of an edit at each login.
+# Prints what a machine must keep. With the key soak, 0.2.0 wrongly warns of an edit at each login.
 state() {
     on "$1" "sha256sum /var/lib/cluster-os/identity.json && nft list ruleset | grep -o 8443 | uniq &&
         node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger" |
@@ -97,7 +97,7 @@ is_refused() {
 }
 
 step() { [ "$failed" != 0 ] || check "$@"; }
-step released-disk build_released "$commit"
+step released-disk build_released "$release"
 step releases builds
 step cluster cluster
 step a-version-is-barred bars

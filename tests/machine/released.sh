@@ -1,26 +1,26 @@
 #!/usr/bin/env bash
-# Upgrades a machine of an earlier commit. It boots from a stick, and is installed on a disk. It rolls back to its own
+# Upgrades a machine of an earlier release. It boots from a stick, and is installed on a disk. It rolls back to its own
 # image from a new one that panics, and from one that runs but is not healthy. It then keeps a new image, and rolls back
 # to that from a broken one. Its identity must stay.
 #
-#   tests/machine/released.sh [COMMIT]     the default is 7fafa6c
+#   tests/machine/released.sh [RELEASE]     the default is 0.1.0b
 #
-# LAB_BIN and RELEASED_BIN name prebuilt programs of this checkout and of COMMIT; without them, cargo builds release ones.
-# A debug build of 7fafa6c needs `--config profile.dev.package.sha2.opt-level=3`, or an upgrade takes half an hour.
+# LAB_BIN and RELEASED_BIN name prebuilt programs of this checkout and of RELEASE; without them, cargo builds release ones.
+# A debug build of 0.1.0b needs `--config profile.dev.package.sha2.opt-level=3`, or an upgrade takes half an hour.
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
-commit=${1:-7fafa6c}
+release=${1:-0.1.0b}
 # The disk has systemd-boot.
 export APPLIANCE_FIRMWARE=uefi
-old=$(version_of 0 "$commit") panicking=$(version_of 1) unhealthy=$(version_of 2)
+old=$(version_of 0 "$release") panicking=$(version_of 1) unhealthy=$(version_of 2)
 good=$(version_of 3) broken=$(version_of 4)
 panic='rdinit=/none panic=1'
 
 images() {
-    build_released "$commit" || return
+    build_released "$release" || return
     # PID 1 passes the variable on, and the unit `identity` refuses it.
     build panicking 1 "$panic" && build unhealthy 2 SERF_BIND_PORT=none && build good 3 && build broken 4 "$panic"
 }

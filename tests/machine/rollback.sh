@@ -2,9 +2,9 @@
 # Upgrades a machine, and gives it kernel arguments that work, and others that panic. `node-agent rollback` then returns
 # it to its first image. Its identity, /root and a key from ssh-copy-id must stay.
 #
-#   tests/machine/rollback.sh [COMMIT]     the first image is that of the released COMMIT, or of this checkout
+#   tests/machine/rollback.sh [RELEASE]     the first image is that of RELEASE, or of this checkout
 #
-# LAB_BIN and RELEASED_BIN are as for released.sh. A disk of 7fafa6c needs the default firmware.
+# LAB_BIN and RELEASED_BIN are as for released.sh. A disk of 0.1.0b needs the default firmware.
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
@@ -12,8 +12,8 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/machine/shell.sh
 . "$repo/tests/machine/shell.sh"
-commit=${1:-} working='console=ttyS0,115200 nomodeset'
-old=$(version_of 0 "$commit") new=$(version_of 1)
+release=${1:-} working='console=ttyS0,115200 nomodeset'
+old=$(version_of 0 "$release") new=$(version_of 1)
 
 identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 # `runs VERSION` checks that the same node runs this image, and has marked it good.
@@ -31,7 +31,7 @@ reboots_by() {
 # `configure [LINE]` replaces the line kernel_arguments of node.yaml.
 configure() { inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yaml; echo '${1:-}'; } | node-agent config apply -"; }
 
-first_disk() { if [ -n "$commit" ]; then build_released "$commit"; else first; fi; }
+first_disk() { if [ -n "$release" ]; then build_released "$release"; else first; fi; }
 upgrades() {
     offer new && ssh-keygen -q -t ed25519 -N '' -f "$run/openssh-key" || return
     login="login: {ssh_authorized_keys: [$(<"$run/openssh-key.pub")]}"
@@ -74,7 +74,7 @@ step() { [ "$failed" != 0 ] || check "$@"; }
 step first-disk first_disk
 step next-image build new 1
 step upgrade upgrades
-[ "$commit" = 7fafa6c ] || step boot-menu menu
+[ "$release" = 0.1.0b ] || step boot-menu menu
 step ssh-copy-id copies_key
 step arguments-are-kept tries "$working"
 step arguments-are-rolled-back panics

@@ -2,12 +2,12 @@
 # Upgrades a node from an earlier release in place, with the commands of reference/upgrade.md. The node has the root
 # file system of our image, so the commands meet its BusyBox. It needs root.
 #
-#   LAB_BIN=DIR RELEASES=DIR tests/node/in-place.sh COMMIT    RELEASES/COMMIT holds the programs of the earlier release
+#   LAB_BIN=DIR RELEASES=DIR tests/node/in-place.sh RELEASE    RELEASES/RELEASE holds the programs of the earlier release
 set -uo pipefail
 umask 022
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-old=${RELEASES:?it must name the directory of the releases}/${1:?name the commit of a release}
+old=${RELEASES:?it must name the directory of the releases}/${1:?name a release, such as 0.4.0}
 new=${LAB_BIN:?it must name the directory of the programs}
 
 if [ "${2:-}" != inside ]; then

@@ -1,4 +1,4 @@
-//! The settings below `roles.capabilities`. 9a9763c and earlier versions accept any key and value there, so a value
+//! The settings below `roles.capabilities`. 0.1.0c and earlier versions accept any key and value there, so a value
 //! that has another form than the setting of its name is the owner's own. It is ignored, with a warning.
 
 use crate::reader::{Field, Fields, Reader};

@@ -1,7 +1,7 @@
 //! The values of node.yaml that the owner has not chosen for this machine, and that yield to cluster.yaml.
 //!
 //! They come from the image, from an invitation, or from cluster.yaml itself. They stand at their usual keys, so they
-//! also apply before the machine has cluster.yaml, and in an older image. `roles.capabilities.inherited`, which 7fafa6c
+//! also apply before the machine has cluster.yaml, and in an older image. `roles.capabilities.inherited`, which 0.1.0b
 //! and later accept, has a mark with the source and a digest of each. A value that the owner edits no longer matches its
 //! mark, and so overrides cluster.yaml.
 //!

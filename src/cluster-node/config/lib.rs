@@ -3,6 +3,8 @@
 //! `network:`, `login:`, `firewall:`, `disks:` and `k3s_binary:` stand alone: a mistake in one leaves the node in its
 //! cluster, and a mistake elsewhere leaves them in force. That holds for a syntax error, too.
 #![forbid(unsafe_code)]
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
 
 mod advertise;
 pub mod alerts;

@@ -1,6 +1,6 @@
 //! `virtual_ip:`, and its stored form.
 //!
-//! 7fafa6c and 9a9763c refuse an unknown top-level key, and accept any key below `roles.capabilities`. A node can be
+//! 0.1.0b and 0.1.0c refuse an unknown top-level key, and accept any key below `roles.capabilities`. A node can be
 //! rolled back at any time, so `node-agent init` moves the setting there, and a machine does so on its partition.
 
 use std::net::{IpAddr, Ipv4Addr};

@@ -145,15 +145,10 @@ mod tests {
     use gossip::serf::SnapshotWrite;
     use zeroize::Zeroizing;
 
-    fn directory(name: &str) -> std::path::PathBuf {
-        let directory = std::env::temp_dir().join(format!("gossipd-{name}-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
-        directory
-    }
-
     #[test]
     fn a_keyring_has_the_format_of_serf_and_is_private() {
-        let directory = directory("keyring");
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path();
         let path = directory.join("keyring");
         let ring = ["AAAA", "BBBB"].map(|key| Zeroizing::new(key.to_owned()));
         let text = keyring(&ring);
@@ -164,12 +159,12 @@ mod tests {
         assert_eq!(read(&directory.join("none")).unwrap(), None);
         let error = keys(b"\"AAAA\"").unwrap_err();
         assert_eq!(error.to_string(), "line 1, column 6: not a list of keys in base64");
-        fs::remove_dir_all(directory).unwrap();
     }
 
     #[test]
     fn a_snapshot_is_appended_to_and_rewritten() {
-        let directory = directory("snapshot");
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path();
         let path = directory.join("snapshot");
         fs::write(&path, "clock: 1\nclo").unwrap();
         let (mut snapshot, text) = Snapshot::open(&path).unwrap();
@@ -180,6 +175,5 @@ mod tests {
         snapshot.apply(&SnapshotWrite::Rewrite(b"clock: 3\n".to_vec())).unwrap();
         snapshot.apply(&SnapshotWrite::Append(b"clock: 4\n".to_vec())).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"clock: 3\nclock: 4\n");
-        fs::remove_dir_all(directory).unwrap();
     }
 }

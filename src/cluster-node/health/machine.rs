@@ -70,15 +70,11 @@ mod tests {
     use super::{Finding, Paths, appliance_status, published};
     use upkeep::machine_status::Disks;
 
-    fn machine(name: &str) -> Paths {
-        let root = std::env::temp_dir().join(format!("clusteros-init-problems-{}-{name}", std::process::id()));
-        fs::create_dir_all(root.join("dev")).unwrap();
-        Paths::new(root)
-    }
-
     #[test]
     fn the_stick_is_named_only_while_it_is_there() {
-        let paths = machine("stick");
+        let scratch = tempfile::tempdir().unwrap();
+        fs::create_dir(scratch.path().join("dev")).unwrap();
+        let paths = Paths::new(scratch.path().to_owned());
         let warnings = |node: &str| {
             let disks = Disks { boot: "/dev/sdb".into(), node: node.into(), ..Disks::default() };
             appliance_status::update(&paths, |status| status.disks = Some(disks)).unwrap();
@@ -88,6 +84,5 @@ mod tests {
         fs::write(paths.resolve("/dev/sdb".as_ref()), "").unwrap();
         assert_eq!(warnings("/dev/sda"), ["this node is on /dev/sda now: take the stick out, and reboot"]);
         assert!(warnings("/dev/sdb").is_empty());
-        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
     }
 }

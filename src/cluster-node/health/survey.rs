@@ -164,14 +164,14 @@ fn inspect(paths: &Paths, config: &Config, depth: Depth) -> Inspection {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::{Config, Depth, Finding, Host, Kind, Paths, Survey};
     use node::machine::appliance_status;
 
     #[test]
     fn every_finding_reaches_the_check_of_a_node_that_is_not_up() {
-        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-health-{}", std::process::id())));
+        let scratch = tempfile::tempdir().unwrap();
+        let paths = Paths::new(scratch.path().to_owned());
         let add = |finding| appliance_status::update(&paths, |status| status.problems.push(finding)).unwrap();
         let check =
             || Survey::take(&Host::with_config(&paths, Config::default()), Depth::Check).check(&paths).unwrap_err();
@@ -184,6 +184,5 @@ mod tests {
         add(Finding::error(Kind::Network, "no-route", "no route", ""));
         let expected = "this machine is not healthy: a tab; also: no route; warning: late";
         assert_eq!((check().code, &*check().text), (1, expected));
-        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
     }
 }

@@ -21,7 +21,7 @@ const LABEL: &[u8] = b"clusteros-init member record 1\0";
 /// record invalid.
 pub const TAGS: [&str; 13] = ["v", "id", "wg", "ip", "port", "gen", "keys", "st", "up", "mtu", "eps", "sig", "mac"];
 
-/// The tag for [`Record::first`]. It is not signed, because nodes of version 4729dd7 do not know it.
+/// The tag for [`Record::first`]. It is not signed, because nodes of version 0.1.0a do not know it.
 pub const FIRST_TAG: &str = "first";
 
 /// The tag with the version of a node's software. It is only shown to people, and is not signed, because older nodes
@@ -95,7 +95,7 @@ impl Record {
     /// The sort key that distinguishes the original node from a copy of its disk: the node with the smaller value had
     /// the identity first. A copy has another name, and its first record under that name is newer than all records on
     /// the disk. `all` says whether every node with this identity announces its first generation. Otherwise all nodes
-    /// compare the current generations, as version 4729dd7 does.
+    /// compare the current generations, as version 0.1.0a does.
     pub fn origin(&self, all: bool) -> u64 {
         self.first.filter(|_| all).unwrap_or(self.generation)
     }

@@ -2,6 +2,9 @@
 //! that it is clusteros-init. Under another init a request fails and a query returns `None`. Only the restarts also
 //! work under systemd, for the services of Debian's package.
 
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
+
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

@@ -6,6 +6,8 @@
 //! The crate is pure. `node-agent` and `applianced` perform its decisions, and both read [`machine_status`] and the
 //! state of the [`network`].
 #![forbid(unsafe_code)]
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
 
 pub mod backup;
 pub mod checks;

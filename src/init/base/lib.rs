@@ -1,6 +1,8 @@
 //! What all programs share: text from outside, time, errors, the names of signals, mounts, and output for people.
 //! Pure.
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::expect_used, clippy::unwrap_used))]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod drop_in;
 pub mod duration;

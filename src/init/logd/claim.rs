@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_set_is_announced_only_when_it_can_be_written() {
-        let dir = std::env::temp_dir().join(format!("logd-claim-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path().to_owned();
         let _locked = Index::take(&dir.join(INDEX_FILE), "another").unwrap();
         let obstacle = dir.join(format!("{INDEX_FILE}-2"));
         fs::create_dir(&obstacle).unwrap();
@@ -261,6 +262,5 @@ mod tests {
         fs::remove_dir(obstacle).unwrap();
         assert_eq!(claim.hold(now + CHECK_INTERVAL), (false, Some(Choice::OtherInit)));
         assert_eq!(claim.hold(now + 2 * CHECK_INTERVAL), (false, None));
-        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -270,31 +270,14 @@ fn truncate_partial_line(file: &File, size: u64, text: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::path::PathBuf;
     use std::time::{Duration, Instant};
 
     use super::{FileEvent, LogFile, Retention};
 
     const WIDE: Retention = Retention { size: 4 << 20, keep: 1 };
 
-    struct TempDirectory(PathBuf);
-
-    impl TempDirectory {
-        fn new(name: &str) -> TempDirectory {
-            let path = std::env::temp_dir().join(format!("logd-file-{name}-{}", std::process::id()));
-            fs::create_dir_all(&path).expect("a directory");
-            TempDirectory(path)
-        }
-    }
-
-    impl Drop for TempDirectory {
-        fn drop(&mut self) {
-            drop(fs::remove_dir_all(&self.0));
-        }
-    }
-
-    fn files(directory: &TempDirectory) -> Vec<(String, String)> {
-        let mut files: Vec<_> = fs::read_dir(&directory.0)
+    fn files(directory: &tempfile::TempDir) -> Vec<(String, String)> {
+        let mut files: Vec<_> = fs::read_dir(directory.path())
             .expect("listed")
             .map(|entry| {
                 let entry = entry.expect("known");
@@ -312,25 +295,25 @@ mod tests {
 
     #[test]
     fn appends_and_keeps_what_was_there() {
-        let directory = TempDirectory::new("appends");
+        let directory = tempfile::tempdir().unwrap();
         let now = Instant::now();
-        assert!(LogFile::new(&directory.0, "a", WIDE).append(b"one\n", 1, now, |_| {}).is_none());
-        assert!(LogFile::new(&directory.0, "a", WIDE).append(b"two\n", 1, now, |_| {}).is_none());
-        assert_eq!(fs::read(directory.0.join("a.log")).expect("written"), b"one\ntwo\n");
+        assert!(LogFile::new(directory.path(), "a", WIDE).append(b"one\n", 1, now, |_| {}).is_none());
+        assert!(LogFile::new(directory.path(), "a", WIDE).append(b"two\n", 1, now, |_| {}).is_none());
+        assert_eq!(fs::read(directory.path().join("a.log")).expect("written"), b"one\ntwo\n");
     }
 
     #[test]
     fn nothing_is_glued_to_a_torn_line() {
-        let directory = TempDirectory::new("glued");
-        fs::write(directory.0.join("a.log"), "the power went aw").expect("written");
-        assert!(LogFile::new(&directory.0, "a", WIDE).append(b"one\n", 1, Instant::now(), |_| {}).is_none());
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("a.log"), "the power went aw").expect("written");
+        assert!(LogFile::new(directory.path(), "a", WIDE).append(b"one\n", 1, Instant::now(), |_| {}).is_none());
         assert_eq!(files(&directory), named(&[("a.log", "the power went aw\none\n")]));
     }
 
     #[test]
     fn files_are_rotated_and_the_oldest_is_deleted() {
-        let directory = TempDirectory::new("turns");
-        let mut file = LogFile::new(&directory.0, "a", Retention { size: 4, keep: 2 });
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 2 });
         for text in [&b"1\n"[..], b"2\n", b"3\n", b"four, too large\n", b"5\n", b"6\n"] {
             assert!(file.append(text, 1, Instant::now(), |_| {}).is_none());
         }
@@ -339,10 +322,10 @@ mod tests {
             named(&[("a.log", "5\n6\n"), ("a.log.1", "four, too large\n"), ("a.log.2", "3\n")])
         );
         // The table keeps fewer files now.
-        let mut file = LogFile::new(&directory.0, "a", Retention { size: 4, keep: 1 });
+        let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 1 });
         assert!(file.append(b"7\n", 1, Instant::now(), |_| {}).is_none());
         assert_eq!(files(&directory), named(&[("a.log", "7\n"), ("a.log.1", "5\n6\n")]));
-        let mut file = LogFile::new(&directory.0, "a", Retention { size: 4, keep: 0 });
+        let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 0 });
         assert!(file.append(b"eight\n", 1, Instant::now(), |_| {}).is_none());
         assert_eq!(files(&directory), named(&[("a.log", "eight\n")]));
     }
@@ -352,14 +335,14 @@ mod tests {
         // The renames of a rotation with three older files, of which only the first `made` happened.
         let renames = [("a.log.2", "a.log.3"), ("a.log.1", "a.log.2"), ("a.log", "a.log.1")];
         for made in 0..=renames.len() {
-            let directory = TempDirectory::new(&format!("cut-{made}"));
+            let directory = tempfile::tempdir().unwrap();
             for (name, text) in [("a.log", "4\n"), ("a.log.1", "3\n"), ("a.log.2", "2\n"), ("a.log.3", "1\n")] {
-                fs::write(directory.0.join(name), text).expect("written");
+                fs::write(directory.path().join(name), text).expect("written");
             }
             for (from, to) in renames.iter().take(made) {
-                fs::rename(directory.0.join(from), directory.0.join(to)).expect("renamed");
+                fs::rename(directory.path().join(from), directory.path().join(to)).expect("renamed");
             }
-            let mut file = LogFile::new(&directory.0, "a", Retention { size: 2, keep: 3 });
+            let mut file = LogFile::new(directory.path(), "a", Retention { size: 2, keep: 3 });
             assert!(file.append(b"5\n", 1, Instant::now(), |_| {}).is_none());
             let whole = [("a.log", "5\n"), ("a.log.1", "4\n"), ("a.log.2", "3\n"), ("a.log.3", "2\n")];
             assert_eq!(files(&directory), named(&whole), "after {made} renames");
@@ -368,36 +351,36 @@ mod tests {
 
     #[test]
     fn a_file_that_was_deleted_is_made_anew() {
-        let directory = TempDirectory::new("deleted");
-        let mut file = LogFile::new(&directory.0, "a", WIDE);
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = LogFile::new(directory.path(), "a", WIDE);
         assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
-        fs::remove_file(directory.0.join("a.log")).expect("deleted");
+        fs::remove_file(directory.path().join("a.log")).expect("deleted");
         assert!(file.append(b"two\n", 1, Instant::now(), |_| {}).is_none());
         assert_eq!(files(&directory), named(&[("a.log", "two\n")]));
     }
 
     #[test]
     fn a_file_that_was_renamed_is_made_anew() {
-        let directory = TempDirectory::new("renamed");
-        let mut file = LogFile::new(&directory.0, "a", WIDE);
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = LogFile::new(directory.path(), "a", WIDE);
         assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
-        fs::rename(directory.0.join("a.log"), directory.0.join("a.log.old")).expect("renamed");
+        fs::rename(directory.path().join("a.log"), directory.path().join("a.log.old")).expect("renamed");
         assert!(file.append(b"two\n", 1, Instant::now(), |_| {}).is_none());
         assert_eq!(files(&directory), named(&[("a.log", "two\n"), ("a.log.old", "one\n")]));
     }
 
     #[test]
     fn a_file_that_cannot_be_rotated_grows_up_to_twice_its_size() {
-        let directory = TempDirectory::new("grows");
-        let older = directory.0.join("a.log.1");
+        let directory = tempfile::tempdir().unwrap();
+        let older = directory.path().join("a.log.1");
         fs::create_dir(&older).expect("in the way");
-        let mut file = LogFile::new(&directory.0, "a", Retention { size: 4, keep: 1 });
+        let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 1 });
         let start = Instant::now();
         assert!(file.append(b"1\n2\n", 2, start, |_| {}).is_none());
         assert!(matches!(file.append(b"3\n", 1, start, |_| {}), Some(FileEvent::Unrotatable(..))));
         // Reported once, and not tried again for every line.
         assert!(file.append(b"4\n", 1, start, |_| {}).is_none());
-        assert_eq!(fs::read(directory.0.join("a.log")).expect("read"), b"1\n2\n3\n4\n");
+        assert_eq!(fs::read(directory.path().join("a.log")).expect("read"), b"1\n2\n3\n4\n");
         assert!(matches!(file.append(b"5\n", 1, start, |_| {}), Some(FileEvent::Unwritable(..))));
         fs::remove_dir(&older).expect("out of the way");
         let later = start + Duration::from_secs(2);
@@ -407,26 +390,26 @@ mod tests {
 
     #[test]
     fn what_a_killed_one_wrote_is_known() {
-        let directory = TempDirectory::new("known");
-        let mut file = LogFile::new(&directory.0, "a", WIDE);
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = LogFile::new(directory.path(), "a", WIDE);
         let mut marked = None;
         assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
         assert!(file.append(b"tw", 1, Instant::now(), |mark| marked = Some(mark)).is_none());
         let mark = marked.expect("marked");
         assert_eq!(mark.size, 4);
-        let mut next = LogFile::new(&directory.0, "a", WIDE);
+        let mut next = LogFile::new(directory.path(), "a", WIDE);
         assert_eq!(next.bytes_written(mark, b"two\n"), 2);
         next.append_rest(b"o\n").expect("written");
         assert_eq!(next.bytes_written(mark, b"two\n"), 4);
         assert_eq!(files(&directory), named(&[("a.log", "one\ntwo\n")]));
-        fs::rename(directory.0.join("a.log"), directory.0.join("a.log.1")).expect("renamed");
+        fs::rename(directory.path().join("a.log"), directory.path().join("a.log.1")).expect("renamed");
         assert_eq!(next.bytes_written(mark, b"two\n"), 0);
     }
 
     #[test]
     fn a_write_failure_and_its_recovery_are_reported_once() {
-        let directory = TempDirectory::new("trouble");
-        let dir = directory.0.join("logs");
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path().join("logs");
         fs::write(&dir, "in the way").expect("written");
         let mut file = LogFile::new(&dir, "a", WIDE);
         let start = Instant::now();

@@ -7,6 +7,8 @@
 //! that PID 1 keeps open. The next logd continues from there. If PID 1 replaces a running logd, it sends
 //! [`HAND_OVER`] first.
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::expect_used, clippy::unwrap_used))]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod claim;
 mod event_loop;

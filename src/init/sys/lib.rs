@@ -29,6 +29,9 @@
 //! - It sets the cgroup's limits, because lowering a memory limit can take long.
 //! - The exec pipe reports the failed step, the errno, and the line or index.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::expect_used, clippy::unwrap_used))]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod allocator;
 pub mod clock;
 pub mod descriptor;

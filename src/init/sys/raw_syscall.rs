@@ -32,6 +32,7 @@ fn core_dump_spares_sharers(release: &[u8]) -> bool {
 
 /// Adds zeros to the arguments until there are six.
 #[inline(always)]
+#[cfg_attr(not(test), expect(clippy::disallowed_macros, reason = "the compiler evaluates the assertion"))]
 fn pad_arguments<const N: usize>(arguments: [usize; N]) -> [usize; 6] {
     const { assert!(N <= 6) };
     let of = |at: usize| arguments.get(at).copied().unwrap_or(0);

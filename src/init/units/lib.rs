@@ -29,6 +29,8 @@
 //! - **A meaning for seven Ctrl-Alt-Del within 2 s.** The second shortens all timeouts, and the third kills.
 //! - **A control directory.** Requests are queued signals, so no file can fill a disk, be forged or be left behind.
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::expect_used, clippy::unwrap_used))]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod boot;
 pub mod control;

@@ -4,6 +4,8 @@
 //! durable. `tests/machine/disks` performs them on simulated disks, and cuts the power after each write, with every
 //! subset of the writes since the last flush.
 #![forbid(unsafe_code)]
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
 
 pub mod action;
 pub mod aliases;

@@ -27,6 +27,8 @@
 //! Each part records its state and problems in one typed document, `/run/appliance/status.json`. It is outside of
 //! `/run/cluster-os`, which PID 1 empties when it starts.
 #![forbid(unsafe_code)]
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
 
 mod boot;
 mod data;
@@ -50,6 +52,7 @@ mod reset;
 mod ssh;
 mod watchdog;
 
+#[cfg_attr(not(test), expect(clippy::disallowed_macros, reason = "its daemons are units, and use tokio's select!"))]
 mod network;
 
 mod upgrade;

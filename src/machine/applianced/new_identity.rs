@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn an_interrupted_run_can_be_repeated_and_loses_no_file() {
-        let root = std::env::temp_dir().join(format!("clusteros-init-new-identity-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let paths = Paths::new(root.clone());
         let state = root.join("var/lib/cluster-os");
         let old = Identity::from_seed(&[1; 32]);
@@ -131,6 +132,5 @@ mod tests {
             assert!(!state.join(file).exists() && read(backup.join(file)) == "original", "{file}");
         }
         assert!(backup.join("k3s/server").exists() && state.join("keyring").exists());
-        fs::remove_dir_all(root).unwrap();
     }
 }

@@ -11,6 +11,7 @@ const LIMITED: &str = "[unit.web]\nexec = [\"sleep\", \"1000\"]\nmemory-max = \"
                        [\"sleep\", \"1000\"]\npids-max = 50\n[unit.free]\nexec = [\"sleep\", \"1000\"]\n";
 
 /// The node's log lines about cgroups, once web is up.
+#[track_caller]
 fn cgroup_messages(node: &Node) -> Vec<String> {
     wait_until("web is up", SOON, || node.read("out").contains("web is up"));
     let out = node.read("out");

@@ -172,6 +172,7 @@ fn min_descriptors(node: &Node) -> usize {
 
 /// The number of descriptors of PID 1 with the initial table. Reloads that table until the number is stable, because
 /// the pipes of removed units are closed only at a later reload.
+#[track_caller]
 fn stable_descriptors(node: &Node) -> usize {
     let mut counts = Vec::new();
     while counts.len() < 4 || counts[counts.len() - 4..].iter().any(|count| *count != counts[counts.len() - 1]) {
@@ -186,6 +187,7 @@ fn stable_descriptors(node: &Node) -> usize {
 }
 
 /// Limits PID 1 to `spare` more open files than now; `None` restores the old limit.
+#[track_caller]
 fn limit_descriptors(node: &Node, spare: Option<usize>) {
     let limit = spare.map_or("1024".to_owned(), |spare| (descriptors(node) + spare).to_string());
     let done = Command::new("prlimit").args(["--pid", &node.pid.to_string(), &format!("--nofile={limit}:")]).status();
@@ -207,6 +209,7 @@ fn queue_request(node: &Node, status: &Status, unit: usize, wish: Operation) {
 }
 
 /// Sets the wall clock to a random time within ten years of 2027.
+#[track_caller]
 fn jump_clock(random: &mut RandomSource) {
     const TEN_YEARS: u64 = 315_360_000;
     let then = 1_800_000_000 - TEN_YEARS + random.below(2 * TEN_YEARS);
@@ -339,6 +342,7 @@ fn check_healthy(node: &Node) -> Result<(), String> {
 }
 
 /// Waits until [`check_healthy`] succeeds.
+#[track_caller]
 fn wait_healthy(node: &Node) {
     let mut wrong = String::new();
     let held = within(recovery_timeout(), || check_healthy(node).map_err(|why| wrong = why).is_ok());

@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use super::{LogDirectory, Logd, TIMEOUT, reading, wait_until};
 
 /// Runs logd with `CLUSTEROS_LOG=output` on pipes that contain these texts. Returns its stdout and its stderr.
+#[track_caller]
 fn streams(test: &str, output: &str, texts: &[(&str, &str)]) -> [String; 2] {
     let directory = LogDirectory::new(test);
     let (readers, writers): (Vec<_>, Vec<_>) = texts.iter().map(|_| pipe().expect("a pipe")).unzip();
     let pipes: Vec<_> = readers.iter().zip(texts).map(|(reader, (name, _))| (reader, *name)).collect();
     let mut command = Command::new(super::program());
     command.env("CLUSTEROS_LOG", output);
-    let mut logd = Logd::start_by(command, &directory.0, Stdio::piped(), &pipes, None);
+    let mut logd = Logd::start_by(command, directory.0.path(), Stdio::piped(), &pipes, None);
     let streams = [reading(logd.0.stdout.take().expect("piped")), reading(logd.0.stderr.take().expect("piped"))];
     for (mut writer, (_, text)) in writers.into_iter().zip(texts) {
         writer.write_all(text.as_bytes()).expect("written");
@@ -57,7 +58,7 @@ fn a_long_line_without_a_prefix_is_shown_whole() {
 fn a_pause_ends_no_line_without_a_prefix() {
     let directory = LogDirectory::new("pause");
     let [(from_api, mut api), (from_clock, mut clock)] = [pipe().expect("a pipe"), pipe().expect("a pipe")];
-    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&from_api, API.0), (&from_clock, "clock")]);
+    let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&from_api, API.0), (&from_clock, "clock")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     api.write_all(b"{\"a\":").expect("written");
     clock.write_all(b"tick").expect("written");
@@ -76,7 +77,7 @@ fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usi
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut command = Command::new(super::program());
     command.args(options);
-    let mut logd = Logd::start_by(command, &directory.0, Stdio::piped(), &[(&reader, "a")], None);
+    let mut logd = Logd::start_by(command, directory.0.path(), Stdio::piped(), &[(&reader, "a")], None);
     let mut output = logd.0.stdout.take().expect("piped");
 
     let began = Instant::now();
@@ -113,7 +114,7 @@ fn a_slow_reader_gets_every_line() {
 fn after_a_shutdown_the_files_do_not_wait_for_a_slow_reader() {
     let directory = LogDirectory::new("files-first");
     let [(from_init, init), (from_unit, mut unit)] = [pipe().expect("a pipe"), pipe().expect("a pipe")];
-    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&from_init, INIT.0), (&from_unit, "a")]);
+    let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&from_init, INIT.0), (&from_unit, "a")]);
     let mut output = logd.0.stdout.take().expect("piped");
     drop(init);
     let line = format!("{}\n", "x".repeat(999));
@@ -144,7 +145,7 @@ fn burst_without_files(
     may_read: impl Fn(&Logd, &thread::JoinHandle<()>),
 ) -> String {
     let directory = LogDirectory::new(test);
-    let dir = directory.0.join("logs");
+    let dir = directory.0.path().join("logs");
     File::create(&dir).expect("in the way");
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut command = Command::new(super::program());

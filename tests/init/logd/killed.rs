@@ -24,7 +24,7 @@ fn all(directory: &LogDirectory, name: &str) -> String {
 
 /// The size of a log file.
 fn size(directory: &LogDirectory, name: &str) -> u64 {
-    fs::metadata(directory.0.join(name)).map_or(0, |known| known.len())
+    fs::metadata(directory.0.path().join(name)).map_or(0, |known| known.len())
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn killed_fifty_times_under_load_every_line_is_there_once() {
     let directory = LogDirectory::new("fifty");
     let (reader, writer) = pipe().expect("a pipe");
     let stage = memory::file(c"logd").expect("memory");
-    let start = || Logd::start_with(&directory.0, Stdio::null(), &[(&reader, "a:1048576:99:bare")], Some(&stage));
+    let start = || Logd::start_with(directory.0.path(), Stdio::null(), &[(&reader, "a:1048576:99:bare")], Some(&stage));
     let mut logd = start();
     let mut unit = Command::new("seq")
         .args(["1", "100000000"])
@@ -87,8 +87,14 @@ fn a_line_is_joined_across_kills_of_logd() {
     let (reader, mut writer) = pipe().expect("a pipe");
     let (other, mut to_other) = pipe().expect("a pipe");
     let stage = memory::file(c"logd").expect("memory");
-    let start =
-        || Logd::start_with(&directory.0, Stdio::null(), &[(&reader, "a:1048576:1:bare"), (&other, "b")], Some(&stage));
+    let start = || {
+        Logd::start_with(
+            directory.0.path(),
+            Stdio::null(),
+            &[(&reader, "a:1048576:1:bare"), (&other, "b")],
+            Some(&stage),
+        )
+    };
     let mut logd = start();
     let mut whole = String::new();
     for number in 0..20 {
@@ -117,7 +123,7 @@ fn a_line_is_joined_across_kills_of_logd() {
 fn a_line_of_ten_megabytes_is_kept_in_pieces() {
     let directory = LogDirectory::new("long");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a:1048576:20:bare")]);
+    let mut logd = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a:1048576:20:bare")]);
     let writing = thread::spawn(move || {
         let line: Vec<u8> = (0..10_000_000_u32).map(|at| b'a' + u8::try_from(at % 26).unwrap_or(0)).collect();
         writer.write_all(&line).expect("written");

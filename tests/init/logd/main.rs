@@ -18,6 +18,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -28,21 +29,21 @@ fn program() -> PathBuf {
 }
 
 /// A directory for log files, which is removed at the end of the test.
-struct LogDirectory(PathBuf);
+struct LogDirectory(TempDir);
 
 impl LogDirectory {
     fn new(name: &str) -> LogDirectory {
-        let path = std::env::temp_dir().join(format!("logd-{name}-{}", std::process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(&path).expect("a directory");
+        let path = TempDir::with_prefix(format!("logd-{name}-")).expect("a directory");
         LogDirectory(path)
     }
 
     fn text(&self, file: &str) -> String {
-        String::from_utf8_lossy(&fs::read(self.0.join(file)).unwrap_or_default()).into_owned()
+        let bytes = fs::read(self.0.path().join(file)).unwrap_or_default();
+        kit::seen(file, String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// The lines of a file without their times. The format of the times is checked.
+    #[track_caller]
     fn lines(&self, file: &str) -> Vec<String> {
         self.text(file)
             .lines()
@@ -52,12 +53,6 @@ impl LogDirectory {
                 text.to_owned()
             })
             .collect()
-    }
-}
-
-impl Drop for LogDirectory {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
     }
 }
 
@@ -105,6 +100,7 @@ impl Logd {
     }
 
     /// Waits until logd has exited.
+    #[track_caller]
     fn wait_for_exit(&mut self) -> ExitStatus {
         let mut status = None;
         wait_until("logd ends", || {
@@ -122,12 +118,9 @@ impl Drop for Logd {
     }
 }
 
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
-        thread::park_timeout(Duration::from_millis(5));
-    }
+#[track_caller]
+fn wait_until(what: &str, holds: impl FnMut() -> bool) {
+    kit::wait_until(what, TIMEOUT, holds);
 }
 
 /// Reads this output in a thread, so that logd's standard output never blocks. The text is sent at EOF.
@@ -159,7 +152,7 @@ fn lines_are_shown_and_kept() {
     let directory = LogDirectory::new("shown");
     let (init, mut to_init) = pipe().expect("a pipe");
     let (gossip, mut to_gossip) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&init, "init"), (&gossip, "gossip")]);
+    let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&init, "init"), (&gossip, "gossip")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     to_init.write_all(b"init: info: up\n\x1b[31mred\n").expect("written");
     to_gossip.write_all(b"no newline at the end").expect("written");
@@ -171,7 +164,7 @@ fn lines_are_shown_and_kept() {
     assert_eq!(lines, ["gossip | no newline at the end", "init   | \x1b[31mred\x1b[0m", "init   | init: info: up"]);
     assert_eq!(directory.lines("init.log"), ["init: info: up", "\x1b[31mred"]);
     assert_eq!(directory.lines("gossip.log"), ["no newline at the end"]);
-    assert!(!directory.0.join("logd.log").exists(), "nothing to complain of");
+    assert!(!directory.0.path().join("logd.log").exists(), "nothing to complain of");
 }
 
 #[test]
@@ -180,7 +173,7 @@ fn startup_memory_is_returned_to_the_kernel() {
     let (reader, mut writer) = pipe().expect("a pipe");
     // logd trims only once, at its first pause. A line that came after that would map the pages again.
     writer.write_all(b"first\n").expect("written");
-    let logd = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a")]);
+    let logd = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a")]);
     let size = |what: &str| -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", logd.0.id())).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix(what)).expect("the kernel counts it");
@@ -200,7 +193,7 @@ fn startup_memory_is_returned_to_the_kernel() {
 fn termination_signals_do_not_stop_logd() {
     let directory = LogDirectory::new("signals");
     let (pipe, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&directory.0, Stdio::null(), &[(&pipe, "a")]);
+    let mut logd = Logd::start(directory.0.path(), Stdio::null(), &[(&pipe, "a")]);
     writer.write_all(b"before\n").expect("written");
     // logd has read a line, so its signal handlers are installed.
     wait_until("the first line", || directory.lines("a.log") == ["before"]);
@@ -220,7 +213,7 @@ fn a_stuck_standard_output_stops_no_pipe_and_what_it_missed_is_said() {
     let (from_a, mut a) = pipe().expect("a pipe");
     let (from_b, mut b) = pipe().expect("a pipe");
     let (mut stuck, out) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&directory.0, out.into(), &[(&from_a, "a"), (&from_b, "quiet")]);
+    let mut logd = Logd::start(directory.0.path(), out.into(), &[(&from_a, "a"), (&from_b, "quiet")]);
     // Five times the capacity of the queue and the pipe. If logd stopped reading, this loop would block for ever.
     let line = format!("{}\n", "x".repeat(999));
     for _ in 0..6000 {
@@ -255,7 +248,7 @@ fn a_standard_output_that_stays_stuck_does_not_keep_it_from_ending() {
     let (pipe, writer) = pipe().expect("a pipe");
     let (_never_read, out) = std::io::pipe().expect("a pipe");
     fill(&out, &[b'x'; 4096], 1000);
-    let mut logd = Logd::start(&directory.0, out.into(), &[(&pipe, "a")]);
+    let mut logd = Logd::start(directory.0.path(), out.into(), &[(&pipe, "a")]);
     assert_eq!(fill(&writer, b"one\n", 1), 1);
     drop(writer);
     assert_eq!(logd.wait_for_exit().code(), Some(0));
@@ -267,7 +260,7 @@ fn a_standard_output_that_stays_stuck_does_not_keep_it_from_ending() {
 fn the_lines_that_a_stuck_reader_misses_at_the_exit_are_counted() {
     let directory = LogDirectory::new("counted");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "a")]);
+    let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "a")]);
     let line = format!("{}\n", "x".repeat(499));
     for _ in 0..4000 {
         writer.write_all(line.as_bytes()).expect("written");
@@ -287,7 +280,8 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
     let (reader, mut writer) = pipe().expect("a pipe");
     let (mut shown, out) = pipe().expect("a pipe");
     let line = format!("{}\n", "x".repeat(499));
-    let next = |out: &PipeWriter| Logd::start(&directory.0, out.try_clone().expect("a copy").into(), &[(&reader, "a")]);
+    let next =
+        |out: &PipeWriter| Logd::start(directory.0.path(), out.try_clone().expect("a copy").into(), &[(&reader, "a")]);
     let mut first = next(&out);
     // The data overflows the pipe of standard output, but fits into the queue.
     for _ in 0..1200 {
@@ -324,7 +318,7 @@ fn logd_hands_over_although_its_output_is_not_read() {
     let (reader, mut writer) = pipe().expect("a pipe");
     let (_never_read, out) = pipe().expect("a pipe");
     fill(&out, &[b'x'; 4096], 1000);
-    let mut logd = Logd::start(&directory.0, out.into(), &[(&reader, "a")]);
+    let mut logd = Logd::start(directory.0.path(), out.into(), &[(&reader, "a")]);
     writer.write_all(b"one\n").expect("written");
     wait_until("the first line", || directory.lines("a.log") == ["one"]);
     kill(logd.pid(), Signal::SIGUSR1).expect("sent");
@@ -336,14 +330,14 @@ fn logd_hands_over_although_its_output_is_not_read() {
 fn a_second_logd_reads_on_where_a_killed_one_stopped() {
     let directory = LogDirectory::new("killed");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut first = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a")]);
+    let mut first = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a")]);
     writer.write_all(b"one\n").expect("written");
     wait_until("the first line", || directory.lines("a.log") == ["one"]);
     kill(first.pid(), Signal::SIGKILL).expect("sent");
     first.wait_for_exit();
     // No process reads the pipe now. The write succeeds anyway, since the test also has the reading end.
     writer.write_all(b"two\nthree\n").expect("written");
-    let mut second = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a")]);
+    let mut second = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a")]);
     writer.write_all(b"four\n").expect("written");
     drop(writer);
     assert_eq!(second.wait_for_exit().code(), Some(0));
@@ -361,12 +355,12 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
     writer.write_all(b"one\n").expect("written");
     // The limit does not apply to root. Another user may not have access to the directory of the program, so it gets a
     // copy.
-    let program = directory.0.join("logd");
+    let program = directory.0.path().join("logd");
     // A child of another test could inherit our descriptor of the copy, which would make its exec fail.
     assert!(Command::new("cp").arg(self::program()).arg(&program).status().expect("cp").success());
     let mut command = Command::new("prlimit");
     command.uid(54_321).arg("--nproc=1").arg(&program);
-    let mut first = Logd::start_by(command, &directory.0, Stdio::null(), &[(&reader, "a")], None);
+    let mut first = Logd::start_by(command, directory.0.path(), Stdio::null(), &[(&reader, "a")], None);
     assert_eq!(first.wait_for_exit().code(), Some(75));
     let mut stderr = String::new();
     first.0.stderr.take().expect("piped").read_to_string(&mut stderr).expect("read");
@@ -374,7 +368,7 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
         stderr,
         "logd: error: unable to show lines: no pid or no memory is left for a thread; the next logd tries again\n"
     );
-    let mut second = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "a")]);
+    let mut second = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "a")]);
     let shown = reading(second.0.stdout.take().expect("piped"));
     drop(writer);
     assert_eq!(second.wait_for_exit().code(), Some(0));
@@ -384,7 +378,7 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
 #[test]
 fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
     let directory = LogDirectory::new("unwritable");
-    let dir = directory.0.join("logs");
+    let dir = directory.0.path().join("logs");
     File::create(&dir).expect("in the way");
     let (reader, mut writer) = pipe().expect("a pipe");
     let (other, mut second) = pipe().expect("a pipe");
@@ -414,9 +408,9 @@ fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
 #[test]
 fn a_link_in_place_of_a_log_file_is_not_followed() {
     let directory = LogDirectory::new("link");
-    std::os::unix::fs::symlink("/dev/full", directory.0.join("link.log")).expect("linked");
+    std::os::unix::fs::symlink("/dev/full", directory.0.path().join("link.log")).expect("linked");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "link")]);
+    let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "link")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     writer.write_all(b"one\n").expect("written");
     drop(writer);
@@ -434,7 +428,7 @@ fn lines_of_different_units_are_never_torn() {
     // With a prefix, a pause between two chunks would end a line.
     let bare = names.map(|name| format!("{name}:1048576:1:bare"));
     let given: Vec<_> = pipes.iter().zip(&bare).map(|((reader, _), name)| (reader, name.as_str())).collect();
-    let mut logd = Logd::start(&directory.0, Stdio::piped(), &given);
+    let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &given);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     let writers: Vec<_> = pipes
         .into_iter()
@@ -474,7 +468,7 @@ fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
     );
     let directory = LogDirectory::new("descriptor");
     let output =
-        Command::new(program()).arg("--dir").arg(&directory.0).args(["--stdout", "999=a"]).output().expect("ran");
+        Command::new(program()).arg("--dir").arg(directory.0.path()).args(["--stdout", "999=a"]).output().expect("ran");
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),
@@ -494,18 +488,19 @@ fn a_full_disk_tears_no_line_and_what_is_missing_is_counted() {
         unshare(CloneFlags::CLONE_NEWNS).expect("mounts of our own");
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("private");
         let directory = LogDirectory::new("full");
-        mount(Some("tmpfs"), &directory.0, Some("tmpfs"), MsFlags::empty(), Some("size=64k")).expect("a small disk");
+        mount(Some("tmpfs"), directory.0.path(), Some("tmpfs"), MsFlags::empty(), Some("size=64k"))
+            .expect("a small disk");
         full_disk(&directory);
-        nix::mount::umount(&directory.0).expect("taken away");
+        nix::mount::umount(directory.0.path()).expect("taken away");
     });
     test.join().expect("the test on a disk of its own");
 }
 
 /// Fills the disk in `directory`, and frees it again while a unit writes.
 fn full_disk(directory: &LogDirectory) {
-    fs::write(directory.0.join("filler"), vec![0; 48 * 1024]).expect("filled");
+    fs::write(directory.0.path().join("filler"), vec![0; 48 * 1024]).expect("filled");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "a")]);
+    let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "a")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     let line = "x".repeat(999);
     // logd reads the last line only after it has tried to write all others.
@@ -514,7 +509,7 @@ fn full_disk(directory: &LogDirectory) {
         wait_until("they are read", || !has_unread_data(&reader));
     }
     wait_until("the disk is full", || directory.text("a.log").len() > 10_000);
-    fs::remove_file(directory.0.join("filler")).expect("emptied");
+    fs::remove_file(directory.0.path().join("filler")).expect("emptied");
     let mut sent = 40;
     wait_until("the file is written again", || {
         writeln!(writer, "later").expect("written");

@@ -28,6 +28,7 @@ fn printing_unit(keys: &str) -> String {
 }
 
 /// The attributes that a unit with these keys prints.
+#[track_caller]
 fn attributes_of(name: &str, keys: &str) -> String {
     let node = Plan::new(name).table(&printing_unit(keys)).started_as(&with_accounts()).start();
     node.wait_for("log/cluster-os/web.log", " over");
@@ -147,7 +148,8 @@ fn an_environment_file_may_have_a_mebibyte_and_be_in_utf_16() {
     let units = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     let half = text.split_inclusive('\n').skip(count).collect::<String>();
     for (name, bytes, set) in [("envlong", text.into_bytes(), count), ("envwide", units(&half), count / 2 + 1)] {
-        let file = std::env::temp_dir().join(format!("clusteros-init-{name}-{}", std::process::id()));
+        let scratch = tempfile::tempdir().expect("a directory");
+        let file = scratch.path().join("file");
         std::fs::write(&file, bytes).expect("the file");
         let ask = "env | grep -c '^N[0-9]*='; echo ${N8999} $N0 over";
         let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", {ask:?}]\ntype = \"oneshot\"\nenv-file = {file:?}\n");
@@ -156,7 +158,6 @@ fn an_environment_file_may_have_a_mebibyte_and_be_in_utf_16() {
         let seen = node.read("log/cluster-os/web.log");
         assert!(seen.contains(&format!(" {set}\n")), "{seen}");
         assert!(seen.contains(&format!(" 8999 {} again over\n", "é".repeat(41))), "{seen}");
-        std::fs::remove_file(&file).expect("removed");
     }
 }
 

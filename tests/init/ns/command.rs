@@ -1,7 +1,7 @@
 //! Tests a command without a table: PID 1 exits with the command's status, and the command inherits
 //! everything that PID 1 was given.
 //!
-//! Tags: host, command, guest-slow
+//! Tags: host, loop, command, guest-slow
 
 use std::process::Stdio;
 

@@ -1,7 +1,7 @@
 //! Tests what daemons and volumes bring along: a pid file that is stale or written again, a directory whose owner
 //! cannot be changed, and a health probe that cannot be executed.
 //!
-//! Tags: host, guest
+//! Tags: host, loop, guest
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};

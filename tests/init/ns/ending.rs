@@ -1,7 +1,7 @@
 //! Tests how a node shuts down: by each signal, with services that ignore TERM, with a command beside the table, and on
 //! a machine.
 //!
-//! Tags: host, guest
+//! Tags: host, loop, guest
 
 use kit::need;
 use kit::{Plan, SOON, wait_until};

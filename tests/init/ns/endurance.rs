@@ -1,7 +1,7 @@
 //! Tests PID 1 under long load and without any: thousands of orphans, a reader that blocks, floods
 //! of signals, and idleness.
 //!
-//! Tags: host, guest-slow
+//! Tags: host, loop, guest-slow
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use kit::need;
 use kit::{Plan, SOON, wait_until};
 
-/// Tags: host
+/// Tags: host, loop
 #[test]
 fn twenty_thousand_orphans_leave_no_zombie() {
     need!("twenty_thousand_orphans", kit::no_namespaces());

@@ -150,7 +150,8 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
     // Another user must be able to execute the copy.
-    let copy = std::env::temp_dir().join(format!("initctl-inside-{}", std::process::id()));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let copy = scratch.path().join("initctl");
     kit::copy_program(kit::beside_init("initctl"), &copy);
     let inside = |before: &[&str], arguments: &[&str]| {
         let pid = node.pid.to_string();

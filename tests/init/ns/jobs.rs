@@ -1,6 +1,6 @@
 //! Tests units with a `schedule` on a node with a real PID 1.
 //!
-//! Tags: host, guest
+//! Tags: host, loop, guest
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,7 @@
 //! Tests the largest possible table: a thousand units start, accept requests, survive a re-exec of PID 1, and stop in
 //! order.
+//!
+//! Tags: host, loop
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -34,6 +36,7 @@ fn up(node: &Node) -> (usize, Vec<String>) {
 }
 
 /// Checks that each unit has only the descriptors 0, 1 and 2, and its own pipe as 1.
+#[track_caller]
 fn assert_only_own_descriptors(node: &Node) {
     let mut pipes = HashSet::new();
     let logd = node.running("logd");

@@ -1,7 +1,7 @@
 //! Tests PID 1 where the kernel offers less: without newer system calls, without the limit that marks a unit's processes,
 //! and with a sender that has no pid. `tests/init/gvisor.sh` tests the real gVisor.
 //!
-//! Tags: host, guest-slow
+//! Tags: host, loop, guest-slow
 
 use std::os::unix::net::UnixDatagram;
 

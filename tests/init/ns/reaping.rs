@@ -1,7 +1,7 @@
 //! Tests both ways of reaping: by the kernel if it supports that, and by the main loop of PID 1 otherwise.
 //! `CLUSTEROS_REAP=loop` makes all tests of this directory use the loop.
 //!
-//! Tags: host, guest
+//! Tags: host, loop, guest
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -50,7 +50,7 @@ fn the_kernel_reaps_unless_the_loop_is_chosen() {
     assert!(!kernel_reaps(&loops));
 }
 
-/// Tags: host, command, guest
+/// Tags: host, loop, command, guest
 #[test]
 fn the_kernel_reaps_for_a_command_unless_orphans_are_logged() {
     need!("the_kernel_reaps_for_a_command", kit::no_namespaces());
@@ -88,7 +88,7 @@ fn the_loop_reaps_a_daemon_without_a_pidfd() {
 
 /// Before Linux 6.16, PID 1 has to wake up to reap.
 ///
-/// Tags: kernel-reaping
+/// Tags: host
 #[test]
 fn an_orphan_costs_nothing() {
     need!("an_orphan_costs_nothing", kit::no_namespaces());
@@ -135,7 +135,7 @@ fn odd() {
     }
 }
 
-/// Tags: kernel-reaping
+/// Tags: host
 #[test]
 fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     need!("a_pid_that_is_reused_early", kit::no_namespaces());

@@ -1,6 +1,6 @@
 //! Tests that PID 1 replaces itself by another program, on request or after a fault, and that no unit is affected.
 //!
-//! Tags: host, guest
+//! Tags: host, loop, guest
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -144,7 +144,7 @@ fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
     assert!(node.read("events").contains("bye"));
 }
 
-/// Tags: host, command
+/// Tags: host, loop, command
 #[test]
 fn a_wrapped_command_outlives_every_fault() {
     need!("a_wrapped_command_outlives", no_fault_injection());
@@ -183,7 +183,7 @@ fn a_wrapped_command_outlives_every_fault() {
     assert_eq!(node.end(), 70);
 }
 
-/// Tags: host, command
+/// Tags: host, loop, command
 #[test]
 fn a_fault_ends_neither_a_pause_nor_a_shutdown() {
     need!("a_fault_ends_neither_a_pause", no_fault_injection());

@@ -1,4 +1,6 @@
 //! Tests a thousand re-execs of PID 1 in a row, under load: no child, log line, request or descriptor may be lost.
+//!
+//! Tags: host, loop
 
 use std::time::{Duration, Instant};
 

@@ -29,6 +29,7 @@ fn write(node: &Node, text: &str) {
 }
 
 /// Replaces the unit table, and waits until the reload has ended.
+#[track_caller]
 fn reload(node: &Node, text: &str) {
     let before = number(node, "ended");
     write(node, text);
@@ -158,8 +159,7 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
     node.wait_state("speaker", "up");
     node.wait_state("logd", "up");
     let pid = node.unit_pid("speaker");
-    // The result does not depend on the reaping mode, so only one mode runs all 1,000 reloads.
-    let whole = std::env::var("NEED").as_deref() == Ok("all") && std::env::var_os("CLUSTEROS_REAP").is_none();
+    let whole = std::env::var("NEED").as_deref() == Ok("all");
     let turns = if whole { 1000 } else { 200 };
     for turn in 1..=4 {
         reload(&node, &table(turn));

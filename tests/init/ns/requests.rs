@@ -20,6 +20,7 @@ fn queue_request(node: &Node, unit: u16, wish: Operation, generation: u64) {
 }
 
 /// Waits until the status document has these numbers of accepted and refused requests.
+#[track_caller]
 fn wait_counts(node: &Node, taken: u64, refused: u64) {
     let wanted = format!("\"requests\":{{\"taken\":{taken},\"refused\":{refused},");
     let head = || node.read("run/cluster-os/status.json").lines().next().unwrap_or_default().to_owned();

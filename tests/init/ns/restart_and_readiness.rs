@@ -1,6 +1,6 @@
 //! Tests restarts, readiness, watchdogs, and the keys that decide when PID 1 gives up on a unit.
 //!
-//! Tags: host, guest-slow
+//! Tags: host, loop, guest-slow
 
 use std::time::Duration;
 

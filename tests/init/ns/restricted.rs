@@ -1,7 +1,7 @@
 //! Tests restricted environments: without root, capabilities, writable directories or `/proc`, not as PID 1, and in a
 //! user namespace. Everything that is possible must work, and each missing feature must be logged once.
 //!
-//! Tags: host, guest-slow
+//! Tags: host, loop, guest-slow
 
 use std::path::PathBuf;
 

@@ -93,6 +93,7 @@ impl Fixture {
     }
 
     /// Starts a node that the next signal may shut down.
+    #[track_caller]
     fn short(mode: Mode) -> Fixture {
         match mode {
             Mode::Command | Mode::Pause => Fixture::new(mode),
@@ -113,6 +114,7 @@ impl Fixture {
     }
 
     /// Waits until `text` is in the node's output, after the first `from` bytes.
+    #[track_caller]
     fn wait_for_output(&self, from: usize, text: &str) {
         wait_until(&format!("{text:?} in {}", self.node.read("out")), SOON, || {
             self.node.read("out").get(from..).unwrap_or_default().contains(text)

@@ -1,6 +1,6 @@
 //! Tests the supervision of units: order, readiness, main processes, restarts, and the status document.
 //!
-//! Tags: host, guest-slow
+//! Tags: host, loop, guest-slow
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -266,7 +266,7 @@ fn a_daemon_is_followed_through_every_change() {
     assert_eq!(node.end(), 0);
 }
 
-/// Tags: host
+/// Tags: host, loop
 #[test]
 fn daemons_that_fork_twice_run_once_each() {
     need!("daemons_that_fork_twice", kit::no_namespaces());
@@ -349,7 +349,7 @@ fn the_exit_status_of_an_unreaped_main_process_is_known() {
 
 /// Before Linux 6.16 a pidfd has no exit status, so the exit counts as an ordinary failure.
 ///
-/// Tags: host
+/// Tags: host, loop
 #[test]
 fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
     need!("the_exit_status_of_a_main_process_is_known_without_ptrace_access", kit::no_namespaces());
@@ -435,8 +435,8 @@ fn a_daemon_can_report_readiness_before_its_parent_exits() {
 #[test]
 fn the_manager_of_the_node_is_notified() {
     need!("the_manager_of_the_node_is_notified", kit::no_namespaces());
-    let dir = std::env::temp_dir().join(format!("manager-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("a directory");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path().to_owned();
     let path = dir.join("socket");
     let socket = std::os::unix::net::UnixDatagram::bind(&path).expect("a socket");
     socket.set_read_timeout(Some(SOON)).expect("set");
@@ -459,7 +459,6 @@ fn the_manager_of_the_node_is_notified() {
     node.signal(15);
     assert_eq!(received(), "STOPPING=1");
     assert_eq!(node.end(), 0);
-    std::fs::remove_dir_all(dir).expect("removed");
 }
 
 #[test]
@@ -542,6 +541,7 @@ fn the_runtime_directory_is_made_anew_and_links_are_not_followed() {
 }
 
 /// Creates the file `go` once logd writes to its directory, which it protects only after it has created it.
+#[track_caller]
 fn release_thief(node: &kit::Node) {
     node.wait_for("log/cluster-os/init.log", "thief is up");
     std::fs::write(node.dir.join("go"), "").expect("a file");

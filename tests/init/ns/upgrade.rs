@@ -1,4 +1,6 @@
 //! Tests an upgrade of a running node: `clusteros-init` and `logd` are replaced by renames.
+//!
+//! Tags: host, loop
 
 use std::fs;
 use std::path::Path;
@@ -62,7 +64,7 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
     fs::remove_dir_all(directory).expect("removed");
 }
 
-/// Tags: host, guest-slow
+/// Tags: host, loop, guest-slow
 #[test]
 fn a_unit_keeps_its_original_stop_command_over_reload_and_reexec() {
     need!("a_unit_keeps_its_original_stop_command_over_reload_and_reexec", kit::no_namespaces());

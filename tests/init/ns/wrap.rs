@@ -1,6 +1,6 @@
 //! Tests the options for a command without a table, which are those of tini, dumb-init and catatonit.
 //!
-//! Tags: host, command, guest-slow
+//! Tags: host, loop, command, guest-slow
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -18,6 +18,7 @@ const PARENT_AND_CHILD: &str = "for s in HUP INT QUIT USR1 USR2 TERM 37; do trap
     while ! [ -s @/child ]; do sleep 0.02; done; echo ready >> @/got; while :; do sleep 0.02; done";
 
 /// Starts this command with these options of PID 1, and waits until it is ready.
+#[track_caller]
 fn start_parent_and_child(launcher: &str, options: &[&str]) -> Node {
     let arguments = [options, &["bash", "-c", PARENT_AND_CHILD]].concat();
     let node = Plan::new("family").started_as(launcher).arguments(&arguments).start();
@@ -26,6 +27,7 @@ fn start_parent_and_child(launcher: &str, options: &[&str]) -> Node {
 }
 
 /// Whether a USR1 to PID 1 also reaches the child in the command's process group.
+#[track_caller]
 fn reaches_the_group(node: &Node) -> bool {
     node.signal(10);
     node.wait_for("got", "parent USR1");
@@ -258,7 +260,7 @@ fn a_pause_reaps_until_it_is_told_to_end() {
     assert_eq!(Plan::new("pause").arguments(&["-P", "true"]).start().end(), 64);
 }
 
-/// Tags: host, guest-slow
+/// Tags: host, loop, guest-slow
 #[test]
 fn a_table_takes_no_options_of_a_command() {
     need!("a_table_takes_no_options", kit::no_namespaces());
@@ -279,7 +281,7 @@ fn a_table_takes_no_options_of_a_command() {
     assert_eq!(node.end(), 0);
 }
 
-/// Tags: host
+/// Tags: host, loop
 #[test]
 fn clusteros_wrap_names_the_program_for_a_table() {
     need!("clusteros_wrap_names_the_program", kit::no_namespaces());

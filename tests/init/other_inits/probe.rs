@@ -93,6 +93,7 @@ fn options(peer: &Peer) -> String {
 }
 
 /// Sends TERM while an orphan in another session still needs 0.6 s to clean up. Returns whether it could finish.
+#[track_caller]
 fn orphan(peer: &Peer) -> String {
     let orphan = "trap 'sleep 0.6; echo clean > @/clean; exit' TERM; echo up > @/up; while :; do sleep 0.02; done";
     let main = format!(
@@ -108,6 +109,7 @@ fn orphan(peer: &Peer) -> String {
 }
 
 /// Whether the init exits within 4.5 s of TERM if its command ends at once. Our grace for orphans is 5 s.
+#[track_caller]
 fn promptness(peer: &Peer) -> String {
     let mut node = peer.plan(&["sh", "-c", "echo up > @/up; exec sleep 1000"]).start();
     node.wait_for("up", "up");
@@ -117,11 +119,13 @@ fn promptness(peer: &Peer) -> String {
 }
 
 /// Returns what the init does if its command ignores TERM.
+#[track_caller]
 fn ignores_term(peer: &Peer) -> String {
     term_and_wait(peer.plan(&["sh", "-c", DEAF]).start(), Duration::from_secs(3))
 }
 
 /// The same with `--kill-after 300ms`, which only some inits accept.
+#[track_caller]
 fn deaf_with_a_limit(peer: &Peer) -> String {
     let mut node = peer.plan_without_dashes(&["--kill-after", "300ms", "--", "sh", "-c", DEAF]).start();
     wait_until("it runs or refuses", SOON, || node.over().is_some() || !node.read("up").is_empty());
@@ -131,6 +135,7 @@ fn deaf_with_a_limit(peer: &Peer) -> String {
 const DEAF: &str = "trap '' TERM; echo up > @/up; while :; do sleep 0.02; done";
 
 /// Sends TERM; returns the exit status of the init, or `stays` if it does not exit within `limit`.
+#[track_caller]
 fn term_and_wait(mut node: Node, limit: Duration) -> String {
     node.wait_for("up", "up");
     node.signal(15);
@@ -138,6 +143,7 @@ fn term_and_wait(mut node: Node, limit: Duration) -> String {
 }
 
 /// Whether the init forwards SIGRTMIN+3 (37).
+#[track_caller]
 fn real_time(peer: &Peer) -> String {
     let script = "trap 'exit 7' 37; echo up > @/up; while :; do sleep 0.02; done";
     let mut node = peer.plan(&["bash", "-c", script]).start();
@@ -194,6 +200,7 @@ fn leaked(peer: &Peer) -> String {
 
 /// Sends TERM before the child has called `setpgid` or `setsid`, so that its process group does not exist yet. `strace`
 /// delays these calls by 400 ms.
+#[track_caller]
 fn term_before_setpgid(peer: &Peer) -> String {
     let held = "strace -DDD -I1 -f -o /dev/null -e trace=setpgid,setsid -e inject=setpgid,setsid:delay_enter=400000 {}";
     let mut node = peer.plan(&["sleep", "1000"]).started_as(held).start();
@@ -210,6 +217,7 @@ fn term_before_setpgid(peer: &Peer) -> String {
 }
 
 /// Whether the init reaps 300 orphans.
+#[track_caller]
 fn orphans(peer: &Peer) -> String {
     let script = "i=0; while [ $i -lt 300 ]; do (sh -c : &); i=$((i+1)); done; echo up > @/up; exec sleep 1000";
     let node = peer.plan(&["sh", "-c", script]).start();

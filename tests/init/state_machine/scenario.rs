@@ -302,6 +302,7 @@ impl Scenario {
     }
 
     /// Checks that the node has ended with this goal and status.
+    #[track_caller]
     pub fn halted_with(&mut self, goal: Goal, status: u8) -> &mut Scenario {
         let verdict = format!("{:?}", Action::Halt(Verdict { goal, status }));
         assert!(self.text.contains(&verdict), "no {verdict} in:\n{}", self.text);
@@ -309,6 +310,7 @@ impl Scenario {
     }
 
     /// Compares the transcript with `tests/data/golden/machine/NAME.txt`.
+    #[track_caller]
     pub fn matches(&mut self, name: &str) {
         self.status();
         let path = format!("{}/tests/data/golden/machine/{name}.txt", env!("CARGO_MANIFEST_DIR"));

@@ -26,6 +26,7 @@ struct Counts {
 
 impl Counts {
     /// Waits until the init has written the address of its counters.
+    #[track_caller]
     fn of(node: &Node) -> Counts {
         node.wait_for("address", "\n");
         let at = node.read("address").trim().parse().expect("an address");
@@ -53,6 +54,7 @@ fn resident(node: &Node) -> u64 {
 
 /// Runs `act` on an idle node. Returns the allocations made, the bytes still allocated, and the growth
 /// of resident memory in kB.
+#[track_caller]
 fn measured(node: &Node, what: &str, act: impl FnOnce()) -> (u64, i64, i64) {
     let counts = Counts::of(node);
     node.wait_state("logd", "up");
@@ -111,6 +113,7 @@ fn orphans_and_signals() {
 }
 
 /// PID 1 restarts a unit many times: the second round must leave nothing allocated.
+#[track_caller]
 fn restarts() {
     let restarts = number("STEADY_RESTARTS", 200);
     let node = start(&format!(
@@ -132,6 +135,7 @@ fn restarts() {
 // PID 1 reads the arguments that this `main` records.
 sys::c_main!(std::panic::catch_unwind(run).unwrap_or(101));
 
+#[track_caller]
 fn run() -> u8 {
     if let Some(address) = std::env::var_os("STEADY") {
         std::fs::write(address, format!("{}\n", (&raw const COUNTED).addr())).expect("the address");

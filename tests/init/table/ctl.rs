@@ -13,6 +13,7 @@ use clusteros_init::ctl::display::status_table;
 use clusteros_init::unit::{DependencyNames, History, RequestCounts, Time, UnitState, UnitView};
 
 use kit::golden::{assert_golden, golden};
+use tempfile::TempDir;
 
 fn initctl(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_initctl"))
@@ -34,33 +35,26 @@ pub fn run(arguments: &[&str]) -> (i32, String, String) {
 }
 
 /// A temporary directory, which is deleted after the test.
-pub struct TempRoot(PathBuf);
+pub struct TempRoot(TempDir);
 
 impl TempRoot {
     pub fn new(name: &str) -> TempRoot {
-        let path = std::env::temp_dir().join(format!("initctl-{name}-{}", std::process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(path.join("run/cluster-os")).expect("a directory for the test");
-        TempRoot(path)
+        let root = TempDir::with_prefix(format!("initctl-{name}-")).expect("a directory");
+        fs::create_dir_all(root.path().join("run/cluster-os")).expect("a directory for the test");
+        TempRoot(root)
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.0.join(name)
+        self.0.path().join(name)
     }
 
     pub fn root(&self) -> &str {
-        self.0.to_str().expect("UTF-8")
+        self.0.path().to_str().expect("UTF-8")
     }
 
     /// Replaces the status document atomically, as PID 1 does.
     pub fn put(&self, text: &str) {
-        put(&self.0, text);
-    }
-}
-
-impl Drop for TempRoot {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
+        put(self.0.path(), text);
     }
 }
 
@@ -546,7 +540,7 @@ fn pid_1_is_asked_for_what_is_true_now() {
     let hook = signal_hook::low_level::pipe::register(libc::SIGUSR1, far).expect("registered");
     dir.put(&document("starting", Duration::from_secs(90)).to_json());
     let now = document("up", Duration::ZERO);
-    let player = play(dir.0.clone(), vec![now.to_json()], near);
+    let player = play(dir.0.path().to_owned(), vec![now.to_json()], near);
     let own = std::process::id().to_string();
     let answer = run(&["status", "--root", dir.root(), "--pid", &own]);
     signal_hook::low_level::unregister(hook);

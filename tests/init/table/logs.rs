@@ -10,23 +10,23 @@ use std::time::{Duration, Instant};
 use clusteros_init::control::Status;
 use clusteros_init::control::status::{UnitStatus, VERSION};
 use clusteros_init::logd::file::{LogFile, Retention};
+use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The root of a node with only log files. It is removed when the test ends.
-struct Node(PathBuf);
+struct Node(TempDir);
 
 impl Node {
     /// A new root with an empty directory for logs.
     fn new(name: &str) -> Node {
-        let path = std::env::temp_dir().join(format!("initctl-logs-{name}-{}", std::process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(path.join("var/log/cluster-os")).expect("a directory for the test");
-        Node(path)
+        let root = TempDir::with_prefix(format!("initctl-logs-{name}-")).expect("a directory");
+        fs::create_dir_all(root.path().join("var/log/cluster-os")).expect("a directory for the test");
+        Node(root)
     }
 
     fn log_dir(&self) -> PathBuf {
-        self.0.join("var/log/cluster-os")
+        self.0.path().join("var/log/cluster-os")
     }
 
     /// Writes a log file.
@@ -44,7 +44,7 @@ impl Node {
     /// `initctl logs` with these arguments on this node.
     fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_initctl"));
-        command.arg("logs").args(arguments.split_whitespace()).arg("--root").arg(&self.0);
+        command.arg("logs").args(arguments.split_whitespace()).arg("--root").arg(self.0.path());
         command.stdin(Stdio::null());
         command
     }
@@ -53,7 +53,7 @@ impl Node {
     fn run(&self, arguments: &str) -> (i32, String, String) {
         let output = self.command(arguments).output().expect("initctl");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let err = text(&output.stderr).replace(&self.0.display().to_string(), "");
+        let err = text(&output.stderr).replace(&self.0.path().display().to_string(), "");
         (output.status.code().unwrap_or(-1), text(&output.stdout), err)
     }
 
@@ -65,12 +65,6 @@ impl Node {
         let (send, lines) = std::sync::mpsc::channel();
         thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
         Following { child, lines }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
     }
 }
 
@@ -312,10 +306,10 @@ fn following_ends_with_the_node() {
 fn a_silent_unit_hides_no_others() {
     let node = Node::new("silent");
     node.put("web.log", &at(1, "one"));
-    fs::create_dir_all(node.0.join("run/cluster-os")).expect("made");
+    fs::create_dir_all(node.0.path().join("run/cluster-os")).expect("made");
     let unit = |name: &str| UnitStatus { name: name.to_owned(), ..UnitStatus::default() };
     let status = Status { version: VERSION, units: vec![unit("web"), unit("mute")], ..Status::default() };
-    fs::write(node.0.join("run/cluster-os/status.json"), status.to_json()).expect("written");
+    fs::write(node.0.path().join("run/cluster-os/status.json"), status.to_json()).expect("written");
     let (code, out, err) = node.run("web mute");
     assert_eq!(
         (code, out, err),
@@ -324,15 +318,13 @@ fn a_silent_unit_hides_no_others() {
     assert_eq!(node.run("web absent").0, 1);
 }
 
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
-        thread::park_timeout(Duration::from_millis(5));
-    }
+#[track_caller]
+fn wait_until(what: &str, holds: impl FnMut() -> bool) {
+    kit::wait_until(what, TIMEOUT, holds);
 }
 
 /// Waits until the follower's position is not beyond the end of the file.
+#[track_caller]
 fn wait_until_read(following: &Following, file: &Path) {
     let length = || fs::metadata(file).map_or(0, |known| known.len());
     wait_until("it looked", || position(following, file).is_some_and(|position| position <= length()));
@@ -378,7 +370,7 @@ fn following_ends_with_its_reader() {
 #[test]
 fn what_was_written_before_the_last_start() {
     let node = Node::new("previous");
-    let run = node.0.join("run/cluster-os");
+    let run = node.0.path().join("run/cluster-os");
     fs::create_dir_all(&run).expect("made");
     fs::write(run.join("status.json"), kit::golden::golden("status-units.json")).expect("written");
     // According to the status document, gossip was restarted at 23:59:50.999 without a delay. logd may read a line of

@@ -7,69 +7,47 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ed25519_dalek::{Signer, SigningKey};
+use rcgen::{CertificateParams, DnType, Issuer, KeyPair, SanType, date_time_ymd};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use sha2::{Digest, Sha256};
 
-const SEQUENCE: u8 = 0x30;
 /// Encoded object identifiers.
-const ED25519: &[u8] = &[6, 3, 0x2b, 0x65, 0x70];
 const COMMON_NAME: &[u8] = &[6, 3, 0x55, 4, 3];
 const ORGANIZATION: &[u8] = &[6, 3, 0x55, 4, 10];
-const ALTERNATIVE_NAME: &[u8] = &[6, 3, 0x55, 0x1d, 0x11];
-
-/// A value of DER.
-fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let content = parts.concat();
-    let length = match u16::try_from(content.len()).expect("a small value").to_be_bytes() {
-        [0, low @ ..0x80] => vec![low],
-        [0, low] => vec![0x81, low],
-        [high, low] => vec![0x82, high, low],
-    };
-    [&[tag][..], &length, &content].concat()
-}
+/// What precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
+const PKCS8_PREFIX: &[u8] = &[0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 fn authority() -> String {
     env::var("API_AUTHORITY").unwrap_or_else(|_| "ca".to_owned())
 }
 
-fn key(name: &str) -> SigningKey {
-    SigningKey::from_bytes(&Sha256::digest(name).into())
-}
-
 /// The key of `name` as PKCS #8.
 fn private_key(name: &str) -> Vec<u8> {
-    der(SEQUENCE, &[&[2, 1, 0], &der(SEQUENCE, &[ED25519]), &der(4, &[&der(4, &[key(name).as_bytes()])])])
+    [PKCS8_PREFIX, &Sha256::digest(name)].concat()
+}
+
+fn key_pair(name: &str) -> KeyPair {
+    KeyPair::try_from(private_key(name)).expect("a key")
+}
+
+fn parameters(name: &str) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    // A guest may have no clock.
+    parameters.not_before = date_time_ymd(1970, 1, 1);
+    parameters
 }
 
 /// The certificate of `name`, which a server has for its `address`.
 fn certificate(name: &str, address: Option<IpAddr>) -> Vec<u8> {
-    let algorithm = der(SEQUENCE, &[ED25519]);
-    let distinguished = |name: &str| {
-        let attribute = der(SEQUENCE, &[COMMON_NAME, &der(0x0c, &[name.as_bytes()])]);
-        der(SEQUENCE, &[&der(0x31, &[&attribute])])
-    };
-    let validity = der(SEQUENCE, &[&der(0x17, &[b"700101000000Z"]), &der(0x18, &[b"99991231235959Z"])]);
-    let public_key = der(SEQUENCE, &[&algorithm, &der(3, &[&[0], key(name).verifying_key().as_bytes()])]);
-    let extensions = address.map(|address| {
-        let octets = match address {
-            IpAddr::V4(address) => address.octets().to_vec(),
-            IpAddr::V6(address) => address.octets().to_vec(),
-        };
-        let names = der(4, &[&der(SEQUENCE, &[&der(0x87, &[&octets])])]);
-        der(0xa3, &[&der(SEQUENCE, &[&der(SEQUENCE, &[ALTERNATIVE_NAME, &names])])])
-    });
+    let issuer = Issuer::new(parameters(&authority()), key_pair(&authority()));
+    let mut subject = parameters(name);
+    subject.subject_alt_names.extend(address.map(SanType::IpAddress));
 
-    let version_and_serial = [0xa0, 3, 2, 1, 2, 2, 1, 1];
-    let [issuer, subject] = [&authority(), name].map(distinguished);
-    let extensions = extensions.unwrap_or_default();
-    let signed =
-        der(SEQUENCE, &[&version_and_serial, &algorithm, &issuer, &validity, &subject, &public_key, &extensions]);
-    let signature = der(3, &[&[0], &key(&authority()).sign(&signed).to_bytes()]);
-    der(SEQUENCE, &[&signed, &algorithm, &signature])
+    subject.signed_by(&key_pair(name), &issuer).expect("a certificate").der().to_vec()
 }
 
 /// The user and the group in a certificate. Its subject follows its issuer, which has no group.

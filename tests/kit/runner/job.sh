@@ -4,6 +4,37 @@
 # `tests ARGUMENT...` is `cargo test`.
 tests() { cargo test --locked --no-fail-fast "$@"; }
 
+# `unit_tests ARGUMENT...` is plain `cargo test`, or its part for the subjects in SUBJECTS.
+unit_tests() {
+    local options=() suite path
+    if [ -n "$SUBJECTS" ]; then
+        # With the root package selected, the other crates have the features that all builds share.
+        options=(--package clusteros-init --lib)
+        for path in src/*/*/Cargo.toml tests/kit/Cargo.toml; do
+            ! has "$(subject_of "$path")" "$SUBJECTS" || options+=(--package "$(sed -n 's/^name = "\(.*\)"/\1/p' "$path" | head -n 1)")
+        done
+        while read -r suite path; do
+            ! has "$(subject_of "$path")" "$SUBJECTS" || options+=(--test "$suite")
+        done < <(plain_suites)
+    fi
+    tests "${options[@]}" "$@"
+}
+
+# `subject_of PATH` prints the subject of a crate or suite.
+subject_of() {
+    case $1 in
+    src/cluster-node/k3s*) echo kubernetes ;;
+    src/cluster-node/* | tests/node/*) echo node ;;
+    src/init/* | tests/init/*) echo init ;;
+    src/machine/* | tests/machine/*) echo machine ;;
+    tests/sim/*) echo sim ;;
+    *) echo lint ;;
+    esac
+}
+
+# Prints the name and the path of each suite that plain `cargo test` runs.
+plain_suites() { awk -v RS= -F '"' '/\[\[test\]\]\n/ && !/\ntest = false/ { print $2, $4 }' Cargo.toml; }
+
 # `simulate ARGUMENT...` is `cargo test` for the optimised simulations.
 simulate() {
     # A larger cache of freed memory saves 4 % of the time.

@@ -6,6 +6,8 @@ repo=$PWD
 . images/lib/cross.sh
 # shellcheck source=images/lib/musl.sh
 . images/lib/musl.sh
+# shellcheck source=tests/kit/releases.sh
+. tests/kit/releases.sh
 
 static_busybox=/var/lib/dpkg/info/busybox-static.list:busybox-static
 namespaces='unshare:util-linux setpriv:util-linux'
@@ -73,7 +75,7 @@ lack() {
             echo "Rust cannot build for musl; $(how_to_add_targets "$(uname -m)-unknown-linux-musl")"
         ;;
     debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
-    history) git cat-file -e '4729dd7^{commit}' 2>/dev/null || echo 'it needs a clone with the whole history' ;;
+    history) git cat-file -e "$(commit_of 0.1.0a)^{commit}" 2>/dev/null || echo 'it needs a clone with the whole history' ;;
     real-k3s) [ -n "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to a file, a version or stable' ;;
     superlance)
         /usr/bin/python3 -c 'import superlance' 2>/dev/null ||

@@ -3,18 +3,24 @@
 
 # The names in the order of the table, and the columns by name. The column `needs` is split into two.
 names=()
-declare -A tier seconds load builds host_needs command kinds
+declare -A tier seconds load builds host_needs command kinds subjects
+# The tiers of .ci/run.
+ci_tiers='static quick ci'
 
 # `has WORD LIST...` succeeds if the list has the word.
 has() { [[ " ${*:2} " == *" $1 "* ]]; }
 
 # `read_table FILE` reads the rows, and ends the run at a mistake.
 read_table() {
-    local line number=0 job='' needs need
-    local row='^([a-z0-9-]+) +(quick|ci|release-upgrades|release-data|weekly|bench|-) +([1-9][0-9]*) +([1-9][0-9]*|build|idle|alone) +([^ ]+) +([^ ].*)$'
+    local line number=0 job='' heading='' needs need
+    local row='^([a-z0-9.-]+) +(static|quick|ci|release-upgrades|release-data|weekly|bench|-) +([1-9][0-9]*) +([1-9][0-9]*|build|idle|alone) +([^ ]+) +([^ ].*)$'
     while read -r line || [ -n "$line" ]; do
         number=$((number + 1)) line=${line%$'\r'} line=${line//$'\t'/ }
         [[ $line == [^#]* ]] || continue
+        if [[ $line == '['*']' ]]; then
+            heading=${line:1:-1}
+            continue
+        fi
         if [[ $line == 'finds '* && -n $job ]]; then
             kinds[$job]+=" ${line#finds }"
             continue
@@ -36,21 +42,29 @@ read_table() {
         done
 
         names+=("$job")
+        subjects[$job]=$heading
         tier[$job]=${BASH_REMATCH[2]} seconds[$job]=${BASH_REMATCH[3]} load[$job]=${BASH_REMATCH[4]} command[$job]=${BASH_REMATCH[6]}
     done <"$1"
 }
 
-# `jobs_of WORD` prints the jobs of a tier, or the job of that name. It fails if there is none.
+# `is_subject WORD` succeeds if a heading of the table has the word.
+is_subject() { has "$1" "${subjects[@]}"; }
+
+# `jobs_of WORD` prints the jobs of a tier, CI's jobs of a subject, or the job of that name. It fails if there is none.
 jobs_of() {
     local job tiers=$1
     case $1 in
-    all) tiers='quick ci release-upgrades release-data weekly' ;;
+    all) tiers="$ci_tiers release-upgrades release-data weekly" ;;
     release) tiers='release-upgrades release-data' ;;
     # An earlier name of that tier.
     slow) tiers=ci ;;
     esac
     for job in "${names[@]}"; do
-        if [ "$job" = "$1" ] || has "${tier[$job]}" "$tiers"; then echo "$job"; fi
+        if [ "$job" = "$1" ] || has "${tier[$job]}" "$tiers"; then
+            echo "$job"
+        elif has "$1" "${subjects[$job]}" && has "${tier[$job]}" "$ci_tiers"; then
+            echo "$job"
+        fi
     done | grep .
 }
 

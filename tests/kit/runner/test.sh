@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests tests/run.sh with small tables: what counts as a failure, which jobs may overlap, and a run that is interrupted.
-# It also tests the selection by tags.
+# It also tests the selection by tags, and what a failed check prints.
 set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../.." && pwd)
 # shellcheck source=tests/kit/check.sh
@@ -18,8 +18,9 @@ table() { printf '%s\n' "$@" >"$JOB_TABLE" && : >"$events"; }
 
 # `ends STATUS TEXT [ARGUMENT...]` checks the exit status of a run, and that its last line has the text.
 ends() {
-    "$repo/tests/run.sh" "${@:3}" 2>&1 | tee "$checks/said"
-    [[ ${PIPESTATUS[0]} = "$1" && $(tail -n 1 "$checks/said") == *"$2"* ]] || because "it does not end with $1 and '$2'"
+    local status=0
+    "$repo/tests/run.sh" "${@:3}" 2>&1 | tee "$checks/said" || status=$?
+    [[ $status = "$1" && $(tail -n 1 "$checks/said") == *"$2"* ]] || because "it does not end with $1 and '$2'"
 }
 happened() { [ "$(paste -s -d ' ' "$events")" = "$1" ] || because "the events are: $(paste -s -d ' ' "$events")"; }
 has_ended() { ! grep -s ') [^Z] ' "/proc/$1/stat"; }
@@ -59,6 +60,19 @@ tiers() {
     ends 0 '1 passed' release-data && ends 0 '2 passed' release && ends 0 '5 passed' all
 }
 
+subjects() {
+    local note="echo \${SUBJECTS:-all} >>$events; one true"
+    table "a-build - 1 build - echo a-build >>$events" "b-build - 1 build - echo b-build >>$events" \
+        '[a b]' "shared quick 9 200 - $note" \
+        '[a]' 'first ci 1 200 a-build one true' 'later weekly 1 1 - false' \
+        '[b]' 'second ci 1 200 b-build one true'
+
+    ends 0 '2 passed, 0 failed' a
+    ends 0 '1 passed, 0 failed' quick
+
+    happened 'a-build a all'
+}
+
 # shellcheck disable=SC2016 # the job expands it
 findings() {
     local job='a quick 1 1 - echo disk >>"$SEEN_FINDINGS"; one true'
@@ -75,7 +89,7 @@ seeds() {
 mistakes() {
     table '# A comment' 'a quick 1 1 rot true' && ends 65 "jobs.txt:2: there is no need 'rot'" &&
         table 'a quick 1 - true' && ends 65 'jobs.txt:1: this is no row' &&
-        table 'a quick 1 1 - true' && ends 64 'there is no job or tier b' b &&
+        table 'a quick 1 1 - true' && ends 64 'there is no job, tier or subject b' b &&
         NEED=1 ends 1 '1 failed' && grep 'write NEED=all' "$checks/said" &&
         JOB_TABLE=$checks/none ends 66 'unable to read the table'
 }
@@ -129,6 +143,39 @@ tags() {
         ! repo=$checks tagged suite 'host unknown' listing
 }
 
+# `script LINE...` runs a test with these lines, and one check of its function `subject`. It keeps the output.
+script() {
+    printf '%s\n' ". '$repo/tests/kit/check.sh'" "$@" 'check name subject' summary >"$checks/script.sh"
+    bash "$checks/script.sh" | tee "$checks/said" || true
+}
+has_line() { grep -qF -- "$1" "$checks/said" || because "no line has: $1"; }
+
+quiet_timeout() {
+    # shellcheck disable=SC2016 # the script expands it
+    script 'is_up() { [ "$(echo starting)" = up ]; }' 'subject() {' '    within 1 is_up || return' '}'
+
+    has_line 'not ok name: not within 1 s: is_up'
+    has_line 'script.sh:4: within 1 is_up || return'
+    has_line "'[' starting = up ']'"
+}
+
+failed_line() {
+    script 'helper() {' '    grep -q word /dev/null' '    true' '}' 'fails() { false; }' 'subject() {' '    helper' \
+        '    fails' '    ! fails' '}'
+
+    has_line 'script.sh:3: grep -q word /dev/null'
+    has_line 'script.sh:9: fails'
+    has_line '0 passed, 1 failed'
+}
+
+expected_failures() {
+    # shellcheck disable=SC2016 # the script expands it
+    script 'fails() { false; }' 'nested() { fails; }' 'subject() {' '    false || true' '    ! nested' \
+        '    if false; then return 1; fi' '    [ "$(grep -c word /dev/null)" = 0 ]' '}'
+
+    has_line '1 passed, 0 failed'
+}
+
 check both-kinds-of-output-are-counted counts
 check each-kind-of-failure-counts-and-none-is-retried failures
 check each-job-has-its-own-session sessions
@@ -136,6 +183,7 @@ check no-process-outlives-its-job leftovers
 check a-job-that-hangs-fails hang
 check a-job-that-cannot-run-is-named impossible
 check each-half-of-release-runs-alone tiers
+check a-subject-has-only-its-jobs-of-ci-and-their-builds subjects
 check a-job-must-see-its-kinds-of-finding findings
 check the-seeds-are-fixed seeds
 check a-mistake-in-the-table-has-its-line mistakes
@@ -144,4 +192,7 @@ check light-jobs-run-together overlap
 check a-job-with-timers-cannot-compile compiler
 check an-interrupted-run-continues-unless-the-sources-change resumes
 check tags-select-tests tags
+check a-timeout-names-its-line-and-what-was-seen quiet_timeout
+check a-failed-line-fails-its-check failed_line
+check a-failure-in-a-condition-does-not expected_failures
 summary

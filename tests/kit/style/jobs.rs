@@ -11,7 +11,7 @@ const DATA: [&str; 4] =
 
 /// A row of the table. `tests/run.sh` validates the columns.
 struct Job<'a> {
-    /// The comment above its block of rows.
+    /// The heading above its block of rows.
     subject: &'a str,
     name: &'a str,
     tier: &'a str,
@@ -46,7 +46,7 @@ impl Job<'_> {
 
     /// Whether it runs the tests of `suite` that name no tag. A word that is no option is a filter.
     fn runs_suite(&self, suite: &str) -> bool {
-        let is_whole = |rest: &[&str]| rest.first().is_none_or(|word| *word == "--test");
+        let is_whole = |rest: &[&str]| rest.first().is_none_or(|word| word.starts_with("--"));
         self.runs_tag(suite, "host") || self.after(&["--test", suite]).is_some_and(is_whole)
     }
 
@@ -76,10 +76,11 @@ fn jobs(table: &str) -> Vec<Job<'_>> {
     let mut subject = "";
     for line in table.lines() {
         let words: Vec<_> = line.split_whitespace().collect();
-        if let Some(comment) = line.strip_prefix('#') {
-            subject = comment.trim();
+        if let Some(heading) = line.strip_prefix('[') {
+            subject = heading.trim_end_matches(']');
         } else if let [name, tier, _seconds, _load, needs, command @ ..] = &words[..]
             && *name != "finds"
+            && !name.starts_with('#')
         {
             jobs.push(Job { subject, name, tier, needs: needs.split(',').collect(), command: command.to_vec() });
         }
@@ -258,7 +259,7 @@ fn the_readme_has_every_job_and_tag() {
     let mut rows = String::from("| subject | tier | jobs |\n|---|---|---|\n");
     for block in jobs.chunk_by(|a, b| (a.subject, a.tier) == (b.subject, b.tier)) {
         let names: Vec<_> = block.iter().map(|job| format!("`{}`", job.name)).collect();
-        rows += &format!("| {} | {} | {} |\n", block[0].subject, block[0].tier, names.join(", "));
+        rows += &format!("| {} | {} | {} |\n", block[0].subject.replace(' ', ", "), block[0].tier, names.join(", "));
     }
 
     let mark =
@@ -281,6 +282,17 @@ fn nothing_is_published_before_each_half_of_release_has_passed() {
     assert!(workflow.contains(&format!("half: [{}]", Vec::from_iter(halves).join(", "))));
     assert!(workflow.contains("run: NEED=all tests/run.sh ${{ matrix.half }}\n"));
     assert!(workflow.contains("  publish:\n    needs: [ci, release, k3s]\n"));
+}
+
+#[test]
+fn the_workflow_has_the_subject_of_each_job_of_ci() {
+    let workflow = files(".github/workflows/ci.yml").remove(0).text;
+    let table = table();
+    let of_ci = jobs(&table).into_iter().filter(|job| ["static", "quick", "ci"].contains(&job.tier));
+    let subjects = BTreeSet::from_iter(of_ci.flat_map(|job| job.subject.split(' ')));
+
+    let matrix = format!("subject: [{}]", Vec::from_iter(subjects).join(", "));
+    assert!(workflow.contains(&matrix), "ci.yml lacks the line `{matrix}`");
 }
 
 #[test]

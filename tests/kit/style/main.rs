@@ -7,13 +7,11 @@ mod crates;
 mod cycles;
 mod jobs;
 mod length;
-mod licences;
 mod links;
 mod manual;
 mod package;
 mod shape;
 mod source;
-mod versions;
 
 use source::Finding;
 

@@ -41,7 +41,8 @@ fn the_licence_is_apache_2() {
 
 #[test]
 fn every_test_is_listed() {
-    let manifest = files("Cargo.toml").remove(0).text;
+    let of_kit = files("tests/kit/Cargo.toml").remove(0).text.replace("path = \"", "path = \"tests/kit/");
+    let manifest = files("Cargo.toml").remove(0).text + &of_kit;
     let paths: Vec<_> = rust("tests").into_iter().map(|source| source.path).collect();
     super::none(&unlisted(&manifest, &paths));
 }

@@ -26,6 +26,7 @@ fn new_stick() -> Media {
 }
 
 /// A stick that has booted once, and the identity of its node.
+#[track_caller]
 fn used_stick(seed: u128) -> (Medium, String) {
     let mut machine = Machine::new(new_stick(), seed);
     assert_eq!(machine.boot(STICK), Some(Outcome::OnDisk));

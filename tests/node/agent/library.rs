@@ -1,4 +1,4 @@
-//! Compiles only if the library keeps its released paths: the names of 9a9763c, and the modules of the other releases.
+//! Compiles only if the library keeps its released paths: the names of 0.1.0c, and the modules of the other releases.
 //! The upgrade notes say which are gone.
 #![expect(unused_imports, reason = "the imports are the test")]
 

@@ -1,7 +1,6 @@
 //! Tests the signatures of every kind of SSH key, and which versions a machine takes after it has lost its own.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 
 use clusteros_init::upkeep::settings::change::State;
@@ -12,6 +11,7 @@ use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::upkeep::upgrade::TrustedKeys;
 use clusteros_init::upkeep::upgrade::ssh_signature::{SshSignature, verify};
 use sha2::{Digest, Sha512};
+use tempfile::TempDir;
 
 /// Whether a hardware key was touched, the key, and its signature of the text `content`. OpenSSL has signed in place of
 /// a token, and `ssh-keygen -Y check-novalidate` accepts all three.
@@ -60,7 +60,7 @@ OIYThLPDSIopylVbnrYLAAAAAAc=
 ];
 
 /// A directory with the Ed25519 key `a`, and the key `b` of another kind.
-struct Keys(PathBuf);
+struct Keys(TempDir);
 
 impl Keys {
     fn new(test: &str, kind: &str) -> Option<Keys> {
@@ -69,8 +69,7 @@ impl Keys {
             return None;
         }
 
-        let keys = Keys(std::env::temp_dir().join(format!("clusteros-init-{test}-{}", std::process::id())));
-        fs::create_dir_all(&keys.0).expect("a directory");
+        let keys = Keys(TempDir::new().expect("a directory"));
         keys.run(&format!("ssh-keygen -q -t ed25519 -N '' -C a -f a && ssh-keygen -q -t {kind} -N '' -C b -f b"));
         Some(keys)
     }
@@ -82,7 +81,7 @@ impl Keys {
     }
 
     fn sign(&self, key: char, namespace: &str, text: &str) -> Vec<u8> {
-        fs::write(self.0.join("text"), text).expect("a file");
+        fs::write(self.0.path().join("text"), text).expect("a file");
         self.run(&format!("ssh-keygen -q -Y sign -n {namespace} -f {key} <text")).into_bytes()
     }
 
@@ -113,12 +112,6 @@ impl Keys {
 
     fn after(&self, history: &History, signer: char, listed: &str) -> Option<History> {
         self.taken(history, self.next(history, signer, listed, false))
-    }
-}
-
-impl Drop for Keys {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
     }
 }
 

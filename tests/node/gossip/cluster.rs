@@ -54,6 +54,7 @@ pub struct Agent {
 
 impl Agent {
     /// Starts an agent. `change` can change every part of its configuration.
+    #[track_caller]
     pub fn start(dir: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
         let mut agent = Agent::prepare(dir, program, name, change);
         agent.restart();
@@ -62,11 +63,13 @@ impl Agent {
     }
 
     /// Prepares an agent without starting it.
+    #[track_caller]
     pub fn prepare(dir: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
         Agent::on(Host { gossip: address(), rpc: address(), namespace: None }, dir, program, name, change)
     }
 
     /// Prepares an agent on the given host.
+    #[track_caller]
     pub fn on(host: Host, dir: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
         let Host { gossip, rpc, namespace } = host;
         let mut configuration =
@@ -78,6 +81,7 @@ impl Agent {
     }
 
     /// Changes the configuration file. The agent has to reload it.
+    #[track_caller]
     pub fn change(&self, change: impl FnOnce(&mut Json)) {
         let text = fs::read_to_string(&self.file).expect("a configuration");
         let mut configuration = serde_json::from_str(&text).expect("a configuration");
@@ -86,6 +90,7 @@ impl Agent {
     }
 
     /// Starts the agent again with the same configuration. If it still runs, it is killed first.
+    #[track_caller]
     pub fn restart(&mut self) {
         self.kill();
         let log = File::options().append(true).create(true).open(self.file.with_extension("log")).expect("a log");
@@ -100,11 +105,13 @@ impl Agent {
     }
 
     /// Waits until the agent answers.
+    #[track_caller]
     pub fn wait(&self) {
         wait_until(&format!("{} answers", self.name), TIMEOUT, || client::members(&self.rpc).is_some());
     }
 
     /// Kills the agent, so that it cannot leave the cluster.
+    #[track_caller]
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("a process of our own");
@@ -113,22 +120,26 @@ impl Agent {
     }
 
     /// Sends a signal to the agent.
+    #[track_caller]
     pub fn signal(&self, signal: i32) {
         kill(self.child.as_ref().expect("it runs").id().try_into().expect("a pid"), signal);
     }
 
     /// The CPU time that the agent has used.
+    #[track_caller]
     pub fn processor_time(&self) -> Duration {
         let pid = nix::unistd::Pid::from_raw(self.child.as_ref().expect("it runs").id().cast_signed());
         nix::time::clock_getcpuclockid(pid).and_then(nix::time::clock_gettime).expect("a process of our own").into()
     }
 
     /// Whether the agent has exited by itself.
+    #[track_caller]
     pub fn has_ended(&mut self) -> bool {
         self.child.as_mut().is_none_or(|child| child.try_wait().expect("a process of our own").is_some())
     }
 
     /// Waits until the agent exits.
+    #[track_caller]
     pub fn end(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("it runs");
         let mut status = None;
@@ -141,10 +152,12 @@ impl Agent {
 
     /// The log of the agent so far.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.file.with_extension("log")).unwrap_or_default()
+        let path = self.file.with_extension("log");
+        kit::seen(path.display(), fs::read_to_string(&path).unwrap_or_default())
     }
 
     /// The resident memory of the agent, in kB.
+    #[track_caller]
     pub fn memory(&self) -> u64 {
         let path = format!("/proc/{}/status", self.child.as_ref().expect("it runs").id());
         let status = fs::read_to_string(path).expect("a process");
@@ -154,6 +167,7 @@ impl Agent {
 
     /// Runs a `serf` command against this agent, and returns whether it succeeded and its output. The first word is the
     /// subcommand.
+    #[track_caller]
     pub fn try_serf(&self, arguments: &[&str]) -> (bool, String) {
         let (command, rest) = arguments.split_first().expect("a command");
         let output = Command::new("serf")
@@ -162,11 +176,13 @@ impl Agent {
             .args(rest)
             .output()
             .expect("serf runs");
+        let output = kit::seen_output(format_args!("serf {}", arguments.join(" ")), output);
         let text = [output.stdout, output.stderr].concat();
         (output.status.success(), String::from_utf8_lossy(&text).into_owned())
     }
 
     /// Like [`Agent::try_serf`], but the command must succeed. Returns its output.
+    #[track_caller]
     pub fn serf(&self, arguments: &[&str]) -> String {
         let (success, text) = self.try_serf(arguments);
         assert!(success, "{}: serf {arguments:?}: {text}\n{}", self.name, self.log());
@@ -174,6 +190,7 @@ impl Agent {
     }
 
     /// Starts `serf query` against this agent. The query stays open for as long as a busy host may need.
+    #[track_caller]
     pub fn query(&self, arguments: &[&str]) -> Query {
         let path = self.file.with_extension("query");
         let file = File::create(&path).expect("a file");
@@ -195,6 +212,7 @@ impl Agent {
     }
 
     /// Waits until this agent shows the member with this status.
+    #[track_caller]
     pub fn wait_for_status(&self, name: &str, status: &str) {
         let wanted = format!("{} sees {name} {status}", self.name);
         wait_until(&wanted, TIMEOUT, || self.statuses().get(name).is_some_and(|seen| seen == status));
@@ -229,6 +247,7 @@ pub struct Query {
 
 impl Query {
     /// Returns the output once it has exactly this many acks and responses, and no further one has come for a while.
+    #[track_caller]
     pub fn expect(self, acks: usize, responses: usize) -> String {
         const QUIET_TIME: Duration = Duration::from_millis(750);
         let output = || fs::read_to_string(&self.path).expect("its output");
@@ -247,6 +266,7 @@ impl Query {
 }
 
 /// Starts an agent for each of these programs, and waits until each sees all others.
+#[track_caller]
 pub fn cluster(dir: &Path, programs: &[Program], change: impl Fn(&mut Json)) -> Vec<Agent> {
     let mut agents: Vec<Agent> = Vec::new();
     for (at, program) in programs.iter().enumerate() {

@@ -21,6 +21,7 @@ const DATAGRAMS_PER_KIND: usize = 300_000;
 const SENDER_THREADS: usize = 3;
 
 /// Encodes messages as a member of a cluster with this key does.
+#[track_caller]
 fn sealed(key: &str, parts: &[Message], rng: &mut SplitMix64) -> Vec<u8> {
     let ring = Keyring::new(Key::from_base64(key).expect("a key")).expect("a ring");
     let layers = Layers { keyring: Some(&ring), ..Layers::default() };

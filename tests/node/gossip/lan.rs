@@ -99,6 +99,7 @@ impl Lan {
 }
 
 /// Runs a command of iproute2 with this input, and returns its output. The command must succeed.
+#[track_caller]
 fn run(argv: &[&str], input: &str) -> String {
     let mut command = Command::new(argv[0]);
     command.args(&argv[1..]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

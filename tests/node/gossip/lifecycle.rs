@@ -11,6 +11,7 @@ use kit::need;
 use kit::{directory, wait_until};
 
 /// Adds scripts to an agent's configuration: two record events, and one responds to queries.
+#[track_caller]
 fn scripts(dir: &Path, configuration: &mut Json) {
     let name = configuration["node_name"].as_str().expect("a name").to_owned();
     let file = dir.join(format!("events-{name}"));

@@ -74,6 +74,7 @@ impl Cluster {
     }
 
     /// The side of the partition that the agent `name` is on: bridge 0 or 1.
+    #[track_caller]
     fn side(&self, name: &str) -> usize {
         self.agents.iter().position(|agent| agent.name == name).expect("one of them") % 2
     }
@@ -111,6 +112,7 @@ fn clusters(test: &str, first: usize, alone: bool) -> Vec<Cluster> {
 }
 
 /// Waits, and fails if an agent no longer answers.
+#[track_caller]
 fn pass(time: Duration, clusters: &[Cluster]) {
     let silent = within(time, || clusters.iter().any(|cluster| cluster.views.silence() > MAX_FALSE_FAILURE));
     assert!(!silent, "an agent no longer answers\n{}", clusters.iter().map(Cluster::log).collect::<String>());
@@ -139,11 +141,13 @@ fn no_netem() -> Option<&'static str> {
 }
 
 /// The value of `MINUTES`.
+#[track_caller]
 fn minutes() -> u64 {
     std::env::var("MINUTES").map_or(1, |text| text.parse().expect("MINUTES is a number"))
 }
 
 /// Whether `MINUTES` asks for a run that is long enough for statistics.
+#[track_caller]
 fn is_long_run() -> bool {
     minutes() >= 3
 }

@@ -21,6 +21,7 @@ const USR1: i32 = 10;
 const USR2: i32 = 12;
 
 /// Starts the program with these arguments. Its stdout and stderr go to the files `out` and `err` in `dir`.
+#[track_caller]
 fn run(dir: &std::path::Path, program: Program, arguments: &[String]) -> Running {
     let mut command = match program {
         Ours => Command::new(env!("CARGO_BIN_EXE_gossipd")),

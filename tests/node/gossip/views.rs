@@ -71,6 +71,7 @@ impl Views {
     }
 
     /// Whether every agent shows each member with the status that `wanted` returns for the two names.
+    #[track_caller]
     pub fn are(&self, wanted: impl Fn(&str, &str) -> &'static str) -> bool {
         let seen = self.seen.lock().expect("whole");
         seen.iter().all(|(by, view)| {
@@ -82,6 +83,7 @@ impl Views {
     }
 
     /// Whether all agents show the same `count` members, all alive.
+    #[track_caller]
     pub fn agree(&self, count: usize) -> bool {
         let seen = self.seen.lock().expect("whole");
         let mut last = seen.values().map(|view| view.changes.last().map(|(_, members)| members));
@@ -125,12 +127,14 @@ impl Views {
     }
 
     /// The longest time since an agent's last answer.
+    #[track_caller]
     pub fn silence(&self) -> Duration {
         let seen = self.seen.lock().expect("whole");
         seen.values().filter_map(|view| view.last).map(|last| last.elapsed()).max().unwrap_or_default()
     }
 
     /// The longest time during which any agent did not answer.
+    #[track_caller]
     pub fn gap(&self) -> Duration {
         self.seen.lock().expect("whole").values().map(|view| view.gap).max().unwrap_or_default()
     }

@@ -42,6 +42,7 @@ pub fn node(sandbox: &Sandbox, tree: &Tree, name: &str, table: &str, more: &str)
 }
 
 /// Waits until `file` has a pid, and returns it.
+#[track_caller]
 fn pid(sandbox: &Sandbox, file: &str) -> i32 {
     wait_until(&format!("{file} is written"), SOON, || !sandbox.text(file).is_empty());
     sandbox.text(file).trim().parse().expect("a pid")

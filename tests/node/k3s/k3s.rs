@@ -116,6 +116,7 @@ fn stand_in() {
 }
 
 /// Starts the API, which ends with this thread.
+#[track_caller]
 fn start_api() -> Child {
     ip("link set lo up").expect("the loopback interface");
     let arguments = ["--pdeathsig", "KILL", kit::api_server(), "k3s", "api"];
@@ -290,7 +291,8 @@ fn cgroups() -> Result<(), String> {
 /// Mounts an overlayfs.
 fn overlay() -> Result<(), String> {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
-    let scratch = std::env::temp_dir().join(format!("preflight-{}", std::process::id()));
+    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let scratch = directory.path();
     let at = |name: &str| scratch.join(name).display().to_string();
     for name in ["lower", "upper", "work", "merged"] {
         fs::create_dir_all(scratch.join(name)).map_err(|error| error.to_string())?;
@@ -299,7 +301,6 @@ fn overlay() -> Result<(), String> {
     let merged = scratch.join("merged");
     let mounted = mount(Some("overlay"), &merged, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
     umount2(&merged, MntFlags::MNT_DETACH).unwrap_or_default();
-    drop(fs::remove_dir_all(&scratch));
     mounted.map_err(|errno| errno.to_string())
 }
 

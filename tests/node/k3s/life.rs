@@ -63,6 +63,7 @@ fn start_with(sandbox: &Sandbox, tree: &Tree, name: &str, budget: u64) -> Node {
 }
 
 /// Waits until the node is up, and returns the pids of its pods.
+#[track_caller]
 fn up(node: &Node, tree: &Tree) -> Vec<i32> {
     node.wait_state("k3s-node", "done");
     let pods = tree.procs("kubepods/besteffort/pod1/stubborn");

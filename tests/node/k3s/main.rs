@@ -92,7 +92,7 @@ impl Sandbox {
 
     /// The contents of a file; empty if there is none.
     fn text(&self, path: &str) -> String {
-        fs::read_to_string(self.path(path)).unwrap_or_default()
+        kit::seen(path, fs::read_to_string(self.path(path)).unwrap_or_default())
     }
 
     fn write(&self, path: &str, text: &str) {
@@ -146,6 +146,7 @@ impl Sandbox {
     /// Runs `node-agent` with these arguments, and waits for it to exit.
     fn run(&self, arguments: &[&str]) -> CommandResult {
         let output = self.command(arguments).output().expect("unshare runs");
+        let output = kit::seen_output(format_args!("node-agent {}", arguments.join(" ")), output);
         // The directory differs in each run, so it is removed from the text.
         let text = |bytes| String::from_utf8_lossy(bytes).replace(&*self.root.to_string_lossy(), "");
         CommandResult { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
@@ -159,6 +160,7 @@ impl Sandbox {
     }
 
     /// The value of `name` in the report that the stand-in has written.
+    #[track_caller]
     fn reported(&self, name: &str) -> String {
         let report = self.text("report");
         let line = report.lines().find_map(|line| line.strip_prefix(&format!("{name}: ")));

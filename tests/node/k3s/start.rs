@@ -77,6 +77,7 @@ pub fn peers(address: &str) -> String {
 }
 
 /// Starts an agent that has no server to join, and waits until it reports that.
+#[track_caller]
 fn waiting(name: &str) -> (Sandbox, Child) {
     let sandbox = Sandbox::new(name, &[]);
     let child = sandbox.start(&["k3s"]);

@@ -15,6 +15,7 @@ fn status(node: &RunningNode) -> String {
     node.cli(&["status"]).1
 }
 
+#[track_caller]
 fn fails_check(node: &RunningNode, cause: &str) {
     eventually(cause, &[node], || matches!(node.cli(&["status", "--check"]), (Some(1), _, err) if err.contains(cause)));
 }

@@ -80,12 +80,14 @@ struct Fleet {
 }
 
 /// Starts all programs of a node that is connected to this port.
+#[track_caller]
 fn start_node(node: Node, port: u8) -> RunningNode {
     RunningNode::start_with(node, &Router::address(port).to_string(), Gossip::Ours, SUBNET)
 }
 
 impl Fleet {
     /// A cluster of `count` nodes, with a tunnel between each pair.
+    #[track_caller]
     fn new(count: u8, seed: u64) -> Fleet {
         let router = Router::new();
         let mut slots: Vec<Slot> = Vec::new();
@@ -109,6 +111,7 @@ impl Fleet {
     }
 
     /// Waits until all nodes have different addresses, know each other's, and have tunnels. Returns the time that took.
+    #[track_caller]
     fn meet(&mut self) -> Duration {
         let began = Instant::now();
         let mut all = None;
@@ -176,6 +179,7 @@ impl Fleet {
     }
 
     /// Ends the faults that have lasted long enough, or all of them.
+    #[track_caller]
     fn end_faults(&mut self, all: bool) {
         let over = |slot: &Slot| slot.fault.is_some_and(|(_, until)| all || until <= Instant::now());
         let mut ruled = false;

@@ -52,6 +52,7 @@ impl Drop for Clock {
 }
 
 /// Makes `node` initiate a handshake with `other`. WireGuard stores the peer's timestamp only on the responder's side.
+#[track_caller]
 fn initiate_session(node: &Node, other: &Node) {
     let ObservedPeer { key, endpoint, allowed, keepalive, psk, .. } = node.dump().peers.remove(0);
     let before = other.dump().peers[0].handshake.expect("a session").secs();

@@ -29,6 +29,7 @@ impl Cluster {
     }
 
     /// The same with these nodes.
+    #[track_caller]
     pub fn of(nodes: impl IntoIterator<Item = (Node, Gossip)>) -> Cluster {
         let mut cluster = Cluster { nodes: Vec::new(), router: Router::new() };
         for (node, gossip) in nodes {
@@ -42,6 +43,7 @@ impl Cluster {
     }
 
     /// Starts a node at the next address, and returns its number.
+    #[track_caller]
     pub fn add(&mut self, node: Node, gossip: Gossip) -> u8 {
         let number = u8::try_from(self.nodes.len() + 1).expect("few nodes");
         self.router.plug(&node.namespace, number);
@@ -49,6 +51,7 @@ impl Cluster {
         number
     }
 
+    #[track_caller]
     pub fn join(&self, number: u8, through: u8) {
         let target = Router::address(through).to_string();
         wait_until("it joins", SETTLE_TIMEOUT, || self[number].cli(&["join", &target]).0 == Some(0));
@@ -93,6 +96,7 @@ impl Cluster {
     }
 
     /// Runs a command, checks that it succeeds, and returns its output.
+    #[track_caller]
     pub fn run(&self, number: u8, arguments: &[&str]) -> String {
         let (code, out, err) = self[number].cli(arguments);
         assert_eq!(code, Some(0), "{arguments:?}: {out}{err}\n{}", self[number].log());
@@ -100,6 +104,7 @@ impl Cluster {
     }
 
     /// Runs a command, checks that it fails with 1, and returns its errors.
+    #[track_caller]
     pub fn refused(&self, number: u8, arguments: &[&str]) -> String {
         let (code, out, err) = self[number].cli(arguments);
         assert_eq!(code, Some(1), "{arguments:?}: {out}{err}");
@@ -119,6 +124,7 @@ impl Cluster {
     }
 
     /// Waits until the output of `node-agent status` contains `text`.
+    #[track_caller]
     pub fn shows(&self, number: u8, text: &str) {
         let status = || self[number].cli(&["status"]).1;
         assert!(within(CONVERGENCE, || status().contains(text)), "no {text:?} in {}{}", status(), self[number].log());

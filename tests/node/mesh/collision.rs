@@ -44,6 +44,7 @@ fn colliding_identities(round: u8) -> ([Identity; 3], Ipv4Addr) {
 }
 
 /// Starts the node with this number, in the small subnet.
+#[track_caller]
 fn start_node(node: Node, number: u8) -> RunningNode {
     RunningNode::start_with(
         node,
@@ -56,7 +57,7 @@ fn start_node(node: Node, number: u8) -> RunningNode {
 /// The last report of the agent.
 pub fn report(running: &RunningNode) -> Value {
     let text = fs::read_to_string(running.node.root.join("run/cluster-os/peers.json")).unwrap_or_default();
-    serde_json::from_str(&text).unwrap_or_default()
+    serde_json::from_str(&kit::seen("peers.json", text)).unwrap_or_default()
 }
 
 /// The node's own address, by its report.
@@ -92,6 +93,7 @@ fn each(running_nodes: &[RunningNode]) -> Vec<&RunningNode> {
 }
 
 /// Makes the node join the one with this number.
+#[track_caller]
 pub fn join(running: &RunningNode, number: u8) {
     let mut result = Default::default();
     wait_until("its gossip is up", SETTLE_TIMEOUT, || {

@@ -16,6 +16,7 @@ use kit::need;
 use kit::wait_until;
 
 /// Waits until `running` reports this reason for the member called `name`.
+#[track_caller]
 fn await_reason(running: &RunningNode, name: &str, text: &str) {
     let what = format!("{} says of {name}: {text}", running.node.interface);
     wait_until(&what, SETTLE_TIMEOUT, || {

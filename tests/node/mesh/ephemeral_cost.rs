@@ -27,6 +27,7 @@ const TOMBSTONE_TIMEOUT: Duration = Duration::from_secs(150);
 static PLUGGING: Mutex<()> = Mutex::new(());
 
 /// Starts an ephemeral node at the router's port `number`, and shuts it down once it is a member.
+#[track_caller]
 fn visit(cluster: &Cluster, number: u8) {
     let mut node = Node::new();
     node.ephemeral = "true";
@@ -73,6 +74,7 @@ fn sent_bytes(running: &RunningNode) -> f64 {
 }
 
 /// The bytes a second at rest, the memory in kB, and the kB that are written for one more node.
+#[track_caller]
 fn costs(cluster: &Cluster) -> [f64; 3] {
     let node = &cluster[1];
     wait_until("gossip lists only the permanent nodes", TOMBSTONE_TIMEOUT, || listed(node) == 2);

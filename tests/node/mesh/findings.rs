@@ -24,6 +24,7 @@ schedule = "0 0 29 2 *"
 const FILL_DISK: &str = "head -c 9000000 /dev/zero >/var/large && mount -o remount,size=10m /var";
 
 /// Waits until `text` is in the status of `faulty`, in the `nodes` of `other`, and in a post about `faulty`.
+#[track_caller]
 fn is_shown(site: &Site, faulty: &Machine, other: &Machine, text: &str) {
     eventually(&format!("status: {text}"), || faulty.status().contains(text));
     faulty.finds(text);

@@ -30,10 +30,12 @@ chmod +x /usr/bin/smartctl"#;
 const PANIC: &str = r"mkdir /run/appliance/pstore
 printf 'Panic#1 Part1\n<0>[ 9.1] Kernel panic - not syncing: test\n' >/run/appliance/pstore/dmesg-efi-1";
 
+#[track_caller]
 fn shows(machine: &Machine, text: &str) {
     eventually(&format!("the status has {text:?}"), || machine.status().contains(text));
 }
 
+#[track_caller]
 fn lacks(machine: &Machine, text: &str) {
     eventually(&format!("the status lacks {text:?}"), || {
         let status = machine.status();
@@ -41,6 +43,7 @@ fn lacks(machine: &Machine, text: &str) {
     });
 }
 
+#[track_caller]
 fn reboot(machine: &Machine) {
     let boots = machine.boots().len();
     machine.shell("initctl reboot");
@@ -48,6 +51,7 @@ fn reboot(machine: &Machine) {
 }
 
 /// Reboots with another `auth_key`. These machines cannot store the result of `config edit`.
+#[track_caller]
 fn set_key(machine: &Machine, key: &str) {
     let file = machine.disk.join("config/node.yaml");
     let text = fs::read_to_string(&file).expect("node.yaml");

@@ -36,6 +36,7 @@ pub fn no_firewall() -> Option<String> {
 }
 
 /// Runs a shell script in the namespace, and returns its output. The script must succeed.
+#[track_caller]
 pub fn sh(namespace: &Namespace, script: &str) -> String {
     // The shell of busybox would run its own `ip`.
     let output = namespace.enter(|| Command::new("bash").args(["-ec", script]).output().expect("bash"));
@@ -48,6 +49,7 @@ fn at(address: impl ToString, port: u16) -> SocketAddr {
 }
 
 /// Whether a datagram from `source` in `from` to `target` arrives at `port` in `to`. No reply is needed.
+#[track_caller]
 fn arrives_from(from: &Namespace, source: &str, target: SocketAddr, to: &Namespace, port: u16) -> bool {
     let sink = to.bind(|| UdpSocket::bind(at("::", port)));
     sink.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
@@ -58,11 +60,13 @@ fn arrives_from(from: &Namespace, source: &str, target: SocketAddr, to: &Namespa
 }
 
 /// Whether a datagram from `from` arrives at `target`, which is in `to`.
+#[track_caller]
 fn arrives(from: &Namespace, target: SocketAddr, to: &Namespace) -> bool {
     arrives_from(from, if target.is_ipv4() { "0.0.0.0" } else { "::" }, target, to, target.port())
 }
 
 /// Whether a TCP connection from `from` to `target` is accepted at `port` in `to`.
+#[track_caller]
 fn connects(from: &Namespace, target: SocketAddr, to: &Namespace, port: u16) -> bool {
     let _listener = to.bind(|| TcpListener::bind(at("::", port)));
     from.enter(|| TcpStream::connect_timeout(&target, DELIVERY_TIMEOUT)).is_ok()
@@ -85,6 +89,7 @@ fn lan(host: &Namespace, name: &str, network: &str) -> Namespace {
 }
 
 /// The same for a pod or a container behind the bridge `name`.
+#[track_caller]
 fn bridged(host: &Namespace, name: &str, network: &str) -> Namespace {
     let other = Namespace::new();
     let port = format!("v{network}");
@@ -97,6 +102,7 @@ fn bridged(host: &Namespace, name: &str, network: &str) -> Namespace {
 }
 
 /// Enables forwarding on the node, and creates a LAN neighbour whose default gateway is the node.
+#[track_caller]
 fn neighbour_of(node: &Node) -> Namespace {
     let host = &node.namespace;
     sh(host, "cd /proc/sys/net/ipv4; echo 1 >ip_forward; for all in conf/*/rp_filter; do echo 0 >$all; done");
@@ -138,6 +144,7 @@ struct Site {
 type Probe<'a> = (&'a str, &'a dyn Fn() -> bool);
 
 impl Site {
+    #[track_caller]
     fn new() -> Site {
         let node = Node::new();
         Site { neighbour: neighbour_of(&node), node, link: None }
@@ -162,16 +169,19 @@ impl Site {
     }
 
     /// Whether a datagram of the neighbour arrives at the node.
+    #[track_caller]
     fn receives(&self, address: impl ToString, port: u16) -> bool {
         arrives(&self.neighbour, at(address, port), self.host())
     }
 
     /// Whether the node accepts a connection of the neighbour.
+    #[track_caller]
     fn accepts(&self, address: &str, port: u16) -> bool {
         connects(&self.neighbour, at(address, port), self.host(), port)
     }
 
     /// Checks that every probe is blocked, and that each gets through once our tables are deleted.
+    #[track_caller]
     fn closes(&self, probes: &[Probe<'_>]) {
         for (path, passes) in probes {
             assert!(!passes(), "open: {path}\n{}", tables(self.host()));
@@ -184,6 +194,7 @@ impl Site {
 }
 
 /// A whole node and its neighbour. `yaml` follows the key `interface` in `networking`.
+#[track_caller]
 fn start_node(yaml: &str) -> (RunningNode, Namespace) {
     let node = Node::new();
     let neighbour = neighbour_of(&node);

@@ -23,6 +23,7 @@ fn expelled(cluster: &Cluster, number: u8) -> String {
 }
 
 /// Rotates the key on a node until its record becomes smaller.
+#[track_caller]
 pub fn compact(cluster: &Cluster, number: u8) {
     let bytes = || fs::metadata(cluster.path(number, "membership.json")).expect("the record").len();
     let shrinks = |_| {

@@ -33,6 +33,7 @@ pub struct TwoHomes {
 
 impl TwoHomes {
     /// Starts the server, and `count` nodes in each home.
+    #[track_caller]
     pub fn start(nat: [Nat; 2], count: u8) -> TwoHomes {
         let internet = Internet::new();
         let homes = [internet.home(1, nat[0]), internet.home(2, nat[1])];
@@ -51,6 +52,7 @@ impl TwoHomes {
     }
 
     /// The same for many nodes. They join one by one, because the first handshakes of 31 nodes together overload two cores.
+    #[track_caller]
     pub fn start_in_turn(nat: [Nat; 2], count: u8) -> TwoHomes {
         let mut cluster = TwoHomes::start(nat, 0);
         for (home, host) in (10..10 + count).flat_map(|host| [(0, host), (1, host)]) {
@@ -76,6 +78,7 @@ fn entry(from: &RunningNode, to: &RunningNode) -> Value {
 }
 
 /// Waits for a condition. A failure shows the status and the log of each node.
+#[track_caller]
 pub fn eventually(what: &str, nodes: &[&RunningNode], mut holds: impl FnMut() -> bool) {
     let state = |node: &&RunningNode| format!("{}{}\n", node.cli(&["status"]).1, node.log());
     let started = Instant::now();
@@ -91,6 +94,7 @@ pub fn eventually(what: &str, nodes: &[&RunningNode], mut holds: impl FnMut() ->
 }
 
 /// Waits until each node shows each other one as alive and connected, and reaches it.
+#[track_caller]
 pub fn all_reach_each_other(nodes: &[&RunningNode]) {
     for from in nodes {
         for to in nodes.iter().filter(|to| to.node.key != from.node.key) {
@@ -103,6 +107,7 @@ pub fn all_reach_each_other(nodes: &[&RunningNode]) {
 }
 
 /// Waits until both nodes use this relay, or the direct tunnel, and packets pass.
+#[track_caller]
 fn takes_path(one: &RunningNode, other: &RunningNode, via: Option<&RunningNode>) {
     let name = Value::from(via.map(|via| via.node.interface.as_str()));
     let has_path = |from, to| entry(from, to)["via"] == name && entry(from, to)["connected"] == true;
@@ -112,10 +117,12 @@ fn takes_path(one: &RunningNode, other: &RunningNode, via: Option<&RunningNode>)
 }
 
 /// Waits until `from` reports `to` at this endpoint. A probe of the peer replaces the endpoint for a moment.
+#[track_caller]
 fn has_endpoint(from: &RunningNode, to: &RunningNode, endpoint: &str) {
     eventually(&format!("the endpoint {endpoint}"), &[from, to], || entry(from, to)["endpoint"] == endpoint);
 }
 
+#[track_caller]
 fn is_healthy(nodes: &[&RunningNode]) {
     eventually("all are healthy", nodes, || nodes.iter().all(|node| node.cli(&["status", "--check"]).0 == Some(0)));
 }
@@ -127,6 +134,7 @@ fn block(node: &RunningNode, rule: &str) {
 }
 
 /// Adds the guest `laptop` on `node` with the server as its gateway, and returns its file.
+#[track_caller]
 fn guest_file(node: &RunningNode, nodes: &[&RunningNode]) -> String {
     let mut file = String::new();
     // On a busy host the server may answer too late to be chosen.

@@ -108,6 +108,7 @@ impl Home {
 }
 
 /// Loads nftables rules in a namespace. Returns the output.
+#[track_caller]
 pub fn nft(namespace: &Namespace, rules: &str) -> String {
     let output = namespace.enter(|| Command::new("nft").arg(format!("{rules}\n")).output()).expect("nft");
     assert!(output.status.success(), "{rules}: {}", String::from_utf8_lossy(&output.stderr));
@@ -115,6 +116,7 @@ pub fn nft(namespace: &Namespace, rules: &str) -> String {
 }
 
 /// Runs a command line, whose words are separated by spaces, in a namespace. Returns the output.
+#[track_caller]
 pub fn run(namespace: &Namespace, line: &str) -> String {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().expect("a program"));

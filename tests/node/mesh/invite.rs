@@ -84,6 +84,7 @@ impl Guest {
     }
 
     /// Waits until both nodes have the other as a peer, and a packet has passed their tunnel.
+    #[track_caller]
     fn connects(&self, other: &Guest) {
         for (one, two) in [(self, other), (other, self)] {
             let has_peer = || one.text("run/cluster-os/peers.json").contains(&format!("\"{}\"", two.node.address));

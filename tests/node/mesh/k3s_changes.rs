@@ -89,6 +89,7 @@ fn plan(site: &Site, number: u8, role: &str) -> Plan {
     plan.settings(&format!("roles: {{k3s: true, enabled: [{role}]}}"))
 }
 
+#[track_caller]
 fn cluster<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
     naming(site, FIRST);
     let machines = std::array::from_fn(|index| plan(site, index as u8 + 1, roles[index]).start());
@@ -97,11 +98,13 @@ fn cluster<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
     machines
 }
 
+#[track_caller]
 fn awaits(machine: &Machine, version: &str) {
     let runs = || machine.shell("systemctl is-active k3s && wget -q -O - http://127.0.0.1:6443/version").1;
     eventually(&format!("{} runs {version}", machine.name), || runs().contains(&format!("v{version}+")));
 }
 
+#[track_caller]
 fn says(machine: &Machine, text: &str) {
     eventually(&format!("{} says {text:?}", machine.name), || {
         machine.shell("node-agent status --json").1.contains(text)
@@ -121,6 +124,7 @@ fn starters(site: &Site, version: &str) -> Vec<String> {
     names
 }
 
+#[track_caller]
 fn first_to_try<'a>(site: &Site, machines: &'a [Machine], version: &str) -> &'a Machine {
     eventually("a machine tries it", || !starters(site, version).is_empty());
     machines.iter().find(|machine| machine.name == starters(site, version)[0]).expect("a machine")
@@ -195,6 +199,7 @@ fn with_list(site: &Site, number: u8, role: &str) -> Machine {
     plan(site, number, role).at_boot(image).start()
 }
 
+#[track_caller]
 fn boots_into(machine: &Machine, version: &str) {
     machine.power_off();
     machine.power_on();
@@ -364,6 +369,7 @@ fn founder(site: &Site, number: u8) -> Plan {
     plan(site, number, "server").settings("k3s: {ignore: [existing-cluster]}")
 }
 
+#[track_caller]
 fn reboot(machine: &Machine) {
     let boots = machine.boots().len();
     machine.shell("initctl reboot");

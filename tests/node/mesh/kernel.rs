@@ -144,6 +144,7 @@ struct Module;
 
 impl Module {
     /// Unloads the module, and prevents the kernel from loading it again.
+    #[track_caller]
     fn remove() -> Module {
         // Without this the kernel loads the module again when an interface is created.
         std::fs::write("/proc/sys/kernel/modprobe", "/bin/false").expect("a sysctl");

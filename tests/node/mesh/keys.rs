@@ -36,6 +36,7 @@ pub fn no_serf() -> Option<String> {
 }
 
 /// A cluster of two nodes, with a tunnel between them.
+#[track_caller]
 fn cluster(second: Gossip) -> [RunningNode; 2] {
     let one = Node::new();
     let two = Node::new();
@@ -103,6 +104,7 @@ fn peer(of: &RunningNode) -> ObservedPeer {
 }
 
 /// Waits until both nodes have the same preshared key, and not `last`. Returns it.
+#[track_caller]
 fn agreed([one, two]: &[RunningNode; 2], last: &Psk) -> Psk {
     wait_until("another preshared key on both", SETTLE_TIMEOUT, || {
         peer(one).psk == peer(two).psk && peer(one).psk != *last
@@ -123,6 +125,7 @@ fn listed(of: &RunningNode) -> Vec<(String, u64, u64)> {
 }
 
 /// Waits until `one` reports `two` as failed. The message shows whether gossip, the agent or the command is behind.
+#[track_caller]
 fn await_failure(one: &RunningNode, two: &RunningNode) {
     assert!(
         within(SETTLE_TIMEOUT, || router::peer(one, &two.node.interface)["status"] == "failed"),

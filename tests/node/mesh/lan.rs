@@ -75,6 +75,7 @@ fn lease(node: &Node, address: Ipv4Addr, gateway: Ipv4Addr) {
 const ROUTER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
 /// Starts a node at port `number` of the switch, with this `NODE_JOIN` and without an address in its configuration.
+#[track_caller]
 fn start_node(switch: &Switch, number: u8, join: &'static str) -> RunningNode {
     let mut node = Node::new();
     node.join = join;
@@ -103,6 +104,7 @@ fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
 
 /// Connects three nodes with this `NODE_JOIN`, and then renumbers the network: all get a new address and gateway at
 /// once.
+#[track_caller]
 fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
     let switch = Switch::new(ROUTER);
     let running_nodes = [1, 2, 3].map(|number| start_node(&switch, number, join));

@@ -42,6 +42,7 @@ impl Laptop {
     }
 
     /// Runs `wg-quick up` with this file, in place of an earlier one.
+    #[track_caller]
     pub fn up(&self, file: &str) {
         self.wg_quick("down");
         fs::write(self.file(), file).expect("its file");
@@ -61,6 +62,7 @@ impl Laptop {
     }
 
     /// Whether a TCP connection to the mesh address of `node` soon carries full-size packets both ways.
+    #[track_caller]
     pub fn reaches(&self, node: &Node) -> bool {
         let listener = node.namespace.enter(|| TcpListener::bind((node.address, 0))).expect("a listener");
         let target = listener.local_addr().expect("its address");
@@ -85,6 +87,7 @@ impl Laptop {
     }
 
     /// Whether one datagram to `target` arrives at its port in `there`.
+    #[track_caller]
     pub fn delivers(&self, target: (Ipv4Addr, u16), there: &Namespace) -> bool {
         let sink = there.bind(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, target.1)));
         sink.set_read_timeout(Some(ATTEMPT_TIMEOUT)).expect("a timeout");

@@ -25,6 +25,7 @@ esac
 const UNITS: &str = r#"printf '%s\n' '[unit.k3s]' 'exec = ["k3s", "run"]' '[unit.k3s-pods]' 'exec = ["sleep", "9999"]' \
     >>etc/cluster-os/units.toml"#;
 
+#[track_caller]
 fn start<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
     write_program(site.shared.join("k3s"), K3S);
     let machines = std::array::from_fn(|at| {
@@ -55,6 +56,7 @@ fn starts(site: &Site, value: &str) -> Vec<String> {
     names
 }
 
+#[track_caller]
 fn says(machine: &Machine, text: &str) {
     eventually(&format!("{} says {text:?}", machine.name), || machine.status().contains(text));
 }

@@ -5,19 +5,20 @@ use std::{fs, thread};
 
 use crate::machine::site::Site;
 use crate::machine::{Machine, Outcome, connected, eventually, image, no_machines, release, succeeded};
-use crate::released::{FOURTH, no_releases, programs};
+use crate::released::{V0_2_0, no_releases, programs};
 use crate::unattended::{is_refused, logs_in};
 use kit::need;
 
 const VERSIONS: &str = "/var/lib/cluster-os/cluster-config.json";
 
 /// The stand-in for `/init` writes the state and the units of this version, so the image rewrites them.
-pub fn image_of_4d8a198() -> String {
+pub fn image_of_0_2_0() -> String {
     let rewrite = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
 sed -i '/^.unit.upgrade-soak/,$d' etc/cluster-os/units.d/40-upgrade.toml"#;
-    image::with_programs(&FOURTH.and_then(programs).expect("the releases")) + rewrite
+    image::with_programs(&V0_2_0.and_then(programs).expect("the releases")) + rewrite
 }
 
+#[track_caller]
 fn ready(site: &Site, machines: &[Machine]) {
     connected(machines);
     for machine in machines {
@@ -33,12 +34,14 @@ fn refused((code, out, error): Outcome, cause: &str) {
     assert!(code != Some(0) && error.contains(cause), "{code:?}: {out}{error}");
 }
 
+#[track_caller]
 fn has_in_force(machine: &Machine, serial: u8) {
     let script = format!("grep -q 'cluster.yaml {serial}-.* is in force' /var/log/cluster-os/node-agent.log");
     eventually(&script, || machine.shell(&script).0 == Some(0));
 }
 
 /// Waits until `b` has replaced `a`, also on the partition `config`.
+#[track_caller]
 fn has_only_b(site: &Site, machine: &Machine) {
     eventually("b replaces a", || is_refused(site, "a", machine) && logs_in(site, "b", machine));
     let key = fs::read_to_string(site.laptop.directory.join("b.pub")).expect("a key");
@@ -46,6 +49,7 @@ fn has_only_b(site: &Site, machine: &Machine) {
 }
 
 /// Cuts the power, and checks the first logins of the next boot.
+#[track_caller]
 fn boots_with_only_b(site: &Site, machine: &Machine) {
     machine.power_off();
     machine.power_on();
@@ -221,12 +225,12 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
 
 /// Tags: released
 #[test]
-fn a_machine_of_4d8a198_is_named_before_another_kind_of_key_signs_and_keeps_new_keys_after_a_rollback() {
-    need!("a_machine_of_4d8a198_is_named_before_another_kind_of_key_signs", no_machines().or_else(no_releases));
+fn a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs_and_keeps_new_keys_after_a_rollback() {
+    need!("a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs", no_machines().or_else(no_releases));
     let site = Site::new();
     site.laptop.run("ssh-keygen -q -t ecdsa -N '' -C c -f c");
     let mut plan = site.plan(2).settings("network: {address: 203.0.113.2/24}");
-    plan.image = image_of_4d8a198();
+    plan.image = image_of_0_2_0();
     let machines = [site.plan(1).start(), plan.start()];
     let [new, old] = &machines;
     ready(&site, &machines);

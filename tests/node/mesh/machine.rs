@@ -135,6 +135,7 @@ impl Machine {
     }
 
     /// Waits until the status has a finding with `text`.
+    #[track_caller]
     pub fn finds(&self, text: &str) {
         eventually(&format!("a finding: {text}"), || {
             seen::has_finding(&self.shell("node-agent status --json").1, text)
@@ -142,11 +143,13 @@ impl Machine {
     }
 
     /// Waits until `node-agent alerts` lists a fault with `text`.
+    #[track_caller]
     pub fn has_open_fault(&self, text: &str) {
         eventually(&format!("a fault: {text}"), || seen::has_open_fault(&self.shell("node-agent alerts").1, text));
     }
 
     /// Waits until this node knows that an event of this kind was posted.
+    #[track_caller]
     pub fn has_posted(&self, kind: &Kind) {
         let journal = || self.shell("cat /var/lib/cluster-os/alerts.json").1;
         eventually(&format!("an event: {}", kind.word()), || seen::has_posted_event(&journal(), kind));
@@ -179,6 +182,7 @@ impl Machine {
     }
 
     /// Waits until it runs `version`, and is settled.
+    #[track_caller]
     pub fn settles_on(&self, version: &str) {
         eventually(&format!("{} settles on {version}", self.name), || self.version() == version && self.is_settled());
     }
@@ -197,6 +201,7 @@ impl Drop for Machine {
 }
 
 /// Waits until each machine reaches each one by its name in the mesh.
+#[track_caller]
 pub fn connected(machines: &[Machine]) {
     for machine in machines {
         for other in machines {
@@ -207,6 +212,7 @@ pub fn connected(machines: &[Machine]) {
 }
 
 /// Waits for a condition whose check starts processes. The pauses leave the CPU to the machines.
+#[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     kit::wait_until(what, TURNS_TIMEOUT, || {
         let has_held = holds();
@@ -219,11 +225,15 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 
 fn outcome(command: &mut Command) -> Outcome {
     let output = command.output().expect("a process");
+    // The arguments before it only enter the machine.
+    let script = command.get_args().last().unwrap_or_default();
+    let output = kit::seen_output(script.display(), output);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
 
 /// Checks that a command has succeeded, and returns its output.
+#[track_caller]
 pub fn succeeded(what: &str, (code, out, err): Outcome) -> String {
     assert_eq!(code, Some(0), "{what}: {out}{err}");
     out

@@ -95,6 +95,7 @@ impl Namespace {
 
     /// Calls `bind` in this namespace until its port is free. A child that another test forks has a copy of every socket
     /// until its exec, so a port can stay bound after its socket is dropped.
+    #[track_caller]
     pub fn bind<T: Send>(&self, bind: impl Fn() -> std::io::Result<T> + Sync) -> T {
         let mut socket = None;
         kit::wait_until("the port is free", kit::SOON, || {
@@ -280,7 +281,8 @@ impl Node {
 
     /// Runs the command in the namespace, and waits until it ends.
     pub fn run(&self, arguments: &[&str]) -> std::process::Output {
-        self.namespace.enter(|| self.command(arguments).output().expect("node-agent"))
+        let output = self.namespace.enter(|| self.command(arguments).output().expect("node-agent"));
+        kit::seen_output(format_args!("node-agent {}", arguments.join(" ")), output)
     }
 
     /// Starts `node-agent wg0`, and waits until it is ready. Also returns its sd_notify message.
@@ -371,17 +373,20 @@ impl Node {
     }
 
     /// Whether a packet arrives at the mesh address of `other`.
+    #[track_caller]
     pub fn reaches(&self, other: &Node) -> bool {
         self.reaches_by(self.address.into(), other, other.address.into())
     }
 
     /// The same for the IPv6 address.
+    #[track_caller]
     pub fn reaches_by_ipv6(&self, other: &Node) -> bool {
         self.reaches_by(self.ula.into(), other, other.ula.into())
     }
 
     /// A UDP socket on one of this node's addresses. The kernel lists a new IPv6 address at once, but refuses to bind it
     /// until a work queue has cleared its flag `tentative`, even on an interface without duplicate address detection.
+    #[track_caller]
     fn bind(&self, address: IpAddr) -> UdpSocket {
         let mut socket = None;
         kit::wait_until(&format!("{address} can be bound"), kit::SOON, || {
@@ -395,6 +400,7 @@ impl Node {
     }
 
     /// Sends up to 20 packets from `own` to `there`, until one arrives.
+    #[track_caller]
     fn reaches_by(&self, own: IpAddr, other: &Node, there: IpAddr) -> bool {
         let sink = other.bind(there);
         sink.set_read_timeout(Some(Duration::from_millis(500))).expect("a timeout");
@@ -452,10 +458,11 @@ impl Agent {
 
     /// The log of the process.
     pub fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
+        kit::seen(self.log.display(), fs::read_to_string(&self.log).unwrap_or_default())
     }
 
     /// Waits until the process ends.
+    #[track_caller]
     pub fn ended(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("a process");
         let mut status = None;

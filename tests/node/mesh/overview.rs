@@ -22,6 +22,7 @@ use kit::need;
 use kit::{wait_until, within};
 
 /// Waits until `node-agent nodes --json` on the first node shows node `number` as `wanted`, and returns its row.
+#[track_caller]
 fn row(cluster: &Cluster, number: u8, wanted: impl Fn(&Value) -> bool) -> Value {
     let mut row = Value::Null;
     let is_shown = within(SETTLE_TIMEOUT, || {

@@ -1,4 +1,4 @@
-//! Tests clusters of this version and the released ones. `$RELEASES/COMMIT` has the programs of each.
+//! Tests clusters of this version and the released ones. `$RELEASES/VERSION` has the programs of each.
 //!
 //! Tags: released
 
@@ -17,11 +17,12 @@ use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 use kit::need;
 use kit::{wait_until, within};
 
-const FIRST: Option<&str> = Some("4729dd7");
-const SECOND: Option<&str> = Some("7fafa6c");
-const THIRD: Option<&str> = Some("9a9763c");
-pub const FOURTH: Option<&str> = Some("4d8a198");
-pub const LAST: Option<&str> = Some("f24160e8");
+const V0_1_0A: Option<&str> = Some("0.1.0a");
+const V0_1_0B: Option<&str> = Some("0.1.0b");
+const V0_1_0C: Option<&str> = Some("0.1.0c");
+pub const V0_2_0: Option<&str> = Some("0.2.0");
+const V0_3_0: Option<&str> = Some("0.3.0");
+pub const LAST: Option<&str> = Some("0.4.0");
 const THIS: Option<&str> = None;
 
 /// The directory with the programs of a released version.
@@ -49,6 +50,7 @@ fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
 }
 
 /// Waits until `node-agent nodes` on the node `at` has a row for `name` with this value.
+#[track_caller]
 fn lists(cluster: &Cluster, at: u8, name: &str, field: &str, value: bool) {
     let mut table = Value::Null;
     let is_listed = within(SETTLE_TIMEOUT, || {
@@ -133,12 +135,12 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
 #[test]
 fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
     need!("nodes_of_every_version_take_part_in_a_rotation_by_any_of_them", no_releases());
-    let mut cluster = cluster(&[THIS, FIRST, SECOND, THIRD, FOURTH, LAST, THIS]);
+    let mut cluster = cluster(&[THIS, V0_1_0A, V0_1_0B, V0_1_0C, V0_2_0, V0_3_0, LAST, THIS]);
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
     let mut keys = vec![OLD.1.to_owned()];
-    for by in 1..=7 {
+    for by in 1..=8 {
         cluster.run(by, &["keys", "rotate"]);
-        let key = cluster.converge(&[1, 2, 3, 4, 5, 6, 7], &[]);
+        let key = cluster.converge(&[1, 2, 3, 4, 5, 6, 7, 8], &[]);
         assert!(!keys.contains(&key));
         keys.push(key);
     }
@@ -152,9 +154,9 @@ fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
 }
 
 #[test]
-fn a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one() {
-    need!("a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one", no_releases());
-    let cluster = cluster(&[THIS, SECOND, THIS, SECOND, THIS, SECOND]);
+fn a_node_of_0_1_0b_takes_part_in_an_expulsion_and_makes_one() {
+    need!("a_node_of_0_1_0b_takes_part_in_an_expulsion_and_makes_one", no_releases());
+    let cluster = cluster(&[THIS, V0_1_0B, THIS, V0_1_0B, THIS, V0_1_0B]);
     cluster.expel(1, 3);
     cluster.converge(&[1, 2, 4, 5, 6], &[3]);
     cluster.expel(2, 4);
@@ -166,9 +168,9 @@ fn a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one() {
 }
 
 #[test]
-fn a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded() {
-    need!("a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded", no_releases());
-    let mut cluster = cluster(&[THIS, FIRST, THIS, THIS]);
+fn a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded() {
+    need!("a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded", no_releases());
+    let mut cluster = cluster(&[THIS, V0_1_0A, THIS, THIS]);
     let stderr = cluster.refused(1, &["expel", cluster.name(3)]);
     assert!(stderr.contains(&format!("waits for {}, ", cluster.name(2))) && stderr.contains("upgrade it"), "{stderr}");
     assert!([1, 2, 3, 4].iter().all(|number| cluster.keyring(*number) == [OLD.1]));
@@ -177,9 +179,9 @@ fn a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded() {
 }
 
 #[test]
-fn an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade_and_lasts_through_a_roll_back() {
-    need!("an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade", no_releases());
-    let mut cluster = cluster(&[SECOND, SECOND, SECOND]);
+fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_through_a_roll_back() {
+    need!("an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade", no_releases());
+    let mut cluster = cluster(&[V0_1_0B, V0_1_0B, V0_1_0B]);
     cluster[2].agent.end();
     cluster.refused(1, &["expel", cluster.name(3)]);
     let listed = fs::read_to_string(cluster.path(1, "expelled")).expect("a list");
@@ -188,7 +190,7 @@ fn an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade_and_lasts_thr
     }
     wait_until("the key changes by itself", CONVERGENCE, || cluster.keyring(1) != [OLD.1]);
     let key = cluster.converge(&[1, 2], &[3]);
-    install(&mut cluster, 2, SECOND);
+    install(&mut cluster, 2, V0_1_0B);
     connected(&[&cluster[1], &cluster[2]]);
     assert_eq!(cluster.keyring(2), [key]);
     assert_eq!(
@@ -198,9 +200,9 @@ fn an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade_and_lasts_thr
 }
 
 #[test]
-fn a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation_returns_by_its_upgrade() {
-    need!("a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation", no_releases());
-    let mut cluster = cluster(&[THIS, SECOND, THIS, THIS]);
+fn a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation_returns_by_its_upgrade() {
+    need!("a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation", no_releases());
+    let mut cluster = cluster(&[THIS, V0_1_0B, THIS, THIS]);
     cluster.run(1, &["keys", "rotate"]);
     let name = cluster.name(2).to_owned();
     let mut away = cluster.power_off(2);
@@ -213,13 +215,13 @@ fn a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation_returns_by_its_up
 }
 
 #[test]
-fn nodes_of_9a9763c_join_rotate_and_expel() {
-    need!("nodes_of_9a9763c_join_rotate_and_expel", no_releases());
-    let mut cluster = cluster(&[THIS, THIRD, THIS, THIRD]);
+fn nodes_of_0_1_0c_join_rotate_and_expel() {
+    need!("nodes_of_0_1_0c_join_rotate_and_expel", no_releases());
+    let mut cluster = cluster(&[THIS, V0_1_0C, THIS, V0_1_0C]);
     cluster.expel(1, 4);
     cluster.expel(2, 3);
     cluster.converge(&[1, 2], &[3, 4]);
-    for (inviter, version) in [(1, THIRD), (2, THIS)] {
+    for (inviter, version) in [(1, V0_1_0C), (2, THIS)] {
         let mut node = Node::with_key(&invitation(&cluster, inviter));
         node.programs = version.and_then(programs);
         let new = cluster.add(node, Gossip::Ours);
@@ -231,12 +233,12 @@ fn nodes_of_9a9763c_join_rotate_and_expel() {
 }
 
 #[test]
-fn nodes_that_are_rolled_back_to_9a9763c_open_their_files() {
-    need!("nodes_that_are_rolled_back_to_9a9763c_open_their_files", no_releases());
+fn nodes_that_are_rolled_back_to_0_1_0c_open_their_files() {
+    need!("nodes_that_are_rolled_back_to_0_1_0c_open_their_files", no_releases());
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
     cluster.expel(1, 3);
-    for version in [THIRD, THIS] {
+    for version in [V0_1_0C, THIS] {
         let key = cluster.converge(&[1, 2], &[3]);
         for number in [1, 2] {
             install(&mut cluster, number, version);
@@ -249,18 +251,18 @@ fn nodes_that_are_rolled_back_to_9a9763c_open_their_files() {
 }
 
 #[test]
-fn nodes_of_9a9763c_work_with_a_compacted_record() {
-    need!("nodes_of_9a9763c_work_with_a_compacted_record", no_releases());
+fn nodes_of_0_1_0c_work_with_a_compacted_record() {
+    need!("nodes_of_0_1_0c_work_with_a_compacted_record", no_releases());
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
     cluster.expel(1, 3);
     compact(&cluster, 1);
     let key = cluster.converge(&[1, 2], &[3]);
-    [1, 2].into_iter().for_each(|number| install(&mut cluster, number, THIRD));
+    [1, 2].into_iter().for_each(|number| install(&mut cluster, number, V0_1_0C));
     assert_eq!(cluster.converge(&[1, 2], &[3]), key);
     assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
     let mut node = Node::with_key(&invitation(&cluster, 2));
-    node.programs = THIRD.and_then(programs);
+    node.programs = V0_1_0C.and_then(programs);
     let new = cluster.add(node, Gossip::Ours);
     cluster.join(new, 2);
     cluster.converge(&[1, 2, new], &[3]);
@@ -272,8 +274,8 @@ fn nodes_of_9a9763c_work_with_a_compacted_record() {
 }
 
 #[test]
-fn a_node_that_misses_a_compaction_and_returns_as_9a9763c_follows_rotates_and_expels() {
-    need!("a_node_that_misses_a_compaction_and_returns_as_9a9763c", no_releases());
+fn a_node_that_misses_a_compaction_and_returns_as_0_1_0c_follows_rotates_and_expels() {
+    need!("a_node_that_misses_a_compaction_and_returns_as_0_1_0c", no_releases());
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.expel(1, 3);
     cluster.run(1, &["keys", "rotate"]);
@@ -284,7 +286,7 @@ fn a_node_that_misses_a_compaction_and_returns_as_9a9763c_follows_rotates_and_ex
     cluster.converge(&[1, new], &[3]);
     compact(&cluster, 1);
     let key = cluster.converge(&[1, new], &[3]);
-    away.programs = THIRD.and_then(programs);
+    away.programs = V0_1_0C.and_then(programs);
     cluster.power_on(2, away);
     assert_eq!(cluster.converge(&[1, 2, new], &[3]), key);
     for by in [1, 2, new] {
@@ -302,7 +304,7 @@ fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
     need!("guests_and_an_expulsion_outlast_key_changes_during_a_rollback", no_releases());
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
-    [1, 2, 3].into_iter().for_each(|number| install(&mut cluster, number, SECOND));
+    [1, 2, 3].into_iter().for_each(|number| install(&mut cluster, number, V0_1_0B));
     connected(&[&cluster[1], &cluster[2], &cluster[3]]);
     cluster.run(1, &["keys", "rotate"]);
     cluster.expel(1, 3);
@@ -316,7 +318,7 @@ fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
 #[test]
 fn a_key_and_a_node_from_before_the_upgrade_stay_out() {
     need!("a_key_and_a_node_from_before_the_upgrade_stay_out", no_releases());
-    let mut cluster = cluster(&[SECOND, SECOND]);
+    let mut cluster = cluster(&[V0_1_0B, V0_1_0B]);
     cluster.run(1, &["keys", "rotate"]);
     let lost = cluster.power_off(2);
     install(&mut cluster, 1, THIS);
@@ -335,7 +337,7 @@ fn a_key_and_a_node_from_before_the_upgrade_stay_out() {
 #[test]
 fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_it() {
     need!("an_older_node_that_is_off_holds_up_a_rotation", no_releases());
-    let mut cluster = cluster(&[THIS, SECOND]);
+    let mut cluster = cluster(&[THIS, V0_1_0B]);
     let mut older = cluster.power_off(2);
     install(&mut cluster, 1, THIS);
     let new = cluster.add(Node::new(), Gossip::Ours);
@@ -356,14 +358,14 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
     need!("every_disk_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
     let mut node = Node::new();
     node.ephemeral = "true";
-    for version in [THIS, SECOND, THIRD, FOURTH, LAST] {
+    for version in [THIS, V0_1_0B, V0_1_0C, V0_2_0, V0_3_0, LAST] {
         node.programs = version.and_then(programs);
         assert!(node.run(&["init"]).status.success(), "{version:?}");
         let text = fs::read_to_string(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
         assert!(text.contains("ephemeral: true"), "{version:?}");
     }
     // The first version has no disk that rolls back. It refuses the key by name, as the upgrade notes say.
-    node.programs = FIRST.and_then(programs);
+    node.programs = V0_1_0A.and_then(programs);
     let refused = node.run(&["init"]);
     assert_eq!(refused.status.code(), Some(78));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("ephemeral"), "{refused:?}");
@@ -372,7 +374,7 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
 #[test]
 fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
     need!("a_rollback_accepts_the_stored_form_of_a_virtual_ip", no_releases());
-    for version in [SECOND, THIRD] {
+    for version in [V0_1_0B, V0_1_0C] {
         let mut node = Node::new();
         let file = node.root.join("etc/cluster-os/node.yaml");
         let read = || std::fs::read_to_string(&file).expect("node.yaml");

@@ -19,6 +19,7 @@ use kit::wait_until;
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Two nodes with a tunnel between them.
+#[track_caller]
 pub fn pair() -> (RunningNode, RunningNode) {
     let one = Node::new();
     let two = Node::new();
@@ -62,6 +63,7 @@ fn has(node: &Node, address: IpAddr) -> bool {
 }
 
 /// Whether both nodes have both addresses, and packets arrive in both directions by IPv4 and IPv6.
+#[track_caller]
 pub fn is_connected(one: &RunningNode, two: &RunningNode) -> bool {
     let has_addresses = |node: &Node| has(node, node.address.into()) && has(node, node.ula.into());
     has_addresses(&one.node)
@@ -132,6 +134,7 @@ fn repairs_link(one: &RunningNode, two: &RunningNode) {
 }
 
 /// Changes the MTU of the underlay: that of the mesh interface follows.
+#[track_caller]
 fn follows_underlay_mtu(one: &RunningNode) {
     for (below, inside) in [(1400, 1320), (1500, 1420)] {
         links(&one.node, async |links, _| {
@@ -205,6 +208,7 @@ fn repairs_device(one: &RunningNode, two: &RunningNode) {
 }
 
 /// Changes the endpoint of the peer; it is restored.
+#[track_caller]
 fn repairs_endpoint(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let right = node.dump().peers.remove(0);

@@ -150,6 +150,7 @@ impl Insider {
     }
 
     /// Makes the member that joined last leave the cluster.
+    #[track_caller]
     pub fn leave(&mut self) {
         let mut member = self.members.pop().expect("a member");
         member.signal(libc::SIGINT);
@@ -261,6 +262,7 @@ pub fn between(from: &RunningNode, to: &RunningNode) -> String {
 }
 
 /// Waits until each of `running_nodes` has a tunnel to each other.
+#[track_caller]
 pub fn connected(running_nodes: &[&RunningNode]) {
     for running in running_nodes {
         for other in running_nodes.iter().filter(|other| other.node.interface != running.node.interface) {

@@ -57,11 +57,13 @@ pub struct RunningNode {
 impl RunningNode {
     /// Starts all programs, and waits for the agent's first report. If `advertise` is empty, the node announces an
     /// address of its host.
+    #[track_caller]
     pub fn start(node: Node, advertise: &str) -> RunningNode {
         RunningNode::start_with(node, advertise, Gossip::Ours, "")
     }
 
     /// The same, with this gossip program and with more lines in `networking` of its `node.yaml`.
+    #[track_caller]
     pub fn start_with(node: Node, advertise: &str, kind: Gossip, networking: &str) -> RunningNode {
         fs::write(node.root.join("etc/hosts"), "127.0.0.1\tlocalhost\n").expect("hosts");
         for log in ["gossip.log", "agent.log"] {
@@ -113,6 +115,7 @@ impl RunningNode {
     }
 
     /// Leaves the cluster, as the owner's command does.
+    #[track_caller]
     pub fn leave(&self) {
         let (code, _, error) = self.cli(&["leave"]);
         assert_eq!(code, Some(0), "{error}");
@@ -136,6 +139,7 @@ impl RunningNode {
     }
 
     /// Shuts the node down as PID 1 does.
+    #[track_caller]
     pub fn shut_down(self) -> Node {
         let mut leave = self.node.command(&["leave"]);
         let output = self.node.namespace.enter(|| leave.env("CLUSTEROS_STOP", "shutdown").output()).expect("a leave");
@@ -160,7 +164,8 @@ impl RunningNode {
 
     /// The log of the agent.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.node.root.join("agent.log")).expect("its log")
+        let path = self.node.root.join("agent.log");
+        kit::seen(path.display(), fs::read_to_string(&path).expect("its log"))
     }
 
     /// Runs a command of the node. Returns its exit code and both outputs.
@@ -199,12 +204,12 @@ fn gossip(node: &Node, kind: Gossip) -> Process {
     start(node, command, "gossip.log")
 }
 
-/// The command that runs the gossipd in the directory `programs`. Version 4729dd7 has no `-keep-joining`: it always
+/// The command that runs the gossipd in the directory `programs`. Version 0.1.0a has no `-keep-joining`: it always
 /// does that.
 fn released(programs: &Path, configuration: &Path) -> Command {
     let mut command = Command::new(programs.join("gossipd"));
     command.arg(format!("-config-file={}", configuration.display()));
-    command.args((!programs.ends_with("4729dd7")).then_some("-keep-joining"));
+    command.args((!programs.ends_with("0.1.0a")).then_some("-keep-joining"));
     command
 }
 

@@ -16,6 +16,7 @@ use crate::running_node::Gossip;
 use kit::need;
 use kit::within;
 
+#[track_caller]
 fn follow(cluster: &Cluster, numbers: &[u8], names: &str) {
     let logins = || Vec::from_iter(numbers.iter().map(|number| activate(&cluster[*number].node.root)));
     let has_followed = within(TURNS_TIMEOUT, || logins().iter().all(|found| found.as_deref() == Some(names)));

@@ -18,6 +18,7 @@ fn baseline(machine: &Machine) -> Baseline {
     serde_json::from_slice(&fs::read(machine.path(BASELINE)).expect("a baseline")).expect("JSON")
 }
 
+#[track_caller]
 fn install(site: &Site, machine: &Machine, version: &str, image: &str) {
     eventually("the owner logs in", || machine.is_settled() && site.ssh("a", machine, "true").0 == Some(0));
     site.release("a", version, image);
@@ -28,6 +29,7 @@ fn install(site: &Site, machine: &Machine, version: &str, image: &str) {
 }
 
 /// Installs an image that has one trial boot of 20 s.
+#[track_caller]
 pub fn install_briefly(site: &Site, machine: &Machine, version: &str, image: &str) {
     let brief = r#"sed -i 's/"trial-boot"/&, "20"/' etc/cluster-os/units.d/40-upgrade.toml"#;
     install(site, machine, version, &format!("{image}\n{brief}"));
@@ -35,6 +37,7 @@ pub fn install_briefly(site: &Site, machine: &Machine, version: &str, image: &st
 }
 
 /// Reboots into `version`, and checks that it is rolled back because of `check`. Returns what the owner is told.
+#[track_caller]
 pub fn rolls_back(machine: &Machine, version: &str, check: Check) -> String {
     machine.shell("initctl reboot");
     eventually("the trial boot", || machine.version() == version);

@@ -47,6 +47,7 @@ fn renumber(node: &Node, old: &str, new: &str) {
 }
 
 /// Waits until the gossip of `running` shows a living member at `address`.
+#[track_caller]
 fn shows(running: &RunningNode, address: &str) {
     wait_until(address, 4 * SETTLE_TIMEOUT, || {
         let members = try_members(running).unwrap_or_default();

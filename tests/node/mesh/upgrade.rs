@@ -85,6 +85,7 @@ fn replay(machine: &Machine, coordinator: &Machine, version: &str) -> Value {
 }
 
 /// Reboots a machine without a leave, so that `witness` sees it fail.
+#[track_caller]
 fn cut_power(machine: &Machine, witness: &Machine) {
     machine.power_off();
     let failure = format!("EventMemberFailed: {}", machine.name);

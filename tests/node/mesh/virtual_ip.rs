@@ -33,6 +33,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 struct Server(Arc<AtomicBool>, Option<JoinHandle<()>>);
 
 impl Server {
+    #[track_caller]
     fn start(node: &Node, port: u16, answer: &str) -> Server {
         let listener = node.namespace.bind(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)));
         listener.set_nonblocking(true).expect("a listener");
@@ -115,6 +116,7 @@ impl Site {
     }
 
     /// Waits until only the node `at` has the address, and answers the client.
+    #[track_caller]
     fn expect_holder(&self, at: usize, event: &str) {
         let started = Instant::now();
         let serves = || self.holders() == [at] && self.ask(80) == Some(at.to_string());
@@ -123,6 +125,7 @@ impl Site {
     }
 
     /// Waits until a command of the node `at` prints `text`.
+    #[track_caller]
     fn expect_output(&self, at: usize, command: &[&str], text: &str) {
         let prints = || {
             sleep(5 * PAUSE);

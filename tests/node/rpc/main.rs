@@ -29,6 +29,7 @@ fn session(secret: &str) -> Session {
 }
 
 /// A session after the handshake.
+#[track_caller]
 fn greeted() -> Session {
     let mut session = session("");
     session.receive(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");

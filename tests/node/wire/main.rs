@@ -22,6 +22,7 @@ fn number(name: &str, usual: u64) -> u64 {
 }
 
 /// Decodes the bytes with every decoder, as a datagram and as a stream.
+#[track_caller]
 fn read_all(bytes: &[u8], layers: &Layers<'_>) {
     if let Ok(packet) = packet::decode(bytes, layers) {
         assert!(packet.messages.len() + packet.broken <= 255);

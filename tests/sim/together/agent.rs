@@ -84,7 +84,7 @@ pub struct Disk {
     /// The key and the join targets in the configuration.
     pub configured: Secret,
     pub join: Vec<String>,
-    /// Whether the node is of version 4729dd7: its record follows gossip's keyring, and it knows no statements.
+    /// Whether the node is of version 0.1.0a: its record follows gossip's keyring, and it knows no statements.
     pub is_older: bool,
     /// The value of `NODE_EPHEMERAL`.
     pub is_ephemeral: bool,
@@ -407,7 +407,7 @@ impl Cluster {
             }
             Action::SubnetFull => panic!("node {at}: there are more addresses than nodes"),
             // A simulated machine never changes its address, clock or interface while it runs, and none runs version
-            // 7fafa6c.
+            // 0.1.0b.
             Action::Advertise(_) | Action::WakePeers | Action::ReviveLink | Action::FetchExpelled(_) => {
                 panic!("node {at} has no reason for {action:?}")
             }

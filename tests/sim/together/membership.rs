@@ -47,7 +47,7 @@ impl Cluster {
                 self.call(at, Purpose::SetKey(step), "own-key", &mut [("Key", &key.as_str()), ("Step", &word)]);
             }
             Action::Broadcast(step, key) => self.broadcast(at, Purpose::Broadcast, step, &key),
-            // No simulated node is of version 7fafa6c, so none answers a sealed order, and none sends one.
+            // No simulated node is of version 0.1.0b, so none answers a sealed order, and none sends one.
             Action::Order(name, _) => return Some(Event::Ordered(name, Err(None))),
             Action::AnswerOrder(..) => panic!("node {at} has got no order"),
             Action::Join(address) => self.join(at, address.to_string()),

@@ -20,18 +20,17 @@ pub fn new_identity(host: &Host) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use node::Paths;
     use node::machine::appliance_status;
 
     #[test]
     fn the_advice_for_a_copy_is_that_of_its_kind_of_node() {
-        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-copy-{}", std::process::id())));
+        let scratch = tempfile::tempdir().unwrap();
+        let paths = Paths::new(scratch.path().to_owned());
         let advice = || crate::event_loop::report::advice(&paths, "/identity.json".as_ref());
         assert!(advice().ends_with("/identity.json.copied && initctl restart identity wg0 gossip node-agent"));
         appliance_status::update(&paths, |status| status.runs_k3s = true).unwrap();
         assert_eq!(advice(), "node-agent new-identity");
-        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! The queries through which nodes of version 7fafa6c expel a node, and compare their lists of expelled identities.
+//! The queries through which nodes of version 0.1.0b expel a node, and compare their lists of expelled identities.
 
 use std::time::Duration;
 

@@ -35,7 +35,7 @@ pub enum Event {
     Broadcast(base::Result<()>),
     /// The answer to [`Action::Order`] from the node with this name. The error is its cause; `None` for no answer.
     Ordered(String, Result<(), Option<String>>),
-    /// A sealed order from `node-agent expel` of version 7fafa6c. [`Action::AnswerOrder`] answers it.
+    /// A sealed order from `node-agent expel` of version 0.1.0b. [`Action::AnswerOrder`] answers it.
     Order(Ticket, Vec<u8>),
     /// The list of expelled identities of the legacy node with this name.
     Listed(String, Expelled),

@@ -1,8 +1,8 @@
-//! Delivers a new key to legacy nodes, which do not exchange statements: those of versions 4729dd7 and 7fafa6c, and
+//! Delivers a new key to legacy nodes, which do not exchange statements: those of versions 0.1.0a and 0.1.0b, and
 //! those with a `serf agent`. Also imports the expulsions that such nodes have made.
 //!
 //! While no expelled node knows the key in use, they get the new one by Serf's three steps (install, use, remove),
-//! which every member of gossip can read. Otherwise each gets it in a sealed order, which only 7fafa6c understands.
+//! which every member of gossip can read. Otherwise each gets it in a sealed order, which only 0.1.0b understands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

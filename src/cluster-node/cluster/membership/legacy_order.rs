@@ -1,4 +1,4 @@
-//! The sealed orders with which `node-agent expel` of version 7fafa6c changes the key of one node. This node sends
+//! The sealed orders with which `node-agent expel` of version 0.1.0b changes the key of one node. This node sends
 //! orders to such nodes, and executes theirs.
 
 use zeroize::Zeroizing;

@@ -35,7 +35,7 @@
 //! | uphold | to sign an invalidated expulsion again, as a witness that it predates its signer's exclusion |
 //! | summary | a barrier that replaces earlier statements of its author, and repeats their expulsions |
 //! | dispute | two partitions have each excluded a signer of the other's barriers |
-//! | legacy node | one that exchanges no statements: version 4729dd7 or 7fafa6c, or with a `serf agent` |
+//! | legacy node | one that exchanges no statements: version 0.1.0a or 0.1.0b, or with a `serf agent` |
 //!
 //! `ledger` stores the statements, `exchange` merges them, and `rollout` switches gossip to the target key. The caller
 //! passes facts and events, performs every action of [`Membership::next`], and calls that again at

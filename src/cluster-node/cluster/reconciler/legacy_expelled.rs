@@ -1,4 +1,4 @@
-//! Fetches the lists of expelled identities from members of version 7fafa6c, which exchange no statements.
+//! Fetches the lists of expelled identities from members of version 0.1.0b, which exchange no statements.
 
 use std::time::Duration;
 

@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn the_old_data_survives_repeated_and_interrupted_steps() {
-        let server = std::env::temp_dir().join(format!("clusteros-init-etcd-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let server = scratch.path().to_owned();
         let data = Data { server: server.clone(), epoch: Epoch::new(1, 0, [].into_iter()) };
         let write = |path: &str, text: &str| {
             fs::create_dir_all(server.join(path).parent().unwrap()).unwrap();
@@ -155,6 +156,5 @@ mod tests {
                 (["old", "old", "old", ""].map(String::from), String::new())
             );
         }
-        fs::remove_dir_all(server).unwrap();
     }
 }

@@ -1,6 +1,9 @@
 //! `node-agent k3s --fetch`, the unit `k3s-binary`: fetches the k3s that node.yaml names or the image lists,
 //! tries it, and serves it to peers. [`upkeep::k3s_binary`] decides.
 
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
+
 pub(crate) mod judgement;
 mod listed;
 mod sharing;

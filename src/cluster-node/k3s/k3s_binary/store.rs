@@ -242,7 +242,8 @@ mod tests {
 
     #[test]
     fn a_refused_binary_leaves_no_file() {
-        let root = std::env::temp_dir().join(format!("clusteros-init-k3s-refused-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let store = Store::new(&Paths::new(root.clone()));
         let page = Checksum(Sha256::digest("<html>").into());
         let fault = |wanted, total, end: base::Result<usize>| {
@@ -260,12 +261,12 @@ mod tests {
         assert_eq!(fault(page, None, Err("cut".into())), Fault::Unavailable("cut".into()));
         assert!(matches!(fault(page, None, Ok(0)), Fault::Unusable(cause) if cause.contains("no program")));
         assert!(matches!(fault(page, Some(1 << 60), Ok(0)), Fault::Unwritable(cause) if cause.contains("/var lacks")));
-        fs::remove_dir_all(root).unwrap();
     }
 
     #[test]
     fn only_the_last_two_unpacked_versions_stay() {
-        let root = std::env::temp_dir().join(format!("clusteros-init-k3s-store-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let store = Store::new(&Paths::new(root.clone()));
         let path = |byte| store.unpacked.join(Checksum([byte; 32]).to_string());
         (1..=4).for_each(|byte| fs::create_dir_all(path(byte).join("bin")).unwrap());
@@ -276,6 +277,5 @@ mod tests {
         store.remove_unpacked();
         assert_eq!([1, 2, 3, 4].map(|byte| path(byte).exists()), [false, true, true, false]);
         assert_eq!(fs::read_dir(&store.unpacked).unwrap().count(), 4);
-        fs::remove_dir_all(root).unwrap();
     }
 }

@@ -240,7 +240,8 @@ mod tests {
 
     #[test]
     fn pods_among_which_are_processes_of_the_host_are_not_ended() {
-        let tree = std::env::temp_dir().join(format!("clusteros-init-pods-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let tree = scratch.path().to_owned();
         let cgroup = tree.join("kubepods");
         fs::create_dir_all(cgroup.join("burstable")).unwrap();
         fs::write(cgroup.join("cgroup.events"), "populated 1\n").unwrap();
@@ -255,6 +256,5 @@ mod tests {
         left.clear();
         pods.terminate(Duration::ZERO, &mut left);
         assert!(left.is_empty() && cgroup.join("burstable").exists() && !pods.are_running());
-        fs::remove_dir_all(tree).unwrap();
     }
 }

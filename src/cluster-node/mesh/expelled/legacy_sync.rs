@@ -1,4 +1,4 @@
-//! Synchronizes the list of expelled identities with nodes of version 7fafa6c, which compare digests and fetch pages.
+//! Synchronizes the list of expelled identities with nodes of version 0.1.0b, which compare digests and fetch pages.
 
 use super::{Expelled, Expulsion};
 

@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_damaged_file_is_kept_and_is_a_finding_until_its_copy_is_removed() {
-        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-json-{}", std::process::id())));
+        let scratch = tempfile::tempdir().unwrap();
+        let paths = Paths::new(scratch.path().to_owned());
         assert_eq!((FILE.read(&paths).unwrap(), FILE.finding(&paths)), (None, None));
         FILE.write(&paths, &vec![1]).unwrap();
 
@@ -183,6 +184,5 @@ mod tests {
             fs::remove_file(FILE.copy(&paths)).unwrap();
             assert_eq!((FILE.intact(&paths), FILE.finding(&paths)), (Some(vec![2]), None));
         }
-        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
     }
 }

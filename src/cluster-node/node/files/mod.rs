@@ -1,5 +1,8 @@
 //! Reads and writes the agent's files: atomically, without following symbolic links, and secrets with mode 0600.
 
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
+
 pub mod json;
 pub mod watch;
 
@@ -311,17 +314,11 @@ mod tests {
     use std::fs;
     use std::io::ErrorKind;
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-    use std::path::PathBuf;
-
-    fn temp_file(name: &str) -> PathBuf {
-        let directory = std::env::temp_dir().join(format!("clusteros-init-files-{}-{name}", std::process::id()));
-        drop(fs::remove_dir_all(&directory));
-        directory.join("inner/file.json")
-    }
 
     #[test]
     fn temporary_files_left_by_a_crash_are_removed() {
-        let path = temp_file("drafts");
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("inner/file.json");
         create_parent(&path, Location::State).unwrap();
         let beside = |name: &str| path.with_file_name(name);
         let [old, new, other] = [".file.json.7.new", ".file.json.8.new", ".file.json.bak.new"].map(beside);
@@ -334,12 +331,12 @@ mod tests {
         }
         replace(&path, "one", true, Location::State).unwrap();
         assert_eq!([&old, &new, &other].map(|file| file.exists()), [false, true, true]);
-        drop(fs::remove_dir_all(path.parent().and_then(std::path::Path::parent).unwrap()));
     }
 
     #[test]
     fn files_are_written_whole_and_secret_ones_closed() {
-        let path = temp_file("whole");
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("inner/file.json");
         assert!(read(&path).unwrap().is_none());
         create_parent(&path, Location::State).unwrap();
         assert_eq!(fs::metadata(path.parent().unwrap()).unwrap().permissions().mode() & 0o777, 0o700);
@@ -351,24 +348,24 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
         assert!(restrict_permissions(&path).unwrap() && !restrict_permissions(&path).unwrap());
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
-        fs::remove_dir_all(path.parent().unwrap().parent().unwrap()).unwrap();
     }
 
     #[test]
     fn links_and_directories_are_not_read() {
-        let path = temp_file("links");
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("inner/file.json");
         create_parent(&path, Location::Run).unwrap();
         symlink("/etc/passwd", &path).unwrap();
         assert!(read(&path).is_err());
         assert!(read(path.parent().unwrap()).is_err());
         replace(&path, "mine", true, Location::State).unwrap();
         assert!(!fs::symlink_metadata(&path).unwrap().is_symlink());
-        fs::remove_dir_all(path.parent().unwrap().parent().unwrap()).unwrap();
     }
 
     #[test]
     fn a_file_of_others_keeps_its_mode_and_is_changed_whole_or_in_place() {
-        let path = temp_file("others");
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("inner/file.json");
         create_parent(&path, Location::Run).unwrap();
         replace_shared(&path, None, b"one\n").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
@@ -393,6 +390,5 @@ mod tests {
         let names: Vec<_> =
             fs::read_dir(path.parent().unwrap()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["file.json"]);
-        drop(fs::remove_dir_all(path.parent().unwrap().parent().unwrap()));
     }
 }

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn each_client_gets_the_whole_file() {
-        let path = std::env::temp_dir().join(format!("clusteros-init-web-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("file");
         fs::write(&path, [7; 100_000]).unwrap();
         let url = serve(File::open(&path).unwrap(), Ipv4Addr::LOCALHOST, "lo").unwrap();
         fs::remove_file(&path).unwrap();

@@ -1,5 +1,8 @@
 //! Reads and updates the status document of a machine, which several processes write.
 
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
+
 use std::io;
 
 use crate::files::json::JsonFile;

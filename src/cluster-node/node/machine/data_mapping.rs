@@ -3,6 +3,9 @@
 //! Each maps every sector to itself, and so changes nothing on the disk. A backup replaces its table in order to take a
 //! snapshot. A mounted partition cannot be mapped, so a machine that makes backups does it when it mounts one.
 
+// This runs on a machine before PID 1, where a panic would end the boot.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fs, io};

@@ -51,19 +51,15 @@ fn read(paths: &Paths) -> Option<DataPartition> {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::path::PathBuf;
 
     use super::{lost_identity, trouble};
     use crate::Paths;
     use crate::machine::appliance_status;
 
-    fn root(name: &str) -> PathBuf {
-        std::env::temp_dir().join(format!("clusteros-init-storage-{}-{name}", std::process::id()))
-    }
-
     #[test]
     fn a_disk_with_errors_and_one_that_is_gone_have_failed() {
-        let root = root("failed");
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let write = |path: &str, text: &str| {
             fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
             fs::write(root.join(path), text).unwrap();
@@ -87,12 +83,12 @@ mod tests {
         assert!(!fails());
         fs::remove_dir_all(root.join("sys/class/block/sda3")).unwrap();
         assert!(fails());
-        fs::remove_dir_all(root).unwrap();
     }
 
     #[test]
     fn only_a_new_disk_gets_an_identity() {
-        let root = root("identity");
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         for directory in ["run", "var/lost+found", "var/lib/cluster-os"] {
             fs::create_dir_all(root.join(directory)).unwrap();
         }
@@ -111,6 +107,5 @@ mod tests {
         appliance_status::update(&paths, |status| status.in_memory = Some("/dev/sda is read-only".to_owned())).unwrap();
         assert_eq!(lost_identity(&paths).as_deref(), Some("/dev/sda is read-only"));
         assert!(trouble(&paths).is_some_and(|text| text.ends_with("stores nothing: /dev/sda is read-only")));
-        fs::remove_dir_all(root).unwrap();
     }
 }

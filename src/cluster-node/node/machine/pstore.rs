@@ -56,11 +56,12 @@ fn position(record: &str) -> Option<(u32, Reverse<u32>)> {
 mod tests {
     use std::time::Duration;
 
-    use super::{ARCHIVE, Location, MOUNT_POINT, Path, Paths, SystemTime, empty, files, fs, kernel_log};
+    use super::{ARCHIVE, Location, MOUNT_POINT, Path, Paths, SystemTime, empty, files, kernel_log};
 
     #[test]
     fn records_are_read_in_order_and_old_ones_only_if_this_boot_has_moved_them() {
-        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-pstore-{}", std::process::id())));
+        let scratch = tempfile::tempdir().unwrap();
+        let paths = Paths::new(scratch.path().to_owned());
         for (directory, name, text) in [
             (MOUNT_POINT, "dmesg-efi-1", "Panic#2 Part1\nc"),
             (MOUNT_POINT, "dmesg-efi-2", "Panic#2 Part2\nb"),
@@ -75,6 +76,5 @@ mod tests {
         empty(&paths);
         assert_eq!(lines(later), "bc");
         assert_eq!(files::entries(paths.resolve(Path::new(MOUNT_POINT))).count(), 0);
-        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
     }
 }

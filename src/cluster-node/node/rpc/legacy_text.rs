@@ -1,4 +1,4 @@
-//! Parses the log lines and join errors of a `serf agent`, and of a `gossipd` up to version 9a9763c. These report no
+//! Parses the log lines and join errors of a `serf agent`, and of a `gossipd` up to version 0.1.0c. These report no
 //! typed problems. No other module reads gossip's sentences.
 
 use gossip::problem::{Cause, JoinFailure, Problem};

@@ -70,8 +70,8 @@ mod tests {
 
     #[test]
     fn the_file_follows_the_statements_and_keeps_what_a_person_wrote() {
-        let root = std::env::temp_dir().join(format!("clusteros-init-expelled-{}", std::process::id()));
-        drop(std::fs::remove_dir_all(&root));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let paths = Paths::new(root.clone());
         assert!(Reader::new(&paths).read().unwrap().is_empty());
         write(&paths, &all(&[3, 5])).unwrap();
@@ -81,6 +81,5 @@ mod tests {
         let expected = format!("{}\na line of a person\n{}\n", one(3), one(4));
         assert_eq!(std::fs::read_to_string(paths.expelled()).unwrap(), expected);
         assert_eq!(Reader::new(&paths).read(), Some(all(&[3, 4])));
-        std::fs::remove_dir_all(root).unwrap();
     }
 }

@@ -90,7 +90,6 @@ mod tests {
     use cluster::{Member, Roster, Status};
     use std::fs;
     use std::net::Ipv4Addr;
-    use std::path::PathBuf;
 
     fn address(seed: u8) -> Ipv4Addr {
         record(&identity(seed), "").address
@@ -100,35 +99,28 @@ mod tests {
         signed(&record(&identity(seed), name), &identity(seed))
     }
 
-    struct Root(PathBuf);
+    struct Root(tempfile::TempDir);
 
     impl Root {
-        fn new(name: &str, hosts: &[u8]) -> Root {
-            let root = std::env::temp_dir().join(format!("clusteros-init-hosts-{}-{name}", std::process::id()));
-            drop(fs::remove_dir_all(&root));
-            fs::create_dir_all(root.join("etc")).unwrap();
-            fs::write(root.join("etc/hosts"), hosts).unwrap();
+        fn new(hosts: &[u8]) -> Root {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir(root.path().join("etc")).unwrap();
+            fs::write(root.path().join("etc/hosts"), hosts).unwrap();
             Root(root)
         }
 
         fn paths(&self) -> Paths {
-            Paths::new(self.0.clone())
+            Paths::new(self.0.path().to_owned())
         }
 
         fn text(&self) -> String {
-            fs::read_to_string(self.0.join("etc/hosts")).unwrap()
-        }
-    }
-
-    impl Drop for Root {
-        fn drop(&mut self) {
-            drop(fs::remove_dir_all(&self.0));
+            fs::read_to_string(self.0.path().join("etc/hosts")).unwrap()
         }
     }
 
     #[test]
     fn names_come_with_the_members_and_go_when_this_node_leaves() {
-        let root = Root::new("members", b"127.0.0.1 localhost\n");
+        let root = Root::new(b"127.0.0.1 localhost\n");
         let mut names = HostsFile::default();
         let mut roster = Roster::new(local());
         let local = local();
@@ -176,11 +168,11 @@ mod tests {
 
     #[test]
     fn a_link_is_not_followed_and_that_is_no_failure() {
-        let root = Root::new("link", b"");
-        let path = root.0.join("etc/hosts");
-        fs::write(root.0.join("etc/others"), "10.0.0.1 others\n").unwrap();
+        let root = Root::new(b"");
+        let path = root.0.path().join("etc/hosts");
+        fs::write(root.0.path().join("etc/others"), "10.0.0.1 others\n").unwrap();
         fs::remove_file(&path).unwrap();
-        std::os::unix::fs::symlink(root.0.join("etc/others"), &path).unwrap();
+        std::os::unix::fs::symlink(root.0.path().join("etc/others"), &path).unwrap();
         let mut names = HostsFile::default();
         let local = local();
         names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
@@ -190,10 +182,10 @@ mod tests {
 
     #[test]
     fn no_file_is_made_anew_and_none_is_made_to_take_names_away() {
-        let root = Root::new("none", b"");
-        fs::remove_dir_all(root.0.join("etc")).unwrap();
+        let root = Root::new(b"");
+        fs::remove_dir_all(root.0.path().join("etc")).unwrap();
         clear(&root.paths()).unwrap();
-        assert!(!root.0.join("etc").exists());
+        assert!(!root.0.path().join("etc").exists());
         let mut names = HostsFile::default();
         let local = local();
         names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);

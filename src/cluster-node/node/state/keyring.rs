@@ -239,7 +239,8 @@ mod tests {
 
     #[test]
     fn a_keyring_that_serf_rewrites_in_place_is_never_taken_for_empty() {
-        let path = std::env::temp_dir().join(format!("clusteros-keyring-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("file");
         let rewrite = || std::fs::write(&path, format!("[\"{}\"]", STANDARD.encode([1; 32]))).unwrap();
         rewrite();
 
@@ -249,7 +250,6 @@ mod tests {
                 assert_eq!(super::read(&path).map_err(|it| it.text), Ok(Some(Keyring::new([&[1; 32][..]]))));
             }
         });
-        std::fs::remove_file(&path).unwrap();
     }
 
     #[test]

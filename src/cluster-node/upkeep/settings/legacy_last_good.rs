@@ -1,4 +1,4 @@
-//! The last good node.yaml for an image of 9a9763c, which the boot menu starts without any check.
+//! The last good node.yaml for an image of 0.1.0c, which the boot menu starts without any check.
 //!
 //! That image refuses a file with a later key, and would lose its addresses or its cluster. So the file that it reads
 //! lacks those keys, and a second file has the whole text.
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use config::tree;
 
-/// The file without the keys that 9a9763c does not know.
+/// The file without the keys that 0.1.0c does not know.
 pub fn reduced(content: &[u8]) -> Vec<u8> {
     let edited = tree::edit(content, |sections| {
         sections.retain(|key, _| !["kernel_arguments", "gpu", "install"].contains(&key.as_str()));

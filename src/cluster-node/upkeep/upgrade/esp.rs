@@ -32,7 +32,7 @@ pub struct EspFacts {
     pub image_files: Vec<String>,
     /// The command lines of the images for systemd-boot, whose entries can only replace a command line as a whole.
     pub command_lines: BTreeMap<Version, String>,
-    /// Whether the disk has the `grub.cfg` of 9a9763c.
+    /// Whether the disk has the `grub.cfg` of 0.1.0c.
     pub has_old_script: bool,
     /// The arguments that node.yaml has added to the running kernel. New entries get them.
     pub arguments: Vec<String>,

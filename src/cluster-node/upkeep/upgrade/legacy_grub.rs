@@ -1,4 +1,4 @@
-//! Gives a disk of 9a9763c the boot menu and the kernel arguments, which its `grub.cfg` lacks.
+//! Gives a disk of 0.1.0c the boot menu and the kernel arguments, which its `grub.cfg` lacks.
 //!
 //! A power cut while that file is replaced would leave a disk that does not boot. So the present script is added as if
 //! it were the newest image, and the old script sources it. Without the added entry, the disk boots as before.
@@ -17,7 +17,7 @@ pub(crate) fn entry_text() -> String {
     block("version=loader\norder=y\ntries=good\n")
 }
 
-/// Whether the content of a `grub.cfg` is the script of 9a9763c.
+/// Whether the content of a `grub.cfg` is the script of 0.1.0c.
 pub fn is_old_script(script: &str) -> bool {
     script.lines().any(|line| line == "set limit=z")
 }

@@ -436,7 +436,7 @@ fn after_any_power_cut_grub_boots_a_whole_image_and_the_upgrades_complete() {
 type Booted = (u8, Vec<String>);
 
 impl Machine {
-    /// Performs a plan of the running image, on a disk of 9a9763c if it has GRUB.
+    /// Performs a plan of the running image, on a disk of 0.1.0c if it has GRUB.
     fn change(&mut self, booted: &Booted, plan: impl Fn(&EspFacts, &Version) -> Vec<EspAction>) {
         let facts = EspFacts {
             arguments: booted.1.clone(),

@@ -47,7 +47,7 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
         variables.entry("LC_CTYPE".to_owned()).or_insert_with(|| locale.to_owned());
     }
 
-    // The programs need neither the log nor a socket, and 4d8a198 started them despite a mistake there.
+    // The programs need neither the log nor a socket, and 0.2.0 started them despite a mistake there.
     if let Err(mistake) = own_log(&main, host, plan) {
         plan.note(&main.header(), &format!("ignores settings of its log: {mistake}"));
         main.take_all();

@@ -375,8 +375,8 @@ mod tests {
 
     #[test]
     fn lines_appended_after_the_end_was_set_are_not_read() {
-        let directory = std::env::temp_dir().join(format!("ctl-log-reader-{}", std::process::id()));
-        fs::create_dir_all(&directory).expect("a directory");
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().to_owned();
         fs::write(directory.join("a.log"), "1\n2\n3\n").expect("written");
         let mut file = File::options().append(true).open(directory.join("a.log")).expect("open");
 
@@ -395,14 +395,12 @@ mod tests {
             }
             assert_eq!(String::from_utf8_lossy(&text), expected, "{count}");
         }
-
-        drop(fs::remove_dir_all(directory));
     }
 
     #[test]
     fn a_file_that_is_deleted_is_read_to_its_end() {
-        let directory = std::env::temp_dir().join(format!("ctl-log-reader-deleted-{}", std::process::id()));
-        fs::create_dir_all(&directory).expect("a directory");
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().to_owned();
         let path = directory.join("a.log");
 
         let rotate = |older: Option<&str>| {
@@ -424,14 +422,12 @@ mod tests {
         assert_eq!(rotate(None), (false, "1\n2\n3\n".to_owned()));
         // If older files are kept, the file was renamed before it was deleted, so lines may be missing.
         assert_eq!(rotate(Some("2.5\n")), (true, "1\n2\n2.5\n3\n".to_owned()));
-
-        drop(fs::remove_dir_all(directory));
     }
 
     #[test]
     fn unit_name_ends_at_the_last_dot_log() {
-        let directory = std::env::temp_dir().join(format!("ctl-log-reader-names-{}", std::process::id()));
-        fs::create_dir_all(&directory).expect("a directory");
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().to_owned();
 
         for name in [
             "web.login.log",
@@ -449,7 +445,5 @@ mod tests {
         assert_eq!(names(&log_files(&directory)).expect("listed"), ["a.log", "web.login"]);
         // The files of another PID 1 that writes into the same directory.
         assert_eq!(names(&LogFiles { suffix: "-2".into(), ..log_files(&directory) }).expect("listed"), ["d"]);
-
-        drop(fs::remove_dir_all(directory));
     }
 }

@@ -169,14 +169,14 @@ mod tests {
 
     #[test]
     fn a_link_to_the_directory_of_pid_1_is_not_that_directory() {
-        let base = std::env::temp_dir().join(format!("lock-owner-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let base = scratch.path().to_owned();
         let real = base.join("real");
         let other = base.join("other");
         fs::create_dir_all(real.join("notify")).and_then(|()| fs::create_dir(&other)).unwrap();
         fs::write(real.join(LOCK_FILE), "").unwrap();
         std::os::unix::fs::symlink(&real, other.join("2")).unwrap();
         assert!(belongs_to_lock_owner(&real, &real) && !belongs_to_lock_owner(&other, &other.join("2")));
-        fs::remove_dir_all(base).unwrap();
     }
 
     #[test]

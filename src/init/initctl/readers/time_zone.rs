@@ -169,7 +169,8 @@ mod tests {
 
     #[test]
     fn zones_are_those_of_the_node() {
-        let root = std::env::temp_dir().join(format!("zones-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let offsets = |node: Option<&str>, job: Option<&str>| {
             let mut zones = Zones::new(&root, node.map(str::to_owned), None);
             zones.load(job).then(|| [WINTER, SUMMER].map(|at| zones.offset(job, at) / 3600))
@@ -196,7 +197,5 @@ mod tests {
         assert_eq!(offsets(None, Some("CET-1CEST,M3.5.0,M10.5.0/3")), Some([1, 2]));
         assert_eq!(offsets(None, Some("CET-1CEST")), Some([1, 2]));
         assert_eq!([Some("Far"), Some("far/east"), Some("CEST")].map(|job| offsets(None, job)), [None; 3]);
-
-        fs::remove_dir_all(root).unwrap();
     }
 }

@@ -50,8 +50,8 @@ mod tests {
 
     #[test]
     fn only_regular_files_are_read() {
-        let directory = std::env::temp_dir().join(format!("document-{}", std::process::id()));
-        fs::create_dir(&directory).unwrap();
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().to_owned();
         let [pipe, link, file] = ["pipe", "link", "file"].map(|name| directory.join(name));
         assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         std::os::unix::fs::symlink("/dev/zero", &link).unwrap();
@@ -61,6 +61,5 @@ mod tests {
         assert_eq!(read(&link), Err("it is not a regular file".to_owned()));
         assert_eq!(read_text(&link, 0).map_err(|error| reason(&error)), Err("it is not a regular file".to_owned()));
         assert_eq!(read(&file), Ok("{}".to_owned()));
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

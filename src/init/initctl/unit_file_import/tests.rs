@@ -342,7 +342,8 @@ fn a_wanted_unit_is_not_called_left_out() {
 
 #[test]
 fn drop_ins_are_merged_in_the_order_of_their_names() {
-    let dir = std::env::temp_dir().join(format!("unit-drop-ins-{}", std::process::id()));
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path().to_owned();
     for (name, text) in [
         ("a-b@c.service.d/2.conf", "[Service]\nExecStart=\nExecStart=/new\nNice=2"),
         ("a-b@c.service.d/3.conf.off", "[Service]\nNice=3"),
@@ -360,7 +361,6 @@ fn drop_ins_are_merged_in_the_order_of_their_names() {
     let [timer, service] = ["t.timer", "a-b@c.service"].map(|name| dir.join(name).display().to_string());
     assert_eq!(super::service_of_timer(&timer, DAILY.1), Some(service.clone().into()));
     let (text, _) = convert(&[(&timer, DAILY.1), (&service, "[Service]\nExecStart=/old")]);
-    fs::remove_dir_all(dir).unwrap();
 
     for part in
         ["exec = [\"/new\"]", "\"0 * * * *\"", "user = \"www\"", "nice = 2", "t.timer.d/1.conf is merged", "5.conf: "]

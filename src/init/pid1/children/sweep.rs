@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn a_list_of_many_pages_is_read_as_far_as_it_is_wanted() {
-        let path = std::env::temp_dir().join(format!("children-{}", process::own_pid()));
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("file");
         // Each entry has eight bytes, so a page ends between two entries, as in the kernel's files.
         let all: BTreeSet<i32> = (1_000_000..1_002_000).collect();
         fs::write(&path, all.iter().map(|pid| format!("{pid} ")).collect::<String>()).unwrap();

@@ -25,6 +25,7 @@ pub fn inject_for_signal(signal: i32) {
         return;
     }
     match RTMAX.saturating_sub(signal) {
+        #[cfg_attr(not(test), expect(clippy::disallowed_methods, reason = "it tests the recovery from a panic"))]
         0 => std::panic::panic_any("a drill"),
         1 => fault(Fault::Address),
         2 => fault(Fault::Bus),

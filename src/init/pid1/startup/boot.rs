@@ -244,9 +244,8 @@ mod tests {
             return None;
         }
 
-        let root = std::env::temp_dir().join(format!("boot-{name}-{}", std::process::id()));
-        fs::create_dir_all(&root).expect("a root");
-        let inside = root.clone();
+        let root = tempfile::tempdir().expect("a root");
+        let inside = root.path().to_owned();
         let entered = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWNET).expect("namespaces");
             let none: Option<&str> = None;
@@ -258,7 +257,7 @@ mod tests {
         });
 
         let answer = entered.join().expect("the test inside");
-        fs::remove_dir(&root).expect("nothing is left mounted");
+        fs::remove_dir(root.keep()).expect("nothing is left mounted");
         Some(answer)
     }
 

@@ -68,7 +68,8 @@ mod tests {
             return crate::skip::skip("a_lock_names_its_holder", "no python3");
         }
 
-        let path = std::env::temp_dir().join(format!("lock-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("file");
         let file = File::create(&path).expect("a file");
         assert_eq!(holder(&file), Ok(Holder::Free));
 
@@ -88,7 +89,5 @@ mod tests {
         other.wait().expect("ended");
         assert_eq!(take(&file), Ok(true));
         assert_eq!(take(&file), Ok(true));
-
-        std::fs::remove_file(path).expect("removed");
     }
 }

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn a_path_is_resolved_only_through_mounts_that_always_answer() {
-        let base = fs::canonicalize(std::env::temp_dir()).unwrap().join(format!("resolve-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let base = fs::canonicalize(scratch.path()).unwrap();
         for directory in ["run/a", "var", "n s/a"] {
             fs::create_dir_all(base.join(directory)).unwrap();
         }
@@ -107,7 +108,6 @@ mod tests {
         }
 
         assert!(!is_local_file(Path::new("/proc/version")) && !is_local_file(Path::new("/dev/null")));
-        fs::remove_dir_all(base).unwrap();
     }
 
     #[test]

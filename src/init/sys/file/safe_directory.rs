@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn a_directory_is_pinned_once_and_survives_a_rename() {
-        let base = std::env::temp_dir().join(format!("held-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let base = scratch.path().to_owned();
         let [here, there] = ["here", "there"].map(|name| base.join(name));
         fs::create_dir_all(&here).unwrap();
         let pinned = pin_by_descriptor(&here).unwrap();
@@ -120,17 +121,15 @@ mod tests {
         fs::write(pinned.join("file"), "").unwrap();
         assert!(there.join("file").exists() && pin_by_descriptor(&here).is_err());
         assert_eq!(pin_by_descriptor(&there).unwrap(), pinned);
-        fs::remove_dir_all(base).unwrap();
     }
 
     #[test]
     fn the_parent_is_protected_before_the_directory_is_created() {
-        let parent = std::env::temp_dir().join(format!("sticky-{}", std::process::id()));
-        fs::create_dir(&parent).unwrap();
+        let scratch = tempfile::tempdir().unwrap();
+        let parent = scratch.path().to_owned();
         fs::set_permissions(&parent, fs::Permissions::from_mode(0o777)).unwrap();
         assert!(pin(&parent.join("too long ".repeat(40))).is_err());
         assert_eq!(fs::metadata(&parent).unwrap().mode() & 0o7777, 0o1777);
-        fs::remove_dir(parent).unwrap();
     }
 
     #[test]

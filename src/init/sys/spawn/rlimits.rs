@@ -111,13 +111,13 @@ mod tests {
 
     #[test]
     fn a_number_is_written_as_the_kernel_reads_it() {
-        let file = std::env::temp_dir().join(format!("allowance-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let file = scratch.path().join("file");
         let path = std::ffi::CString::new(file.display().to_string()).unwrap();
         for number in [0, 7, -7, 10, -20, 1000, -1000, i32::MAX, i32::MIN] {
             std::fs::write(&file, "").unwrap();
             write_number(&path, number).unwrap();
             assert_eq!(std::fs::read_to_string(&file).unwrap(), number.to_string());
         }
-        std::fs::remove_file(file).unwrap();
     }
 }

@@ -2,8 +2,6 @@
 //! into a list of steps without any system call; `pid1::boot` performs them.
 //!
 //! Every step has its own failure policy, and none ends the boot: a half-booted machine can still be inspected.
-#![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
-
 pub mod cgroup;
 pub mod facts;
 pub mod kernel_modules;

@@ -17,7 +17,7 @@ pub struct Applied {
     file: Option<String>,
     settings: BTreeMap<Setting, String>,
     keys: Vec<String>,
-    /// The keys of `network-config`; `None` without that file, and in a record of 9a9763c.
+    /// The keys of `network-config`; `None` without that file, and in a record of 0.1.0c.
     network: Option<Digests>,
     /// The files of the volume that were unusable.
     unusable: BTreeSet<String>,
@@ -51,7 +51,7 @@ impl Applied {
         );
     }
 
-    /// Completes a record of 9a9763c in a trial boot. That version has translated `network-config` differently, so an
+    /// Completes a record of 0.1.0c in a trial boot. That version has translated `network-config` differently, so an
     /// unchanged file would look changed, and the upgrade alone would move the machine.
     pub fn inherit_network(&mut self, seed: &mut Seed) {
         if let (None, Some(section)) = (&self.network, seed.settings.get(&Setting::Network)) {
@@ -74,7 +74,7 @@ impl Applied {
             true => self.network.clone(),
             false => Some(seed.network.keys.digests()).filter(|digests| !digests.is_empty()),
         };
-        // After a rollback, 9a9763c must find the digest of its own translation.
+        // After a rollback, 0.1.0c must find the digest of its own translation.
         if network.is_some() && network == self.network {
             settings.remove(&Setting::Network);
             settings.extend(self.settings.get(&Setting::Network).map(|digest| (Setting::Network, digest.clone())));
@@ -137,7 +137,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
 /// Merges a changed `network-config` into a file, and returns the keys that the file has lost.
 fn merge_network(file: &mut Map<String, Value>, before: &Applied, seed: &Seed) -> Vec<String> {
     let current = Keys::of(file.get("network"));
-    // 9a9763c has written the section as a whole, and has recorded one digest for it.
+    // 0.1.0c has written the section as a whole, and has recorded one digest for it.
     let whole = before.settings.get(&Setting::Network).filter(|digest| {
         let mut section = file.get("network").and_then(Value::as_object).cloned().unwrap_or_default();
         section.remove("ntp");

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn only_a_change_of_the_keys_undoes_an_edit_of_them() {
-        let root = std::env::temp_dir().join(format!("clusteros-init-written-keys-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let paths = Paths::new(root.clone());
         let file = paths.resolve(Path::new(AUTHORIZED_KEYS));
         for (keys, expected) in [("a", "a"), ("a", "edited"), ("b", "b"), ("", ""), ("b", "b")] {
@@ -163,6 +164,5 @@ mod tests {
             assert_eq!(fs::read_to_string(&file).unwrap_or_default(), expected);
             fs::write(&file, "edited").unwrap();
         }
-        fs::remove_dir_all(root).unwrap();
     }
 }

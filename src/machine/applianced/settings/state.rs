@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn an_older_image_gets_the_last_good_file_without_later_keys() {
-        let root = std::env::temp_dir().join(format!("clusteros-init-last-good-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let paths = Paths::new(root.clone());
         let old = "network:\n  mtu: 1400\n";
         let new = format!("{old}  proxy: a\n  no_proxy: b\nkernel_arguments: nomodeset\n");
@@ -100,6 +101,5 @@ mod tests {
         }
         fs::write(paths.last_good_node_yaml(), "# by the older image").unwrap();
         assert_eq!(*last_good(&paths).unwrap(), b"# by the older image");
-        fs::remove_dir_all(root).unwrap();
     }
 }

@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn only_a_rollback_forgets_the_cluster_of_the_new_key() {
-        let root = std::env::temp_dir().join(format!("clusteros-init-way-back-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let paths = Paths::new(root.clone());
         let [old, new] = ["A", "Q"].map(|letter| format!("cluster: {{auth_key: {}}}", letter.repeat(44)).into_bytes());
         let join = |content| membership_file::write(&paths, &Stored::new(key_of(content).unwrap())).unwrap();
@@ -82,6 +83,5 @@ mod tests {
             follow(&paths, &old);
             assert_eq!(paths.membership().exists(), is_confirmed);
         }
-        fs::remove_dir_all(root).unwrap();
     }
 }

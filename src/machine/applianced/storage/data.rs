@@ -177,27 +177,26 @@ pub fn delete(data: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
 
     use super::*;
 
     /// A new directory with these files, each of which contains its own path.
-    fn tree(name: &str, files: &[&str]) -> PathBuf {
-        let root = std::env::temp_dir().join(format!("clusteros-init-data-{}-{name}", std::process::id()));
-        drop(fs::remove_dir_all(&root));
+    fn tree(files: &[&str]) -> tempfile::TempDir {
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path();
         for file in files {
             fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
             fs::write(root.join(file), file).unwrap();
         }
-        root
+        scratch
     }
 
     #[test]
     fn an_emptied_stick_has_no_secret_and_only_its_markers() {
         let secrets =
             ["lib/cluster-os/identity.json", "lib/rancher/k3s/server/tls/ca.key", "lib/rancher/k3s/agent/a.key"];
-        let data =
-            tree("stick", &[&secrets[..], &["installed-on", "installed-in", "install-failed", "log/a"]].concat());
+        let scratch = tree(&[&secrets[..], &["installed-on", "installed-in", "install-failed", "log/a"]].concat());
+        let data = scratch.path().to_owned();
         // Each descriptor keeps the blocks of its file readable after the deletion, as they are on a stick.
         let open = secrets.map(|file| File::open(data.join(file)).unwrap());
         let mut facts = Facts::default();
@@ -215,14 +214,14 @@ mod tests {
             (facts.has_state, facts.markers.into_keys().collect()),
             (false, vec![Marker::Installed, Marker::Machine])
         );
-        fs::remove_dir_all(data).unwrap();
     }
 
     #[test]
     fn a_node_in_memory_gets_its_files_but_no_download_and_no_backup() {
         let files = ["identity.json", "keyring", "config/node.yaml", "upgrade.part", "copied-a/k3s/image"]
             .map(|name| format!("data/{STATE}/{name}"));
-        let root = tree("memory", &files.each_ref().map(String::as_str));
+        let scratch = tree(&files.each_ref().map(String::as_str));
+        let root = scratch.path().to_owned();
         fs::create_dir_all(root.join("var").join(STATE)).unwrap();
         copy_node(&root.join("data"), &root.join("var"));
         let copied = files.each_ref().map(|file| root.join(file.replace("data/", "var/")).exists());
@@ -232,6 +231,5 @@ mod tests {
         fs::remove_file(&keyring).and_then(|()| fs::create_dir(&keyring)).unwrap();
         copy_node(&root.join("data"), &root.join("var"));
         assert!(!root.join("var").join(STATE).join("identity.json").exists());
-        fs::remove_dir_all(root).unwrap();
     }
 }

@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn an_interrupted_preparation_is_no_failed_trial() {
-        let root = std::env::temp_dir().join(format!("clusteros-init-kernel-arguments-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().to_owned();
         let obstacle = format!("{ENTRY_DIRECTORY}/clusteros-fallback.env");
         for directory in ["etc", "var/lib/cluster-os", IMAGE_DIRECTORY, &obstacle] {
             fs::create_dir_all(root.join(directory)).unwrap();
@@ -89,6 +90,5 @@ mod tests {
         fs::remove_dir(root.join(obstacle)).unwrap();
         assert_eq!(boot(), Ok(true));
         assert!(boot().unwrap_err().to_string().starts_with("its trial boot has failed"));
-        fs::remove_dir_all(root).unwrap();
     }
 }

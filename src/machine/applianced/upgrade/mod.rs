@@ -124,14 +124,14 @@ mod tests {
 
     /// A machine that runs the version 2, and whose ESP is a directory.
     struct Machine {
-        root: PathBuf,
+        root: tempfile::TempDir,
         paths: Paths,
     }
 
     impl Machine {
-        fn new(name: &str) -> Machine {
-            let root = std::env::temp_dir().join(format!("clusteros-init-upgrade-{}-{name}", std::process::id()));
-            drop(fs::remove_dir_all(&root));
+        fn new() -> Machine {
+            let scratch = tempfile::tempdir().unwrap();
+            let root = scratch.path();
             let entry = BootEntry { version: "2".parse().unwrap(), tries_left: None };
             for (path, text) in [
                 ("etc/os-release", "ID=p\nVERSION_ID=2\n"),
@@ -143,19 +143,19 @@ mod tests {
                 fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
                 fs::write(root.join(path), text).unwrap();
             }
-            let paths = Paths::new(root.clone());
+            let paths = Paths::new(root.to_owned());
             let disks = Disks { esp: root.join("esp"), ..Disks::default() };
             appliance_status::update(&paths, |status| status.disks = Some(disks)).unwrap();
-            Machine { root, paths }
+            Machine { root: scratch, paths }
         }
 
         fn install(&self, bytes: &[u8], progress: &dyn Fn(Transfer)) -> base::Result<()> {
-            fs::write(self.root.join("file"), bytes).unwrap();
-            upgrade(&self.paths, &File::open(self.root.join("file")).unwrap(), true, progress)
+            fs::write(self.root.path().join("file"), bytes).unwrap();
+            upgrade(&self.paths, &File::open(self.root.path().join("file")).unwrap(), true, progress)
         }
 
         fn esp(&self) -> Esp {
-            Esp::open(&self.paths, &self.root.join("esp"), true).unwrap()
+            Esp::open(&self.paths, &self.root.path().join("esp"), true).unwrap()
         }
 
         fn files(&self) -> Vec<String> {
@@ -171,26 +171,20 @@ mod tests {
         }
     }
 
-    impl Drop for Machine {
-        fn drop(&mut self) {
-            drop(fs::remove_dir_all(&self.root));
-        }
-    }
-
     fn file(version: &str, image: &[u8]) -> Vec<u8> {
         signed(1, &format!("p {}", std::env::consts::ARCH), version, image)
     }
 
     #[test]
     fn an_image_is_installed_and_marked_good() {
-        let machine = Machine::new("good");
+        let machine = Machine::new();
         let image = vec![7; 5_000_000];
         let stages = RefCell::new(Vec::new());
         machine.install(&file("4", &image), &|transfer| stages.borrow_mut().push(transfer.stage)).unwrap();
         stages.borrow_mut().dedup();
         assert_eq!(stages.into_inner(), [Stage::Verify, Stage::Write, Stage::ReadBack]);
         assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4+3.conf"]);
-        assert!(fs::read(machine.root.join("esp/EFI/clusteros/4.efi")).unwrap() == image);
+        assert!(fs::read(machine.root.path().join("esp/EFI/clusteros/4.efi")).unwrap() == image);
         assert_eq!(machine.status(), Some(UpgradeStatus::Pending("4".to_owned())));
         let plan = machine.esp().facts().unwrap().mark_good(&"4".parse().unwrap());
         machine.esp().perform(&plan, None).unwrap();
@@ -202,10 +196,10 @@ mod tests {
 
     #[test]
     fn an_image_is_unpacked_for_grub() {
-        let machine = Machine::new("grub");
-        let images = machine.root.join("esp/EFI/clusteros");
+        let machine = Machine::new();
+        let images = machine.root.path().join("esp/EFI/clusteros");
         fs::rename(images.join("2.efi"), images.join("grub.cfg")).unwrap();
-        fs::remove_file(machine.root.join("esp/loader/entries/clusteros-2.conf")).unwrap();
+        fs::remove_file(machine.root.path().join("esp/loader/entries/clusteros-2.conf")).unwrap();
 
         // The running image has lost its entry, and gets a new one.
         let plan = machine.esp().facts().unwrap().remove_leftovers(&"2".parse().unwrap());
@@ -232,7 +226,7 @@ mod tests {
 
     #[test]
     fn the_status_says_why_the_boot_loader_has_skipped_an_image() {
-        let machine = Machine::new("skipped");
+        let machine = Machine::new();
         let line = || {
             assert!(command(&machine.paths, &["trial-boot"]).is_ok());
             machine.status().unwrap().text(&"2".parse().unwrap())
@@ -242,14 +236,14 @@ mod tests {
         assert_eq!(line(), "2; the next start tries 4");
         reboot();
         // Neither a cleanup nor a second run of the unit changes the line.
-        fs::write(machine.root.join("esp/EFI/clusteros/3.new"), "").unwrap();
+        fs::write(machine.root.path().join("esp/EFI/clusteros/3.new"), "").unwrap();
         for line in [line(), line()] {
             assert!(line.starts_with("2 again, because the boot loader has skipped 4: the firmware cannot"), "{line}");
         }
 
         let plan = machine.esp().facts().unwrap().mark_good(&"4".parse().unwrap());
         machine.esp().perform(&plan, None).unwrap();
-        fs::write(machine.root.join("esp/EFI/clusteros/4.efi"), "damaged").unwrap();
+        fs::write(machine.root.path().join("esp/EFI/clusteros/4.efi"), "damaged").unwrap();
         reboot();
         assert!(line().ends_with("skipped 4: its files do not load; install it again"));
         machine.install(&file("4", b"image"), &drop).unwrap();
@@ -265,7 +259,7 @@ mod tests {
 
     #[test]
     fn an_image_on_trial_neither_lowers_nor_overwrites_the_next_baseline() {
-        let machine = Machine::new("inherits");
+        let machine = Machine::new();
         let own = Baseline { kubernetes: Some(Expectation::default()), ..Baseline::unknown("2".to_owned()) };
         for is_on_trial in [false, true] {
             appliance_status::update(&machine.paths, |status| status.is_trial_boot = is_on_trial).unwrap();
@@ -279,7 +273,7 @@ mod tests {
 
     #[test]
     fn an_abandoned_image_is_removed() {
-        let machine = Machine::new("abandoned");
+        let machine = Machine::new();
         machine.install(&file("4", b"image"), &drop).unwrap();
         for (version, status) in [("3", UpgradeStatus::Pending("4".to_owned())), ("4", UpgradeStatus::Good)] {
             assert!(command(&machine.paths, &["upgrade", "discard", version]).is_ok());
@@ -290,7 +284,7 @@ mod tests {
 
     #[test]
     fn an_image_for_another_architecture_changes_nothing() {
-        let machine = Machine::new("foreign");
+        let machine = Machine::new();
         let before = machine.files();
         let cause = machine.install(&signed(1, "p riscv64", "4", b"image"), &drop).unwrap_err().to_string();
         assert!(cause.starts_with("it is for riscv64, and this machine is a"), "{cause}");
@@ -299,15 +293,15 @@ mod tests {
 
     #[test]
     fn an_image_that_would_end_kubernetes_is_refused() {
-        let machine = Machine::new("k3s");
+        let machine = Machine::new();
         let write = |path: PathBuf, text: &str| {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
         let install = |supply: &str| machine.install(&file("4", &uki(&format!("CLUSTEROS_K3S={supply}\n"))), &drop);
-        let program = machine.root.join("usr/bin/k3s");
+        let program = machine.root.path().join("usr/bin/k3s");
         write(program.clone(), "");
-        write(machine.root.join("usr/bin/conntrack"), "");
+        write(machine.root.path().join("usr/bin/conntrack"), "");
         write(machine.paths.node_yaml(), "roles: {k3s: true}");
         // k3s has never run.
         assert_eq!(install("nothing"), Ok(()));
@@ -332,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_damaged_baseline_expects_the_kubernetes_of_the_configuration() {
-        let machine = Machine::new("damaged");
+        let machine = Machine::new();
         let paths = &machine.paths;
         for path in [paths.trial(), paths.k3s_address()] {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -351,9 +345,9 @@ mod tests {
 
     #[test]
     fn a_server_keeps_an_image_whose_k3s_may_migrate_its_data_also_if_it_was_not_ready() {
-        let machine = Machine::new("migrates");
+        let machine = Machine::new();
         let paths = &machine.paths;
-        for path in [paths.k3s_address(), K3S_SETUP.path(paths), machine.root.join("usr/bin/conntrack")] {
+        for path in [paths.k3s_address(), K3S_SETUP.path(paths), machine.root.path().join("usr/bin/conntrack")] {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "10.42.0.1").unwrap();
         }
@@ -379,7 +373,7 @@ mod tests {
 
     #[test]
     fn a_changed_image_gets_no_entry() {
-        let machine = Machine::new("changed");
+        let machine = Machine::new();
         let bytes = file("4", b"image");
         let short = &bytes[..bytes.len() - 1];
         for changed in [short, &[short, b"!"].concat(), &[&bytes, &b"!"[..]].concat()] {
@@ -397,7 +391,7 @@ mod tests {
             machine.install(&file("3", b"image"), &drop).unwrap();
             let damage = |transfer: Transfer| {
                 if transfer.stage == stage {
-                    fs::write(machine.root.join(path), short).unwrap();
+                    fs::write(machine.root.path().join(path), short).unwrap();
                 }
             };
             assert!(machine.install(&bytes, &damage).unwrap_err().to_string().ends_with("this machine still boots 2"));
@@ -408,7 +402,7 @@ mod tests {
 
     #[test]
     fn a_machine_that_would_not_boot_the_image_refuses_it() {
-        let machine = Machine::new("refuses");
+        let machine = Machine::new();
         let cause = || machine.install(&file("4", b"image"), &drop).unwrap_err().to_string();
         let stick = Disks { boot: "/dev/sda".into(), node: "/dev/sdb".into(), ..Disks::default() };
         appliance_status::update(&machine.paths, |status| status.disks = Some(stick)).unwrap();

@@ -126,6 +126,7 @@ impl Machine {
     }
 
     /// Runs a trial in which these checks begin to fail, up to its rollback.
+    #[track_caller]
     fn fail_trial(&mut self, failing: &[Check]) {
         assert!(self.begins_trial_within(60));
         self.failing = failing.to_vec();

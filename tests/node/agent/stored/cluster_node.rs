@@ -18,7 +18,7 @@ use base::Time;
 
 #[test]
 fn a_node_keeps_its_identity_address_and_key() {
-    for release in Release::since("4729dd7") {
+    for release in Release::since("0.1.0a") {
         let node = release.copy("identity");
         let init = node.run(&["init"], &[]);
         assert_eq!(init.code, Some(0), "{release:?}: {}", init.err);
@@ -42,7 +42,7 @@ fn a_node_keeps_its_identity_address_and_key() {
 
 #[test]
 fn node_yaml_keeps_every_value() {
-    for release in Release::since("4729dd7") {
+    for release in Release::since("0.1.0a") {
         let text = release.text(YAML);
         let parsed = NodeYaml::parse(text.as_bytes());
         assert_eq!(parsed.mistakes_alone(), []);
@@ -56,7 +56,7 @@ fn node_yaml_keeps_every_value() {
 
 #[test]
 fn the_seeds_and_the_clock_are_read() {
-    for release in Release::since("4729dd7") {
+    for release in Release::since("0.1.0a") {
         assert_eq!(seeds::read(&release.paths()), ["198.51.100.10:7946"], "{release:?}");
 
         let clock = release.state("clock");
@@ -69,7 +69,7 @@ fn the_seeds_and_the_clock_are_read() {
 
 #[test]
 fn gossip_finds_its_members_in_the_snapshot() {
-    let text = Release("4729dd7").text("gossip.snapshot");
+    let text = Release("0.1.0a").text("gossip.snapshot");
     let state = SnapshotState::read(text.as_bytes(), false);
     let alive: Vec<String> = state.alive.iter().map(|(name, address)| format!("{name} {address}")).collect();
     assert_eq!(alive, ["node1 127.0.0.1:7946", "node2 127.0.0.2:7946"]);
@@ -78,7 +78,7 @@ fn gossip_finds_its_members_in_the_snapshot() {
 
 #[test]
 fn an_expelled_node_stays_expelled() {
-    for release in Release::since("7fafa6c") {
+    for release in Release::since("0.1.0b") {
         let all = expelled::Reader::new(&release.paths()).read().expect("a list");
         let [one] = all.iter().collect::<Vec<_>>()[..] else { panic!("{release:?}: {all:?}") };
         assert_eq!((one.name.as_str(), one.by.as_str()), ("node3", "node1"));
@@ -88,7 +88,7 @@ fn an_expelled_node_stays_expelled() {
 
 #[test]
 fn a_server_announces_its_stored_vote() {
-    let node = Release("7fafa6c").copy("vote");
+    let node = Release("0.1.0b").copy("vote");
     assert!(k3s::Election::new(&node::Paths::new(node.0.clone()), "another", "node1", 3).is_ok());
     assert_eq!(node.text("var/lib/cluster-os/k3s-tag"), "3CfJAFyGB\n");
 }
@@ -103,7 +103,7 @@ fn membership(release: &Release) -> Stored {
 
 #[test]
 fn the_membership_has_its_members_its_expulsion_and_its_key() {
-    for release in Release::since("9a9763c") {
+    for release in Release::since("0.1.0c") {
         let stored = membership(&release);
         let mut file = release.json("membership.json");
         file.as_object_mut().expect("fields").remove("checksum");
@@ -113,13 +113,13 @@ fn the_membership_has_its_members_its_expulsion_and_its_key() {
         assert_eq!(Vec::from_iter(stored.member_names()), ["node1", "node2"]);
         assert_eq!(Some(ledger.expelled()), expelled::Reader::new(&release.paths()).read().as_ref());
         assert_eq!(ledger.target().map(|(_, new)| &new.key), Some(stored.key.id()));
-        assert_eq!(ledger.barriers().any(|(_, barrier)| barrier.is_summary()), release.0 != "9a9763c");
+        assert_eq!(ledger.barriers().any(|(_, barrier)| barrier.is_summary()), release.0 != "0.1.0c");
     }
 }
 
 #[test]
 fn the_file_of_a_guest_still_fits_its_gateway() {
-    for release in Release::since("9a9763c") {
+    for release in Release::since("0.1.0c") {
         let identity = node::Node::load(&node::Paths::new(release.copy("guest").0.clone())).expect("a node").identity;
         let file = release.text("laptop.conf");
         assert!(file.contains(&format!("# node1\nPublicKey = {}\n", identity.wireguard_key())));
@@ -142,7 +142,7 @@ fn the_file_of_a_guest_still_fits_its_gateway() {
 
 #[test]
 fn an_invitation_gives_a_new_node_the_key_and_the_seeds() {
-    for release in Release::since("9a9763c") {
+    for release in Release::since("0.1.0c") {
         let lines = release.text("invitation.env");
         let variables: Vec<_> = lines.lines().filter_map(|line| line.split_once('=')).collect();
 
@@ -162,7 +162,7 @@ fn an_invitation_gives_a_new_node_the_key_and_the_seeds() {
 
 #[test]
 fn a_missing_member_keeps_its_time_and_its_alert() {
-    for release in Release::since("4d8a198") {
+    for release in Release::since("0.2.0") {
         assert_keeps(&stored::LAST_SEEN.read(&release.paths()).unwrap(), &release.json("last-seen.json"));
 
         // A node sends its whole journal to a sender that has another.

@@ -19,7 +19,7 @@ fn table(release: &Release, file: &str) -> Table {
 
 #[test]
 fn the_shipped_table_has_all_its_units() {
-    for release in Release::since("4729dd7") {
+    for release in Release::since("0.1.0a") {
         let file = "etc/cluster-os/units.toml";
         let text = release.text(file);
         let names: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("[unit.")?.strip_suffix(']')).collect();
@@ -30,7 +30,7 @@ fn the_shipped_table_has_all_its_units() {
 
 #[test]
 fn initctl_shows_every_line_of_the_logs() {
-    for release in Release::since("4729dd7") {
+    for release in Release::since("0.1.0a") {
         for unit in ["init", "setup", "web"] {
             // With `--since`, a line appears only if its time is understood.
             let mut command = Command::new(env!("CARGO_BIN_EXE_initctl"));
@@ -44,7 +44,7 @@ fn initctl_shows_every_line_of_the_logs() {
 
 #[test]
 fn the_index_of_the_logs_has_its_owner_and_the_starts() {
-    for release in Release::since("7fafa6c") {
+    for release in Release::since("0.1.0b") {
         let index = release.text("var/log/cluster-os/.index");
         assert!(start_index::owner(index.as_bytes()).is_some_and(|owner| owner.contains(" pid:[")), "{release:?}");
 
@@ -56,7 +56,7 @@ fn the_index_of_the_logs_has_its_owner_and_the_starts() {
 
 #[test]
 fn pid_1_can_continue_from_the_snapshot() {
-    for release in Release::since("4729dd7") {
+    for release in Release::since("0.1.0a") {
         let directory = crate::Node::new("stored-snapshot");
         let file = File::create_new(directory.path("memfd")).expect("a file");
         for part in fs::read_dir(release.path("snapshot")).expect("the parts").flatten() {
@@ -104,7 +104,7 @@ fn jobd_keeps_the_time_of_a_job() {
     let mounts =
         "mount -t tmpfs run /run && mount --bind var/log /var/log && mount --bind var/lib /var/lib && exec \"$@\"";
     let wait = "until grep -q ^new /var/lib/cluster-os/jobs; do sleep 0.05; done";
-    for release in Release::since("7fafa6c") {
+    for release in Release::since("0.1.0b") {
         let node = release.copy("jobs");
         node.write("snapshot.toml", &(release.text("snapshot.toml") + new));
 

@@ -23,7 +23,7 @@ fn split_signed(file: &str) -> (&str, &str) {
 
 #[test]
 fn an_upgrade_file_is_verified() {
-    let release = Release("7fafa6c");
+    let release = Release("0.1.0b");
     let file = release.text("clusteros.upgrade");
     let manifest = Manifest::parse(file.as_bytes(), PRODUCT, &trusted(&release)).expect("a manifest");
     assert_eq!(manifest.version.to_string(), "0.1.0-20261225.120000");
@@ -36,7 +36,7 @@ fn an_upgrade_file_is_verified() {
 
 #[test]
 fn a_channel_lists_the_release_that_was_downloaded_from_it() {
-    for release in Release::since("4d8a198") {
+    for release in Release::since("0.2.0") {
         let file = std::fs::read_to_string(release.paths().channel_files().join("2-amd64.upgrade")).expect("a file");
         let (content, signature) = split_signed(&file);
         assert_eq!(ssh_signature::verify(signature.as_bytes(), &Sha512::digest(content), &trusted(&release)), Ok(()));
@@ -49,7 +49,7 @@ fn a_channel_lists_the_release_that_was_downloaded_from_it() {
 
 #[test]
 fn an_upgrade_that_has_begun_keeps_its_state() {
-    for release in Release::since("4d8a198") {
+    for release in Release::since("0.2.0") {
         let paths = release.paths();
         assert_keeps(&upgrade_state::ledger(&paths), &release.json("upgrade-ledger.json")["state"]);
         // The next reading of the channel finds the versions of the machines, and so how far the rollout is.
@@ -62,7 +62,7 @@ fn an_upgrade_that_has_begun_keeps_its_state() {
 
 #[test]
 fn a_signed_cluster_yaml_stays_in_force_and_a_new_machine_accepts_it() {
-    for release in Release::since("4d8a198") {
+    for release in Release::since("0.2.0") {
         let history = shared_config::history(&release.paths());
         assert_keeps(&history, &release.json("cluster-config.json"));
 

@@ -13,7 +13,7 @@ use clusteros_init::agent::paths::Paths;
 use serde::Serialize;
 use serde_json::Value;
 
-const RELEASES: [&str; 4] = ["4729dd7", "7fafa6c", "9a9763c", "4d8a198"];
+const RELEASES: [&str; 4] = ["0.1.0a", "0.1.0b", "0.1.0c", "0.2.0"];
 
 /// The directory of a release. It is also the root of a node.
 #[derive(Debug)]

@@ -53,6 +53,7 @@ fn a_neighbour_cannot_slip_through_a_reload() {
 }
 
 /// Has the agent load the tables, and lets it run in short steps. Leaves it stopped between the first and the second.
+#[track_caller]
 fn stop_in_a_load(running: &RunningNode) {
     let host = &running.node.namespace;
     let mut step = FIRST_STEP;

@@ -29,6 +29,7 @@ fn start(mut node: Node, join: &'static str, advertise: &str) -> RunningNode {
 }
 
 /// Waits until the gossip of `on` shows `node` at `address`, and with these `others`.
+#[track_caller]
 fn announces(on: &RunningNode, node: &RunningNode, address: &str, others: Option<&str>) {
     eventually(&format!("gossip shows {address} and {others:?}"), &[on, node], || {
         try_members(on).unwrap_or_default().iter().any(|member| {
@@ -40,6 +41,7 @@ fn announces(on: &RunningNode, node: &RunningNode, address: &str, others: Option
 }
 
 /// Waits until a datagram of gossip that matches `rule` arrives at the node.
+#[track_caller]
 fn gets_gossip(node: &RunningNode, rule: &str) {
     let host = &node.node.namespace;
     let chain = format!("chain input {{ type filter hook input priority 0; {rule} udp dport 7946 counter; }}");
@@ -95,6 +97,7 @@ fn a_late_lease_without_a_router_takes_gossip_too() {
     a_lease_comes_late(false);
 }
 
+#[track_caller]
 fn a_lease_comes_late(has_router: bool) {
     let internet = Internet::new();
     let node = Node::new();

@@ -163,7 +163,7 @@ pub(super) fn failures(nodes: &[&RunningNode]) -> usize {
 fn released_nodes_keep_their_direct_tunnels() {
     let cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     let mut node = Node::new();
-    node.programs = Some(PathBuf::from(std::env::var_os("RELEASES").expect("RELEASES")).join("7fafa6c"));
+    node.programs = Some(PathBuf::from(std::env::var_os("RELEASES").expect("RELEASES")).join("0.1.0b"));
     let released = cluster.internet.server(node, 11);
     let nodes = [cluster.nodes(), vec![&released]].concat();
     all_reach_each_other(&nodes);

@@ -58,6 +58,7 @@ pub fn activate(root: &Path) -> Option<String> {
 }
 
 /// Runs a command that begins a trial, and confirms that.
+#[track_caller]
 pub fn publish(cluster: &Cluster, number: u8, laptop: &Laptop, arguments: &[&str], editor: &str) -> String {
     let node = &cluster[number].node;
     let mut command = node.command(arguments);

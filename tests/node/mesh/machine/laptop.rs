@@ -16,6 +16,7 @@ pub struct Laptop {
 
 impl Laptop {
     /// Makes the keys `a` and `b`, and starts an SSH agent that has `a`.
+    #[track_caller]
     pub fn new(directory: PathBuf) -> Laptop {
         fs::create_dir_all(&directory).expect("a directory");
         let socket = directory.join("agent");
@@ -32,6 +33,7 @@ impl Laptop {
     }
 
     /// Runs a script in the directory of the keys, and checks that it succeeds.
+    #[track_caller]
     pub fn run(&self, script: &str) {
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).current_dir(&self.directory).env("SSH_AUTH_SOCK", self.directory.join("agent"));

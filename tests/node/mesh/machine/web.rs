@@ -84,6 +84,7 @@ impl Receiver {
     }
 
     /// Waits for the first post that contains `text`.
+    #[track_caller]
     pub fn awaits(&self, text: &str) -> String {
         assert!(within(ALERT_TIMEOUT, || !self.posts(text).is_empty()), "no {text:?} in {:?}", self.posts("sent by"));
         self.posts(text).remove(0)

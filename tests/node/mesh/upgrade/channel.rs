@@ -46,6 +46,7 @@ fn ledger(machine: &Machine) -> Value {
 }
 
 /// Has the first machine read the channel again and again, until `holds`.
+#[track_caller]
 fn run_until(machines: &[Machine], what: &str, holds: impl Fn(&[Machine]) -> bool) {
     // The command goes on if it begins a rollout.
     let read_channel = || machines[0].spawn("exec node-agent upgrade --channel");

@@ -2,13 +2,14 @@
 
 use std::fs;
 
-use crate::logins::image_of_4d8a198;
+use crate::logins::image_of_0_2_0;
 use crate::machine::site::Site;
 use crate::machine::{Machine, Outcome, connected, eventually, no_machines, succeeded};
 use crate::released::no_releases;
 use kit::need;
 
 /// Has the machine read its channel. The agent may be running the same command.
+#[track_caller]
 fn read(machine: &Machine) -> Outcome {
     let mut outcome = Outcome::default();
     eventually("the channel is read", || {
@@ -23,6 +24,7 @@ fn assert_refuses(machine: &Machine, cause: &str) {
     assert!(code == Some(1) && error.contains(cause), "{cause}: {code:?} {error}");
 }
 
+#[track_caller]
 fn start(site: &Site, wait: &str) -> Machine {
     let machine = site.plan(1).settings(&site.channel(wait)).start();
     machine.settles_on("1");
@@ -154,7 +156,7 @@ fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
     let mut keeper = site.plan(1).settings(&site.channel("3d"));
     let mut older = site.plan(2);
     keeper.login = site.laptop.login(&["a", "nist"]);
-    older.image = image_of_4d8a198();
+    older.image = image_of_0_2_0();
     let machines = [keeper.start(), older.start()];
     connected(&machines);
 

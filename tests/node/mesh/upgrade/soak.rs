@@ -12,6 +12,7 @@ use kit::need;
 const SOAK: Duration = Duration::from_secs(90);
 
 /// Starts a cluster with alerts and a short soak.
+#[track_caller]
 fn start<const N: usize>(site: &Site, numbers: [u8; N]) -> [Machine; N] {
     let channel = site.channel("0s").replace("soak: 0s", &format!("soak: {}s", SOAK.as_secs()));
     let machines = numbers.map(|number| site.plan(number).settings(&site.alerts()).settings(&channel).start());
@@ -20,6 +21,7 @@ fn start<const N: usize>(site: &Site, numbers: [u8; N]) -> [Machine; N] {
 }
 
 /// Publishes a release, and waits until its soak has begun on a machine.
+#[track_caller]
 fn begin_soak<'a>(site: &Site, machines: &'a [Machine], version: &str) -> &'a Machine {
     // A rollback must work although the previous image lacks this unit.
     site.release("a", version, r#"printf '[unit.new]\nexec = ["sleep", "9999"]\n' >etc/cluster-os/units.d/new.toml"#);
