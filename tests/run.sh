@@ -155,7 +155,7 @@ esac
 words=$*
 for word in "${@:-quick}"; do
     found=$(jobs_of "$word") || fail "there is no job, tier or subject $word; 'tests/run.sh --list all' names the jobs" 64
-    for job in $found; do has "$job" "${selected[@]}" || selected+=("$job"); done
+    for job in $found; do is_among "$job" "${selected[@]}" || selected+=("$job"); done
 done
 
 # The job `unit` belongs to every subject, and runs only the tests of those that were named.
@@ -179,7 +179,7 @@ flock --nonblock 7 || fail "another run uses $logs; wait until it has ended" 75
 trap interrupted INT TERM HUP PIPE
 idle_before=$(idle_seconds)
 
-! has "$words" all release release-upgrades release-data weekly || resume
+! is_among "$words" all release release-upgrades release-data weekly || resume
 skip_impossible
 install_needs
 skip_impossible

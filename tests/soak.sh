@@ -21,8 +21,8 @@ seed=${SOAK_SEED:-$((SRANDOM % 2 ** 30 + 1))}
 first_seed=$seed
 
 is_over() { ((failed != 0 || (SECONDS >= end && seed != first_seed))); }
-# `step NAME [VARIABLE=VALUE...] COMMAND...`
-step() { is_over || check "$1-$seed" env "${@:2}"; }
+# `seeded_check NAME [VARIABLE=VALUE...] COMMAND...`
+seeded_check() { is_over || check "$1-$seed" env "${@:2}"; }
 tests=(cargo test --locked --test)
 simulate=(cargo simulate --test)
 
@@ -30,17 +30,17 @@ until is_over; do
     for name in "${seed_variables[@]}"; do export "$name=$seed"; done
     before=$passed
 
-    step lifetimes "${simulate[@]}" sim
-    step properties "${tests[@]}" properties
-    step fuzz FUZZ_SECONDS=20 tests/sim/fuzz/run.sh
-    step swim "${simulate[@]}" swim
-    step together NAT_FIRST="$seed" "${simulate[@]}" together
-    step year STORMS=10 "${simulate[@]}" year
-    step faults "${tests[@]}" faults
-    step chaos CHAOS=120 "${tests[@]}" chaos
-    step churn CHURN_NODES=20 CHURN_MINUTES=2 "${tests[@]}" mesh churn::
-    step twenty LAB_NIGHTLY=1 CHECKS='@(up|twenty)' tests/lab/run.sh
-    step month WEEK_NODES=9 WEEK_DAYS=30 "${simulate[@]}" together all_are_together
+    seeded_check lifetimes "${simulate[@]}" sim
+    seeded_check properties "${tests[@]}" properties
+    seeded_check fuzz FUZZ_SECONDS=20 tests/sim/fuzz/run.sh
+    seeded_check swim "${simulate[@]}" swim
+    seeded_check together NAT_FIRST="$seed" "${simulate[@]}" together
+    seeded_check year STORMS=10 "${simulate[@]}" year
+    seeded_check faults "${tests[@]}" faults
+    seeded_check chaos CHAOS=120 "${tests[@]}" chaos
+    seeded_check churn CHURN_NODES=20 CHURN_MINUTES=2 "${tests[@]}" mesh churn::
+    seeded_check twenty LAB_NIGHTLY=1 CHECKS='@(up|twenty)' tests/lab/run.sh
+    seeded_check month WEEK_NODES=9 WEEK_DAYS=30 "${simulate[@]}" together all_are_together
 
     [ "$passed" != "$before" ] || break
     # A step uses up to 100,000 seeds in a row.

@@ -8,12 +8,12 @@ set -uo pipefail
 watch_restic
 
 night() { put "$photos" "$1" && agent backup now; }
-volume_has() { rm "$photos/file" && agent restore --volume default/photos "${@:2}" && has "$photos" "$1"; }
+volume_has() { rm "$photos/file" && agent restore --volume default/photos "${@:2}" && has_contents "$photos" "$1"; }
 
 rehearsal() {
     local real spare day
     configure && real=$(node_id) && clock '9 days ago' && night before || return
-    restored spare && has "$photos" before && spare=$(node_id) || return
+    restored spare && has_contents "$photos" before && spare=$(node_id) || return
 
     for day in 8 7 6; do
         clock "$day days ago" && computer first && night "real $day" || return
@@ -24,13 +24,13 @@ rehearsal() {
     volume_has 'real 8' --at "$(date -u -d '8 days ago 30 minutes' +%FT%T)" || return
 
     computer third && replace_node && refuses "--from $real (" agent restore n1 || return
-    refuses "--from $spare (" agent restore n1 --at 2999-01-01 && restored third --from "$real" && has "$photos" 'real 6'
+    refuses "--from $spare (" agent restore n1 --at 2999-01-01 && restored third --from "$real" && has_contents "$photos" 'real 6'
 }
 
 reinstall() {
     local former
     configure && former=$(node_id) && night rows && computer second && configure && night fresh || return
-    refuses "--from $former (" agent restore --volume default/photos && has "$photos" fresh || return
+    refuses "--from $former (" agent restore --volume default/photos && has_contents "$photos" fresh || return
 
     [ "$(agent backup list --from "$former" | awk 'NR > 1 { print $NF }' | uniq)" = "${former::8}" ] || return
     volume_has rows --from "${former::8}" && volume_has fresh --from "$(node_id)" || return
@@ -60,22 +60,22 @@ expelled_node() {
 wrong_clocks() {
     configure && clock '3 days ago' && night first && clock 'next year' && night future && clock '2 days ago' && night second || return
     clock 2012-01-01 && night past && volume_has past && volume_has second --at "$(date -u -d '2 days ago' +%F)" || return
-    restored new && has "$photos" past
+    restored new && has_contents "$photos" past
 }
 
 retained_directory() {
     local former=$storage/pvc-2_default_photos
     configure && put "$former" former && night present || return
-    refuses 'both' agent restore --volume default/photos && agent restore --volume "$photos" && has "$photos" present || return
+    refuses 'both' agent restore --volume default/photos && agent restore --volume "$photos" && has_contents "$photos" present || return
 
     mv "$former" "$root" && volume_has present && mv "$photos" "$storage/pvc-3_default_photos" || return
     refuses 'two directories' agent restore --volume default/photos && agent restore --volume "$former" &&
-        has "$storage/pvc-3_default_photos" former
+        has_contents "$storage/pvc-3_default_photos" former
 }
 
 claim_that_is_created_again() {
     local anew=$storage/pvc-2_default_photos
-    configure && night precious && put "$anew" fresh && agent restore --volume "$anew" && has "$anew" precious
+    configure && night precious && put "$anew" fresh && agent restore --volume "$anew" && has_contents "$anew" precious
 }
 
 volume_of_a_dead_node() {
@@ -83,8 +83,8 @@ volume_of_a_dead_node() {
     configure && dead=$(node_id) && night photo && computer survivor && node=n2 configure && mkdir -p "$moved" || return
     refuses '--from names another node' agent restore --volume default/photos && says default/photos agent backup list --from n1 || return
 
-    agent restore --volume default/photos --from n1 && has "$moved" photo && rm "$moved/file" || return
-    agent restore --volume default/photos --from "n1/$dead" && has "$moved" photo && refuses 'no repository' agent backup list --from n3
+    agent restore --volume default/photos --from n1 && has_contents "$moved" photo && rm "$moved/file" || return
+    agent restore --volume default/photos --from "n1/$dead" && has_contents "$moved" photo && refuses 'no repository' agent backup list --from n3
 }
 
 killed_run() {
@@ -97,7 +97,7 @@ killed_run() {
 # The second source stands for an upload of days.
 lost_during_the_first_upload() {
     configure && mkdir -p "$storage/pvc-2_default_films" && truncate -s 2G "$storage/pvc-2_default_films/film" || return
-    echo 3 >fatal-start && ! night photo && rm fatal-start && restored new && has "$photos" photo
+    echo 3 >fatal-start && ! night photo && rm fatal-start && restored new && has_contents "$photos" photo
 }
 
 reader() {
@@ -121,8 +121,8 @@ forget_of_the_manual() {
     RESTIC_PASSWORD=$password RESTIC_REPOSITORY=server/n1 RESTIC_CACHE_DIR=cache bash -ec "$forget" || return
     [[ $(kinds _photos | wc -w) -lt 11 && $(kinds _db) == 'complete live'* && "$(kinds _photos) $(kinds _db)" != *partial* ]] ||
         because "the backups are: $(agent backup list)" || return
-    agent restore --volume default/db --at "$(date -u -d '100 days ago' +%F)" && has "$db" quiet || return
-    restored new && has "$photos" 'night 3'
+    agent restore --volume default/db --at "$(date -u -d '100 days ago' +%F)" && has_contents "$db" quiet || return
+    restored new && has_contents "$photos" 'night 3'
 }
 
 # `starts_at_most COUNT` makes a backup.
@@ -140,12 +140,12 @@ few_starts() {
 repository_of_0_3_0() {
     local stored=$here/../data/stored/0.3.0 vm=$storage/pvc-2_default_vm
     cp -r "$stored/repository/." server/n1 && computer small 50m && replace_node && agent restore n1 && starts || return
-    has "$photos" second && [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
+    has_contents "$photos" second && [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
 
     computer upgraded && cp -r "$stored/var" "$root" && configure && put "$vm" vm || return
-    agent restore --volume default/photos && has "$photos" second || return
+    agent restore --volume default/photos && has_contents "$photos" second || return
     night third && has_no_finding && has_kinds _photos 'complete complete complete' && volume_has first --at 2027-01-01T16:44:40 || return
-    restored new && has "$photos" third
+    restored new && has_contents "$photos" third
 }
 
 # A successor goes back to the last release, or to that of ROLLBACK_TO, for a night.
@@ -153,14 +153,14 @@ rollback() {
     local old=$RELEASES/${ROLLBACK_TO:-0.4.0}/node-agent
     configure && night first && restored new && night second || return
     put "$photos" third && "$old" --root "$root" backup now && rm "$photos/file" || return
-    "$old" --root "$root" restore --volume default/photos && has "$photos" third || return
-    volume_has third && night fourth && has_no_finding && restored last && has "$photos" fourth
+    "$old" --root "$root" restore --volume default/photos && has_contents "$photos" third || return
+    volume_has third && night fourth && has_no_finding && restored last && has_contents "$photos" fourth
 }
 
 read_only_disk() {
     configure && night first && put "$photos" last && new_disk "$root/run" && mount -o remount,ro,bind "$root" || return
     agent backup now
-    restored new && has "$photos" last
+    restored new && has_contents "$photos" last
 }
 
 scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \

@@ -43,8 +43,8 @@ volume_of_a_day() {
 
     read_guide backup 'Restore a volume or a disk'
     follow '--at 2026-03-01' on_node || return
-    has "$photos" wanted || return
-    has "$(grep -o "$storage/.set-aside/[^; ]*" <<<"$printed")" mistake
+    has_contents "$photos" wanted || return
+    has_contents "$(grep -o "$storage/.set-aside/[^; ]*" <<<"$printed")" mistake
 }
 
 volume_of_another_node() {
@@ -54,7 +54,7 @@ volume_of_another_node() {
 
     read_guide backup 'Restore a volume or a disk'
     follow '--from node2' on_node || return
-    has "$anew" photo
+    has_contents "$anew" photo
 }
 
 backups_of_an_earlier_computer() {
@@ -74,7 +74,7 @@ backups_of_an_earlier_computer() {
 
     typed=${typed/--dry-run/}
     attempt with_repository || return
-    has_kinds _photos complete && restored last && has "$photos" present
+    has_kinds _photos complete && restored last && has_contents "$photos" present
 }
 
 # restic reads the new password from its input, if that is no terminal.
@@ -90,7 +90,7 @@ new_password() {
     password=another
     configure && succeeds || return
     password=$old refuses 'wrong password' plain snapshots || return
-    restored new && has "$photos" photo
+    restored new && has_contents "$photos" photo
 }
 
 rehearsal_of_a_volume() {
@@ -102,7 +102,7 @@ rehearsal_of_a_volume() {
     read_guide reference/backup 'Rehearse a restore'
     follow '--from node1' on_node || return
     directory=$(grep -o "$root/[^;, ]*" <<<"$printed" | tail -n 1)
-    has "$directory" photo || return
+    has_contents "$directory" photo || return
     [ "$(find server/node1 -type f | sort)" = "$before" ] || because 'the rehearsal has changed the repository'
 }
 
@@ -113,7 +113,7 @@ rehearsal_of_a_node() {
     before=$(files_of_the_server)
     to=$(mktemp -d -p "$work") && cp -r server/n1 "$to" || return
 
-    restored spare && has "$photos" photo && night rehearsed || return
+    restored spare && has_contents "$photos" photo && night rehearsed || return
     [ "$(files_of_the_server)" = "$before" ] || because 'the spare has written to the real repository'
 }
 
@@ -128,11 +128,11 @@ plain_restic() {
     typed=${typed/YOUR PASSWORD/$password}
     typed=${typed/ ID / $id }
     attempt env RESTIC_CACHE_DIR=cache || return
-    has "restored$photos" photo && rm -r restored || return
+    has_contents "restored$photos" photo && rm -r restored || return
 
     typed="${typed%$'\n'} --include $photos/other/file"
     attempt env RESTIC_CACHE_DIR=cache || return
-    has "restored$photos/other" other && [ ! -e "restored$photos/file" ]
+    has_contents "restored$photos/other" other && [ ! -e "restored$photos/file" ]
 }
 
 scenes turn_backups_on volume_of_a_day volume_of_another_node backups_of_an_earlier_computer new_password \

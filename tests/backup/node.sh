@@ -41,13 +41,6 @@ serve() {
 }
 stop_server() { [ -z "${server:-}" ] || { end_jobs "$server" && server=''; }; }
 
-# `says TEXT COMMAND...` passes if COMMAND prints TEXT, whatever its status.
-says() {
-    local said
-    said=$("${@:2}" 2>&1)
-    [[ $said == *"$1"* ]] || because "${*:2} does not say '$1': $said"
-}
-
 # `fails_with TEXT` passes if a backup fails, and if both the command and the finding have TEXT.
 fails_with() {
     local said
@@ -71,16 +64,9 @@ replace_node() {
 # These two commands are what the units of a node run after `restore`.
 starts() { agent init && agent backup scheduled; }
 
-# `refuses TEXT COMMAND...` passes if COMMAND fails, and prints TEXT.
-refuses() {
-    local said
-    ! said=$("${@:2}" 2>&1) || because "${*:2} succeeds: $said" || return
-    [[ $said == *"$1"* ]] || because "${*:2} does not say '$1': $said"
-}
-
-# `put DIRECTORY TEXT` writes the file of that directory, and `has DIRECTORY TEXT` checks it.
+# `put DIRECTORY TEXT` writes the file of that directory, and `has_contents DIRECTORY TEXT` checks it.
 put() { mkdir -p "$1" && echo "$2" >"$1/file"; }
-has() { [ "$(cat "$1/file")" = "$2" ] || because "$1 has '$(cat "$1/file")', and not '$2'"; }
+has_contents() { [ "$(cat "$1/file")" = "$2" ] || because "$1 has '$(cat "$1/file")', and not '$2'"; }
 node_id() { agent info | awk '$1 $2 == "nodeid" { print $3 }'; }
 
 # `computer NAME [SIZE]` gives the next commands the disk of that computer. A new one is empty.

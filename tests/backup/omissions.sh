@@ -66,7 +66,7 @@ placeholder() {
 
     # 0.3.0 has used it.
     plain init && plain backup --tag "node=$(node_id),complete" "$photos" && rm "$photos/file" || return
-    agent restore --volume default/photos && has "$photos" photo && says 'key passwd' findings || return
+    agent restore --volume default/photos && has_contents "$photos" photo && says 'key passwd' findings || return
     password=$own configure && fails_with 'key passwd' || return
     plain key passwd --new-password-file <(echo "$own") && succeeds
 }

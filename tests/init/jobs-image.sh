@@ -85,21 +85,21 @@ builds() {
 }
 
 all_up() { docker exec jobs initctl status; }
-# `await SECOND` waits until the clock shows that Unix time, which may have a fraction.
-await() { sleep "$(awk -v at="$1" -v now="$EPOCHREALTIME" 'BEGIN { print (at > now ? at - now : 0) }')"; }
+# `sleep_until SECOND` waits until the clock shows that Unix time, which may have a fraction.
+sleep_until() { sleep "$(awk -v at="$1" -v now="$EPOCHREALTIME" 'BEGIN { print (at > now ? at - now : 0) }')"; }
 
 starts() {
     install -d -o 12345 "$runs" "$scratch/state" || return
     # The runs are counted from the next multiple of six minutes on, at which all three jobs are due.
     first=$(((EPOCHSECONDS + 30) / 360 * 360 + 360))
-    await $((first - 20))
+    sleep_until $((first - 20))
     docker run --detach --name jobs --read-only --user 12345 --network none --volume "$runs:/runs" \
         --volume "$scratch/state:/var/lib/cluster-os" jobs && within 15 all_up
 }
 
 # `restarts SECOND` restarts the container at that time.
 restarts() {
-    await "$1"
+    sleep_until "$1"
     docker restart jobs && within 30 all_up
 }
 

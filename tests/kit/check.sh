@@ -40,6 +40,9 @@ check() {
     fi
 }
 
+# `step NAME FUNCTION [ARG...]` is `check`, unless one has failed: it builds on those before it.
+step() { [ "$failed" != 0 ] || check "$@"; }
+
 # `run_traced COMMAND...` sets check_status, and writes each command that runs to $checks/trace, with its values.
 run_traced() {
     local - trace_descriptor BASH_XTRACEFD check_pid=$BASHPID failed_depth=0
@@ -127,6 +130,26 @@ because() {
     why=$*
     echo "$*"
     return 1
+}
+
+# `has TEXT PART...` checks that TEXT contains each PART.
+has() {
+    local part
+    for part in "${@:2}"; do [[ $1 == *"$part"* ]] || because "\"$part\" is not in: $1" || return; done
+}
+
+# `says TEXT COMMAND...` passes if COMMAND prints TEXT, whatever its status.
+says() {
+    local said
+    said=$("${@:2}" 2>&1)
+    [[ $said == *"$1"* ]] || because "${*:2} does not say '$1': $said"
+}
+
+# `refuses TEXT COMMAND...` passes if COMMAND fails, and prints TEXT.
+refuses() {
+    local said
+    ! said=$("${@:2}" 2>&1) || because "${*:2} succeeds: $said" || return
+    [[ $said == *"$1"* ]] || because "${*:2} does not say '$1': $said"
 }
 
 # `within SECONDS COMMAND...` repeats COMMAND until it succeeds, and fails after SECONDS. It pauses for twice the time of

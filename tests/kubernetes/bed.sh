@@ -140,13 +140,6 @@ eventually() {
     done
 }
 
-# `refuses TEXT COMMAND...` succeeds if COMMAND fails, and prints TEXT.
-refuses() {
-    local said
-    ! said=$("${@:2}" 2>&1) || because "it succeeded: $said" || return
-    [[ $said == *"$1"* ]] || because "instead of '$1': $said"
-}
-
 mesh_address() { on "$1" ip -4 -o address show wg0 | sed 's,.* inet \([^/]*\)/.*,\1,'; }
 
 # `is_ready K` succeeds if Kubernetes reports node K as Ready.

@@ -67,8 +67,8 @@ all_answer() {
     done <<<"$pods"
 }
 
-# `says K COMMAND PATTERN` prints the matching lines of `node-agent COMMAND` on node K, and fails if there is none.
-says() { grep -E "$3" <<<"$(on "$1" node-agent "$2" 2>&1)"; }
+# `agent_prints K COMMAND PATTERN` prints the matching lines of `node-agent COMMAND` on node K, and fails if there is none.
+agent_prints() { grep -E "$3" <<<"$(on "$1" node-agent "$2" 2>&1)"; }
 
 # `web_down NAME` removes what `web_up` has created.
 web_down() { kube delete deployment,service "$1" --cascade=foreground --timeout=120s; }

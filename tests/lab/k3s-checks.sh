@@ -39,10 +39,10 @@ start() {
     echo "podman run $*"
     podman run --replace --detach --pidfile /run/node1.pid --name node1 --hostname node1 --log-opt path=/var/log/node1 "${words[@]}" "$@" "$image" --budget 55s >/dev/null
 }
-on() { podman exec node1 "$@"; }
+in_container() { podman exec node1 "$@"; }
 # Prints the node's log without Podman's prefix.
 lines() { sed 's/^[^ ]* std[a-z]* [FP] //' /var/log/node1; }
-says() { lines | grep -E -- "$1"; }
+has_log_line() { lines | grep -E -- "$1"; }
 refusal='node-agent: error: unable to start k3s: '
 # `said TEXT...` succeeds if the node's log contains one of the texts. It is polled, so it uses only shell builtins.
 said() {
@@ -63,7 +63,7 @@ refused() {
     shift
     start "$@" || because "it does not start" || return
     within 120 over
-    told=$(says "$refusal")
+    told=$(has_log_line "$refusal")
     [ -n "$told" ] || lines
     echo "$told"
     { [ "$(wc -l <<<"$told")" = 1 ] && [[ $told == *"$refusal$finding: "* ]]; } || because "with $* it says: ${told:-$(lines | tail -n 3)}" || return
@@ -74,8 +74,8 @@ refused() {
 taken() {
     start "$@" || because "it does not start" || return
     within 120 over
-    begun || because "with $* it says: $(says "$refusal" || lines | tail -n 3)" || return
-    says 'K3S: condition'
+    begun || because "with $* it says: $(has_log_line "$refusal" || lines | tail -n 3)" || return
+    has_log_line 'K3S: condition'
 }
 
 # `advised TEXT` checks that the error message in $told contains TEXT.
@@ -88,12 +88,12 @@ green() {
     start "${all[@]}" -e STAND_IN_PREFLIGHT=1 || return
     within 180 over
     begun || because "k3s does not start: $(lines | tail -n 3)" || return
-    says 'preflight '
-    open=$(says 'preflight .*: ok$' | wc -l)
-    [ "$open" = 8 ] || because "not all gates are open: $(says 'preflight ' | grep -v ': ok$' | head -n 1)" || return
+    has_log_line 'preflight '
+    open=$(has_log_line 'preflight .*: ok$' | wc -l)
+    [ "$open" = 8 ] || because "not all gates are open: $(has_log_line 'preflight ' | grep -v ': ok$' | head -n 1)" || return
     # A container with a network would have a default route, so one is added.
-    on ip route add default dev lo || because "there is no default route to be had" || return
-    on sh -c 'node-agent k3s --check && systemctl is-active k3s.service' >/tmp/check || because "node-agent k3s --check: $(grep -A1 CANNOT /tmp/check)" || return
+    in_container ip route add default dev lo || because "there is no default route to be had" || return
+    in_container sh -c 'node-agent k3s --check && systemctl is-active k3s.service' >/tmp/check || because "node-agent k3s --check: $(grep -A1 CANNOT /tmp/check)" || return
     cat /tmp/check
     ! grep -E 'CANNOT|to do' /tmp/check || because "not all is green: $(grep -E 'CANNOT|to do' /tmp/check | head -n 1)" || return
     [ "$(tail -n 1 /tmp/check)" = active ] || because "k3s is $(tail -n 1 /tmp/check)"
@@ -104,7 +104,7 @@ green() {
 nothing_is_left() {
     podman container exists node1 || taken "${all[@]}" -e STAND_IN_PREFLIGHT=1 || return
     # shellcheck disable=SC2016 # the node's shell expands it
-    on sh -c 'systemctl stop k3s; ls -d /sys/fs/cgroup/kubepods; systemctl stop k3s-pods; echo ---; ls -d /sys/fs/cgroup/kubepods
+    in_container sh -c 'systemctl stop k3s; ls -d /sys/fs/cgroup/kubepods; systemctl stop k3s-pods; echo ---; ls -d /sys/fs/cgroup/kubepods
         cat /proc/self/mountinfo; ls /run/netns; ip -o link; cat /proc/[0-9]*/comm; true' >/tmp/left || return
     cat /tmp/left
     sed '/^---/,$d' /tmp/left | grep kubepods || because "pods have ended with k3s" || return
@@ -113,7 +113,7 @@ nothing_is_left() {
     ! grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after || because "left: $(grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after | head -n 1)" || return
     podman stop node1 || return
     [ "$(podman inspect --format '{{.State.ExitCode}}' node1)" = 0 ] || because "it ended with $(podman inspect --format '{{.State.ExitCode}}' node1)" || return
-    says 'everything is down after' || because "its last line is $(lines | tail -n 1)" || return
+    has_log_line 'everything is down after' || because "its last line is $(lines | tail -n 1)" || return
     ! pgrep 'gossipd|k3s|containerd-shim|logd|node-agent' || because "processes are left" || return
     ! find /sys/fs/cgroup -path '*libpod*' -name 'k3s*' | grep . || because "cgroups are left" || return
     ! grep -E '^pods |/run/k3s' /proc/mounts || because "mounts are left"
@@ -137,7 +137,7 @@ kernel_sysctls() {
     advised 'on the host: sysctl -w vm.overcommit_memory=1 kernel.panic=10; or start the container with --privileged' || return
     command=$(grep -o 'sysctl -w [^;]*' <<<"$told")
     $command || return
-    on systemctl start k3s || because "$command was not enough: $(lines | tail -n 1)"
+    in_container systemctl start k3s || because "$command was not enough: $(lines | tail -n 1)"
 }
 
 controllers() {
@@ -191,7 +191,7 @@ node_password() {
 wg0() {
     start "${cgroups[@]}" "${log[@]}" || return
     within 60 said 'unable to bring up wg0' || because "nothing is said of wg0" || return
-    told=$(on sh -c 'node-agent k3s; initctl logs -n 1 wg0' 2>&1)
+    told=$(in_container sh -c 'node-agent k3s; initctl logs -n 1 wg0' 2>&1)
     echo "$told"
     [ "$(grep -c "$refusal" <<<"$told")" = 1 ] || because "there is another line: $told" || return
     advised 'unable to start k3s: wg0: there is no wg0; ' && advised "look at 'initctl logs wg0'" && advised '--cap-add NET_ADMIN' || return

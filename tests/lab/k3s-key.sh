@@ -43,26 +43,26 @@ start() {
         --volume "$scratch/bin:/usr/local/sbin:ro" --volume "$scratch/test.toml:/etc/cluster-os/units.d/test.toml:ro" \
         --volume "$scratch/node.yaml:/etc/cluster-os/node.yaml" "${@:2}" cluster-os-node:k3s
 }
-on() { docker exec node "$@"; }
-is_healthy() { on sh -c 'initctl status && node-agent status --check'; }
-says() { [[ $(on node-agent status 2>&1) == *"$1"* ]]; }
-is_skipped() { [[ $(on initctl status k3s) == *skipped* ]]; }
-answers() { [[ $(on wget -q -O - http://127.0.0.1:6443/version) == *"$1"* ]]; }
+in_container() { docker exec node "$@"; }
+is_healthy() { in_container sh -c 'initctl status && node-agent status --check'; }
+status_has() { [[ $(in_container node-agent status 2>&1) == *"$1"* ]]; }
+is_skipped() { [[ $(in_container initctl status k3s) == *skipped* ]]; }
+answers() { [[ $(in_container wget -q -O - http://127.0.0.1:6443/version) == *"$1"* ]]; }
 runs() {
     within 300 slowly answers "$1" && within 120 is_healthy && return
-    because "$(on sh -c 'initctl status; node-agent status'; docker logs --tail 20 node 2>&1)"
+    because "$(in_container sh -c 'initctl status; node-agent status'; docker logs --tail 20 node 2>&1)"
 }
 
 only_warns() {
-    start 'roles: {k3s: true}' && within 120 is_healthy && says 'roles.k3s has no effect: ' && ! says 'no k3s in PATH' &&
-        is_skipped && on test ! -e /usr/bin/k3s || return
-    enabled="roles: {k3s: true}"$'\n'"k3s: {ignore: $({ on node-agent k3s --check --json || true; } | jq -c '[.findings[].name]')}"
+    start 'roles: {k3s: true}' && within 120 is_healthy && status_has 'roles.k3s has no effect: ' && ! status_has 'no k3s in PATH' &&
+        is_skipped && in_container test ! -e /usr/bin/k3s || return
+    enabled="roles: {k3s: true}"$'\n'"k3s: {ignore: $({ in_container node-agent k3s --check --json || true; } | jq -c '[.findings[].name]')}"
 }
 warns_without_a_k3s() {
-    start "$enabled" --tmpfs /usr/share/cluster-os && within 120 is_healthy && says 'roles.k3s has no effect: there is no k3s' && is_skipped
+    start "$enabled" --tmpfs /usr/share/cluster-os && within 120 is_healthy && status_has 'roles.k3s has no effect: there is no k3s' && is_skipped
 }
-the_variable_wins() { start "$enabled" --env NODE_K3S_ENABLED=false && within 120 is_healthy && is_skipped && ! says roles.k3s; }
-fetches_and_starts() { start "$enabled" && runs v1.36.2 && on initctl reload && on initctl reexec && runs v1.36.2 && ! says roles.k3s; }
+the_variable_wins() { start "$enabled" --env NODE_K3S_ENABLED=false && within 120 is_healthy && is_skipped && ! status_has roles.k3s; }
+fetches_and_starts() { start "$enabled" && runs v1.36.2 && in_container initctl reload && in_container initctl reexec && runs v1.36.2 && ! status_has roles.k3s; }
 # Without a tmpfs, /run outlasts a restart.
 follows_the_file() {
     docker stop node && sed '/^roles/d' "$scratch/node.yaml" >"$scratch/edited" && cat "$scratch/edited" >"$scratch/node.yaml" &&
@@ -77,7 +77,6 @@ needs_no_table() {
 }
 takes_a_patch() { build v1.36.3+k3s1 && start "$enabled" && runs v1.36.3; }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step image prepare
 step without-privileges-it-only-warns only_warns
 step without-a-k3s-it-only-warns warns_without_a_k3s

@@ -115,8 +115,8 @@ answers() {
 
 # --- the checks ----------------------------------------------------------------------------------------------------
 
-# `says TEXT` succeeds if the last command of the page has printed TEXT.
-says() { [[ $printed == *"$1"* ]] || because "$place does not print: $1"; }
+# `has_printed TEXT` succeeds if the last command of the page has printed TEXT.
+has_printed() { [[ $printed == *"$1"* ]] || because "$place does not print: $1"; }
 
 # `type_line NUMBER` types that line of the block which was taken last.
 type_line() {
@@ -131,15 +131,15 @@ mesh_first() {
     block=$typed
 
     type_line 1 || return
-    says '20 of 20 pings' || return
-    says 'images/lab.sh --docker up --k3s stable' || return
+    has_printed '20 of 20 pings' || return
+    has_printed 'images/lab.sh --docker up --k3s stable' || return
     type_line 2
 }
 
 then_kubernetes() {
     adapt_compose || return
     type_line 3 || return
-    says '5 of 5 nodes Ready in Kubernetes' || return
+    has_printed '5 of 5 nodes Ready in Kubernetes' || return
 
     typed=${printed##*try: }
     attempt env || return
@@ -183,7 +183,7 @@ three_servers() {
     take 'lab.sh --docker up' || return
     block=$typed
     type_line 1 || return
-    says '5 of 5 nodes Ready in Kubernetes' || return
+    has_printed '5 of 5 nodes Ready in Kubernetes' || return
     type_line 2 || return
     [ "$(grep -c ' Ready .*etcd' <<<"$printed")" = 3 ] || because "there are no three servers" || return
     first_answer
@@ -192,7 +192,7 @@ three_servers() {
 readme_ends() {
     type_line 3 || return
     within 30 type_line 4 || return
-    says 'units up' || return
+    has_printed 'units up' || return
     type_line 5 || return
     [ -z "$(docker ps --all --quiet)" ] || because "containers are left"
 }

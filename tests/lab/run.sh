@@ -44,7 +44,7 @@ unit_is() { [ "$(unit "$1" "$2" state)" = "$3" ]; }
 unit_settled() { case $(unit "$1" "$2" state) in up | done) ;; *) false ;; esac; }
 peers() { jq -r '[.peers[] | select(.verified)] | length' "/proc/$(pid1 "$1")/root/run/cluster-os/peers.json" 2>/dev/null; }
 peers_are() { [ "$(peers "$1")" = "$2" ]; }
-says() { grep -Eqs -- "$2" "$1"; }
+file_has() { grep -Eqs -- "$2" "$1"; }
 sum() { sha256sum <"$1"; }
 # `size FILE` prints the size of FILE in bytes, so that a check can read only what is appended later.
 size() { stat -c %s "$1" 2>/dev/null || echo 0; }
@@ -97,7 +97,7 @@ idle() {
     local pid before after
     pid=$(pid1 3)
     # node-agent reports its tunnels some time after they work, and each report wakes PID 1.
-    within 90 says "/proc/$pid/root/run/cluster-os/status.json" '4 peers, 4 connected' && within 30 rests "$pid" ||
+    within 90 file_has "/proc/$pid/root/run/cluster-os/status.json" '4 peers, 4 connected' && within 30 rests "$pid" ||
         because "node3 does not come to rest: $(lab exec 3 initctl status)" || return
     before=$(switches "$pid")
     sleep 20 # the length of the measurement
@@ -237,7 +237,7 @@ stranger() {
         within 40 new_says "$(log_of "$k" gossip)" "${at[$k]}" 'no key here opens it from=' || because "node$k's gossip log says nothing of a message that no key opens" || return
         since "$(log_of "$k" gossip)" "${at[$k]}" | grep -Em 1 'no key here opens it'
     done
-    within 40 says "$(log_of 6 gossip)" 'no key here opens it|Failed to join' || because "the stranger's gossip log does not say why it is alone" || return
+    within 40 file_has "$(log_of 6 gossip)" 'no key here opens it|Failed to join' || because "the stranger's gossip log does not say why it is alone" || return
     grep -Em 3 'no key here opens it|Failed to join' "$(log_of 6 gossip)"
     still_four || return
     case $(peers 6) in '' | 0) ;; *) because "the stranger has $(peers 6) peers" || return ;; esac
@@ -295,14 +295,14 @@ impostor_same_name() {
         within 30 new_says "$(console "$k")" "${at[$k]}" 'Node name conflicts with another|Name conflict for .node2' || because "node$k's log says nothing of two nodes named node2" || return
         since "$(console "$k")" "${at[$k]}" | grep -Em 1 '[Cc]onflict'
     done
-    within 30 says "$(console 7)" 'minority in name conflict' || because "the impostor was not voted down" || return
+    within 30 file_has "$(console 7)" 'minority in name conflict' || because "the impostor was not voted down" || return
     still_four || return
     lab stop 7 || return
     mesh_pings
 }
 
 # `error_line K PATTERN` waits until node K's console has an error or warning that matches PATTERN.
-error_line() { within 30 says "$(console "$1")" "(error|warning): unable to .*$2" || because "node$1's log has no line 'unable to ... $2'"; }
+error_line() { within 30 file_has "$(console "$1")" "(error|warning): unable to .*$2" || because "node$1's log has no line 'unable to ... $2'"; }
 
 damaged_identity() {
     local file=$LAB_STATE/node4/lib/identity.json before
@@ -345,7 +345,7 @@ TOML
     within 20 test -s "$LAB_STATE/node4/exit" || because "PID 1 did not end" || return
     cat "$(console 4)"
     ended=$(cat "$LAB_STATE/node4/exit")
-    for line in 2 5 8 11; do says "$(console 4)" "units.toml:$line:" || because "the mistake in line $line is not named" || return; done
+    for line in 2 5 8 11; do file_has "$(console 4)" "units.toml:$line:" || because "the mistake in line $line is not named" || return; done
     [ "$ended" = 78 ] || because "PID 1 ended with $ended, not 78" || return
     [ "$(sum "$file")" = "$before" ] || because "units.toml was overwritten" || return
     if lab exec 4 true 2>/dev/null; then

@@ -40,16 +40,16 @@ mesh() {
 
 # `fetch NODE K` downloads the upgrade file of machine K to /var/K on NODE.
 fetch() { appliance exec "$1" wget -q -O "/var/$2" "${url%/*}/node$2.upgrade"; }
-# `refuses NODE CAUSE ARGUMENT...` checks that `node-agent upgrade` on NODE fails with CAUSE.
-refuses() {
+# `refuses_upgrade NODE CAUSE ARGUMENT...` checks that `node-agent upgrade` on NODE fails with CAUSE.
+refuses_upgrade() {
     local said
     ! said=$(appliance exec "$1" node-agent upgrade "${@:3}") || because "node$1 takes ${*:3}: $said" || return
     [[ $said == *"$2"* ]] || because "node$1 does not say \"$2\", but: $said"
 }
 refusals() {
     local said from=http://me:secret@10.99.0.254
-    fetch 1 2 && refuses 1 'it is for amd64, and this machine is arm64' /var/2 &&
-        refuses 2 'it is for arm64, and this machine is amd64' "$url" || return
+    fetch 1 2 && refuses_upgrade 1 'it is for amd64, and this machine is arm64' /var/2 &&
+        refuses_upgrade 2 'it is for arm64, and this machine is amd64' "$url" || return
     said=$(appliance exec 2 node-agent upgrade --all "$from/node2.upgrade")
     [[ $said == *'node1: left out: it is arm64, and no file is'*"done: 1 machines have $old"* ]] ||
         because "a machine without a file is not named: $said" || return

@@ -44,17 +44,16 @@ cluster() {
     serve_time >"$run/time.log" 2>&1 &
     receive_alerts >"$run/receiver.log" 2>&1 &
 }
-refuses() {
+rolls_back_a_bad_release() {
     publish bad && is_told "rolled back from $bad" && all_run "$old" || return
     [ "$(cat "$run"/node?/console.log | grep -ac 'Kernel panic')" = 3 ] || because "not exactly one machine has tried it"
 }
 takes() { publish good && is_told "the upgrade to $good is done: 3 of 3" && all_run "$good"$'\n'; }
 is_quiet() { ! grep -E 'missing|blocked' "$run/alerts" || because "a planned reboot was reported"; }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step disks builds
 step cluster cluster
-step a-broken-release-is-refused refuses
+step a-broken-release-is-refused rolls_back_a_bad_release
 step a-good-release-is-taken takes
 step no-false-alert is_quiet
 summary

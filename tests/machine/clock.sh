@@ -22,8 +22,8 @@ is_right() {
     local error=$(($(on "$@") - $(date +%s) - ahead))
     [ "${error#-}" -lt 60 ]
 }
-says() { [[ $(on "$1" node-agent status) == *"$2"* ]]; }
-has_no_warning() { [[ $(on "$1" node-agent status) =~ ^node\  ]] && ! says "$1" 'time server'; }
+node_status_has() { [[ $(on "$1" node-agent status) == *"$2"* ]]; }
+has_no_warning() { [[ $(on "$1" node-agent status) =~ ^node\  ]] && ! node_status_has "$1" 'time server'; }
 has_address() { [[ $(on 1 ip -4 -o address show scope global) == *"$1"* ]]; }
 no() { ! "$@"; }
 soon() {
@@ -40,10 +40,10 @@ has_followed() {
 
 dead_clocks() {
     APPLIANCE_QEMU='-rtc base=2012-01-01T00:00:00' appliance 2 || because "the machines do not start" || return
-    soon says 2 'no time server is known' && soon on 2 node-agent status --check
+    soon node_status_has 2 'no time server is known' && soon on 2 node-agent status --check
 }
 time_server() {
-    network '{ntp: 10.99.0.254}' && soon says 1 'no time server answers yet: 10.99.0.254' || return
+    network '{ntp: 10.99.0.254}' && soon node_status_has 1 'no time server answers yet: 10.99.0.254' || return
     serve_time &
     soon is_right 1 date +%s && soon is_right 1 cat /sys/class/rtc/rtc0/since_epoch
 }
@@ -55,7 +55,7 @@ local_time() {
         initctl restart wg0 node-agent' && soon on 2 ping -c 1 node1.mesh && on 2 initctl start time || return
     soon grep -qa 'the clock of this node is 3 h ahead of that of node1' "$run/node2/console.log" && has_followed
 }
-no_route() { network '{ntp: 192.0.2.1}' && soon says 1 'no time server answers yet: 192.0.2.1' && finds 'no time server'; }
+no_route() { network '{ntp: 192.0.2.1}' && soon node_status_has 1 'no time server answers yet: 192.0.2.1' && finds 'no time server'; }
 vlan() {
     network '{vlan: 20, address: 10.99.20.7/24, mtu: 1400}' && soon has_address 'eth0.20    inet 10.99.20.7/24' &&
         soon no has_address 10.99.0.1/ && soon on 1 grep -x 1400 /sys/class/net/eth0.20/mtu || return

@@ -21,8 +21,8 @@ entries='disks:
   /var/lib/longhorn: {serial: SCSI}
   /srv/late: {label: data}'
 
-# `says TEXT` waits until the status has TEXT.
-says() { within 120 status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
+# `await_status TEXT` waits until the status has TEXT.
+await_status() { within 120 status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
 # `is_mounted PATH TYPE` succeeds if PATH is on a file system of that type.
 is_mounted() { [ "$(inside findmnt -n -o FSTYPE -d backward -f "$1")" = "$2" ]; }
 mounts() { within 120 is_mounted "$@" || because "$1 is not $2: $(inside node-agent status)"; }
@@ -64,15 +64,15 @@ before_k3s() {
 
 refusals() {
     local point
-    says '(serial USED) is not empty' && says '(serial HALF) is not empty' && says '/dev/sda has no file system' &&
-        says 'unable to mount /srv/late (label data): it is missing' && finds 'unable to mount /srv/late' || return
+    await_status '(serial USED) is not empty' && await_status '(serial HALF) is not empty' && await_status '/dev/sda has no file system' &&
+        await_status 'unable to mount /srv/late (label data): it is missing' && finds 'unable to mount /srv/late' || return
     for point in /mnt/used /mnt/half /var/lib/longhorn /srv/late; do takes_no_writes "$point" || return; done
 }
 
 xfs() { inside mkfs.xfs -q /dev/sda && inside initctl restart data-disks && mounts /var/lib/longhorn xfs; }
 
 files_for_k3s() {
-    says 'manifests/a.yaml.txt on the partition config is not used' && finds 'a.yaml.txt' || return
+    await_status 'manifests/a.yaml.txt on the partition config is not used' && finds 'a.yaml.txt' || return
     inside test -s "$manifest" -a -s "$archive" || return
     [ "$(inside stat -L -c %a /etc/rancher/k3s/registries.yaml)" = 600 ] || because "others can read registries.yaml" || return
     inside touch "$k3s/agent/images/own.tar" && on_partition 'rm manifests/old.yaml images/APP.TAR' || return
@@ -107,7 +107,7 @@ has_new_k3s() { [[ $(inside k3s --version) == *v1.37.0* ]] || because "k3s is $(
 another_k3s() {
     local sum
     sum=$(sha256sum <"$run/k3s-new" | cut -d ' ' -f 1)
-    names_k3s "$(printf 'a%063d' 0)" && says "its SHA-256 is $sum" && finds 'its SHA-256 is' && ! has_new_k3s || return
+    names_k3s "$(printf 'a%063d' 0)" && await_status "its SHA-256 is $sum" && finds 'its SHA-256 is' && ! has_new_k3s || return
     inside rm /run/k3s-saw && names_k3s "$sum" || return
     within 300 inside test -e /run/k3s-saw || because "k3s does not restart: $(inside initctl logs k3s-binary)" || return
     has_new_k3s
@@ -144,7 +144,6 @@ changes() {
     dumpe2fs -h "$run/007" | grep -q 'volume name: *fresh' || because "the new disk lacks its label"
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step disk first --k3s "$run/k3s"
 step start start
 step disks-and-files-come-before-k3s before_k3s

@@ -78,7 +78,6 @@ boots() {
 # `upgrades FILE` upgrades the running machine to that image.
 upgrades() { offer "$1" && inside node-agent upgrade "$url" && inside initctl reboot && runs "$1" && same_node; }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY"
 for release; do
     step "build-on-$release" build_on "$release" "$release"

@@ -102,21 +102,21 @@ stays() {
     same
 }
 
-# `refuses FILE CAUSE` checks that the node refuses the upgrade FILE with a message that contains CAUSE.
-refuses() {
+# `refuses_file FILE CAUSE` checks that the node refuses the upgrade FILE with a message that contains CAUSE.
+refuses_file() {
     local said
     ! said=$(inside node-agent upgrade "$1") || because "it takes $1: $said" || return
     [[ $said == *"$2"* ]] || because "it does not say \"$2\", but: $said"
 }
 refusals() {
-    refuses "$url" 'the same as' && inside wget -q -O /var/good "$url" || return
+    refuses_file "$url" 'the same as' && inside wget -q -O /var/good "$url" || return
     # Three bad upgrade files are made: one with changed bytes in the image, one without a header, and one with a
     # changed header.
     inside sh -c 'cp /var/good /var/changed && printf modified | dd of=/var/changed bs=1 seek=9000000 conv=notrunc &&
         tail -n +7 /var/good >/var/unsigned &&
         sed "s/^version .*/version 9.9.9/" /var/good | head -c 9999 >/var/newer' || return
-    refuses /var/changed 'not what was signed' && refuses /var/unsigned 'without a signature' &&
-        refuses /var/newer 'signature is not of' && refuses /var/none 'no such file' || return
+    refuses_file /var/changed 'not what was signed' && refuses_file /var/unsigned 'without a signature' &&
+        refuses_file /var/newer 'signature is not of' && refuses_file /var/none 'no such file' || return
     inside rm /var/good /var/changed /var/unsigned /var/newer
     status_has "system     $good"$'\n' || because "the status has another image: $(inside node-agent status)"
 }

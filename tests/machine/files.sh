@@ -21,7 +21,7 @@ sum() { sha256sum <"$run/$1" | cut -d ' ' -f 1; }
 line() { echo "roles: {k3s: true, capabilities: {k3s_binary: {arm64: {source: /none, sha256: $(sum image.upgrade)}, amd64: {source: '$1', sha256: $(sum "$2")}}}}"; }
 names() { on "$1" sh -c "{ grep -v ^roles: /etc/cluster-os/node.yaml; echo \"$(line "$2" "$3")\"; } | node-agent config apply -"; }
 has_status() { [[ $(on "$1" node-agent status) == *"$2"* ]]; }
-says() { within 200 has_status "$@" || because "the status lacks \"$2\": $(on "$1" node-agent status)"; }
+await_node_status() { within 200 has_status "$@" || because "the status lacks \"$2\": $(on "$1" node-agent status)"; }
 runs() { within 200 on "$1" grep -qsx "$2" /run/k3s-runs || because "node$1 does not run $2: $(on "$1" initctl logs k3s-binary)"; }
 has_only() { [ "$(on "$1" sh -c "ls $store | xargs")" = "$(sum "$2") selected" ]; }
 keeps_only() { within 200 has_only "$@" || because "node$1 has $(on "$1" ls "$store")"; }
@@ -49,7 +49,7 @@ END
 
 start() { APPLIANCE_CONFIG=$(line http://10.99.0.254/k3s k3s-35) APPLIANCE_QEMU='' APPLIANCE_WAIT=900 appliance 2; }
 from_the_web() {
-    says 1 'unable to fetch k3s from http://10.99.0.254/k3s: unable to download it: the server answers with HTTP 404' || return
+    await_node_status 1 'unable to fetch k3s from http://10.99.0.254/k3s: unable to download it: the server answers with HTTP 404' || return
     ! on 1 node-agent status --check && on 2 initctl stop k3s-binary && cp "$run/k3s-35" "$web/k3s" || return
     on 1 initctl restart k3s-binary && runs 1 35 && within 60 on 1 node-agent status --check
 }
@@ -62,15 +62,15 @@ only_for_members() {
     [[ $answer == *'Connection refused'* ]] || because "a request on the LAN gets: $answer"
 }
 wrong_files() {
-    cp "$run"/k3s-* "$web/" && names 1 http://10.99.0.254/k3s-37 k3s-36 && says 1 "its SHA-256 is $(sum k3s-37)" || return
-    names 1 http://10.99.0.254/k3s-arm64 k3s-arm64 && says 1 'it is for arm64, and this machine is amd64' || return
+    cp "$run"/k3s-* "$web/" && names 1 http://10.99.0.254/k3s-37 k3s-36 && await_node_status 1 "its SHA-256 is $(sum k3s-37)" || return
+    names 1 http://10.99.0.254/k3s-arm64 k3s-arm64 && await_node_status 1 'it is for arm64, and this machine is amd64' || return
     # shellcheck disable=SC2016 # the machine's shell expands it
     on 1 sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 30000000)) /var/large' || return
-    names 1 http://10.99.0.254/k3s-36 k3s-36 && says 1 '/var lacks' && runs 1 35 && keeps_only 1 k3s-35
+    names 1 http://10.99.0.254/k3s-36 k3s-36 && await_node_status 1 '/var lacks' && runs 1 35 && keeps_only 1 k3s-35
 }
 wrong_option() {
     on 2 sh -c '{ cat /etc/cluster-os/node.yaml; echo "k3s: {agent: {snapshotter: tpyo}}"; } | node-agent config apply -' &&
-        on 2 rm /run/k3s-runs && says 2 'a change of node.yaml was rolled back: the unit k3s' && runs 2 35 || return
+        on 2 rm /run/k3s-runs && await_node_status 2 'a change of node.yaml was rolled back: the unit k3s' && runs 2 35 || return
     [[ $(on 2 applianced config read failed.yaml) == *tpyo* ]] || because "the edit is lost" || return
     [[ $(on 2 applianced config read node.yaml) != *tpyo* ]] || because "the next boot has the wrong option"
 }
@@ -88,7 +88,7 @@ power_cut() {
         chmod +x "$web/cgi-bin/k3s" && names 1 http://10.99.0.254/cgi-bin/k3s k3s-37 || return
     within 100 on 1 test -s "$store/incoming" && on 1 sync && power_off || return
     APPLIANCE_CONFIG=$(line /data/k3s k3s-37) APPLIANCE_QEMU='' power_on
-    within 600 has_started 1 && runs 1 36 && says 1 'unable to fetch k3s from /data/k3s' && keeps_only 1 k3s-36 || return
+    within 600 has_started 1 && runs 1 36 && await_node_status 1 'unable to fetch k3s from /data/k3s' && keeps_only 1 k3s-36 || return
     on 1 sh -c "echo $(base64 -w 0 "$run/k3s-37") | base64 -d >/data/k3s" && runs 1 37
 }
 # The signature is verified before the version, so a refusal for the same version proves that it was accepted.
@@ -100,7 +100,6 @@ owner_signs() {
         cat "$run/image.upgrade.sig" >>"$run/image.upgrade" && refused 'the same as'
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step release release
 step start start
 step k3s-comes-from-the-web from_the_web

@@ -49,8 +49,8 @@ boot() {
 inside() {
     HOME=$run nsenter -t "$namespace" -n dbclient -y -y -i "$run/$login" -p 2222 root@127.0.0.1 "${*@Q}" </dev/null 2>"$run/ssh.log"
 }
-# `is EXPECTED COMMAND...` checks the output of a command on the machine.
-is() { [ "$(inside "${@:2}")" = "$1" ] || because "'${*:2}' does not print $1, but: $(inside "${@:2}")"; }
+# `prints_exactly EXPECTED COMMAND...` checks the output of a command on the machine.
+prints_exactly() { [ "$(inside "${@:2}")" = "$1" ] || because "'${*:2}' does not print $1, but: $(inside "${@:2}")"; }
 fresh() { cp --sparse=always "$run/image" "$run/disk.new" && mv "$run/disk.new" "$run/disk" && rm -f "$run"/files/*; }
 iso() { rm -f "$run/volume" && genisoimage -quiet -iso-level 3 -J -R -V "$1" -o "$run/volume" "$run/files"; }
 fat() { rm -f "$run/volume" && mformat -C -i "$run/volume" -v CIDATA -T 4096 :: && mcopy -i "$run/volume" "$run"/files/* ::; }
@@ -71,7 +71,7 @@ proxmox() {
     # shellcheck disable=SC2086 # several options
     fresh && proxmox_volume pve1 10.0.2.20 && boot 10.0.2.20 virtio-net-pci -machine pc -cpu kvm64 $agent_devices \
         -device virtio-scsi-pci -device scsi-hd,drive=disk,bootindex=1 -device ide-cd,drive=volume,bus=ide.1 || return
-    is pve1 hostname && is 'nameserver 10.0.2.3' grep nameserver /etc/resolv.conf && inside node-agent config || return
+    prints_exactly pve1 hostname && prints_exactly 'nameserver 10.0.2.3' grep nameserver /etc/resolv.conf && inside node-agent config || return
     ! shows 'cidata on' || because "the volume causes a warning: $(grep -a 'cidata on' "$run/node1/console.log")"
 }
 guest_agent() {
@@ -84,7 +84,7 @@ forgotten_freeze() {
     local before
     before=$(inside pidof logd) && freeze && inside sh -c 'echo during the freeze >/dev/kmsg' &&
         inside initctl restart screen --wait && inside test ! -e /run/written || because "PID 1 waits for the thaw" || return
-    is_thawed && agent fsfreeze-thaw '.error.desc | contains("has ended")' && is "$before" pidof logd &&
+    is_thawed && agent fsfreeze-thaw '.error.desc | contains("has ended")' && prints_exactly "$before" pidof logd &&
         within 60 inside grep -q 'during the freeze' /var/log/cluster-os/kernel-events.log && inside node-agent status --check
 }
 killed_agent() {
@@ -102,7 +102,7 @@ changed_volume() {
     login=second
     proxmox_volume pve2 10.0.2.21 && boot 10.0.2.21 e1000 -machine pc -cpu kvm64 -device lsi53c895a \
         -device scsi-hd,drive=disk,bootindex=1 -device scsi-cd,drive=volume || return
-    is pve2 hostname && inside node-agent info | grep -Ff "$run/before" || return
+    prints_exactly pve2 hostname && inside node-agent info | grep -Ff "$run/before" || return
     ! login=first inside true || because "the key that the volume no longer has still works" || return
     [[ $(inside initctl status guest-agent) == *skipped* ]] || because "the agent runs without its port"
 }
@@ -112,7 +112,7 @@ libvirt() {
     login=first
     fresh && own_file && echo 'local-hostname: virt1' >"$run/files/meta-data" && iso CIDATA &&
         boot 10.0.2.15 e1000e -machine q35 -cpu qemu64 -device virtio-blk-pci,drive=disk,bootindex=1 \
-            -device ide-cd,drive=volume,bus=ide.0 && is virt1 hostname
+            -device ide-cd,drive=volume,bus=ide.0 && prints_exactly virt1 hostname
 }
 virtualbox() {
     login=first
@@ -129,7 +129,7 @@ strange_volume() {
 }
 drivers() {
     # shellcheck disable=SC2016 # the guest's shell expands it
-    is '' sh -c 'grep -E "^(bnx2x?|rtl_nic)/" /usr/share/doc/firmware | while read -r file package; do
+    prints_exactly '' sh -c 'grep -E "^(bnx2x?|rtl_nic)/" /usr/share/doc/firmware | while read -r file package; do
         test -s "/lib/firmware/$file" -a -s "/usr/share/doc/$package/copyright" || echo "$file"; done' &&
         inside test -d /lib/firmware/bnx2 -a -d /lib/firmware/bnx2x -a -d /lib/firmware/rtl_nic &&
         inside sh -c 'for name in exfat cdc-acm cp210x ch341 ftdi_sio; do modprobe "$name" || exit; done'

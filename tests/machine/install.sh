@@ -67,7 +67,7 @@ login() {
     within 30 shows 'node1 has 42' || because "no shell on the console: $(tail -n 3 "$run/node1/console.log")"
 }
 
-refuses() {
+refuses_install() {
     local said
     said=$(inside node-agent install "$@" 2>&1) && because "it takes ${1##*/}" && return 1
     echo "$said"
@@ -78,9 +78,9 @@ install() {
     echo "$said"
     grep -q '^/dev/vda .* this system$' <<<"$said" || because "the stick is not known: $said" || return
     grep -q '^/dev/vdb .*3.2 GB .* data (ext4)$' <<<"$said" || because "the disk is not known: $said" || return
-    [[ $(refuses /dve/vdb) == *"/dve/vdb is not a disk"* ]] || because "it takes what is no disk" || return
-    [[ $(refuses /dev/vda --erase) == *"runs from /dev/vda"* ]] || because "it takes the stick" || return
-    [[ $(refuses /dev/vdb) == *"/dev/vdb has data (ext4)"*"--erase"* ]] || because "it takes a disk with data" || return
+    [[ $(refuses_install /dve/vdb) == *"/dve/vdb is not a disk"* ]] || because "it takes what is no disk" || return
+    [[ $(refuses_install /dev/vda --erase) == *"runs from /dev/vda"* ]] || because "it takes the stick" || return
+    [[ $(refuses_install /dev/vdb) == *"/dev/vdb has data (ext4)"*"--erase"* ]] || because "it takes a disk with data" || return
     has_private_key "$run/disks/node1.img" || because "the test does not find the private key on the stick" || return
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'node-agent install /dev/vdb --erase >/run/said 2>&1 &'

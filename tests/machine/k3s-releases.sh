@@ -25,8 +25,8 @@ lists() {
     releases list "${@:2}" >new.json && found=$(jq -r '[.default, .releases[].version] | join(" ")' new.json) || return
     [ "$found" = "$1" ] || because "it lists $found"
 }
-# `refuses TEXT ARGUMENT...` checks that the script fails with that text, and prints no result.
-refuses() {
+# `refuses_arguments TEXT ARGUMENT...` checks that the script fails with that text, and prints no result.
+refuses_arguments() {
     ! releases "${@:2}" >result 2>said || because "it accepts ${*:2}" || return
     { grep -qF -e "$1" said && [ ! -s result ]; } || because "it says: $(cat result said)"
 }
@@ -43,9 +43,9 @@ binaries() {
     file=$(releases binary stable amd64) && cmp "$file" web/download/v1.36.2+k3s1/k3s && [ -x "$file" ] || return
     [ "$(releases binary 1.36.2 amd64)" = "$file" ] && [ "$(grep -c 'v1.36.2%2Bk3s1/k3s ' web/log)" = 1 ] || because "it fetches again" || return
     echo damaged >"$file" && cmp "$(releases binary v1.36.2%2Bk3s1 amd64)" web/download/v1.36.2+k3s1/k3s || return
-    echo changed >>web/download/v1.26.3+k3s1/k3s-arm64 && refuses 'its SHA-256 is' binary v1.26.3+k3s1 arm64 || return
+    echo changed >>web/download/v1.26.3+k3s1/k3s-arm64 && refuses_arguments 'its SHA-256 is' binary v1.26.3+k3s1 arm64 || return
     [ "$(ls target/k3s)" = v1.36.2+k3s1-amd64 ] || because "the cache has $(ls target/k3s)" || return
-    refuses 'unable to read' binary v1.36.99 && refuses 'no such file' binary ./k3s
+    refuses_arguments 'unable to read' binary v1.36.99 && refuses_arguments 'no such file' binary ./k3s
 }
 # `image_has K3S` checks that the container image gets the list, and with --k3s K3S the default's binary.
 image_has() {
@@ -54,7 +54,7 @@ image_has() {
         [ "$(sh target/images/context/*/k3s/usr/local/bin/k3s --version)" = 'k3s version v1.36.2+k3s1' ]
 }
 never_backwards() {
-    k3s_channels stable=v1.26.3+k3s1 "${older[@]}" v1.36=v1.36.1+k3s1 && refuses 'stable names 1.26' list || return
+    k3s_channels stable=v1.26.3+k3s1 "${older[@]}" v1.36=v1.36.1+k3s1 && refuses_arguments 'stable names 1.26' list || return
     releases list first.json | cmp - first.json
 }
 patches_wait_for_stable() {
@@ -69,20 +69,20 @@ newer_lists_rank_higher() {
     (($(rank first.json) < $(rank patched.json) && $(rank patched.json) < $(rank new.json)))
 }
 wrong_answers() {
-    k3s_channels stable=v1.36.2+k3s1 v1.35=v1.35.6+k3s2 && refuses 'no channel names a release of 1.34' list || return
-    k3s_channels stable=v1.38.0-rc1+k3s1 "${older[@]}" && refuses 'stable names no release' list || return
+    k3s_channels stable=v1.36.2+k3s1 v1.35=v1.35.6+k3s2 && refuses_arguments 'no channel names a release of 1.34' list || return
+    k3s_channels stable=v1.38.0-rc1+k3s1 "${older[@]}" && refuses_arguments 'stable names no release' list || return
     k3s_channels stable=v1.36.3+k3s1 "${older[@]}" && sed -i '/k3s-arm64/d' web/download/v1.36.3+k3s1/sha256sum-arm64.txt || return
-    refuses 'no single checksum of k3s-arm64' list && echo '<html>' >web/channels && refuses 'unable to use the answer' list || return
-    : >web/channels && refuses 'unable to use the answer' list
+    refuses_arguments 'no single checksum of k3s-arm64' list && echo '<html>' >web/channels && refuses_arguments 'unable to use the answer' list || return
+    : >web/channels && refuses_arguments 'unable to use the answer' list
 }
 outage() { rm web/channels && releases add root 2>said && grep 'warning: the image has no list' said && [ ! -e root ]; }
 given_lists() {
     : >web/log
-    BUILD_K3S_LIST=none releases add root && [ ! -e root ] && BUILD_K3S_LIST=none refuses 'is none' binary v1.36.2 || return
+    BUILD_K3S_LIST=none releases add root && [ ! -e root ] && BUILD_K3S_LIST=none refuses_arguments 'is none' binary v1.36.2 || return
     BUILD_K3S_LIST=first.json releases add root && cmp first.json root/usr/share/cluster-os/k3s-releases.json || return
-    BUILD_K3S_LIST=first.json refuses 'does not list it' binary v1.26.3 || return
+    BUILD_K3S_LIST=first.json refuses_arguments 'does not list it' binary v1.26.3 || return
     for mistake in '.default = "v1.2.3+k3s1"' '.releases[0].binaries.arm64.sha256 = "abc"' 'del(.releases[0].binaries)' empty; do
-        jq "$mistake" first.json >wrong.json && BUILD_K3S_LIST=wrong.json refuses 'it is no list' add root || return
+        jq "$mistake" first.json >wrong.json && BUILD_K3S_LIST=wrong.json refuses_arguments 'it is no list' add root || return
     done
     [ ! -s web/log ] || because "the server was asked: $(<web/log)"
 }

@@ -18,8 +18,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
 
-# `refuses CAUSE COMMAND...` checks that COMMAND fails with a message that matches the pattern CAUSE.
-refuses() {
+# `refuses_fault CAUSE COMMAND...` checks that COMMAND fails with a message that matches the pattern CAUSE.
+refuses_fault() {
     local said
     ! said=$("${@:2}" 2>&1) || fail "$2 accepts a file with this fault: $1"
     grep -qE "$1" <<<"$said" || fail "$2 does not say \"$1\", but: $said"
@@ -46,22 +46,22 @@ link_uki stub . uki
 verify_uki stub . uki
 
 link_at $((0x20000)) $((0x10000))
-refuses 'overlaps|outside of the image|far from the stub' verify_uki stub . bad
+refuses_fault 'overlaps|outside of the image|far from the stub' verify_uki stub . bad
 link_at $((base + 0x80000)) $((0x1000))
-refuses 'section .cmdline overlaps' verify_uki stub . bad
+refuses_fault 'section .cmdline overlaps' verify_uki stub . bad
 head -c "$(pe_sections uki | awk '$1 == ".initrd" { print $5 + 100 }')" uki >bad
-refuses 'ends within its section' verify_uki stub . bad
+refuses_fault 'ends within its section' verify_uki stub . bad
 cp uki bad
 overwrite bad "$(pe_sections uki | awk '$1 == ".linux" { print $5 }')"
-refuses 'section .linux is missing or differs' verify_uki stub . bad
+refuses_fault 'section .linux is missing or differs' verify_uki stub . bad
 
 cp --sparse=always "$image" disk
 verify_gpt disk "$(sfdisk --dump disk | sed -n 's/= */=/g; s/^.* : //p')"$'\nfirst-lba: 34'
-refuses "lacks 'first-lba: 2048'" verify_gpt disk 'first-lba: 2048'
+refuses_fault "lacks 'first-lba: 2048'" verify_gpt disk 'first-lba: 2048'
 mkdir config
 mcopy -i disk@@513M -s '::*' config
 verify_partition disk 2 config
 mdel -i disk@@513M ::node.yaml
-refuses 'has other files: .*node.yaml' verify_partition disk 2 config
+refuses_fault 'has other files: .*node.yaml' verify_partition disk 2 config
 overwrite disk $(($(stat -c %s disk) - 512 + 24))
-refuses 'header of the disk is corrupt' verify_gpt disk 'label: gpt'
+refuses_fault 'header of the disk is corrupt' verify_gpt disk 'label: gpt'

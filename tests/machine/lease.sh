@@ -63,7 +63,7 @@ unit() {
 # Takes the carrier away, and brings it back.
 replug() { ip -n router link set lan down && ip -n router link set lan up; }
 
-has() { [[ $(ip -o address show dev eth0) == *" $1 "* ]]; }
+has_address() { [[ $(ip -o address show dev eth0) == *" $1 "* ]]; }
 has_route() { [[ $(ip route && ip -6 route) == *"$1 "* ]]; }
 has_mtu() { [ "$(</sys/class/net/eth0/mtu)" = "$1" ]; }
 resolves() { [ "$(paste -s -d ';' $root/etc/resolv.conf)" = "$1" ]; }
@@ -82,11 +82,11 @@ soon() {
 first() {
     router 10.99.1 --domain=home.example
     unit ''
-    soon has 10.99.1.20/24 && soon has_route 'default via 10.99.1.1 dev eth0' &&
+    soon has_address 10.99.1.20/24 && soon has_route 'default via 10.99.1.1 dev eth0' &&
         soon resolves 'nameserver 10.99.1.1;search home.example'
 }
 # The address and the route of another program, such as k3s, must outlast all that follows.
-others_stay() { soon has 10.99.1.200/24 && soon has_route '10.200.0.0/16 dev eth0'; }
+others_stay() { soon has_address 10.99.1.200/24 && soon has_route '10.200.0.0/16 dev eth0'; }
 options() {
     ip address add 10.99.1.200/24 dev eth0 && ip route add 10.200.0.0/16 dev eth0 || return
     router 10.99.1 --dhcp-option=option:mtu,1450 --dhcp-option=option:domain-search,a.example,b.example \
@@ -109,32 +109,32 @@ router_off() {
     stop_router
     replug
     soon reports 'warning: no DHCP server answers on eth0' && soon grep -q 'no DHCP server answers on eth0' /run/said &&
-        has_finding 'no DHCP server answers' cat $root/run/appliance/status.json && soon has 10.99.1.20/24
+        has_finding 'no DHCP server answers' cat $root/run/appliance/status.json && soon has_address 10.99.1.20/24
 }
 another_router() {
     router 10.99.2 --dhcp-option=option:router,172.31.1.1
     replug
-    soon has 10.99.2.20/24 && soon no has 10.99.1.20/24 && soon has_route 'default via 172.31.1.1 dev eth0' &&
+    soon has_address 10.99.2.20/24 && soon no has_address 10.99.1.20/24 && soon has_route 'default via 172.31.1.1 dev eth0' &&
         soon no has_route 10.9.0.0/16 && soon reports_nothing && others_stay
 }
 to_static() {
     unit 'address: [10.99.3.7/24, "fd03::7/64"], gateway: [10.99.3.1, "fd03::1"], mtu: 1400, routes: [
         {to: 10.5.0.0/16, via: 10.99.3.2}, {to: 10.6.0.0/16}, {to: "fd05::/64", via: "fe80::1"}, {to: "fd06::/64"}]' 'dns: 10.99.3.53'
-    soon resolves 'nameserver 10.99.3.53' && soon has 10.99.3.7/24 && soon has fd03::7/64 && soon no has 10.99.2.20/24 &&
+    soon resolves 'nameserver 10.99.3.53' && soon has_address 10.99.3.7/24 && soon has_address fd03::7/64 && soon no has_address 10.99.2.20/24 &&
         soon has_mtu 1400 && soon has_route 'default via 10.99.3.1' && soon has_route 'default via fd03::1' &&
         soon has_route '10.5.0.0/16 via 10.99.3.2' && soon has_route '10.6.0.0/16 dev eth0' &&
         soon has_route 'fd05::/64 via fe80::1' && soon has_route 'fd06::/64 dev eth0' && soon reports_nothing && others_stay
 }
 another_static() {
     unit 'address: [10.99.3.7/25, "fd03::7/80"]' '' ', eth9: {}'
-    soon reports 'warning: there is no link eth9' && soon has 10.99.3.7/25 && soon has fd03::7/80 &&
-        soon no has 10.99.3.7/24 && soon no has fd03::7/64 && soon has_mtu 1500 && soon resolves '' || return
+    soon reports 'warning: there is no link eth9' && soon has_address 10.99.3.7/25 && soon has_address fd03::7/80 &&
+        soon no has_address 10.99.3.7/24 && soon no has_address fd03::7/64 && soon has_mtu 1500 && soon resolves '' || return
     for route in default 10.5.0.0/16 10.6.0.0/16 fd05::/64 fd06::/64; do soon no has_route $route || return; done
     ip link add eth9 type veth peer name wall netns router && soon reports_nothing && others_stay
 }
 to_dhcp() {
     unit ''
-    soon has 10.99.2.20/24 && soon no has 10.99.3.7/25 && soon no has fd03::7/80 && soon resolves 'nameserver 10.99.2.1' &&
+    soon has_address 10.99.2.20/24 && soon no has_address 10.99.3.7/25 && soon no has_address fd03::7/80 && soon resolves 'nameserver 10.99.2.1' &&
         others_stay
 }
 # Forwarding is enabled as k3s does it.
@@ -150,7 +150,7 @@ advertisements() {
     jq --argjson at "$(($(cut -d . -f 1 /proc/uptime) + 3))" '.advertised[].expires = $at' $root/run/cluster-os/network.json >/run/state &&
         cp /run/state $root/run/cluster-os/network.json
     unit ''
-    soon resolves '' && soon has 10.99.2.20/24
+    soon resolves '' && soon has_address 10.99.2.20/24
 }
 # The router has forgotten its leases, and has many addresses to choose from. The machine has lost /run.
 rebooted() {
@@ -159,11 +159,11 @@ rebooted() {
     rm $root/run/cluster-os/network.json && ip -4 address flush dev eth0 || return
     last=250 router 10.99.2
     unit ''
-    soon has 10.99.2.20/24
+    soon has_address 10.99.2.20/24
 }
 no_address() {
     unit 'address: none'
-    soon no has 10.99.2.20/24 || return
+    soon no has_address 10.99.2.20/24 || return
     unit 'address: 10.99.3.7/24, gateway: 10.98.0.1, routes: [{to: 10.98.0.1}]'
     soon has_route 'default via 10.98.0.1' && soon reports_nothing
 }

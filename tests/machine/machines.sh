@@ -103,11 +103,6 @@ cut_within() {
     power_off
 }
 
-# `has TEXT PART...` checks that TEXT contains each PART.
-has() {
-    local part
-    for part in "${@:2}"; do [[ $1 == *"$part"* ]] || because "\"$part\" is not in: $1" || return; done
-}
 # `shows TEXT` succeeds if the console log of node1 contains TEXT.
 shows() { grep -qsaF -e "$1" "$APPLIANCE_RUN/node1/console.log"; }
 # `types TEXT` types TEXT and Enter on the console of node1.

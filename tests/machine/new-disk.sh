@@ -17,7 +17,7 @@ entries="disks:
   /opt/app: {serial: TAKEN}
   /srv: {serial: ABSENT}"
 
-says() { within 240 status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
+await_status() { within 240 status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
 # Prints the names, owners, modes, links, times and contents of all files.
 inventory() {
     inside sh -c "find $storage/pvc-* /data /opt/app /srv -type f | sort | while read -r file; do
@@ -52,7 +52,7 @@ start() {
 stay_in_use() {
     local said
     said=$(inside sh -c "{ cat /etc/cluster-os/node.yaml; echo; echo '$entries'; } | node-agent config apply -") &&
-        has "$said" "$storage has files" && says 'reboot to move them' && says 'ABSENT) is unused' && is_intact || return
+        has "$said" "$storage has files" && await_status 'reboot to move them' && await_status 'ABSENT) is unused' && is_intact || return
     inside sh -c "echo later >$storage/pvc-2/later" && inventory >"$run/inventory"
 }
 
@@ -67,13 +67,12 @@ power_cut() {
 
 moved() {
     within 300 is_on_new_disk || because "the disk is not mounted: $(inside node-agent status)" || return
-    says 'MiB, and the disk has' && says 'the disk has a db already' && says 'ABSENT) is unused' && is_intact || return
+    await_status 'MiB, and the disk has' && await_status 'the disk has a db already' && await_status 'ABSENT) is unused' && is_intact || return
     [ "$(inside ls -A "$storage" | xargs)" = 'lost+found pvc-1 pvc-2' ] || because "the disk has $(inside ls -A "$storage")" || return
     ! status_has 'hides the files' || because "originals are left: $(inside node-agent status)" || return
     inside touch /data/new /opt/app/new /srv/new
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step disk first
 step start start
 step files-stay-in-use-until-the-reboot stay_in_use

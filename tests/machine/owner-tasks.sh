@@ -128,7 +128,6 @@ starts_afresh() {
     awaits 2 pc1 'node-agent status' && on 1 "$command" </dev/null && have_met
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step images images
 step start start
 step an-own-unit runs_an_own_unit

@@ -69,7 +69,6 @@ keeps_the_gpu_off() {
     ! "${modprobe[@]}" -D -a -b -q i915 mei_me pci:v00008086d000046D1sv00000000sd00000000bc03sc00i00 | grep .
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step disk builds
 check the-microcode-comes-first has_microcode
 check the-sbom-names-the-sources names_sources

@@ -103,8 +103,8 @@ compiles() {
     [ -e "$host/compiled" ] || because "it stops before it compiles: $said"
 }
 
-# `refuses TEXT COMMAND...` checks that COMMAND stops with TEXT, and has not compiled.
-refuses() {
+# `stops_before_compiling TEXT COMMAND...` checks that COMMAND stops with TEXT, and has not compiled.
+stops_before_compiling() {
     on_host "${@:2}"
     [ ! -e "$host/compiled" ] || because "${*:2} compiles first" || return
     [[ $said == *"error: "*"$1"* ]] || because "${*:2} does not say \"$1\", but: $said"
@@ -128,7 +128,7 @@ the_job_can_publish() {
 # `advice_helps PROGRAM...` types the command with which the refusal ends, on a host with these programs of Rust.
 advice_helps() {
     new_host "$@" && on_host "$scratch/rust/rustup" target add {x86_64,aarch64}-unknown-linux-gnu || return
-    refuses 'unable to build for musl' images/release || return
+    stops_before_compiling 'unable to build for musl' images/release || return
     on_host bash -e -o pipefail -c "${said##*run: }" && [ -z "$said" ] || because "the advice fails: $said" || return
     compiles images/release
 }
@@ -137,24 +137,24 @@ rust_is_checked() {
     local command
     for command in 'images/release --draft' 'images/release-disks target/disks' images/appliance/{,disk/}build; do
         # shellcheck disable=SC2086 # the command is split into its words
-        new_host && refuses 'no cargo' $command && new_complete_host && refuses 'this is 1.85.0' RUST_VERSION=1.85.0 $command || return
+        new_host && stops_before_compiling 'no cargo' $command && new_complete_host && stops_before_compiling 'this is 1.85.0' RUST_VERSION=1.85.0 $command || return
     done
 }
 
 settings_are_checked() {
     local publish=(images/publish "$host/channel")
     new_complete_host && echo 'neither a key nor a list' >"$host/text" || return
-    refuses 'no private Ed25519 key' APPLIANCE_KEY="$host/text" images/release &&
-        refuses 'APPLIANCE_WORDS' APPLIANCE_WORDS=quiet images/release &&
-        refuses "list of k3s's releases" BUILD_K3S_LIST= images/release &&
-        refuses 'no list of k3s' BUILD_K3S_LIST="$host/text" images/release-disks target/disks &&
-        refuses 'unable to write' APPLIANCE_IMAGE="$host/none/disk.img" images/appliance/disk/build &&
-        refuses 'APPLIANCE_NEXT_KEY' APPLIANCE_KEY="$key" APPLIANCE_NEXT_KEY="$host/none.pem" "${publish[@]}" &&
-        refuses 'APPLIANCE_CHANNEL' APPLIANCE_KEY="$key" APPLIANCE_CHANNEL=files.example "${publish[@]}" &&
-        refuses 'no such firmware' APPLIANCE_KEY="$key" APPLIANCE_FIRMWARE=efi "${publish[@]}" || return
+    stops_before_compiling 'no private Ed25519 key' APPLIANCE_KEY="$host/text" images/release &&
+        stops_before_compiling 'APPLIANCE_WORDS' APPLIANCE_WORDS=quiet images/release &&
+        stops_before_compiling "list of k3s's releases" BUILD_K3S_LIST= images/release &&
+        stops_before_compiling 'no list of k3s' BUILD_K3S_LIST="$host/text" images/release-disks target/disks &&
+        stops_before_compiling 'unable to write' APPLIANCE_IMAGE="$host/none/disk.img" images/appliance/disk/build &&
+        stops_before_compiling 'APPLIANCE_NEXT_KEY' APPLIANCE_KEY="$key" APPLIANCE_NEXT_KEY="$host/none.pem" "${publish[@]}" &&
+        stops_before_compiling 'APPLIANCE_CHANNEL' APPLIANCE_KEY="$key" APPLIANCE_CHANNEL=files.example "${publish[@]}" &&
+        stops_before_compiling 'no such firmware' APPLIANCE_KEY="$key" APPLIANCE_FIRMWARE=efi "${publish[@]}" || return
 
     program "$host/bin/unshare" <<<'exit 1'
-    refuses 'no network namespace' APPLIANCE_KEY="$key" "${publish[@]}"
+    stops_before_compiling 'no network namespace' APPLIANCE_KEY="$key" "${publish[@]}"
 }
 
 a_disk_fetches_first() {

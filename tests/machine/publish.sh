@@ -152,7 +152,6 @@ changes_the_key() {
     ! publish && said 'APPLIANCE_KEY is another key' && is_as_before
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step sources prepare
 step machines-begin machines_begin
 step the-first-release first_release

@@ -96,7 +96,6 @@ is_refused() {
     runs 1 "$new" && runs 2 "$old"
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step released-disk build_released "$release"
 step releases builds
 step cluster cluster

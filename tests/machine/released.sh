@@ -58,7 +58,6 @@ keeps() {
     appliance stop && mdel -i "$run/disks/node1.img@@513M" ::units.d/upgrade.toml && appliance 1 && boots good 1 "$good"$'\n'
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step images images
 step install installs
 step rollback-from-a-panic boots panicking 1 "$(rollback "$old" "$panicking" 'it stopped before')"

@@ -60,7 +60,7 @@ menu() {
         monitor 'sendkey esc' && within 60 grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
     power_off && APPLIANCE_CONFIG=$login appliance 1 && runs "$new"
 }
-refuses() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
+refuses_later_key() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
 # `in_units COMMAND` changes units.d of the partition config.
 in_units() { inside sh -c "mount -t vfat /dev/config /media && (cd /media/units.d && $1) && umount /media && initctl reload"; }
 # No image of 0.1.0 has the unit ssd-trim.
@@ -70,7 +70,6 @@ refuses_unit() {
 }
 rolls_back() { configure && reboots_by 'node-agent rollback' && runs "$old" && with_key second true </dev/null; }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step first-disk first_disk
 step next-image build new 1
 step upgrade upgrades
@@ -79,7 +78,7 @@ step ssh-copy-id copies_key
 step arguments-are-kept tries "$working"
 step arguments-are-rolled-back panics
 step the-home-is-kept home_is_kept
-[[ $old != 0.1.0-* ]] || step a-later-key-prevents-the-rollback refuses
+[[ $old != 0.1.0-* ]] || step a-later-key-prevents-the-rollback refuses_later_key
 [[ $old != 0.1.0-* ]] || step a-later-unit-prevents-the-rollback refuses_unit
 step rollback rolls_back
 summary

@@ -108,7 +108,6 @@ signs_at_home() {
     read_guide reference/upgrade "Rules for a machine's image" && type_own 'ssh-keygen -Y sign' at_home && trusts "$home/new.upgrade"
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step the-keys-and-their-images first_key
 step start start
 step an-image-with-both-keys-stays takes_both_keys

@@ -135,7 +135,6 @@ spares_a_node() {
     gets_to_show 2 'this PC has a node already, on /dev/nvme0n1; take the stick out' && pull_the_plug 2 && is_untouched "$run/disk"
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step disks prepares
 step waits-for-an-address-and-a-password waits
 step counts-down counts_down

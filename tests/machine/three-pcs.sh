@@ -167,7 +167,6 @@ stay_installed() {
     for k in 1 2 3; do has "$(on "$k" initctl status self-install)" skipped && on "$k" node-agent status --check || return; done
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step at-most-25-steps has_few_steps
 step the-image gets_the_image
 step the-sticks writes_the_sticks

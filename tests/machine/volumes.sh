@@ -152,7 +152,6 @@ iscsi() {
 }
 reboots() { inside sh -c 'initctl reboot &' && within 600 has_started 2 && has_written 2; }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step servers fetch_servers
 step images images
 step start start

@@ -51,14 +51,14 @@ restart_node() {
 settings_of() { echo "$scratch/$1/etc/cluster-os/node.yaml"; }
 invite() { on "$seed" node-agent invite >"$(settings_of "$1")"; }
 status() { on "$1" node-agent status 2>&1; }
-says() { grep -qE -- "$2" <<<"$(status "$1")"; }
-lacks() { ! says "$@"; }
+status_matches() { grep -qE -- "$2" <<<"$(status "$1")"; }
+lacks() { ! status_matches "$@"; }
 state_of() { on "$seed" node-agent status --json | jq -r --arg name "$1" '.missing[]? | select(.name == $name) | .left'; }
 has_left() { [ "$(state_of "$1")" = true ] && [ -z "$(on "$seed" wg show wg0 peers)" ]; }
 
 # `is_connected` succeeds if both nodes are healthy, and answer through the mesh.
 is_connected() {
-    on "$pc" node-agent status --check && says "$seed" "^$pc .* connected$" && has_nodes "$seed" 2
+    on "$pc" node-agent status --check && status_matches "$seed" "^$pc .* connected$" && has_nodes "$seed" 2
 }
 connects() { within 120 is_connected >/dev/null 2>&1 || because "not connected: $(status "$pc"; status "$seed")"; }
 
@@ -66,7 +66,7 @@ connects() { within 120 is_connected >/dev/null 2>&1 || because "not connected: 
 
 # `finds HOST PATTERN` waits for a line of the status, and sets `line`.
 finds() {
-    within 150 says "$1" "$2" || because "$1 does not say '$2': $(status "$1")" || return
+    within 150 status_matches "$1" "$2" || because "$1 does not say '$2': $(status "$1")" || return
     line=$(status "$1" | grep -E -- "$2" | tail -n 1)
 }
 
@@ -135,7 +135,7 @@ all_settings() {
     file=$(settings_of "$pc")
     cp "$file" "$scratch/settings" &&
         sed -i 's/^discovery:/&\n  node_name: renamed/; s/listen_port: .*/listen_port: 51821\n  interface: mesh0/' "$file" || return
-    restart_node "$pc" && within 60 says "$seed" '^renamed .*:51821 .* connected$' || because "$(status "$pc"; status "$seed")" || return
+    restart_node "$pc" && within 60 status_matches "$seed" '^renamed .*:51821 .* connected$' || because "$(status "$pc"; status "$seed")" || return
     on "$pc" ip link show mesh0 && ! on "$pc" ip link show wg0 || because "the interface keeps its name" || return
     on "$seed" node-agent nodes || because "the former name is still listed" || return
     cp "$scratch/settings" "$file" && restart_node "$pc" && connects

@@ -102,7 +102,6 @@ purges() {
     [ "$left" = $'127.0.0.1 localhost server\n192.0.2.5 nas' ] || because "the purge leaves: $left"
 }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step network network
 step a-server-with-ufw rent_server
 step the-guides follow_guides

@@ -29,8 +29,8 @@ prints() {
     output=$("${@:2}" 2>&1 || true)
     grep -q "$1" <<<"$output" || because "${*:2}: $output" >&2
 }
-is() { within 30 prints " $2 " supervisorctl status "$1"; }
-has() { within 30 grep -qs "$2" "$1" || because "$1 lacks $2" >&2; }
+await_state() { within 30 prints " $2 " supervisorctl status "$1"; }
+await_line() { within 30 grep -qs "$2" "$1" || because "$1 lacks $2" >&2; }
 unit_pid() { initctl status | awk -v unit="$1" '$1 == unit { print $3 }'; }
 children() { xargs -rn 1 <"/proc/$1/task/$1/children"; }
 
@@ -40,23 +40,23 @@ session() {
     supervisord 2>/dev/null
     # An update must use the environment of supervisord.
     GREETING=other
-    for name in web worker:worker_0{0,1}; do is "$name" RUNNING; done
-    is Once EXITED
-    has /var/log/web.err trouble
+    for name in web worker:worker_0{0,1}; do await_state "$name" RUNNING; done
+    await_state Once EXITED
+    await_line /var/log/web.err trouble
     within 30 prints 'I am' supervisorctl tail worker:worker_01
     say status '-c supervisord.conf status web worker:*' 'status worker' 'status no:* Once' pid 'pid web broken' 'pid no' 'pid all' \
         'start web' 'start no' 'start no:*' 'stop broken' 'stop no:' 'signal hup web' 'signal NO web' 'signal 1 broken'
-    has /var/log/web.out hangup
+    await_line /var/log/web.out hangup
     say 'tail web' 'tail -4 web stderr' 'tail worker:worker_01' 'tail no' 'tail web other' 'signal CONT all' 'stop web' 'status web' \
         'restart web' 'restart worker:worker_00' 'start broken'
-    is broken FATAL
+    await_state broken FATAL
     say 'status broken' 'start missing' 'start text' reread
     printf '[program:new]\ncommand=sleep 1000\nstartsecs=0\n[program:worker]\nnumprocs=1\n' >more.ini
     local before
     before=$(supervisorctl pid web)
     say reread 'update new no' reread update
-    is new RUNNING
-    is worker:worker_00 RUNNING
+    await_state new RUNNING
+    await_state worker:worker_00 RUNNING
     say 'status new worker:' 'restart worker:*'
     rm more.ini
     say update
@@ -81,12 +81,12 @@ any_uid() {
     mount -o remount,bind,ro /var/log
     mount -o remount,bind,ro /tmp
     A=b "${as[@]}" initctl run s.conf Procfile crontab own.toml >/dev/shm/out 2>&1 &
-    for text in kept '| served' '| booted' 'user is ignored'; do has /dev/shm/out "$text"; done
+    for text in kept '| served' '| booted' 'user is ignored'; do await_line /dev/shm/out "$text"; done
     "${as[@]}" supervisorctl status
     within 30 prints '^served' "${as[@]}" supervisorctl tail worker-1
     prints '^0$' grep -c /var/log/cluster-os /dev/shm/out
     initctl start --pid $! crontab-2
-    has /dev/shm/out '| nightly'
+    await_line /dev/shm/out '| nightly'
     within 30 prints '^on  *up' initctl status --pid $!
     prints '^not  *skipped' initctl status --pid $!
     [ "$(initctl stop --wait --pid $! 'worker-*' | sort | xargs)" = 'worker-1 is off worker-2 is off' ]
@@ -136,11 +136,11 @@ exit_status() {
 hangup() {
     printf '[unix_http_server]\nfile=sock\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
     supervisord -n -c s.conf >out 2>&1 &
-    is a RUNNING
+    await_state a RUNNING
     local before
     before=$(supervisorctl pid a)
     kill -HUP $!
-    has out 'nothing changed'
+    await_line out 'nothing changed'
     [ "$(supervisorctl pid a)" = "$before" ]
 }
 
@@ -167,7 +167,7 @@ END
 rotation() {
     printf '[program:a]\ncommand=seq 100000\nstartsecs=0\nstdout_logfile=a\nstdout_logfile_maxbytes=64KB\nstdout_logfile_backups=2\n' >s.conf
     supervisord -c s.conf
-    is a EXITED
+    await_state a EXITED
     initctl stop --wait log-files
     [ ! -e a.3 ]
     cat a.2 a.1 a >all
@@ -178,7 +178,7 @@ rotation() {
 rotated_tail() {
     printf '[program:a]\ncommand=seq -f %%%%063g 2048\nstartsecs=0\nstderr_logfile=/dev/stderr\n' >s.conf
     supervisord -c s.conf
-    is a EXITED
+    await_state a EXITED
     initctl stop --wait log-files
     prints 02048 supervisorctl tail a
 }
@@ -191,13 +191,13 @@ reload() {
     initctl check s.conf >units.toml
     prints '^2 units' initctl check units.toml
     initctl reload
-    is b RUNNING
+    await_state b RUNNING
     local before
     before=$(supervisorctl pid a)
     printf '[program:c]\ncommand=cat\n' >>s.conf
     supervisorctl reload
     # cat would exit at the end of its input.
-    for name in c b a; do is $name RUNNING; done
+    for name in c b a; do await_state $name RUNNING; done
     [ "$(supervisorctl pid a)" != "$before" ]
     echo 'autostart=perhaps' >>s.conf
     prints 's.conf:9: ' supervisorctl update
@@ -221,12 +221,12 @@ stdout_logfile=fifo
 END
     mkfifo fifo
     cat fifo >got &
-    supervisord -n -c s.conf 2>errors | { has go yes && cat >out; } &
-    has pid .
-    has "/proc/$(<pid)/stat" '(seq) S'
+    supervisord -n -c s.conf 2>errors | { await_line go yes && cat >out; } &
+    await_line pid .
+    await_line "/proc/$(<pid)/stat" '(seq) S'
     echo yes >go
-    has out 050000
-    has got two
+    await_line out 050000
+    await_line got two
     supervisorctl shutdown
     wait
     seq -f %080g 50000 | cmp - out
@@ -247,17 +247,17 @@ stdout_logfile=other
 END
     mkfifo errors
     supervisord -n -s -c s.conf >out 2<>errors &
-    is noisy EXITED
+    await_state noisy EXITED
     supervisorctl start other
-    has other '^50000'
+    await_line other '^50000'
     seq 50000 | cmp - other
     within 30 prints 020000 supervisorctl tail noisy stderr
 
     cat errors >>copy &
-    has copy 'stderr was not read'
+    await_line copy 'stderr was not read'
     : >copy
     supervisorctl start noisy
-    has copy 020000
+    await_line copy 020000
     seq -f %060g 20000 | cmp - copy
 }
 
@@ -272,11 +272,11 @@ copied_fifo() {
     empty_dev
     mkfifo fifo
     cat fifo >got &
-    has /proc/$!/stat '(cat) S'
+    await_line /proc/$!/stat '(cat) S'
     printf '[program:a]\ncommand=echo line\nstartsecs=0\nstdout_logfile=fifo\nstdout_syslog=true\n' >s.conf
     supervisord -c s.conf
-    has got line
-    is a EXITED
+    await_line got line
+    await_state a EXITED
     supervisorctl start a
     within 30 prints '^2 ' wc -l got
 }
@@ -299,9 +299,9 @@ events=PROCESS_LOG
 result_handler=supervisor_stdout:event_handler
 END
     unshare -pf --mount-proc supervisord -c s.conf >>out 2>&1 &
-    for text in '^shown' 'supervisord.* a '{1,2}'$' 'INFO success: a'; do has out "$text"; done
-    has a.out shown
-    has a.err 2
+    for text in '^shown' 'supervisord.* a '{1,2}'$' 'INFO success: a'; do await_line out "$text"; done
+    await_line a.out shown
+    await_line a.err 2
     prints '^0$' grep -c 'supervisord: warning' out
 }
 
@@ -309,21 +309,21 @@ pid_proxy() {
     echo 'trap "echo HUP >>got" HUP; trap "echo TERM >>got; exit" TERM; echo $$ >pid; while :; do sleep 0.1; done' >daemon
     printf '[program:a]\ncommand=/missing/pidproxy pid sh -c "sh daemon; echo wrapper >>got"\nstartsecs=0\n' >s.conf
     supervisord -c s.conf
-    has pid .
+    await_line pid .
     supervisorctl signal hup a
-    has got HUP
+    await_line got HUP
     supervisorctl stop a
     [ "$(xargs <got)" = 'HUP TERM wrapper' ]
 
     sh -c 'echo $$ >stale; exec initctl pidproxy -- stale sleep 1000' &
-    has /proc/$!/stat '(initctl) S'
+    await_line /proc/$!/stat '(initctl) S'
     kill $!
     within 30 test ! -e /proc/$!
 
     # The wrapper signals the proxy as its first act, and has no signal blocked.
     # shellcheck disable=SC2016 # the variable is the wrapper's
     initctl pidproxy -- none sh -c 'trap "echo USR1 >early; exit" USR1; kill -USR1 $PPID; while :; do sleep 0.1; done'
-    has early USR1
+    await_line early USR1
     prints ':.0*$' initctl pidproxy -- none grep SigBlk /proc/self/status
 }
 
@@ -331,9 +331,9 @@ debug_log() {
     printf '[supervisord]\nloglevel=debug\nlogfile=log\n[program:a]\ncommand=echo shown\nstartsecs=0\nstdout_logfile=a\n' >s.conf
     printf '[program:b]\ncommand=echo unfiled\nstartsecs=0\nstdout_logfile=NONE\n' >>s.conf
     supervisord -n -c s.conf >out 2>&1 &
-    for file in a log out; do has $file '^shown'; done
-    for file in log out; do has $file '^unfiled'; done
-    has log 'INFO exited: a (exit status 0; expected)'
+    for file in a log out; do await_line $file '^shown'; done
+    for file in log out; do await_line $file '^unfiled'; done
+    await_line log 'INFO exited: a (exit status 0; expected)'
 }
 
 # Debian's main file is missing, there is no locale, and the first process is a shell.
@@ -348,7 +348,7 @@ command=sh -c 'echo "$LC_CTYPE" $(cat /proc/$PPID/comm) $(cut -d "" -f 1 /proc/$
 stdout_logfile=/proc/1/fd/1
 END
     env -i PATH="$PATH" unshare -pf --mount-proc sh -c 'supervisord; exec sleep 1000' >>out 2>&1 &
-    has out sock
+    await_line out sock
     [ "$(<out)" = 'C.UTF-8 supervisord /run/bin/supervisord /run/supervisor.sock' ]
     chmod 666 /run/supervisor.sock
     within 30 prints RUNNING setpriv --reuid 12345 supervisorctl status
@@ -363,7 +363,7 @@ instances() {
     supervisorctl -c b.conf shutdown
     wait $!
     prints 'unable to reach' supervisorctl -c b.conf shutdown
-    is a RUNNING
+    await_state a RUNNING
 }
 
 stops() {
@@ -384,8 +384,8 @@ killasgroup=true
 stopwaitsecs=0
 END
     supervisord -n -c s.conf >out 2>&1 &
-    for file in redis worker child; do has $file .; done
-    is setup EXITED
+    for file in redis worker child; do await_line $file .; done
+    await_state setup EXITED
     supervisorctl stop stubborn
     within 30 test ! -e "/proc/$(<child)"
     kill -0 "$(<server)"
@@ -408,9 +408,9 @@ END
     printf '[eventlistener:l]\ncommand=bash listen\nevents=PROCESS_STATE\n' >s.conf
     printf '[program:a]\ncommand=true\nautorestart=false\nstartsecs=60\nstartretries=1\n' >>s.conf
     supervisord -c s.conf
-    has events BACKOFF
+    await_line events BACKOFF
     initctl reexec
-    has events FATAL
+    await_line events FATAL
     printf 'PROCESS_STATE_%s\n' 'STARTING STOPPED tries:0'{,} 'BACKOFF STARTING tries:1' 'STARTING BACKOFF tries:1' \
         'BACKOFF STARTING tries:2' 'FATAL BACKOFF' | diff - events
 }
@@ -474,9 +474,9 @@ stopwaitsecs=600'
 long_call() {
     with_port <<<"$stubborn"
     supervisord -c s.conf
-    has up .
+    await_line up .
     call supervisor.stopProcess a >/dev/null &
-    is a STOPPING
+    await_state a STOPPING
     prints NOT_RUNNING call supervisor.stopProcess a
 
     sed -i s/password=b/password=c/ s.conf
@@ -522,13 +522,13 @@ END
 crash_during_reload() {
     with_port <<<"$stubborn"
     supervisord -c s.conf
-    has up .
+    await_line up .
     call supervisor.restart
-    is a STOPPING
+    await_state a STOPPING
     kill -KILL "$(unit_pid supervisor-server)"
     within 30 prints STOPPING call supervisor.getProcessInfo a
     kill -KILL "$(<up)"
-    is a RUNNING
+    await_state a RUNNING
 }
 
 # Nobody reads the container's output, one program makes it non-blocking, and a listener takes no events.
@@ -548,11 +548,11 @@ events=REMOTE_COMMUNICATION
 buffer_size=1
 END
     supervisord -n -s -c s.conf 2>&1 | { within 120 test -e go && cat >out; } &
-    has pid .
-    has "/proc/$(<pid)/stat" '(seq) S'
+    await_line pid .
+    await_line "/proc/$(<pid)/stat" '(seq) S'
     for _ in 1 2 3; do prints '<boolean>1' call supervisor.sendRemoteCommEvent a b; done
     touch go
-    has out 050000
+    await_line out 050000
 }
 
 # Root needs no password under another name of a socket. Without its lock, the init is known by its name.
@@ -568,8 +568,8 @@ other_names() {
 reload_by_a_program() {
     printf '[program:a]\ncommand=sh -c "mkdir once && supervisorctl reload || echo again >a; cat"\nstopasgroup=true\n' >s.conf
     supervisord -c s.conf
-    has a again
-    is a RUNNING
+    await_line a again
+    await_state a RUNNING
     prints '"restarts": *1' initctl status --json a
 }
 
@@ -579,12 +579,12 @@ crontab_and_procfile() {
     mkfifo fifo
     initctl run --only web crontab Procfile >out 2>&1 &
     within 30 initctl start crontab-2
-    has job up
+    await_line job up
     sed -i 1d crontab
     initctl reload
     timeout 30 tee fifo <<<finished
-    has job finished
-    is web FATAL
+    await_line job finished
+    await_state web FATAL
     [ ! -e backup ]
 }
 
@@ -604,18 +604,18 @@ autorestart=true
 exitcodes=0,2
 END
     unshare -pf --kill-child --mount-proc supervisord -c s.conf >out 2>errors &
-    has out '^[-0-9]* [0-9:,]* INFO success: web entered RUNNING state'
-    for code in 0 2; do has out "INFO exited: worker (exit status $code; expected)"; done
-    has errors 'depends_on is ignored: .* needs'
+    await_line out '^[-0-9]* [0-9:,]* INFO success: web entered RUNNING state'
+    for code in 0 2; do await_line out "INFO exited: worker (exit status $code; expected)"; done
+    await_line errors 'depends_on is ignored: .* needs'
     [ ! -e /dev/log ]
 
     kill "$(children $!)"
     wait $!
-    for text in 'started with pid 1$' 'WARN received SIGTERM indicating exit request' 'stopped: web'; do has out "$text"; done
+    for text in 'started with pid 1$' 'WARN received SIGTERM indicating exit request' 'stopped: web'; do await_line out "$text"; done
     lacks out 'warn.*worker\|cgroup'
 
     CLUSTEROS_LOG=json supervisord -n -c s.conf >out 2>errors &
-    has out '"level":"info","message":"success: web entered RUNNING'
+    await_line out '"level":"info","message":"success: web entered RUNNING'
     lacks out '^[^{]'
 }
 
@@ -639,8 +639,8 @@ autorestart=true
 startsecs=0
 END
     PASSWORD=secret-value "${nobody[@]}" supervisord -n -c s.conf >out 2>&1 &
-    has a.log .
-    is l RUNNING
+    await_line a.log .
+    await_state l RUNNING
 }
 
 # `restart_after_a_crash COUNT` kills the program, and waits for that number of starts, and for the event.
@@ -648,7 +648,7 @@ restart_after_a_crash() {
     kill "$(tail -n 1 starts)"
     within 30 prints "^$1 " wc -l a.log
     within 30 prints "^$(($1 - 1)) " wc -l events
-    is a RUNNING
+    await_state a RUNNING
     "${nobody[@]}" initctl status
 }
 
@@ -665,9 +665,9 @@ emptied_directory() {
     # A further log file restarts log-files, while the program still has the removed FIFO.
     printf '[program:b]\ncommand=sh -c "echo %%(ENV_PASSWORD)s; exec cat"\nstdout_logfile=b\n' >>s.conf
     supervisorctl update
-    has b secret-value
+    await_line b secret-value
     echo later >"/proc/$(supervisorctl pid a)/fd/0"
-    has a.log later
+    await_line a.log later
     [ "$(stat -c %a /dev/shm/initctl-run-*)" = 700 ]
 }
 
@@ -677,8 +677,8 @@ emptied_at_the_start() {
     echo 'web: rm -rf /dev/shm/*; echo up >web; exec sleep 1000' >Procfile
     for count in 1 2 3 4 5 6; do echo "other$count: sleep 1000"; done >>Procfile
     "${nobody[@]}" initctl run Procfile >out 2>&1 &
-    has web up
-    is web RUNNING
+    await_line web up
+    await_state web RUNNING
     within 30 "${nobody[@]}" initctl status
 }
 
@@ -718,7 +718,7 @@ leftovers() {
     [ -z "$(ls -A /dev/shm)" ]
 
     supervisord -n -c s.conf >out 2>&1 &
-    is a RUNNING
+    await_state a RUNNING
     [ -z "$(ls -A /dev/shm)" ]
     kill $!
     wait $!
@@ -768,15 +768,15 @@ command=/usr/bin/python3 -m superlance.memmon -p a=1KB
 events=TICK_5
 END
     supervisord
-    is a RUNNING
+    await_state a RUNNING
     PYTHONUNBUFFERED=1 /usr/bin/supervisorctl tail -f a >followed &
     within 60 prints '^[2-9] ' wc -l starts
-    has followed "$(tail -n 1 starts)"
+    await_line followed "$(tail -n 1 starts)"
     local before
     before=$(supervisorctl pid memmon)
     /usr/bin/supervisorctl reload
     within 30 test ! -e "/proc/$before"
-    is memmon RUNNING
+    await_state memmon RUNNING
 }
 
 case ${1:-} in

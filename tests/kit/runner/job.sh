@@ -11,10 +11,10 @@ unit_tests() {
         # With the root package selected, the other crates have the features that all builds share.
         options=(--package clusteros-init --lib)
         for path in src/*/*/Cargo.toml tests/kit/Cargo.toml; do
-            ! has "$(subject_of "$path")" "$SUBJECTS" || options+=(--package "$(sed -n 's/^name = "\(.*\)"/\1/p' "$path" | head -n 1)")
+            ! is_among "$(subject_of "$path")" "$SUBJECTS" || options+=(--package "$(sed -n 's/^name = "\(.*\)"/\1/p' "$path" | head -n 1)")
         done
         while read -r suite path; do
-            ! has "$(subject_of "$path")" "$SUBJECTS" || options+=(--test "$suite")
+            ! is_among "$(subject_of "$path")" "$SUBJECTS" || options+=(--test "$suite")
         done < <(plain_suites)
     fi
     tests "${options[@]}" "$@"
@@ -57,17 +57,17 @@ collect_ci_programs() {
 execute() {
     local built
     built=$target/$(rustc -vV | sed -n 's/^host: //p')
-    if has programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/release}; fi
-    if has ci-programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$target/ci-programs}; fi
-    if has debug "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
-    if has programs-arm64 "${builds[$1]}"; then LAB_BIN_ARM64=$(container_programs arm64) && export LAB_BIN_ARM64; fi
-    if has gate-modules "${builds[$1]}"; then export GATE_MODULES=$built/release/examples/bench-modules; fi
-    if has api-server "${builds[$1]}"; then export API_SERVER=$built/debug/examples/api-server; fi
-    if has last-release "${builds[$1]}"; then export RELEASES=$target/releases/dev; fi
-    if has releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi
+    if is_among programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/release}; fi
+    if is_among ci-programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$target/ci-programs}; fi
+    if is_among debug "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
+    if is_among programs-arm64 "${builds[$1]}"; then LAB_BIN_ARM64=$(container_programs arm64) && export LAB_BIN_ARM64; fi
+    if is_among gate-modules "${builds[$1]}"; then export GATE_MODULES=$built/release/examples/bench-modules; fi
+    if is_among api-server "${builds[$1]}"; then export API_SERVER=$built/debug/examples/api-server; fi
+    if is_among last-release "${builds[$1]}"; then export RELEASES=$target/releases/dev; fi
+    if is_among releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi
     export SEEN_FINDINGS=$logs/$1.findings
     rm -f "$SEEN_FINDINGS"
-    has "${load[$1]}" build alone || export RUSTC_WRAPPER=$PWD/tests/kit/runner/no-compiler
+    is_among "${load[$1]}" build alone || export RUSTC_WRAPPER=$PWD/tests/kit/runner/no-compiler
 
     # With autogroups, the niceness of the session counts.
     [ "${load[$1]}" != idle ] || { echo 19 >/proc/self/autogroup; } 2>/dev/null

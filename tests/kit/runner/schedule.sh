@@ -28,7 +28,7 @@ may_start() {
         [ "${load[$other]}" != alone ] || return 1
         [[ ${load[$other]} != [0-9]* ]] || used=$((used + ${load[$other]}))
         for need in "${exclusive_needs[@]}"; do
-            ! { has "$need" "${host_needs[$1]}" && has "$need" "${host_needs[$other]}"; } || return 1
+            ! { is_among "$need" "${host_needs[$1]}" && is_among "$need" "${host_needs[$other]}"; } || return 1
         done
     done
 
@@ -56,7 +56,7 @@ start() {
     done
 
     # These jobs share the processors, so each may take as long as the whole run.
-    ! has "${load[$1]}" build idle || limit=$((limit + total_seconds))
+    ! is_among "${load[$1]}" build idle || limit=$((limit + total_seconds))
     [ "${load[$1]}" != idle ] || prefix=(nice -n 19)
     say "$1: started"
     # The output goes to a file, because a pipe would stay open if a process outlives the tests.

@@ -7,8 +7,8 @@ declare -A tier seconds load builds host_needs command kinds subjects
 # The tiers of .ci/run.
 ci_tiers='static quick ci'
 
-# `has WORD LIST...` succeeds if the list has the word.
-has() { [[ " ${*:2} " == *" $1 "* ]]; }
+# `is_among WORD LIST...` succeeds if the list has the word.
+is_among() { [[ " ${*:2} " == *" $1 "* ]]; }
 
 # `read_table FILE` reads the rows, and ends the run at a mistake.
 read_table() {
@@ -34,7 +34,7 @@ read_table() {
         for need in "${needs[@]}"; do
             if [ "${load[${need:-,}]:-}" = build ]; then
                 builds[$job]+=" $need"
-            elif has "${need%\?}" "${!packages[@]}"; then
+            elif is_among "${need%\?}" "${!packages[@]}"; then
                 host_needs[$job]+=" $need"
             else
                 fail "$1:$number: there is no need '$need'; name a build above this row, or one of tests/kit/runner/needs.sh" 65
@@ -48,7 +48,7 @@ read_table() {
 }
 
 # `is_subject WORD` succeeds if a heading of the table has the word.
-is_subject() { has "$1" "${subjects[@]}"; }
+is_subject() { is_among "$1" "${subjects[@]}"; }
 
 # `jobs_of WORD` prints the jobs of a tier, CI's jobs of a subject, or the job of that name. It fails if there is none.
 jobs_of() {
@@ -60,9 +60,9 @@ jobs_of() {
     slow) tiers=ci ;;
     esac
     for job in "${names[@]}"; do
-        if [ "$job" = "$1" ] || has "${tier[$job]}" "$tiers"; then
+        if [ "$job" = "$1" ] || is_among "${tier[$job]}" "$tiers"; then
             echo "$job"
-        elif has "$1" "${subjects[$job]}" && has "${tier[$job]}" "$ci_tiers"; then
+        elif is_among "$1" "${subjects[$job]}" && is_among "${tier[$job]}" "$ci_tiers"; then
             echo "$job"
         fi
     done | grep .

@@ -217,6 +217,26 @@ fn every_script_begins_with_its_description() {
     }
 }
 
+/// The names of the functions that a script defines.
+fn functions(script: &Source) -> impl Iterator<Item = &str> {
+    script.text.lines().filter_map(|line| Some(line.split_once("() {")?.0)).filter(|name| !name.contains(' '))
+}
+
+#[test]
+fn the_verbs_of_the_kit_are_defined_once() {
+    let (kit, others): (Vec<_>, Vec<_>) = test_scripts().into_iter().partition(|it| it.path == "tests/kit/check.sh");
+    let verbs = BTreeSet::from_iter(functions(&kit[0]));
+    assert!(verbs.contains("within"), "{verbs:?}");
+
+    let mut found = Vec::new();
+    for script in &others {
+        for verb in functions(script).filter(|name| verbs.contains(name)) {
+            found.push(finding(script, 1, &format!("tests/kit/check.sh defines `{verb}`; choose another name")));
+        }
+    }
+    super::none(&found);
+}
+
 #[test]
 fn every_tag_has_a_job() {
     let table = table();

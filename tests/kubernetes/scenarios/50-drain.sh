@@ -86,7 +86,7 @@ budget_holds() {
     pods=$(pods_of web) && k=$(head -n 1 <<<"$pods" | cut -d ' ' -f 2 | tr -d node)
     kube patch pdb web --type=merge -p '{"spec": {"minAvailable": 2}}' || return
     eventually 60 kube wait pdb/web --for='jsonpath={.status.desiredHealthy}=2' --timeout=5s || return
-    eventually 60 says 1 status 'never allows an eviction.*default/web' || because "no warning names the budget" || return
+    eventually 60 agent_prints 1 status 'never allows an eviction.*default/web' || because "no warning names the budget" || return
     # On a busy machine a short drain may not get to its first eviction.
     said=$(drain_by_hand "$k" 10)
     [[ $said == *'disruption budget'* ]] || said=$(drain_by_hand "$k" 60)

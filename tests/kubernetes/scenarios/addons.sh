@@ -35,7 +35,7 @@ two_nodes() { delete_node 3 && hasten && { eventually 240 run_on 'node1 node2' |
 
 a_drain_leaves_none_pending() {
     on 2 initctl stop k3s-node --wait=150 && eventually 120 run_on 'node1 node1' || where || return
-    ! says 1 status 'coredns|traefik'
+    ! agent_prints 1 status 'coredns|traefik'
 }
 
 they_part_again() { on 2 initctl start k3s-node && hasten && { eventually 240 run_on 'node1 node2' || where; }; }

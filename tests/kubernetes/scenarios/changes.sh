@@ -158,7 +158,6 @@ good_k3s() {
 broken_k3s() { release "$2" 'exit 1' && "$1" "$2" && stops_at_one "k3s-$2"; }
 wrong_option() { "$1" "$kept" "k3s: {server: {kubelet-arg: [$2=1]}}" && stops_at_one "$2"; }
 
-step() { [ "$failed" != 0 ] || check "$@"; }
 step changes-servers-become-machines machines
 step changes-a-good-k3s-with-a-dead-server good_k3s share_without_node3 1.34.4
 step changes-a-broken-k3s-with-a-dead-server broken_k3s share_without_node3 1.34.5

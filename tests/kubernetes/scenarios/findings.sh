@@ -15,9 +15,9 @@ finding() {
 # `shows K KIND PATTERN` awaits the post first, because `status` and `nodes` make a server look.
 shows() {
     is_posted 240 ".*$3" || return
-    eventually 60 finding "$@" && eventually 60 says "$1" status "$3" || because "$(on "$1" node-agent status)" || return
+    eventually 60 finding "$@" && eventually 60 agent_prints "$1" status "$3" || because "$(on "$1" node-agent status)" || return
     echo "$2" >>"${SEEN_FINDINGS:-/dev/null}"
-    eventually 60 says "$1" nodes "$3" || because "$(on "$1" node-agent nodes)"
+    eventually 60 agent_prints "$1" nodes "$3" || because "$(on "$1" node-agent nodes)"
 }
 recovers() { is_posted 300 "[^ ]* recovered[^:]*: .*$1"; }
 is_not_posted() { ! has_post "$1" || because "it was posted: $(has_post "$1")"; }
@@ -100,7 +100,7 @@ no_agent_is_blamed_for_the_server() {
 }
 
 open_apps_are() { [ "$(on 1 node-agent alerts | grep -c 'default/app-')" = "$1" ]; }
-nodes_are_calm() { says 1 alerts 'sends the alerts' && ! says 1 alerts ' node[0-9]/'; }
+nodes_are_calm() { agent_prints 1 alerts 'sends the alerts' && ! agent_prints 1 alerts ' node[0-9]/'; }
 is_not_ready() { ! is_ready "$1"; }
 
 # The test ends when Kubernetes has noticed the death too, and a later fault has been posted.

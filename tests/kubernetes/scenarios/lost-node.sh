@@ -51,7 +51,7 @@ has_withdrawn() { grep 'sending no more requests' <<<"$(on 1 initctl logs node-a
 suspect_falsely() {
     local gossip
     gossip=$(unit 2 gossip pid) && on 2 kill -STOP "$gossip" && eventually 60 has_withdrawn || return
-    kube wait pods --all --for=condition=Ready --timeout=30s && on 2 kill -CONT "$gossip" && eventually 60 says 1 peers 'node2.*alive'
+    kube wait pods --all --for=condition=Ready --timeout=30s && on 2 kill -CONT "$gossip" && eventually 60 agent_prints 1 peers 'node2.*alive'
 }
 
 suspicion_loses_nothing() {
@@ -75,7 +75,7 @@ data_waits() {
 
 data_is_freed() {
     local line
-    line=$(eventually 60 says 1 status 'wait for node2.*default/db-') && on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" || return
+    line=$(eventually 60 agent_prints 1 status 'wait for node2.*default/db-') && on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" || return
     eventually 120 is_on db node3 && kube rollout status deployment/db --timeout=120s
 }
 

@@ -4,14 +4,14 @@
 
 # `both_say K PATTERN` waits until the status of node K, and `nodes` on node3, have a matching line.
 both_say() {
-    eventually 90 says "$1" status "$2" || because "the status is: $(on "$1" node-agent status)" || return
-    eventually 60 says 3 nodes "$2" || because "the nodes are: $(on 3 node-agent nodes)"
+    eventually 90 agent_prints "$1" status "$2" || because "the status is: $(on "$1" node-agent status)" || return
+    eventually 60 agent_prints 3 nodes "$2" || because "the nodes are: $(on 3 node-agent nodes)"
 }
 
 # `follow_advice PATTERN` runs the kubectl command at the end of that warning.
 follow_advice() {
     local line
-    line=$(eventually 60 says 1 status "$1") && on 1 sh -c "k3s kubectl ${line##*k3s kubectl }"
+    line=$(eventually 60 agent_prints 1 status "$1") && on 1 sh -c "k3s kubectl ${line##*k3s kubectl }"
 }
 
 is_healthy() { on "$1" node-agent status --check; }
@@ -42,7 +42,7 @@ END
     tolerant patient '{key: gpu, operator: Exists}, {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 300}' &&
         tolerant addon '{key: CriticalAddonsOnly, operator: Exists}' || return
     web_up web 2 && kube rollout status statefulset/db --timeout=120s || return
-    eventually 60 says 3 status "cordoned until 'kubectl uncordon'" && eventually 60 says 1 nodes '^node3 .* cordoned$' &&
+    eventually 60 agent_prints 3 status "cordoned until 'kubectl uncordon'" && eventually 60 agent_prints 1 nodes '^node3 .* cordoned$' &&
         kube uncordon node1 node3
 }
 
@@ -52,7 +52,7 @@ runs_elsewhere() { [ "$(kube get pods -l "app=$1" --field-selector 'spec.nodeNam
 # The restarted node-agent of the server has never seen node2 alive.
 deployment_moves() {
     local end=$((SECONDS + 90))
-    bed_kill 2 && eventually 60 says 1 peers 'node2.*failed' && on 1 initctl restart node-agent || return
+    bed_kill 2 && eventually 60 agent_prints 1 peers 'node2.*failed' && on 1 initctl restart node-agent || return
     eventually $((end - SECONDS)) runs_elsewhere web 2 || because "the pods are: $(kube get pods -o wide)" || return
     kube get pod bare -o json | jq -e '.metadata.deletionTimestamp == null' && eventually 30 runs_elsewhere addon 1 &&
         [ "$(pods_of patient | cut -d ' ' -f 2)" = node2 ] && kube delete deployment patient addon
@@ -87,7 +87,7 @@ END
         both_say 3 'UDP port 51820 .*Service default/vpn' && both_say 3 'TCP port 7946 .*pod default/speaker'
 }
 
-has_no_warning() { ! says 1 status '^warning'; }
+has_no_warning() { ! agent_prints 1 status '^warning'; }
 warnings_end() {
     follow_advice 'a Node ghost' && kube label nodes --all node-role.kubernetes.io/etcd- || return
     kube delete --wait=false service/vpn pod/speaker pdb/db statefulset/db deployment/web service/web && eventually 60 has_no_warning

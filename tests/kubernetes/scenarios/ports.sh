@@ -39,7 +39,7 @@ END
     kube patch service vpn --subresource=status --type=merge \
         -p "status: {loadBalancer: {ingress: [{ip: $lan.11}, {ip: $lan.12}, {ip: $lan.13}]}}" &&
         eventually 60 all_have_rule 'KUBE-EXTERNAL-SERVICES.* 7946 .*REJECT' && mesh_connects_anew &&
-        eventually 60 says 2 status 'UDP port 51820 .*Service default/vpn'
+        eventually 60 agent_prints 2 status 'UDP port 51820 .*Service default/vpn'
 }
 
 node_joins() { bed_kill 3 && lab start 3 && mesh_connects_anew && within 180 unit_is 3 k3s-node 'done'; }
@@ -92,7 +92,7 @@ speaker_is_refused() { grep 'already in use' <<<"$(kube logs speaker-7946)"; }
 metallb_needs_another_port() {
     local said
     speaker 7946 && speaker 7947 && eventually 90 speaker_is_refused && eventually 60 get 3 "$(mesh_address 2):7947" &&
-        said=$(eventually 60 says 1 status 'port 7946 .*pod default/speaker-7946') && [[ $said != *7947* ]]
+        said=$(eventually 60 agent_prints 1 status 'port 7946 .*pod default/speaker-7946') && [[ $said != *7947* ]]
 }
 
 port_is_taken_back() {

@@ -14,7 +14,7 @@ web_is_on() { [ "$(pods_of web | cut -d ' ' -f 2 | xargs)" = "$1" ]; }
 
 set_virtual_ip() {
     echo "virtual_ip: $virtual_ip" >>"$LAB_STATE/node$1/etc/node.yaml"
-    on "$1" initctl restart identity node-agent && eventually 60 says "$1" status '^virtual ip.*held by'
+    on "$1" initctl restart identity node-agent && eventually 60 agent_prints "$1" status '^virtual ip.*held by'
 }
 
 node2_has_work() {
@@ -87,7 +87,7 @@ a_foreign_finalizer_is_named() {
     local line
     kube patch node node3 -p 'metadata: {finalizers: [example.com/disks]}' && bed_kill 3 || return
     on 1 node-agent remove node3 >"$said" 2>&1 &
-    line=$(eventually 400 says 1 status 'the finalizer example.com/disks holds the Node node3') || because "it said: $(cat "$said")" || return
+    line=$(eventually 400 agent_prints 1 status 'the finalizer example.com/disks holds the Node node3') || because "it said: $(cat "$said")" || return
     on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" && wait $!
 }
 

@@ -30,7 +30,7 @@ pod_has_a_file() {
     kube patch deployment db -p 'spec: {replicas: 1, template: {spec: {volumes: [{name: db, persistentVolumeClaim: {claimName: db}}],
         containers: [{name: busybox, volumeMounts: [{name: db, mountPath: /data}]}]}}}' || return
     eventually 240 writes first && is_whole first 1 2 3 && turn_backups_on && backs_up 1 2 3 || return
-    ! says 1 status 'no backup has'
+    ! agent_prints 1 status 'no backup has'
 }
 
 # No controller of the bed removes this finalizer, as that of a real k3s sometimes does not.
@@ -52,11 +52,11 @@ all_disks() {
     bed_kill 2 && bed_kill 3 && bed_kill 4 && rm -rf "$LAB_STATE/node4" || return
     new_node 3 "$lan" && is_accepted 3 node2 && new_node 2 "$lan" && is_accepted 2 node3 && new_node 1 "$lan" && is_accepted 1 node1 || return
 
-    eventually 180 says 1 status 'default/cache is not restored' && on 1 node-agent restore --cancel || return
-    eventually 180 says 1 status 'no server of k3s is alive' && on 1 node-agent restore --cancel && ! kube get nodes || return
+    eventually 180 agent_prints 1 status 'default/cache is not restored' && on 1 node-agent restore --cancel || return
+    eventually 180 agent_prints 1 status 'no server of k3s is alive' && on 1 node-agent restore --cancel && ! kube get nodes || return
 
-    is_accepted 1 node1 --new-cluster --at 2999-01-01 && eventually 180 says 1 status 'default/cache is not restored' || return
-    on 1 node-agent restore --cancel && is_whole second 1 2 3 && had_no_stale_address && ! says 1 status 'started unchecked'
+    is_accepted 1 node1 --new-cluster --at 2999-01-01 && eventually 180 agent_prints 1 status 'default/cache is not restored' || return
+    on 1 node-agent restore --cancel && is_whole second 1 2 3 && had_no_stale_address && ! agent_prints 1 status 'started unchecked'
 }
 
 check restored-servers-pod-has-a-file pod_has_a_file

@@ -39,7 +39,7 @@ one_disk() {
 all_disks() {
     bed_kill 1 && bed_kill 3 && bed_kill 4 && rm -rf "$LAB_STATE/node4" || return
     new_node 2 && lay_postgresql 2 && on 2 node-agent restore node2 && new_node 1 && on 1 node-agent restore node1 || return
-    eventually 120 says 1 status 'no server of k3s is alive.*restore node1 --new-cluster' && ! kube get nodes || return
+    eventually 120 agent_prints 1 status 'no server of k3s is alive.*restore node1 --new-cluster' && ! kube get nodes || return
 
     on 1 node-agent restore node1 --new-cluster && eventually 300 is_ready 1 && new_node 3 && on 3 node-agent restore node3 || return
     rows_are_back 1234 1 && eventually 240 on 3 node-agent status --check && is_one_of_three 1 && had_no_stale_address

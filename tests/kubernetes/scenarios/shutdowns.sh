@@ -80,7 +80,7 @@ is_spread() { [ "$(pods_of web | cut -d ' ' -f 2 | sort -u | xargs)" = 'node1 no
 
 agents_boot_first() {
     bed_kill 2 && bed_kill 3 && lab start 3 && lab start 2 || return
-    eventually 60 says 2 status '^kubernetes not known; every k3s server is off' || because "$(on 2 node-agent status)"
+    eventually 60 agent_prints 2 status '^kubernetes not known; every k3s server is off' || because "$(on 2 node-agent status)"
 }
 
 pods_are_spread() {

@@ -107,7 +107,7 @@ both_images_are_rolled_back() {
     release 1 6 "$no_device" && on 1 node-agent upgrade /6.upgrade && last_attempt 5 && last_attempt 6 &&
         on 1 initctl reboot || return
     eventually 700 powered has_booted 1 '3 5 6 5 3' || because "it has booted: $(on 1 cat /esp/boots)" || return
-    baseline 1 "$driver_fails" && eventually 60 says 1 status 'did not become good'
+    baseline 1 "$driver_fails" && eventually 60 agent_prints 1 status 'did not become good'
 }
 
 image_is_not_blamed_for_an_outage() {
