@@ -59,7 +59,7 @@ execute() {
     built=$target/$(rustc -vV | sed -n 's/^host: //p')
     if is_among programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/release}; fi
     if is_among ci-programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$target/ci-programs}; fi
-    if is_among debug "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
+    if is_among debug "${builds[$1]}" && [ "$1" != ci-programs ]; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
     if is_among programs-arm64 "${builds[$1]}"; then LAB_BIN_ARM64=$(container_programs arm64) && export LAB_BIN_ARM64; fi
     if is_among gate-modules "${builds[$1]}"; then export GATE_MODULES=$built/release/examples/bench-modules; fi
     if is_among api-server "${builds[$1]}"; then export API_SERVER=$built/debug/examples/api-server; fi
