@@ -197,7 +197,7 @@ log_by_syslog() {
 keep_the_password() {
     in_it curl -sf http://127.0.0.1:8000/database | grep 42 || because "the application cannot use the password" || return
     in_it sh -c 'ps axww; initctl status; initctl status --json; initctl metrics; initctl logs
-        find /run /var/log -type f -exec cat {} +' >"$scratch/shown"
+        find /run /var/log -type f -exec cat {} +' >"$scratch/shown" || true
     podman logs services >>"$scratch/shown" 2>&1
     grep -a 'gunicorn.*app:app' "$scratch/shown" || because "the output of ps is missing" || return
     ! grep -a "$password" "$scratch/shown" || because "the password is shown"

@@ -65,7 +65,7 @@ attempt() {
     printed=$(<"$checks/printed")
     printf '$ %s\n%s\n' "${typed%$'\n'}" "$printed"
     [ "$status" = 0 ] || because "$place exits with $status" || return
-    lacking=$(printf %s "$shown" | generalized | grep -vxFf <(generalized <<<"$printed"))
+    lacking=$(printf %s "$shown" | generalized | grep -vxFf <(generalized <<<"$printed")) || true
     [ -z "$lacking" ] || because "$place does not print: $lacking" || return
     # shellcheck disable=SC2034 # check.sh must not report the reason of an earlier attempt
     why=''

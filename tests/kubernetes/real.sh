@@ -234,7 +234,7 @@ all_disks() {
 
 remove() {
     on 1 timeout 600 node-agent remove node3 && settle 300 1 2 || return
-    on 3 initctl restart k3s
+    on 3 initctl restart k3s || true
     await 200 grep -q 'this server was removed from the cluster' "$LAB_STATE/node3/log/k3s.log" && bed_kill 3
 }
 

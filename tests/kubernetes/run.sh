@@ -90,7 +90,7 @@ nothing_is_left() {
         find /sys/fs/cgroup /sys/class/net -name "${LAB_BRIDGE}n[0-9]" -o -name "$LAB_BRIDGE" 2>/dev/null
         grep -F "$LAB_STATE/" /proc/self/mountinfo
         ls -d "$LAB_STATE" 2>/dev/null
-    )
+    ) || true
     [ -z "$left" ] || because "left on the host: $left"
 }
 

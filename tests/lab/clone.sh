@@ -80,7 +80,7 @@ by_sudo() {
     local said
     rm -rf "$clone/target"
     chown -R nobody "$clone"
-    said=$(cd "$clone" && PATH=$tools:$PATH SUDO_USER=nobody LC_ALL=de_DE.UTF-8 "$@" 2>&1)
+    said=$(cd "$clone" && PATH=$tools:$PATH SUDO_USER=nobody LC_ALL=de_DE.UTF-8 "$@" 2>&1) || true
     grep 'unable to build: cargo failed' <<<"$said" || because "it says: $(tail -n 1 <<<"$said")" || return
     [ -e "$clone/target/release" ] || because "cargo made nothing" || return
     [ -z "$(find "$clone" ! -user nobody)" ] || because "this is root's: $(find "$clone" ! -user nobody | tr '\n' ' ')"

@@ -178,7 +178,7 @@ signal_shows_the_table() {
 
     # Docker takes any `docker kill` for a stop by hand, which must not end the node's restarts.
     before=$(docker inspect --format '{{.State.StartedAt}}' cluster-os-node2)
-    on 2 initctl reboot
+    on 2 initctl reboot || true
     within 60 has_restarted 2 "$before" || because "Docker does not start the node again" || return
     all_become 60 healthy 2
 }

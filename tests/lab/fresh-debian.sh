@@ -87,7 +87,7 @@ boot() {
 # `type_line PART` types the line of the README's first block that has PART, and removes it from that block.
 type_line() {
     typed=$(grep -F -m 1 -- "$1" <<<"$block") || because "$place has no line with: $1" || return
-    block=$(grep -vxF -- "$typed" <<<"$block")
+    block=$(grep -vxF -- "$typed" <<<"$block") || true
     attempt as_owner
 }
 

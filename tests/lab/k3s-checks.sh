@@ -63,7 +63,7 @@ refused() {
     shift
     start "$@" || because "it does not start" || return
     within 120 over
-    told=$(has_log_line "$refusal")
+    told=$(has_log_line "$refusal") || true
     [ -n "$told" ] || lines
     echo "$told"
     { [ "$(wc -l <<<"$told")" = 1 ] && [[ $told == *"$refusal$finding: "* ]]; } || because "with $* it says: ${told:-$(lines | tail -n 3)}" || return
@@ -88,8 +88,8 @@ green() {
     start "${all[@]}" -e STAND_IN_PREFLIGHT=1 || return
     within 180 over
     begun || because "k3s does not start: $(lines | tail -n 3)" || return
-    has_log_line 'preflight '
-    open=$(has_log_line 'preflight .*: ok$' | wc -l)
+    has_log_line 'preflight ' || true
+    open=$(has_log_line 'preflight .*: ok$' | wc -l) || true
     [ "$open" = 8 ] || because "not all gates are open: $(has_log_line 'preflight ' | grep -v ': ok$' | head -n 1)" || return
     # A container with a network would have a default route, so one is added.
     in_container ip route add default dev lo || because "there is no default route to be had" || return
@@ -191,7 +191,7 @@ node_password() {
 wg0() {
     start "${cgroups[@]}" "${log[@]}" || return
     within 60 said 'unable to bring up wg0' || because "nothing is said of wg0" || return
-    told=$(in_container sh -c 'node-agent k3s; initctl logs -n 1 wg0' 2>&1)
+    told=$(in_container sh -c 'node-agent k3s; initctl logs -n 1 wg0' 2>&1) || true
     echo "$told"
     [ "$(grep -c "$refusal" <<<"$told")" = 1 ] || because "there is another line: $told" || return
     advised 'unable to start k3s: wg0: there is no wg0; ' && advised "look at 'initctl logs wg0'" && advised '--cap-add NET_ADMIN' || return

@@ -120,7 +120,7 @@ outside_status() {
     pid=$(pid1 2)
     document=/proc/$pid/root/run/cluster-os/status.json
     local before at
-    before=$(stat -c %Y%Z%i "$document" 2>/dev/null)
+    before=$(stat -c %Y%Z%i "$document" 2>/dev/null) || true
     at=$(size "$(console 2)")
     kill -USR1 "$pid"
     within 10 is_newer "$document" "$before" || because "status.json stayed as it was" || return
@@ -235,10 +235,10 @@ stranger() {
     lab start 6 || return
     for k in "${nodes[@]}"; do
         within 40 new_says "$(log_of "$k" gossip)" "${at[$k]}" 'no key here opens it from=' || because "node$k's gossip log says nothing of a message that no key opens" || return
-        since "$(log_of "$k" gossip)" "${at[$k]}" | grep -Em 1 'no key here opens it'
+        since "$(log_of "$k" gossip)" "${at[$k]}" | grep -Em 1 'no key here opens it' || true
     done
     within 40 file_has "$(log_of 6 gossip)" 'no key here opens it|Failed to join' || because "the stranger's gossip log does not say why it is alone" || return
-    grep -Em 3 'no key here opens it|Failed to join' "$(log_of 6 gossip)"
+    grep -Em 3 'no key here opens it|Failed to join' "$(log_of 6 gossip)" || true
     still_four || return
     case $(peers 6) in '' | 0) ;; *) because "the stranger has $(peers 6) peers" || return ;; esac
     lab stop 6
@@ -279,7 +279,7 @@ impostor_other_name() {
     impostor_node intruder || return
     for k in "${nodes[@]}"; do
         within 30 new_says "$(log_of "$k" node-agent)" "${at[$k]}" 'node-agent: (warning|error): .*intruder' || because "node$k's node-agent says nothing of the intruder" || return
-        since "$(log_of "$k" node-agent)" "${at[$k]}" | grep -m 1 intruder
+        since "$(log_of "$k" node-agent)" "${at[$k]}" | grep -m 1 intruder || true
     done
     still_four || return
     lab stop 7 || return
@@ -293,7 +293,7 @@ impostor_same_name() {
     impostor_node node2 || return
     for k in "${nodes[@]}"; do
         within 30 new_says "$(console "$k")" "${at[$k]}" 'Node name conflicts with another|Name conflict for .node2' || because "node$k's log says nothing of two nodes named node2" || return
-        since "$(console "$k")" "${at[$k]}" | grep -Em 1 '[Cc]onflict'
+        since "$(console "$k")" "${at[$k]}" | grep -Em 1 '[Cc]onflict' || true
     done
     within 30 file_has "$(console 7)" 'minority in name conflict' || because "the impostor was not voted down" || return
     still_four || return
@@ -341,7 +341,7 @@ TOML
     before=$(sum "$file")
     : >"$(console 4)"
     rm -f "$LAB_STATE/node4/exit"
-    lab start 4 # PID 1 may exit before or after this command returns
+    lab start 4 || true # PID 1 may exit before or after this command returns
     within 20 test -s "$LAB_STATE/node4/exit" || because "PID 1 did not end" || return
     cat "$(console 4)"
     ended=$(cat "$LAB_STATE/node4/exit")
@@ -600,7 +600,7 @@ expect() {
     first=$(grep -lx 'cluster-init: true' "$state"/node*/rancher/etc/k3s/config.yaml)
     k=${first#"$state/node"}
     LAB_STATE=$state mesh "${k%%/*}" >"$checks/first"
-    grep -h 'servers of k3s' "$state"/node*/log/k3s.log
+    grep -h 'servers of k3s' "$state"/node*/log/k3s.log || true
     [ "$ended" = 0 ] || tail -n 5 "$state"/node*/log/k3s.log
     LAB_STATE=$state lab down
     [ "$ended" = 0 ] || because "not every server has begun or joined" || return

@@ -50,7 +50,7 @@ refusals() {
     local said from=http://me:secret@10.99.0.254
     fetch 1 2 && refuses_upgrade 1 'it is for amd64, and this machine is arm64' /var/2 &&
         refuses_upgrade 2 'it is for arm64, and this machine is amd64' "$url" || return
-    said=$(appliance exec 2 node-agent upgrade --all "$from/node2.upgrade")
+    said=$(appliance exec 2 node-agent upgrade --all "$from/node2.upgrade") || true
     [[ $said == *'node1: left out: it is arm64, and no file is'*"done: 1 machines have $old"* ]] ||
         because "a machine without a file is not named: $said" || return
     said=$(appliance exec 2 node-agent upgrade --all "$from/node2.upgrade" "$from/node1.upgrade")
@@ -68,7 +68,7 @@ both() {
     for_arm64 build good 2 && offer good && build good-pc 3 && ln -f "$run/good-pc.upgrade" "$run/pc.upgrade" || return
     # The machine has just rebooted, and may have no lease yet.
     within 300 fetch 1 1 && fetch 1 2 || return
-    said=$(inside node-agent upgrade --all /var/1 /var/2)
+    said=$(inside node-agent upgrade --all /var/1 /var/2) || true
     [[ $said == *"node2: it runs $good_pc, and is healthy"*"node1: $good is installed"* ]] ||
         because "the command does not upgrade both: $said" || return
     within 600 status_has "system     $good"$'\n' || because "node1 does not keep its image: $(inside node-agent status)" || return

@@ -85,7 +85,7 @@ openssh() {
 old_login() {
     local said
     said=$(yaml "$login" 'firewall: {allow: [80]}' |
-        by_ssh 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1)
+        by_ssh 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1) || true
     has "$said" 'firewall.allow lacks 22' 'in force, on trial' 'this SSH connection is older than the change' || return
     has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within 120 has_ssh
 }
@@ -139,7 +139,7 @@ last_good() {
         has "$(apply)" 'SSH stops' 'in force, on trial' || return
     on_partition 'cd /mnt && { cat node.yaml; sha256sum <node.yaml | cut -c -64 | xxd -r -p; } >store.tmp; : >node.yaml; cd /' || return
     # The command runs in the background, since the shell of a machine that reboots never answers.
-    inside sh -c 'echo b >/proc/sysrq-trigger &'
+    inside sh -c 'echo b >/proc/sysrq-trigger &' || true
     within 300 has_started 2 && within 120 has_ssh || because "there is no SSH after the reboot" || return
     within 120 status_has 'node id' && same_node || return
     has "$(inside node-agent status)" 'has a mistake: line 6: network: ' 'the last good file is used' \
@@ -153,7 +153,7 @@ virtual_ip() {
     inside sh -c '{ cat /etc/cluster-os/node.yaml; echo virtual_ip: 10.99.0.50; } | node-agent config apply -' &&
         has_nested_address 10.99.0.50 || because "the command has stored: $(stored)" || return
     on_partition 'echo virtual_ip: 10.99.0.51 >>/mnt/node.yaml' || return
-    inside sh -c 'echo b >/proc/sysrq-trigger &'
+    inside sh -c 'echo b >/proc/sysrq-trigger &' || true
     within 300 has_started 3 && within 120 is_up || return
     has_nested_address 10.99.0.51 || because "the boot has left: $(stored)"
 }

@@ -70,7 +70,7 @@ has_no_login() { on_screen 'node1 is healthy' && ! on_screen 'login:' && ! on_sc
 # namespace stands in for PID 1.
 signals() {
     local said
-    said=$(inside unshare -p -f sh -c "trap 'echo got $2' $2; $1; true")
+    said=$(inside unshare -p -f sh -c "trap 'echo got $2' $2; $1; true") || true
     [ "$said" = "got $2" ] || because "'$1' does not send signal $2: $said"
 }
 commands() {
@@ -86,7 +86,7 @@ commands() {
 # `prints TEXT COMMAND` checks that the shell command prints TEXT on the machine.
 prints() {
     local said
-    said=$(inside sh -c "$2 2>&1")
+    said=$(inside sh -c "$2 2>&1") || true
     [[ $said == *"$1"* ]] || because "'$2' prints: $said"
 }
 tools() {

@@ -45,7 +45,7 @@ stored_crashes() { inside grep -o '"crashes".*' /var/lib/cluster-os/boots.json; 
 orderly_reboot() {
     local before
     within 120 inside node-agent status --check && before=$(stored_crashes) || return
-    inside initctl reboot
+    inside initctl reboot || true
     within 300 has_started 3 && within 120 inside node-agent status --check || return
     [ "$(stored_crashes)" = "$before" ] || because "the status is: $(inside node-agent status)"
 }

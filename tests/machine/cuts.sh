@@ -22,7 +22,7 @@ is_whole() {
     local copy=$run/copy
     cp --sparse=always "$run/disks/node1.img" "$copy" || return
     dd if="$copy" of="$run/esp" bs=1M skip=1 count=512 conv=sparse status=none
-    fsck.fat -n "$run/esp" | tee "$run/said"
+    fsck.fat -n "$run/esp" | tee "$run/said" || true
     grep -q ' files, .* clusters$' "$run/said" || because "the boot partition cannot be read" || return
     ! grep -iE 'share|circular|truncat|invalid|bad |beyond|corrupt|delet|dupl' "$run/said" | grep -v 'Dirty bit' ||
         because "the boot partition is not whole" || return
@@ -60,7 +60,7 @@ keeping() {
     upgrading=$((SECONDS - began + 1))
     appliance stop && APPLIANCE_QEMU='-set drive.disk.throttling.iops-write=8' power_on || return
     within 600 shows 'shell is up' || because "the new image does not boot: $(tail "$run/node1/console.log")" || return
-    inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -q "upgrade.: .good" /run/appliance/status.json; do sleep 0.05; done'
+    inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -q "upgrade.: .good" /run/appliance/status.json; do sleep 0.05; done' || true
     cut_within 2 && comes_back && keeps "$(version_of 1)"
 }
 # Cuts the power during an upgrade. Afterwards the node must run the new image, or accept the upgrade again.

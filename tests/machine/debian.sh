@@ -54,7 +54,7 @@ build_previous() {
         "$roots/$1"/sources/target/appliance/debian/apt/lists/*_Packages | sort -urV | sed -n 2p)
     [ -n "$kernel" ] || because "Debian has only one kernel" || return
     APPLIANCE_KERNEL=$kernel build_on "$1" previous || return
-    diff "$run/previous.packages" "$run/$1.packages" | grep '^[<>] [^#]' >"$run/changes"
+    diff "$run/previous.packages" "$run/$1.packages" | grep '^[<>] [^#]' >"$run/changes" || true
     [ "$(wc -l <"$run/changes")" = 2 ] || because "the images do not differ in one package: $(<"$run/changes")"
 }
 

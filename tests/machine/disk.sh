@@ -125,7 +125,7 @@ all() {
     local said
     appliance exec 2 wget -q -O /var/good "$url" || return
     # A URL with a password is not passed on, so node2 serves its download to the others. The server ignores it.
-    said=$(appliance exec 2 node-agent upgrade "${url/10./me:secret@10.}" --all)
+    said=$(appliance exec 2 node-agent upgrade "${url/10./me:secret@10.}" --all) || true
     [[ $said == *"node1: has $good already"*"node3: it runs $good, and is healthy"*"node2: $good is installed; this machine restarts now"* ]] ||
         because "the command does not upgrade the others: $said" || return
     within 240 finds_nothing_to_do || because "node2 does not keep the new system: $said" || return

@@ -67,7 +67,7 @@ full() {
     is_healthy || return
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 999999)) /var/large
-        cat /dev/zero >/var/rest; sync'
+        cat /dev/zero >/var/rest; sync' || true
     complains '/var is full'
 }
 # Deletes the data partition from the GPT; the node must restore it. The file system is still full from the previous
@@ -97,7 +97,7 @@ read_only() {
 damaged() {
     local data
     appliance stop && data="$image?offset=$(data_offset)" || return
-    e2fsck -p "$data"
+    e2fsck -p "$data" || true
     debugfs -w -f - "$data" <<<$'zap_block -f /log/cluster-os -p 0x55 0\nssv state 2' && start && same_node &&
         complains 'this machine runs from memory, without k3s, and stores nothing: the data on /dev/vda3 is damaged'
 }
@@ -107,7 +107,7 @@ damaged() {
 repaired() {
     local data
     appliance stop && data="$image?offset=$(data_offset)" || return
-    e2fsck -f -y "$data"
+    e2fsck -f -y "$data" || true
     debugfs -w -f - "$data" <<<$'clri /lib/cluster-os/identity.json\nssv state 2' || return
     printf '[unit.watchdog]\nenabled = false\n' | configure units.d/off.toml && power_on || return
     within 240 shows 'identity.json, and no new one is made' || because "it does not say so: $(inside node-agent info)" || return

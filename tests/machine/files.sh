@@ -56,9 +56,9 @@ from_the_web() {
 from_a_peer() { rm "$web/k3s" && on 2 initctl start k3s-binary && runs 2 35 && on 2 initctl logs k3s-binary | grep 'from the peer'; }
 only_for_members() {
     local answer
-    answer=$(on 2 wget -O /dev/null "http://node1.mesh:7123/$(sum k3s-35)")
+    answer=$(on 2 wget -O /dev/null "http://node1.mesh:7123/$(sum k3s-35)") || true
     [[ $answer == *' 404 '* ]] || because "a request without the key gets: $answer" || return
-    answer=$(on 2 wget -O /dev/null http://10.99.0.1:7123/)
+    answer=$(on 2 wget -O /dev/null http://10.99.0.1:7123/) || true
     [[ $answer == *'Connection refused'* ]] || because "a request on the LAN gets: $answer"
 }
 wrong_files() {

@@ -29,7 +29,7 @@ is_on_disk() { shows 'this node was installed on /dev/vdb before'; }
 cut() {
     power_off && rm -rf "$run/disks" && cp -a --sparse=always "$run/$1" "$run/disks" || return
     APPLIANCE_QEMU=$throttled power_on && within 240 shows "$2" && cut_within "$3" || return
-    grep -aE '^(clusteros|install)' "$run/node1/console.log" | tail -n 1 | sed 's/^/cut after: /' >>"$run/moments"
+    grep -aE '^(clusteros|install)' "$run/node1/console.log" | tail -n 1 | sed 's/^/cut after: /' >>"$run/moments" || true
     power_on && within 480 is_on_disk || because "the install does not end: $(tail -n 5 "$run/node1/console.log")" || return
     ! grep -aE '^clusteros: (warning|error): ' "$run/node1/console.log" || because "the boot complains" || return
     within 120 same_node && power_off || return

@@ -74,7 +74,7 @@ refuses_install() {
 }
 install() {
     local said
-    said=$(inside node-agent install)
+    said=$(inside node-agent install) || true
     echo "$said"
     grep -q '^/dev/vda .* this system$' <<<"$said" || because "the stick is not known: $said" || return
     grep -q '^/dev/vdb .*3.2 GB .* data (ext4)$' <<<"$said" || because "the disk is not known: $said" || return
@@ -92,7 +92,7 @@ install() {
     [[ $said == *"take the stick out"* ]] || because "it does not say that the stick is to go: $said" || return
     finds 'take the stick out' || return
     # An upgrade is refused, since the next boot would be from the stick again.
-    said=$(inside node-agent upgrade /none 2>&1)
+    said=$(inside node-agent upgrade /none 2>&1) || true
     [[ $said == *"; take /dev/vda out, "* ]] || because "it takes an upgrade: $said" || return
     within 60 same_node || return
     ! has_private_key "$run/disks/node1.img" || because "the stick still has the node's private key"
@@ -121,7 +121,7 @@ alone() {
     # The new node.yaml has no `login` section, so SSH and the password must be gone.
     said=$(inside netstat -ltn) || because "netstat fails: $said" || return
     [[ $said != *:22\ * ]] || because "a port for logins is open: $said" || return
-    said=$(inside initctl status ssh)
+    said=$(inside initctl status ssh) || true
     grep -q '^ssh: .*skipped' <<<"$said" || because "SSH is there: $said" || return
     inside test ! -e /etc/shadow || because "the password is still there"
 }

@@ -126,7 +126,7 @@ data_offset() { echo $(($(sfdisk --json "$run/disks/node1.img" | jq '.partitiont
 # offset into IMAGE, e2fsck would stop after the replay, and not free the files that were deleted while open.
 has_whole_data() {
     dd if="$1" of="$run/data" bs=1M skip=545 conv=sparse status=none || return
-    e2fsck -p -E journal_only "$run/data"
+    e2fsck -p -E journal_only "$run/data" || true
     e2fsck -f -n "$run/data" || because "the data is not whole"
 }
 # `has_private_key IMAGE` succeeds if the data partition in IMAGE has a node's private key, also in a deleted file.

@@ -57,7 +57,7 @@ stay_in_use() {
 }
 
 power_cut() {
-    inside sh -c 'initctl reboot &'
+    inside sh -c 'initctl reboot &' || true
     within 400 has_row first || because "no move begins: $(inside node-agent status)" || return
     # After SIGTERM, QEMU would complete the writes that it has queued.
     pkill -KILL -f "^[^ ]*qemu-system.*file=$run/SLOW" && power_off && ! has_row last || because "the cut has come too late" || return

@@ -83,7 +83,7 @@ prepare() {
 
 # `on_host [VARIABLE=VALUE...] COMMAND...` runs COMMAND in the copy, and sets $said.
 on_host() {
-    said=$(env -i -C "$clone" HOME="$host" PATH="$host/bin:$scratch/bin" BUILD_K3S_LIST="$scratch/k3s.json" "$@" 2>&1)
+    said=$(env -i -C "$clone" HOME="$host" PATH="$host/bin:$scratch/bin" BUILD_K3S_LIST="$scratch/k3s.json" "$@" 2>&1) || true
     echo "$said"
 }
 

@@ -29,7 +29,7 @@ is_as_before() { state | diff "$run/state" -; }
 # `publishes NUMBER REASON` checks that the channel lists that release, whole, with a higher version than before.
 publishes() {
     local before=${version:-0}
-    publish
+    publish || true
     said "making release $1: $2"$'\n' "release $1 is in" && (cd "$channel" && sha256sum --quiet --check "r$1-SHA256SUMS") || return
     read -r _ version file < <(grep ^amd64 "$channel/channel.txt")
     [[ $file == "r$1-"* ]] && dpkg --compare-versions "$version" gt "$before" || because "it lists $file, $version, after $before" || return

@@ -25,7 +25,7 @@ runs() {
 reboots_by() {
     local started
     started=$(grep -ac 'screen is up' "$run/node1/console.log")
-    inside sh -c "$1 >/run/said 2>&1 &"
+    inside sh -c "$1 >/run/said 2>&1 &" || true
     within 900 has_started $((started + 1)) || because "it does not reboot: $(inside cat /run/said)"
 }
 # `configure [LINE]` replaces the line kernel_arguments of node.yaml.

@@ -177,7 +177,7 @@ is_off() { [ -e "$run/node$1/exit" ]; }
 power_off() {
     # This tmpfs stands in for a disk: PID 1 recognises a disk mount only by the name of its source.
     guest "$1" 10 'mkdir -p "/mnt/a disk" && mount -t tmpfs /dev/disk "/mnt/a disk"' || because "no disk can be mounted" || return
-    guest "$1" 1 "kill -$2 1" >/dev/null
+    guest "$1" 1 "kill -$2 1" >/dev/null || true
     within 30 is_off "$1" || because "machine $1 is still on after 30 s; its console ends: $(tail -n 5 "$(console "$1")")" || return
     tail -n 5 "$(console "$1")"
     [ "$(cat "$run/node$1/exit")" = 0 ] || because "QEMU ended with $(cat "$run/node$1/exit")" || return

@@ -52,7 +52,7 @@ second_key() {
 }
 
 first_key_goes() {
-    by_ssh b 3 poweroff </dev/null
+    by_ssh b 3 poweroff </dev/null || true
     within 300 test -e "$run/node3/exit" || because "node3 stays on" || return
     { yaml b && echo 'firewall: {allow: [22]}'; } >"$run/only.yaml" && signed b 2 "$run/only.yaml" >"$run/signed.yaml" || return
     has "$(by_ssh b 2 node-agent config apply --all - --timeout 900 <"$run/signed.yaml")" 'on trial' && confirms 2 || return

@@ -153,7 +153,7 @@ leave_nothing() {
     on b sh -c '! pidof gossipd node-agent && ! ip link show wg0' || because "something still runs" || return
     on b dpkg --purge clusteros-node || return
     local left
-    left=$(on b find / -path /root -prune -o -path /proc -prune -o -path /sys -prune -o -name '*cluster*os*' -print; on b grep mesh /etc/hosts)
+    left=$(on b find / -path /root -prune -o -path /proc -prune -o -path /sys -prune -o -name '*cluster*os*' -print; on b grep mesh /etc/hosts) || true
     [ -z "$left" ] || because "a purge left $left"
 }
 go_on_with_earlier_files() {

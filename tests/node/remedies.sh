@@ -109,7 +109,7 @@ stopped_interface() { unit "$pc" stop wg0 && cures "$pc" '^wrong .*wg0 is not up
 
 stopped_agent() {
     unit "$pc" stop node-agent || return
-    line=$(on "$pc" node-agent keys rotate 2>&1)
+    line=$(on "$pc" node-agent keys rotate 2>&1) || true
     types "$pc" && connects && unit "$pc" stop node-agent && cures "$pc" '^wrong .*has not written since' && connects
 }
 

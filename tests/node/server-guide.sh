@@ -80,7 +80,7 @@ works() {
 }
 survives() { on_server sh -ec "$1" && works; }
 reboots() {
-    on_server systemctl reboot
+    on_server systemctl reboot || true
     comes_up && works && on_server sh -c 'ufw status | grep -x "Status: active"'
 }
 
@@ -98,7 +98,7 @@ purges() {
     local left
     on_server sh -ec 'echo "192.0.2.5 nas" >>/etc/hosts; apt purge -y clusteros-node; ufw reload' || return
     left=$(on_server sh -c 'pidof gossipd node-agent; ip -o link | grep wg0; nft list tables | grep clusteros
-        ip rule | grep -vE "lookup (local|main|default)$"; find /etc /run /var/lib -name "*cluster*os*"; cat /etc/hosts')
+        ip rule | grep -vE "lookup (local|main|default)$"; find /etc /run /var/lib -name "*cluster*os*"; cat /etc/hosts') || true
     [ "$left" = $'127.0.0.1 localhost server\n192.0.2.5 nas' ] || because "the purge leaves: $left"
 }
 

@@ -43,7 +43,7 @@ service_across_nodes() {
 agents_have_no_admin() {
     local said
     on 2 test ! -e /etc/rancher/k3s/k3s.yaml || because "node2 has the admin's kubeconfig" || return
-    said=$(on 2 k3s kubectl --kubeconfig /var/lib/rancher/k3s/agent/kubelet.kubeconfig label node node3 a=b 2>&1)
+    said=$(on 2 k3s kubectl --kubeconfig /var/lib/rancher/k3s/agent/kubelet.kubeconfig label node node3 a=b 2>&1) || true
     [[ $said == *[Ff]orbidden* ]] || because "node2 may change node3: $said"
 }
 
