@@ -138,7 +138,7 @@ few_starts() {
 
 # 0.3.0 has saved a node, restored it, and saved the successor under the same id.
 repository_of_0_3_0() {
-    local stored=$here/../data/stored/0.3.0 vm=$storage/pvc-2_default_vm
+    local stored=$here/../data/stored/0.3.0/backup vm=$storage/pvc-2_default_vm
     cp -r "$stored/repository/." server/n1 && computer small 50m && replace_node && agent restore n1 && starts || return
     has_contents "$photos" second && [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
 
@@ -146,6 +146,27 @@ repository_of_0_3_0() {
     agent restore --volume default/photos && has_contents "$photos" second || return
     night third && has_no_finding && has_kinds _photos 'complete complete complete' && volume_has first --at 2027-01-01T16:44:40 || return
     restored new && has_contents "$photos" third
+}
+
+# 0.4.0 has saved a node, restored it, and saved the successor, whose record names the predecessor.
+repository_of_0_4_0() {
+    local stored=$here/../data/stored/0.4.0/backup vm=$storage/pvc-2_default_vm db=$storage/pvc-3_default_db
+    cp -r "$stored/repository/." server/n1 || return
+
+    computer small 50m && replace_node || return
+    agent restore n1 && starts || return
+    has "$photos" second || return
+    has "$db" row || return
+    [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
+    has_kinds _db live || return
+
+    computer upgraded && cp -r "$stored/var" "$root" && configure || return
+    put "$vm" vm && put "$db" row && night third || return
+    has_no_finding || return
+    has_kinds _photos 'complete complete complete' || return
+    volume_has first --at 2027-01-03T02:25:54 || return
+
+    restored new && has "$photos" third
 }
 
 # A successor goes back to the last release, or to that of ROLLBACK_TO, for a night.
@@ -164,6 +185,7 @@ read_only_disk() {
 }
 
 scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \
-    volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0 read_only_disk
+    volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0 \
+    repository_of_0_4_0 read_only_disk
 if [ -n "${RELEASES:-}" ]; then scenes rollback; else skip rollback 'RELEASES does not name the programs of the releases'; fi
 summary

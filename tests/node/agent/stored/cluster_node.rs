@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use clusteros_init::cluster::alerts::machine::{self as alerts, Alerts};
 use clusteros_init::cluster::alerts::message::{Delivery, Message};
+use clusteros_init::cluster::alerts::url_owners::{Owner, UrlOwners};
 use clusteros_init::cluster::alerts::view::Settings;
 use clusteros_init::cluster::membership::{Generator, Membership, Secret, Setup, Stored};
 use clusteros_init::cluster::reconciler::Now;
 use clusteros_init::config::NodeYaml;
 use clusteros_init::gossip::serf::SnapshotState;
 use node::state::{expelled, seeds, stored};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{Release, assert_keeps};
+use super::{Release, assert_keeps, read_whole};
 use crate::{ADDRESS, IDENTITY, KEYRING, Node, YAML};
 use base::Time;
 
@@ -155,9 +156,16 @@ fn an_invitation_gives_a_new_node_the_key_and_the_seeds() {
 
             assert_eq!(node.text(KEYRING), release.text(KEYRING));
             let config = NodeYaml::parse(node.text(YAML).as_bytes()).config;
-            assert_eq!(config.discovery.bootstrap_peers, ["198.51.100.6:7946", "198.51.100.10:7946"]);
+            assert_eq!(config.discovery.bootstrap_peers[..2], ["198.51.100.6:7946", "198.51.100.10:7946"]);
+            assert!(lines.contains(&format!("\nNODE_JOIN={}\n", config.discovery.bootstrap_peers.join(","))));
         }
     }
+}
+
+/// The alerts of node1 after a restart.
+fn restarted_alerts(release: &Release) -> Alerts {
+    let settings = Settings { has_url: true, has_heartbeat: false, after: Duration::from_secs(10), urls_digest: 0 };
+    Alerts::new(Time::ZERO, "node1".to_owned(), settings, stored::ALERTS.intact(&release.paths()))
 }
 
 #[test]
@@ -166,10 +174,42 @@ fn a_missing_member_keeps_its_time_and_its_alert() {
         assert_keeps(&stored::LAST_SEEN.read(&release.paths()).unwrap(), &release.json("last-seen.json"));
 
         // A node sends its whole journal to a sender that has another.
-        let settings = Settings { has_url: true, has_heartbeat: false, after: Duration::from_secs(10), urls_digest: 0 };
-        let mut node = Alerts::new(Time::ZERO, "node1".to_owned(), settings, stored::ALERTS.intact(&release.paths()));
+        let mut node = restarted_alerts(&release);
         node.handle(Time::ZERO, alerts::Event::Message("node2".to_owned(), Message::Poll(1, 0, Delivery::Ok)));
         let Some(alerts::Action::Send(_, Message::Entries(entries))) = node.next_action() else { panic!("no journal") };
         assert_keeps(&entries, &release.json("alerts.json")["entries"]);
+    }
+}
+
+#[test]
+fn a_muted_fault_stays_muted() {
+    for release in Release::since("0.3.0") {
+        let status = restarted_alerts(&release).status();
+
+        assert_eq!(Vec::from_iter(status.muted), ["node1/job/report"], "{release:?}");
+    }
+}
+
+#[test]
+fn a_failed_job_keeps_its_cause() {
+    for release in Release::since("0.3.0") {
+        let jobs = read_whole(&stored::FAILED_JOBS, &release.paths());
+
+        assert_eq!(json!(jobs), json!({"report": "it exited with status 1"}), "{release:?}");
+    }
+}
+
+#[test]
+fn the_url_of_alerts_still_belongs_to_its_cluster() {
+    for release in Release::since("0.3.0") {
+        let url = NodeYaml::parse(release.text(YAML).as_bytes()).config.alerts().url.expect("a URL");
+        let own = Owner { keys: membership(&release).lineage().1, members: [].into() };
+        let other = Owner { keys: ["another key".to_owned()].into(), members: ["another node".to_owned()].into() };
+
+        let owners: UrlOwners = serde_json::from_str(&release.state("alert-urls.json")).expect("the owners");
+
+        assert_keeps(&owners, &release.json("alert-urls.json"));
+        assert!(!owners.is_foreign(&url, &own), "{release:?}");
+        assert!(owners.is_foreign(&url, &other), "{release:?}");
     }
 }

@@ -1,14 +1,25 @@
-//! The files of a machine's upgrades and of its `cluster.yaml`.
+//! The files of a machine: its upgrades, its `cluster.yaml`, its disks, and the stick that has installed it.
 
-use clusteros_init::agent::machine::{shared_config, upgrade_state};
+use std::time::Duration;
+
+use base::UnixTime;
+use clusteros_init::agent::machine::{shared_config, soak_state, upgrade_state};
+use clusteros_init::agent::paths::Paths;
+use clusteros_init::config::NodeYaml;
+use clusteros_init::config::install::Permission;
+use clusteros_init::upkeep::disk_takeover;
 use clusteros_init::upkeep::settings::shared_config::history::History;
 use clusteros_init::upkeep::settings::shared_config::link::{Link, NAMESPACE};
+use clusteros_init::upkeep::settings::stick;
+use clusteros_init::upkeep::upgrade::ledger::Ledger;
 use clusteros_init::upkeep::upgrade::manifest::Claim;
+use clusteros_init::upkeep::upgrade::soak::{RETRY_DELAY, Soak, Stage, Standing};
 use clusteros_init::upkeep::upgrade::ssh_signature::{self, SshSignature};
-use clusteros_init::upkeep::upgrade::{Manifest, TrustedKeys, channel};
+use clusteros_init::upkeep::upgrade::{Manifest, TrustedKeys, Version, channel};
+use node::state::stored;
 use sha2::{Digest, Sha256, Sha512};
 
-use super::{Release, assert_keeps};
+use super::{Release, assert_keeps, json_at, read_whole};
 
 const PRODUCT: &str = "cluster-os x86_64";
 
@@ -74,5 +85,145 @@ fn a_signed_cluster_yaml_stays_in_force_and_a_new_machine_accepts_it() {
 
         let cluster = shared_config::cluster(&release.paths()).expect("a cluster");
         assert!(History::default().accept(history.chain().clone(), &cluster, content.as_bytes()).is_ok());
+    }
+}
+
+fn version(text: &str) -> Version {
+    text.parse().expect("a version")
+}
+
+/// Reads the soak, and checks that no value is lost.
+#[track_caller]
+fn soak(paths: &Paths) -> Soak {
+    let record = soak_state::FILE.read(paths).expect("an intact file").expect("a file");
+
+    // Only 0.3.0 has this field. Later releases decide by the number of failures alone.
+    let mut stored = json_at(&soak_state::FILE.path(paths));
+    stored["soak"].as_object_mut().expect("a soak").remove("was_unexplained");
+    assert_keeps(&record, &stored);
+
+    record.soak
+}
+
+/// Reads the ledger, and checks that no value is lost.
+#[track_caller]
+fn ledger(paths: &Paths) -> Ledger {
+    let own = upgrade_state::ledger(paths);
+    assert_keeps(&own, &json_at(&paths.upgrade_ledger())["state"]);
+    own.ledger
+}
+
+#[test]
+fn a_running_soak_keeps_the_time_that_it_has_run() {
+    for release in Release::since("0.3.0") {
+        let soak = soak(&release.paths());
+
+        let standing = soak.standing(&version("2"), Duration::from_secs(50), UnixTime::EPOCH);
+
+        assert_eq!(standing, Some(Standing::Soaking(Duration::from_secs(47))), "{release:?}");
+    }
+}
+
+#[test]
+fn a_failed_soak_keeps_its_fault() {
+    for release in Release::since("0.3.0") {
+        let soak = soak(&release.paths_in("failed-soak"));
+
+        let Stage::Failed { late_fault, .. } = soak.stage else { panic!("{release:?}: {soak:?}") };
+        assert_eq!(late_fault.as_deref(), Some("the unit sync keeps restarting: it exited with status 1"));
+    }
+}
+
+#[test]
+fn a_release_that_0_3_0_has_barred_gets_no_second_try() {
+    let paths = Release("0.3.0").paths_in("failed-soak");
+
+    let standing = soak(&paths).standing(&version("1"), Duration::ZERO, UnixTime::EPOCH);
+
+    assert_eq!(standing, None);
+    assert!(ledger(&paths).bars(&version("2")));
+}
+
+#[test]
+fn a_release_that_has_failed_once_gets_its_second_try_after_a_day() {
+    for release in Release::since("0.4.0") {
+        let paths = release.paths_in("failed-soak");
+        let soak = soak(&paths);
+        let Stage::Failed { at, .. } = soak.stage else { panic!("{release:?}: {soak:?}") };
+
+        let standing = |now| soak.standing(&version("1"), Duration::ZERO, now);
+        let ledger = ledger(&paths);
+
+        assert_eq!(standing(at), Some(Standing::Suspended(version("2"))));
+        assert_eq!(standing(at + RETRY_DELAY), Some(Standing::Retry(version("2"))));
+        assert!(!ledger.bars(&version("2")));
+        assert_eq!(ledger.open_attempt().map(|attempt| attempt.serial), Some(1));
+    }
+}
+
+#[test]
+fn the_ledger_keeps_a_second_try_that_has_succeeded() {
+    for release in Release::since("0.4.0") {
+        let ledger = ledger(&release.paths_in("second-try"));
+
+        let attempt = ledger.attempt().expect("an attempt");
+        assert_eq!(attempt.serial, 2);
+        assert_eq!(attempt.node, "node1");
+        assert_eq!(attempt.version, version("2"));
+        assert_eq!(ledger.open_attempt(), None);
+    }
+}
+
+#[test]
+fn a_used_stick_erases_no_disk_and_only_an_edit_counts_as_a_correction() {
+    for release in Release::since("0.4.0") {
+        let file = release.text("stick/node.yaml");
+        let edited = file.replace("node1", "node2");
+        let path = release.path("stick").join(stick::RECORD);
+
+        let record: stick::Record = serde_json::from_value(json_at(&path)).expect("a record");
+
+        assert_keeps(&record, &json_at(&path));
+        assert_eq!(NodeYaml::parse(file.as_bytes()).config.install, Some(Permission::IfEmpty));
+        assert!(!record.is_outdated(file.as_bytes()));
+        assert!(record.is_outdated(edited.as_bytes()));
+    }
+}
+
+#[cfg(feature = "machine")]
+#[test]
+fn the_marker_and_the_record_of_a_used_stick_name_the_same_disk() {
+    use appliance::facts::Marker;
+    use appliance::layout::Guid;
+
+    for release in Release::since("0.4.0") {
+        let marker = release.text(&format!("stick/var/{}", Marker::Prepared.file_name()));
+        let record: stick::Record =
+            serde_json::from_value(json_at(&release.path("stick").join(stick::RECORD))).expect("a record");
+
+        let prepared = Guid::parse(&marker).expect("a GUID");
+
+        assert_eq!(Guid::parse(&record.node), Some(prepared));
+    }
+}
+
+#[test]
+fn a_data_disk_keeps_its_mount_point() {
+    let wanted = NodeYaml::parse(b"disks: {/mnt/media: {label: media}}").config.disks;
+
+    for release in Release::since("0.3.0") {
+        let takeovers = read_whole(&stored::DISK_TAKEOVERS, &release.paths_in("disks"));
+
+        assert_eq!(takeovers.stage("/mnt/media", &wanted["/mnt/media"]), disk_takeover::Stage::Established);
+    }
+}
+
+#[test]
+fn a_failing_disk_is_reported() {
+    for release in Release::since("0.3.0") {
+        let findings = read_whole(&stored::SMART, &release.paths_in("disks")).findings();
+
+        let [finding] = &findings[..] else { panic!("{release:?}: {findings:?}") };
+        assert!(finding.to_string().contains("/dev/sdb (WD 7) fails its SMART check"), "{finding}");
     }
 }

@@ -1,19 +1,23 @@
 //! Opens the files that each release has written, from `tests/data/stored`. Many readers take a damaged file for an
 //! empty one, so each test checks the contents.
 
+mod backup;
 mod cluster_node;
 #[cfg(feature = "ctl")]
 mod init;
+mod kubernetes;
 mod machine;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use clusteros_init::agent::paths::Paths;
+use node::files::json::JsonFile;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-const RELEASES: [&str; 4] = ["0.1.0a", "0.1.0b", "0.1.0c", "0.2.0"];
+const RELEASES: [&str; 6] = ["0.1.0a", "0.1.0b", "0.1.0c", "0.2.0", "0.3.0", "0.4.0"];
 
 /// The directory of a release. It is also the root of a node.
 #[derive(Debug)]
@@ -22,7 +26,7 @@ struct Release(&'static str);
 impl Release {
     /// The release `first`, and all later ones.
     fn since(first: &str) -> impl Iterator<Item = Release> {
-        let earlier = RELEASES.iter().position(|commit| *commit == first).expect("a release");
+        let earlier = RELEASES.iter().position(|version| *version == first).expect("a release");
         RELEASES.into_iter().skip(earlier).map(Release)
     }
 
@@ -32,6 +36,11 @@ impl Release {
 
     fn paths(&self) -> Paths {
         Paths::new(self.path(""))
+    }
+
+    /// The root of another node, in a subdirectory.
+    fn paths_in(&self, directory: &str) -> Paths {
+        Paths::new(self.path(directory))
     }
 
     fn text(&self, file: &str) -> String {
@@ -54,6 +63,19 @@ impl Release {
         assert!(copied.expect("cp").success());
         node
     }
+}
+
+fn json_at(path: &Path) -> Value {
+    let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    serde_json::from_str(&text).expect("JSON")
+}
+
+/// Reads a file as a node does, and checks that no value is lost.
+#[track_caller]
+fn read_whole<T: Serialize + DeserializeOwned>(file: &JsonFile<T>, paths: &Paths) -> T {
+    let read = file.read(paths).expect("an intact file").expect("a file");
+    assert_keeps(&read, &json_at(&file.path(paths)));
+    read
 }
 
 /// Checks that `read` has every value of `stored`. It may have more fields.
