@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Types what the manual says about the keys that sign upgrades, for one machine in QEMU that has a channel. The owner
-# changes the built-in key, loses it, signs a release in each documented way, and publishes one by hand.
+# changes the built-in key, loses it, signs a release in each documented way, and publishes one by hand. The owner then
+# goes back by the boot menu, accepts an image whose trial fails, and replaces the disk and its boot loader.
 #
 #   tests/machine/signing-keys.sh      LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #
@@ -22,9 +23,12 @@ builds_on() { at_home env SOURCE_DATE_EPOCH=$((1798761600 + $1 * 86400)) "${@:2}
 # `builds PART FILE DAY` does that for the next command that contains PART. The image is $run/FILE.
 builds() { take_own "$1" && builds_on "$3" APPLIANCE_IMAGE="$run/$2"; }
 
-# `runs DAY` waits until the machine has booted once for each image up to that one, and has marked it good.
+# Waits for the next boot.
+boots() { within "$APPLIANCE_WAIT" has_started $((++boot_count)) || because "it does not boot: $(tail -n 5 "$run/node1/console.log")"; }
+reboots() { inside sh -c 'initctl reboot &'; }
+
+# `runs DAY` waits until the machine has marked that image good.
 runs() {
-    within "$APPLIANCE_WAIT" has_started $(($1 + 1)) || because "it does not boot: $(tail -n 5 "$run/node1/console.log")" || return
     within "$APPLIANCE_WAIT" slowly status_has "system     $(version_of "$1")"$'\n' ||
         because "it does not keep $(version_of "$1"): $(inside sh -c 'node-agent status; initctl logs -n 9 upgrade')" || return
     within "$APPLIANCE_WAIT" slowly has_ssh
@@ -42,10 +46,11 @@ publish() { cp "$run/$1.upgrade" "$web/" && "$repo/images/channel" "$web" "$1.up
 installs_from_the_channel() {
     read_guide channel 'Install the release now' && take 'upgrade --channel --now' || return
     in_lan ssh root@10.99.0.1 "$typed" </dev/null
-    runs "$1"
+    boots && runs "$1"
 }
 
 first_key() {
+    mkfifo "$run"/monitor.{in,out} || return
     set_up_home && read_guide development/building 'Upgrade files' && builds genpkey image 0 || return
     # Debian may publish a fix during this test.
     export APPLIANCE_OFFLINE=yes
@@ -54,7 +59,9 @@ first_key() {
 
 # Only a machine with a channel checks in its trial boot that the image trusts its own file.
 start() {
-    APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$(<"$home/.ssh/id_ed25519.pub")]}
+    boot_count=1
+    # SeaBIOS uses the serial port only on a machine without graphics.
+    APPLIANCE_QEMU="-machine graphics=off -monitor pipe:$run/monitor" APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$(<"$home/.ssh/id_ed25519.pub")]}
 upgrade: {channel: 'http://10.99.0.254/'}" appliance 1 && within "$APPLIANCE_WAIT" slowly has_ssh
 }
 
@@ -99,13 +106,91 @@ publishes_by_hand() {
 # The agent signs the file. The reboot ends the connection.
 upgrades_by_the_guide() {
     read_guide upgrade 'Upgrade machines' && take_own 'ssh -A' || return
-    has "$(in_lan bash -ec "${typed/VERSION/*}" 2>&1 </dev/null)" "$(version_of 3) is installed" && runs 3 || return
+    has "$(in_lan bash -ec "${typed/VERSION/*}" 2>&1 </dev/null)" "$(version_of 3) is installed" || return
+    boots && runs 3 || return
     type_own 'rm /var/new.upgrade' in_lan && has "$printed" "$(version_of 3)"
 }
 
 signs_at_home() {
     cp "$home"/target/disks/*.upgrade "$home/new.upgrade" && says_of "$home/new.upgrade" 'it is not signed' || return
     read_guide reference/upgrade "Rules for a machine's image" && type_own 'ssh-keygen -Y sign' at_home && trusts "$home/new.upgrade"
+}
+
+# --- going back, and repairs ------------------------------------------------------------------------------------------
+
+# `grub_shows TEXT` searches the console behind the offset $seen. SeaBIOS moves the cursor in the middle of words.
+grub_shows() { [[ $(tail -c "+$seen" "$run/node1/console.log" | sed 's/\x1b\[[0-9;]*H//g') == *"$1"* ]]; }
+# `presses_esc_at TEXT` waits for that text of the boot loader.
+presses_esc_at() {
+    within "$APPLIANCE_WAIT" grub_shows "$1" || because "the boot loader does not show: $1" || return
+    monitor 'sendkey esc'
+}
+
+stays_with_the_chosen_image() {
+    seen=$(stat -c %s "$run/node1/console.log")
+    reboots || return
+    presses_esc_at 'Press Esc for the boot menu' || return
+    presses_esc_at "Selected: ClusterOS $(version_of 3)" || return
+    boots || return
+    within "$APPLIANCE_WAIT" slowly status_has 'chosen in the boot menu' || because "$(inside node-agent status)" || return
+    within "$APPLIANCE_WAIT" slowly has_ssh || return
+
+    # The first such command of the section is for a machine that runs the newer image.
+    read_guide go-back 'Return to the previous image' && take 'node-agent rollback' || return
+    type_on_machine 'node-agent rollback' || return
+    has "$printed" "$(version_of 3) is removed" || return
+    reboots && boots && runs 2
+}
+
+is_held_by() { [[ $(inside initctl logs upgrade) == *"is not good yet: "*"$1"* ]]; }
+
+# The owner's unit works until the next boot. The file to install is the one that was signed at home.
+accepts_a_failing_image() {
+    local baseline
+    # shellcheck disable=SC2016 # the backquotes are Markdown
+    baseline=$(grep -oP 'although a check fails, delete `\K[^`]+' "$repo/src/docs/reference/upgrade.md") || return
+    on_partition 'printf "%s\n" [unit.vault] "type = \"oneshot\"" "exec = [\"cat\", \"/run/unsealed\"]" >units.d/vault.toml' || return
+    inside sh -c 'touch /run/unsealed && initctl reload && initctl start vault --wait' || return
+
+    in_lan scp new.upgrade root@10.99.0.1:/var/ </dev/null || return
+    read_guide upgrade 'Upgrade machines' && take 'node-agent upgrade /var/new.upgrade' || return
+    has "$(in_lan ssh root@10.99.0.1 "$typed" 2>&1 </dev/null)" "$(version_of 3) is installed" || return
+    reboots && boots || return
+    within "$APPLIANCE_WAIT" slowly is_held_by vault || because "the trial ignores the unit: $(inside initctl logs upgrade)" || return
+
+    inside rm "$baseline" && runs 3 || return
+    on_partition 'rm units.d/vault.toml'
+}
+
+powers_off() {
+    inside sh -c 'poweroff &'
+    within "$APPLIANCE_WAIT" test -e "$run/node1/exit" || because "it stays on" || return
+    appliance stop
+}
+data_blocks() { inside stat -f -c %b /var; }
+
+# The new disk is larger. `start` logs in, which needs the former host key.
+replaces_the_disk() {
+    local disk=$run/disks/node1.img former_blocks
+    inside node-agent info >"$run/before" && former_blocks=$(data_blocks) && powers_off || return
+
+    mv "$disk" "$run/former-disk" && truncate -s 3G "$disk" || return
+    dd if="$run/former-disk" of="$disk" bs=4M conv=notrunc,sparse || return
+    start && same_node && runs 3 || return
+    [ "$(data_blocks)" -gt "$former_blocks" ] || because "the data partition has not grown"
+}
+
+replaces_the_boot_loader() {
+    local esp=$run/disks/node1.img@@1M directory
+    # shellcheck disable=SC2016 # the backquotes are Markdown
+    directory=$(grep -oP 'Replace the directory `\K[^`]+' "$repo/src/docs/reference/machine.md") && powers_off || return
+
+    # No file of the old loader is left that Secure Boot could accept.
+    mdel -i "$esp" '::EFI/BOOT/*' || return
+    mkdir "$run/loader" && mcopy -i "$run/new@@1M" "::$directory/*" "$run/loader/" || return
+    mcopy -i "$esp" "$run"/loader/* "::$directory/" || return
+    APPLIANCE_FIRMWARE=secure start && same_node && runs 3 || return
+    has "$(inside dmesg)" 'locked down from EFI Secure Boot'
 }
 
 step the-keys-and-their-images first_key
@@ -118,4 +203,8 @@ step the-built-in-key-is-revoked revokes_the_built_in_key
 step a-release-is-published-by-hand publishes_by_hand
 step the-agent-signs-an-upgrade upgrades_by_the_guide
 step the-owner-signs-at-home signs_at_home
+step the-boot-menu-and-a-rollback stays_with_the_chosen_image
+step a-failing-trial-is-waived accepts_a_failing_image
+step the-disk-is-copied replaces_the_disk
+step the-boot-loader-is-replaced replaces_the_boot_loader
 summary
