@@ -128,6 +128,30 @@ starts_afresh() {
     awaits 2 pc1 'node-agent status' && on 1 "$command" </dev/null && have_met
 }
 
+# `without_sections_of FILE` prints the YAML of standard input without the sections that FILE has too.
+without_sections_of() { awk -F : 'NR == FNR { has[$1]; next } /^[a-z]/ { is_left_out = $1 in has } !is_left_out' "$1" -; }
+is_alone() { [ "$(inside node-agent nodes --json | jq '.nodes | length')" = 1 ]; }
+
+leaves_the_cluster() {
+    read_guide reset 'Take a machine out of its cluster' && take 'remove NAME' || return
+    has "$(on 1 "${typed/NAME/node2}" </dev/null)" 'node2 is removed' || return
+    within 120 is_alone || because "$(inside node-agent nodes)" || return
+
+    # The login within `resets` shows that the SSH keys stay.
+    resets && awaits 2 'no auth_key' 'node-agent status' || return
+    has "$(own_file 2)" 8443
+}
+
+is_invited_again() {
+    read_guide nodes 'Add a node' && take 'node-agent invite' || return
+    on 1 "$typed" </dev/null >"$run/invitation" || return
+    { own_file 2 | without_sections_of "$run/invitation" && cat "$run/invitation"; } | will_save 2 || return
+
+    has "$(edits 2)" 'on trial' || return
+    awaits 2 'confirmed, and stored' 'node-agent config confirm' || return
+    have_met && awaits 2 'firewall.allow cluster.yaml' "node-agent config show | tr -s ' '"
+}
+
 step images images
 step start start
 step an-own-unit runs_an_own_unit
@@ -139,4 +163,6 @@ step a-static-address sets_a_static_address
 step a-missed-confirmation changes_all_machines
 step settings-are-signed-at-home signs_settings_at_home
 step a-reset-in-the-same-cluster starts_afresh
+step a-machine-leaves-its-cluster leaves_the_cluster
+step a-reset-machine-is-invited is_invited_again
 summary
