@@ -45,9 +45,20 @@ END
     awaits $((3 - $2)) 'is in force' "initctl logs node-agent | grep 'cluster.yaml $3-'"
 }
 publish() { cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade; }
+# `probe K PORT` prints what the router sees of that port, on which nothing listens. The firewall drops without an answer.
+probe() {
+    local said status=0
+    said=$(as_router timeout 15 bash -c ": </dev/tcp/10.99.0.$1/$2" 2>&1) || status=$?
+    case $status:$said in
+    *'Connection refused'*) echo "$2 is open" ;;
+    124:) echo "$2 is closed" ;;
+    *) echo "$2: $said" ;;
+    esac
+}
+has_its_firewall() { has "$(probe "$1" 8443 && probe "$1" 8444)" '8443 is open' '8444 is closed'; }
 # Prints what a machine must keep. With the key soak, 0.2.0 wrongly warns of an edit at each login.
 state() {
-    on "$1" "sha256sum /var/lib/cluster-os/identity.json && nft list ruleset | grep -o 8443 | uniq &&
+    on "$1" "sha256sum /var/lib/cluster-os/identity.json &&
         node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger" |
         grep -v 'a reboot forgets the edit of /etc/cluster-os/node.yaml'
 }
@@ -64,7 +75,8 @@ network: {ntp: [10.99.0.254]}" appliance 2 || return
 # The owner installs an image, and takes it back before its first boot.
 bars() {
     on 1 "node-agent upgrade $url && node-agent rollback" && awaits 2 "$barred" cat $ledger &&
-        state 1 >"$run/state1" && state 2 >"$run/state2"
+        state 1 >"$run/state1" && state 2 >"$run/state2" || return
+    has_its_firewall 1 && has_its_firewall 2
 }
 first_machine() {
     publish new && awaits 1 "the channel has $new" \
@@ -87,6 +99,7 @@ nothing_is_lost() {
     local k
     for k in 1 2; do
         diff "$run/state$k" <(state "$k") && has "$(by_ssh a "$k" true </dev/null)" 'Permission denied' || return
+        has_its_firewall "$k" || return
     done
 }
 # `is_refused BUILD` checks that neither machine wants that release.
