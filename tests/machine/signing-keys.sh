@@ -45,7 +45,7 @@ publish() { cp "$run/$1.upgrade" "$web/" && "$repo/images/channel" "$web" "$1.up
 # `installs_from_the_channel DAY` types the guide's command, whose connection ends with the reboot.
 installs_from_the_channel() {
     read_guide channel 'Install the release now' && take 'upgrade --channel --now' || return
-    in_lan ssh root@10.99.0.1 "$typed" </dev/null
+    in_lan ssh root@10.99.0.1 "$typed" </dev/null || true
     boots && runs "$1"
 }
 
