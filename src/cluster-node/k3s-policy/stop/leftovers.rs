@@ -110,8 +110,9 @@ pub fn rules(saved: &str) -> String {
 }
 
 /// Whether `exe` is the k3s program in the data directory. Its parts run with the same program under other names.
+/// In k3s 1.21 that file is `containerd`, and `k3s` is a symlink to it.
 pub fn is_k3s(exe: &str, root: &str) -> bool {
-    bundled_program(exe, root) == Some("k3s")
+    matches!(bundled_program(exe, root), Some("k3s" | "containerd"))
 }
 
 /// Whether a process with this name is a server or an agent, not kubectl or another part.
@@ -197,6 +198,7 @@ mod tests {
         assert!(!is_shim("/usr/bin/containerd-shim-runc-v2", ""));
         assert!(!is_shim("/var/lib/rancher/k3s/data/abc/bin/k3s", ""));
         assert!(is_k3s("/var/lib/rancher/k3s/data/abc/bin/k3s (deleted)", "") && !is_k3s("/usr/local/bin/k3s", ""));
+        assert!(is_k3s("/var/lib/rancher/k3s/data/abc/bin/containerd", "") && !is_k3s("/usr/bin/containerd", ""));
         assert!(is_k3s_name("k3s-agent") && !is_k3s_name("kubectl") && !is_k3s_name("containerd"));
         assert!(!LINKS.contains(&"wg0"));
     }
