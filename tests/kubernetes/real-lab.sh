@@ -121,8 +121,9 @@ in_network_of() { nsenter --target "$(pid1 "$1")" --net "${@:2}"; }
 # `nodes_are K...` succeeds if Kubernetes has exactly these Nodes, each Ready, uncordoned, and at its present address.
 nodes_are() {
     local k
-    is "$(for k; do echo "node$k Ready $(mesh_address "$k")"; done)" listed_nodes
+    is "$(for k; do echo "$(name_of "$k") Ready $(mesh_address "$k")"; done | sort)" listed_nodes
 }
+name_of() { sed -n 's/^NODE_NAME=//p' "$LAB_STATE/node$1/knobs" | grep . || echo "node$1"; }
 listed_nodes() { kube get nodes --no-headers -o wide | awk '{ print $1, $2, $6 }'; }
 
 # `voters K` prints the number of members of node K's etcd, without those that are still joining.

@@ -4,7 +4,10 @@
 # It needs page.sh, real-lab.sh and the functions of real.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
-manual_steps=(manual_cluster manual_kubeconfig manual_save_and_restore manual_rename manual_without_backups)
+manual_steps=(
+    manual_cluster manual_kubeconfig manual_save_and_restore manual_without_backups manual_cleaning_up
+    manual_whole_shutdown manual_most_servers manual_rename manual_only_server manual_other_token manual_new_cluster
+)
 home=$LAB_STATE/lan/home
 
 # --- where the commands run ----------------------------------------------------------------------------------------
@@ -14,6 +17,16 @@ in_node() { on "$1" timeout 900 sh -e -c "${*: -1}"; }
 
 # `at_home` is a runner for the owner's computer, a host of the LAN. Its `ssh` enters a node of the lab.
 at_home() { (cd "$home" && PATH=$home/bin:$PATH "$@"); }
+
+# `follow_with OLD NEW PART RUNNER...` is `follow`, with NEW in place of the page's OLD.
+follow_with() { take "$3" && typed=${typed/"$1"/"$2"} && attempt "${@:4}"; }
+
+# `yaml_of GUIDE PART` prints the first `yaml` block of the guide that contains PART, without the indentation of its list.
+yaml_of() {
+    awk -v part="$2" '
+        /^ *```/ { if (index(block, part)) { printf "%s", block; exit }; indent = /yaml/ ? index($0, "`") : 0; block = ""; next }
+        indent { block = block substr($0, indent) "\n" }' "$repo/src/docs/guide/$1.md" | grep .
+}
 
 # shellcheck disable=SC2016 # the scripts expand these
 furnish_home() {
@@ -46,11 +59,24 @@ END
 # `new_computer K YAML [KNOB...]` gives node K an empty disk, with the shared settings and these.
 new_computer() { lay_node "$1" "$version" "$(shared_settings)"$'\n'"$2" "${@:3}"; }
 
-# `invited K [KNOB...]` starts node K with an invitation of node1.
-invited() {
+# `set_keys K YAML` sets keys of one line each, in sections that node K's node.yaml has already.
+set_keys() {
+    local line section file=$LAB_STATE/node$1/etc/node.yaml
+    while IFS= read -r line; do
+        if [[ $line == ' '* ]]; then
+            sed -i -e "/^${line%%:*}:/d" -e "/^$section\$/a\\$line" "$file"
+            grep -xF "$line" "$file" || because "node$1 has no section $section" || return
+        else
+            section=$line
+        fi
+    done <<<"$2"
+}
+
+# `invite K [KNOB...]` gives node K an empty disk, and an invitation of node1.
+invite() {
     local invitation
     mapfile -t invitation < <(on 1 node-agent invite --env | grep -E '^(CLUSTER_AUTH_KEY|NODE_JOIN)=')
-    new_computer "$1" '' "${invitation[@]}" "${@:2}" && lab start "$1"
+    new_computer "$1" '' "${invitation[@]}" "${@:2}"
 }
 
 cut_all_power() {
@@ -60,11 +86,11 @@ cut_all_power() {
     done
 }
 
-# `pod_runs_on K [NAME]` runs a pod on node K, which has that name. A Node of a snapshot is Ready even if its node is off.
+# `pod_runs_on K` runs a pod on node K. A Node of a snapshot is Ready even if its node is off.
 pod_runs_on() {
     local name=probe-$RANDOM
     await 300 kube run "$name" --image=bed.invalid/busybox:1 --restart=Never \
-        --overrides="{\"spec\": {\"nodeName\": \"${2:-node$1}\"}}" -- true || return
+        --overrides="{\"spec\": {\"nodeName\": \"$(name_of "$1")\"}}" -- true || return
     await 400 is Succeeded kube get pod "$name" -o 'jsonpath={.status.phase}' || return
     kube delete pod "$name" --wait=false
 }
@@ -89,9 +115,13 @@ manual_kubeconfig() {
     is 600 stat -c %a "$home/clusteros.yaml"
 }
 
+# `save_etcd K` saves a snapshot and the token of node K.
 save_etcd() {
+    local part
     read_guide etcd 'Save etcd by hand'
-    follow 'etcd save' at_home && follow k3s-token at_home && follow 'etcd verify' at_home || return
+    for part in 'etcd save' k3s-token 'etcd verify'; do
+        follow_with node1 "node$1" "$part" at_home || return
+    done
     is $'600\n600' stat -c %a "$home"/etcd.{db,token} && nothing_remains
 }
 
@@ -105,31 +135,157 @@ restore_etcd() {
 }
 
 manual_save_and_restore() {
-    note saved && save_etcd && note later || return
+    note saved && save_etcd 1 && note later || return
     restore_etcd 1 && await 300 is saved notes 1 || return
 
     # The API answers reads some seconds before it admits writes.
     await 120 kube annotate --overwrite configmap note-saved restored=yes
 }
 
-manual_rename() {
-    read_guide reference/k3s 'Rename a node'
-    follow 'initctl stop k3s' in_node 2 || return
-    take 'delete node' && typed=${typed/OLD-NAME/node2} && attempt in_node 1 || return
-
-    bed_knob 2 NODE_NAME=renamed
-    lab stop 2 && lab start 2 || return
-    await 400 is "$(printf '%s\n' "node1 Ready $(mesh_address 1)" "renamed Ready $(mesh_address 2)")" listed_nodes || return
-    pod_runs_on 2 renamed
-}
-
 advised_removal() { on "$1" node-agent status | grep -o 'node-agent remove [A-Za-z0-9_+/=-]*' | head -n 1 | grep .; }
 
+# The directory of the local volumes stands for a data disk that has survived.
 manual_without_backups() {
-    local removal
-    bed_kill 2 && invited 2 NODE_NAME=renamed || return
+    local removal said storage=$LAB_STATE/node2/rancher/lib/k3s/storage
+    local_volume 2 && deploy_db && write_row first || return
+
+    bed_kill 2 && mv "$storage" "$LAB_STATE/lan/disk" || return
+    invite 2 && mv "$LAB_STATE/lan/disk" "$storage" && lab start 2 || return
 
     # Steps 3 to 5
     await 300 advised_removal 2 && removal=$(advised_removal 2) || return
-    in_node 2 "$removal" && pod_runs_on 2 renamed
+    said=$(in_node 2 "$removal" 2>&1) || because "$said" || return
+    [[ $said == *'lost the local volume pvc-1'* ]] || because "it does not name the volume: $said" || return
+    await 400 nodes_are 1 2 && await 400 is first rows
+}
+
+db_pid() { on 2 ps -o pid,args | awk '/ sleep 99999999$/ { print $1 }' | xargs | grep .; }
+
+manual_cleaning_up() {
+    local pids
+    read_guide reference/shutdown 'How a node stops'
+    pids=$(db_pid) || return
+    on 2 initctl stop k3s --wait && follow 'k3s --clear' in_node 2 || return
+    is "$pids" db_pid || because "--clear has ended a pod" || return
+
+    read_guide reference/shutdown 'How a node stops'
+    follow 'k3s --down' in_node 2 || return
+    ! db_pid || because "--down has left a pod" || return
+    ! on 2 grep /var/lib/kubelet/pods /proc/1/mountinfo || because "--down has left a mount" || return
+
+    follow 'k3s --clear' in_node 2 || return
+    on 2 initctl start k3s && await 300 is first rows
+}
+
+healthy_nodes() { on 1 node-agent nodes | awk '$2 == "healthy" { print $1 }' | xargs; }
+
+# node3 and node4 become servers. To a node, `lab stop` is what `docker stop` is.
+manual_whole_shutdown() {
+    local k
+    for k in 3 4; do
+        invite "$k" NODE_ROLES=server && lab start "$k" || return
+        await 400 is $((k - 1)) voters 1 || return
+    done
+    await 300 nodes_are 1 2 3 4 && write_row second && note shutdown || return
+
+    # Step 2
+    for k in 2 1 3 4; do
+        lab stop "$k" && is 0 cat "$LAB_STATE/node$k/exit" || because "node$k has not shut down cleanly" || return
+    done
+
+    # Step 3
+    for k in 1 3 4 2; do lab start "$k" || return; done
+    await 600 is 'node1 node2 node3 node4' healthy_nodes && await 300 nodes_are 1 2 3 4 || return
+    await 300 is 'first second' rows && is 'saved shutdown' notes 4
+}
+
+# node4 stands for the page's node2.
+manual_most_servers() {
+    bed_kill 3 && bed_kill 4 && await 120 sees_no_server 1 || return
+
+    read_guide recovery 'Most servers are gone'
+    follow --own-data in_node 1 || return
+    [[ $printed == *'Kubernetes is up'* ]] || because "it does not print 'Kubernetes is up'" || return
+    follow_with node2 node4 'node-agent remove' in_node 1 && follow 'get nodes' in_node 1 || return
+
+    await 300 nodes_are 1 2 && is 1 voters 1 && is 'saved shutdown' notes 1 && pod_runs_on 2
+}
+
+manual_rename() {
+    read_guide reference/k3s 'Rename a node'
+    follow 'initctl stop k3s' in_node 2 && follow_with OLD-NAME node2 'delete node' in_node 1 || return
+
+    bed_knob 2 NODE_NAME=renamed
+    lab stop 2 && lab start 2 || return
+    await 400 nodes_are 1 2 && pod_runs_on 2
+}
+
+has_logged() { on "$1" initctl logs k3s | grep "$2"; }
+
+# node2 becomes the server, and node3 is the other node.
+manual_only_server() {
+    local yaml
+    invite 3 && lab start 3 && await 300 nodes_are 1 2 3 || return
+    save_etcd 1 && bed_kill 1 && await 120 sees_no_server 2 || return
+
+    # Steps 1 to 3
+    read_guide recovery 'The only server is gone'
+    yaml=$(yaml_of recovery 'enabled: [server]') && set_keys 2 "$yaml" || return
+    follow 'initctl restart k3s' in_node 2 || return
+    take 'gossip does not show' && await 120 has_logged 2 "${typed/.../.*}" || return
+    follow 'rm /var/lib/cluster-os/k3s-server' in_node 2 || return
+
+    # Step 4
+    restore_etcd 2 && await 300 is 'saved shutdown' notes 2 || return
+
+    # Steps 5 and 6
+    read_guide recovery 'The only server is gone'
+    follow 'initctl restart k3s' in_node 3 && pod_runs_on 3 || return
+    on 2 timeout 600 node-agent remove node1 || return
+    await 300 nodes_are 2 3 && pod_runs_on 2
+}
+
+# `stranger K NAME YAML [KNOB...]` gives node K an empty disk, and the key of another cluster than the lab's.
+stranger() { new_computer "$1" "$3" "NODE_NAME=$2" "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/lan/key")" "${@:4}"; }
+
+# `give_saved_token K` is step 2 of "A snapshot with another token".
+give_saved_token() {
+    local yaml
+    read_guide reference/backup 'Snapshots of etcd'
+    follow_with node1 "node$1" '<etcd.token' at_home || return
+    yaml=$(yaml_of credentials token_file) && set_keys "$1" "$yaml"
+}
+
+# A running cluster takes the snapshot of another one.
+manual_other_token() {
+    cut_all_power
+    head -c 32 /dev/urandom | base64 >"$LAB_STATE/lan/key"
+    stranger 1 other1 'discovery: {bootstrap: true}' && stranger 2 other2 '' || return
+    lab start 1 && lab start 2 && await 400 nodes_are 1 2 || return
+
+    read_guide etcd 'Restore etcd'
+    take 'etcd restore' && refuses 'another token' at_home sh -c "$typed" || return
+
+    give_saved_token 1 && give_saved_token 2 && restore_etcd 1 || return
+    await 300 is 'saved shutdown' notes 1 || return
+
+    # The snapshot lacks this Node. The agent of k3s 1.21 first tries the snapshot's server, for two minutes.
+    await 400 kube get node other2 && pod_runs_on 1 && pod_runs_on 2
+}
+
+manual_new_cluster() {
+    local old
+    cut_all_power
+    stranger 1 fresh 'discovery: {bootstrap: true}' NODE_K3S_ENABLED=false && lab start 1 || return
+    give_saved_token 1 || return
+    sed -i /NODE_K3S_ENABLED/d "$LAB_STATE/node1/knobs"
+    lab stop 1 && lab start 1 && await 400 nodes_are 1 || return
+
+    restore_etcd 1 && await 300 is 'saved shutdown' notes 1 || return
+    read_guide reference/backup 'Snapshots of etcd'
+    take 'delete node' || return
+    for old in node1 renamed node3; do await 120 in_node 1 "$typed $old" || return; done
+    lab stop 1 && lab start 1 && await 300 nodes_are 1 || return
+
+    invite 2 && lab start 2 && await 300 nodes_are 1 2 && pod_runs_on 2 && manual_kubeconfig
 }
