@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests three servers with a real k3s, in the lab of images/lab.sh: an app, a power cut, a patch release, the loss of
 # one disk and of all, removals, an agent, and restores of etcd. Then come the steps of real-manual.sh. It needs
-# root on Debian or Ubuntu, 6 GB of memory, 15 GB of disk, and about half an hour.
+# root on Debian or Ubuntu, 6 GB of memory, 15 GB of disk, and about an hour.
 # It changes no sysctl that the nodes share with the host.
 #
 #   tests/kubernetes/real.sh [VERSION]   a version such as v1.36.2+k3s1; the default is `stable`
