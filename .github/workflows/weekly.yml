@@ -53,7 +53,7 @@ jobs:
   # The nodes run on the runner itself, because a container cannot load modules. Only the builds need Debian.
   k3s:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }

@@ -165,6 +165,10 @@ manual_cleaning_up() {
     local pids
     read_guide reference/shutdown 'How a node stops'
     pids=$(db_pid) || return
+    take 'k3s --down' || return
+    refuses 'unable to end the pods' in_node 2 "$typed" || return
+    is "$pids" db_pid || because "--down has ended a pod while k3s ran" || return
+
     on 2 initctl stop k3s --wait && follow 'k3s --clear' in_node 2 || return
     is "$pids" db_pid || because "--clear has ended a pod" || return
 

@@ -11,6 +11,8 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/machine/shell.sh
 . "$repo/tests/machine/shell.sh"
+# shellcheck source=tests/kit/page.sh
+. "$repo/tests/kit/page.sh"
 
 # `by_ssh ADDRESS COMMAND...` runs COMMAND on the machine over SSH.
 by_ssh() {
@@ -124,11 +126,17 @@ units() {
 }
 
 repair() {
+    local before
+    before=$(stored) || return
     cp --sparse=always "$run/image" "$run/stick" && yaml "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
         return
     monitor "drive_add 0 if=none,id=stick,format=raw,file=$run/stick" 'device_add virtio-blk-pci,drive=stick,bus=spare'
     within 120 status_has 'has replaced node.yaml' || because "no repair: $(inside node-agent status)" || return
-    has "$(stored)" '# repaired' && has "$(mdir -b -i "$run/stick@@513M" ::)" used-repair-node1.yaml
+    has "$(stored)" '# repaired' && has "$(mdir -b -i "$run/stick@@513M" ::)" used-repair-node1.yaml || return
+
+    read_guide reference/recovery 'A repair from a stick'
+    take before-repair.yaml || return
+    [ "$(inside sh -ec "$typed")" = "$before" ] || because "$place does not print the former node.yaml"
 }
 
 # The machine loses its power during a trial that has no login, and in the middle of a store whose file has a tab.
