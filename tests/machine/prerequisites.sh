@@ -157,6 +157,21 @@ settings_are_checked() {
     stops_before_compiling 'no network namespace' APPLIANCE_KEY="$key" "${publish[@]}"
 }
 
+# The upgrade notes and the refusal both say to delete that file.
+another_key_needs_a_deletion() {
+    local channel=$host/channel
+    new_complete_host || return
+    mkdir "$channel"
+    echo 'amd64 0.4.0 r1-clusteros.upgrade' >"$channel/channel.txt"
+    echo 'digest 0' >"$channel/r1-sources"
+    openssl genpkey -algorithm ed25519 | openssl pkey -pubout >"$channel/r1-upgrade.pub"
+    stops_before_compiling "machines trust $channel/r1-upgrade.pub" APPLIANCE_KEY="$key" images/publish "$channel" || return
+
+    rm "$channel/r1-upgrade.pub"
+    compiles APPLIANCE_KEY="$key" images/publish "$channel" || return
+    has "$said" 'making release 2' 'the keys have changed'
+}
+
 a_disk_fetches_first() {
     new_complete_host && compiles images/release-disks target/disks && has_installed qemu-utils linux-image-amd64 busybox systemd-boot-efi
 }
@@ -176,6 +191,7 @@ if [ "$failed" = 0 ]; then
     check advice-with-debians-rust advice_helps cargo rustc
     check rust-is-checked-first rust_is_checked
     check settings-are-checked-first settings_are_checked
+    check another-key-needs-a-deletion another_key_needs_a_deletion
     check a-disk-fetches-first a_disk_fetches_first
     check lld-is-named-if-it-links lld_is_named_if_it_links
 fi
