@@ -38,7 +38,7 @@ trap 'exit 130' INT TERM HUP
 # `as_root COMMAND...` runs COMMAND in the system, without the variables of this host.
 as_root() {
     local init
-    read -r init _ <"/proc/$holder/task/$holder/children"
+    read -r init _ <<<"$(<"/proc/$holder/task/$holder/children")"
     nsenter --target "$init" --mount --pid --uts --ipc env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive "$@"
 }
 
