@@ -10,6 +10,8 @@ passed=0 failed=0 skipped=0 why=
 # The checks that have reached their end despite a failed line. They count at the end, so the later steps still run.
 failed_midway=0
 checks=$(mktemp -d)
+# The path of a script may be relative to this directory.
+first_directory=$PWD
 # If CHECKS is set, only the checks whose name matches that pattern run.
 
 # `check NAME FUNCTION [ARG...]` runs FUNCTION, counts the result, and prints `ok NAME (seconds)` or `not ok NAME: why`.
@@ -107,7 +109,7 @@ explain_failure() {
 quote_lines() {
     local place
     for place in "${@:2}"; do
-        echo "$1 $place: $(sed -n "${place##*:}s/^ *//p" "${place%:*}" 2>/dev/null)"
+        echo "$1 $place: $(env -C "$first_directory" sed -n "${place##*:}s/^ *//p" "${place%:*}" 2>/dev/null)"
     done | awk '!seen[$0]++ && ++count <= 10'
 }
 

@@ -189,10 +189,11 @@ three_servers() {
     first_answer
 }
 
+logs_have_the_status() { type_line 4 && has_printed 'units up'; }
+
 readme_ends() {
     type_line 3 || return
-    within 30 type_line 4 || return
-    has_printed 'units up' || return
+    within 30 logs_have_the_status || return
     type_line 5 || return
     [ -z "$(docker ps --all --quiet)" ] || because "containers are left"
 }
