@@ -155,8 +155,8 @@ repository_of_0_4_0() {
 
     computer small 50m && replace_node || return
     agent restore n1 && starts || return
-    has "$photos" second || return
-    has "$db" row || return
+    has_contents "$photos" second || return
+    has_contents "$db" row || return
     [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
     has_kinds _db live || return
 
@@ -166,7 +166,7 @@ repository_of_0_4_0() {
     has_kinds _photos 'complete complete complete' || return
     volume_has first --at 2027-01-03T02:25:54 || return
 
-    restored new && has "$photos" third
+    restored new && has_contents "$photos" third
 }
 
 # A successor goes back to the last release, or to that of ROLLBACK_TO, for a night.
