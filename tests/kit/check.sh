@@ -84,8 +84,9 @@ note_return() {
 }
 
 # Prints the commands of the last check, without those of this file. Each has its depth of calls and its place in front.
+# The commands of a trap have the line 1.
 traced_commands() {
-    grep -aE '^\++[0-9]+ ' "$checks/trace" | grep -avF -e " ${BASH_SOURCE[0]}:" -e ': note_failed_line ' -e ': note_return '
+    grep -aE '^\++[0-9]+ [^ ]*:([2-9]|[0-9]{2,}): ' "$checks/trace" | grep -avF -e " ${BASH_SOURCE[0]}:" -e ': note_failed_line ' -e ': note_return '
 }
 
 # `explain_failure NAME` prints the reason, the line at which the check has ended, its last output and its last commands.
