@@ -85,15 +85,29 @@ impl LogReader {
         let mut oldest = 0;
 
         // From the newest to the oldest: a file that a rotation renames meanwhile is found twice, not missed.
-        for rotation in 0..=highest_rotation(&self.log_files, &self.name)? + 1 {
+        let mut highest = highest_rotation(&self.log_files, &self.name)?;
+        for rotation in 0.. {
+            if rotation > highest + 1 {
+                // Several rotations may have moved the oldest files further.
+                highest = highest_rotation(&self.log_files, &self.name)?;
+                if rotation > highest + 1 {
+                    break;
+                }
+            }
+
             let Some(open) = self.open_file(rotation)? else { continue };
             found = known == Some(open.inode);
             if found {
                 break;
             }
-            if newer.iter().all(|other| other.inode != open.inode) {
-                newer.push_front(open);
-                oldest = rotation;
+
+            match newer.iter().position(|other| other.inode == open.inode) {
+                // What was found since may be newer than this file. The older ones follow again.
+                Some(at) => drop(newer.drain(..at)),
+                None => {
+                    newer.push_front(open);
+                    oldest = rotation;
+                }
             }
         }
 
@@ -422,6 +436,44 @@ mod tests {
         assert_eq!(rotate(None), (false, "1\n2\n3\n".to_owned()));
         // If older files are kept, the file was renamed before it was deleted, so lines may be missing.
         assert_eq!(rotate(Some("2.5\n")), (true, "1\n2\n2.5\n3\n".to_owned()));
+    }
+
+    /// Writes `count` files with one line each, and rotates them as `logd` does.
+    fn rotate_often(directory: &std::path::Path, count: u32) {
+        let path = |rotation: u32| directory.join(format!("web.log.{rotation}"));
+        for number in 0..count {
+            fs::write(directory.join("web.log"), format!("{number}\n")).unwrap();
+            for rotation in (1..=number).rev() {
+                fs::rename(path(rotation), path(rotation + 1)).unwrap();
+            }
+            fs::rename(directory.join("web.log"), path(1)).unwrap();
+        }
+    }
+
+    #[test]
+    fn several_rotations_during_one_search_keep_the_order() {
+        const FILES: u32 = 12;
+        let expected: String = (0..FILES).map(|number| format!("{number}\n")).collect();
+
+        for _ in 0..300 {
+            let scratch = tempfile::tempdir().unwrap();
+            let log_files = LogFiles { directory: scratch.path().to_owned(), suffix: String::new() };
+            let mut reader = LogReader::open(&log_files, "web").unwrap();
+
+            std::thread::scope(|scope| {
+                let writer = scope.spawn(|| rotate_often(scratch.path(), FILES));
+                while !writer.is_finished() {
+                    reader.refresh().unwrap();
+                }
+            });
+            reader.refresh().unwrap();
+
+            let mut text = Vec::new();
+            while reader.peek().unwrap().is_some() {
+                text.extend(reader.take().unwrap().text);
+            }
+            assert_eq!(String::from_utf8_lossy(&text), expected);
+        }
     }
 
     #[test]
