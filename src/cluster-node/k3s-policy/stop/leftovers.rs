@@ -198,7 +198,8 @@ mod tests {
         assert!(!is_shim("/usr/bin/containerd-shim-runc-v2", ""));
         assert!(!is_shim("/var/lib/rancher/k3s/data/abc/bin/k3s", ""));
         assert!(is_k3s("/var/lib/rancher/k3s/data/abc/bin/k3s (deleted)", "") && !is_k3s("/usr/local/bin/k3s", ""));
-        assert!(is_k3s("/var/lib/rancher/k3s/data/abc/bin/containerd", "") && !is_k3s("/usr/bin/containerd", ""));
+        assert!(is_k3s("/var/lib/rancher/k3s/data/abc/bin/containerd", ""));
+        assert!(!is_k3s("/usr/bin/containerd", ""));
         assert!(is_k3s_name("k3s-agent") && !is_k3s_name("kubectl") && !is_k3s_name("containerd"));
         assert!(!LINKS.contains(&"wg0"));
     }
