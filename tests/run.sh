@@ -13,7 +13,7 @@
 #
 #   NEED=all                 the run fails if a test cannot run here
 #   LAB_BIN=DIR              built programs, in place of those that the jobs would build
-#   JOB_LIMIT=SECONDS        the timeout of each job; the default is ten minutes plus four times its seconds
+#   JOB_LIMIT=SECONDS        the timeout of each job; the default is half an hour plus four times its seconds
 #   JOB_TABLE=FILE           another table
 #
 # As root it installs the Debian packages that the jobs need, and says which. The output of a job is in
@@ -33,6 +33,8 @@ fail() {
 . images/lib/host.sh
 # shellcheck source=tests/kit/seeds.sh
 . tests/kit/seeds.sh
+# shellcheck source=tests/kit/limits.sh
+. tests/kit/limits.sh
 # shellcheck source=tests/kit/runner/needs.sh
 . tests/kit/runner/needs.sh
 # shellcheck source=tests/kit/runner/table.sh

@@ -79,7 +79,7 @@ mount_in_a_volume() {
 disk_in_use() {
     new_disk "$media" && put "$media/films" film && configure '  disks: [/mnt/media]' && succeeds && mkdir -p pod/mnt || return
     unshare --mount sh -ec "mount --bind $media/films pod/mnt; exec python3 -c 'import os, signal; os.chroot(\"pod\"); signal.pause()'" &
-    within 30 test -e /proc/$!/root/mnt/file && refuses 'a pod uses it' agent restore --volume /mnt/media
+    within "$generous" test -e /proc/$!/root/mnt/file && refuses 'a pod uses it' agent restore --volume /mnt/media
 }
 
 # The node runs k3s, and finds no server.

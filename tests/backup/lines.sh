@@ -103,7 +103,7 @@ lost_during_the_first_upload() {
 reader() {
     configure && clock '400 days ago' && night one && rm clock "$root/var/lib/cluster-os/backup.json" || return
     sleep 600 | plain backup --stdin &
-    within 60 compgen -G 'server/n1/locks/*' && configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
+    within "$generous" compgen -G 'server/n1/locks/*' && configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
 
     put "$photos" two && succeeds && has_kinds _photos 'complete complete' && volume_has two || return
     [ "$(plain dump --no-lock latest --path "$photos" --tag complete "$photos/file")" = two ]

@@ -3,9 +3,11 @@
 # shellcheck shell=bash disable=SC2034
 
 here=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
+# shellcheck source=tests/kit/network.sh
+. "$here/../kit/network.sh"
 if [ "${1:-}" != inside ]; then
     programs=$("$here/programs.sh") || exit
-    PATH=$(readlink -f "$LAB_BIN"):$programs:$PATH exec unshare --net --pid --fork --kill-child --mount-proc "$0" inside
+    PATH=$(readlink -f "$LAB_BIN"):$programs:$PATH exec "${isolated[@]}" "$0" inside
 fi
 # shellcheck source=tests/kit/check.sh
 . "$here/../kit/check.sh"
@@ -37,7 +39,7 @@ serve() {
     stop_server
     restic-rest-server --no-auth --path server --listen 127.0.0.1:8000 "$@" >server.log 2>&1 &
     server=$!
-    within 30 bash -c ': </dev/tcp/127.0.0.1/8000' 2>/dev/null
+    within "$generous" bash -c ': </dev/tcp/127.0.0.1/8000' 2>/dev/null
 }
 stop_server() { [ -z "${server:-}" ] || { end_jobs "$server" && server=''; }; }
 

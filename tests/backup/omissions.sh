@@ -48,7 +48,7 @@ deleted_files() {
     local number
     mkdir -p "$photos" && for number in {10..49}; do head -c 3M /dev/urandom >"$photos/$number"; done
     configure && tc qdisc add dev lo root tbf rate 100mbit burst 1m latency 1s || return
-    { within 120 compgen -G 'server/n1/data/*/*' && put "$photos" merged && rm "$photos"/{11..49}; } &
+    { within "$generous" compgen -G 'server/n1/data/*/*' && put "$photos" merged && rm "$photos"/{11..49}; } &
 
     agent backup now
     tc qdisc delete dev lo root && has_kinds _photos live && ! findings | grep 'has failed' || return

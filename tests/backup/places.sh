@@ -14,7 +14,7 @@ fi
 
 new_node() { rm -rf "$root" && mkdir -p "$photos" && head -c 1M /dev/urandom >"$photos/a.jpg" && described "$photos" >photos.txt; }
 restores_a_deletion() { succeeds && rm "$photos/a.jpg" && agent restore --volume default/photos && described "$photos" | diff photos.txt -; }
-listens() { within 120 bash -c ": </dev/tcp/127.0.0.1/$1" 2>/dev/null; }
+listens() { within "$generous" bash -c ": </dev/tcp/127.0.0.1/$1" 2>/dev/null; }
 
 s3() {
     local to=s3:http://127.0.0.1:8333/bucket

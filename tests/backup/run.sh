@@ -63,10 +63,10 @@ killed_run() {
     local large=$storage/pvc-2_default_large
     mkdir "$large" && truncate -s 1T "$large/zeros" || return
     setsid node-agent --root "$root" backup now &
-    within 120 is_saving default/large || because "the status shows no progress" || return
+    within "$generous" is_saving default/large || because "the status shows no progress" || return
     ! grep -a -e "$password" -e server-secret /proc/[0-9]*/cmdline || because 'the list of processes has a secret' || return
 
-    kill -KILL -- -$! && within 30 says 'it was interrupted' findings || return
+    kill -KILL -- -$! && within "$generous" says 'it was interrupted' findings || return
     compgen -G 'server/n1/locks/*' || because 'the run has left no lock' || return
     rm -r "$large" && succeeds && ! compgen -G 'server/n1/locks/*'
 }
@@ -148,7 +148,7 @@ interrupted_restore() {
     # The limit of the rate keeps the download going until it is killed.
     tc qdisc add dev lo root tbf rate 200mbit burst 1m latency 1s || return
     setsid node-agent --root "$root" backup scheduled &
-    within 120 is_restoring default/large && kill -KILL -- -$! && tc qdisc delete dev lo root && [ ! -e "$large" ] || return
+    within "$generous" is_restoring default/large && kill -KILL -- -$! && tc qdisc delete dev lo root && [ ! -e "$large" ] || return
     agent backup scheduled && [ "$(md5sum <"$large/file")" = "$sum" ] && has_photos && has_no_finding && truncate -s 1 "$large/file"
 }
 

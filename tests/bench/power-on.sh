@@ -9,7 +9,7 @@
 # LAB_BIN and RELEASED_BIN name release programs of this checkout and of COMMIT; without them, cargo builds them.
 set -uo pipefail
 
-export APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-amd64} APPLIANCE_WAIT=1800
+export APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-amd64}
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../machine/machines.sh"
 commit=${1:-0.1.0c} machines=${BENCH_MACHINES:-2} images=${BENCH_IMAGES:-$run}
@@ -38,7 +38,7 @@ boot() {
     for ((k = 1; k <= machines; k++)); do
         read -r pid _ <"$APPLIANCE_RUN/node$k/pid"
         awk '{ printf "%s ", ($14 + $15) / 100 }' "/proc/$pid/stat"
-        within 300 appliance exec "$k" grep -s . /run/stopwatch || exit
+        within "$generous" appliance exec "$k" grep -s . /run/stopwatch || exit
     done | awk -v "power_on=$(date -ud "$power_on" +%s)" '{ kernel = $6 - power_on - $5
         printf "%.2f\t%.2f\t%.2f\t%.2f\t%.0f\n", kernel, kernel + $2, kernel + $3, kernel + $4, $1 }' | sort -nk 4 | sed -n 1p
 }

@@ -17,7 +17,7 @@ has_all() { [ "$(grep -c 'app: ' "$1")" = "$messages" ]; }
 
 # `send PROGRAM ROLE FILE` sends the messages, and prints the sample to descriptor 3.
 send() {
-    within 10 test -S /dev/log
+    within "$generous" test -S /dev/log
     seq "$messages" >/run/messages
     local from=${EPOCHREALTIME/[.,]/} micros
     logger -t app </run/messages

@@ -39,6 +39,7 @@ small_at_rest() {
     outer=$!
     # The totals must be the last line of the output, so the shell must not report that this job was killed.
     disown "$outer"
+    # These limits end before PID 1's timers of 30 s.
     within 20 all_up || because "not all units came up: $(tail -n 3 "$scratch/out")" || return
     within 5 rests
     at_most "$(memory)" 1400 "kB with ten units"
@@ -69,7 +70,7 @@ gossip_small_in_a_cluster() {
         gossips+=($!)
         disown $!
     done
-    within 30 met || because "they did not meet: $(tail -n 2 "$scratch"/gossip? | tr '\n' ' ')" || return
+    within "$generous" met || because "they did not meet: $(tail -n 2 "$scratch"/gossip? | tr '\n' ' ')" || return
     at_most "$(largest)" 3072 "kB, the largest of five members"
 }
 

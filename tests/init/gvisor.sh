@@ -16,21 +16,21 @@ has_logged() { [ "$(initctl logs -n all "$1" | grep -c "$2")" -ge "${3:-1}" ]; }
 # `supervised UNIT SECONDS` checks a unit whose main process is `sleep SECONDS`.
 supervised() {
     local pid
-    within 60 is_up "$1" && within 60 has_logged init "$1 goes on as" && within 60 has_copies "$2" 1 || return
-    pid=$(pgrep -f "^sleep $2\$") && kill -9 "$pid" && within 60 has_logged init "$1 is up" 2 || return
-    within 60 has_copies "$2" 1 && initctl stop "$1" --wait && has_copies "$2" 0
+    within "$generous" is_up "$1" && within "$generous" has_logged init "$1 goes on as" && within "$generous" has_copies "$2" 1 || return
+    pid=$(pgrep -f "^sleep $2\$") && kill -9 "$pid" && within "$generous" has_logged init "$1 is up" 2 || return
+    within "$generous" has_copies "$2" 1 && initctl stop "$1" --wait && has_copies "$2" 0
 }
 replaced() {
-    within 60 is_up replaced && initctl reload replaced && within 60 has_logged init 'has replaced its main process'
+    within "$generous" is_up replaced && initctl reload replaced && within "$generous" has_logged init 'has replaced its main process'
 }
-job() { within 60 has_logged job saved 3 && ! has_logged init 'keep up jobd'; }
+job() { within "$generous" has_logged job saved 3 && ! has_logged init 'keep up jobd'; }
 has_stopped() { [ -n "${is_stopped:-}" ]; }
-shut_down() { initctl shutdown && within 60 has_stopped; }
+shut_down() { initctl shutdown && within "$generous" has_stopped; }
 
 if [ "${1:-}" = inside ]; then
     check job job
-    check dev-stdout within 60 has_logged user 'as a user'
-    check ready-from-a-thread within 60 is_up threads
+    check dev-stdout within "$generous" has_logged user 'as a user'
+    check ready-from-a-thread within "$generous" is_up threads
     check restart initctl restart threads --wait
     check reexec initctl reexec
     check pid-file supervised daemon 1001

@@ -93,6 +93,7 @@ starts() {
     # The runs are counted from the next multiple of six minutes on, at which all three jobs are due.
     first=$(((EPOCHSECONDS + 30) / 360 * 360 + 360))
     sleep_until $((first - 20))
+    # The container must be up before that time.
     docker run --detach --name jobs --read-only --user 12345 --network none --volume "$runs:/runs" \
         --volume "$scratch/state:/var/lib/cluster-os" jobs && within 15 all_up
 }

@@ -51,7 +51,7 @@ services() {
     read_guide services
     mkdir "$scratch/empty" && follow 'initctl check' as_reader && follow 'docker build' as_reader &&
         follow 'docker run -d' as_reader || return
-    within 120 has_logs || because "the container has no line of Redis: $(docker logs services 2>&1)" || return
+    within "$generous" has_logs || because "the container has no line of Redis: $(docker logs services 2>&1)" || return
     follow 'docker logs' as_reader && follow 'docker exec' as_reader &&
         follow 'initctl logs' docker exec services && follow 'initctl status' docker exec services &&
         follow 'docker stop' as_reader && nothing_remains

@@ -86,7 +86,7 @@ start() {
 init=
 in_it() { nsenter --target "$init" --all -- "$@"; }
 all_up() { podman exec services initctl status >/dev/null; }
-comes_up() { within 60 all_up || because "$(in_it initctl status)"; }
+comes_up() { within "$generous" all_up || because "$(in_it initctl status)"; }
 
 # --- one request for each service ----------------------------------------------------------------------------------
 
@@ -101,7 +101,7 @@ ask_unbound() { in_it dig +time=2 +tries=1 @127.0.0.1 localhost | grep NOERROR; 
 ask_redis() { in_it redis-cli ping | grep PONG; }
 ask_rsyslog() {
     local word=$RANDOM-$RANDOM
-    in_it logger "$word" && within 5 in_it grep -q "$word" /var/log/syslog
+    in_it logger "$word" && within "$generous" in_it grep -q "$word" /var/log/syslog
 }
 ask_haproxy() { in_it sh -c 'echo "show info" | nc -w 5 -U /run/haproxy/admin.sock' | grep '^Name: HAProxy'; }
 ask_gunicorn() { in_it curl -sf http://127.0.0.1:8000/ | grep hello; }
@@ -119,19 +119,19 @@ has_reload_signal() {
 
 service() {
     local name=$1 process
-    within 30 "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return
+    within "$generous" "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return
     if has_reload_signal "$name"; then
         in_it initctl reload "$name" || because "it cannot be reloaded" || return
-        within 30 "ask_$name" || because "it does not answer after a reload: $(in_it initctl status "$name")" || return
+        within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_it initctl status "$name")" || return
         is_up "$name" || because "a reload ended it: $(in_it initctl status "$name")" || return
     fi
     process=$(known "$name" .pid) && in_it kill -9 "$process" || because "it has no process" || return
-    within 60 other_process "$name" "$process" || because "it is not up after a crash: $(in_it initctl status "$name")" || return
-    within 30 "ask_$name" || because "it does not answer after a crash: $(in_it initctl status "$name")" || return
+    within "$generous" other_process "$name" "$process" || because "it is not up after a crash: $(in_it initctl status "$name")" || return
+    within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_it initctl status "$name")" || return
     in_it initctl stop "$name" --wait || because "it does not stop: $(in_it initctl status "$name")" || return
     ! "ask_$name" || because "it is off and answers" || return
     in_it initctl start "$name" --wait || because "it does not start again: $(in_it initctl status "$name")" || return
-    within 30 "ask_$name" || because "it does not answer after a start"
+    within "$generous" "ask_$name" || because "it does not answer after a start"
 }
 
 ends() {
@@ -151,7 +151,7 @@ start_application() {
         schedule = "every 2s"
         [unit.app]
         health = { probe = ["curl", "-sfo", "/dev/null", "http://127.0.0.1:8000/"], every = "200ms", timeout = "1s" }
-    ' && within 30 ask_postgres || return
+    ' && within "$generous" ask_postgres || return
     in_it su postgres -c 'psql --set=ON_ERROR_STOP=1' <<SQL
 drop database if exists app;
 drop role if exists app;
@@ -163,6 +163,7 @@ job_has_run() { in_it initctl status | grep -E '^backup +job .*exit 0; next in';
 back_up() {
     local database
     database=$(known postgres .pid)
+    # The job must keep its schedule of two seconds.
     within 10 job_has_run || because "no run succeeds: $(in_it initctl status backup)" || return
     in_it grep 'dump complete' /var/backups/app/app.sql || because "the backup is not whole" || return
     [ "$(known postgres .pid)" = "$database" ] || because "a backup ended the database"
@@ -171,25 +172,27 @@ shows_failed_probe() { in_it initctl status app | grep 'health probe has failed'
 notice_a_hanging_worker() {
     local process
     process=$(known app .pid) && in_it pkill -STOP -P "$process" || because "there is no worker" || return
+    # These limits follow from the probe's interval.
     within 10 shows_failed_probe || because "the status shows no failed probe: $(in_it initctl status app)" || return
     within 20 other_process app "$process" || because "it is not started again: $(in_it initctl status app)" || return
-    within 10 ask_gunicorn || because "it does not answer: $(in_it initctl status app)"
+    within "$generous" ask_gunicorn || because "it does not answer: $(in_it initctl status app)"
 }
 # `follow NAME` checks that PID 1 tracks the main process of a service that daemonises, across a reload and a crash.
 follow() {
     local name=$1 process
-    within 10 "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return
+    within "$generous" "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return
     process=$(known "$name" .pid) && in_it initctl reload "$name" || because "it cannot be reloaded" || return
-    within 10 "ask_$name" || because "it does not answer after a reload: $(in_it initctl status "$name")" || return
+    within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_it initctl status "$name")" || return
     [ "$(known "$name" .pid)" = "$process" ] && in_it kill -9 "$process" || because "a reload ended it" || return
+    # The limit ends before PID 1's timers of 30 s.
     within 20 other_process "$name" "$process" || because "it is not up after a crash: $(in_it initctl status "$name")" || return
-    within 10 "ask_$name" || because "it does not answer after a crash: $(in_it initctl status "$name")"
+    within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_it initctl status "$name")"
 }
 postfix_logs() { in_it initctl logs syslog | grep "postfix/master.*$1"; }
 log_by_syslog() {
     local line
     for line in 'daemon started' reload; do
-        within 5 postfix_logs "$line" || because "no line of postfix says: $line" || return
+        within "$generous" postfix_logs "$line" || because "no line of postfix says: $line" || return
     done
 }
 # Checks that the password appears in no process list, status, log or runtime file. grep runs outside the container,

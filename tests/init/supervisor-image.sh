@@ -99,10 +99,10 @@ count_is() { [ "$(docker exec app supervisorctl status | grep -c " $1 ")" = "$2"
 # `lives ARGUMENT...` runs a container through a failure of its workers, their repair, and a stop.
 lives() {
     local status=0
-    docker run --detach --name app --network none "$@" && within 60 health_is healthy && within 60 count_is RUNNING 4 &&
+    docker run --detach --name app --network none "$@" && within "$generous" health_is healthy && within "$generous" count_is RUNNING 4 &&
         [ "$(docker exec app php8.2 -r 'readfile("http://127.0.0.1:8080/");')" = 42 ] &&
-        docker exec app touch /dev/shm/broken && within 60 count_is FATAL 2 && within 60 health_is unhealthy &&
-        docker exec app rm /dev/shm/broken && docker exec app supervisorctl start 'worker:*' && within 60 health_is healthy &&
+        docker exec app touch /dev/shm/broken && within "$generous" count_is FATAL 2 && within "$generous" health_is unhealthy &&
+        docker exec app rm /dev/shm/broken && docker exec app supervisorctl start 'worker:*' && within "$generous" health_is healthy &&
         docker stop app && [ "$(docker inspect --format '{{.State.ExitCode}}' app)" = 0 ] || status=$?
     docker logs app
     docker rm --force app
@@ -129,10 +129,10 @@ builds_alpine() {
 lives_on_alpine() {
     local status=0
     docker run --detach --pull never --name app --network none busybox-only "$@" &&
-        within 60 health_is healthy && within 60 count_is RUNNING 1 &&
+        within "$generous" health_is healthy && within "$generous" count_is RUNNING 1 &&
         [ "$(docker exec app wget -qO- http://127.0.0.1:8080/)" = 42 ] &&
         docker exec app test -S /run/supervisord.sock &&
-        within 60 docker exec app grep 'success: web' /var/log/supervisord.log &&
+        within "$generous" docker exec app grep 'success: web' /var/log/supervisord.log &&
         docker exec app supervisorctl restart web && ! docker logs app 2>&1 | grep warning &&
         docker stop app && [ "$(docker inspect --format '{{.State.ExitCode}}' app)" = 0 ] || status=$?
     docker logs app

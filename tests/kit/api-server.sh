@@ -1,25 +1,27 @@
-# Provides tests/kit/api-server, with which the stand-ins for k3s speak HTTPS.
+# Provides tests/kit/api-server, and the fake k3s that runs it.
 # shellcheck shell=bash
+
+kit_sources=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
 # Prints the path of the program. It builds that, unless API_SERVER names it.
 api_server() (
     [ -z "${API_SERVER:-}" ] || exec echo "$API_SERVER"
-    cd "$(dirname "${BASH_SOURCE[0]}")/../.." && cargo build --quiet --locked --example api-server &&
+    cd "$kit_sources/../.." && cargo build --quiet --locked --example api-server &&
         echo "$PWD/target/$(rustc -vV | sed -n 's/^host: //p')/debug/examples/api-server"
 )
 
-# `with_api_server` copies a script from stdin, and appends the program to it, so that one file can stand as k3s. The
-# script gets the function `api_server ARGUMENT...`, which executes the program.
-with_api_server() {
-    local first program
-    program=$(mktemp) && strip -o "$program" "$(api_server)" && read -r first || return
-    cat <<END
-$first
-api_server() {
-    mkdir -p /var/lib/rancher
-    tail -c $(stat -c %s "$program") "\$0" >/var/lib/rancher/api-server.\$\$ && chmod +x /var/lib/rancher/api-server.\$\$ || exit
-    mv /var/lib/rancher/api-server.\$\$ /var/lib/rancher/api-server && exec /var/lib/rancher/api-server "\$@"
-}
-END
-    cat - <(echo exit) "$program" && rm "$program"
+# `k3s_script [SETTING...]` prints k3s.sh with these lines of shell. It can answer, but it has no api-server to start.
+k3s_script() { printf '%s\n' "$@" | sed '/^# The settings of the test go here/r /dev/stdin' "$kit_sources/k3s.sh"; }
+
+# `fake_k3s FILE [SETTING...]` writes that script with api-server appended, so that one file is all that a node needs.
+fake_k3s() {
+    local program unpack
+    program=$(mktemp) && strip -o "$program" "$(api_server)" || return
+    unpack="api_server() {
+    mkdir -p /var/lib/rancher && copy=\$(mktemp /var/lib/rancher/api-server.XXXXXX) || exit
+    tail -c $(stat -c %s "$program") \"\$program\" >\$copy && chmod 755 \$copy || exit
+    mv \$copy /var/lib/rancher/api-server && exec /var/lib/rancher/api-server \"\$@\"
+}"
+
+    { k3s_script "$unpack" "${@:2}" && cat "$program"; } >"$1" && chmod +x "$1" && rm "$program"
 }

@@ -2,6 +2,9 @@
 # timeout.
 # shellcheck shell=bash
 
+# shellcheck source=tests/kit/limits.sh
+. "$(dirname "${BASH_SOURCE[0]}")/limits.sh"
+
 # The tests parse the messages of programs, and some locales write EPOCHREALTIME with a comma.
 export LC_ALL=C
 # No build of a test asks k3s's servers for its releases.

@@ -8,7 +8,9 @@ umask 022
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 built=$repo/target/appliance
 # `choose` and `boot` use these, and a guest of another architecture sets others.
-emulator=() qemu='qemu-system-x86_64' console=ttyS0 vmlinuz=$built/vmlinuz
+emulator=() arch=amd64 console=ttyS0 vmlinuz=$built/vmlinuz
+# shellcheck source=tests/kit/limits.sh
+. "$repo/tests/kit/limits.sh"
 # shellcheck source=tests/kit/tags.sh
 . "$repo/tests/kit/tags.sh"
 
@@ -135,14 +137,14 @@ pack() { (cd "$1" && find . -print0 | cpio --null --quiet -o -H newc); }
 
 # `boot INIT OPTION...` boots $work/initramfs.cpio with these QEMU options, and exits with an error unless the tests in
 # it pass. norandmaps disables address randomisation, which makes processes start twice as fast, because QEMU caches
-# translated code by address. All processors share one thread: with a thread for each, a guest of QEMU 7.2 can hang when
-# its kernel patches its own code, as it does at the first write to cpu.max.
+# translated code by address.
 boot() {
     local words="console=$console panic=-1 quiet norandmaps rdinit=$1"
+    # GUEST_LIMIT is the time for tests that pass. A wait that runs out must have the time to say so.
+    local seconds=$((${GUEST_LIMIT:-1200} + generous))
     shift
     exec 9>&-
-    timeout --foreground "${GUEST_LIMIT:-1200}" "$qemu" -accel "${APPLIANCE_ACCEL:-tcg,thread=single}" \
-        -m "${GUEST_MEMORY:-1024}" -nodefaults -display none -no-reboot \
+    timeout --foreground "$seconds" "$repo/images/appliance/qemu" "$arch" -m "${GUEST_MEMORY:-1024}" -no-reboot \
         -kernel "$vmlinuz" -initrd "$work/initramfs.cpio" -append "$words" -serial stdio -device virtio-rng-pci "$@" </dev/null |
         sed -u 's/\r//g' | tee "$work/console"
     grep -q '^ended: 0$' "$work/console" || fail "the tests failed in the machine; what they printed is above"

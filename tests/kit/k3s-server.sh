@@ -10,7 +10,7 @@ serve_k3s() {
     k3s_web=$1
     mkdir -p "$k3s_web"
     python3 -u -m http.server --bind 127.0.0.1 --directory "$k3s_web" 0 >>"$k3s_web/log" 2>&1 &
-    within 60 grep -qs ' port [0-9]* ' "$k3s_web/log" || return
+    within "$generous" grep -qs ' port [0-9]* ' "$k3s_web/log" || return
     k3s_url=http://127.0.0.1:$(sed -n '1s/.* port \([0-9]*\) .*/\1/p' "$k3s_web/log")
     export BUILD_K3S_LIST='' BUILD_K3S_CHANNELS=$k3s_url/channels BUILD_K3S_DOWNLOADS=$k3s_url/download no_proxy=127.0.0.1${no_proxy:+,$no_proxy}
 }
@@ -22,14 +22,11 @@ list_k3s_at() {
     export CURL_HOME=$k3s_web BUILD_K3S_DOWNLOADS=http://$1/download no_proxy=${1%:*},$no_proxy
 }
 
-# Prints the file for units.d with which PID 1 sees that the script is ready.
-k3s_probe() { printf '[unit.k3s]\nready = { probe = ["sh", "-c", "netstat -ltn | grep -q :6443"], every = "3s", timeout = "60s" }\n'; }
-
 # `release_k3s VERSION` writes the files of that release.
 release_k3s() (
     mkdir -p "$k3s_web/download/$1" && cd "$k3s_web/download/$1" || exit
-    for name in k3s k3s-arm64 k3s-airgap-images-{amd64,arm64}.tar; do sed "1a version=$1 # $name" "$repo/tests/kit/k3s.sh" >"$name"; done
-    with_api_server <k3s >k3s.new && mv k3s.new k3s || exit
+    fake_k3s k3s "version=$1" || exit
+    for name in k3s-arm64 k3s-airgap-images-{amd64,arm64}.tar; do k3s_script "version=$1 # $name" >"$name"; done
     sha256sum k3s-airgap-images-amd64.tar k3s >sha256sum-amd64.txt && sha256sum k3s-airgap-images-arm64.tar k3s-arm64 >sha256sum-arm64.txt
 )
 

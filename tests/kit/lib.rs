@@ -5,12 +5,14 @@ pub mod calls;
 pub mod cgroup_tree;
 #[cfg(feature = "command-line")]
 pub mod command_line;
+mod fake_k3s;
 pub mod generated;
 pub mod golden;
 #[cfg(feature = "gossip")]
 pub mod gossip_world;
 #[cfg(feature = "gossip")]
 pub mod msgpack_value;
+pub mod network;
 pub mod node_yaml;
 pub mod notify_service;
 pub mod port;
@@ -25,7 +27,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-pub use wait::{SOON, seen, seen_output, wait_until, within};
+pub use fake_k3s::{K3S_STOPS, api_server, fake_k3s, kubeconfig};
+pub use wait::{EVENTUALLY, SOON, seen, seen_output, wait_until, within};
 
 /// Skips the test with a message if this host lacks a requirement. With `NEED=all` in the
 /// environment the test fails instead.
@@ -93,14 +96,6 @@ pub fn seconds_after(text: &str, before: &str) -> Option<f64> {
 
 /// The program under test, as cargo has built it. `RELEASED=FILE` makes nodes run another one.
 pub const INIT: &str = concat!(env!("PROFILE_DIRECTORY"), "/clusteros-init");
-
-/// The program of `tests/kit/api-server`.
-#[track_caller]
-pub fn api_server() -> &'static str {
-    let path = concat!(env!("PROFILE_DIRECTORY"), "/examples/api-server");
-    assert!(Path::new(path).exists(), "{path} is missing; run 'cargo build --example api-server'");
-    path
-}
 
 /// The program that nodes run.
 pub fn init() -> PathBuf {
@@ -299,6 +294,7 @@ impl Node {
     #[track_caller]
     pub fn end(&mut self) -> i32 {
         let mut status = None;
+        // The limit ends before the long stop timeouts and budgets of the tests.
         wait_until("the node ends", 4 * SOON, || {
             status = self.over();
             status.is_some()
@@ -332,7 +328,7 @@ impl Node {
     pub fn wait_idle(&self) {
         let mut before = None;
         let mut polls = 0;
-        wait_until("PID 1 is idle", 4 * SOON, || {
+        wait_until("PID 1 is idle", EVENTUALLY, || {
             let now = self.sleeps();
             polls = if now.is_some() && now == before { polls + 1 } else { 0 };
             before = now;

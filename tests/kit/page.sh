@@ -74,11 +74,22 @@ attempt() {
 # `follow PART RUNNER...` runs the next command that contains PART, behind the words RUNNER.
 follow() { take "$1" && attempt "${@:2}"; }
 
-# `await PART RUNNER...` is `follow` for a check, which a reader repeats until the nodes have converged.
-await() { take "$1" && within 120 attempt "${@:2}"; }
+# `follow_until_it_works PART RUNNER...` is `follow` for a check, which a reader repeats until the nodes have converged.
+follow_until_it_works() { take "$1" && within "$generous" attempt "${@:2}"; }
 
 # `not_run CODE REASON` accounts for code on the page that this test does not run.
 not_run() { take "$1" && { [ "${typed%$'\n'}" = "$1" ] || because "$place is no longer '$1', which is not run because $2"; }; }
 
 # Fails if the page or section has a command that was neither run nor accounted for.
 nothing_remains() { [ "${#commands[@]}" = 0 ] || because "$guide has commands that the test lacks: ${commands[*]}"; }
+
+# `yaml_of PART [NAME]` prints the first `yaml` block that contains PART, without the indentation of its list. It reads that
+# guide, or else the page that was read last.
+yaml_of() {
+    local page=${2:-${guide%.md}}.md
+    [[ $page == */* ]] || page=guide/$page
+    awk -v part="$1" '
+        /^ *```/ { if (index(block, part)) { printf "%s", block; found = 1; exit }; indent = /yaml/ ? index($0, "`") : 0; block = ""; next }
+        indent { block = block substr($0, indent) "\n" }
+        END { exit !found }' "$repo/src/docs/$page"
+}

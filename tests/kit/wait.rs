@@ -3,10 +3,20 @@
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::process::Output;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The usual time limit. It is long, since the host may be busy, but ends before PID 1's timers of 30 s.
+/// The limit of a wait for something that must happen eventually. The shell tests have it in limits.sh.
+pub const EVENTUALLY: Duration = Duration::from_secs(600);
+
+/// The limit of a wait for a reaction. It ends before PID 1's timers of 30 s and the agent's of a minute, which would
+/// hide a lost event.
 pub const SOON: Duration = Duration::from_secs(25);
+
+/// The limit of every wait once one has used all of [`EVENTUALLY`]. The suite has failed then, and cargo prints the
+/// reasons only at its end.
+const AFTER_A_TIMEOUT: Duration = Duration::from_secs(60);
+static HAS_TIMED_OUT: AtomicBool = AtomicBool::new(false);
 
 /// The bytes at the end of a text that a failure shows.
 const SHOWN_BYTES: usize = 3000;
@@ -20,8 +30,25 @@ thread_local! {
 
 /// Waits until `holds`. Fails with the text `what` after `limit`.
 #[track_caller]
-pub fn wait_until(what: &str, limit: Duration, holds: impl FnMut() -> bool) {
-    if !within(limit, holds) {
+pub fn wait_until(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    let mut is_cut_short = false;
+    let has_ended = within(limit, || {
+        if holds() {
+            return true;
+        }
+        is_cut_short = HAS_TIMED_OUT.load(Ordering::Relaxed) && began.elapsed() > AFTER_A_TIMEOUT;
+        is_cut_short
+    });
+
+    if is_cut_short {
+        panic!(
+            "not within {AFTER_A_TIMEOUT:?}, the limit after another test's timeout: {what}\n{}",
+            SEEN.take().concat()
+        );
+    }
+    if !has_ended {
+        HAS_TIMED_OUT.fetch_or(limit >= EVENTUALLY, Ordering::Relaxed);
         panic!("not within {limit:?}: {what}\n{}", SEEN.take().concat());
     }
 }

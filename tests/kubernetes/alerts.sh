@@ -13,10 +13,11 @@ alerts_up() {
         echo "alerts: {url: 'http://$address:8080/'${1:+, after: $1}}" >>"$node/etc/node.yaml"
         on "${node##*/}" initctl restart node-agent --wait=120 || return
     done
-    eventually 60 on 1 node-agent alerts test && is_posted 10 'This is a test' && : >"$posts"
+    eventually "$generous" on 1 node-agent alerts test && is_posted "$generous" 'This is a test' && : >"$posts"
 }
 
 # `is_posted SECONDS PATTERN` waits for a line of a post that begins with PATTERN.
+# A limit of at most five minutes ends before the default of `after` would bring the post.
 is_posted() { eventually "$1" has_post "$2" || because "no post has '$2': $(cat "$posts")"; }
 has_post() { grep -E "^$1" <<<"$(sed 's/ | /\n/g' "$posts")"; }
 

@@ -11,6 +11,10 @@
 bed_sources=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=tests/kit/api-server.sh
 . "$bed_sources/../kit/api-server.sh"
+# shellcheck source=tests/kit/limits.sh
+. "$bed_sources/../kit/limits.sh"
+# shellcheck source=tests/kit/network.sh
+. "$bed_sources/../kit/network.sh"
 export LAB_BRIDGE=${BED:-closbed}
 export LAB_STATE=/var/tmp/clusteros-bed-$LAB_BRIDGE
 LAB_NET=198.19.$(($(cksum <<<"$LAB_BRIDGE" | cut -d ' ' -f 1) % 256)).0/24
@@ -25,6 +29,9 @@ on() { lab exec "$@"; }
 
 # `pid1 K` prints the pid that node K's PID 1 has on the host.
 pid1() { cut -d ' ' -f 1 "$LAB_STATE/node$1/pid"; }
+
+# `in_network_of K COMMAND...` runs a program of the host in the network namespace of node K.
+in_network_of() { nsenter --target "$(pid1 "$1")" --net "${@:2}"; }
 
 # `unit K UNIT FIELD` prints a field of UNIT from node K's status.json.
 unit() {
@@ -110,10 +117,8 @@ bed_kill() {
 
 # `bed_serve COMMAND...` starts COMMAND on a further host of the bed's LAN, whose address ends in 99. `bed_down` ends it.
 bed_serve() {
-    local space=${LAB_BRIDGE}r
-    ip netns add "$space" && ip link add "$space" up master "$LAB_BRIDGE" type veth peer name eth0 netns "$space" &&
-        ip -n "$space" address add "${LAB_NET%.*}.99/24" dev eth0 && ip -n "$space" link set eth0 up || return
-    (ip netns exec "$space" "$@" 2>&1 </dev/null &)
+    add_host "${LAB_BRIDGE}r" "$LAB_BRIDGE" "${LAB_NET%.*}.99" || return
+    (ip netns exec "${LAB_BRIDGE}r" "$@" 2>&1 </dev/null &)
 }
 
 # Removes the bed. It kills the nodes, because a shutdown would first try to drain each of them.
@@ -122,11 +127,7 @@ bed_down() {
     for k in $(seq 20); do
         [ ! -e "$LAB_STATE/node$k/pid" ] || bed_kill "$k"
     done
-    if [ -e "/run/netns/${LAB_BRIDGE}r" ]; then
-        ip netns pids "${LAB_BRIDGE}r" | xargs -r kill
-        ip link delete "${LAB_BRIDGE}r"
-        ip netns delete "${LAB_BRIDGE}r"
-    fi
+    [ ! -e "/run/netns/${LAB_BRIDGE}r" ] || remove_host "${LAB_BRIDGE}r"
     lab down --purge
 }
 

@@ -21,17 +21,11 @@ senders=() status=0
 
 fail() { echo "not ok: $*" && exit 1; }
 now() { awk '{ printf "%.0f\n", $1 * 1000 }' /proc/uptime; }
-in_network() { nsenter -t "$(pid1 "$1")" -n "${@:2}"; }
 others() { seq 4 | grep -vx "$1"; }
-holds() { [ -n "$(in_network "$1" ip -o address show to "$address")" ]; }
+holds() { [ -n "$(in_network_of "$1" ip -o address show to "$address")" ]; }
 serves() { ip netns exec "$client" timeout 2 busybox wget -q -O /dev/null "http://${LAB_NET%.*}.1$1/" 2>/dev/null; }
 
 # --- the client ----------------------------------------------------------------------------------------------------
-
-client_up() {
-    ip netns add "$client" && ip link add "$client" up master "$LAB_BRIDGE" type veth peer name eth0 netns "$client" &&
-        ip -n "$client" address add "${LAB_NET%.*}.99/24" dev eth0 && ip -n "$client" link set eth0 up
-}
 
 # Runs kubectl on the client, with the file of `node-agent kubeconfig`.
 client_kube() {
@@ -84,7 +78,7 @@ move_replicas() {
             "--namespace=\(.namespace) \(.name)"')
         kube delete pod "${pod% *}" "${pod#* }" --wait=false || return
     done
-    for app in "${apps[@]}"; do eventually 120 are_apart "$app" "$1" || return; done
+    for app in "${apps[@]}"; do eventually "$generous" are_apart "$app" "$1" || return; done
     kube uncordon -l kubernetes.io/hostname
 }
 
@@ -92,7 +86,7 @@ move_replicas() {
 move_address() {
     local k marker=/run/cluster-os/virtual-ip-handover
     for k in $(others "$1"); do on "$k" touch "$marker"; done
-    eventually 60 holds "$1" || return
+    eventually "$generous" holds "$1" || return
     for k in $(others "$1"); do on "$k" rm -f "$marker"; done
 }
 
@@ -115,13 +109,13 @@ prepare() {
     { move_replicas "$1" >/dev/null && move_address "$1"; } || fail "unable to prepare node$1: $(kube get pods -A -o wide)"
     client_kube get --raw /readyz >/dev/null || fail "the API does not answer at node$1"
     start_senders "$1"
-    eventually 90 is_steady 3 "$(now)" || fail "requests or queries are lost before the cut of node$1"
+    eventually "$generous" is_steady 3 "$(now)" || fail "requests or queries are lost before the cut of node$1"
 }
 
 restart() {
     local app
-    { lab start "$1" >/dev/null 2>&1 && eventually 240 serves "$1" && eventually 60 is_ready "$1"; } || fail "node$1 is not back"
-    for app in "${apps[@]}"; do eventually 180 are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
+    { lab start "$1" >/dev/null 2>&1 && eventually "$generous" serves "$1" && eventually "$generous" is_ready "$1"; } || fail "node$1 is not back"
+    for app in "${apps[@]}"; do eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
 }
 
 # --- the measurements ----------------------------------------------------------------------------------------------
@@ -129,7 +123,7 @@ restart() {
 # `cut_power ROLE` cuts the node with that role, and starts it again after ten seconds without a loss.
 cut_power() {
     local leader followers victim etcd_leader limit=9000 at lost_requests last_request lost_queries last_query
-    leader=$(eventually 60 leading_server) || fail "no controller manager leads"
+    leader=$(eventually "$generous" leading_server) || fail "no controller manager leads"
     mapfile -t followers < <(others "$leader")
     case $1 in
     agent) victim=4 etcd_leader=$leader ;;
@@ -139,13 +133,13 @@ cut_power() {
     *) fail "there is no role '$1'; choose agent, server, etcd-leader, leader or drain" ;;
     esac
 
-    eventually 60 move_etcd_lead "$etcd_leader" >/dev/null || fail "node$etcd_leader does not lead etcd"
+    eventually "$generous" move_etcd_lead "$etcd_leader" >/dev/null || fail "node$etcd_leader does not lead etcd"
     prepare "$victim"
     { [ "$(leading_server)" = "$leader" ] && leads_etcd "$etcd_leader"; } || fail "a leader has changed before the cut"
 
     at=$(now)
     bed_kill "$victim"
-    eventually 240 is_steady 10 "$at" || fail "requests or queries are still lost: $(kube get pods -A -o wide)"
+    eventually "$generous" is_steady 10 "$at" || fail "requests or queries are still lost: $(kube get pods -A -o wide)"
     stop_senders
 
     read -r lost_requests last_request < <(losses "$requests" "$at")
@@ -163,7 +157,7 @@ drain() {
     at=$(now)
     on 4 initctl stop --wait=150 k3s-node >/dev/null || fail "unable to drain node4"
     ! holds 4 || fail "node4 is drained, and holds the address"
-    { on 4 initctl start k3s-node >/dev/null && eventually 60 is_steady 3 "$(now)"; } || fail "requests are still lost"
+    { on 4 initctl start k3s-node >/dev/null && eventually "$generous" is_steady 3 "$(now)"; } || fail "requests are still lost"
     stop_senders
     echo "ok: the holder is drained: $(losses "$requests" "$at" | cut -d ' ' -f 1) requests and" \
         "$(losses "$queries" "$at" | cut -d ' ' -f 1) queries lost in $(($(now) - at)) ms"
@@ -175,9 +169,9 @@ set_up() {
         mkdir -p "$LAB_STATE/node$k/etc"
         printf 'virtual_ip: %s\nfirewall: {allow: [80, 6443]}\n' "$address" >"$LAB_STATE/node$k/etc/node.yaml"
     done
-    { bed_up 4 && client_up && web_up web 2 && kube create ingress web '--rule=/*=web:80'; } >/dev/null || fail "the bed is not up"
-    for app in "${apps[@]}"; do eventually 240 are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
-    for k in 1 2 3 4; do eventually 120 serves "$k" || fail "node$k does not serve port 80"; done
+    { bed_up 4 && add_host "$client" "$LAB_BRIDGE" "${LAB_NET%.*}.99" && web_up web 2 && kube create ingress web '--rule=/*=web:80'; } >/dev/null || fail "the bed is not up"
+    for app in "${apps[@]}"; do eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
+    for k in 1 2 3 4; do eventually "$generous" serves "$k" || fail "node$k does not serve port 80"; done
 
     (umask 077 && on 1 node-agent kubeconfig >"$LAB_STATE/kubeconfig")
     grep -q "https://$address:6443" "$LAB_STATE/kubeconfig" || fail "the kubeconfig is not for $address"
@@ -186,8 +180,7 @@ set_up() {
 clean_up() {
     stop_senders
     [ -z "${BED_KEEP:-}" ] || return 0
-    ip link delete "$client"
-    ip netns delete "$client"
+    remove_host "$client"
     rm -rf "$LAB_STATE/cache" "$LAB_STATE/kubeconfig" "$requests" "$queries"
     bed_down
 }

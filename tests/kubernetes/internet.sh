@@ -33,7 +33,7 @@ if [ "${1:-}" != inside ]; then
     [ -e "$registry" ] || fetch_registry
     exec unshare --net --mount --propagation private "$0" inside
 fi
-work=$(mktemp -d) pids=()
+work=$(mktemp -d) pids=() neighbour=''
 trap 'bed_down >/dev/null 2>&1; kill "${pids[@]}"; rm -rf "$work"' EXIT
 trap 'exit 143' TERM INT HUP
 
@@ -46,12 +46,10 @@ mount --move "$work/sys" /sys
 ip link set lo up
 echo 0 >/proc/sys/net/ipv4/ip_forward
 
-unshare --net tail -f /dev/null &
-pids+=($!)
-is_apart() { [ "$(readlink "/proc/${pids[0]}/ns/net")" != "$(readlink /proc/$$/ns/net)" ]; }
-eventually 60 is_apart
-outside=(nsenter --target "${pids[0]}" --net)
-ip link add uplink type veth peer name eth0 netns "${pids[0]}"
+hold_network neighbour
+pids+=("$neighbour")
+outside=(nsenter --target "$neighbour" --net)
+ip link add uplink type veth peer name eth0 netns "$neighbour"
 ip address add 192.0.2.1/24 dev uplink
 ip link set uplink up
 "${outside[@]}" ip address add 192.0.2.2/24 dev eth0
@@ -78,7 +76,7 @@ upload() {
     echo "{\"mediaType\": \"application/vnd.oci.image.$2\", \"digest\": \"$digest\", \"size\": $(wc -c <"$1")}"
 }
 
-eventually 60 http -o /dev/null "$api/" 2>/dev/null
+eventually "$generous" http -o /dev/null "$api/" 2>/dev/null
 head -c 100000 /dev/urandom >"$work/file"
 tar -C "$work" -cf "$work/layer" file
 layer=$(upload "$work/layer" layer.v1.tar)

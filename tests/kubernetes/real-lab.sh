@@ -75,7 +75,7 @@ common_settings() {
 # `replace K [OPTION...]` starts a new computer in place of node K, which knows only the backups, and restores the node.
 replace() {
     lay_node "$1" "$version" "$settings" -NODE_NAME -CLUSTER_AUTH_KEY -NODE_JOIN && lab start "$1" || return
-    eventually 120 is_accepted "$1" "node$1" "${@:2}" || because "$(on "$1" node-agent restore "node$1" "${@:2}" 2>&1)"
+    eventually "$generous" is_accepted "$1" "node$1" "${@:2}" || because "$(on "$1" node-agent restore "node$1" "${@:2}" 2>&1)"
 }
 
 # Writes the support archive of each node that runs, and the logs of k3s, whose ends alone seldom explain a failure.
@@ -116,7 +116,6 @@ is() {
     said=$("${@:2}") && echo "$said" && [ "$said" = "$1" ]
 }
 
-in_network_of() { nsenter --target "$(pid1 "$1")" --net "${@:2}"; }
 
 # `nodes_are K...` succeeds if Kubernetes has exactly these Nodes, each Ready, uncordoned, and at its present address.
 nodes_are() {
@@ -140,7 +139,7 @@ settle() {
     shift
     servers=$(printf '%s\n' "$@" | grep -c '[123]')
     await "$((end - SECONDS))" is "$servers" voters "$1" && await "$((end - SECONDS))" nodes_are "$@" || return
-    for k; do await 120 on "$k" node-agent status --check || return; done
+    for k; do await "$generous" on "$k" node-agent status --check || return; done
 }
 
 # `findings K [KIND]` prints the findings of node K.

@@ -21,13 +21,6 @@ at_home() { (cd "$home" && PATH=$home/bin:$PATH "$@"); }
 # `follow_with OLD NEW PART RUNNER...` is `follow`, with NEW in place of the page's OLD.
 follow_with() { take "$3" && typed=${typed/"$1"/"$2"} && attempt "${@:4}"; }
 
-# `yaml_of GUIDE PART` prints the first `yaml` block of the guide that contains PART, without the indentation of its list.
-yaml_of() {
-    awk -v part="$2" '
-        /^ *```/ { if (index(block, part)) { printf "%s", block; exit }; indent = /yaml/ ? index($0, "`") : 0; block = ""; next }
-        indent { block = block substr($0, indent) "\n" }' "$repo/src/docs/guide/$1.md" | grep .
-}
-
 # shellcheck disable=SC2016 # the scripts expand these
 furnish_home() {
     local kubectl=("$LAB_STATE"/node1/rancher/lib/k3s/data/*/bin/kubectl)
@@ -89,9 +82,9 @@ cut_all_power() {
 # `pod_runs_on K` runs a pod on node K. A Node of a snapshot is Ready even if its node is off.
 pod_runs_on() {
     local name=probe-$RANDOM
-    await 300 kube run "$name" --image=bed.invalid/busybox:1 --restart=Never \
+    await "$generous" kube run "$name" --image=bed.invalid/busybox:1 --restart=Never \
         --overrides="{\"spec\": {\"nodeName\": \"$(name_of "$1")\"}}" -- true || return
-    await 400 is Succeeded kube get pod "$name" -o 'jsonpath={.status.phase}' || return
+    await "$generous" is Succeeded kube get pod "$name" -o 'jsonpath={.status.phase}' || return
     kube delete pod "$name" --wait=false
 }
 
@@ -102,7 +95,7 @@ manual_cluster() {
     new_computer 1 'discovery: {bootstrap: true}' && new_computer 2 '' || return
     lab up 2 --k3s "$downloads/$version" || return
     [ -e "/run/netns/${LAB_BRIDGE}r" ] || serve || return
-    await 600 nodes_are 1 2 && furnish_home || return
+    await "$generous" nodes_are 1 2 && furnish_home || return
 
     read_guide k3s Check
     follow 'get nodes' in_node 1 && follow 'k3s --check' in_node 1 && nothing_remains
@@ -136,10 +129,10 @@ restore_etcd() {
 
 manual_save_and_restore() {
     note saved && save_etcd 1 && note later || return
-    restore_etcd 1 && await 300 is saved notes 1 || return
+    restore_etcd 1 && await "$generous" is saved notes 1 || return
 
     # The API answers reads some seconds before it admits writes.
-    await 120 kube annotate --overwrite configmap note-saved restored=yes
+    await "$generous" kube annotate --overwrite configmap note-saved restored=yes
 }
 
 advised_removal() { on "$1" node-agent status | grep -o 'node-agent remove [A-Za-z0-9_+/=-]*' | head -n 1 | grep .; }
@@ -153,10 +146,10 @@ manual_without_backups() {
     invite 2 && mv "$LAB_STATE/lan/disk" "$storage" && lab start 2 || return
 
     # Steps 3 to 5
-    await 300 advised_removal 2 && removal=$(advised_removal 2) || return
+    await "$generous" advised_removal 2 && removal=$(advised_removal 2) || return
     said=$(in_node 2 "$removal" 2>&1) || because "$said" || return
     [[ $said == *'lost the local volume pvc-1'* ]] || because "it does not name the volume: $said" || return
-    await 400 nodes_are 1 2 && await 400 is first rows
+    await "$generous" nodes_are 1 2 && await "$generous" is first rows
 }
 
 db_pid() { on 2 ps -o pid,args | awk '/ sleep 99999999$/ { print $1 }' | xargs | grep .; }
@@ -178,7 +171,7 @@ manual_cleaning_up() {
     ! on 2 grep /var/lib/kubelet/pods /proc/1/mountinfo || because "--down has left a mount" || return
 
     follow 'k3s --clear' in_node 2 || return
-    on 2 initctl start k3s && await 300 is first rows
+    on 2 initctl start k3s && await "$generous" is first rows
 }
 
 healthy_nodes() { on 1 node-agent nodes | awk '$2 == "healthy" { print $1 }' | xargs; }
@@ -188,9 +181,9 @@ manual_whole_shutdown() {
     local k
     for k in 3 4; do
         invite "$k" NODE_ROLES=server && lab start "$k" || return
-        await 400 is $((k - 1)) voters 1 || return
+        await "$generous" is $((k - 1)) voters 1 || return
     done
-    await 300 nodes_are 1 2 3 4 && write_row second && note shutdown || return
+    await "$generous" nodes_are 1 2 3 4 && write_row second && note shutdown || return
 
     # Step 2
     for k in 2 1 3 4; do
@@ -199,20 +192,20 @@ manual_whole_shutdown() {
 
     # Step 3
     for k in 1 3 4 2; do lab start "$k" || return; done
-    await 600 is 'node1 node2 node3 node4' healthy_nodes && await 300 nodes_are 1 2 3 4 || return
-    await 300 is 'first second' rows && is 'saved shutdown' notes 4
+    await "$generous" is 'node1 node2 node3 node4' healthy_nodes && await "$generous" nodes_are 1 2 3 4 || return
+    await "$generous" is 'first second' rows && is 'saved shutdown' notes 4
 }
 
 # node4 stands for the page's node2.
 manual_most_servers() {
-    bed_kill 3 && bed_kill 4 && await 120 sees_no_server 1 || return
+    bed_kill 3 && bed_kill 4 && await "$generous" sees_no_server 1 || return
 
     read_guide recovery 'Most servers are gone'
     follow --own-data in_node 1 || return
     [[ $printed == *'Kubernetes is up'* ]] || because "it does not print 'Kubernetes is up'" || return
     follow_with node2 node4 'node-agent remove' in_node 1 && follow 'get nodes' in_node 1 || return
 
-    await 300 nodes_are 1 2 && is 1 voters 1 && is 'saved shutdown' notes 1 && pod_runs_on 2
+    await "$generous" nodes_are 1 2 && is 1 voters 1 && is 'saved shutdown' notes 1 && pod_runs_on 2
 }
 
 manual_rename() {
@@ -221,7 +214,7 @@ manual_rename() {
 
     bed_knob 2 NODE_NAME=renamed
     lab stop 2 && lab start 2 || return
-    await 400 nodes_are 1 2 && pod_runs_on 2
+    await "$generous" nodes_are 1 2 && pod_runs_on 2
 }
 
 has_logged() { on "$1" initctl logs k3s | grep "$2"; }
@@ -229,24 +222,24 @@ has_logged() { on "$1" initctl logs k3s | grep "$2"; }
 # node2 becomes the server, and node3 is the other node.
 manual_only_server() {
     local yaml
-    invite 3 && lab start 3 && await 300 nodes_are 1 2 3 || return
-    save_etcd 1 && bed_kill 1 && await 120 sees_no_server 2 || return
+    invite 3 && lab start 3 && await "$generous" nodes_are 1 2 3 || return
+    save_etcd 1 && bed_kill 1 && await "$generous" sees_no_server 2 || return
 
     # Steps 1 to 3
     read_guide recovery 'The only server is gone'
-    yaml=$(yaml_of recovery 'enabled: [server]') && set_keys 2 "$yaml" || return
+    yaml=$(yaml_of 'enabled: [server]' recovery) && set_keys 2 "$yaml" || return
     follow 'initctl restart k3s' in_node 2 || return
-    take 'gossip does not show' && await 120 has_logged 2 "${typed/.../.*}" || return
+    take 'gossip does not show' && await "$generous" has_logged 2 "${typed/.../.*}" || return
     follow 'rm /var/lib/cluster-os/k3s-server' in_node 2 || return
 
     # Step 4
-    restore_etcd 2 && await 300 is 'saved shutdown' notes 2 || return
+    restore_etcd 2 && await "$generous" is 'saved shutdown' notes 2 || return
 
     # Steps 5 and 6
     read_guide recovery 'The only server is gone'
     follow 'initctl restart k3s' in_node 3 && pod_runs_on 3 || return
     on 2 timeout 600 node-agent remove node1 || return
-    await 300 nodes_are 2 3 && pod_runs_on 2
+    await "$generous" nodes_are 2 3 && pod_runs_on 2
 }
 
 # `stranger K NAME YAML [KNOB...]` gives node K an empty disk, and the key of another cluster than the lab's.
@@ -257,7 +250,7 @@ give_saved_token() {
     local yaml
     read_guide reference/backup 'Snapshots of etcd'
     follow_with node1 "node$1" '<etcd.token' at_home || return
-    yaml=$(yaml_of credentials token_file) && set_keys "$1" "$yaml"
+    yaml=$(yaml_of token_file credentials) && set_keys "$1" "$yaml"
 }
 
 # A running cluster takes the snapshot of another one.
@@ -265,16 +258,16 @@ manual_other_token() {
     cut_all_power
     head -c 32 /dev/urandom | base64 >"$LAB_STATE/lan/key"
     stranger 1 other1 'discovery: {bootstrap: true}' && stranger 2 other2 '' || return
-    lab start 1 && lab start 2 && await 400 nodes_are 1 2 || return
+    lab start 1 && lab start 2 && await "$generous" nodes_are 1 2 || return
 
     read_guide etcd 'Restore etcd'
     take 'etcd restore' && refuses 'another token' at_home sh -c "$typed" || return
 
     give_saved_token 1 && give_saved_token 2 && restore_etcd 1 || return
-    await 300 is 'saved shutdown' notes 1 || return
+    await "$generous" is 'saved shutdown' notes 1 || return
 
     # The snapshot lacks this Node. The agent of k3s 1.21 first tries the snapshot's server, for two minutes.
-    await 400 kube get node other2 && pod_runs_on 1 && pod_runs_on 2
+    await "$generous" kube get node other2 && pod_runs_on 1 && pod_runs_on 2
 }
 
 manual_new_cluster() {
@@ -283,13 +276,13 @@ manual_new_cluster() {
     stranger 1 fresh 'discovery: {bootstrap: true}' NODE_K3S_ENABLED=false && lab start 1 || return
     give_saved_token 1 || return
     sed -i /NODE_K3S_ENABLED/d "$LAB_STATE/node1/knobs"
-    lab stop 1 && lab start 1 && await 400 nodes_are 1 || return
+    lab stop 1 && lab start 1 && await "$generous" nodes_are 1 || return
 
-    restore_etcd 1 && await 300 is 'saved shutdown' notes 1 || return
+    restore_etcd 1 && await "$generous" is 'saved shutdown' notes 1 || return
     read_guide reference/backup 'Snapshots of etcd'
     take 'delete node' || return
-    for old in node1 renamed node3; do await 120 in_node 1 "$typed $old" || return; done
-    lab stop 1 && lab start 1 && await 300 nodes_are 1 || return
+    for old in node1 renamed node3; do await "$generous" in_node 1 "$typed $old" || return; done
+    lab stop 1 && lab start 1 && await "$generous" nodes_are 1 || return
 
-    invite 2 && lab start 2 && await 300 nodes_are 1 2 && pod_runs_on 2 && manual_kubeconfig
+    invite 2 && lab start 2 && await "$generous" nodes_are 1 2 && pod_runs_on 2 && manual_kubeconfig
 }

@@ -65,11 +65,12 @@ ready() {
     for k in 1 2 3; do
         lay_node "$k" "${earlier:-$version}" "$yaml" -NODE_JOIN || return
     done
-    lab up 3 --k3s "$downloads/$version" "${options[@]}" && serve && settle 600 1 2 3 || return
+    lab up 3 --k3s "$downloads/$version" "${options[@]}" && serve && settle "$generous" 1 2 3 || return
 
     ((internet && minor >= 26)) || return 0
+    # The manual promises ten minutes.
     await 600 are_apart k8s-app=kube-dns && await 600 are_apart app.kubernetes.io/name=traefik || return
-    await 60 is "$(failure_policy_of_chart)" failure_policy_of_job
+    await "$generous" is "$(failure_policy_of_chart)" failure_policy_of_job
 }
 
 failure_policy_of_chart() {
@@ -106,8 +107,8 @@ has_page() { [[ $(page_of "$1") == *Welcome* ]]; }
 serves() { for _ in {1..10}; do has_page "$1" || return; done; }
 all_serve() {
     local k
-    await 300 are_apart app=web || return
-    for k; do await 120 serves "$k" || return; done
+    await "$generous" are_apart app=web || return
+    for k; do await "$generous" serves "$k" || return; done
 }
 
 app() {
@@ -135,7 +136,7 @@ deploy_db() {
 }
 
 # `write_row TEXT` and `rows` use the pod, which neither writes nor creates the file by itself.
-write_row() { await 300 kube exec deployment/db -- true && kube exec deployment/db -- sh -c "echo $1 >>/data/rows"; }
+write_row() { await "$generous" kube exec deployment/db -- true && kube exec deployment/db -- sh -c "echo $1 >>/data/rows"; }
 rows() { kube exec deployment/db -- xargs -a /data/rows; }
 
 # `last_kind K END` prints the kind of node K's last backup of the path with that end.
@@ -181,7 +182,7 @@ power_cut() {
     echo "# the last request failed $seconds s after the power cut of node$victim" >"$checks/figures"
     ((seconds <= limit)) || because "requests failed for $seconds s, and may for $limit s" || return
 
-    lab start "$victim" && settle 300 1 2 3 && all_serve 1 2 3
+    lab start "$victim" && settle "$generous" 1 2 3 && all_serve 1 2 3
 }
 
 # --- 5. a patch release --------------------------------------------------------------------------------------------
@@ -195,7 +196,7 @@ start_new_pods() {
         kube run "new$k" --labels=app=new --image=bed.invalid/busybox:1 --restart=Never \
             --overrides="{\"spec\": {\"nodeName\": \"node$k\"}}" -- true || return
     done
-    await 180 is 'Succeeded Succeeded Succeeded' phases && kube delete pods -l app=new
+    await "$generous" is 'Succeeded Succeeded Succeeded' phases && kube delete pods -l app=new
 }
 
 # A new image would bring the list, and restart the unit that reads it.
@@ -204,18 +205,19 @@ patch_release() {
     for k in 1 2 3; do
         list_of "$version" | on "$k" sh -c "cat >/$list_file && initctl restart k3s-binary" || return
     done
+    # The limit ends before a turn that hangs is given up, after 20 minutes.
     await 1200 is "$version $version $version" kubelet_versions || return
 
     # The last node is still on trial, and may go back.
-    for k in 1 2 3; do await 600 is '' findings "$k" k3s_binary || return; done
-    is "$version $version $version" kubelet_versions && settle 120 1 2 3 && start_new_pods
+    for k in 1 2 3; do await "$very_generous" is '' findings "$k" k3s_binary || return; done
+    is "$version $version $version" kubelet_versions && settle "$generous" 1 2 3 && start_new_pods
 }
 
 # --- 6. lost disks -------------------------------------------------------------------------------------------------
 
 one_disk() {
-    bed_kill 2 && replace 2 && settle 600 1 2 3 && await 300 is first rows || return
-    await 120 is_one_of_three 1 && write_row second && back_up
+    bed_kill 2 && replace 2 && settle "$generous" 1 2 3 && await "$generous" is first rows || return
+    await "$generous" is_one_of_three 1 && write_row second && back_up
 }
 
 k3s_pids() { for k in 1 2 3; do unit "$k" k3s pid; done | xargs; }
@@ -223,7 +225,7 @@ k3s_pids() { for k in 1 2 3; do unit "$k" k3s pid; done | xargs; }
 all_disks() {
     local pids
     bed_kill 1 && bed_kill 2 && bed_kill 3 || return
-    replace 1 --new-cluster && replace 2 && replace 3 && settle 900 1 2 3 && await 300 is 'first second' rows || return
+    replace 1 --new-cluster && replace 2 && replace 3 && settle "$very_generous" 1 2 3 && await "$generous" is 'first second' rows || return
 
     pids=$(k3s_pids)
     all_serve 1 2 3 && sleep "$quiet" || return
@@ -233,9 +235,9 @@ all_disks() {
 # --- 7. a removal --------------------------------------------------------------------------------------------------
 
 remove() {
-    on 1 timeout 600 node-agent remove node3 && settle 300 1 2 || return
+    on 1 timeout 600 node-agent remove node3 && settle "$generous" 1 2 || return
     on 3 initctl restart k3s || true
-    await 200 grep -q 'this server was removed from the cluster' "$LAB_STATE/node3/log/k3s.log" && bed_kill 3
+    await "$generous" grep -q 'this server was removed from the cluster' "$LAB_STATE/node3/log/k3s.log" && bed_kill 3
 }
 
 # --- an agent, and restores of etcd --------------------------------------------------------------------------------
@@ -250,29 +252,29 @@ pod_pid() { on 4 ps -o pid,args | sed -n 's/^ *\([0-9]*\) sleep 12345$/\1/p' | g
 agent() {
     local invitation pid containerd pod
     mapfile -t invitation < <(on 2 node-agent invite --env | grep -E '^(CLUSTER_AUTH_KEY|NODE_JOIN)=')
-    lay_node 4 "$version" "$(common_settings)" "${invitation[@]}" && lab start 4 && settle 300 1 2 4 || return
+    lay_node 4 "$version" "$(common_settings)" "${invitation[@]}" && lab start 4 && settle "$generous" 1 2 4 || return
 
     kube run sleeper --image=bed.invalid/busybox:1 --overrides='{"spec": {"nodeName": "node4"}}' \
         -- sleep 12345 || return
-    await 120 pod_pid && pod=$(pod_pid) && pid=$(unit 4 k3s pid) && containerd=$(containerd_of 4) || return
-    on 4 kill -KILL "$pid" && await 120 k3s_is_new 4 "$pid" || return
+    await "$generous" pod_pid && pod=$(pod_pid) && pid=$(unit 4 k3s pid) && containerd=$(containerd_of 4) || return
+    on 4 kill -KILL "$pid" && await "$generous" k3s_is_new 4 "$pid" || return
     on 4 test ! -e "/proc/$containerd" || because "the containerd of a killed k3s still runs" || return
     is "$pod" pod_pid || because "the pod has not outlived k3s"
 }
 
-note() { await 120 kube create configmap "note-$1"; }
+note() { await "$generous" kube create configmap "note-$1"; }
 notes() { on "$1" timeout 60 k3s kubectl get configmaps -o name | sed -n 's,.*/note-,,p' | xargs; }
 
 etcd_restore() {
     note a && on 2 node-agent etcd save - >"$checks/snapshot" && note b || return
     on 2 timeout 600 node-agent etcd restore - --yes <"$checks/snapshot" || return
-    await 300 is a notes 1 && await 60 is a notes 2 && settle 300 1 2 4
+    await "$generous" is a notes 1 && await "$generous" is a notes 2 && settle "$generous" 1 2 4
 }
 
 lost_quorum() {
     note c && bed_kill 1 || return
-    await 120 sees_no_server 2 && on 2 timeout 600 node-agent etcd restore --own-data --yes || return
-    on 2 timeout 600 node-agent remove node1 && settle 400 2 4 && is 'a c' notes 2
+    await "$generous" sees_no_server 2 && on 2 timeout 600 node-agent etcd restore --own-data --yes || return
+    on 2 timeout 600 node-agent remove node1 && settle "$generous" 2 4 && is 'a c' notes 2
 }
 sees_no_server() { on "$1" node-agent peers --json | jq -e '[.peers[] | select(.k3s and .status == "alive")] == []'; }
 

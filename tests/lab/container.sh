@@ -23,7 +23,7 @@ five_nodes() {
 k3s_on_overlayfs() {
     local -x LAB_STATE=/srv/lab
     local status=0
-    LAB_WITH=perl images/lab.sh up 1 --k3s tests/kit/k3s-daemon && images/lab.sh exec 1 grep -w memory /sys/fs/cgroup/cgroup.subtree_control ||
+    images/lab.sh up 1 --k3s /test/k3s && images/lab.sh exec 1 grep -w memory /sys/fs/cgroup/cgroup.subtree_control ||
         status=$?
     images/lab.sh down --purge
     return "$status"

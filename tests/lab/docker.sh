@@ -11,6 +11,8 @@ set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
 # shellcheck source=tests/kit/engine.sh
 . "$repo/tests/kit/engine.sh"
 # shellcheck source=tests/kit/page.sh
@@ -45,14 +47,10 @@ mkdir -p "$LAB_STATE"
 
 # --- querying the nodes --------------------------------------------------------------------------------------------
 
-on() {
-    local k=$1
-    shift
-    docker exec "cluster-os-node$k" "$@"
-}
-identity() { on "$1" cat /var/lib/cluster-os/identity.json | jq -er .node_id; }
+on_container() { docker exec "cluster-os-node$1" "${@:2}"; }
+identity() { on_container "$1" cat /var/lib/cluster-os/identity.json | jq -er .node_id; }
 # `mesh K` prints the node's mesh address, with the command that the tests of ClusterOS use.
-mesh() { on "$1" ip address show wg0 | sed -n 's,^ *inet \([0-9.]*\)/.*,\1,p'; }
+mesh() { on_container "$1" ip address show wg0 | sed -n 's,^ *inet \([0-9.]*\)/.*,\1,p'; }
 health() { docker inspect --format '{{.State.Health.Status}}' "cluster-os-node$1"; }
 health_is() { [ "$(health "$1")" = "$2" ]; }
 # `all_become SECONDS STATE K...` waits up to SECONDS for each of these nodes to reach the Docker health status STATE.
@@ -79,7 +77,7 @@ command_image() {
     [ "$ended $said" = '7 65532' ] || because "it ended with $ended and said $said" || return
     wrapped --detach --name one clusteros-init:latest /busybox sleep 1000 || return
     docker stop one || return
-    within 60 is_removed one || because "the stopped container stays"
+    within "$generous" is_removed one || because "the stopped container stays"
 }
 
 # A Dockerfile takes clusteros-wrap and the notices from the image, and the engine takes it as its own init.
@@ -134,22 +132,22 @@ old_suite() {
     local k to id ids=()
     for k in "${nodes[@]}"; do
         docker ps | grep "cluster-os-node$k" || because "node$k does not run" || return
-        on "$k" /usr/local/bin/node-agent --version || because "node$k has no node-agent" || return
-        on "$k" node-agent info || because "node-agent info fails on node$k" || return
-        on "$k" test -f /var/lib/cluster-os/identity.json || because "node$k has no identity" || return
+        on_container "$k" /usr/local/bin/node-agent --version || because "node$k has no node-agent" || return
+        on_container "$k" node-agent info || because "node-agent info fails on node$k" || return
+        on_container "$k" test -f /var/lib/cluster-os/identity.json || because "node$k has no identity" || return
         id=$(identity "$k") || because "node$k has no id" || return
         [[ " ${ids[*]} " != *" $id "* ]] || because "node$k has the id of another" || return
         ids+=("$id")
-        on "$k" test -f /etc/cluster-os/node.yaml || because "node$k has no node.yaml" || return
-        on "$k" env | grep CLUSTER_AUTH_KEY >/dev/null || because "node$k has no key" || return
-        on "$k" ip link show wg0 || because "node$k has no wg0" || return
-        on "$k" wg show wg0 | grep '^interface: wg0' || because "wg show fails on node$k" || return
+        on_container "$k" test -f /etc/cluster-os/node.yaml || because "node$k has no node.yaml" || return
+        on_container "$k" env | grep CLUSTER_AUTH_KEY >/dev/null || because "node$k has no key" || return
+        on_container "$k" ip link show wg0 || because "node$k has no wg0" || return
+        on_container "$k" wg show wg0 | grep '^interface: wg0' || because "wg show fails on node$k" || return
         for to in "${nodes[@]}"; do
-            on "$k" ping -c 1 "$(mesh "$to")" >/dev/null || because "node$k does not reach node$to by wg0" || return
+            on_container "$k" ping -c 1 "$(mesh "$to")" >/dev/null || because "node$k does not reach node$to by wg0" || return
         done
     done
     for to in 2 3 4 5; do
-        on 1 ping -c 1 -W 2 "node$to" || because "node1 does not reach node$to by its name" || return
+        on_container 1 ping -c 1 -W 2 "node$to" || because "node1 does not reach node$to by its name" || return
         docker logs cluster-os-node1 2>&1 | grep "node node$to authenticated successfully" || because "node$to was not authenticated" || return
     done
     docker logs cluster-os-node1 2>&1 | grep "K3S:" || because "docker logs says nothing of k3s"
@@ -158,8 +156,8 @@ old_suite() {
 old_habits() {
     local k
     for k in "${nodes[@]}"; do
-        [ "$(on "$k" systemctl is-active node-agent.service)" = active ] || because "systemctl is-active node-agent.service is not active on node$k" || return
-        [ "$(on "$k" journalctl -u node-agent.service --no-pager -n 10 | wc -l)" -gt 0 ] || because "journalctl shows no line on node$k" || return
+        [ "$(on_container "$k" systemctl is-active node-agent.service)" = active ] || because "systemctl is-active node-agent.service is not active on node$k" || return
+        [ "$(on_container "$k" journalctl -u node-agent.service --no-pager -n 10 | wc -l)" -gt 0 ] || because "journalctl shows no line on node$k" || return
     done
 }
 
@@ -174,13 +172,13 @@ signal_shows_the_table() {
     local before
     before=$(logs 2 | wc -l)
     docker kill --signal USR1 cluster-os-node2 || return
-    within 10 table_came "$before" || because "no table came" || return
+    within "$generous" table_came "$before" || because "no table came" || return
 
     # Docker takes any `docker kill` for a stop by hand, which must not end the node's restarts.
     before=$(docker inspect --format '{{.State.StartedAt}}' cluster-os-node2)
-    on 2 initctl reboot || true
-    within 60 has_restarted 2 "$before" || because "Docker does not start the node again" || return
-    all_become 60 healthy 2
+    on_container 2 initctl reboot || true
+    within "$generous" has_restarted 2 "$before" || because "Docker does not start the node again" || return
+    all_become "$generous" healthy 2
 }
 has_restarted() { [ "$(docker inspect --format '{{.State.StartedAt}}' "cluster-os-node$1")" != "$2" ]; }
 table_came() { logs 2 | tail -n "+$(($1 + 1))" | grep -E 'gossip +up ' >/dev/null; }
@@ -200,14 +198,14 @@ status_names_a_dead_node() {
     local said
     docker kill cluster-os-node5 || return
     ! said=$(lab status 2>&1) && [[ $said == *'node5 has died'* ]] || because "the status says: $said" || return
-    docker start cluster-os-node5 && all_become 60 healthy 5
+    docker start cluster-os-node5 && all_become "$generous" healthy 5
 }
 
 restart_keeps() {
     local before after
     before="$(identity 4) $(mesh 4)"
     docker restart cluster-os-node4 || return
-    all_become 60 healthy 3 4 || return
+    all_become "$generous" healthy 3 4 || return
     after="$(identity 4) $(mesh 4)"
     [ "$before" = "$after" ] || because "it was $before and is $after" || return
     full_mesh
@@ -216,18 +214,19 @@ restart_keeps() {
 # Checks that a node is unhealthy if one of its units has failed, or if all its units are up but it cannot join the
 # cluster. The other nodes must stay healthy.
 healthcheck() {
-    all_become 60 healthy "${nodes[@]}" || return
+    all_become "$generous" healthy "${nodes[@]}" || return
     docker run --detach --name cluster-os-node6 --hostname stranger --network cluster-os_cluster_net --cap-add NET_ADMIN --device /dev/net/tun \
         --env NODE_JOIN=10.90.0.10:7946 --env "CLUSTER_AUTH_KEY=$(head -c 32 /dev/urandom | base64)" \
         --health-interval 3s --health-start-period 1s cluster-os-node:latest || return
     # shellcheck disable=SC2016
-    on 2 sh -c 'printf "[unit.broken]\nexec = [\"false\"]\nrestart = \"never\"\n" >/etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
+    on_container 2 sh -c 'printf "[unit.broken]\nexec = [\"false\"]\nrestart = \"never\"\n" >/etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
+    # The limit ends before the agent's report would count as stale.
     all_become 60 unhealthy 2 6 || return
     all_become 1 healthy 1 3 4 5 || return
     health_says 2 'broken +failed' && health_says 6 'units up' && health_says 6 'no verified peer is alive: .*(is its cluster key the same|uses a key that this node does not have)' || return
     docker rm --force cluster-os-node6 || return
-    on 2 sh -c 'rm /etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
-    all_become 60 healthy 2
+    on_container 2 sh -c 'rm /etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
+    all_become "$generous" healthy 2
 }
 # Starts node7 and disconnects it from the network. Other checks run while gossip detects this, or until the WireGuard
 # sessions expire after three minutes. `cut_off_shows` then checks that only node7 is unhealthy, and that it recovers
@@ -236,7 +235,7 @@ cut_off() {
     docker run --detach --name cluster-os-node7 --hostname node7 --network cluster-os_cluster_net --cap-add NET_ADMIN --device /dev/net/tun \
         --env NODE_JOIN=10.90.0.10:7946 --env "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/cluster.key")" \
         --health-interval 3s --health-start-period 60s cluster-os-node:latest || return
-    all_become 60 healthy 7 || return
+    all_become "$generous" healthy 7 || return
     was="$(identity 7) $(mesh 7)"
     docker network disconnect cluster-os_cluster_net cluster-os-node7 || return
     cut=$SECONDS
@@ -248,7 +247,7 @@ cut_off_shows() {
     all_become 1 healthy 1 2 3 4 5 || return
     health_says 7 'units up' && health_says 7 'no verified peer is alive: unable to join 10.90.0.10: |no tunnel to any of' || return
     docker network connect cluster-os_cluster_net cluster-os-node7 || return
-    all_become 120 healthy 7 || return
+    all_become "$generous" healthy 7 || return
     [ "$(identity 7) $(mesh 7)" = "$was" ] || because "it was $was and is $(identity 7) $(mesh 7)" || return
     docker rm --force cluster-os-node7
 }
@@ -291,7 +290,8 @@ k3s_mesh() {
     # The preflight checks that may fail in this Docker engine are ignored, since the stand-in for k3s does not need
     # what they test.
     export CLUSTEROS_PRIVILEGED=false NODE_K3S_IGNORE=$missing
-    said=$(lab --k3s "$repo/tests/kit/k3s-daemon" up 2>&1) || ended=$?
+    fake_k3s "$scratch/k3s" || return
+    said=$(lab --k3s "$scratch/k3s" up 2>&1) || ended=$?
     echo "$said"
     [ "$ended" = 0 ] || because "no full mesh: $(tail -n 1 <<<"$said")"
 }
@@ -301,28 +301,30 @@ k3s_says() {
     docker logs cluster-os-node1 2>&1 | grep "K3S:" | grep -E 'condition: enabled.* server node1 .*binary /usr/local/bin/k3s; address 10\.42\.[0-9.]+ on wg0; pid [0-9]+' || because "docker logs of node1 does not say how k3s was started: $(logs 1 | grep -E 'K3S:|k3s' | tail -n 1)" || return
     docker exec cluster-os-node1 tail -100 /var/log/cluster-os/k3s-server.log | grep k3s || because "k3s-server.log has no line" || return
     for k in 2 3 4 5; do
-        within 60 logs_say "$k" "K3S: .* agent node$k joins .*$(mesh 1)" || because "k3s on node$k is no agent of node1: $(logs "$k" | grep 'K3S:' | tail -n 1)" || return
+        within "$generous" logs_say "$k" "K3S: .* agent node$k joins .*$(mesh 1)" || because "k3s on node$k is no agent of node1: $(logs "$k" | grep 'K3S:' | tail -n 1)" || return
     done
-    all_become 120 healthy "${nodes[@]}"
+    all_become "$generous" healthy "${nodes[@]}"
 }
 
 # `next_address K` moves node K to its next mesh address, as an address conflict would. A k3s agent must then restart
 # with the new address. A server whose etcd knows the old address must log instructions instead.
-next_address() { on "$1" sh -c 'sed -i "s/\"attempt\": 0/\"attempt\": 1/" /var/lib/cluster-os/address.json && initctl restart --wait node-agent'; }
+next_address() { on_container "$1" sh -c 'sed -i "s/\"attempt\": 0/\"attempt\": 1/" /var/lib/cluster-os/address.json && initctl restart --wait node-agent'; }
 k3s_follows() {
     local agent server k
     agent=$(mesh 5) server=$(mesh 1)
     next_address 5 || return
+    # The limits of 30 s end before the agent's poll, once a minute.
     within 30 logs_say 5 "this node's mesh address was $agent and is [0-9.]*: k3s starts again if it runs" || because "node5 does not start k3s again" || return
     [ "$(mesh 5)" != "$agent" ] || because "node5 is still $agent" || return
-    within 60 logs_say 5 "K3S: .*; address $(mesh 5) on wg0" || because "k3s on node5 is not started with $(mesh 5)" || return
-    on 5 grep "node-ip: \"$(mesh 5)\"" /etc/rancher/k3s/config.yaml || because "config.yaml of node5 has the old address" || return
-    on 1 mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal || return
+    within "$generous" logs_say 5 "K3S: .*; address $(mesh 5) on wg0" || because "k3s on node5 is not started with $(mesh 5)" || return
+    on_container 5 grep "node-ip: \"$(mesh 5)\"" /etc/rancher/k3s/config.yaml || because "config.yaml of node5 has the old address" || return
+    on_container 1 mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal || return
     next_address 1 || return
     within 30 logs_say 1 "unable to move k3s from $server to $(mesh 1): its etcd knows this server by $server; where another server runs" || because "node1 does not say what to do" || return
     ! logs_say 1 "k3s starts again" || because "k3s on node1 was started again" || return
     for k in "${nodes[@]}"; do
-        within 60 on "$k" ping -c 1 -W 1 "$(mesh 1)" || because "node$k does not reach node1 at $(mesh 1)" || return
+        # The limit ends before a session of WireGuard expires.
+        within 60 on_container "$k" ping -c 1 -W 1 "$(mesh 1)" || because "node$k does not reach node1 at $(mesh 1)" || return
     done
 }
 
@@ -350,10 +352,10 @@ kmsg_remedy() {
 debian_tools() {
     local k program
     for k in "${nodes[@]}"; do
-        on "$k" ip link show wg0 && on "$k" ip address show wg0 && on "$k" ping -c 1 "$(mesh 1)" || because "ip or ping fails on node$k" || return
+        on_container "$k" ip link show wg0 && on_container "$k" ip address show wg0 && on_container "$k" ping -c 1 "$(mesh 1)" || because "ip or ping fails on node$k" || return
     done
     for program in iptables conntrack modprobe fuse-overlayfs ip ping wg gossipd; do
-        on 1 sh -c "command -v $program" || because "there is no $program" || return
+        on_container 1 sh -c "command -v $program" || because "there is no $program" || return
     done
 }
 
@@ -362,16 +364,15 @@ two_servers_return() {
     lab down --purge || return
     mkdir -p "$LAB_STATE/node2"
     echo NODE_ROLES=server >"$LAB_STATE/node2/knobs"
-    cat - "$repo/tests/kit/k3s-daemon" >"$scratch/k3s" <<'END'
-#!/usr/bin/perl -w
-if ("@ARGV" eq 'server') {
-    sleep 1 while -e '/var/lib/rancher/ran' && `wg show wg0 latest-handshakes` !~ /\t[1-9]/;
-    open my $mark, '>', '/var/lib/rancher/ran';
-}
-END
+    # shellcheck disable=SC2016 # the node's shell expands it
+    fake_k3s "$scratch/k3s" 'start() {
+        while [ -e /var/lib/rancher/ran ] && ! wg show wg0 latest-handshakes | cut -f 2 | grep -qvx 0; do sleep 1; done
+        [ "$1" != server ] || touch /var/lib/rancher/ran
+        write_data "$1" && serve "$1"
+    }' || return
 
     lab up 2 --k3s "$scratch/k3s" || return
-    on 2 test -e /var/lib/rancher/ran || because "node2 is no server" || return
+    on_container 2 test -e /var/lib/rancher/ran || because "node2 is no server" || return
     lab down || return
     lab up 2 | tee "$checks/said" || because "the servers do not return" || return
     grep -qx '2 of 2 nodes Ready in Kubernetes' "$checks/said" || because "the nodes have lost k3s"
@@ -390,7 +391,7 @@ replaced_container() {
     # The check `images` has run the first line. Both nodes need the key of the second.
     typed="${first#images/build$'\n'}${second}echo \$CLUSTER_AUTH_KEY >$scratch/key"
     attempt env || return
-    within 120 is_connected || return
+    within "$generous" is_connected || return
 
     before=$(docker exec node2 cat /var/lib/cluster-os/identity.json) || return
     docker exec node2 sh -c 'echo "firewall: {allow: [8443]}" >/tmp/own; grep -v "^firewall: " /etc/cluster-os/node.yaml >>/tmp/own'
@@ -401,8 +402,8 @@ replaced_container() {
     typed=${second/-v /-v $scratch/node.yaml:/etc/cluster-os/node.yaml -v }
     attempt env CLUSTER_AUTH_KEY="$(<"$scratch/key")" || return
 
-    within 120 docker exec node2 node-agent status --check || return
-    within 120 is_connected || return
+    within "$generous" docker exec node2 node-agent status --check || return
+    within "$generous" is_connected || return
     [ "$(docker exec node2 cat /var/lib/cluster-os/identity.json)" = "$before" ] || because "node2 is another node" || return
     docker exec node2 node-agent status | grep 8443 || because "node2 has lost its settings" || return
     docker rm --force node1 node2

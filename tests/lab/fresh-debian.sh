@@ -79,7 +79,7 @@ boot() {
         pivot_root . mnt
         exec /usr/bin/env -i /bin/bash -c "umount -l /mnt; touch /run/booted; sleep infinity; exit"' "$root" </dev/null 3>&- &
     holder=$!
-    within 30 as_root test -e /run/booted
+    within "$generous" as_root test -e /run/booted
 }
 
 # --- the README ----------------------------------------------------------------------------------------------------

@@ -62,18 +62,19 @@ refused() {
     local finding=$1
     shift
     start "$@" || because "it does not start" || return
-    within 120 over
+    within "$generous" over
     told=$(has_log_line "$refusal") || true
     [ -n "$told" ] || lines
     echo "$told"
     { [ "$(wc -l <<<"$told")" = 1 ] && [[ $told == *"$refusal$finding: "* ]]; } || because "with $* it says: ${told:-$(lines | tail -n 3)}" || return
+    # A unit that is started again would also give up, but later.
     within 20 failed_for_good || because "it is not over for good: $(lines | tail -n 1)"
 }
 
 # `taken FLAG...` checks that k3s starts in a container with these flags.
 taken() {
     start "$@" || because "it does not start" || return
-    within 120 over
+    within "$generous" over
     begun || because "with $* it says: $(has_log_line "$refusal" || lines | tail -n 3)" || return
     has_log_line 'K3S: condition'
 }
@@ -85,8 +86,8 @@ advised() { [[ $told == *"$1"* ]] || because "it does not say '$1', but $told"; 
 
 green() {
     local open
-    start "${all[@]}" -e STAND_IN_PREFLIGHT=1 || return
-    within 180 over
+    start "${all[@]}" -e STAND_IN_PREFLIGHT=1 -e STAND_IN_LEFT=/ || return
+    within "$generous" over
     begun || because "k3s does not start: $(lines | tail -n 3)" || return
     has_log_line 'preflight ' || true
     open=$(has_log_line 'preflight .*: ok$' | wc -l) || true
@@ -102,7 +103,7 @@ green() {
 # Checks that pods outlive k3s, that stopping the unit k3s-pods removes all traces of them, and that the stopped node
 # leaves nothing on the host.
 nothing_is_left() {
-    podman container exists node1 || taken "${all[@]}" -e STAND_IN_PREFLIGHT=1 || return
+    podman container exists node1 || taken "${all[@]}" -e STAND_IN_PREFLIGHT=1 -e STAND_IN_LEFT=/ || return
     # shellcheck disable=SC2016 # the node's shell expands it
     in_container sh -c 'systemctl stop k3s; ls -d /sys/fs/cgroup/kubepods; systemctl stop k3s-pods; echo ---; ls -d /sys/fs/cgroup/kubepods
         cat /proc/self/mountinfo; ls /run/netns; ip -o link; cat /proc/[0-9]*/comm; true' >/tmp/left || return
@@ -173,7 +174,7 @@ data_dir() {
 # The unit `identity` rejects a node name that is invalid in Kubernetes, before k3s starts.
 node_name() {
     start "${all[@]}" -e NODE_NAME=node_1 || return
-    within 60 said 'unable to use the environment: NODE_NAME: "node_1" is not a node name: 1 to 63 letters, digits, ' || because "it says: $(lines | tail -n 3)" || return
+    within "$generous" said 'unable to use the environment: NODE_NAME: "node_1" is not a node name: 1 to 63 letters, digits, ' || because "it says: $(lines | tail -n 3)" || return
     ! begun || because "k3s was started" || return
     taken "${all[@]}" -e NODE_NAME=node-1
 }
@@ -190,7 +191,7 @@ node_password() {
 
 wg0() {
     start "${cgroups[@]}" "${log[@]}" || return
-    within 60 said 'unable to bring up wg0' || because "nothing is said of wg0" || return
+    within "$generous" said 'unable to bring up wg0' || because "nothing is said of wg0" || return
     told=$(in_container sh -c 'node-agent k3s; initctl logs -n 1 wg0' 2>&1) || true
     echo "$told"
     [ "$(grep -c "$refusal" <<<"$told")" = 1 ] || because "there is another line: $told" || return

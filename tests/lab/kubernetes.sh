@@ -107,7 +107,7 @@ deploy() {
 is_answered() { [ "$(kube exec deployment/client -- timeout 5 wget -q -O - "http://$service/")" = 'hello from node5' ]; }
 
 answers() {
-    within 300 slowly is_answered && return
+    within "$generous" slowly is_answered && return
     kube get pods -o wide
     kube get events
     because "the pod on node2 gets no page from the pod on node5"
@@ -193,7 +193,7 @@ logs_have_the_status() { type_line 4 && has_printed 'units up'; }
 
 readme_ends() {
     type_line 3 || return
-    within 30 logs_have_the_status || return
+    within "$generous" logs_have_the_status || return
     type_line 5 || return
     [ -z "$(docker ps --all --quiet)" ] || because "containers are left"
 }

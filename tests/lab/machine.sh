@@ -10,6 +10,8 @@ set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/guest.sh"
 # shellcheck source=tests/kit/debian.sh
 . "$repo/tests/kit/debian.sh"
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
 : "${LAB_BIN:?name the directory of the programs}"
 
 need lab 'the lab in a privileged container' debootstrap mke2fs
@@ -24,6 +26,7 @@ debian_root "$image" busybox-static ca-certificates conntrack iproute2 ipset ipt
 mkdir -p "$image$repo" "$image/test"
 cp -a "$repo"/{Cargo.toml,LICENSE,images,rootfs,tests} "$image$repo/"
 cp -a "$LAB_BIN/." "$image/test/bin"
+fake_k3s "$image/test/k3s"
 for suite in mesh ns; do
     build "$suite"
     strip -o "$image/test/$suite" "$program"

@@ -9,10 +9,12 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # Only `within` is used from check.sh.
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$repo/tests/kit/network.sh"
 rmdir "$checks"
 dir=$1
 if [ "${2:-}" != inside ]; then
-    exec unshare --fork --kill-child --pid --mount --net --uts --ipc --mount-proc -- "$0" "$dir" inside
+    exec "${isolated[@]}" --uts --ipc "$0" "$dir" inside
 fi
 ip link set lo up && mount -t tmpfs tmpfs /run || exit
 mkdir -p "$dir"
@@ -42,11 +44,11 @@ said=$(podman run --rm "${limits[@]}" --network none --volume "$(command -v busy
 podman run --detach --name node "${limits[@]}" --systemd=false --pids-limit=-1 --network none --cap-add NET_ADMIN,NET_RAW --device /dev/net/tun \
     --tmpfs /run:exec --tmpfs /tmp:exec --volume node-var:/var --env NODE_NAME=node --env NODE_BOOTSTRAP=true --env NODE_ADVERTISE=192.0.2.1 \
     --env "CLUSTER_AUTH_KEY=$(head -c 32 /dev/urandom | base64)" cluster-os-node:latest || fail "unable to start a node"
-within 30 healthy || fail "the node is not healthy"
+within "$generous" healthy || fail "the node is not healthy"
 before=$(id)
 podman stop node || fail "unable to stop it"
 [ "$(podman inspect --format '{{.State.ExitCode}}' node)" = 0 ] || fail "it ended with $(podman inspect --format '{{.State.ExitCode}}' node)"
 podman start node || fail "unable to start it again"
-within 30 healthy || fail "it does not come back"
+within "$generous" healthy || fail "it does not come back"
 [ "$(id)" = "$before" ] || fail "it was $before, and is $(id)"
 podman rm --force node

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests a node with k3s in containers that are started as the guide describes, on cgroup v2 and with --privileged. They
-# run in Debian's Podman, in a QEMU guest with Debian's cloud kernel and clusteros-init as PID 1. tests/kit/k3s-daemon
-# stands in for k3s, and the checks are in tests/lab/k3s-checks.sh.
+# run in Debian's Podman, in a QEMU guest with Debian's cloud kernel and clusteros-init as PID 1. Their k3s is
+# the fake of tests/kit/k3s.sh, and the checks are in tests/lab/k3s-checks.sh.
 #
 #   images/appliance/build && tests/lab/privileged.sh
 #
@@ -13,6 +13,8 @@ set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
 # shellcheck source=tests/kit/guest.sh
 . "$repo/tests/kit/guest.sh"
 guest=containers
@@ -67,7 +69,7 @@ printf 'root:x:0:\n' >"$root/etc/group"
 printf '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\nhelper_binaries_dir = ["/usr/bin"]\n[containers]\nlog_driver = "k8s-file"\n' >"$root/etc/containers/containers.conf"
 storage() { printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$1" "$2"; }
 storage /var/lib/containers/storage /run/containers/storage >"$root/etc/containers/storage.conf"
-cp "$repo/tests/kit/check.sh" "$repo/tests/lab/k3s-checks.sh" "$root/test/"
+cp "$repo"/tests/kit/{check,limits}.sh "$repo/tests/lab/k3s-checks.sh" "$root/test/"
 rm -rf "$root"/etc/cluster-os/*
 cat >"$root/etc/cluster-os/units.toml" <<TOML
 [unit.tests]
@@ -79,9 +81,10 @@ TOML
 # --- the container image -------------------------------------------------------------------------------------------
 
 storage "$root/var/lib/containers/storage" "$work/run" >"$work/storage.conf"
+fake_k3s "$work/k3s" || fail "unable to write the fake k3s; see above"
 began=$SECONDS
 if ! CONTAINERS_STORAGE_CONF=$work/storage.conf BUILDAH_ISOLATION=chroot CLUSTEROS_ENGINE=podman CLUSTEROS_BASE=debootstrap \
-    "$repo/images/build" --k3s "$repo/tests/kit/k3s-daemon" k3s; then
+    "$repo/images/build" --k3s "$work/k3s" k3s; then
     fail "unable to build the image; see above"
 fi
 echo "the image is there after $((SECONDS - began)) s"

@@ -12,6 +12,8 @@ set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
 
 if [ "$(id -u)" != 0 ]; then
     skip lab "not root: namespaces and links cannot be made"
@@ -97,7 +99,7 @@ idle() {
     local pid before after
     pid=$(pid1 3)
     # node-agent reports its tunnels some time after they work, and each report wakes PID 1.
-    within 90 file_has "/proc/$pid/root/run/cluster-os/status.json" '4 peers, 4 connected' && within 30 rests "$pid" ||
+    within "$generous" file_has "/proc/$pid/root/run/cluster-os/status.json" '4 peers, 4 connected' && within "$generous" rests "$pid" ||
         because "node3 does not come to rest: $(lab exec 3 initctl status)" || return
     before=$(switches "$pid")
     sleep 20 # the length of the measurement
@@ -123,9 +125,10 @@ outside_status() {
     before=$(stat -c %Y%Z%i "$document" 2>/dev/null) || true
     at=$(size "$(console 2)")
     kill -USR1 "$pid"
+    # The limit is short, because any later event also renews the document.
     within 10 is_newer "$document" "$before" || because "status.json stayed as it was" || return
     jq -e '.units | length > 3' "$document" || because "status.json is not a status document" || return
-    within 10 new_says "$(console 2)" "$at" 'gossip.*up' || because "no table on the console"
+    within "$generous" new_says "$(console 2)" "$at" 'gossip.*up' || because "no table on the console"
 }
 
 # `is_back K UNIT PID` succeeds if UNIT is up on node K, with a pid other than PID.
@@ -145,6 +148,7 @@ killed() {
             continue
         fi
         lab exec "$k" kill -KILL "$old" || return
+        # The limit ends before PID 1's timers would wake it.
         within 30 is_back "$k" "$1" "$old" || because "$1 on node$k is $(unit "$k" "$1" state), pid $(unit "$k" "$1" pid) (was $old)" || return
     done
     mesh_pings
@@ -158,8 +162,9 @@ stop_start() {
     # Restarting only the unit gossip must not make the node leave the cluster.
     lab exec 3 initctl restart gossip --wait=30 || because "gossip is $(unit 3 gossip state) after a restart" || return
     # Gossip is up before it has joined, and can tell only the members that it knows of its leave.
-    within 30 sees 3 node1 alive || because "node3 has not joined again: $(serf_of 3 members)" || return
+    within "$generous" sees 3 node1 alive || because "node3 has not joined again: $(serf_of 3 members)" || return
     lab stop 3 || return
+    # These limits end before gossip's next push/pull, and the agent's next poll.
     within 10 sees 1 node3 left || because "node1 sees of node3: $(serf_of 1 members -name=node3)" || return
     within 10 new_says "$(log_of 1 gossip)" "$at" 'EventMemberLeave: node3' || because "node1's log lacks the leave" || return
     [ "$(since "$(log_of 1 gossip)" "$at" | grep -c 'EventMemberLeave: node3')" = 1 ] || because "node3 left more than once" || return
@@ -173,7 +178,7 @@ stop_start() {
 # Checks that a killed node is reported as failed, and stays a peer.
 crash() {
     kill -KILL "$(pid1 5)" || return
-    within 60 sees 1 node5 failed || because "node1 sees of node5: $(serf_of 1 members -name=node5)" || return
+    within "$generous" sees 1 node5 failed || because "node1 sees of node5: $(serf_of 1 members -name=node5)" || return
     still_four_of 1 || return
     ! lab status 2>"$checks/said" || because "a lab with a node that died is well" || return
     grep -q 'node5 has died' "$checks/said" || because "status says: $(tail -n 1 "$checks/said")" || return
@@ -185,6 +190,7 @@ old_news() {
     local node=2
     lab exec "$node" node-agent status --check || because "it is not healthy to begin with" || return
     lab exec "$node" initctl stop gossip --wait || return
+    # These limits, and those of `hung`, end before the agent's next poll, and before its report is stale.
     within 20 unhealthy "$node" 'gossip has not answered' || because "without gossip: $(lab exec "$node" node-agent status --check 2>&1)" || return
     lab exec "$node" initctl start gossip --wait || return
     within 30 lab exec "$node" node-agent status --check || because "with gossip again: $(lab exec "$node" node-agent status --check 2>&1)" || return
@@ -211,6 +217,7 @@ orphans() {
     began=$SECONDS
     # shellcheck disable=SC2016 # the variables are the inner shell's
     lab exec 4 sh -c 'for w in 1 2 3 4; do ( i=0; while [ $i -lt 5000 ]; do ( : & ); i=$((i + 1)); done ) & done; wait' || return
+    # The limit is short, because any later event also reaps them.
     within 10 no_zombies 4 || because "$(zombies 4) zombies are left" || return
     echo "20,000 orphans in $((SECONDS - began)) s"
     unit_is 4 node-agent up || because "node-agent is $(unit 4 node-agent state)"
@@ -234,10 +241,10 @@ stranger() {
     for k in "${nodes[@]}"; do at[$k]=$(size "$(log_of "$k" gossip)"); done
     lab start 6 || return
     for k in "${nodes[@]}"; do
-        within 40 new_says "$(log_of "$k" gossip)" "${at[$k]}" 'no key here opens it from=' || because "node$k's gossip log says nothing of a message that no key opens" || return
+        within "$generous" new_says "$(log_of "$k" gossip)" "${at[$k]}" 'no key here opens it from=' || because "node$k's gossip log says nothing of a message that no key opens" || return
         since "$(log_of "$k" gossip)" "${at[$k]}" | grep -Em 1 'no key here opens it' || true
     done
-    within 40 file_has "$(log_of 6 gossip)" 'no key here opens it|Failed to join' || because "the stranger's gossip log does not say why it is alone" || return
+    within "$generous" file_has "$(log_of 6 gossip)" 'no key here opens it|Failed to join' || because "the stranger's gossip log does not say why it is alone" || return
     grep -Em 3 'no key here opens it|Failed to join' "$(log_of 6 gossip)" || true
     still_four || return
     case $(peers 6) in '' | 0) ;; *) because "the stranger has $(peers 6) peers" || return ;; esac
@@ -278,7 +285,7 @@ impostor_other_name() {
     for k in "${nodes[@]}"; do at[$k]=$(size "$(log_of "$k" node-agent)"); done
     impostor_node intruder || return
     for k in "${nodes[@]}"; do
-        within 30 new_says "$(log_of "$k" node-agent)" "${at[$k]}" 'node-agent: (warning|error): .*intruder' || because "node$k's node-agent says nothing of the intruder" || return
+        within "$generous" new_says "$(log_of "$k" node-agent)" "${at[$k]}" 'node-agent: (warning|error): .*intruder' || because "node$k's node-agent says nothing of the intruder" || return
         since "$(log_of "$k" node-agent)" "${at[$k]}" | grep -m 1 intruder || true
     done
     still_four || return
@@ -292,17 +299,17 @@ impostor_same_name() {
     for k in "${nodes[@]}"; do at[$k]=$(size "$(console "$k")"); done
     impostor_node node2 || return
     for k in "${nodes[@]}"; do
-        within 30 new_says "$(console "$k")" "${at[$k]}" 'Node name conflicts with another|Name conflict for .node2' || because "node$k's log says nothing of two nodes named node2" || return
+        within "$generous" new_says "$(console "$k")" "${at[$k]}" 'Node name conflicts with another|Name conflict for .node2' || because "node$k's log says nothing of two nodes named node2" || return
         since "$(console "$k")" "${at[$k]}" | grep -Em 1 '[Cc]onflict' || true
     done
-    within 30 file_has "$(console 7)" 'minority in name conflict' || because "the impostor was not voted down" || return
+    within "$generous" file_has "$(console 7)" 'minority in name conflict' || because "the impostor was not voted down" || return
     still_four || return
     lab stop 7 || return
     mesh_pings
 }
 
 # `error_line K PATTERN` waits until node K's console has an error or warning that matches PATTERN.
-error_line() { within 30 file_has "$(console "$1")" "(error|warning): unable to .*$2" || because "node$1's log has no line 'unable to ... $2'"; }
+error_line() { within "$generous" file_has "$(console "$1")" "(error|warning): unable to .*$2" || because "node$1's log has no line 'unable to ... $2'"; }
 
 damaged_identity() {
     local file=$LAB_STATE/node4/lib/identity.json before
@@ -313,6 +320,7 @@ damaged_identity() {
     : >"$(console 4)"
     lab start 4 || return
     error_line 4 'identity.json' && grep -m 1 'identity.json' "$(console 4)" || return
+    # The limits of 20 s, here and below, end before PID 1's timers of 30 s.
     within 20 unit_is 4 identity failed || because "identity is $(unit 4 identity state)" || return
     within 20 unit_is 4 logd up || because "logd is $(unit 4 logd state)" || return
     [ "$(sum "$file")" = "$before" ] || because "the damaged file was overwritten" || return
@@ -369,7 +377,7 @@ missing_key() {
 # anyway. It then stops the node.
 without_wg0() {
     error_line "$1" "$2" && grep -Em 1 "unable to .*$2" "$(console "$1")" || return
-    within 90 unit_settled "$1" gossip || because "gossip is $(unit "$1" gossip state)" || return
+    within "$generous" unit_settled "$1" gossip || because "gossip is $(unit "$1" gossip state)" || return
     if unit_settled "$1" wg0; then
         because "wg0 is $(unit "$1" wg0 state) nevertheless"
         return
@@ -432,7 +440,7 @@ remaining_links_and_mounts() {
     grep "$LAB_STATE" /proc/mounts
 }
 prints_nothing() { [ -z "$("$1")" ]; }
-vanish() { within 60 prints_nothing "$1" || because "left behind: $("$1" | sort -u | tr '\n' ' ')"; }
+vanish() { within "$generous" prints_nothing "$1" || because "left behind: $("$1" | sort -u | tr '\n' ' ')"; }
 
 down_leaves_nothing() {
     local held=() fd status=0
@@ -500,7 +508,7 @@ real_serf() {
     lab exec 2 initctl reload || return
     within 30 is_back 2 gossip "$serf" || because "gossip is $(unit 2 gossip state) after it is gossipd again" || return
     [ "$(program 2)" = gossipd ] || because "gossip of node2 is still $(program 2)" || return
-    within 30 sees_all 2 3 || because "node2 sees $(serf_of 2 members)" || return
+    within "$generous" sees_all 2 3 || because "node2 sees $(serf_of 2 members)" || return
     mesh_pings
 }
 # `program K` prints the name of the program that the unit gossip runs on node K.
@@ -544,7 +552,7 @@ killed_k3s() {
     # pidof may also find k3s under the name containerd, so its pid is filtered out.
     containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") || because "k3s on node$2 has no containerd" || return
     lab exec "$2" kill -9 "$pid"
-    within 60 is_back "$2" k3s "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
+    within "$generous" is_back "$2" k3s "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
     lab exec "$2" test ! -d "/proc/$containerd" || because "the containerd of a killed k3s still runs on node$2"
 }
 
@@ -552,6 +560,7 @@ killed_k3s() {
 # no cgroups or changed sysctls may remain on the host.
 kubernetes() {
     local state=$checks/k3s k before ended=0 said
+    fake_k3s "$checks/fake-k3s" || return
     lab down || return
     before=$(shared_values)
     for k in 1 2 3; do
@@ -559,12 +568,12 @@ kubernetes() {
         # The preflight check `oom-score` is ignored too, since this test starts no pod.
         echo "NODE_K3S_IGNORE=$old_cgroups,oom-score" >"$state/node$k/knobs"
     done
-    said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "$repo/tests/kit/k3s-daemon" 2>&1) || ended=1
+    said=$(LAB_WAIT="" LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" 2>&1) || ended=1
     echo "$said"
     [ "$ended" = 0 ] || { LAB_STATE=$state lab down --purge; because "not every node is Ready: $(tail -n 1 <<<"$said")"; return; }
     grep -q '^3 of 3 nodes Ready in Kubernetes$' <<<"$said" || ended=1
     killed_k3s "$state" 3 || { LAB_STATE=$state lab down --purge; return 1; }
-    LAB_STATE=$state lab stop 2 && LAB_STATE=$state lab start 2 && within 120 ready_are "$state" 3 || ended=1
+    LAB_STATE=$state lab stop 2 && LAB_STATE=$state lab start 2 && within "$generous" ready_are "$state" 3 || ended=1
     LAB_STATE=$state lab down --purge
     [ "$ended" = 0 ] || because "node2 is not back: $(cat "$checks/k3s.said")" || return
     [ "$(shared_values)" = "$before" ] || because "values of the kernel are not as before" || return
@@ -575,10 +584,11 @@ kubernetes() {
 # for it for ever.
 kubernetes_refused() {
     local state=$checks/refused began=$SECONDS said ended=0
+    fake_k3s "$checks/fake-k3s" || return
     lab down || return
     mkdir -p "$state/node1/etc"
     echo 'k3s: {server: {disabel: [traefik]}}' >"$state/node1/etc/node.yaml"
-    said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 2 --k3s "$repo/tests/kit/k3s-daemon" 2>&1) || ended=1
+    said=$(LAB_WAIT="" LAB_STATE=$state lab up 2 --k3s "$checks/fake-k3s" 2>&1) || ended=1
     LAB_STATE=$state lab down --purge
     echo "$said"
     [ "$ended" = 1 ] || because "the lab is up with a k3s that was refused" || return
@@ -590,13 +600,14 @@ kubernetes_refused() {
 # the others must join it.
 expect() {
     local state=$checks/expect k first ended=0
+    fake_k3s "$checks/fake-k3s" || return
     lab down || return
     for k in 1 2 3; do
         mkdir -p "$state/node$k"
         printf '%s\n' -NODE_BOOTSTRAP NODE_JOIN=lan NODE_EXPECT=3 "NODE_K3S_IGNORE=$old_cgroups" >"$state/node$k/knobs"
     done
-    LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "$repo/tests/kit/k3s-daemon" || ended=1
-    within 30 told_how "$state" || ended=1
+    LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" || ended=1
+    within "$generous" told_how "$state" || ended=1
     first=$(grep -lx 'cluster-init: true' "$state"/node*/rancher/etc/k3s/config.yaml)
     k=${first#"$state/node"}
     LAB_STATE=$state mesh "${k%%/*}" >"$checks/first"

@@ -15,7 +15,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 scope=${1:-mesh} kernel=linux-image-cloud-arm64
 old=$(version_of 0) bad=$(version_of 1) good=$(version_of 2) good_pc=$(version_of 3)
-export APPLIANCE_IMAGE_2=$run/pc APPLIANCE_WAIT=900
+export APPLIANCE_IMAGE_2=$run/pc
 
 # shellcheck disable=SC2317,SC2329 # cross_cargo calls `say` and `fail`
 programs() (
@@ -59,7 +59,7 @@ refusals() {
 rolls_back() {
     for_arm64 build bad 1 'rdinit=/none panic=1' && offer bad && fetch 1 1 || return
     inside node-agent upgrade /var/1 && inside initctl reboot || return
-    within 900 status_has "system     $old again, because $bad did not become good" ||
+    within "$very_generous" status_has "system     $old again, because $bad did not become good" ||
         because "it does not roll back: $(inside node-agent status)" || return
     [ "$(grep -ac 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "it was not tried three times"
 }
@@ -67,11 +67,11 @@ both() {
     local said
     for_arm64 build good 2 && offer good && build good-pc 3 && ln -f "$run/good-pc.upgrade" "$run/pc.upgrade" || return
     # The machine has just rebooted, and may have no lease yet.
-    within 300 fetch 1 1 && fetch 1 2 || return
+    within "$generous" fetch 1 1 && fetch 1 2 || return
     said=$(inside node-agent upgrade --all /var/1 /var/2) || true
     [[ $said == *"node2: it runs $good_pc, and is healthy"*"node1: $good is installed"* ]] ||
         because "the command does not upgrade both: $said" || return
-    within 600 status_has "system     $good"$'\n' || because "node1 does not keep its image: $(inside node-agent status)" || return
+    within "$generous" status_has "system     $good"$'\n' || because "node1 does not keep its image: $(inside node-agent status)" || return
     same_node
 }
 

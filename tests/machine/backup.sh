@@ -10,7 +10,7 @@ set -uo pipefail
 
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
-export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_MEMORY=${APPLIANCE_MEMORY:-1024} APPLIANCE_WAIT=900
+export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_MEMORY=${APPLIANCE_MEMORY:-1024}
 # shellcheck disable=SC2031 # only the installation of packages has another PATH
 PATH=$("$repo/tests/backup/programs.sh"):$PATH || exit
 
@@ -27,12 +27,12 @@ has_no_snapshot() { ! inside sh -c 'dmsetup table; losetup -a' | grep -e snapsho
 # `boots` powers the machine on. Its router serves the backups, and the host's sqlite3.
 boots() {
     [ -e "$run/disks/node1.second" ] || { mkdir -p "$run/disks" && mke2fs -q -t ext4 -L postgres "$run/disks/node1.second" 400M; } || return
-    APPLIANCE_CONFIG=$settings power_on && within 600 has_started 1 || return
+    APPLIANCE_CONFIG=$settings power_on && within "$generous" has_started 1 || return
     as_router restic-rest-server --no-auth --path "$run/server" >>"$run/server.log" 2>&1 &
     servers=($!)
     as_router python3 -m http.server --directory "$run/files" 8001 >>"$run/server.log" 2>&1 &
     servers+=($!)
-    within 120 inside wget -qO /dev/null http://10.99.0.254:8001/ && within 300 inside node-agent status --check
+    within "$generous" inside wget -qO /dev/null http://10.99.0.254:8001/ && within "$generous" inside node-agent status --check
 }
 cuts() { kill "${servers[@]}" && power_off; }
 
@@ -90,13 +90,14 @@ END
 writes() {
     inside sh -c "setsid sh /data/sqlite/write $volume/db >/run/writer 2>&1 &
         setsid sh /var/lib/postgresql/write >/run/postgres 2>&1 &" || return
-    within 200 inside grep -q progress: /run/postgres || because "$(inside tail /run/postgres)"
+    within "$generous" inside grep -q progress: /run/postgres || because "$(inside tail /run/postgres)"
 }
 
 # The machine has the settings from its first boot, and needs no other.
 begins_by_itself() {
     boots && is_mapped && inside node-agent info >"$run/before" || return
     inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' && writes || return
+    # The limits of 900 s end before a failed backup or restore is tried again.
     within 900 state .checked || because "$(inside node-agent backup status)" || return
     has "$(inside initctl logs node-backup)" 'made the repository' && inside node-agent status --check
 }
@@ -104,9 +105,9 @@ is_mapped() { inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo && inside g
 
 # The mapping must not outlast the mount, or the owner could not check or unplug the disk.
 releases_the_further_disk() {
-    inside sh -c "initctl stop data-disks --wait && umount $postgres_volume" && within 60 inside e2fsck -fn /dev/vdb &&
+    inside sh -c "initctl stop data-disks --wait && umount $postgres_volume" && within "$generous" inside e2fsck -fn /dev/vdb &&
         inside test ! -e /sys/block/dm-1 && inside initctl start data-disks &&
-        within 120 inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo
+        within "$generous" inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo
 }
 
 # `is_sound` restores the last backup with plain restic. It must have more transactions than the one before.
@@ -189,7 +190,7 @@ restores_the_machine() {
 
     boots && has "$(inside node-agent restore node1 --yes)" 'default/db: ' 'this machine reboots' || return
     # Each power-on writes node.yaml anew, so the restored one is checked before the cut.
-    within 600 has_started 2 && within 60 inside true && has "$(inside applianced config read node.yaml)" "$key" || return
+    within "$generous" has_started 2 && within "$generous" inside true && has "$(inside applianced config read node.yaml)" "$key" || return
     inside timeout 300 sh -c 'until node-agent backup status | grep "running .*restoring"; do sleep 0.1; done' && cuts || return
     boots && within 900 is_restored || because "$(inside node-agent backup status)" || return
     [ "$(inside sh -c "md5sum $files")" = "$sums" ] &&

@@ -12,7 +12,7 @@ set -uo pipefail
 # shellcheck source=tests/machine/time.sh
 . "$repo/tests/machine/time.sh"
 old=$(version_of 0) bad=$(version_of 1) good=$(version_of 2)
-export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
+export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 export APPLIANCE_CONFIG="upgrade: {channel: 'http://10.99.0.254/', window: '* * * * *', wait: 0s, soak: 3m}
 alerts: {url: 'http://10.99.0.254:8080/alerts'}
 network: {ntp: [10.99.0.254]}"
@@ -30,7 +30,7 @@ publish() {
 }
 # `is_told TEXT` waits for an alert.
 is_told() {
-    within 1800 was_told "$1" ||
+    within "$very_generous" was_told "$1" ||
         because "no alert says \"$1\": $(cat "$run/alerts"; inside sh -c 'node-agent status; initctl logs -n 30 node-agent')"
 }
 all_run() {

@@ -16,31 +16,31 @@ set -uo pipefail
 ahead=7200
 set_server_ahead "$ahead"
 
-on() { appliance exec "$@"; }
 # `is_right NODE COMMAND...` succeeds if COMMAND prints the server's time, in seconds since 1970.
 is_right() {
-    local error=$(($(on "$@") - $(date +%s) - ahead))
+    local error=$(($(on_machine "$@") - $(date +%s) - ahead))
     [ "${error#-}" -lt 60 ]
 }
-node_status_has() { [[ $(on "$1" node-agent status) == *"$2"* ]]; }
-has_no_warning() { [[ $(on "$1" node-agent status) =~ ^node\  ]] && ! node_status_has "$1" 'time server'; }
-has_address() { [[ $(on 1 ip -4 -o address show scope global) == *"$1"* ]]; }
+node_status_has() { [[ $(on_machine "$1" node-agent status) == *"$2"* ]]; }
+has_no_warning() { [[ $(on_machine "$1" node-agent status) =~ ^node\  ]] && ! node_status_has "$1" 'time server'; }
+has_address() { [[ $(on_machine 1 ip -4 -o address show scope global) == *"$1"* ]]; }
 no() { ! "$@"; }
+# The limit ends before a machine would ask its time servers again, after five minutes.
 soon() {
     within 150 "$@" && return
-    for node in 1 2; do on $node sh -c 'date; node-agent status; initctl logs -n 15 time dhcp node-agent'; done
+    for node in 1 2; do on_machine $node sh -c 'date; node-agent status; initctl logs -n 15 time dhcp node-agent'; done
     because "not true: $*"
 }
 # Checks that node2 has the right time in its clock, its hardware clock and on its disk, and that its tunnel works.
 has_followed() {
     soon is_right 2 date +%s && soon is_right 2 cat /sys/class/rtc/rtc0/since_epoch &&
         soon is_right 2 cat /var/lib/cluster-os/clock && soon has_no_warning 2 &&
-        soon on 2 ping -c 1 node1.mesh && soon on 2 node-agent status --check && soon on 1 node-agent status --check
+        soon on_machine 2 ping -c 1 node1.mesh && soon on_machine 2 node-agent status --check && soon on_machine 1 node-agent status --check
 }
 
 dead_clocks() {
     APPLIANCE_QEMU='-rtc base=2012-01-01T00:00:00' appliance 2 || because "the machines do not start" || return
-    soon node_status_has 2 'no time server is known' && soon on 2 node-agent status --check
+    soon node_status_has 2 'no time server is known' && soon on_machine 2 node-agent status --check
 }
 time_server() {
     network '{ntp: 10.99.0.254}' && soon node_status_has 1 'no time server answers yet: 10.99.0.254' || return
@@ -51,15 +51,15 @@ peer_time() { has_followed && soon has_no_warning 1; }
 # The state after a boot from a hardware clock in a time zone east of Greenwich.
 local_time() {
     # shellcheck disable=SC2016 # the guest's shell expands it
-    on 2 sh -c 'initctl stop time && date -s @$(($(date +%s) + 10800)) && hwclock -w -u &&
-        initctl restart wg0 node-agent' && soon on 2 ping -c 1 node1.mesh && on 2 initctl start time || return
+    on_machine 2 sh -c 'initctl stop time && date -s @$(($(date +%s) + 10800)) && hwclock -w -u &&
+        initctl restart wg0 node-agent' && soon on_machine 2 ping -c 1 node1.mesh && on_machine 2 initctl start time || return
     soon grep -qa 'the clock of this node is 3 h ahead of that of node1' "$run/node2/console.log" && has_followed
 }
 no_route() { network '{ntp: 192.0.2.1}' && soon node_status_has 1 'no time server answers yet: 192.0.2.1' && finds 'no time server'; }
 vlan() {
     network '{vlan: 20, address: 10.99.20.7/24, mtu: 1400}' && soon has_address 'eth0.20    inet 10.99.20.7/24' &&
-        soon no has_address 10.99.0.1/ && soon on 1 grep -x 1400 /sys/class/net/eth0.20/mtu || return
-    network '{}' && soon has_address 10.99.0.1/24 && soon on 1 test ! -e /sys/class/net/eth0.20
+        soon no has_address 10.99.0.1/ && soon on_machine 1 grep -x 1400 /sys/class/net/eth0.20/mtu || return
+    network '{}' && soon has_address 10.99.0.1/24 && soon on_machine 1 test ! -e /sys/class/net/eth0.20
 }
 
 check disk first

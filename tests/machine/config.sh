@@ -68,8 +68,8 @@ confirmed() {
     local before
     before=$(pids gossip dhcp) || return
     has "$(apply "$login" 'firewall: {allow: [22]}')" 'PC\user' 'SSH starts' 'restart: node-agent' 'in force, on trial' || return
-    within 120 has_ssh || because "no SSH: $(inside initctl status ssh)" || return
-    within 120 status_has 'open ports: 22, ' && status_has 'is on trial' || because "$(inside node-agent status)" || return
+    within "$generous" has_ssh || because "no SSH: $(inside initctl status ssh)" || return
+    within "$generous" status_has 'open ports: 22, ' && status_has 'is on trial' || because "$(inside node-agent status)" || return
     [[ $(stored) != *login* ]] || because "the change is stored before it is confirmed" || return
     has "$(by_ssh 10.99.0.1 node-agent config confirm </dev/null)" 'confirmed, and stored' && has "$(stored)" "$login" || return
     [ "$(pids gossip dhcp)" = "$before" ] || because "a unit has restarted without need"
@@ -89,17 +89,17 @@ old_login() {
     said=$(yaml "$login" 'firewall: {allow: [80]}' |
         by_ssh 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1) || true
     has "$said" 'firewall.allow lacks 22' 'in force, on trial' 'this SSH connection is older than the change' || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within 120 has_ssh
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within "$generous" has_ssh
 }
 
 has_address() { [ "$(inside ip -4 -o address show dev eth0 | awk '{ print $4 }')" = "$1" ]; }
 # The change stops SSH, which kills the command that has asked for it.
 timed_out() {
     local lines=('firewall: {allow: [22]}' 'network: {address: 10.99.0.77/24}')
-    apply "$login" "${lines[@]}" && within 120 has_address 10.99.0.77/24 && within 120 has_ssh 10.99.0.77 ||
+    apply "$login" "${lines[@]}" && within "$generous" has_address 10.99.0.77/24 && within "$generous" has_ssh 10.99.0.77 ||
         because "the new address is not in force: $(inside ip address)" || return
     yaml "${lines[@]}" | by_ssh 10.99.0.77 node-agent config apply - --timeout 10 &
-    within 240 status_has 'was rolled back' && within 120 has_address 10.99.0.1/24 && within 120 has_ssh ||
+    within "$generous" status_has 'was rolled back' && within "$generous" has_address 10.99.0.1/24 && within "$generous" has_ssh ||
         because "it is not rolled back: $(inside initctl logs -n 9 node-yaml) $(inside ip address)" || return
     has "$(inside sh -c 'node-agent config confirm 2>&1')" 'it has timed out'
 }
@@ -110,13 +110,13 @@ another_key() {
     other=$(openssl rand -base64 32) && said=$(key=$other apply "$login" 'firewall: {allow: [22]}') || return
     [[ $said != *"$other"* ]] || because "the key is shown" || return
     has "$said" '+ cluster.auth_key: (not shown)' 'in force, on trial' || return
-    within 120 has_other_key || because "the key is not in force: $(inside initctl status)" || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within 120 same_node && within 120 is_up
+    within "$generous" has_other_key || because "the key is not in force: $(inside initctl status)" || return
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within "$generous" same_node && within "$generous" is_up
 }
 
 units() {
     on_partition "printf '[unit.web]\\nexec = [\"sleep\", \"1d\"]\\n' >/mnt/units.d/web.toml" && inside initctl reload &&
-        within 120 inside initctl status web || because "the unit does not run" || return
+        within "$generous" inside initctl status web || because "the unit does not run" || return
     on_partition 'echo [unit.bad >/mnt/units.d/bad.toml' &&
         has "$(inside sh -c 'initctl reload 2>&1; echo "exit $?"')" bad.toml:1 'exit 78' && status_has 'is left out' &&
         finds 'is left out' || return
@@ -131,7 +131,7 @@ repair() {
     cp --sparse=always "$run/image" "$run/stick" && yaml "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
         return
     monitor "drive_add 0 if=none,id=stick,format=raw,file=$run/stick" 'device_add virtio-blk-pci,drive=stick,bus=spare'
-    within 120 status_has 'has replaced node.yaml' || because "no repair: $(inside node-agent status)" || return
+    within "$generous" status_has 'has replaced node.yaml' || because "no repair: $(inside node-agent status)" || return
     has "$(stored)" '# repaired' && has "$(mdir -b -i "$run/stick@@513M" ::)" used-repair-node1.yaml || return
 
     read_guide reference/recovery 'A repair from a stick'
@@ -148,11 +148,11 @@ last_good() {
     on_partition 'cd /mnt && { cat node.yaml; sha256sum <node.yaml | cut -c -64 | xxd -r -p; } >store.tmp; : >node.yaml; cd /' || return
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'echo b >/proc/sysrq-trigger &' || true
-    within 300 has_started 2 && within 120 has_ssh || because "there is no SSH after the reboot" || return
-    within 120 status_has 'node id' && same_node || return
+    within "$generous" has_started 2 && within "$generous" has_ssh || because "there is no SSH after the reboot" || return
+    within "$generous" status_has 'node id' && same_node || return
     has "$(inside node-agent status)" 'has a mistake: line 6: network: ' 'the last good file is used' \
         'not confirmed before the reboot' 'its auth_key is not that of this machine' || return
-    has "$(inside env "EDITOR=sed -i /^network/,\$d" node-agent config edit)" 'stored, and in force' && within 120 is_up
+    has "$(inside env "EDITOR=sed -i /^network/,\$d" node-agent config edit)" 'stored, and in force' && within "$generous" is_up
 }
 
 has_nested_address() { stored | grep -A 1 '^ *capabilities:' | grep -F "virtual_ip: \"$1\"" && ! stored | grep ^virtual_ip; }
@@ -162,7 +162,7 @@ virtual_ip() {
         has_nested_address 10.99.0.50 || because "the command has stored: $(stored)" || return
     on_partition 'echo virtual_ip: 10.99.0.51 >>/mnt/node.yaml' || return
     inside sh -c 'echo b >/proc/sysrq-trigger &' || true
-    within 300 has_started 3 && within 120 is_up || return
+    within "$generous" has_started 3 && within "$generous" is_up || return
     has_nested_address 10.99.0.51 || because "the boot has left: $(stored)"
 }
 

@@ -18,7 +18,7 @@ set -uo pipefail
 screen() { inside cat /dev/vcs1; }
 on_screen() { [[ $(screen) == *"$1"* ]]; }
 # `displays TEXT` waits until the screen shows TEXT.
-displays() { within 120 on_screen "$1" || because "the screen does not say \"$1\", but: $(screen | tr -s ' ')"; }
+displays() { within "$generous" on_screen "$1" || because "the screen does not say \"$1\", but: $(screen | tr -s ' ')"; }
 host_key() { inside dropbearkey -y -f /var/lib/cluster-os/ssh_host_key | sed -n 's/^Fingerprint: //p'; }
 # Prints the lines of the kernel's log that contain $1.
 kernel_lines() { inside grep -F -e "$1" /var/log/cluster-os/kernel-events.log; }
@@ -36,14 +36,14 @@ start() {
 has_route() { [[ $(inside ip route) == *10.7.0.0/16* ]]; }
 nocloud() {
     inside test -s /root/.ssh/authorized_keys || because "the volume's SSH key has no login" || return
-    within 120 has_route || because "the volume's route is missing: $(inside ip route)"
+    within "$generous" has_route || because "the volume's route is missing: $(inside ip route)"
 }
 guest_agent() { agent_answers 10.99.0.1 && agent_freezes; }
 
 page() {
     displays 'node1 is healthy' && displays 'eth0       10.99.0.1/24' && displays 'host key SHA256:' &&
         displays "$(host_key)" || return
-    within 120 shows '| node1 is healthy' || because "the page is not in the log" || return
+    within "$generous" shows '| node1 is healthy' || because "the page is not in the log" || return
     # A problem in the status document reaches the screen and the check.
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'cd /run/appliance && cp status.json saved && echo "$1" >new && mv new status.json' sh \
@@ -53,7 +53,7 @@ page() {
     inside mv /run/appliance/saved /run/appliance/status.json && displays 'node1 is healthy' || return
     # The pattern begins with the `m` that ends a colour sequence, so it does not match the uncoloured page in the log.
     types ''
-    within 120 shows 'mnode1 is healthy' || because "the serial port does not answer Enter"
+    within "$generous" shows 'mnode1 is healthy' || because "the serial port does not answer Enter"
 }
 # The file that allows a login appears while the unit runs. Its hash matches no password.
 login() {
@@ -61,7 +61,7 @@ login() {
     before=$(inside systemctl show --property MainPID screen) || return
     monitor 'sendkey ctrl-c' && inside sh -c 'echo "root:*:20000::::::" >/etc/shadow' && displays 'Press Enter' || return
     monitor 'sendkey ret' && displays 'node1 login:' || return
-    inside sh -c 'rm /etc/shadow; killall getty' && within 120 has_no_login || because "the page does not return" || return
+    inside sh -c 'rm /etc/shadow; killall getty' && within "$generous" has_no_login || because "the page does not return" || return
     [ "$(inside systemctl show --property MainPID screen)" = "$before" ] || because "the unit screen has restarted"
 }
 has_no_login() { on_screen 'node1 is healthy' && ! on_screen 'login:' && ! on_screen 'Press Enter'; }
@@ -94,17 +94,17 @@ tools() {
         prints 'Usage: crontab' 'busybox crontab --help' && prints 'Usage: telnetd' 'busybox telnetd --help' &&
         prints 111/tcp 'grep ^sunrpc /etc/services' && prints 10.99.0.254 'ping -c 1 10.99.0.254 >/dev/null; ipneigh'
 }
-trim() { inside initctl start ssd-trim && within 120 prints 'trimmed on /dev/vd' 'initctl logs ssd-trim'; }
+trim() { inside initctl start ssd-trim && within "$generous" prints 'trimmed on /dev/vd' 'initctl logs ssd-trim'; }
 
 has_driver() { inside test -e /sys/module/virtio_scsi; }
 hotplug() {
     ! has_driver || because "the driver is loaded without its device" || return
     monitor 'device_add virtio-scsi-pci,bus=spare'
-    within 120 has_driver || because "the driver is not loaded: $(inside dmesg | tail -n 5)"
+    within "$generous" has_driver || because "the driver is not loaded: $(inside dmesg | tail -n 5)"
 }
 
 # `note TEXT` has the kernel log TEXT, and waits until it is in the unit's log.
-note() { inside sh -c "echo '$1' >/dev/kmsg" && { within 120 is_logged "$1" || because "\"$1\" is not logged"; }; }
+note() { inside sh -c "echo '$1' >/dev/kmsg" && { within "$generous" is_logged "$1" || because "\"$1\" is not logged"; }; }
 kernel_log() {
     note 'first note' && note 'second note' && inside initctl restart kernel-events --wait && note 'third note' || return
     [ "$(kernel_lines 'first note' | wc -l)" = 1 ] || because "a restart repeats lines: $(kernel_lines note)"
@@ -116,8 +116,8 @@ new_identity() {
     before=$(inside node-agent info | grep '^node id') && key=$(host_key) || return
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'node-agent new-identity >/var/said 2>&1 &'
-    within 300 has_started 2 || because "the machine does not reboot: $(inside cat /var/said)" || return
-    within 240 is_up || because "the new node is not healthy: $(is_up)" || return
+    within "$generous" has_started 2 || because "the machine does not reboot: $(inside cat /var/said)" || return
+    within "$generous" is_up || because "the new node is not healthy: $(is_up)" || return
     [[ $(inside node-agent info) != *"$before"* ]] || because "it has kept its identity" || return
     displays 'host key SHA256:' && [ "$(host_key)" != "$key" ] || because "it has kept its SSH host key" || return
     inside sh -c 'cd /var/lib/cluster-os/copied-* && test -s identity.json && test -s ssh_host_key' ||
@@ -125,7 +125,7 @@ new_identity() {
 }
 has_both_boots() { [ "$(kernel_lines '] Linux version' | wc -l)" = 2 ]; }
 kept() {
-    within 120 has_both_boots || because "the log has: $(kernel_lines '] Linux version')" || return
+    within "$generous" has_both_boots || because "the log has: $(kernel_lines '] Linux version')" || return
     is_logged 'third note' || because "the last line of the first boot is lost"
 }
 
@@ -152,9 +152,9 @@ server_jumps() { set_server_ahead $((years + 7200)) && gets_ahead $((years + 720
 
 has_button() { inside sh -c 'ls -l /proc/[0-9]*/fd | grep -q /dev/input/event'; }
 button() {
-    within 120 has_button || because "no process reads the button" || return
+    within "$generous" has_button || because "no process reads the button" || return
     monitor system_powerdown
-    within 180 test -e "$run/node1/exit" || because "the machine stays on" || return
+    within "$generous" test -e "$run/node1/exit" || because "the machine stays on" || return
     [[ $(<"$run/node1/console.log") == *'the power button was pressed'*'gossip is down'*'Power down'* ]] ||
         because "it does not shut down in order: $(tail -n 5 "$run/node1/console.log")"
 }

@@ -29,24 +29,24 @@ is_unhealthy() { ! inside node-agent status --check; }
 
 first_boot() { appliance 1 && inside node-agent info >"$run/before" && inside sync; }
 one_crash() {
-    crashes once && within 300 has_started 1 && within 120 same_node || return
+    crashes once && within "$generous" has_started 1 && within "$generous" same_node || return
     status_has 'runs from memory' || because "the status is: $(inside node-agent status)" || return
     is_unhealthy
 }
-two_crashes() { crashes twice && within 300 shows 'the boot has crashed twice' && ! shows 'mesh address'; }
+two_crashes() { crashes twice && within "$generous" shows 'the boot has crashed twice' && ! shows 'mesh address'; }
 next_boot() { power_off && appliance 1 && same_node && inside node-agent status --check; }
 kernel_panic() {
     inside sh -c 'sync; (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 &'
-    within 300 has_started 2 && within 120 same_node || return
-    within 60 status_has 'its kernel crashed: Kernel panic' || because "the status is: $(inside node-agent status)" || return
+    within "$generous" has_started 2 && within "$generous" same_node || return
+    within "$generous" status_has 'its kernel crashed: Kernel panic' || because "the status is: $(inside node-agent status)" || return
     inside grep -qw pstore /proc/mounts && [ -z "$(inside ls /sys/fs/pstore)" ]
 }
 stored_crashes() { inside grep -o '"crashes".*' /var/lib/cluster-os/boots.json; }
 orderly_reboot() {
     local before
-    within 120 inside node-agent status --check && before=$(stored_crashes) || return
+    within "$generous" inside node-agent status --check && before=$(stored_crashes) || return
     inside initctl reboot || true
-    within 300 has_started 3 && within 120 inside node-agent status --check || return
+    within "$generous" has_started 3 && within "$generous" inside node-agent status --check || return
     [ "$(stored_crashes)" = "$before" ] || because "the status is: $(inside node-agent status)"
 }
 

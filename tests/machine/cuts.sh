@@ -42,7 +42,7 @@ comes_back() { is_whole && start && same_node; }
 # it creates its identity.
 first_start() {
     local made signs=('making the partition' 'dhcp is up')
-    appliance stop && rm -rf "$run/disks" && power_on && within 600 shows "${signs[round % 2]}" && cut_within 3 || return
+    appliance stop && rm -rf "$run/disks" && power_on && within "$generous" shows "${signs[round % 2]}" && cut_within 3 || return
     made=$(sed -n "s/.*this node's id is \([^ ]*\) from now on.*/\1/p" "$run/node1/console.log")
     is_whole && start && inside node-agent info >"$run/before" || return
     [ -z "$made" ] || grep -qF "$made" "$run/before" || because "it was $made, and is another node now"
@@ -52,14 +52,14 @@ running() {
     inside sh -c 'while :; do cp -a /usr/lib/modules /var/copy; rm -r /var/copy; sync; done &' && cut_within 10 && comes_back
 }
 # `keeps VERSION` waits until the node runs that image and has marked it good.
-keeps() { within 120 status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"; }
+keeps() { within "$generous" status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"; }
 # Cuts the power while the node marks the new image good, which takes about two seconds on this throttled disk.
 keeping() {
     local began=$SECONDS
     offer second && inside node-agent upgrade "$url" || return
     upgrading=$((SECONDS - began + 1))
     appliance stop && APPLIANCE_QEMU='-set drive.disk.throttling.iops-write=8' power_on || return
-    within 600 shows 'shell is up' || because "the new image does not boot: $(tail "$run/node1/console.log")" || return
+    within "$generous" shows 'shell is up' || because "the new image does not boot: $(tail "$run/node1/console.log")" || return
     inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -q "upgrade.: .good" /run/appliance/status.json; do sleep 0.05; done' || true
     cut_within 2 && comes_back && keeps "$(version_of 1)"
 }

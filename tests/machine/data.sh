@@ -22,10 +22,10 @@ entries='disks:
   /srv/late: {label: data}'
 
 # `await_status TEXT` waits until the status has TEXT.
-await_status() { within 120 status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
+await_status() { within "$generous" status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
 # `is_mounted PATH TYPE` succeeds if PATH is on a file system of that type.
 is_mounted() { [ "$(inside findmnt -n -o FSTYPE -d backward -f "$1")" = "$2" ]; }
-mounts() { within 120 is_mounted "$@" || because "$1 is not $2: $(inside node-agent status)"; }
+mounts() { within "$generous" is_mounted "$@" || because "$1 is not $2: $(inside node-agent status)"; }
 takes_no_writes() { [[ $(inside touch "$1/file") == *'Read-only file system'* ]] || because "$1 takes writes"; }
 to_partition() { mcopy -D o -i "$run/disks/node1.img@@513M" - "::$1"; }
 on_partition() { inside sh -c "mount -t vfat /dev/config /media && cd /media && $1; cd / && umount /media && initctl reload"; }
@@ -52,11 +52,12 @@ ready = "exec"
 enabled = false
 TOML
     APPLIANCE_CONFIG=$'roles: {k3s: true}\n'$entries APPLIANCE_QEMU="$qemu -device scsi-hd,drive=dSCSI,serial=SCSI" power_on
-    within 300 has_started 1 || because "the machine does not boot"
+    within "$generous" has_started 1 || because "the machine does not boot"
 }
 
 before_k3s() {
     local saw
+    # The limits of 300 s end before k3s would start despite a disk that hangs.
     within 300 inside test -e /run/k3s-saw || because "k3s does not start: $(inside initctl status)" || return
     saw=$(inside cat /run/k3s-saw)
     [[ $saw == *' /mnt/new ext4 '*'name: registries.yaml' ]] || because "k3s has started with: $saw"
@@ -83,7 +84,7 @@ files_for_k3s() {
 # Checks the list of Longhorn's documentation and of its environment check, and the modules of other volumes.
 hosts_part() {
     local said
-    within 120 inside pidof iscsid || because "iscsid does not run: $(inside initctl logs iscsid)" || return
+    within "$generous" inside pidof iscsid || because "iscsid does not run: $(inside initctl logs iscsid)" || return
     # shellcheck disable=SC2016 # the machine's shell expands it
     said=$(inside sh -c 'for program in bash curl findmnt lsblk blkid iscsiadm cryptsetup; do
             $program --version >/dev/null || echo "$program fails"; done
@@ -118,7 +119,7 @@ reboots() {
     # shellcheck disable=SC2016
     inside sh -c 'for directory in /mnt /opt /srv /data /mnt/new /var/lib/longhorn; do echo $directory >$directory/kept; done
         printf "HALF\nUSED\n" >/var/lib/cluster-os/formatting; initctl reboot &'
-    within 300 has_started 2 || because "no second boot: $(tail -n 20 "$run/node1/console.log")" || return
+    within "$generous" has_started 2 || because "no second boot: $(tail -n 20 "$run/node1/console.log")" || return
     mounts /mnt/half ext4 && mounts /var/lib/longhorn xfs && has_new_k3s || return
     [ "$(inside cat {/mnt,/opt,/srv,/data,/mnt/new,/var/lib/longhorn}/kept | xargs)" = \
         '/mnt /opt /srv /data /mnt/new /var/lib/longhorn' ] || because "a file is lost" || return
@@ -127,7 +128,7 @@ reboots() {
     [ "$(inside cat /var/lib/cluster-os/formatting)" = USED ] || because "the format of HALF is still recorded" || return
     cmp "$run/USED" "$run/USED.before" || because "the disk with data has changed" || return
     within 300 inside test -e /run/k3s-saw && inside grep -q 'name: registries.yaml' /run/k3s-saw &&
-        within 120 inside grep -qxF "$(<"$run/initiator")" /etc/iscsi/initiatorname.iscsi
+        within "$generous" inside grep -qxF "$(<"$run/initiator")" /etc/iscsi/initiatorname.iscsi
 }
 
 comes_late() {
@@ -139,8 +140,8 @@ comes_late() {
 # The first entry that goes has a disk, and the second only its guard.
 changes() {
     inside env 'EDITOR=sed -i /new:\|used:/d' node-agent config edit || return
-    within 120 inside sh -c '! grep -E " /mnt/(new|used) " /proc/mounts' || because "a mount stays" || return
-    within 120 inside sh -c '! grep data_disks /run/appliance/status.json' || because "$(inside node-agent status)" || return
+    within "$generous" inside sh -c '! grep -E " /mnt/(new|used) " /proc/mounts' || because "a mount stays" || return
+    within "$generous" inside sh -c '! grep data_disks /run/appliance/status.json' || because "$(inside node-agent status)" || return
     dumpe2fs -h "$run/007" | grep -q 'volume name: *fresh' || because "the new disk lacks its label"
 }
 

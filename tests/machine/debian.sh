@@ -60,7 +60,7 @@ build_previous() {
 
 # `runs FILE` waits until the machine runs that image and its kernel, has marked it good, and is healthy.
 runs() {
-    within 300 status_has "system     $(version "$1")"$'\n' && within 60 inside initctl status ||
+    within "$generous" status_has "system     $(version "$1")"$'\n' && within "$generous" inside initctl status ||
         because "it does not run $(version "$1"): $(inside node-agent status; inside initctl status)" || return
     has "$(<"$run/$1.packages")" "linux-image-$(inside uname -r)"$'\t' || return
     # The test network has no time server.

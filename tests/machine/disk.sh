@@ -80,8 +80,8 @@ TOML
 # Suspends the DHCP server until the screen of node2 reports that it has no address.
 late_router() {
     local pid ended=0
-    within 60 test -s "$run/node0/pid" && read -r pid _ <"$run/node0/pid" && kill -STOP "$pid" || return
-    within 240 lacks_address || ended=1
+    within "$generous" test -s "$run/node0/pid" && read -r pid _ <"$run/node0/pid" && kill -STOP "$pid" || return
+    within "$generous" lacks_address || ended=1
     kill -CONT "$pid"
     [ "$ended" = 0 ] || echo "the screen does not ask for a DHCP server, but says: $(screen)"
     return "$ended"
@@ -95,8 +95,9 @@ panics() {
 }
 stays() {
     offer good && install && inside initctl reboot || return
-    within 240 status_has "system     $good"$'\n' ||
+    within "$generous" status_has "system     $good"$'\n' ||
         because "it does not keep the new system: $(inside node-agent status)" || return
+    # The end of the trial must start k3s at once.
     within 30 inside test -s /run/k3s-saw && [ "$(inside cat /run/k3s-saw | jq -r .upgrade)" = good ] ||
         because "k3s does not start after the trial, but in: $(inside cat /run/k3s-saw)" || return
     same
@@ -128,7 +129,7 @@ all() {
     said=$(appliance exec 2 node-agent upgrade "${url/10./me:secret@10.}" --all) || true
     [[ $said == *"node1: has $good already"*"node3: it runs $good, and is healthy"*"node2: $good is installed; this machine restarts now"* ]] ||
         because "the command does not upgrade the others: $said" || return
-    within 240 finds_nothing_to_do || because "node2 does not keep the new system: $said" || return
+    within "$generous" finds_nothing_to_do || because "node2 does not keep the new system: $said" || return
     same
 }
 finds_nothing_to_do() {
@@ -153,7 +154,7 @@ damaged() {
     # This overwrites the first block group of ext4, with its descriptors and inode table.
     dd if=/dev/urandom of="$run/disks/node1.img" bs=512 seek=$(($(data_offset) / 512)) count=65536 conv=notrunc status=none
     ! APPLIANCE_WAIT=1 appliance 1 || because "it counts as a cluster" || return
-    within 120 fails || because "the unit identity does not fail: $(inside initctl status identity)" || return
+    within "$generous" fails || because "the unit identity does not fail: $(inside initctl status identity)" || return
     inside grep -q "VERSION_ID=$old" /etc/os-release || because "it has not booted the image that loads" || return
     status_has 'the data on /dev/vda3 is damaged' || because "it does not say why: $(inside node-agent status)" || return
     inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"

@@ -23,7 +23,7 @@ signed_at_home() {
 
 start() {
     APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$(<"$home/.ssh/id_ed25519.pub")]}" appliance 1 || return
-    within 300 has_ssh
+    within "$generous" has_ssh
 }
 
 upgrades() {
@@ -32,8 +32,8 @@ upgrades() {
 
     inside node-agent upgrade "$url" || return
     inside sh -c 'initctl reboot &' || true
-    within 900 has_started 2 || because "it does not reboot" || return
-    within 300 slowly status_has "system     $(version_of 1)"$'\n' || because "$(inside node-agent status)" || return
+    within "$very_generous" has_started 2 || because "it does not reboot" || return
+    within "$generous" slowly status_has "system     $(version_of 1)"$'\n' || because "$(inside node-agent status)" || return
     has_ssh
 }
 

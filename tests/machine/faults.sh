@@ -29,14 +29,14 @@ complains() {
     status_has "wrong      $1" || because "the status does not say \"$1\": $(inside node-agent status)" || return
     ! is_healthy >"$run/said" && grep -q 'unable to use the disk' "$run/said" || because "its check says: $(<"$run/said")" || return
     types ''
-    within 60 shows "wrong      $1" || because "the console does not say \"$1\""
+    within "$generous" shows "wrong      $1" || because "the console does not say \"$1\""
 }
 is_healthy() { inside node-agent status --check; }
 
 has_page() { grep -qa $'^\e\\[[0-9;]*mnode1 is healthy' "$run/node1/console.log"; }
 serial() {
-    within 90 shows '| peers      0, 0 connected' || because "the state is not in the log" || return
-    ! has_page && types '' && within 60 has_page || because "Enter does not show the state" || return
+    within "$generous" shows '| peers      0, 0 connected' || because "the state is not in the log" || return
+    ! has_page && types '' && within "$generous" has_page || because "Enter does not show the state" || return
     ! within 10 shows 'login:' || because "there is a login, which node.yaml does not allow"
 }
 
@@ -49,7 +49,7 @@ ipv6() {
     inside sh -c 'echo 1 >/proc/sys/net/ipv6/conf/all/forwarding' && (as_router ip address add fd99::1/64 dev lan nodad) || return
     as_router dnsmasq --keep-in-foreground --conf-file=/dev/null --port=0 --interface=lan --bind-interfaces --user= \
         --pid-file= --leasefile-ro --enable-ra --ra-param=lan,4 --dhcp-range=fd99::,ra-only >/dev/null 2>&1 &
-    within 60 has_ipv6 || because "no address or no route: $(inside sh -c 'ip -6 address; ip -6 route')"
+    within "$generous" has_ipv6 || because "no address or no route: $(inside sh -c 'ip -6 address; ip -6 route')"
 }
 
 megabytes() { inside df -m /var | awk 'END { print $2 }'; }
@@ -82,8 +82,8 @@ failing() { inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' && comp
 # system error of the previous check.
 frozen() {
     inside sh -c 'cd /sys/fs/cgroup && mkdir frozen && echo 1 >frozen/cgroup.procs && echo 1 >frozen/cgroup.freeze' || return
-    within 300 has_started 2 || because "the machine does not restart" || return
-    within 120 is_healthy && same_node
+    within "$generous" has_started 2 || because "the machine does not restart" || return
+    within "$generous" is_healthy && same_node
 }
 read_only() {
     appliance stop || return
@@ -110,14 +110,15 @@ repaired() {
     e2fsck -f -y "$data" || true
     debugfs -w -f - "$data" <<<$'clri /lib/cluster-os/identity.json\nssv state 2' || return
     printf '[unit.watchdog]\nenabled = false\n' | configure units.d/off.toml && power_on || return
-    within 240 shows 'identity.json, and no new one is made' || because "it does not say so: $(inside node-agent info)" || return
+    within "$generous" shows 'identity.json, and no new one is made' || because "it does not say so: $(inside node-agent info)" || return
     inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
 is_unwatched() { [ "$(inside cat /sys/class/watchdog/watchdog0/state)" = inactive ]; }
+# The limit is short, because a watchdog that is on would restart the machine.
 unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing feeds it"; }
 
 # `explains TEXT` power-cycles the machine, and checks that the console shows TEXT.
-explains() { power_off && power_on && { within 240 shows "$1" || because "it does not say \"$1\""; }; }
+explains() { power_off && power_on && { within "$generous" shows "$1" || because "it does not say \"$1\""; }; }
 mistake() {
     APPLIANCE_CONFIG='clutser: 1' explains 'error: node.yaml on the partition config has a mistake: line 6: clutser: unknown key'
 }
@@ -129,8 +130,8 @@ hang() {
     # With this option SeaBIOS writes to the serial port.
     export APPLIANCE_RUN=$run/hang APPLIANCE_QEMU='-machine graphics=off'
     start && inside sh -c 'cd /var/lib/cluster-os && rm name && mkfifo name; initctl reboot >/dev/null &' || return
-    within 600 shows 'the boot has made no progress' || because "it hangs for ever" || return
-    within 120 has_loaded 3 || because "the machine does not restart"
+    within "$very_generous" shows 'the boot has made no progress' || because "it hangs for ever" || return
+    within "$generous" has_loaded 3 || because "the machine does not restart"
 }
 # `has_loaded NUMBER` succeeds if the firmware has started the boot loader at least NUMBER times. SeaBIOS may move the
 # cursor within a word.

@@ -10,21 +10,19 @@ set -uo pipefail
 
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
-# shellcheck source=tests/kit/api-server.sh
-. "$repo/tests/kit/api-server.sh"
 
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 web=$run/node0/web store=/var/lib/cluster-os-k3s
-on() { appliance exec "$@"; }
 sum() { sha256sum <"$run/$1" | cut -d ' ' -f 1; }
 # `line SOURCE FILE` prints the section of node.yaml that names SOURCE, with the checksum of $run/FILE.
 line() { echo "roles: {k3s: true, capabilities: {k3s_binary: {arm64: {source: /none, sha256: $(sum image.upgrade)}, amd64: {source: '$1', sha256: $(sum "$2")}}}}"; }
-names() { on "$1" sh -c "{ grep -v ^roles: /etc/cluster-os/node.yaml; echo \"$(line "$2" "$3")\"; } | node-agent config apply -"; }
-has_status() { [[ $(on "$1" node-agent status) == *"$2"* ]]; }
-await_node_status() { within 200 has_status "$@" || because "the status lacks \"$2\": $(on "$1" node-agent status)"; }
-runs() { within 200 on "$1" grep -qsx "$2" /run/k3s-runs || because "node$1 does not run $2: $(on "$1" initctl logs k3s-binary)"; }
-has_only() { [ "$(on "$1" sh -c "ls $store | xargs")" = "$(sum "$2") selected" ]; }
-keeps_only() { within 200 has_only "$@" || because "node$1 has $(on "$1" ls "$store")"; }
+names() { on_machine "$1" sh -c "{ grep -v ^roles: /etc/cluster-os/node.yaml; echo \"$(line "$2" "$3")\"; } | node-agent config apply -"; }
+has_status() { [[ $(on_machine "$1" node-agent status) == *"$2"* ]]; }
+await_node_status() { within "$generous" has_status "$@" || because "the status lacks \"$2\": $(on_machine "$1" node-agent status)"; }
+# The limit ends before k3s would start despite a unit that hangs, after five minutes.
+runs() { within 200 on_machine "$1" grep -qsx "$2" /run/k3s-runs || because "node$1 does not run $2: $(on_machine "$1" initctl logs k3s-binary)"; }
+has_only() { [ "$(on_machine "$1" sh -c "ls $store | xargs")" = "$(sum "$2") selected" ]; }
+keeps_only() { within "$generous" has_only "$@" || because "node$1 has $(on_machine "$1" ls "$store")"; }
 
 release() {
     local minor
@@ -32,64 +30,63 @@ release() {
         dd of="$run/image" bs=1M iflag=fullblock conv=sparse status=none && cp "$run"/files/*.upgrade "$run/image.upgrade" || return
     ! mtype -i "$run/image@@513M" ::node.yaml | grep ^roles: || because "the template has the section that its owner adds" || return
     for minor in 35 36 37; do
-        with_api_server >"$run/k3s-$minor" <<END
-#!/bin/sh
-echo $minor \$* >>/run/k3s-calls
-case \$1 in
---version) echo k3s version v1.$minor.0+k3s1 ;;
-api) ;;
-kubeconfig) api_server kubeconfig kubelet ;;
-*) ! grep -q tpyo /etc/cluster-os/node.yaml || exit 1; echo $minor >/run/k3s-runs; api_server "\$0" api ;;
-esac
-END
+        # shellcheck disable=SC2016 # the machine's shell expands it
+        fake_k3s "$run/k3s-$minor" "minor=$minor version=v1.$minor.0+k3s1" 'echo $minor $* >>/run/k3s-calls
+            [ "$1" != kubeconfig ] || api_server kubeconfig kubelet
+            answer() { :; }
+            start() {
+                ! grep -q tpyo /etc/cluster-os/node.yaml || exit 1
+                echo $minor >/run/k3s-runs
+                api_server "$program" api
+            }' || return
     done
     { head -c 18 /bin/true && printf '\267\0'; } >"$run/k3s-arm64"
-    printf '[unit.k3s]\nexec = ["k3s", "run"]\nready = "exec"\n' | mcopy -i "$run/image@@513M" - ::units.d/k3s.toml
+    printf '[unit.k3s]\nexec = ["k3s", "agent"]\nready = "exec"\n' | mcopy -i "$run/image@@513M" - ::units.d/k3s.toml
 }
 
-start() { APPLIANCE_CONFIG=$(line http://10.99.0.254/k3s k3s-35) APPLIANCE_QEMU='' APPLIANCE_WAIT=900 appliance 2; }
+start() { APPLIANCE_CONFIG=$(line http://10.99.0.254/k3s k3s-35) APPLIANCE_QEMU='' appliance 2; }
 from_the_web() {
     await_node_status 1 'unable to fetch k3s from http://10.99.0.254/k3s: unable to download it: the server answers with HTTP 404' || return
-    ! on 1 node-agent status --check && on 2 initctl stop k3s-binary && cp "$run/k3s-35" "$web/k3s" || return
-    on 1 initctl restart k3s-binary && runs 1 35 && within 60 on 1 node-agent status --check
+    ! on_machine 1 node-agent status --check && on_machine 2 initctl stop k3s-binary && cp "$run/k3s-35" "$web/k3s" || return
+    on_machine 1 initctl restart k3s-binary && runs 1 35 && within "$generous" on_machine 1 node-agent status --check
 }
-from_a_peer() { rm "$web/k3s" && on 2 initctl start k3s-binary && runs 2 35 && on 2 initctl logs k3s-binary | grep 'from the peer'; }
+from_a_peer() { rm "$web/k3s" && on_machine 2 initctl start k3s-binary && runs 2 35 && on_machine 2 initctl logs k3s-binary | grep 'from the peer'; }
 only_for_members() {
     local answer
-    answer=$(on 2 wget -O /dev/null "http://node1.mesh:7123/$(sum k3s-35)") || true
+    answer=$(on_machine 2 wget -O /dev/null "http://node1.mesh:7123/$(sum k3s-35)") || true
     [[ $answer == *' 404 '* ]] || because "a request without the key gets: $answer" || return
-    answer=$(on 2 wget -O /dev/null http://10.99.0.1:7123/) || true
+    answer=$(on_machine 2 wget -O /dev/null http://10.99.0.1:7123/) || true
     [[ $answer == *'Connection refused'* ]] || because "a request on the LAN gets: $answer"
 }
 wrong_files() {
     cp "$run"/k3s-* "$web/" && names 1 http://10.99.0.254/k3s-37 k3s-36 && await_node_status 1 "its SHA-256 is $(sum k3s-37)" || return
     names 1 http://10.99.0.254/k3s-arm64 k3s-arm64 && await_node_status 1 'it is for arm64, and this machine is amd64' || return
     # shellcheck disable=SC2016 # the machine's shell expands it
-    on 1 sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 30000000)) /var/large' || return
+    on_machine 1 sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 30000000)) /var/large' || return
     names 1 http://10.99.0.254/k3s-36 k3s-36 && await_node_status 1 '/var lacks' && runs 1 35 && keeps_only 1 k3s-35
 }
 wrong_option() {
-    on 2 sh -c '{ cat /etc/cluster-os/node.yaml; echo "k3s: {agent: {snapshotter: tpyo}}"; } | node-agent config apply -' &&
-        on 2 rm /run/k3s-runs && await_node_status 2 'a change of node.yaml was rolled back: the unit k3s' && runs 2 35 || return
-    [[ $(on 2 applianced config read failed.yaml) == *tpyo* ]] || because "the edit is lost" || return
-    [[ $(on 2 applianced config read node.yaml) != *tpyo* ]] || because "the next boot has the wrong option"
+    on_machine 2 sh -c '{ cat /etc/cluster-os/node.yaml; echo "k3s: {agent: {snapshotter: tpyo}}"; } | node-agent config apply -' &&
+        on_machine 2 rm /run/k3s-runs && await_node_status 2 'a change of node.yaml was rolled back: the unit k3s' && runs 2 35 || return
+    [[ $(on_machine 2 applianced config read failed.yaml) == *tpyo* ]] || because "the edit is lost" || return
+    [[ $(on_machine 2 applianced config read node.yaml) != *tpyo* ]] || because "the next boot has the wrong option"
 }
 # The full disk of the check before has held the change up. With this file the node has something to drain.
 drains_and_changes() {
     local calls
-    on 1 sh -c 'mkdir -p /var/lib/rancher/k3s/agent; rm /var/large; k3s kubeconfig >/var/lib/rancher/k3s/agent/kubelet.kubeconfig' &&
-        runs 1 36 && keeps_only 1 k3s-36 && within 60 on 1 test ! -e /run/appliance/k3s-must-uncordon || return
-    calls=$(on 1 cat /run/k3s-calls)
-    [[ $calls == *'36 --version'*'35 api GET /api/v1/nodes?limit'*'36 run'* && $calls == *'36 api '* ]] || because "k3s was called so: $calls"
+    on_machine 1 sh -c 'mkdir -p /var/lib/rancher/k3s/agent; rm /var/large; k3s kubeconfig >/var/lib/rancher/k3s/agent/kubelet.kubeconfig' &&
+        runs 1 36 && keeps_only 1 k3s-36 && within "$generous" on_machine 1 test ! -e /run/appliance/k3s-must-uncordon || return
+    calls=$(on_machine 1 cat /run/k3s-calls)
+    [[ $calls == *'36 --version'*'35 api GET /api/v1/nodes?limit'*'36 agent'* && $calls == *'36 api '* ]] || because "k3s was called so: $calls"
 }
 # The server sends the start of the file, and then nothing.
 power_cut() {
     mkdir "$web/cgi-bin" && printf '#!/bin/sh\necho; head -c 100000 /dev/zero; timeout 50 tail -f /dev/null\n' >"$web/cgi-bin/k3s" &&
         chmod +x "$web/cgi-bin/k3s" && names 1 http://10.99.0.254/cgi-bin/k3s k3s-37 || return
-    within 100 on 1 test -s "$store/incoming" && on 1 sync && power_off || return
+    within "$generous" on_machine 1 test -s "$store/incoming" && on_machine 1 sync && power_off || return
     APPLIANCE_CONFIG=$(line /data/k3s k3s-37) APPLIANCE_QEMU='' power_on
-    within 600 has_started 1 && runs 1 36 && await_node_status 1 'unable to fetch k3s from /data/k3s' && keeps_only 1 k3s-36 || return
-    on 1 sh -c "echo $(base64 -w 0 "$run/k3s-37") | base64 -d >/data/k3s" && runs 1 37
+    within "$generous" has_started 1 && runs 1 36 && await_node_status 1 'unable to fetch k3s from /data/k3s' && keeps_only 1 k3s-36 || return
+    cp "$run/k3s-37" "$web/" && on_machine 1 sh -c 'wget -q -O /data/new http://10.99.0.254/k3s-37 && mv /data/new /data/k3s' && runs 1 37
 }
 # The signature is verified before the version, so a refusal for the same version proves that it was accepted.
 refused() { [[ $(inside node-agent upgrade "$url") == *"$1"* ]] || because "$(inside node-agent upgrade "$url")"; }

@@ -31,5 +31,6 @@ freeze() {
         inside sh -c 'rm -f /run/written; (touch /var/written /run/written) >/dev/null 2>&1 </dev/null &' || return
     inside test ! -e /run/written || because "/var is not frozen"
 }
+# The manual promises that a freeze lasts at most 60 s.
 is_thawed() { within 120 inside test -e /run/written || because "/var stays frozen"; }
 agent_freezes() { freeze && agent fsfreeze-thaw '.return == 1' && is_thawed; }

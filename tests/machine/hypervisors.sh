@@ -16,6 +16,7 @@ say() { echo "$*"; }
 fail() { echo "$*" && exit 1; }
 # shellcheck source=images/lib/host.sh
 . "$repo/images/lib/host.sh"
+namespace=
 mac=52:54:00:00:00:01
 cluster="cluster: {auth_key: $(head -c 32 /dev/urandom | base64)}"
 
@@ -25,9 +26,7 @@ prepare() {
     for name in first second; do dropbearkey -t ed25519 -f "$run/$name" | grep '^ssh-' >"$run/$name.public" || return; done
     mkdir "$run"/{node1,files}
     # This process holds the network namespace of the machines and of the SSH client.
-    unshare --net sh -c "ip link set lo up && touch '$run/isolated' && exec tail -f /dev/null" &
-    namespace=$!
-    within 60 test -e "$run/isolated"
+    hold_network namespace
 }
 
 # `boot ADDRESS NIC OPTION...` boots $run/disk, which the options attach as the drive `disk`. They may attach $run/volume
@@ -38,12 +37,12 @@ boot() {
     [[ $* != *-cd,drive=volume* ]] || volume[1]+=,media=cdrom
     [ -z "${qemu:-}" ] || end_jobs "$qemu"
     : >"$run/node1/console.log"
-    nsenter -t "$namespace" -n qemu-system-x86_64 -nodefaults -display none -m 1024 -device VGA \
+    nsenter -t "$namespace" -n "$repo/images/appliance/qemu" amd64 -m 1024 -device VGA \
         -serial "file:$run/node1/console.log" -drive "if=none,id=disk,format=raw,file=$run/disk" "${volume[@]}" \
         -netdev "user,id=wire,restrict=on,hostfwd=tcp:127.0.0.1:2222-$1:22" -device "$2,netdev=wire,mac=$mac,romfile=" "${@:3}" &
     qemu=$!
-    within 600 shows ' is healthy' || because "it does not come up: $(tail -n 20 "$run/node1/console.log")" || return
-    within 120 inside true || because "the key '$login' has no login" || return
+    within "$generous" shows ' is healthy' || because "it does not come up: $(tail -n 20 "$run/node1/console.log")" || return
+    within "$generous" inside true || because "the key '$login' has no login" || return
     inside dmesg | grep -E 'crng init done|Run /init'
 }
 inside() {
@@ -85,7 +84,7 @@ forgotten_freeze() {
     before=$(inside pidof logd) && freeze && inside sh -c 'echo during the freeze >/dev/kmsg' &&
         inside initctl restart screen --wait && inside test ! -e /run/written || because "PID 1 waits for the thaw" || return
     is_thawed && agent fsfreeze-thaw '.error.desc | contains("has ended")' && prints_exactly "$before" pidof logd &&
-        within 60 inside grep -q 'during the freeze' /var/log/cluster-os/kernel-events.log && inside node-agent status --check
+        within "$generous" inside grep -q 'during the freeze' /var/log/cluster-os/kernel-events.log && inside node-agent status --check
 }
 killed_agent() {
     local pid
@@ -94,7 +93,7 @@ killed_agent() {
 }
 agent_shutdown() {
     inside node-agent info | grep '^node id' >"$run/before" && freeze && agent shutdown || return
-    within 180 shows 'Power down' && shows 'gossip is down' || because "it does not shut down in order" || return
+    within "$generous" shows 'Power down' && shows 'gossip is down' || because "it does not shut down in order" || return
     wait "$qemu"
 }
 # The hardware is the default of `qm create`.

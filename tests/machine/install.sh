@@ -15,7 +15,7 @@ set -uo pipefail
 
 # Runs an NTP server whose clock is an hour ahead. The server starts only after the machine's first query has failed.
 serve_time_late() {
-    within 300 shows 'no time server answers yet: 10.99.0.254' || return
+    within "$generous" shows 'no time server answers yet: 10.99.0.254' || return
     set_server_ahead 3600 && serve_time
 }
 
@@ -53,18 +53,18 @@ by_ssh() {
 }
 has_ssh() { [ "$(by_ssh "$run/key" hostname)" = node1 ]; }
 login() {
-    within 30 has_ssh || because "no SSH with the key: $(inside initctl logs -n 5 ssh)" || return
+    within "$generous" has_ssh || because "no SSH with the key: $(inside initctl logs -n 5 ssh)" || return
     [[ $(inside node-agent status) == *'the mesh is closed; open ports: 22, gossip, WireGuard'* ]] ||
         because "the firewall is not loaded: $(inside node-agent status)" || return
     ! by_ssh "$run/other" hostname || because "another key is accepted" || return
     types ''
-    within 60 shows 'node1 login: ' || because "the console has no login" || return
+    within "$generous" shows 'node1 login: ' || because "the console has no login" || return
     types root
-    within 30 shows 'Password: ' && types 'a password' && within 30 shows '~ # ' ||
+    within "$generous" shows 'Password: ' && types 'a password' && within "$generous" shows '~ # ' ||
         because "the password is not accepted: $(tail -n 3 "$run/node1/console.log")" || return
     # shellcheck disable=SC2016 # the guest's shell expands it
     types 'echo "$(hostname) has $((6 * 7))"'
-    within 30 shows 'node1 has 42' || because "no shell on the console: $(tail -n 3 "$run/node1/console.log")"
+    within "$generous" shows 'node1 has 42' || because "no shell on the console: $(tail -n 3 "$run/node1/console.log")"
 }
 
 refuses_install() {
@@ -85,7 +85,7 @@ install() {
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'node-agent install /dev/vdb --erase >/run/said 2>&1 &'
     # The console is polled, not the shell: the firmware and the boot loader would read a shell command as key presses.
-    within 300 has_started 2 || because "the machine does not start again: $(inside cat /run/said)" || return
+    within "$generous" has_started 2 || because "the machine does not start again: $(inside cat /run/said)" || return
     said=$(inside grep ' /var ' /proc/mounts)
     [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
     said=$(inside node-agent status)
@@ -94,7 +94,7 @@ install() {
     # An upgrade is refused, since the next boot would be from the stick again.
     said=$(inside node-agent upgrade /none 2>&1) || true
     [[ $said == *"; take /dev/vda out, "* ]] || because "it takes an upgrade: $said" || return
-    within 60 same_node || return
+    within "$generous" same_node || return
     ! has_private_key "$run/disks/node1.img" || because "the stick still has the node's private key"
 }
 

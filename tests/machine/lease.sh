@@ -10,6 +10,8 @@ set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$repo/tests/kit/network.sh"
 
 if [ "$(id -u)" != 0 ] || ! type -P dnsmasq busybox ip unshare jq >/dev/null; then
     skip lease "it needs root, dnsmasq, busybox, iproute2 and jq"
@@ -23,16 +25,16 @@ if [ "${1:-}" != inside ]; then
         LAB_BIN=${CARGO_TARGET_DIR:-$repo/target}/$(rustc -vV | sed -n 's/^host: //p')/debug
         export LAB_BIN
     fi
-    exec unshare --net --mount --pid --fork --kill-child "$0" inside
+    exec "${isolated[@]}" "$0" inside
 fi
 # The files are copied first: they may be below /run, which the test replaces for `ip netns`.
 root=$checks/root
 "$repo/images/root.sh" "$root" "$LAB_BIN" && cp -R "$repo/images/appliance/disk/root/." "$root/" || exit
 mount -t tmpfs run /run && mkdir -p /run/netns /run/root && mount --bind "$root" /run/root || exit
 root=/run/root
-mount -t proc proc /proc && mount -t sysfs sysfs /sys && mount -t proc proc $root/proc && mount -t sysfs sysfs $root/sys
+mount -t sysfs sysfs /sys && mount -t proc proc $root/proc && mount -t sysfs sysfs $root/sys
 touch $root/dev/null && mount --bind /dev/null $root/dev/null
-ip netns add router && ip link add eth0 type veth peer name lan netns router && ip -n router link set lan up
+add_network router && ip link add eth0 type veth peer name lan netns router && ip -n router link set lan up
 
 # `router NETWORK OPTION...` replaces the DHCP server by one at NETWORK.1 that leases NETWORK.20. The options are passed
 # to dnsmasq, which sends only those DHCP options that the client requests.
@@ -73,6 +75,7 @@ reports_nothing() { [ -z "$(problems)" ]; }
 has_time_server() { [ "$(jq -r '.leases.eth0.ntp[0]' $root/run/cluster-os/network.json)" = "$1" ]; }
 no() { ! "$@"; }
 # `soon CONDITION...` waits for the condition, and shows the state if it does not come true.
+# The limit ends before dnsmasq's leases and advertisements expire, after two minutes or more.
 soon() {
     within 90 "$@" && return
     ip -o address show dev eth0 && ip route && cat $root/etc/resolv.conf /run/said

@@ -5,6 +5,10 @@
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$repo/tests/kit/network.sh"
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
 # shellcheck source=tests/kit/releases.sh
 . "$repo/tests/kit/releases.sh"
 
@@ -27,7 +31,7 @@ fi
 [ -n "${LAB_BIN:-}" ] || echo "LAB_BIN is not set, so cargo first builds optimised programs, which takes minutes" >&2
 run=$(mktemp -d)
 export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-cloud-amd64}
-export APPLIANCE_KEY=$run/key.pem
+export APPLIANCE_KEY=$run/key.pem APPLIANCE_WAIT=${APPLIANCE_WAIT:-$very_generous}
 # shellcheck disable=SC2034 # read by the scripts that source this file
 url=http://10.99.0.254/clusteros.upgrade
 
@@ -39,7 +43,8 @@ version_of() {
 }
 
 appliance() { "$repo/images/appliance/run" "$@"; }
-inside() { appliance exec 1 "$@"; }
+on_machine() { appliance exec "$@"; }
+inside() { on_machine 1 "$@"; }
 # shellcheck disable=SC2329 # called by the trap
 clean() {
     local node job
@@ -57,10 +62,10 @@ build() {
         "$repo/images/appliance/disk/build" "${@:4}"
 }
 # `first [ARGUMENT...]` creates the signing key, and builds the image from which the disks are copied. It also writes
-# $run/k3s, a stand-in binary for --k3s.
+# $run/k3s, a fake for --k3s that exits at once.
 # shellcheck disable=SC2120
 first() {
-    printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >"$run/k3s"
+    k3s_script 'start() { :; }' >"$run/k3s"
     openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" && build image 0 '' "$@"
 }
 # `build_released RELEASE [ARGUMENT...]` is `first` with the scripts and the programs of RELEASE.
@@ -86,7 +91,7 @@ power_on() {
     rm -rf "$run/node1"
     "$repo/images/appliance/run" 1 >/dev/null 2>&1 &
     powering=$!
-    within 60 test -e "$run/node1/pid"
+    within "$generous" test -e "$run/node1/pid"
 }
 # Cuts the power of all machines.
 power_off() {

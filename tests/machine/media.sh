@@ -21,18 +21,18 @@ moved_gpt() {
     printf '[inject-error]\nevent = "write_aio"\niotype = "write"\nerrno = "5"\nsector = "%d"\n' $(((545 + 128) * 2048)) >"$run/errors"
     sfdisk --quiet --relocate gpt-bak-std "$run/disks/node1.img" &&
         dd if=/dev/zero of="$run/disks/node1.img" bs=512 seek=2 count=32 conv=notrunc status=none &&
-        power_on && within 600 shows 'the machine reboots now'
+        power_on && within "$generous" shows 'the machine reboots now'
 }
 bad_disk() {
-    within 600 shows 'the last move to /dev/vdb has failed' || because "it tries again: $(tail -n 5 "$run/node1/console.log")" || return
-    within 120 status_has 'unable to move this node to /dev/vdb' || because "the status is: $(inside node-agent status)" || return
+    within "$generous" shows 'the last move to /dev/vdb has failed' || because "it tries again: $(tail -n 5 "$run/node1/console.log")" || return
+    within "$generous" status_has 'unable to move this node to /dev/vdb' || because "the status is: $(inside node-agent status)" || return
     has_started 2 && inside node-agent info >"$run/before"
 }
 card() {
     [[ $(inside node-agent install) == */dev/mmcblk0*empty* ]] || because "the card is not listed: $(inside node-agent install)" || return
     inside sh -c 'node-agent install /dev/mmcblk0 >/run/said 2>&1 &'
-    within 900 has_started 3 || because "the machine does not reboot: $(inside cat /run/said)" || return
-    within 120 same_node && [[ $(inside grep ' /var ' /proc/mounts) == /dev/mmcblk0p3* ]]
+    within "$very_generous" has_started 3 || because "the machine does not reboot: $(inside cat /run/said)" || return
+    within "$generous" same_node && [[ $(inside grep ' /var ' /proc/mounts) == /dev/mmcblk0p3* ]]
 }
 
 # OVMF has no driver for SD cards. So it reads the same file as a virtio disk, which Linux does not see.

@@ -17,7 +17,7 @@ entries="disks:
   /opt/app: {serial: TAKEN}
   /srv: {serial: ABSENT}"
 
-await_status() { within 240 status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
+await_status() { within "$generous" status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
 # Prints the names, owners, modes, links, times and contents of all files.
 inventory() {
     inside sh -c "find $storage/pvc-* /data /opt/app /srv -type f | sort | while read -r file; do
@@ -36,7 +36,7 @@ boot() {
         qemu+=" -device virtio-blk-pci,drive=d$name,serial=$name"
     done
     APPLIANCE_QEMU=$qemu power_on
-    within 300 has_started 1 || because "the machine does not boot"
+    within "$generous" has_started 1 || because "the machine does not boot"
 }
 
 start() {
@@ -58,7 +58,7 @@ stay_in_use() {
 
 power_cut() {
     inside sh -c 'initctl reboot &' || true
-    within 400 has_row first || because "no move begins: $(inside node-agent status)" || return
+    within "$generous" has_row first || because "no move begins: $(inside node-agent status)" || return
     # After SIGTERM, QEMU would complete the writes that it has queued.
     pkill -KILL -f "^[^ ]*qemu-system.*file=$run/SLOW" && power_off && ! has_row last || because "the cut has come too late" || return
     # images/appliance/run writes node.yaml anew at each start.
@@ -66,7 +66,7 @@ power_cut() {
 }
 
 moved() {
-    within 300 is_on_new_disk || because "the disk is not mounted: $(inside node-agent status)" || return
+    within "$generous" is_on_new_disk || because "the disk is not mounted: $(inside node-agent status)" || return
     await_status 'MiB, and the disk has' && await_status 'the disk has a db already' && await_status 'ABSENT) is unused' && is_intact || return
     [ "$(inside ls -A "$storage" | xargs)" = 'lost+found pvc-1 pvc-2' ] || because "the disk has $(inside ls -A "$storage")" || return
     ! status_has 'hides the files' || because "originals are left: $(inside node-agent status)" || return

@@ -11,21 +11,21 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/machine/owner.sh
 . "$repo/tests/machine/owner.sh"
-export APPLIANCE_FIRMWARE=bios APPLIANCE_WAIT=${APPLIANCE_WAIT:-300}
+export APPLIANCE_FIRMWARE=bios
 editor='EDITOR="cp /tmp/edited"'
 
-# `on K COMMAND...` runs COMMAND by SSH at the address 10.99.0.K.
-on() { in_lan ssh "root@10.99.0.$1" "${@:2}" 2>&1; }
+# `output_of K COMMAND...` runs COMMAND by SSH at the address 10.99.0.K.
+output_of() { on_pc "$@" 2>&1; }
 # `prints K TEXT COMMAND` succeeds if COMMAND on machine K prints TEXT.
-prints() { [[ $(on "$1" "$3" </dev/null) == *"$2"* ]]; }
-awaits() { within "$APPLIANCE_WAIT" slowly prints "$@" || because "'$3' does not print \"$2\", but: $(on "$1" "$3" </dev/null)"; }
+prints() { [[ $(output_of "$1" "$3" </dev/null) == *"$2"* ]]; }
+awaits() { within "$generous" slowly prints "$@" || because "'$3' does not print \"$2\", but: $(output_of "$1" "$3" </dev/null)"; }
 # `will_save K` takes the file that the editor on machine K will save from standard input.
-will_save() { on "$1" 'cat >/tmp/edited'; }
-own_file() { on "$1" applianced config read node.yaml </dev/null; }
+will_save() { output_of "$1" 'cat >/tmp/edited'; }
+own_file() { output_of "$1" applianced config read node.yaml </dev/null; }
 # `edits K [OPTION...]` runs `config edit` on the serial port, since a change may cut SSH off.
 edits() { appliance exec "$1" sh -c "$editor node-agent config edit ${*:2}"; }
 are_two_healthy() { [ "$(inside node-agent nodes | grep -c ' healthy ')" = 2 ]; }
-have_met() { within "$APPLIANCE_WAIT" slowly are_two_healthy || because "$(inside node-agent nodes)"; }
+have_met() { within "$generous" slowly are_two_healthy || because "$(inside node-agent nodes)"; }
 
 images() { set_up_home && first; }
 
@@ -55,11 +55,11 @@ finds_the_serial_number() {
     awaits 1 S4EVNX0R 'node-agent status' || return
 
     { cat "$run/former" && yaml_of '/data:'; } | will_save 1 && has "$(edits 1)" 'these units restart: data-disks' 'stored, and in force' || return
-    take 'df -h' && awaits 1 /dev/vdb "$typed" && within 120 inside node-agent status --check
+    take 'df -h' && awaits 1 /dev/vdb "$typed" && within "$generous" inside node-agent status --check
 }
 
 edits_the_partition() {
-    on 1 'mount -t vfat /dev/config /media && echo "firewall: {allow: [22, 8080]}" >>/media/node.yaml && umount /media' </dev/null || return
+    output_of 1 'mount -t vfat /dev/config /media && echo "firewall: {allow: [22, 8080]}" >>/media/node.yaml && umount /media' </dev/null || return
     has "$(inside env EDITOR=true node-agent config edit --timeout 10)" 8080 'on trial' && awaits 1 'was rolled back' 'node-agent status' || return
     [[ $(own_file 1) != *8080* ]] || because "the next boot has the edit that was not confirmed" || return
     has "$(inside applianced config read before-trial.yaml)" 8080
@@ -71,7 +71,7 @@ tries_network() {
         inside sh -c "echo $(base64 -w 0 "$run/edited") | base64 -d >/tmp/edited" && has "$(edits 1 --timeout 900)" 'on trial'
 }
 has_route() { [[ $(inside ip route) == *"$1"* ]]; }
-routes() { within 120 has_route "$1" || because "there is no route \"$1\": $(inside ip route)"; }
+routes() { within "$generous" has_route "$1" || because "there is no route \"$1\": $(inside ip route)"; }
 
 # No change of these is confirmed, so each replaces the one before.
 other_networks() {
@@ -98,25 +98,25 @@ changes_all_machines() {
     yaml_of 'firewall:' | sed "s|ssh-ed25519 AAAA.*|$(<"$home/.ssh/id_ed25519.pub")|" | will_save 1 && take_own 'edit --all' || return
     typed=${typed/node-agent config edit --all/"'$editor' node-agent config edit --all"} shown=''
     attempt in_lan && has "$printed" 'is in force on this machine, on trial' && awaits 1 'open ports: 22, 80, 443' 'node-agent status' || return
-    within "$APPLIANCE_WAIT" slowly has_no_firewall || because "the version stays without a confirmation" || return
+    within "$generous" slowly has_no_firewall || because "the version stays without a confirmation" || return
 
     has "$(in_lan ssh -A root@10.99.0.1 node-agent config apply --all /run/appliance/config/last-edit.yaml 2>&1 </dev/null)" 'on trial' &&
         type_own 'config confirm' in_lan && awaits 2 'open ports: 22, 80, 443' 'node-agent status'
 }
 
 signs_settings_at_home() {
-    on 1 node-agent config export </dev/null | sed 's/443/8443/' >"$home/cluster.yaml" || return
+    output_of 1 node-agent config export </dev/null | sed 's/443/8443/' >"$home/cluster.yaml" || return
     read_guide reference/settings 'Who can sign' && type_own 'config statement' in_lan && awaits 2 'open ports: 22, 80, 8443' 'node-agent status'
 }
 
-is_not_on_trial() { said=$(on 2 node-agent reset --yes "$@" </dev/null) || [[ $said != *'is on trial'* ]]; }
+is_not_on_trial() { said=$(output_of 2 node-agent reset --yes "$@" </dev/null) || [[ $said != *'is on trial'* ]]; }
 
 # `resets OPTION...` resets machine 2, and logs in again. The machine refuses while it still tries the last cluster.yaml.
 resets() {
     local boots
     boots=$(grep -ac 'screen is up' "$run/node2/console.log")
-    within "$APPLIANCE_WAIT" slowly is_not_on_trial "$@" || because "$said" || return
-    within "$APPLIANCE_WAIT" has_booted 2 $((boots + 1)) || because "it does not reboot: $said" || return
+    within "$generous" slowly is_not_on_trial "$@" || because "$said" || return
+    within "$generous" has_booted 2 $((boots + 1)) || because "it does not reboot: $said" || return
     ssh-keygen -R 10.99.0.2 -f "$home/.ssh/known_hosts" && awaits 2 Linux uname
 }
 has_booted() { [ "$(grep -ac 'screen is up' "$run/node$1/console.log")" = "$2" ]; }
@@ -125,7 +125,7 @@ starts_afresh() {
     local command
     resets --rejoin || return
     command=$(grep -o 'node-agent remove [0-9A-Za-z]\+' <<<"$said") || because "it names no command: $said" || return
-    awaits 2 pc1 'node-agent status' && on 1 "$command" </dev/null && have_met
+    awaits 2 pc1 'node-agent status' && output_of 1 "$command" </dev/null && have_met
 }
 
 # `without_sections_of FILE` prints the YAML of standard input without the sections that FILE has too.
@@ -134,8 +134,8 @@ is_alone() { [ "$(inside node-agent nodes --json | jq '.nodes | length')" = 1 ];
 
 leaves_the_cluster() {
     read_guide reset 'Take a machine out of its cluster' && take 'remove NAME' || return
-    has "$(on 1 "${typed/NAME/node2}" </dev/null)" 'node2 is removed' || return
-    within 120 is_alone || because "$(inside node-agent nodes)" || return
+    has "$(output_of 1 "${typed/NAME/node2}" </dev/null)" 'node2 is removed' || return
+    within "$generous" is_alone || because "$(inside node-agent nodes)" || return
 
     # The login within `resets` shows that the SSH keys stay.
     resets && awaits 2 'no auth_key' 'node-agent status' || return
@@ -144,7 +144,7 @@ leaves_the_cluster() {
 
 is_invited_again() {
     read_guide nodes 'Add a node' && take 'node-agent invite' || return
-    on 1 "$typed" </dev/null >"$run/invitation" || return
+    output_of 1 "$typed" </dev/null >"$run/invitation" || return
     { own_file 2 | without_sections_of "$run/invitation" && cat "$run/invitation"; } | will_save 2 || return
 
     has "$(edits 2)" 'on trial' || return

@@ -22,7 +22,7 @@ set_up_home() {
     chmod +x "$home"/bin/*
 
     ssh-agent -D -a "$run/agent" >/dev/null &
-    within 30 test -S "$run/agent"
+    within "$generous" test -S "$run/agent"
 }
 
 # `at_home COMMAND...` runs COMMAND in that home, in the host's network.
@@ -50,11 +50,3 @@ type_on_machine() {
 }
 
 has_ssh() { in_lan ssh root@10.99.0.1 true </dev/null; }
-
-# `yaml_of PART` prints the first `yaml` block that contains PART, from the page that was read last.
-yaml_of() {
-    local page=$repo/src/docs/$guide
-    [[ $guide == */* ]] || page=$repo/src/docs/guide/$guide
-    awk -v part="$1" '/^```/ { if (index(block, part)) { printf "%s", block; found = 1; exit } is_yaml = /yaml/; block = ""; next }
-        is_yaml { block = block $0 "\n" } END { exit !found }' "$page"
-}

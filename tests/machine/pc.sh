@@ -36,27 +36,27 @@ names_sources() {
 boots() {
     truncate -s 8M "$run/sata" && APPLIANCE_QEMU="-device qemu-xhci -chardev null,id=dongle -device usb-serial,chardev=dongle,serial=A1,always-plugged=on \
         -drive if=none,id=sata,format=raw,file=$run/sata -device ide-hd,drive=sata,model=Disk,serial=S1" appliance 1 &&
-        within 60 inside initctl status || return
+        within "$generous" inside initctl status || return
     ! inside dmesg | grep -i 'initramfs unpacking failed' || return
     inside test ! -e /kernel || because "the microcode stays in memory"
 }
 has_time_zones() { [ "$(inside sh -c 'date +%Z; TZ=Asia/Tokyo date +%Z')" = $'UTC\nJST' ]; }
 links_to() { [ "$(inside readlink -f "$1")" = "$2" ] || because "the links are: $(inside ls -l "${1%/*}")"; }
 has_links() {
-    within 60 slowly links_to /dev/serial/by-id/usb-QEMU_QEMU_USB_SERIAL_A1-if00-port0 /dev/ttyUSB0 && links_to /dev/disk/by-id/ata-Disk_S1 /dev/sda
+    within "$generous" slowly links_to /dev/serial/by-id/usb-QEMU_QEMU_USB_SERIAL_A1-if00-port0 /dev/ttyUSB0 && links_to /dev/disk/by-id/ata-Disk_S1 /dev/sda
 }
 takes_the_settings() {
     inside test ! -e /sys/module/i915 &&
         inside sh -c '{ cat /etc/cluster-os/node.yaml; echo "gpu: true"; echo "time_zone: Asia/Tokyo"; } | node-agent config apply -' &&
-        within 60 slowly inside sh -c 'date +%Z | grep JST' && inside sh -c 'reboot >/dev/null 2>&1 &' || return
-    within 900 has_started 2 && within 60 inside test -e /sys/module/i915 && within 300 slowly inside node-agent status --check &&
+        within "$generous" slowly inside sh -c 'date +%Z | grep JST' && inside sh -c 'reboot >/dev/null 2>&1 &' || return
+    within "$very_generous" has_started 2 && within "$generous" inside test -e /sys/module/i915 && within "$generous" slowly inside node-agent status --check &&
         ! status_has gpu
 }
 # The card loses its driver, as if the image had none.
 names_the_card() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'card=$(readlink -f /sys/class/net/eth0/device/..) && echo "${card##*/}" >"$card/driver/unbind"' &&
-        within 180 shows 'PCI 1af4:1000' || because "the console says: $(tail -n 12 "$run/node1/console.log")" || return
+        within "$generous" shows 'PCI 1af4:1000' || because "the console says: $(tail -n 12 "$run/node1/console.log")" || return
 }
 # The boot may have deleted the driver's files, so this runs in the unpacked image.
 keeps_the_gpu_off() {

@@ -6,13 +6,16 @@
 pcs=()
 
 in_lan() { (as_router "$@"); }
-has_own_network() { [ "$(readlink "/proc/$1/ns/net")" != "$(readlink /proc/self/ns/net)" ]; }
+
+# `on_pc K COMMAND...` runs COMMAND as root on PC K, by SSH with the options in $ssh_options.
+ssh_options=()
+on_pc() { in_lan ssh "${ssh_options[@]}" "root@10.99.0.$1" "${@:2}"; }
+
 start_lan() {
-    local k hosts=()
-    unshare --net sleep infinity &
-    within 30 has_own_network $! && mkdir "$run/node0" && echo $! >"$run/node0/pid" || return
+    local k hosts=() router
+    hold_network router && mkdir "$run/node0" && echo "$router" >"$run/node0/pid" || return
     # shellcheck disable=SC2016 # the inner shell expands it
-    in_lan sh -ec 'ip link set lo up; ip link add lan type bridge; ip address add 10.99.0.254/24 dev lan; ip link set lan up
+    in_lan sh -ec 'ip link add lan type bridge; ip address add 10.99.0.254/24 dev lan; ip link set lan up
         for k in 1 2 3; do ip tuntap add pc$k mode tap; ip link set pc$k master lan up; done' || return
 
     for k in 1 2 3; do
@@ -33,22 +36,22 @@ power_pc() {
     fi
 
     : >"$run/screen$1"
-    as_router qemu-system-x86_64 -accel tcg -machine q35 -m 2048 -nodefaults -display none -serial stdio -monitor "pipe:$run/buttons$1" \
+    as_router "$repo/images/appliance/qemu" amd64 -machine q35 -m 2048 -serial stdio -monitor "pipe:$run/buttons$1" \
         -device qemu-xhci -device virtio-rng-pci -netdev "tap,id=wire,ifname=pc$1,script=no,downscript=no" \
         -device "$card,netdev=wire,romfile=,mac=52:54:00:99:00:0$1" "${firmware[@]}" "${@:2}" \
         <>"$run/keys$1" >>"$run/screen$1" 2>>"$run/qemu.log" &
     pcs[$1]=$!
 }
 is_off() { ! kill -0 "${pcs[$1]}" 2>/dev/null; }
-pull_the_plug() { kill -KILL "${pcs[$1]}" && within 60 is_off "$1"; }
-press_the_button() { echo system_powerdown >"$run/buttons$1.in" && within 600 is_off "$1"; }
+pull_the_plug() { kill -KILL "${pcs[$1]}" && within "$generous" is_off "$1"; }
+press_the_button() { echo system_powerdown >"$run/buttons$1.in" && within "$generous" is_off "$1"; }
 # `has_shown K TEXT` succeeds if the screen of PC K has had TEXT since the power came on.
 has_shown() { grep -qsaF -e "$2" "$run/screen$1"; }
 # `gets_to_show K TEXT...` waits for that, for each TEXT.
 gets_to_show() {
     local text
     for text in "${@:2}"; do
-        within 1500 has_shown "$1" "$text" || because "PC $1 does not show '$text': $(tail -n 30 "$run/screen$1" "$run/qemu.log")" || return
+        within "$very_generous" has_shown "$1" "$text" || because "PC $1 does not show '$text': $(tail -n 30 "$run/screen$1" "$run/qemu.log")" || return
     done
 }
 
@@ -90,6 +93,6 @@ stick_entry() { grep -a -B 1 'Desc .*USB' "$run/screen$1" | grep -aoP 'Variable:
 choose_the_stick_once() {
     local number
     gets_to_show "$1" 'Shell> ' && printf 'bcfg boot dump\r' >"$run/keys$1" || return
-    number=$(within 60 stick_entry "$1") || because "the firmware does not list the stick: $(tail -n 30 "$run/screen$1")" || return
+    number=$(within "$generous" stick_entry "$1") || because "the firmware does not list the stick: $(tail -n 30 "$run/screen$1")" || return
     printf 'setvar BootNext -nv -bs -rt =%s\rreset\r' "${number:2}${number:0:2}" >"$run/keys$1"
 }

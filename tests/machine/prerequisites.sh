@@ -81,8 +81,8 @@ prepare() {
         {default: "v1.36.2+k3s1", releases: [{version: "v1.36.2+k3s1", binaries: {amd64: $binary, arm64: $binary}}]}' >"$scratch/k3s.json"
 }
 
-# `on_host [VARIABLE=VALUE...] COMMAND...` runs COMMAND in the copy, and sets $said.
-on_host() {
+# `in_copy [VARIABLE=VALUE...] COMMAND...` runs COMMAND in the copy, and sets $said.
+in_copy() {
     said=$(env -i -C "$clone" HOME="$host" PATH="$host/bin:$scratch/bin" BUILD_K3S_LIST="$scratch/k3s.json" "$@" 2>&1) || true
     echo "$said"
 }
@@ -92,20 +92,20 @@ new_host() {
     local name
     rm -rf "$host" "$clone/target" && mkdir -p "$host/bin" || return
     for name; do cp "$scratch/rust/$name" "$host/bin/"; done
-    on_host "$scratch/rust/rustup" target add "$(uname -m)-unknown-linux-gnu"
+    in_copy "$scratch/rust/rustup" target add "$(uname -m)-unknown-linux-gnu"
 }
 # This host has every target.
-new_complete_host() { new_host cargo rustc rustup && on_host rustup target add {x86_64,aarch64}-unknown-linux-{gnu,musl}; }
+new_complete_host() { new_host cargo rustc rustup && in_copy rustup target add {x86_64,aarch64}-unknown-linux-{gnu,musl}; }
 
 # `compiles COMMAND...` checks that COMMAND gets as far as its first build.
 compiles() {
-    on_host "$@"
+    in_copy "$@"
     [ -e "$host/compiled" ] || because "it stops before it compiles: $said"
 }
 
 # `stops_before_compiling TEXT COMMAND...` checks that COMMAND stops with TEXT, and has not compiled.
 stops_before_compiling() {
-    on_host "${@:2}"
+    in_copy "${@:2}"
     [ ! -e "$host/compiled" ] || because "${*:2} compiles first" || return
     [[ $said == *"error: "*"$1"* ]] || because "${*:2} does not say \"$1\", but: $said"
 }
@@ -119,7 +119,7 @@ has_installed() {
 the_job_can_publish() {
     local steps
     steps=$(sed -n '/^  publish:/,$ { /- run: |/,/- run: \./ s/^ \{10\}//p }' "$repo/.github/workflows/weekly.yml")
-    new_host cargo rustc rustup && on_host bash -ec "$steps" || return
+    new_host cargo rustc rustup && in_copy bash -ec "$steps" || return
     compiles SIGNING_KEY="$(<"$key")" GITHUB_{REPOSITORY=owner/fork,SERVER_URL=https://github.example} .github/publish || return
 
     has_installed debhelper mtools qemu-{utils,user,system-x86,system-arm,efi-aarch64} ovmf "Debian's lists for $other"
@@ -127,9 +127,9 @@ the_job_can_publish() {
 
 # `advice_helps PROGRAM...` types the command with which the refusal ends, on a host with these programs of Rust.
 advice_helps() {
-    new_host "$@" && on_host "$scratch/rust/rustup" target add {x86_64,aarch64}-unknown-linux-gnu || return
+    new_host "$@" && in_copy "$scratch/rust/rustup" target add {x86_64,aarch64}-unknown-linux-gnu || return
     stops_before_compiling 'unable to build for musl' images/release || return
-    on_host bash -e -o pipefail -c "${said##*run: }" && [ -z "$said" ] || because "the advice fails: $said" || return
+    in_copy bash -e -o pipefail -c "${said##*run: }" && [ -z "$said" ] || because "the advice fails: $said" || return
     compiles images/release
 }
 

@@ -19,7 +19,7 @@ set -uo pipefail
 . "$repo/tests/kit/engine.sh"
 trap 'engine_stop; clean' EXIT
 sources=$run/sources channel=$run/channel
-export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=900 APPLIANCE_CHANNEL=http://10.99.0.254:8001/channel/
+export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_CHANNEL=http://10.99.0.254:8001/channel/
 
 commit() { git -C "$sources" add --all && git -C "$sources" -c user.name=Test -c user.email=test@example.org commit --quiet --message "$@"; }
 publish() { "$sources/images/publish" "$channel" >"$run/said" 2>&1; }
@@ -46,8 +46,7 @@ prepare() {
 # The server comes last by its name, so that no order of names would put it first.
 machines_begin() {
     stable_is v1.36.1+k3s1 && ln -s "$channel" "$k3s_web/channel" || return
-    APPLIANCE_CHANNEL='' build image "$(((EPOCHSECONDS - 1798761600) / 86400 - 2))" '' --k3s-tools &&
-        k3s_probe | mcopy -i "$run/image@@513M" - ::units.d/k3s.toml || return
+    APPLIANCE_CHANNEL='' build image "$(((EPOCHSECONDS - 1798761600) / 86400 - 2))" '' --k3s-tools || return
     APPLIANCE_QEMU='' APPLIANCE_CONFIG="roles: {k3s: true}
 upgrade: {channel: '$APPLIANCE_CHANNEL', window: '* * * * *', wait: 0s, soak: 1m}
 alerts: {url: 'http://10.99.0.254:8080/alerts'}
@@ -63,15 +62,16 @@ started_at() { appliance exec "$1" cat /var/lib/rancher/k3s/starts | awk -v vers
 runs_k3s() { [[ $(appliance exec "$1" wget -q -O - http://127.0.0.1:6443/version) == *"$2"* ]]; }
 all_run_k3s() {
     local k
+    # The limit ends before a turn that hangs is given up, after 20 minutes.
     for k in 3 1 2; do within 1200 slowly runs_k3s "$k" "$1" || because "node$k: $(appliance exec "$k" node-agent status)" || return; done
 }
 # `machines_take K3S` waits until all machines run the last release, and its k3s.
 machines_take() {
     local k
-    pass_an_hour && within 1800 was_told "the upgrade to $version is done: 3 of 3" ||
+    pass_an_hour && within "$very_generous" was_told "the upgrade to $version is done: 3 of 3" ||
         because "$(cat "$run/alerts"; inside sh -c 'node-agent status; initctl logs -n 30 node-agent')" || return
     all_run_k3s "$1" || return
-    for k in 1 2 3; do within 300 appliance exec "$k" grep -qx "VERSION_ID=$version" /etc/os-release || return; done
+    for k in 1 2 3; do within "$generous" appliance exec "$k" grep -qx "VERSION_ID=$version" /etc/os-release || return; done
     for k in 1 2; do (($(started_at 3 "$1") < $(started_at "$k" "$1"))) || because "node$k has taken k3s before the server" || return; done
 }
 
@@ -112,7 +112,7 @@ interrupted() {
     : >"$run/said"
     setsid "$sources/images/publish" "$channel" >"$run/said" 2>&1 &
     job=$!
-    within 1800 grep -q 'publish: booting' "$run/said" && kill -TERM -- "-$job" && ! wait "$job" && is_as_before
+    within "$very_generous" grep -q 'publish: booting' "$run/said" && kill -TERM -- "-$job" && ! wait "$job" && is_as_before
 }
 after_a_power_cut() { mkdir "$channel/.staging" && touch "$channel/r3-half" && publishes 3 'k3s has new releases' && [ ! -e "$channel/r3-half" ]; }
 newer_sources() { echo >>"$sources/rootfs/etc/hosts" && commit Change && publishes 4 'the sources have changed'; }

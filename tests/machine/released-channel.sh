@@ -13,7 +13,7 @@ set -uo pipefail
 . "$repo/tests/machine/time.sh"
 release=${1:?name a release, such as 0.4.0}
 old=$(version_of 0 "$release") new=$(version_of 1) barred=$(version_of 2)
-export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
+export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 
 # `by_ssh KEY K COMMAND...` runs COMMAND on machine K. A changed host key fails the login.
 by_ssh() {
@@ -21,10 +21,11 @@ by_ssh() {
         -o "UserKnownHostsFile=$run/known_hosts" -o StrictHostKeyChecking=accept-new -o LogLevel=error \
         -o ConnectTimeout=60 -o ServerAliveInterval=20 "root@10.99.0.$2" "${@:3}" 2>&1)
 }
-on() { by_ssh b "$@" </dev/null; }
+by_new_key() { by_ssh b "$@" </dev/null; }
 # `prints K TEXT COMMAND...` pauses after a miss, because each command is expensive on an emulated machine.
-prints() { [[ $(on "$1" "${@:3}") == *"$2"* ]] || ! sleep 5; }
-awaits() { within 1200 prints "$@" || because "node$1 does not say \"$2\": $(on "$1" "${@:3}")"; }
+prints() { [[ $(by_new_key "$1" "${@:3}") == *"$2"* ]] || ! sleep 5; }
+# The limit ends before the next survey of an idle cluster, or the timeout of a turn.
+awaits() { within 1200 prints "$@" || because "node$1 does not say \"$2\": $(by_new_key "$1" "${@:3}")"; }
 runs() { awaits "$1" "system     $2"$'\n' node-agent status; }
 ledger=/var/lib/cluster-os/upgrade-ledger.json
 
@@ -58,7 +59,7 @@ probe() {
 has_its_firewall() { has "$(probe "$1" 8443 && probe "$1" 8444)" '8443 is open' '8444 is closed'; }
 # Prints what a machine must keep. With the key soak, 0.2.0 wrongly warns of an edit at each login.
 state() {
-    on "$1" "sha256sum /var/lib/cluster-os/identity.json &&
+    by_new_key "$1" "sha256sum /var/lib/cluster-os/identity.json &&
         node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger" |
         grep -v 'a reboot forgets the edit of /etc/cluster-os/node.yaml'
 }
@@ -70,11 +71,11 @@ cluster() {
 network: {ntp: [10.99.0.254]}" appliance 2 || return
     set_server_ahead 0
     serve_time >"$run/time.log" 2>&1 &
-    within 300 by_ssh a 1 true </dev/null && share a 1 1 && share b 1 2
+    within "$generous" by_ssh a 1 true </dev/null && share a 1 1 && share b 1 2
 }
 # The owner installs an image, and takes it back before its first boot.
 bars() {
-    on 1 "node-agent upgrade $url && node-agent rollback" && awaits 2 "$barred" cat $ledger &&
+    by_new_key 1 "node-agent upgrade $url && node-agent rollback" && awaits 2 "$barred" cat $ledger &&
         state 1 >"$run/state1" && state 2 >"$run/state2" || return
     has_its_firewall 1 && has_its_firewall 2
 }
@@ -86,15 +87,15 @@ first_machine() {
 # Without the soak, node1 would follow within seconds.
 is_held() {
     awaits 2 'this image soaks' "node-agent status | grep -Ev 'for (29|30) more min'" &&
-        has "$(on 1 node-agent status)" "system     $old"$'\n' &&
-        has "$(on 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
+        has "$(by_new_key 1 node-agent status)" "system     $old"$'\n' &&
+        has "$(by_new_key 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
 }
 # The next step reboots the only peer of node1, which could fail so short a soak.
 second_machine() {
     share b 2 3 'soak: 1m' && runs 1 "$new" &&
         awaits 1 'no soak' "node-agent status | grep 'this image soaks' || echo no soak"
 }
-rolls_back() { has "$(on 2 node-agent rollback)" "reboots into $old" && runs 2 "$old"; }
+rolls_back() { has "$(by_new_key 2 node-agent rollback)" "reboots into $old" && runs 2 "$old"; }
 nothing_is_lost() {
     local k
     for k in 1 2; do

@@ -36,8 +36,8 @@ is_same() {
 installs() {
     mkdir -p "$run/disks" && truncate -s 3G "$run/disks/node1.second" && appliance 1 && is_same || return
     inside sh -c 'node-agent install /dev/vdb >/run/said 2>&1 &'
-    within 300 has_started 2 || because "the machine does not reboot: $(inside cat /run/said)" || return
-    within 60 is_same && appliance stop && mv "$run/disks/node1.second" "$run/disks/node1.img" || return
+    within "$generous" has_started 2 || because "the machine does not reboot: $(inside cat /run/said)" || return
+    within "$generous" is_same && appliance stop && mv "$run/disks/node1.second" "$run/disks/node1.img" || return
     printf '[unit.upgrade]\nexec = ["node-agent", "upgrade", "--confirm=20"]\n' |
         mcopy -i "$run/disks/node1.img@@513M" - ::units.d/upgrade.toml && appliance 1 && is_same
 }
@@ -48,7 +48,7 @@ boots() {
     local started
     started=$(grep -ac 'screen is up' "$run/node1/console.log")
     offer "$1" && inside node-agent upgrade "$url" && inside sh -c 'initctl reboot &' || return
-    within 900 has_started $((started + $2)) && within 120 status_has "system     $3" ||
+    within "$very_generous" has_started $((started + $2)) && within "$generous" status_has "system     $3" ||
         because "the status lacks \"$3\": $(inside node-agent status)" || return
     is_same
 }

@@ -21,7 +21,7 @@ disk_has() { grep -qaF -e "$1" <(dd if="$run/disks/node1.img" bs=1M skip=513 sta
 # `reset BOOTS` resets the machine, and waits for its boot with that number.
 reset() {
     inside sh -c "node-agent reset --yes >/run/said 2>&1 &"
-    within 400 has_started "$1" || because "the machine does not start again: $(inside cat /run/said)"
+    within "$generous" has_started "$1" || because "the machine does not start again: $(inside cat /run/said)"
 }
 
 asks_first() {
@@ -33,18 +33,18 @@ asks_first() {
 }
 
 asks_a_terminal() {
-    types '' && within 60 shows 'node1 login: ' && types root && within 60 shows 'Password: ' && types 'a password' &&
-        within 60 shows '~ # ' || because "the console has no login" || return
-    types 'node-agent reset' && within 60 shows 'Reset this machine? [y/N]' && shows "is lost: ${volume##*/}" ||
+    types '' && within "$generous" shows 'node1 login: ' && types root && within "$generous" shows 'Password: ' && types 'a password' &&
+        within "$generous" shows '~ # ' || because "the console has no login" || return
+    types 'node-agent reset' && within "$generous" shows 'Reset this machine? [y/N]' && shows "is lost: ${volume##*/}" ||
         because "it does not ask: $(tail "$run/node1/console.log")" || return
-    types '' && within 60 shows 'it is not confirmed (nothing was changed)' && inside test ! -e /var/reset
+    types '' && within "$generous" shows 'it is not confirmed (nothing was changed)' && inside test ! -e /var/reset
 }
 
 rejoins() {
     local private key
     private=$(private_key) && key=$(cluster_key) && disk_has "$private" || return
-    types 'node-agent reset --rejoin' && within 60 shows 'joins its cluster as a new node' && types yes &&
-        within 400 has_started 2 && within 120 cluster_key || because "no reset: $(tail "$run/node1/console.log")" || return
+    types 'node-agent reset --rejoin' && within "$generous" shows 'joins its cluster as a new node' && types yes &&
+        within "$generous" has_started 2 && within "$generous" cluster_key || because "no reset: $(tail "$run/node1/console.log")" || return
     [ "$(cluster_key)" = "$key" ] || because "it does not have the rotated key" || return
     ! disk_has "$private" || because "the disk has the old private key" || return
     ! inside grep bootstrap: /etc/cluster-os/node.yaml || because "it would begin a second cluster" || return
@@ -60,7 +60,7 @@ leaves() {
     done
     inside test -e /etc/shadow -a ! -e $state/keyring || because "it has lost its login, or has a key" || return
     inside sh -c "sed 's,^  auth_key:,& $(openssl rand -base64 32),' /etc/cluster-os/node.yaml | node-agent config apply -" &&
-        within 120 cluster_key
+        within "$generous" cluster_key
 }
 
 check disk first

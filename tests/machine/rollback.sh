@@ -18,7 +18,7 @@ old=$(version_of 0 "$release") new=$(version_of 1)
 identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 # `runs VERSION` checks that the same node runs this image, and has marked it good.
 runs() {
-    within 300 status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)" || return
+    within "$generous" status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)" || return
     [ "$(identity)" = "$before" ] || because "it is another node"
 }
 # `reboots_by COMMAND` waits until the units start again.
@@ -26,7 +26,7 @@ reboots_by() {
     local started
     started=$(grep -ac 'screen is up' "$run/node1/console.log")
     inside sh -c "$1 >/run/said 2>&1 &" || true
-    within 900 has_started $((started + 1)) || because "it does not reboot: $(inside cat /run/said)"
+    within "$very_generous" has_started $((started + 1)) || because "it does not reboot: $(inside cat /run/said)"
 }
 # `configure [LINE]` replaces the line kernel_arguments of node.yaml.
 configure() { inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yaml; echo '${1:-}'; } | node-agent config apply -"; }
@@ -56,8 +56,8 @@ menu() {
     # SeaBIOS uses the serial port only on a machine without graphics.
     APPLIANCE_QEMU="-machine graphics=off -monitor pipe:$run/monitor" APPLIANCE_CONFIG=$login power_on || return
     # Esc comes from the keyboard, because EDK II holds a serial one back for two seconds, and GRUB waits for one.
-    within 300 grub_shows 'Press Esc' && monitor 'sendkey esc' && within 60 grub_shows "Selected: ClusterOS $new" &&
-        monitor 'sendkey esc' && within 60 grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
+    within "$generous" grub_shows 'Press Esc' && monitor 'sendkey esc' && within "$generous" grub_shows "Selected: ClusterOS $new" &&
+        monitor 'sendkey esc' && within "$generous" grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
     power_off && APPLIANCE_CONFIG=$login appliance 1 && runs "$new"
 }
 refuses_later_key() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }

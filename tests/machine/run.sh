@@ -88,7 +88,7 @@ interrupted() {
     # A shell without job control makes background commands ignore SIGINT.
     env --default-signal=INT "$repo/images/appliance/run" --initramfs 1 &
     runner=$!
-    within 30 machines || because "there is no machine to end" || return
+    within "$generous" machines || because "there is no machine to end" || return
     kill -INT "$runner"
     wait "$runner" || ended=$?
     [ "$ended" = 130 ] || because "it ended with $ended" || return
@@ -99,7 +99,7 @@ answers() { guest "$1" 5 true; }
 booted() {
     local k began=$SECONDS
     for k in 1 2; do
-        within 90 answers "$k" || because "machine $k has no shell yet; its console ends: $(tail -n 5 "$(console "$k")")" || return
+        within "$generous" answers "$k" || because "machine $k has no shell yet; its console ends: $(tail -n 5 "$(console "$k")")" || return
     done
     guest 1 20 'uname -r; cat /proc/uptime'
     [ "$(guest 1 20 'readlink /proc/1/exe')" = /usr/bin/clusteros-init ] || because "PID 1 is $(guest 1 20 'readlink /proc/1/exe')" || return
@@ -112,7 +112,7 @@ settled() {
 all_up() {
     local k
     for k in 1 2; do
-        within 60 settled "$k" || because "units of machine $k: $(guest "$k" 10 'initctl status' | tail -n +2 | tr '\n' ';')" || return
+        within "$generous" settled "$k" || because "units of machine $k: $(guest "$k" 10 'initctl status' | tail -n +2 | tr '\n' ';')" || return
         guest "$k" 10 'initctl status'
     done
 }
@@ -131,7 +131,7 @@ knows_other() { guest "$1" 120 'node-agent status --json' | jq -e '.gossip.alive
 gossip() {
     local k
     for k in 1 2; do
-        within 60 knows_other "$k" || because "machine $k sees: $(guest "$k" 120 'node-agent status')" || return
+        within "$generous" knows_other "$k" || because "machine $k sees: $(guest "$k" 120 'node-agent status')" || return
         guest "$k" 5 'pidof gossipd && ! pidof serf' ||
             because "gossip of machine $k is not gossipd: $(guest "$k" 10 'initctl status gossip')" || return
     done
@@ -141,7 +141,7 @@ has_peer() { [ "$(guest "$1" 10 'wg show wg0 peers')" = "$(key "$(other "$1")")"
 tunnel() {
     local k target dump
     for k in 1 2; do
-        within 60 has_peer "$k" || because "machine $k has not the other's key as its peer: $(guest "$k" 10 'wg show wg0')" || return
+        within "$generous" has_peer "$k" || because "machine $k has not the other's key as its peer: $(guest "$k" 10 'wg show wg0')" || return
         target=$(address "$(other "$k")")
         [ -n "$target" ] || because "machine $(other "$k") has no address on wg0" || return
         guest "$k" 30 "n=0; until ping -c 1 -W 2 $target; do n=\$((n + 1)); [ \$n -lt 10 ] || exit 1; done" || because "machine $k gets no answer from $target" || return
@@ -161,6 +161,7 @@ clock_jumps() {
         guest 1 10 "date -s '$to'" || because "the clock does not go to $to" || return
         guest 1 40 'initctl restart gossip --wait=30' || because "at $to gossip is not up again: $(guest 1 10 'initctl status gossip')" || return
         guest 1 10 'killall -9 gossipd'
+        # This limit, and that of `power_off`, end before PID 1's timers would.
         within 30 settled 1 || because "at $to: $(guest 1 10 'initctl status' | tail -n +2 | tr '\n' ';')" || return
         guest 1 10 'date; initctl status'
     done

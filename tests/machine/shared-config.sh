@@ -9,7 +9,6 @@ set -uo pipefail
 
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
-export APPLIANCE_WAIT=${APPLIANCE_WAIT:-900}
 
 # `by_ssh KEY K COMMAND...` runs COMMAND on machine K. The login is by KEY, and the agent with the key a is forwarded.
 by_ssh() {
@@ -36,8 +35,8 @@ has_stored_only_b() { [ "$(stored_keys "$1")" = "$(<"$run/b.pub")" ]; }
 
 start() {
     ssh-keygen -q -t ed25519 -N '' -C a -f "$run/a" && ssh-keygen -q -t ed25519 -N '' -C b -f "$run/b" || return
-    within 30 env SSH_AUTH_SOCK="$run/agent" ssh-add -q "$run/a" || return
-    APPLIANCE_CONFIG=$(yaml a) appliance 3 && within 120 opens a 1
+    within "$generous" env SSH_AUTH_SOCK="$run/agent" ssh-add -q "$run/a" || return
+    APPLIANCE_CONFIG=$(yaml a) appliance 3 && within "$generous" opens a 1
 }
 
 # The firewall makes each machine restart its agent, and look for its peers.
@@ -46,20 +45,21 @@ second_key() {
     has "$(by_ssh a 1 'EDITOR="cp /tmp/new.yaml" node-agent config edit --all --timeout 900' </dev/null)" \
         '+ login.ssh_authorized_keys' 'on this machine, on trial' || return
     is_denied b 2 || because "node2 has the key before its confirmation" || return
-    within 120 confirms 1 || return
+    within "$generous" confirms 1 || return
+    # The limits of 900 s end before a turn that hangs is given up, after 20 minutes.
     within 900 all_have 1 3 || because "$(inside node-agent nodes)" || return
     opens b 2 && opens b 3 && has "$(by_ssh b 3 node-agent config show </dev/null | tr -s ' ')" 'firewall.allow cluster.yaml'
 }
 
 first_key_goes() {
     by_ssh b 3 poweroff </dev/null || true
-    within 300 test -e "$run/node3/exit" || because "node3 stays on" || return
+    within "$generous" test -e "$run/node3/exit" || because "node3 stays on" || return
     { yaml b && echo 'firewall: {allow: [22]}'; } >"$run/only.yaml" && signed b 2 "$run/only.yaml" >"$run/signed.yaml" || return
     has "$(by_ssh b 2 node-agent config apply --all - --timeout 900 <"$run/signed.yaml")" 'on trial' && confirms 2 || return
     within 900 all_have 2 2 || because "$(inside node-agent nodes)" || return
     is_denied a 1 && is_denied a 2 || because "the first key still works" || return
     has "$(inside node-agent nodes)" 'may still work on node3' || return
-    within 60 has_stored_only_b 1 || because "node.yaml has: $(stored_keys 1)"
+    within "$generous" has_stored_only_b 1 || because "node.yaml has: $(stored_keys 1)"
 }
 
 removed_key_cannot_sign() {
@@ -74,8 +74,8 @@ absent_one_follows() {
     appliance stop && APPLIANCE_CONFIG=$(yaml a) appliance 3 || return
     within 900 all_have 2 3 || because "$(inside node-agent nodes)" || return
     for k in 1 2 3; do
-        within 120 opens b "$k" && is_denied a "$k" || because "node$k has the wrong keys" || return
-        within 60 has_stored_only_b "$k" || because "node.yaml of node$k has: $(stored_keys "$k")" || return
+        within "$generous" opens b "$k" && is_denied a "$k" || because "node$k has the wrong keys" || return
+        within "$generous" has_stored_only_b "$k" || because "node.yaml of node$k has: $(stored_keys "$k")" || return
     done
     [[ $(inside node-agent nodes) != *'SSH key'* ]] || because "$(inside node-agent nodes)"
 }

@@ -21,7 +21,7 @@ copies_key() {
 has_no_edit() { ! status_has 'a reboot forgets'; }
 warns_of_edits() {
     local said copy=/etc/cluster-os/node.yaml unit=/etc/cluster-os/units.d/edit.toml
-    within 120 has_no_edit || because "it warns without an edit: $(inside node-agent status)" || return
+    within "$generous" has_no_edit || because "it warns without an edit: $(inside node-agent status)" || return
     # The input stays open, because its end would hang up the terminal.
     mkfifo "$run/typed" && said=$(
         exec <>"$run/typed"
@@ -30,6 +30,7 @@ warns_of_edits() {
     )
     has "$said" 'A reboot keeps /var, /root' 'set login.password_hash' "node-agent config apply $copy" "cp '$unit' /media/units.d/" &&
         has "$(inside initctl reload)" "a reboot forgets the edit of $unit" &&
+        # The manual promises that a node notices a changed file within a minute.
         within 120 status_has "a reboot forgets the edit of $copy" || return
     said=$(with_key openssh-key ': >/etc/cluster-os/other; exit 7' </dev/null || echo "exit $?")
     has "$said" 'a reboot forgets' /etc/cluster-os/other 'exit 7' || return

@@ -12,7 +12,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/machine/owner.sh
 . "$repo/tests/machine/owner.sh"
-export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_WAIT=${APPLIANCE_WAIT:-300}
+export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 unset APPLIANCE_KEY
 web=$run/node0/web
 
@@ -24,14 +24,14 @@ builds_on() { at_home env SOURCE_DATE_EPOCH=$((1798761600 + $1 * 86400)) "${@:2}
 builds() { take_own "$1" && builds_on "$3" APPLIANCE_IMAGE="$run/$2"; }
 
 # Waits for the next boot.
-boots() { within "$APPLIANCE_WAIT" has_started $((++boot_count)) || because "it does not boot: $(tail -n 5 "$run/node1/console.log")"; }
+boots() { within "$generous" has_started $((++boot_count)) || because "it does not boot: $(tail -n 5 "$run/node1/console.log")"; }
 reboots() { inside sh -c 'initctl reboot &'; }
 
 # `runs DAY` waits until the machine has marked that image good.
 runs() {
-    within "$APPLIANCE_WAIT" slowly status_has "system     $(version_of "$1")"$'\n' ||
+    within "$generous" slowly status_has "system     $(version_of "$1")"$'\n' ||
         because "it does not keep $(version_of "$1"): $(inside sh -c 'node-agent status; initctl logs -n 9 upgrade')" || return
-    within "$APPLIANCE_WAIT" slowly has_ssh
+    within "$generous" slowly has_ssh
 }
 
 # `says_of FILE TEXT` checks why the machine refuses that file. It verifies the signature before the version.
@@ -62,7 +62,7 @@ start() {
     boot_count=1
     # SeaBIOS uses the serial port only on a machine without graphics.
     APPLIANCE_QEMU="-machine graphics=off -monitor pipe:$run/monitor" APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$(<"$home/.ssh/id_ed25519.pub")]}
-upgrade: {channel: 'http://10.99.0.254/'}" appliance 1 && within "$APPLIANCE_WAIT" slowly has_ssh
+upgrade: {channel: 'http://10.99.0.254/'}" appliance 1 && within "$generous" slowly has_ssh
 }
 
 takes_both_keys() { distrusts "$run/new.upgrade" && publish both && installs_from_the_channel 1; }
@@ -122,7 +122,7 @@ signs_at_home() {
 grub_shows() { [[ $(tail -c "+$seen" "$run/node1/console.log" | sed 's/\x1b\[[0-9;]*H//g') == *"$1"* ]]; }
 # `presses_esc_at TEXT` waits for that text of the boot loader.
 presses_esc_at() {
-    within "$APPLIANCE_WAIT" grub_shows "$1" || because "the boot loader does not show: $1" || return
+    within "$generous" grub_shows "$1" || because "the boot loader does not show: $1" || return
     monitor 'sendkey esc'
 }
 
@@ -132,8 +132,8 @@ stays_with_the_chosen_image() {
     presses_esc_at 'Press Esc for the boot menu' || return
     presses_esc_at "Selected: ClusterOS $(version_of 3)" || return
     boots || return
-    within "$APPLIANCE_WAIT" slowly status_has 'chosen in the boot menu' || because "$(inside node-agent status)" || return
-    within "$APPLIANCE_WAIT" slowly has_ssh || return
+    within "$generous" slowly status_has 'chosen in the boot menu' || because "$(inside node-agent status)" || return
+    within "$generous" slowly has_ssh || return
 
     # The first such command of the section is for a machine that runs the newer image.
     read_guide go-back 'Return to the previous image' && take 'node-agent rollback' || return
@@ -156,7 +156,7 @@ accepts_a_failing_image() {
     read_guide upgrade 'Upgrade machines' && take 'node-agent upgrade /var/new.upgrade' || return
     has "$(in_lan ssh root@10.99.0.1 "$typed" 2>&1 </dev/null)" "$(version_of 3) is installed" || return
     reboots && boots || return
-    within "$APPLIANCE_WAIT" slowly is_held_by vault || because "the trial ignores the unit: $(inside initctl logs upgrade)" || return
+    within "$generous" slowly is_held_by vault || because "the trial ignores the unit: $(inside initctl logs upgrade)" || return
 
     inside rm "$baseline" && runs 3 || return
     on_partition 'rm units.d/vault.toml'
@@ -164,7 +164,7 @@ accepts_a_failing_image() {
 
 powers_off() {
     inside sh -c 'poweroff &'
-    within "$APPLIANCE_WAIT" test -e "$run/node1/exit" || because "it stays on" || return
+    within "$generous" test -e "$run/node1/exit" || because "it stays on" || return
     appliance stop
 }
 data_blocks() { inside stat -f -c %b /var; }

@@ -33,10 +33,7 @@ settings() { printf '%s\n' "cluster: {auth_key: $key}" '# Write erase for a used
 as_notepad() { printf '\xff\xfe' && sed 's/$/\r/' | iconv -f UTF-8 -t UTF-16LE; }
 save() { settings "$@" | as_notepad | mcopy -D o -i "$run/stick@@513M" - ::node.yaml; }
 stick_has() { mtype -i "$run/stick@@513M" ::node.yaml | cmp - <(settings "$@" | as_notepad) || because "the stick lacks 'install: $1', or has other changes"; }
-on() {
-    in_lan ssh -F /dev/null -i "$run/owner" -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no -o BatchMode=yes \
-        -o LogLevel=error "root@10.99.0.$1" "${@:2}"
-}
+ssh_options=(-F /dev/null -i "$run/owner" -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no -o BatchMode=yes -o LogLevel=error)
 
 # The image lacks the driver of one SCSI controller.
 prepares() {
@@ -59,8 +56,8 @@ monitor_text() {
 }
 monitor_has() { has "$(monitor_text)" "$@"; }
 counts_down() {
-    settings erase "$login" | on 2 node-agent config apply - || return
-    within 120 monitor_has 'will ERASE a disk in 2' '/dev/sda (Old SSD, 2.1 GB)' 'press the power button' &&
+    settings erase "$login" | on_pc 2 node-agent config apply - || return
+    within "$generous" monitor_has 'will ERASE a disk in 2' '/dev/sda (Old SSD, 2.1 GB)' 'press the power button' &&
         within 30 monitor_has 'will ERASE a disk in 1' && has_shown 2 '2.1 GB) is overwritten in 30 s'
 }
 the_button_cancels() {
@@ -80,7 +77,7 @@ installs() {
     gets_to_show 1 '/dev/nvme0n1 (QEMU NVMe Ctrl, 2.1 GB)' 'nobody can log in' 'needs expect or bootstrap' || return
 
     # On a busy host, the screen and this script notice the countdown some seconds late.
-    within 300 has_lost_its_table && ((SECONDS - began >= 25)) || because "the disk is erased after $((SECONDS - began)) s" || return
+    within "$generous" has_lost_its_table && ((SECONDS - began >= 25)) || because "the disk is erased after $((SECONDS - began)) s" || return
     gets_to_show 1 'is erasing a disk' 'take the stick out' && ! has_shown 1 'the firmware refuses' && press_the_button 1
 }
 has_lost_its_table() { ! cmp --silent --bytes=1M "$run/disk" "$run/disk.before"; }
@@ -90,22 +87,22 @@ has_used_up_erase() { stick_has if-empty 'roles: {k3s: true}'; }
 takes_a_correction() {
     head -c 200M /dev/urandom >"$run/encrypted" && save erase "$login" || return
     power_pc 1 "${stick[@]}" "${nvme[@]}" -drive "if=virtio,format=raw,file=$run/encrypted"
-    gets_to_show 1 '"ClusterOS" from HD(1,GPT,' 'has replaced node.yaml of this machine' && within 300 slowly on 1 true
+    gets_to_show 1 '"ClusterOS" from HD(1,GPT,' 'has replaced node.yaml of this machine' && within "$generous" slowly on_pc 1 true
 }
 lists_the_disks() {
     local listed
-    listed=$(on 1 node-agent install) && echo "$listed" || return
+    listed=$(on_pc 1 node-agent install) && echo "$listed" || return
     [ "$(grep -c nvme <<<"$listed")" = 1 ] && grep '^/dev/nvme0n1 .* this system$' <<<"$listed" && grep '^/dev/vda .* data (no signature)$' <<<"$listed"
 }
 # `plug_in_again K COMMAND...` takes the stick out of PC K while COMMAND runs.
 plug_in_again() {
-    echo 'device_del port' >"$run/buttons$1.in" && within 120 on "$1" test ! -e /dev/sda && "${@:2}" || return
+    echo 'device_del port' >"$run/buttons$1.in" && within "$generous" on_pc "$1" test ! -e /dev/sda && "${@:2}" || return
     printf '%s\n' "drive_add 0 ${stick[1]}" "device_add ${stick[3]}" >"$run/buttons$1.in"
 }
 write_another_key() { stick_has if-empty "$login" && key=$(openssl rand -base64 32) save if-empty; }
 names_an_ignored_file() {
     cp --sparse=always "$run/stick" "$run/used" && plug_in_again 1 write_another_key || return
-    gets_to_show 1 'is not used: its auth_key is not that of this machine' && on 1 true && press_the_button 1 && cp "$run/used" "$run/stick"
+    gets_to_show 1 'is not used: its auth_key is not that of this machine' && on_pc 1 true && press_the_button 1 && cp "$run/used" "$run/stick"
 }
 
 spares_a_second_pc() {
@@ -126,8 +123,8 @@ the_firmware_refuses() {
 }
 edit_the_stick_of_pc1() { mv "$run/used" "$run/stick" && save if-empty; }
 names_a_foreign_stick() {
-    within 300 slowly on 3 true && plug_in_again 3 edit_the_stick_of_pc1 || return
-    gets_to_show 3 'is not used: the stick has installed another machine' && on 3 true && pull_the_plug 3
+    within "$generous" slowly on_pc 3 true && plug_in_again 3 edit_the_stick_of_pc1 || return
+    gets_to_show 3 'is not used: the stick has installed another machine' && on_pc 3 true && pull_the_plug 3
 }
 spares_a_node() {
     new_stick && save erase && cp --sparse=always "$run/disk" "$run/disk.before" || return

@@ -36,7 +36,6 @@ has_few_steps() {
 }
 
 at_home() { (cd "$home" && "$@"); }
-on() { in_lan ssh "root@10.99.0.$1" "${@:2}"; }
 
 gets_the_image() {
     mkdir -p "$home/.ssh" "$run/bin" && serve_k3s "$run/k3s-web" && list_k3s_at 10.99.0.254:8001 && stable_is v1.36.2+k3s1 &&
@@ -75,7 +74,7 @@ edits_the_file() {
     sed "s|PASTE-THE-CLUSTER-KEY|$key|; s|PASTE-YOUR-SSH-KEY|$ssh_key|; s|YOUR PASSWORD|$password|; /AWS_ACCESS/d
         s|https://YOUR-SERVER/YOUR-TOPIC|http://10.99.0.254:8080/a-topic|; s|s3:https://YOUR-SERVER/YOUR-BUCKET|rest:http://10.99.0.254:8000|" "$run/edited" >"$run/node.yaml"
     for k in 1 2 3; do
-        mcopy -D o -i "$run/stick$k@@513M" "$run/node.yaml" ::node.yaml && k3s_probe | mcopy -i "$run/stick$k@@513M" - ::units.d/k3s.toml || return
+        mcopy -D o -i "$run/stick$k@@513M" "$run/node.yaml" ::node.yaml || return
     done
 }
 
@@ -115,14 +114,14 @@ a_mistake_erases_nothing() {
 the_surviving_disk_is_kept() {
     save_the_stick && truncate -s 8G "$run/dying-disk" || return
     switch_on 1 stick -drive "if=virtio,format=raw,file=$run/dying-disk" && gets_to_show 1 'has 2 internal disks' && pull_the_plug 1 || return
-    switch_on 1 stick && gets_to_show 1 'refused at an earlier boot' && within 600 slowly on 1 systemctl is-active node-agent || return
+    switch_on 1 stick && gets_to_show 1 'refused at an earlier boot' && within "$generous" slowly on_pc 1 systemctl is-active node-agent || return
     pull_the_plug 1 && restore_the_stick && rm "$home/.ssh/known_hosts" && has_its_old_table
 }
 has_lost_its_table() { ! has_its_old_table; }
 # The power of the first PC fails while its disk is being overwritten.
 installs() {
     local k
-    switch_on 1 stick -set drive.disk.throttling.iops-write=20 && within 1500 has_lost_its_table || return
+    switch_on 1 stick -set drive.disk.throttling.iops-write=20 && within "$very_generous" has_lost_its_table || return
     ! has_shown 1 'the machine reboots now' && pull_the_plug 1 || because "the power has not failed in time" || return
     for k in 1 2 3; do switch_on "$k" stick; done
     choose_the_stick_once 2 || return
@@ -139,32 +138,32 @@ boots_from_the_disks() {
 has_three_nodes() { attempt in_lan && [ "$(grep -c ' healthy ' <<<"$printed")" = 3 ]; }
 are_healthy() {
     read_guide three-pcs 'Check the cluster' && take 'node-agent nodes' && typed=${typed//192.168.1.32/10.99.0.1} &&
-        within 600 slowly has_three_nodes
+        within "$generous" slowly has_three_nodes
 }
 # All servers of one cluster have the certificate authority of its founder.
 run_one_k3s() {
     local k
     for k in 1 2 3; do
-        within 900 slowly on "$k" systemctl is-active k3s || because "$(on "$k" 'node-agent status; initctl status')" || return
-        has "$(on "$k" k3s --version)" v1.36.2+k3s1 && on "$k" cat /var/lib/rancher/k3s/server/tls/server-ca.crt >>"$run/authorities" || return
+        within "$very_generous" slowly on_pc "$k" systemctl is-active k3s || because "$(on_pc "$k" 'node-agent status; initctl status')" || return
+        has "$(on_pc "$k" k3s --version)" v1.36.2+k3s1 && on_pc "$k" cat /var/lib/rancher/k3s/server/tls/server-ca.crt >>"$run/authorities" || return
     done
     [ "$(sort -u "$run/authorities" | wc -l)" = 1 ] || because "the founders are: $(<"$run/authorities")" || return
     not_run 'node-agent status' 'all is well' && take 'kubectl get nodes' && nothing_remains
 }
-alerts() { on 2 node-agent alerts test && grep -i test "$run/alerts"; }
+alerts() { on_pc 2 node-agent alerts test && grep -i test "$run/alerts"; }
 # Plain restic must find what the three settings have saved.
 back_up() {
     local k
     for k in 1 2 3; do
-        on "$k" 'timeout 300 node-agent backup now && node-agent backup list' | grep 'complete.*etcd' || return
-        RESTIC_PASSWORD=$password restic --no-cache --repo "$run/backups/$(on "$k" hostname)" dump latest \
+        on_pc "$k" 'timeout 300 node-agent backup now && node-agent backup list' | grep 'complete.*etcd' || return
+        RESTIC_PASSWORD=$password restic --no-cache --repo "$run/backups/$(on_pc "$k" hostname)" dump latest \
             --path /var/lib/cluster-os/backup/settings /var/lib/cluster-os/backup/settings/node.yaml | grep -qF "$key" || return
     done
 }
 # The key `install` stays in the file, and must do nothing on the disk.
 stay_installed() {
     local k
-    for k in 1 2 3; do has "$(on "$k" initctl status self-install)" skipped && on "$k" node-agent status --check || return; done
+    for k in 1 2 3; do has "$(on_pc "$k" initctl status self-install)" skipped && on_pc "$k" node-agent status --check || return; done
 }
 
 step at-most-25-steps has_few_steps

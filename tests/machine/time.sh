@@ -27,6 +27,7 @@ is_ahead() {
 }
 # `gets_ahead SECONDS` waits until the clock and the hardware clock of node1 are that far ahead of the host.
 gets_ahead() {
+    # The manual promises a minute. After five, the machine would ask its time servers anyway.
     within 150 is_ahead "$1" date +%s && within 60 is_ahead "$1" cat /sys/class/rtc/rtc0/since_epoch && return
     because "the time is not $(date -ud "$1 seconds"): $(inside sh -c 'date; hwclock; chronyc -n sources; initctl logs -n 9 time')"
 }

@@ -78,19 +78,18 @@ spec:
   - {name: memory, hostPath: {path: /storage, type: DirectoryOrCreate}}
 END
     # node-agent knows the shims of k3s by their directory. The image of the pod comes from the partition config.
-    cat >"$run/kubelet" <<'END'
-#!/bin/sh
-case $* in server | agent) ;; --version) exec echo 'k3s version v1.34.3+k3s1' ;; *) exit 0 ;; esac
-bin=/var/lib/rancher/k3s/data/parts/bin
-[ -e $bin/kubelet ] || { mkdir -p $bin && mount --bind /opt/parts/bin $bin; }
-cp -n /opt/parts/lib/* /usr/lib/x86_64-linux-gnu/
-export PATH=$bin:$PATH GOGC=400
-env -u NOTIFY_SOCKET containerd --config /opt/parts/containerd.toml >>/var/log/containerd.log 2>&1 &
-for archive in /opt/parts/images/pause.tar /var/lib/rancher/k3s/agent/images/*.tar; do
-    until ctr -a /run/k3s/containerd/containerd.sock -n k8s.io images import --local "$archive"; do sleep 5; done
-done
-exec kubelet --config /opt/parts/kubelet.yaml --housekeeping-interval=5m >>/var/log/kubelet.log 2>&1
-END
+    # shellcheck disable=SC2016 # the machine's shell expands it
+    k3s_script version=v1.34.3+k3s1 'start() {
+        bin=/var/lib/rancher/k3s/data/parts/bin
+        [ -e $bin/kubelet ] || { mkdir -p $bin && mount --bind /opt/parts/bin $bin; }
+        cp -n /opt/parts/lib/* /usr/lib/x86_64-linux-gnu/
+        export PATH=$bin:$PATH GOGC=400
+        env -u NOTIFY_SOCKET containerd --config /opt/parts/containerd.toml >>/var/log/containerd.log 2>&1 &
+        for archive in /opt/parts/images/pause.tar /var/lib/rancher/k3s/agent/images/*.tar; do
+            until ctr -a /run/k3s/containerd/containerd.sock -n k8s.io images import --local "$archive"; do sleep 5; done
+        done
+        exec kubelet --config /opt/parts/kubelet.yaml --housekeeping-interval=5m >>/var/log/kubelet.log 2>&1
+    }' >"$run/kubelet"
     first --k3s "$run/kubelet" && new_disk && truncate -s 4G "$run/disks/node1.img" &&
         mke2fs -q -t ext4 -L parts -d "$files" "$run/disks/node1.second" 1G &&
         mmd -i "$run/disks/node1.img@@513M" ::images &&
@@ -118,9 +117,9 @@ END
     server ganesha.nfsd -F -f "$run/ganesha.conf" -L "$run/ganesha.log" -p /run/ganesha.pid >"$run/servers.log" 2>&1 &
     server tgtd --foreground --iscsi portal=10.99.0.254:3260 >>"$run/servers.log" 2>&1 &
     tgtd=$!
-    within 60 tgt --mode target --op new --tid 1 --targetname "$target" &&
+    within "$generous" tgt --mode target --op new --tid 1 --targetname "$target" &&
         tgt --mode logicalunit --op new --tid 1 --lun 1 --backing-store "$run/lun" &&
-        tgt --mode target --op bind --tid 1 --initiator-address 10.99.0.1 && within 300 has_started 1
+        tgt --mode target --op bind --tid 1 --initiator-address 10.99.0.1 && within "$generous" has_started 1
 }
 tgt() { (server tgtadm --lld iscsi "$@"); }
 
@@ -128,13 +127,13 @@ has_boots() { [ "$(sort -u "$run/export/boots" 2>/dev/null | wc -l)" = "$1" ]; }
 # `has_written NUMBER` checks that the pod has run in so many boots, and that each kept volume has all of them.
 has_written() {
     local file
-    within 1500 has_boots "$1" || because "the pod does not run: $(inside tail -n 5 /var/log/kubelet.log)" || return
+    within "$very_generous" has_boots "$1" || because "the pod does not run: $(inside tail -n 5 /var/log/kubelet.log)" || return
     for file in /mnt/data/boots /opt/parts/data/boots; do
         [ "$(inside cat "$file")" = "$(<"$run/export/boots")" ] || because "$file has: $(inside cat "$file")" || return
     done
 }
 names_memory() {
-    within 120 status_has 'the pod writer-node1 writes to /storage, which is in memory' && finds 'which is in memory' || return
+    within "$generous" status_has 'the pod writer-node1 writes to /storage, which is in memory' && finds 'which is in memory' || return
     [ "$(inside node-agent status | grep -o 'writes to [^,]*')" = 'writes to /storage' ] || because "$(inside node-agent status)"
 }
 limits_bandwidth() {
@@ -142,7 +141,7 @@ limits_bandwidth() {
 }
 iscsi() {
     inside iscsiadm -m discovery -t sendtargets -p 10.99.0.254 && inside iscsiadm -m node -T "$target" --login &&
-        within 60 inside test -b "/dev/disk/by-path/ip-10.99.0.254:3260-iscsi-$target-lun-1" || return
+        within "$generous" inside test -b "/dev/disk/by-path/ip-10.99.0.254:3260-iscsi-$target-lun-1" || return
     inside sh -ec 'echo key >/run/key
         cryptsetup -q luksFormat --pbkdf-memory 1024 --pbkdf-force-iterations 4 /dev/sda /run/key
         cryptsetup open -d /run/key /dev/sda volume; mkfs.xfs -q /dev/mapper/volume
@@ -150,7 +149,7 @@ iscsi() {
         inside iscsiadm -m node -T "$target" --logout || return
     [ "$(blkid -p -o value -s TYPE "$run/lun")" = crypto_LUKS ] && ! grep -qa plain-text "$run/lun"
 }
-reboots() { inside sh -c 'initctl reboot &' && within 600 has_started 2 && has_written 2; }
+reboots() { inside sh -c 'initctl reboot &' && within "$generous" has_started 2 && has_written 2; }
 
 step servers fetch_servers
 step images images

@@ -27,9 +27,9 @@ laptop() {
     boot server internet 203.0.113.7 && boot pc1 home 192.168.1.10 && boot pc2 home 192.168.1.11 &&
         boot laptop home 192.168.1.50 || return
     not_run 'apt install ./clusteros-node_*_amd64.deb' 'tests/node/packages.sh builds and installs the package' &&
-        form_cluster on server && admit_laptop && recover_key &&
+        form_cluster on_host server && admit_laptop && recover_key &&
         next_guide guests "Renew a guest's file" && follow 'wg-quick down' on_laptop && reaches server && reaches pc2 &&
-        await hostname on_laptop &&
+        follow_until_it_works hostname on_laptop &&
         next_guide guests 'Add a phone' && not_run 'ssh -t' 'it only names the option' &&
         follow 'guest add phone' on_terminal || return
     [[ $printed == *█* ]] || because "the phone gets no QR code" || return
@@ -44,9 +44,9 @@ laptop() {
 # Only release programs know their commit, and the suites of cargo do not run those.
 shows_the_build() {
     local build command
-    build=$(on node1 node-agent --version | sed -E 's/^node-agent //; s/ \(([0-9a-f]{7}).*/+\1/; s/ \(.*//')
+    build=$(on_host node1 node-agent --version | sed -E 's/^node-agent //; s/ \(([0-9a-f]{7}).*/+\1/; s/ \(.*//')
     for command in nodes peers; do
-        on node1 node-agent "$command" | grep "^node2 .* $build " || because "$command does not show $build" || return
+        on_host node1 node-agent "$command" | grep "^node2 .* $build " || because "$command does not show $build" || return
     done
 }
 
@@ -56,23 +56,23 @@ keys() {
     key=$(head -c 32 /dev/urandom | base64)
     for k in 1 2 3 4; do boot "node$k" home "192.168.1.1$k" || return; done
     for k in 1 2 3; do
-        on "node$k" CLUSTER_AUTH_KEY="$key" "$first" node-agent init && on "node$k" systemctl start clusteros-node || return
+        on_host "node$k" CLUSTER_AUTH_KEY="$key" "$first" node-agent init && on_host "node$k" systemctl start clusteros-node || return
         first=NODE_JOIN=192.168.1.11
     done
-    within 120 has_nodes node1 3 || because "no cluster: $(on node1 node-agent nodes)" || return
-    follow node4.yaml on node1 && install -D -m 600 "$scratch/node1/root/node4.yaml" "$scratch/node4/etc/cluster-os/node.yaml" &&
-        follow 'systemctl start' on node4 && follow 'invite --env' on node1 &&
+    within "$generous" has_nodes node1 3 || because "no cluster: $(on_host node1 node-agent nodes)" || return
+    follow node4.yaml on_host node1 && install -D -m 600 "$scratch/node1/root/node4.yaml" "$scratch/node4/etc/cluster-os/node.yaml" &&
+        follow 'systemctl start' on_host node4 && follow 'invite --env' on_host node1 &&
         not_run 'docker run --env-file' 'it only names the option' &&
-        await 'node-agent nodes' on node1 && within 60 shows_the_build &&
-        next_guide theft 'A node was stolen' && follow 'node-agent expel' on node1 && await 'status --check' on node1 &&
-        follow 'guest list' on node1 &&
-        next_guide keys 'Rotate the key' && follow 'keys rotate' on node1 && await 'keys list' on node1 &&
-        next_guide theft 'The key was stolen' && await 'status --check' on node1 && await 'node-agent nodes' on node1 &&
-        follow 'guest list' on node1 && follow 'node-agent invite' on node1 && nothing_remains
+        follow_until_it_works 'node-agent nodes' on_host node1 && within "$generous" shows_the_build &&
+        next_guide theft 'A node was stolen' && follow 'node-agent expel' on_host node1 && follow_until_it_works 'status --check' on_host node1 &&
+        follow 'guest list' on_host node1 &&
+        next_guide keys 'Rotate the key' && follow 'keys rotate' on_host node1 && follow_until_it_works 'keys list' on_host node1 &&
+        next_guide theft 'The key was stolen' && follow_until_it_works 'status --check' on_host node1 && follow_until_it_works 'node-agent nodes' on_host node1 &&
+        follow 'guest list' on_host node1 && follow 'node-agent invite' on_host node1 && nothing_remains
 }
 
 # Prints each key that node1 lists, with the nodes that hold it and those that use it.
-listed_keys() { on node1 node-agent keys list | awk 'NR > 1 { print $1, $2, $5 }'; }
+listed_keys() { on_host node1 node-agent keys list | awk 'NR > 1 { print $1, $2, $5 }'; }
 
 # It goes on with the three nodes that `keys` leaves.
 own_key() {
@@ -83,7 +83,7 @@ own_key() {
     # The page removes its file, which the test needs for a comparison.
     typed=${typed/FINGERPRINT/${before%% *}}
     typed=${typed/rm new.key/mv new.key own.key}
-    attempt on node1 || return
+    attempt on_host node1 || return
 
     for k in 1 2 4; do
         [ "$(jq -r '.[]' "$scratch/node$k/var/lib/cluster-os/keyring")" = "$(<"$scratch/node1/root/own.key")" ] ||
@@ -91,20 +91,21 @@ own_key() {
     done
 
     # Its node.yaml still has an earlier key.
-    on node2 systemctl restart clusteros-node || return
-    within 120 has_nodes node2 3 || because "node2 is not back: $(on node2 node-agent status)"
+    on_host node2 systemctl restart clusteros-node || return
+    within "$generous" has_nodes node2 3 || because "node2 is not back: $(on_host node2 node-agent status)"
 }
 
-has_stopped() { [[ $(on node2 systemctl is-active clusteros-gossip) == @(inactive|failed) ]]; }
+has_stopped() { [[ $(on_host node2 systemctl is-active clusteros-gossip) == @(inactive|failed) ]]; }
 
 # A failed service would make the whole host `degraded`.
 stop_service() {
-    read_guide debian 'The services' && follow 'systemctl stop clusteros-node' on node2 || return
+    read_guide debian 'The services' && follow 'systemctl stop clusteros-node' on_host node2 || return
+    # The limit ends before systemd would kill it.
     within 30 has_stopped || because "gossip still runs" || return
-    ! on node2 systemctl is-failed 'clusteros-*' || because "the stop leaves a failed service" || return
+    ! on_host node2 systemctl is-failed 'clusteros-*' || because "the stop leaves a failed service" || return
 
-    follow 'systemctl restart' on node2 || return
-    within 120 has_nodes node2 3 || because "node2 is not back: $(on node2 node-agent status)"
+    follow 'systemctl restart' on_host node2 || return
+    within "$generous" has_nodes node2 3 || because "node2 is not back: $(on_host node2 node-agent status)"
 }
 
 CHECKS='*' check network network

@@ -4,6 +4,8 @@
 
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$repo/tests/kit/network.sh"
 # shellcheck source=tests/kit/debian.sh
 . "$repo/tests/kit/debian.sh"
 # shellcheck source=tests/kit/page.sh
@@ -46,7 +48,7 @@ enter_namespaces() {
     trap '[ ! -d "$cgroup" ] || within 10 find "$cgroup" -type d -delete; rm -rf --one-file-system "$scratch" "$checks"' EXIT
     CHECKS='*' check debian "$2"
     [ "$failed" = 0 ] || summary || exit
-    unshare --fork --kill-child --pid --mount --net --mount-proc -- "$0" inside
+    "${isolated[@]}" "$0" inside
     exit
 }
 
@@ -61,11 +63,11 @@ network() {
         "$iptables" -A FORWARD -i internet -m conntrack --ctstate NEW -j DROP
 }
 
-on_laptop() { on laptop runuser -u me -- env -C /home/me "$@"; }
+on_laptop() { on_host laptop runuser -u me -- env -C /home/me "$@"; }
 on_terminal() { on_laptop SHELL=/bin/bash TERM=xterm script -qec "$(printf '%q ' "$1" --foreground "${@:2}")" /dev/null; }
-reaches() { within 120 on_laptop ssh -o ConnectTimeout=5 "root@$1.mesh" true || because "the laptop does not reach $1"; }
+reaches() { within "$generous" on_laptop ssh -o ConnectTimeout=5 "root@$1.mesh" true || because "the laptop does not reach $1"; }
 # `has_nodes NAME COUNT` succeeds if that host sees COUNT healthy nodes.
-has_nodes() { [ "$(on "$1" node-agent nodes | grep -c '^[a-z0-9]* *healthy ')" = "$2" ]; }
+has_nodes() { [ "$(on_host "$1" node-agent nodes | grep -c '^[a-z0-9]* *healthy ')" = "$2" ]; }
 
 # `next_guide NAME HEADING` goes on to that section, unless the current one has commands left.
 next_guide() { nothing_remains && read_guide "$@"; }
@@ -73,12 +75,12 @@ next_guide() { nothing_remains && read_guide "$@"; }
 # `form_cluster RUNNER...` follows the numbered steps of the guide for a rented server. RUNNER enters the server.
 form_cluster() {
     follow NODE_BOOTSTRAP "$@" && follow NODE_ADVERTISE "$@" && follow 'systemctl restart' "$@" &&
-        follow 'node-agent invite' "$@" && follow 'for pc in' on_laptop && await 'node-agent nodes' on_laptop
+        follow 'node-agent invite' "$@" && follow 'for pc in' on_laptop && follow_until_it_works 'node-agent nodes' on_laptop
 }
 
 # Follows the laptop's guide.
 admit_laptop() {
     next_guide guests 'Add a laptop' && not_run 'guest add' 'it only names the command' &&
         follow 'wg genkey' on_laptop && follow 'wg-quick up' on_laptop && follow 'systemctl enable' on_laptop &&
-        follow 'guest hosts' on_laptop && reaches pc1 && await 'guest list' on_laptop
+        follow 'guest hosts' on_laptop && reaches pc1 && follow_until_it_works 'guest list' on_laptop
 }

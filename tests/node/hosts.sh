@@ -1,5 +1,5 @@
 # Boots hosts with Debian's systemd and sshd, each in its own namespaces and cgroup. They share the /usr of $root. It needs
-# check.sh, $scratch, and $cgroup, which is a directory of cgroup v2.
+# check.sh, network.sh, $scratch, and $cgroup, which is a directory of cgroup v2.
 # shellcheck shell=bash disable=SC2154
 
 # `boot NAME BRIDGE ADDRESS [clusteros-init]` starts a host, under systemd or else under our init. Its default route
@@ -11,8 +11,7 @@ boot() {
         cp -a "$root"/{etc,root,home,bin,sbin,lib*} "$disk" && ln -s /run "$disk/var/run" || return
     echo "$name" >"$disk/etc/hostname"
     echo "127.0.0.1 localhost $name" >"$disk/etc/hosts"
-    ip netns add "$name" && ip link add "to-$name" up master "$2" type veth peer name eth0 netns "$name" &&
-        printf '%s\n' 'link set eth0 up' "address add $3/24 dev eth0" "route add default via ${3%.*}.1" | ip -n "$name" -batch - || return
+    add_host "$name" "$2" "$3" && ip -n "$name" route add default via "${3%.*}.1" || return
     (
         echo 0 >"$cgroup/$name/cgroup.procs" || exit
         # As in a container, the settings of the kernel are read-only, except those of the host's own network.
@@ -29,18 +28,13 @@ boot() {
         ' sh "$disk" "$root" "${init[@]}"
     ) >"$disk.log" 2>&1 </dev/null &
     echo $! >"$disk.pid"
-    within 120 is_booted "$name" || because "$name does not boot: $(<"$disk.log")"
+    within "$generous" is_booted "$name" || because "$name does not boot: $(<"$disk.log")"
 }
 
-# A host's PID 1 is the only child of its unshare.
-init_of() { pgrep -x 'systemd|clusteros-init' -P "$(<"$scratch/$1.pid")"; }
 is_booted() {
     init_of "$1" >/dev/null &&
-        on "$1" sh -c 'test -e /run/cluster-os/status.json || systemctl --quiet is-active ssh' 2>/dev/null
+        on_host "$1" sh -c 'test -e /run/cluster-os/status.json || systemctl --quiet is-active ssh' 2>/dev/null
 }
-
-# `on NAME COMMAND...` runs COMMAND as root on that host.
-on() { nsenter --target "$(init_of "$1")" --all env -i -C /root HOME=/root PATH=/usr/sbin:/usr/bin "${@:2}"; }
 
 # Cuts the power of all hosts.
 power_off() {

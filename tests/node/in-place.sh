@@ -10,9 +10,9 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 old=${RELEASES:?it must name the directory of the releases}/${1:?name a release, such as 0.4.0}
 new=${LAB_BIN:?it must name the directory of the programs}
 
-if [ "${2:-}" != inside ]; then
-    exec unshare --fork --kill-child --pid --mount --net --mount-proc -- "$0" "$1" inside
-fi
+# shellcheck source=tests/kit/network.sh
+. "$repo/tests/kit/network.sh"
+[ "${2:-}" = inside ] || exec "${isolated[@]}" "$0" "$1" inside
 
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
@@ -33,10 +33,7 @@ boot() {
     "$repo/images/root.sh" "$root" "$old" wg || return
     printf '%s\n' '[unit.service]' 'exec = ["sleep", "10000"]' >"$root/etc/cluster-os/units.d/service.toml"
 
-    ip netns add "$name" || return
-    ip link add "to-$name" up master lan type veth peer name eth0 netns "$name" || return
-    printf '%s\n' 'link set lo up' 'link set eth0 up' "address add 192.168.1.$2/24 dev eth0" |
-        ip -n "$name" -batch - || return
+    add_host "$name" lan "192.168.1.$2" || return
 
     # As in a container, the settings of the kernel are read-only, except those of the node's own network.
     # shellcheck disable=SC2016 # the inner shell expands the variables
@@ -58,13 +55,9 @@ boot() {
     echo $! >"$root.pid"
 }
 
-# A node's PID 1 is the only child of its unshare.
-init_of() { pgrep -x clusteros-init -P "$(<"$scratch/$1.pid")"; }
-on() { nsenter --target "$(init_of "$1")" --all env -i PATH=/usr/bin "${@:2}"; }
-
-is_healthy() { on "$1" initctl status && on "$1" node-agent status --check; }
-are_connected() { is_healthy node1 && is_healthy node2 && on node1 ping -c 1 -W 2 node2.mesh; }
-connect() { within 120 are_connected || because "the nodes are not connected: $(tail "$scratch/node2.log")"; }
+is_healthy() { on_host "$1" initctl status && on_host "$1" node-agent status --check; }
+are_connected() { is_healthy node1 && is_healthy node2 && on_host node1 ping -c 1 -W 2 node2.mesh; }
+connect() { within "$generous" are_connected || because "the nodes are not connected: $(tail "$scratch/node2.log")"; }
 
 start_nodes() {
     ip link add lan up type bridge || return
@@ -83,17 +76,17 @@ copy_tarball() {
 }
 
 # `attempt` asks for bash, which the image lacks. The text of the commands is its last argument.
-in_node2() { on node2 timeout 300 sh -ec "cd /root; ${*: -1}"; }
+in_node2() { on_host node2 timeout 300 sh -ec "cd /root; ${*: -1}"; }
 
 # `pid_of UNIT` prints the pid that the unit has in node2, or null. The kernel's WireGuard needs no process.
-pid_of() { on node2 initctl status --json | jq --arg name "$1" '.units[] | select(.name == $name) | .pid'; }
+pid_of() { on_host node2 initctl status --json | jq --arg name "$1" '.units[] | select(.name == $name) | .pid'; }
 lasting_pids() { echo "$(init_of node2) $(pid_of service) $(pid_of wg0)"; }
 
 # `runs_new PID PROGRAM` compares the file that the process executes, because two builds may have one version.
 runs_new() { cmp "/proc/$(init_of node2)/root/proc/$1/exe" "$new/$2"; }
 runs_new_logd() { runs_new "$(pid_of logd)" logd; }
 runs_new_wireguard() {
-    on node2 grep -x DEVTYPE=wireguard /sys/class/net/wg0/uevent || runs_new "$(pid_of wg0)" node-agent
+    on_host node2 grep -x DEVTYPE=wireguard /sys/class/net/wg0/uevent || runs_new "$(pid_of wg0)" node-agent
 }
 
 # The peer's pings are numbered from 0, so without loss the last one has the number of the earlier answers.
@@ -106,28 +99,29 @@ upgrade() {
     ! runs_new 1 clusteros-init || because "the earlier release has the same programs" || return
     copy_tarball || return
     before=$(lasting_pids)
-    on node1 ping -i 0.1 node2.mesh >"$scratch/pings" 2>&1 &
-    within 30 has_more_answers 0 || because "node2 does not answer" || return
+    on_host node1 ping -i 0.1 node2.mesh >"$scratch/pings" 2>&1 &
+    within "$generous" has_more_answers 0 || because "node2 does not answer" || return
 
     read_guide reference/upgrade 'In place, without restarting services'
     follow 'tar x' in_node2 || return
     not_run 'initctl reexec' 'it only names the command' || return
 
     runs_new 1 clusteros-init || because "PID 1 runs the old program" || return
-    within 30 runs_new_logd || because "logd runs the old program" || return
+    within "$generous" runs_new_logd || because "logd runs the old program" || return
     runs_new "$(pid_of gossip)" gossipd || because "gossip runs the old program" || return
     runs_new "$(pid_of node-agent)" node-agent || because "node-agent runs the old program" || return
     for name in initctl systemctl journalctl; do
-        on node2 cat "/usr/bin/$name" | cmp - "$new/initctl" || because "$name is the old program" || return
+        on_host node2 cat "/usr/bin/$name" | cmp - "$new/initctl" || because "$name is the old program" || return
     done
 
     connect || return
     [ "$(lasting_pids)" = "$before" ] || because "the pids $before have become $(lasting_pids)" || return
+    # The limit ends before WireGuard would renew a lost session.
     within 30 has_more_answers "$(answers)" || because "node2 no longer answers" || return
     loses_no_ping || because "the tunnel has lost packets" || return
 
     follow 'restart wg0' in_node2 && nothing_remains || return
-    within 30 runs_new_wireguard || because "WireGuard runs the old program" || return
+    within "$generous" runs_new_wireguard || because "WireGuard runs the old program" || return
     connect
 }
 

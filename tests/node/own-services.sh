@@ -18,7 +18,7 @@ enter_namespaces "${1:-}" prepare
 # The hosts share a read-only /usr with our files. pc gets a writable one without them, and the state of dpkg and apt.
 remove_our_files() {
     cp -a "$root"/var/{cache,lib,log} "$scratch/pc/var/" || return
-    on pc sh -ec '
+    on_host pc sh -ec '
         mkdir /run/upper /run/work
         mount -t overlay -o lowerdir=/usr,upperdir=/run/upper,workdir=/run/work overlay /usr
         mv /usr/bin/node-agent /usr/bin/gossipd /usr/local/bin/
@@ -31,22 +31,22 @@ write_service() {
         >"$scratch/pc/etc/systemd/system/$1.service"
 }
 
-connects() { within 120 is_connected || because "pc is not connected: $(on seed node-agent status)"; }
-is_connected() { has_nodes seed 2 && on seed node-agent peers | grep '^pc .* connected$'; }
+connects() { within "$generous" is_connected || because "pc is not connected: $(on_host seed node-agent status)"; }
+is_connected() { has_nodes seed 2 && on_host seed node-agent peers | grep '^pc .* connected$'; }
 identity() { sha256sum "$scratch"/pc/{etc/cluster-os/node.yaml,var/lib/cluster-os/{identity.json,keyring}}; }
 
 own_services() {
     local bin=/usr/local/bin
     boot seed home 192.168.1.10 && boot pc home 192.168.1.11 && remove_our_files || return
-    on seed CLUSTER_AUTH_KEY="$(head -c 32 /dev/urandom | base64)" NODE_BOOTSTRAP=true node-agent init || return
-    on seed systemctl start clusteros-node || return
-    on seed node-agent invite | install -D -m 600 /dev/stdin "$scratch/pc/etc/cluster-os/node.yaml" || return
+    on_host seed CLUSTER_AUTH_KEY="$(head -c 32 /dev/urandom | base64)" NODE_BOOTSTRAP=true node-agent init || return
+    on_host seed systemctl start clusteros-node || return
+    on_host seed node-agent invite | install -D -m 600 /dev/stdin "$scratch/pc/etc/cluster-os/node.yaml" || return
 
     write_service WG0 "ExecStartPre=$bin/node-agent init" "ExecStart=$bin/node-agent wg0" RemainAfterExit=yes \
         "ExecStop=$bin/node-agent wg0 --down"
     write_service GOSSIP "ExecStart=$bin/gossipd -config-file=/run/cluster-os/serf.json -keep-joining"
     write_service AGENT "ExecStart=$bin/node-agent start"
-    on pc sh -ec 'systemctl daemon-reload; systemctl enable --now WG0; systemctl enable --now GOSSIP AGENT' || return
+    on_host pc sh -ec 'systemctl daemon-reload; systemctl enable --now WG0; systemctl enable --now GOSSIP AGENT' || return
     connects
 }
 
@@ -56,15 +56,15 @@ change_to_the_package() {
     cp "${PACKAGES:-$repo/target/release-draft}"/clusteros-node_*.deb "$scratch/pc/root/" || return
 
     read_guide ./upgrade-notes 'From systemd services of your own to the Debian package'
-    follow 'apt install' on pc || return
-    on pc rm /etc/systemd/system/{GOSSIP,AGENT,WG0}.service /usr/local/bin/{node-agent,gossipd} || return
+    follow 'apt install' on_host pc || return
+    on_host pc rm /etc/systemd/system/{GOSSIP,AGENT,WG0}.service /usr/local/bin/{node-agent,gossipd} || return
 
     connects || return
-    within 60 on pc node-agent status --check || because "pc is not healthy: $(on pc node-agent status)" || return
+    within "$generous" on_host pc node-agent status --check || because "pc is not healthy: $(on_host pc node-agent status)" || return
     for service in clusteros-{wg0,gossip,node}; do
-        on pc systemctl is-active "$service" || because "$service does not run" || return
+        on_host pc systemctl is-active "$service" || because "$service does not run" || return
     done
-    on pc systemctl is-enabled clusteros-node || because "the next boot would not start the node" || return
+    on_host pc systemctl is-enabled clusteros-node || because "the next boot would not start the node" || return
     [ "$(identity)" = "$before" ] || because "pc has another identity, key or configuration"
 }
 

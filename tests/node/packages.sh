@@ -11,6 +11,8 @@ set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$repo/tests/kit/network.sh"
 # shellcheck source=tests/kit/debian.sh
 . "$repo/tests/kit/debian.sh"
 
@@ -39,7 +41,7 @@ if [ "${IN_NAMESPACE:-}" != yes ]; then
     fi
     rm -rf "${checks:?}"
     # The test runs in new namespaces, so all its interfaces and mounts disappear when it exits.
-    IN_NAMESPACE=yes SCRATCH=$scratch exec unshare --fork --kill-child --pid --mount --uts --ipc --net --mount-proc -- "$0" "$@"
+    IN_NAMESPACE=yes SCRATCH=$scratch exec "${isolated[@]}" --uts --ipc "$0" "$@"
 fi
 mount -t tmpfs tmpfs /run && mkdir /run/netns || exit
 leave_nothing_behind() {
@@ -71,12 +73,7 @@ boot() {
     [ -d "$disk" ] || cp -a "$root" "$disk"
     echo "$name" >"$disk/etc/hostname"
     cp "$made"/*.deb "$disk/root/"
-    ip netns add "$name"
-    ip link add "to-$name" type veth peer name eth0 netns "$name"
-    ip link set "to-$name" master bridge up
-    ip -n "$name" address add "$2/24" dev eth0
-    ip -n "$name" link set eth0 up
-    ip -n "$name" link set lo up
+    add_host "$name" bridge "$2" || return
     # shellcheck disable=SC2016 # the inner shell expands the variables
     ip netns exec "$name" unshare --pid --mount --uts --ipc --cgroup --fork --kill-child sh -c '
         hostname "$1" && mount --rbind "$2" "$2" && cd "$2" || exit
@@ -89,71 +86,63 @@ boot() {
         pivot_root . mnt && umount -l /mnt && cd / && exec env -i container=test PATH=/usr/sbin:/usr/bin /sbin/init
     ' sh "$name" "$disk" >"$scratch/$name.log" 2>&1 &
     echo $! >"$scratch/$name.pid"
-    within 120 up "$name" || because "systemd did not start: $(tail -n 3 "$scratch/$name.log")"
+    within "$generous" up "$name" || because "systemd did not start: $(tail -n 3 "$scratch/$name.log")"
 }
-# The machine's PID 1 is the only child of its unshare.
-init_of() { ps -o pid= --ppid "$(<"$scratch/$1.pid")" | tr -d ' '; }
 stop() {
     kill -9 "$(init_of "$1")"
     wait "$(<"$scratch/$1.pid")" || true
 }
-on() {
-    local name=$1
-    shift
-    nsenter --target "$(init_of "$name")" --all -- "$@"
-}
-up() { [[ $(on "$1" systemctl is-system-running 2>/dev/null) == @(running|degraded) ]]; }
-install_node() { on "$1" sh -c 'DEBIAN_FRONTEND=noninteractive dpkg --install /root/clusteros-node_*.deb'; }
-healthy() { on "$1" node-agent status --check; }
-reach() { on a ping -c 1 -W 2 b.mesh && on b ping -c 1 -W 2 a.mesh; }
+up() { [[ $(on_host "$1" systemctl is-system-running 2>/dev/null) == @(running|degraded) ]]; }
+install_node() { on_host "$1" sh -c 'DEBIAN_FRONTEND=noninteractive dpkg --install /root/clusteros-node_*.deb'; }
+healthy() { on_host "$1" node-agent status --check; }
+reach() { on_host a ping -c 1 -W 2 b.mesh && on_host b ping -c 1 -W 2 a.mesh; }
 
 # This directory has the configuration and state that the first release wrote for a node that joins 10.77.0.1.
 earlier=$repo/tests/data/golden/node
 become_a_cluster() {
     boot a 10.77.0.1 && boot b 10.77.0.2 && install_node a && install_node b || return
-    on a sh -c '! systemctl is-failed "clusteros-*"' || because "a service failed before the machine was a node" || return
-    on a ls /etc/ufw/applications.d/clusteros-node /usr/lib/firewalld/services/clusteros-node.xml || return
+    on_host a sh -c '! systemctl is-failed "clusteros-*"' || because "a service failed before the machine was a node" || return
+    on_host a ls /etc/ufw/applications.d/clusteros-node /usr/lib/firewalld/services/clusteros-node.xml || return
     key=$(jq -r '.[0]' "$earlier/keyring")
-    on a env CLUSTER_AUTH_KEY="$key" NODE_BOOTSTRAP=true node-agent init && on a systemctl start clusteros-node || return
-    on b env CLUSTER_AUTH_KEY="$key" NODE_JOIN=10.77.0.1 node-agent init && on b systemctl start clusteros-node || return
-    within 60 reach || because "the nodes do not reach each other: $(on b node-agent status)" || return
+    on_host a env CLUSTER_AUTH_KEY="$key" NODE_BOOTSTRAP=true node-agent init && on_host a systemctl start clusteros-node || return
+    on_host b env CLUSTER_AUTH_KEY="$key" NODE_JOIN=10.77.0.1 node-agent init && on_host b systemctl start clusteros-node || return
+    within "$generous" reach || because "the nodes do not reach each other: $(on_host b node-agent status)" || return
     healthy a && healthy b
 }
 # Prints the pid of the userspace WireGuard process on machine b, or 0 if b uses the kernel's WireGuard.
-carrier() { on b systemctl show --property MainPID --value clusteros-wg0; }
+carrier() { on_host b systemctl show --property MainPID --value clusteros-wg0; }
 answers() { grep -c 'bytes from' "$scratch/a/root/pings"; }
 more_answers() { [ "$(answers)" -gt "$1" ]; }
 keep_the_tunnels() {
     local before ping status=0 last
     before=$(carrier) || return
-    ping=$(on a sh -c 'ping -i 0.1 b.mesh >/root/pings 2>&1 & echo $!')
-    { within 10 more_answers 2 && install_node b && within 60 healthy b && within 10 more_answers "$(answers)"; } || status=1
-    on a sh -c "kill $ping"
-    [ "$status" = 0 ] || because "the node is not back after an upgrade: $(on b node-agent status)" || return
+    ping=$(on_host a sh -c 'ping -i 0.1 b.mesh >/root/pings 2>&1 & echo $!')
+    # The limits in seconds from here on end before WireGuard would renew a lost session.
+    { within "$generous" more_answers 2 && install_node b && within "$generous" healthy b && within 10 more_answers "$(answers)"; } || status=1
+    on_host a sh -c "kill $ping"
+    [ "$status" = 0 ] || because "the node is not back after an upgrade: $(on_host b node-agent status)" || return
     # ping numbers its packets from 1, so without loss the last sequence number equals the number of replies.
     last=$(sed -n 's/.*icmp_seq=\([0-9]*\).*/\1/p' "$scratch/a/root/pings" | tail -n 1)
     [ "$(answers)" = "$last" ] || because "an upgrade lost $((last - $(answers))) of $last pings" || return
     [ "$(carrier)" = "$before" ] || because "an upgrade ended wg0" || return
-    within 60 reach || because "the nodes do not reach each other after an upgrade: $(on b node-agent status)"
+    within 60 reach || because "the nodes do not reach each other after an upgrade: $(on_host b node-agent status)"
 }
 come_back() {
     local id
-    id=$(on b node-agent info) || return
+    id=$(on_host b node-agent info) || return
     stop b
-    ip netns delete b
-    within 10 gone to-b || return
+    remove_host b || return
     boot b 10.77.0.2 || return
-    within 60 reach || because "the node is not back after a restart: $(on b node-agent status)" || return
-    [ "$(on b node-agent info)" = "$id" ] || because "it has another identity: $(on b node-agent info)"
+    within 60 reach || because "the node is not back after a restart: $(on_host b node-agent status)" || return
+    [ "$(on_host b node-agent info)" = "$id" ] || because "it has another identity: $(on_host b node-agent info)"
 }
-gone() { ! ip link show "$1" >/dev/null 2>&1; }
 leave_nothing() {
-    on b dpkg --remove clusteros-node || return
-    on b test -e /var/lib/cluster-os/identity.json || because "a removal deleted the identity" || return
-    on b sh -c '! pidof gossipd node-agent && ! ip link show wg0' || because "something still runs" || return
-    on b dpkg --purge clusteros-node || return
+    on_host b dpkg --remove clusteros-node || return
+    on_host b test -e /var/lib/cluster-os/identity.json || because "a removal deleted the identity" || return
+    on_host b sh -c '! pidof gossipd node-agent && ! ip link show wg0' || because "something still runs" || return
+    on_host b dpkg --purge clusteros-node || return
     local left
-    left=$(on b find / -path /root -prune -o -path /proc -prune -o -path /sys -prune -o -name '*cluster*os*' -print; on b grep mesh /etc/hosts) || true
+    left=$(on_host b find / -path /root -prune -o -path /proc -prune -o -path /sys -prune -o -name '*cluster*os*' -print; on_host b grep mesh /etc/hosts) || true
     [ -z "$left" ] || because "a purge left $left"
 }
 go_on_with_earlier_files() {
@@ -161,17 +150,17 @@ go_on_with_earlier_files() {
     mkdir -p "$disk/etc/cluster-os" "$disk/var/lib/cluster-os"
     install -m 600 "$earlier/node.yaml" "$disk/etc/cluster-os/"
     install -m 600 "$earlier"/{address.json,clock,identity.json,keyring} "$disk/var/lib/cluster-os/"
-    install_node b && within 60 reach || because "the nodes do not reach each other: $(on b node-agent status)" || return
-    on b node-agent info --json >"$scratch/info" || return
+    install_node b && within 60 reach || because "the nodes do not reach each other: $(on_host b node-agent status)" || return
+    on_host b node-agent info --json >"$scratch/info" || return
     jq -es '.[0].node_id == .[1].node_id and .[0].address == .[1].address' "$earlier/address.json" "$scratch/info" ||
-        because "it has another identity or address: $(on b node-agent info)"
+        because "it has another identity or address: $(on_host b node-agent info)"
 }
 run_the_examples() {
-    on a sh -c 'dpkg --install /root/clusteros-init_*.deb' || return
+    on_host a sh -c 'dpkg --install /root/clusteros-init_*.deb' || return
     mkdir -p "$scratch/a/root/checkout/tests/init"
     cp "$repo/README.md" "$scratch/a/root/checkout/" && cp "$repo/tests/init/readme.sh" "$scratch/a/root/checkout/tests/init/"
-    on a /root/checkout/tests/init/readme.sh /usr/bin || return
-    on a initctl check /usr/share/doc/clusteros-node/examples/units.toml
+    on_host a /root/checkout/tests/init/readme.sh /usr/bin || return
+    on_host a initctl check /usr/share/doc/clusteros-node/examples/units.toml
 }
 check two_machines_become_a_cluster become_a_cluster
 check an_upgrade_keeps_the_tunnels keep_the_tunnels

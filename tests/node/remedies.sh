@@ -41,32 +41,33 @@ new_host() {
 
 # `unit HOST VERB UNIT` starts, stops or restarts one unit, and waits for that.
 unit() {
-    if is_systemd; then on "$1" systemctl "$2" "clusteros-${3%-agent}"; else on "$1" initctl "$2" "$3" --wait; fi
+    if is_systemd; then on_host "$1" systemctl "$2" "clusteros-${3%-agent}"; else on_host "$1" initctl "$2" "$3" --wait; fi
 }
 
 restart_node() {
-    if is_systemd; then on "$1" systemctl "${@:2}" restart clusteros-node; else on "$1" initctl restart identity wg0 gossip node-agent; fi
+    if is_systemd; then on_host "$1" systemctl "${@:2}" restart clusteros-node; else on_host "$1" initctl restart identity wg0 gossip node-agent; fi
 }
 
 settings_of() { echo "$scratch/$1/etc/cluster-os/node.yaml"; }
-invite() { on "$seed" node-agent invite >"$(settings_of "$1")"; }
-status() { on "$1" node-agent status 2>&1; }
+invite() { on_host "$seed" node-agent invite >"$(settings_of "$1")"; }
+status() { on_host "$1" node-agent status 2>&1; }
 status_matches() { grep -qE -- "$2" <<<"$(status "$1")"; }
 lacks() { ! status_matches "$@"; }
-state_of() { on "$seed" node-agent status --json | jq -r --arg name "$1" '.missing[]? | select(.name == $name) | .left'; }
-has_left() { [ "$(state_of "$1")" = true ] && [ -z "$(on "$seed" wg show wg0 peers)" ]; }
+state_of() { on_host "$seed" node-agent status --json | jq -r --arg name "$1" '.missing[]? | select(.name == $name) | .left'; }
+has_left() { [ "$(state_of "$1")" = true ] && [ -z "$(on_host "$seed" wg show wg0 peers)" ]; }
 
 # `is_connected` succeeds if both nodes are healthy, and answer through the mesh.
 is_connected() {
-    on "$pc" node-agent status --check && status_matches "$seed" "^$pc .* connected$" && has_nodes "$seed" 2
+    on_host "$pc" node-agent status --check && status_matches "$seed" "^$pc .* connected$" && has_nodes "$seed" 2
 }
+# The limits of 120 s end before a finding or a session expires by itself, which would hide a useless remedy.
 connects() { within 120 is_connected >/dev/null 2>&1 || because "not connected: $(status "$pc"; status "$seed")"; }
 
 # --- remedies --------------------------------------------------------------------------------------------------------
 
 # `finds HOST PATTERN` waits for a line of the status, and sets `line`.
 finds() {
-    within 150 status_matches "$1" "$2" || because "$1 does not say '$2': $(status "$1")" || return
+    within "$generous" status_matches "$1" "$2" || because "$1 does not say '$2': $(status "$1")" || return
     line=$(status "$1" | grep -E -- "$2" | tail -n 1)
 }
 
@@ -75,7 +76,7 @@ types() {
     local command=${line##*: } quoted="run '([^']*)'[^']*$"
     if [[ $line =~ $quoted ]]; then command=${BASH_REMATCH[1]}; fi
     echo "$line"$'\n'"\$ $command"
-    on "$1" timeout 60 sh -c "$command" || because "the remedy fails: $command"
+    on_host "$1" timeout 60 sh -c "$command" || because "the remedy fails: $command"
 }
 
 # `cures HOST PATTERN [STEP...]` follows the finding with PATTERN. STEP does what it asks for besides its command.
@@ -92,15 +93,15 @@ has_one_problem() {
 
 begin() {
     new_host "$seed" 0 && new_host "$pc" 1 &&
-        on "$seed" CLUSTER_AUTH_KEY="$(head -c 32 /dev/urandom | base64)" NODE_BOOTSTRAP=true node-agent init &&
-        restart_node "$seed" && within 60 on "$seed" node-agent status --check
+        on_host "$seed" CLUSTER_AUTH_KEY="$(head -c 32 /dev/urandom | base64)" NODE_BOOTSTRAP=true node-agent init &&
+        restart_node "$seed" && within "$generous" on_host "$seed" node-agent status --check
 }
 
 renew_invitation() {
     has_one_problem && invite "$pc" && { is_systemd || { key_in_a_variable "$pc" && unit "$pc" restart node-agent; }; }
 }
 outdated_key() {
-    invite "$pc" && on "$seed" node-agent keys rotate && restart_node "$pc" &&
+    invite "$pc" && on_host "$seed" node-agent keys rotate && restart_node "$pc" &&
         cures "$pc" 'key is superseded' renew_invitation && connects
 }
 
@@ -109,25 +110,25 @@ stopped_interface() { unit "$pc" stop wg0 && cures "$pc" '^wrong .*wg0 is not up
 
 stopped_agent() {
     unit "$pc" stop node-agent || return
-    line=$(on "$pc" node-agent keys rotate 2>&1) || true
+    line=$(on_host "$pc" node-agent keys rotate 2>&1) || true
     types "$pc" && connects && unit "$pc" stop node-agent && cures "$pc" '^wrong .*has not written since' && connects
 }
 
 second_agent() {
-    ! line=$(on "$pc" timeout 20 node-agent start 2>&1) && [[ $line == *'runs already'* ]] || because "it says: $line" || return
-    on "$pc" node-agent guest list && types "$pc" && connects
+    ! line=$(on_host "$pc" timeout 20 node-agent start 2>&1) && [[ $line == *'runs already'* ]] || because "it says: $line" || return
+    on_host "$pc" node-agent guest list && types "$pc" && connects
 }
 
-remove_foreign_interface() { within 20 has_one_problem && on "$pc" ip link delete wg0; }
+remove_foreign_interface() { within "$generous" has_one_problem && on_host "$pc" ip link delete wg0; }
 foreign_interface() {
-    unit "$pc" stop wg0 && on "$pc" ip link add wg0 type bridge && restart_node "$pc" --no-block &&
+    unit "$pc" stop wg0 && on_host "$pc" ip link add wg0 type bridge && restart_node "$pc" --no-block &&
         cures "$pc" 'is there already' remove_foreign_interface && connects
 }
 
 correct_settings() { sed -i '/^mistake/d' "$(settings_of "$pc")"; }
 broken_settings() {
     echo 'mistake: [' >>"$(settings_of "$pc")" && ! restart_node "$pc" &&
-        within 20 on "$pc" systemctl is-active clusteros-gossip && cures "$pc" 'unable to use' correct_settings && connects
+        within "$generous" on_host "$pc" systemctl is-active clusteros-gossip && cures "$pc" 'unable to use' correct_settings && connects
 }
 
 all_settings() {
@@ -135,9 +136,9 @@ all_settings() {
     file=$(settings_of "$pc")
     cp "$file" "$scratch/settings" &&
         sed -i 's/^discovery:/&\n  node_name: renamed/; s/listen_port: .*/listen_port: 51821\n  interface: mesh0/' "$file" || return
-    restart_node "$pc" && within 60 status_matches "$seed" '^renamed .*:51821 .* connected$' || because "$(status "$pc"; status "$seed")" || return
-    on "$pc" ip link show mesh0 && ! on "$pc" ip link show wg0 || because "the interface keeps its name" || return
-    on "$seed" node-agent nodes || because "the former name is still listed" || return
+    restart_node "$pc" && within "$generous" status_matches "$seed" '^renamed .*:51821 .* connected$' || because "$(status "$pc"; status "$seed")" || return
+    on_host "$pc" ip link show mesh0 && ! on_host "$pc" ip link show wg0 || because "the interface keeps its name" || return
+    on_host "$seed" node-agent nodes || because "the former name is still listed" || return
     cp "$scratch/settings" "$file" && restart_node "$pc" && connects
 }
 
@@ -151,36 +152,37 @@ waiting_settings() {
 
 restart_keeps_the_interface() {
     local before
-    before=$(on "$pc" ip -o link show wg0) && restart_node "$pc" || return
-    [ "$(on "$pc" ip -o link show wg0)" = "$before" ] || because "wg0 was made anew" || return
+    before=$(on_host "$pc" ip -o link show wg0) && restart_node "$pc" || return
+    [ "$(on_host "$pc" ip -o link show wg0)" = "$before" ] || because "wg0 was made anew" || return
     connects
 }
 
-has_no_ipv6() { [ -z "$(on "$pc" ip -6 address show wg0 scope global 2>&1)" ]; }
-has_no_route() { [ -z "$(on "$pc" ip route show "$1")" ]; }
+has_no_ipv6() { [ -z "$(on_host "$pc" ip -6 address show wg0 scope global 2>&1)" ]; }
+has_no_route() { [ -z "$(on_host "$pc" ip route show "$1")" ]; }
 other_addresses() {
     local file
     file=$(settings_of "$pc")
     cp "$file" "$scratch/settings" && sed -i 's/^networking:/&\n  ipv6: false/' "$file" && restart_node "$pc" || return
-    within 30 has_no_ipv6 || because "wg0 keeps its IPv6 address" || return
+    within "$generous" has_no_ipv6 || because "wg0 keeps its IPv6 address" || return
 
     # This subnet would cut the host off from its router's other networks.
     sed -i 's|subnet: .*|subnet: 192.168.0.0/16|' "$file" && restart_node "$pc" --no-block && finds "$pc" overlap || return
-    within 30 has_no_route 192.168.0.0/16 || because "the mesh has taken the host's network" || return
+    within "$generous" has_no_route 192.168.0.0/16 || because "the mesh has taken the host's network" || return
     cp "$scratch/settings" "$file" && restart_node "$pc" && connects
 }
 
 restart_without_an_address() {
-    on "$pc" ip address flush eth0 && on "$pc" timeout 60 systemctl restart clusteros-node || because "it hangs" || return
-    on "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 && on "$pc" ip route add default via 192.168.1.1 &&
+    on_host "$pc" ip address flush eth0 && on_host "$pc" timeout 60 systemctl restart clusteros-node || because "it hangs" || return
+    on_host "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 && on_host "$pc" ip route add default via 192.168.1.1 &&
         connects
 }
 
-is_gossip_inactive() { [ "$(on "$pc" systemctl is-active clusteros-gossip)" = inactive ]; }
+is_gossip_inactive() { [ "$(on_host "$pc" systemctl is-active clusteros-gossip)" = inactive ]; }
 leave() {
-    on "$pc" node-agent leave && within 20 has_left "$pc" || because "it has not left: $(status "$seed")" || return
+    # The limit ends before gossip's next push/pull.
+    on_host "$pc" node-agent leave && within 20 has_left "$pc" || because "it has not left: $(status "$seed")" || return
     # A service that waits for its restart is `activating`.
-    within 20 is_gossip_inactive && cures "$pc" '^wrong .*gossip has not answered' has_left "$pc" && connects
+    within "$generous" is_gossip_inactive && cures "$pc" '^wrong .*gossip has not answered' has_left "$pc" && connects
 }
 
 copied_disk() {
@@ -188,17 +190,17 @@ copied_disk() {
     new_host "$copy" 2 && invite "$copy" && mkdir -p "$scratch/$copy/var/lib/cluster-os" &&
         cp -a "$scratch/$pc/var/lib/cluster-os/identity.json" "$scratch/$copy/var/lib/cluster-os/" &&
         restart_node "$copy" && cures "$copy" '^wrong .*its disk is a copy' || return
-    within 120 has_nodes "$seed" 3 || because "the copy is no node of its own: $(status "$copy")" || return
+    within "$generous" has_nodes "$seed" 3 || because "the copy is no node of its own: $(status "$copy")" || return
 
     # The ID is that of the table.
-    on "$seed" node-agent remove "$(on "$seed" node-agent peers | awk -v name="$copy" '$1 == name { print $2 }')" &&
+    on_host "$seed" node-agent remove "$(on_host "$seed" node-agent peers | awk -v name="$copy" '$1 == name { print $2 }')" &&
         finds "$copy" 'has expelled this node' && unit "$copy" stop gossip && connects
 }
 
 # The node has stayed on since its removal.
 forget_and_invite() { rm -r "$scratch/$1/var/lib/cluster-os" && invite "$1"; }
 removed_node() {
-    on "$seed" node-agent remove "$pc" && cures "$pc" 'has expelled this node' forget_and_invite "$pc" && connects
+    on_host "$seed" node-agent remove "$pc" && cures "$pc" 'has expelled this node' forget_and_invite "$pc" && connects
 }
 
 # The other member is off, so the node cannot fetch what it has lost.
@@ -219,28 +221,28 @@ unknown_seeds() {
     local lost=${supervisor}lost
     new_host "$lost" 3 && invite "$lost" && sed -i 's/^  - 192.168.1.[0-9]*/  - 192.168.1.250/' "$(settings_of "$lost")" &&
         restart_node "$lost" && finds "$lost" "^alone .*'node-agent join ADDRESS'" || return
-    on "$lost" node-agent join "192.168.1.$first_number" && within 120 lacks "$lost" '^alone ' &&
-        within 120 has_nodes "$seed" 3 || because "it stays alone: $(status "$lost")" || return
+    on_host "$lost" node-agent join "192.168.1.$first_number" && within 120 lacks "$lost" '^alone ' &&
+        within "$generous" has_nodes "$seed" 3 || because "it stays alone: $(status "$lost")" || return
 
     # A guest with a tunnel to that node needs a new file once the node is gone.
-    on "$seed" node-agent guest add laptop --via "$lost" --public-key "$(wg genkey | wg pubkey)" >/dev/null &&
-        on "$seed" node-agent remove "$lost" && unit "$lost" stop gossip &&
-        cures "$seed" 'review the guest laptop' && on "$seed" node-agent guest remove laptop && connects
+    on_host "$seed" node-agent guest add laptop --via "$lost" --public-key "$(wg genkey | wg pubkey)" >/dev/null &&
+        on_host "$seed" node-agent remove "$lost" && unit "$lost" stop gossip &&
+        cures "$seed" 'review the guest laptop' && on_host "$seed" node-agent guest remove laptop && connects
 }
 
 # `docker exec` gives a command the variables of the container, which would undo a new key in node.yaml.
 key_in_a_variable() {
-    [[ $(on "$1" CLUSTER_AUTH_KEY=key node-agent status) == *'create its container anew with that CLUSTER_AUTH_KEY'* ]]
+    [[ $(on_host "$1" CLUSTER_AUTH_KEY=key node-agent status) == *'create its container anew with that CLUSTER_AUTH_KEY'* ]]
 }
 
 names_no_initctl() {
     local log
-    log=$(on "$pc" journalctl --unit 'clusteros-*') && [[ $log == *'node-agent: '* ]] && ! grep initctl <<<"$log"
+    log=$(on_host "$pc" journalctl --unit 'clusteros-*') && [[ $log == *'node-agent: '* ]] && ! grep initctl <<<"$log"
 }
 
 shutdown() {
-    if is_systemd; then on "$pc" systemctl --no-block poweroff; else on "$pc" initctl poweroff; fi
-    within 60 has_left "$pc" || because "it has not left: $(status "$seed")" || return
+    if is_systemd; then on_host "$pc" systemctl --no-block poweroff; else on_host "$pc" initctl poweroff; fi
+    within "$generous" has_left "$pc" || because "it has not left: $(status "$seed")" || return
     cures "$seed" "$pc is missing"
 }
 

@@ -49,14 +49,14 @@ has_new_boot() {
 }
 # Waits for the end of the server's next boot. No service may fail.
 comes_up() {
-    within 900 has_new_boot || because "no boot: $(tail "$scratch/server.log")" || return
+    within "$very_generous" has_new_boot || because "no boot: $(tail "$scratch/server.log")" || return
     on_server systemctl is-system-running --wait || because "a service has failed: $(on_server systemctl --failed)"
 }
 
 rent_server() {
     ip tuntap add to-server mode tap && ip link set to-server up master internet || return
     # tests/kit/guest.sh explains norandmaps.
-    qemu-system-x86_64 -accel "${APPLIANCE_ACCEL:-tcg}" -m 768 -nodefaults -display none -serial stdio -device virtio-rng-pci \
+    "$repo/images/appliance/qemu" amd64 -m 768 -serial stdio -device virtio-rng-pci \
         -kernel "$root-server/vmlinuz" -initrd "$root-server/boot/initrd" \
         -append 'console=ttyS0 root=/dev/vda rw quiet norandmaps no_timer_check systemd.getty_auto=no' \
         -drive "file=$scratch/server.img,format=raw,if=virtio,cache=unsafe" \
@@ -75,7 +75,7 @@ follow_guides() {
 
 works() {
     reaches server && reaches pc1 && reaches pc2 || return
-    within 120 has_nodes pc1 3 || because "not all nodes are healthy: $(on pc1 node-agent nodes)" || return
+    within "$generous" has_nodes pc1 3 || because "not all nodes are healthy: $(on_host pc1 node-agent nodes)" || return
     [ "$(on_server node-agent info)" = "$identity" ] || because "the server is another node"
 }
 survives() { on_server sh -ec "$1" && works; }
@@ -90,7 +90,7 @@ advises() { is_blocked && [[ $(on_server node-agent status) == *"$1"* ]]; }
 names_missing_rule() {
     local rule='allow in on wg0 out on wg0'
     on_server sh -c "ufw route delete $rule" && is_blocked || because "ufw does not filter the laptop's packets" || return
-    within 300 advises "ufw route $rule" || because "no advice: $(on_server node-agent status)" || return
+    within "$generous" advises "ufw route $rule" || because "no advice: $(on_server node-agent status)" || return
     on_server sh -c "ufw route $rule" && reaches pc1
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::Figures;
 use crate::tracer::Tracer;
 use kit::calls::name;
-use kit::{Node, Plan, SOON, children, kill, no_namespaces, wait_until, within, zombies};
+use kit::{EVENTUALLY, Node, Plan, SOON, children, kill, no_namespaces, wait_until, within, zombies};
 
 /// The number of repetitions of each event.
 const REPETITIONS: usize = 8;
@@ -107,7 +107,7 @@ impl<'a> Traced<'a> {
     fn wait_until_quiet(&self) -> Calls {
         let mut last = Calls::new();
         let mut same = 0;
-        wait_until("it is quiet", Duration::from_secs(60), || {
+        wait_until("it is quiet", EVENTUALLY, || {
             let calls = self.tracer.calls();
             same = if last == calls { same + 1 } else { 0 };
             last = calls;

@@ -16,7 +16,6 @@ mod verdict;
 
 use kit::need;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use noise::Noise;
@@ -95,10 +94,9 @@ fn find_program(program: &str) -> Option<PathBuf> {
 
 /// Why this host cannot run the comparison; `None` if it can.
 fn skip_reason() -> Option<&'static str> {
-    let namespace = || Command::new("unshare").args(["--net", "ip", "link", "set", "lo", "up"]).output();
     match () {
         () if find_program("serf").is_none() => Some("no serf(1)"),
-        () if !namespace().is_ok_and(|output| output.status.success()) => Some("no network namespace"),
+        () if kit::network::no_network().is_some() => Some("no network namespace"),
         () => None,
     }
 }

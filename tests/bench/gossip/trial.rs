@@ -6,14 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use nix::sched::{CloneFlags, unshare};
+use kit::network::Namespace;
 use serde_json::json;
 
 use crate::client::Client;
 use crate::usage::{Memory, cpu_time, memory, sent_bytes};
-
-/// The timeout of each step.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The program that is measured.
 #[derive(Clone, Debug)]
@@ -57,22 +54,15 @@ impl Drop for Agent {
 
 /// Runs a cluster of `nodes` agents, which is left idle for `idle_time`.
 pub fn trial(program: &Program, nodes: usize, idle_time: Duration, directory: &Path) -> Outcome {
-    // A network namespace belongs to a thread, and its children inherit it.
-    std::thread::scope(|scope| {
-        scope.spawn(|| run_in_namespace(program, nodes, idle_time, directory)).join().expect("the trial goes well")
-    })
+    Namespace::new().enter(|| run_in_namespace(program, nodes, idle_time, directory))
 }
 
-/// Runs the trial in a new network namespace of this thread.
 fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, directory: &Path) -> Outcome {
-    unshare(CloneFlags::CLONE_NEWNET).expect("a network namespace, as root");
-    let up = Command::new("ip").args(["link", "set", "lo", "up"]).status().expect("ip(8)");
-    assert!(up.success());
     let mut agents: Vec<_> = (0..nodes).map(|node| start(program, node, directory)).collect();
     for agent in &mut agents {
         let began = Instant::now();
         while agent.client.is_none() {
-            assert!(began.elapsed() < TIMEOUT, "{} answers", agent.rpc);
+            assert!(began.elapsed() < kit::EVENTUALLY, "{} answers", agent.rpc);
             agent.client = Client::connect(agent.rpc);
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -148,7 +138,7 @@ fn poll_all(
 ) -> Duration {
     let mut when = vec![None; clients.len()];
     while when.iter().any(Option::is_none) {
-        assert!(began.elapsed() < TIMEOUT, "timeout: not all agents show the expected state");
+        assert!(began.elapsed() < kit::EVENTUALLY, "timeout: not all agents show the expected state");
         for (client, when) in clients.iter_mut().zip(&mut when) {
             if when.is_none() && condition(client) {
                 *when = Some(began.elapsed());

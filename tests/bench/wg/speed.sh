@@ -9,6 +9,8 @@
 set -euo pipefail
 # shellcheck source=tests/kit/check.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../kit/network.sh"
 rounds=${BENCH_ROUNDS:-7} seconds=${BENCH_SECONDS:-4}
 [ $# -gt 0 ] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//;p}' "$0"; exit 64; }
 for command in ip wg iperf3 jq; do
@@ -24,12 +26,9 @@ stop() {
     wait "${pids[@]}" 2>/dev/null || true
     pids=()
 }
-trap 'stop; for end in "${ends[@]}"; do ip netns delete "$end" 2>/dev/null || true; done; rm -rf "$dir" "$checks"' EXIT
+trap 'stop; for end in "${ends[@]}"; do remove_host "$end" 2>/dev/null || true; done; rm -rf "$dir" "$checks"' EXIT
 trap 'exit 130' INT TERM
-for end in "${ends[@]}"; do
-    ip netns add "$end"
-    ip -n "$end" link set lo up
-done
+for end in "${ends[@]}"; do add_network "$end"; done
 ip link add "wire$$" netns "${ends[0]}" type veth peer name "wire$$" netns "${ends[1]}"
 for at in 0 1; do
     ip -n "${ends[at]}" address add "192.0.2.$((at + 1))/24" dev "wire$$"
@@ -58,7 +57,7 @@ start_device() {
         "${node[@]}" wg0 >>"$root.log" 2>&1 &
     fi
     pids+=($!)
-    within 20 device_answers "${ends[$2]}" "$3" || { cat "$root.log" >&2; exit 1; }
+    within "$generous" device_answers "${ends[$2]}" "$3" || { cat "$root.log" >&2; exit 1; }
 }
 
 # `run NAME PROGRAM ROLE` measures one transfer through PROGRAM, and prints the samples labelled with NAME and ROLE.
@@ -75,7 +74,7 @@ run() {
     ip netns exec "${ends[0]}" ping -q -c 1 -W 10 203.0.113.2 >/dev/null
     ip netns exec "${ends[1]}" iperf3 -s -1 >/dev/null &
     local server=$!
-    within 10 listens
+    within "$generous" listens
     before=$(cpu_ticks)
     result=$(ip netns exec "${ends[0]}" iperf3 -J -c 203.0.113.2 -t "$seconds")
     ticks=$(($(cpu_ticks) - before))

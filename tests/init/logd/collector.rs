@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{LogDirectory, Logd, TIMEOUT, reading, wait_until};
+use super::{LogDirectory, Logd, reading, wait_until};
 
 /// Runs logd with `CLUSTEROS_LOG=output` on pipes that contain these texts. Returns its stdout and its stderr.
 #[track_caller]
@@ -22,7 +22,7 @@ fn streams(test: &str, output: &str, texts: &[(&str, &str)]) -> [String; 2] {
         writer.write_all(text.as_bytes()).expect("written");
     }
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    streams.map(|stream| stream.recv_timeout(TIMEOUT).expect("read"))
+    streams.map(|stream| stream.recv_timeout(kit::EVENTUALLY).expect("read"))
 }
 
 const INIT: (&str, &str) = ("init", "clusteros-init: info: up\n");
@@ -66,7 +66,7 @@ fn a_pause_ends_no_line_without_a_prefix() {
     api.write_all(b"1}\n").expect("written");
     drop((api, clock));
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    assert_eq!(shown.recv_timeout(TIMEOUT).expect("read"), "clock | tick\n{\"a\":1}\n");
+    assert_eq!(shown.recv_timeout(kit::EVENTUALLY).expect("read"), "clock | tick\n{\"a\":1}\n");
 }
 
 /// Writes 1,500 lines of 1000 bytes, which overflow the queue. They are read at 500 bytes a second, a rate at which no
@@ -133,7 +133,7 @@ fn after_a_shutdown_the_files_do_not_wait_for_a_slow_reader() {
 
 #[test]
 fn a_slow_console_holds_up_no_unit() {
-    assert!(burst_to_a_slow_reader("console", &["--console"], TIMEOUT).0 < 1500);
+    assert!(burst_to_a_slow_reader("console", &["--console"], kit::EVENTUALLY).0 < 1500);
 }
 
 /// Writes `count` lines of 1000 bytes through a logd without files. Its output is read once `may_read` has returned,

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::mount::{MsFlags, mount};
@@ -19,8 +19,6 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The program under test: the one that cargo has built, or the one beside `RELEASED`.
 fn program() -> PathBuf {
@@ -120,7 +118,7 @@ impl Drop for Logd {
 
 #[track_caller]
 fn wait_until(what: &str, holds: impl FnMut() -> bool) {
-    kit::wait_until(what, TIMEOUT, holds);
+    kit::wait_until(what, kit::EVENTUALLY, holds);
 }
 
 /// Reads this output in a thread, so that logd's standard output never blocks. The text is sent at EOF.
@@ -158,7 +156,7 @@ fn lines_are_shown_and_kept() {
     to_gossip.write_all(b"no newline at the end").expect("written");
     drop((to_init, to_gossip));
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    let shown = shown.recv_timeout(TIMEOUT).expect("read");
+    let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     let mut lines: Vec<_> = shown.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["gossip | no newline at the end", "init   | \x1b[31mred\x1b[0m", "init   | init: info: up"]);
@@ -372,7 +370,7 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
     let shown = reading(second.0.stdout.take().expect("piped"));
     drop(writer);
     assert_eq!(second.wait_for_exit().code(), Some(0));
-    assert_eq!(shown.recv_timeout(TIMEOUT).expect("read"), "a    | one\n");
+    assert_eq!(shown.recv_timeout(kit::EVENTUALLY).expect("read"), "a    | one\n");
 }
 
 #[test]
@@ -390,7 +388,7 @@ fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
     }
     drop((writer, second));
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    let shown = shown.recv_timeout(TIMEOUT).expect("read");
+    let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
     let (b, a): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| line.starts_with('b'));
     assert_eq!(a, (0..100).map(|number| format!("a    | {number}")).collect::<Vec<_>>());
@@ -415,7 +413,7 @@ fn a_link_in_place_of_a_log_file_is_not_followed() {
     writer.write_all(b"one\n").expect("written");
     drop(writer);
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    let shown = shown.recv_timeout(TIMEOUT).expect("read");
+    let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     assert!(shown.contains("too many symbolic links encountered"), "{shown}");
     assert!(shown.contains("link | one\n"), "{shown}");
 }
@@ -449,7 +447,7 @@ fn lines_of_different_units_are_never_torn() {
         writer.join().expect("wrote");
     }
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    let shown = shown.recv_timeout(TIMEOUT).expect("read");
+    let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     for name in names {
         let whole = name.repeat(20);
         assert_eq!(shown.lines().filter(|line| *line == whole).count(), 500, "{name}");
@@ -520,7 +518,7 @@ fn full_disk(directory: &LogDirectory) {
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let kept = directory.lines("a.log");
     assert!(kept.iter().all(|text| *text == line || text == "later"), "a torn line");
-    let shown = shown.recv_timeout(TIMEOUT).expect("read");
+    let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
     assert_eq!(lines.len(), sent);
     assert_eq!(own.len(), 2, "{own:?}");

@@ -428,7 +428,7 @@ fn a_user_may_be_in_many_groups_that_have_many_members() {
     let crowded = with_accounts().replace("chmod 755", &format!("{many}; chmod 755"));
     let ask = "[unit.web]\nexec = [\"sh\", \"-c\", \"id -G; echo over\"]\ntype = \"oneshot\"\nuser = \"www\"\n";
     let node = Plan::new("crowd").table(ask).started_as(&crowded).start();
-    kit::wait_until("the unit has run", 8 * kit::SOON, || node.read("log/cluster-os/web.log").contains(" over"));
+    kit::wait_until("the unit has run", kit::EVENTUALLY, || node.read("log/cluster-os/web.log").contains(" over"));
     let seen = node.read("log/cluster-os/web.log");
     let groups: Vec<&str> = seen.lines().next().unwrap_or_default().split(' ').skip(1).collect();
     assert_eq!((groups.len(), groups.first(), groups.last()), (203, Some(&"4444"), Some(&"7200")), "{seen}");

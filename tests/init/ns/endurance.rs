@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use kit::need;
-use kit::{Plan, SOON, wait_until};
+use kit::{EVENTUALLY, Plan, SOON, wait_until};
 
 /// Tags: host, loop
 #[test]
@@ -15,7 +15,7 @@ fn twenty_thousand_orphans_leave_no_zombie() {
     need!("twenty_thousand_orphans", kit::no_namespaces());
     let script = "i=0; while [ $i -lt 20000 ]; do (true &); i=$((i+1)); done; echo done > @/done; exec sleep 1000";
     let mut node = Plan::new("storm").table(&format!("[unit.storm]\nexec = [\"sh\", \"-c\", \"{script}\"]\n")).start();
-    wait_until("the storm is over", 12 * SOON, || node.read("done").contains("done"));
+    wait_until("the storm is over", EVENTUALLY, || node.read("done").contains("done"));
     // The last orphans may still be exiting.
     wait_until("only the unit and logd are left", SOON, || kit::children(node.pid).len() == 2);
     assert_eq!(kit::zombies(node.pid), 0);

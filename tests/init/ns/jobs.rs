@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::initctl_status::initctl;
 use kit::need;
-use kit::{Node, Plan, SOON, wait_until};
+use kit::{EVENTUALLY, Node, Plan, SOON, wait_until};
 
 /// The number of lines `line` in the file `events`.
 fn count(node: &Node, line: &str) -> usize {
@@ -202,7 +202,7 @@ fn give_up_counts_failed_runs() {
         "job stays failed: gave up after 2 failures in a row: it exited with status 3; it does not run",
     );
     std::fs::write(node.dir.join("go"), "").expect("a file");
-    wait_until("the other job has run again", 3 * SOON, || count(&node, "ends") >= 7);
+    wait_until("the other job has run again", EVENTUALLY, || count(&node, "ends") >= 7);
     assert_eq!((node.end(), count(&node, "stays"), count(&node, "ends")), (3, 4, 7));
 }
 

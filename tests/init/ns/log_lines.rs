@@ -10,7 +10,7 @@ use nix::libc;
 
 use crate::initctl_status::initctl;
 use kit::need;
-use kit::{Plan, SOON, wait_until};
+use kit::{EVENTUALLY, Plan, SOON, wait_until};
 
 /// Makes the shell stay PID 1, with the program as its child.
 const BELOW_AN_INIT: &str = "\"$@\"; exit;";
@@ -414,7 +414,7 @@ fn among_many_units_each_command_writes_into_its_own_log() {
     let table: String = (0..COUNT).map(unit).collect();
     let mut node = Plan::new("own").table(&table).arguments(kit::LONG_BUDGET).start();
     let all_up = || (0..COUNT).all(|number| node.unit(&format!("s{number}")).contains("\"state\":\"up\""));
-    wait_until("all are up", 4 * SOON, all_up);
+    wait_until("all are up", EVENTUALLY, all_up);
     (0..COUNT).for_each(|number| node.wait_for(&format!("main.{number}"), "\n"));
     node.signal(15);
     assert_eq!(node.end(), 0);
@@ -523,7 +523,7 @@ fn nodes_that_share_a_log_directory_keep_their_own_lines() {
     let whole = |name: &str| (1..=20000).map(|number| format!("{name} {number}")).collect::<Vec<_>>();
     let mut nodes = ["one", "two", "three"].map(|name| (name, start(name)));
     for (name, node) in &nodes {
-        wait_until("all its lines", 4 * SOON, || logged_lines(node, &["-n", "1"]) == [format!("{name} 20000")]);
+        wait_until("all its lines", EVENTUALLY, || logged_lines(node, &["-n", "1"]) == [format!("{name} 20000")]);
         assert_eq!(logged_lines(node, &["-n", "all"]), whole(name));
     }
     // A restarted logd keeps its own files. Files that no node uses any more are taken over by the next node.
@@ -531,12 +531,12 @@ fn nodes_that_share_a_log_directory_keep_their_own_lines() {
     kit::kill(logd, 9);
     wait_until("another logd", SOON, || nodes[1].1.unit_pid("logd").is_some_and(|now| now != logd));
     kit::kill(nodes[1].1.running("web"), 9);
-    wait_until("it begins again", 4 * SOON, || logged_lines(&nodes[1].1, &["-n", "all"]).len() == 40000);
+    wait_until("it begins again", EVENTUALLY, || logged_lines(&nodes[1].1, &["-n", "all"]).len() == 40000);
     assert_eq!(logged_lines(&nodes[1].1, &["--previous", "-n", "all"]), whole("two"));
     nodes[0].1.signal(15);
     nodes[0].1.end();
     let next = start("four");
-    wait_until("all its lines", 4 * SOON, || logged_lines(&next, &["-n", "1"]) == ["four 20000"]);
+    wait_until("all its lines", EVENTUALLY, || logged_lines(&next, &["-n", "1"]) == ["four 20000"]);
     assert_eq!(logged_lines(&next, &["-n", "all"]), [whole("one"), whole("four")].concat());
     assert_eq!(logged_lines(&next, &["--previous", "-n", "all"]), whole("one"));
     drop((nodes, next));

@@ -19,11 +19,11 @@ say() { printf 'ns: %s\n' "$*"; }
 arch=${APPLIANCE_ARCH:-amd64}
 need ns "PID 1 on Debian's kernel" depmod
 if [ "$arch" = amd64 ]; then
-    out=$built released=${LAB_BIN:-} options=()
+    out=$built released=${LAB_BIN:-}
     build ns
 else
-    out=$built/arm64 released=${LAB_BIN_ARM64:-} qemu='qemu-system-aarch64' console=ttyAMA0 options=(-machine virt -cpu cortex-a72)
-    install_packages "$qemu:qemu-system-arm" qemu-aarch64:qemu-user
+    out=$built/arm64 released=${LAB_BIN_ARM64:-} console=ttyAMA0
+    install_packages qemu-system-aarch64:qemu-system-arm qemu-aarch64:qemu-user
     cross_cargo arm64 test --locked --no-default-features --features ctl \
         --test ns --no-run --message-format json-render-diagnostics >"$work/cargo"
     program=$(sed -n 's/.*"executable":"\([^"]*\/deps\/ns-[^"]*\)".*/\1/p' "$work/cargo")
@@ -61,4 +61,4 @@ names=$(choose "$@")
 unit "rm /etc/cluster-os/units.toml && install -D -t ${repo@Q}/tests/data/golden /test/signals.txt &&
     NEED=all RELEASED=/test/released/clusteros-init /test/ns --test-threads=1 --exact ${names//$'\n'/ }"
 pack "$root" >"$work/initramfs.cpio"
-GUEST_MEMORY=2048 GUEST_LIMIT=${GUEST_LIMIT:-3600} boot /init "${options[@]}" -smp 1
+GUEST_MEMORY=2048 GUEST_LIMIT=${GUEST_LIMIT:-3600} boot /init -smp 1

@@ -14,7 +14,7 @@ use clusteros_init::unit::{Operation, Request, UnitId};
 use crate::initctl_status::initctl;
 use crate::reexec::{RTMAX, USR2, no_fault_injection, reexec_counts};
 use kit::need;
-use kit::{LONG_BUDGET, Node, Plan, SOON, wait_until};
+use kit::{EVENTUALLY, LONG_BUDGET, Node, Plan, SOON, wait_until};
 
 /// A table whose units form a binary tree: unit N needs unit (N - 1) / 2.
 fn table() -> String {
@@ -54,7 +54,7 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
     let limited = "sh -c 'ulimit -Sn 1024; exec \"$0\" \"$@\"' {}";
     let mut node = Plan::new("many").table(&table()).arguments(LONG_BUDGET).started_as(limited).start();
     // The count includes `logd`.
-    wait_until("all are up", SOON * 2, || up(&node).0 == MAX_UNITS + 1);
+    wait_until("all are up", EVENTUALLY, || up(&node).0 == MAX_UNITS + 1);
     assert_only_own_descriptors(&node);
     assert_eq!(node.read("limit"), "1024\n");
     let pid = node.pid.to_string();
@@ -97,19 +97,19 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
     let mut node = Plan::new("breaking").table(&table()).arguments(&[LONG_BUDGET, &["--drill"]].concat()).start();
     // PID 1 crashes by a signal, and then twice directly after a fork.
     for (number, (started_units, drill)) in (1..).zip([(30, 1), (300, 9), (600, 9)]) {
-        wait_until("more have begun", SOON * 2, || kit::children(node.pid).len() > started_units);
+        wait_until("more have begun", EVENTUALLY, || kit::children(node.pid).len() > started_units);
         node.signal(RTMAX - drill);
         let went_on = || reexec_counts(&node) == (0, 0, number);
-        wait_until("it went on, or all are up", SOON * 2, || went_on() || up(&node).0 == MAX_UNITS + 1);
+        wait_until("it went on, or all are up", EVENTUALLY, || went_on() || up(&node).0 == MAX_UNITS + 1);
         if drill == 9 && !went_on() {
             // The signal came after the last fork, so PID 1 needs another one.
             let last = UnitId(u16::try_from(MAX_UNITS - 1).expect("an index"));
             let restart = request::number(Request { unit: last, wish: Operation::Restart }, 1);
             assert!(queue(node.pid, SIGNAL, restart).is_ok());
         }
-        wait_until("it went on", SOON * 2, went_on);
+        wait_until("it went on", EVENTUALLY, went_on);
     }
-    wait_until("all are up", SOON * 2, || up(&node).0 == MAX_UNITS + 1);
+    wait_until("all are up", EVENTUALLY, || up(&node).0 == MAX_UNITS + 1);
     assert_eq!(kit::children(node.pid).len(), MAX_UNITS + 1, "some were started twice");
     assert_only_own_descriptors(&node);
     node.signal(15);
@@ -159,7 +159,7 @@ fn many_units_run_where_few_files_may_be_open() {
         let unit = |at| format!("[unit.s{at}]\nexec = [\"/bin/sh\", \"-c\", \"echo said; exec sleep 10000\"]\n");
         let table: String = (0..count).map(unit).collect();
         let mut node = Plan::new("few").table(&table).arguments(LONG_BUDGET).started_as(limited).start();
-        wait_until("all are up", SOON * 2, || up(&node).0 == count + 1);
+        wait_until("all are up", EVENTUALLY, || up(&node).0 == count + 1);
         let has_advice = node.read("out").contains("are allowed (docker run --ulimit nofile=");
         assert_eq!(has_advice, !kept, "{}", node.read("out"));
         node.wait_for("log/cluster-os/s399.log", "said");

@@ -12,7 +12,7 @@ use nix::libc;
 
 use crate::reexec::{USR2, reexec_counts};
 use kit::need;
-use kit::{Node, Plan, SOON, wait_until};
+use kit::{EVENTUALLY, Node, Plan, SOON, wait_until};
 
 /// SIGCHLD as a bit of a mask.
 const SIGCHLD_BIT: u64 = 1 << (libc::SIGCHLD - 1);
@@ -100,7 +100,7 @@ fn an_orphan_costs_nothing() {
     node.wait_idle();
     let before = switches();
     fs::write(node.dir.join("go"), "").expect("go");
-    wait_until("the storm is over", 4 * SOON, || node.read("done").contains("done"));
+    wait_until("the storm is over", EVENTUALLY, || node.read("done").contains("done"));
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     // PID 1 may still have been doing its startup writes.
     let woken = switches() - before;

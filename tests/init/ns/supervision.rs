@@ -9,7 +9,7 @@ use clusteros_init::sys::pidfd;
 use crate::seccomp_filter::refusing;
 use kit::need;
 use kit::notify_service;
-use kit::{Plan, SOON, wait_until};
+use kit::{EVENTUALLY, Plan, SOON, wait_until};
 
 #[test]
 fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
@@ -278,7 +278,7 @@ fn daemons_that_fork_twice_run_once_each() {
     let mut node =
         Plan::new("forks").table(&(0..COUNT).map(unit).collect::<String>()).arguments(kit::LONG_BUDGET).start();
     let out = || node.read("out");
-    wait_until("all are followed", 4 * SOON, || out().matches(" goes on as process ").count() >= COUNT);
+    wait_until("all are followed", EVENTUALLY, || out().matches(" goes on as process ").count() >= COUNT);
     wait_until("all run", SOON, || node.read("made").lines().count() >= COUNT);
     node.signal(15);
     assert_eq!(node.end(), 0);

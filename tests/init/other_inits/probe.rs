@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::peer::Peer;
-use kit::{Node, SOON, wait_until, within};
+use kit::{EVENTUALLY, Node, SOON, wait_until, within};
 
 /// A check that can run against every init.
 pub struct Probe {
@@ -221,7 +221,7 @@ fn term_before_setpgid(peer: &Peer) -> String {
 fn orphans(peer: &Peer) -> String {
     let script = "i=0; while [ $i -lt 300 ]; do (sh -c : &); i=$((i+1)); done; echo up > @/up; exec sleep 1000";
     let node = peer.plan(&["sh", "-c", script]).start();
-    wait_until("the orphans are made", 8 * SOON, || node.read("up").contains("up"));
+    wait_until("the orphans are made", EVENTUALLY, || node.read("up").contains("up"));
     let reaped = within(SOON, || kit::children(node.pid).len() == 1);
     if reaped { "all reaped".to_owned() } else { format!("**{} left**", kit::children(node.pid).len() - 1) }
 }

@@ -10,10 +10,9 @@ mod counting;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Duration;
 
 use counting::{COUNTED, Counting};
-use kit::{Node, Plan, SOON, wait_until};
+use kit::{EVENTUALLY, Node, Plan, SOON, wait_until};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -93,7 +92,7 @@ fn orphans_and_signals() {
     node.wait_state("ear", "up");
     let storm = |round: u32| {
         std::fs::write(node.dir.join(format!("go{round}")), "").expect("go");
-        wait_until("the storm is over", Duration::from_secs(600), || node.dir.join(format!("done{round}")).exists());
+        wait_until("the storm is over", EVENTUALLY, || node.dir.join(format!("done{round}")).exists());
         wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     };
     measured(&node, &format!("{orphans} orphans, the first time"), || storm(1));
@@ -123,7 +122,7 @@ fn restarts() {
     let count = || node.read("count").trim().parse::<u64>().unwrap_or(0);
     let round = |from: u64| {
         std::fs::write(node.dir.join(format!("go{from}")), "").expect("go");
-        wait_until("the restarts", Duration::from_secs(900), || count() > from + restarts);
+        wait_until("the restarts", EVENTUALLY, || count() > from + restarts);
     };
     wait_until("the first round", SOON, || count() == 1);
     measured(&node, &format!("{restarts} restarts, the first time"), || round(0));

@@ -29,6 +29,7 @@ prints() {
     output=$("${@:2}" 2>&1 || true)
     grep -q "$1" <<<"$output" || because "${*:2}: $output" >&2
 }
+# The waits of 30 s end before the `startsecs`, `stopwaitsecs` and sleeps of the programs, which would end them too.
 await_state() { within 30 prints " $2 " supervisorctl status "$1"; }
 await_line() { within 30 grep -qs "$2" "$1" || because "$1 lacks $2" >&2; }
 unit_pid() { initctl status | awk -v unit="$1" '$1 == unit { print $3 }'; }
@@ -510,7 +511,7 @@ stdout_logfile_maxbytes=100MB
 END
     seq -f %0999g 40000 >log
     supervisord -c s.conf
-    within 60 prints 040000 supervisorctl tail a
+    within "$generous" prints 040000 supervisorctl tail a
     prints '>020000<' call supervisor.readLog 19999993 6
     prints '>020000<' call supervisor.readProcessStdoutLog a 19999993 6
     prints '040000$' call supervisor.readProcessStdoutLog a -50000 0
@@ -547,7 +548,7 @@ command=sleep 1000
 events=REMOTE_COMMUNICATION
 buffer_size=1
 END
-    supervisord -n -s -c s.conf 2>&1 | { within 120 test -e go && cat >out; } &
+    supervisord -n -s -c s.conf 2>&1 | { within "$generous" test -e go && cat >out; } &
     await_line pid .
     await_line "/proc/$(<pid)/stat" '(seq) S'
     for _ in 1 2 3; do prints '<boolean>1' call supervisor.sendRemoteCommEvent a b; done
@@ -747,7 +748,7 @@ prompt_calls() {
 
     kill -STOP "$(unit_pid logd)"
     touch go
-    within 60 prints 'logd: it makes no progress' supervisorctl status
+    within "$generous" prints 'logd: it makes no progress' supervisorctl status
 }
 
 # memmon gets a tick, asks for the processes, and restarts one by XML-RPC.
@@ -770,7 +771,7 @@ END
     supervisord
     await_state a RUNNING
     PYTHONUNBUFFERED=1 /usr/bin/supervisorctl tail -f a >followed &
-    within 60 prints '^[2-9] ' wc -l starts
+    within "$generous" prints '^[2-9] ' wc -l starts
     await_line followed "$(tail -n 1 starts)"
     local before
     before=$(supervisorctl pid memmon)

@@ -5,14 +5,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clusteros_init::control::Status;
 use clusteros_init::control::status::{UnitStatus, VERSION};
 use clusteros_init::logd::file::{LogFile, Retention};
 use tempfile::TempDir;
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The root of a node with only log files. It is removed when the test ends.
 struct Node(TempDir);
@@ -77,7 +75,7 @@ struct Following {
 impl Following {
     /// The next line of output.
     fn line(&self) -> String {
-        self.lines.recv_timeout(TIMEOUT).expect("a line")
+        self.lines.recv_timeout(kit::EVENTUALLY).expect("a line")
     }
 }
 
@@ -320,7 +318,7 @@ fn a_silent_unit_hides_no_others() {
 
 #[track_caller]
 fn wait_until(what: &str, holds: impl FnMut() -> bool) {
-    kit::wait_until(what, TIMEOUT, holds);
+    kit::wait_until(what, kit::EVENTUALLY, holds);
 }
 
 /// Waits until the follower's position is not beyond the end of the file.

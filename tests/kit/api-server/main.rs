@@ -1,8 +1,10 @@
-//! A small HTTPS server on port 6443, with which a stand-in for k3s answers `node-agent`.
+//! A small HTTPS server on port 6443, with which the fake k3s and the bed's stand-in answer `node-agent`.
 //!
 //! ```text
-//! api-server kubeconfig USER        prints a kubeconfig that the server accepts
-//! api-server PROGRAM [ARGUMENT...]  runs `PROGRAM ARGUMENT... METHOD TARGET` for each request
+//! api-server PROGRAM [ARGUMENT...]                 runs `PROGRAM ARGUMENT... METHOD TARGET` for each request
+//! api-server as-k3s WORDS [PROGRAM [ARGUMENT...]]  does that as the process of `k3s WORDS`; see k3s_process.rs
+//! api-server kubeconfig USER                       prints a kubeconfig that the server accepts
+//! api-server get ADDRESS:PORT/PATH                 prints the answer of another such server
 //! ```
 //!
 //! The program gets the body on stdin, and `CLIENT_USER`, `CLIENT_GROUP`, `AUTHORIZATION` and `CONTENT_TYPE`. What it
@@ -15,13 +17,16 @@
 //! - `API_REAL_PORT`: passes each client that offers ALPN on to this local port. All but `node-agent` offer it.
 
 mod certificates;
+mod k3s_process;
+mod preflight;
 
 use std::env;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::process::{Command, Stdio, exit};
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use rustls::server::Acceptor;
 use rustls::{ServerConnection, StreamOwned};
@@ -29,21 +34,45 @@ use rustls::{ServerConnection, StreamOwned};
 const PORT: u16 = 6443;
 const TLS_HANDSHAKE: u8 = 0x16;
 const EXIT_NO_ANSWER: i32 = 99;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() {
     let arguments = Vec::from_iter(env::args().skip(1));
     match &arguments[..] {
-        [] => panic!("usage: api-server kubeconfig USER | PROGRAM [ARGUMENT...]"),
-        [word, user] if word == "kubeconfig" => {
-            io::stdout().write_all(certificates::kubeconfig(user, PORT).as_bytes()).expect("stdout")
-        }
-        program => serve(program),
+        [] => panic!("the head of tests/kit/api-server/main.rs has the usage"),
+        [verb, user] if verb == "kubeconfig" => print!("{}", certificates::kubeconfig(user, PORT)),
+        [verb, words, responder @ ..] if verb == "as-k3s" => k3s_process::run(words, responder),
+        [verb, parent] if verb == "as-containerd" => k3s_process::run_as_containerd(parent),
+        [verb, url] if verb == "get" => match get(url) {
+            Ok(body) => print!("{body}"),
+            Err(error) => {
+                eprintln!("unable to get {url}: {error}");
+                exit(1);
+            }
+        },
+        program => serve(&listen(), program),
     }
 }
 
-fn serve(program: &[String]) {
+/// The Debian image of a node has no HTTP client.
+fn get(url: &str) -> io::Result<String> {
+    let (address, path) = url.split_once('/').ok_or(io::ErrorKind::InvalidInput)?;
+    let mut stream = TcpStream::connect_timeout(&address.parse().map_err(io::Error::other)?, CONNECT_TIMEOUT)?;
+    stream.write_all(format!("GET /{path} HTTP/1.1\r\n\r\n").as_bytes())?;
+
+    let response = io::read_to_string(stream)?;
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.1 200 ") => Ok(body.to_owned()),
+        _ => Err(io::Error::other(response)),
+    }
+}
+
+fn listen() -> TcpListener {
     let addresses: [SocketAddr; 2] = [(Ipv6Addr::UNSPECIFIED, PORT).into(), (Ipv4Addr::UNSPECIFIED, PORT).into()];
-    let listener = TcpListener::bind(&addresses[..]).expect("the port of the API");
+    TcpListener::bind(&addresses[..]).expect("the port of the API")
+}
+
+fn serve(listener: &TcpListener, program: &[String]) {
     thread::scope(|scope| {
         for stream in listener.incoming().flatten() {
             // A client may go away at any time.

@@ -47,7 +47,8 @@ may_start() {
 # `start JOB` starts it in a session of its own, so that a timeout ends all that it has started. With autogroups the
 # kernel also shares the processors between sessions: a job with a hundred busy processes cannot starve a guest.
 start() {
-    local other prefix=() limit=$((600 + 4 * ${seconds[$1]}))
+    # A wait that runs out must have the time to say so.
+    local other prefix=() limit=$((very_generous + 4 * ${seconds[$1]}))
     for other in ${builds[$1]}; do
         [ "${result[$other]}" != ok ] || continue
         say "$1: not run, because $other has failed"

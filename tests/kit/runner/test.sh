@@ -116,7 +116,7 @@ compiler() {
 interrupt() {
     rm -f "$checks/pid"
     "$repo/tests/run.sh" all &
-    within 120 test -s "$checks/pid" && kill $!
+    within "$generous" test -s "$checks/pid" && kill $!
     wait $!
     [[ $? = 130 ]] || because "the run has not ended with 130" || return
     has_ended "$(<"$checks/pid")" || because "its job has not ended"

@@ -223,15 +223,18 @@ fn functions(script: &Source) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn the_verbs_of_the_kit_are_defined_once() {
-    let (kit, others): (Vec<_>, Vec<_>) = test_scripts().into_iter().partition(|it| it.path == "tests/kit/check.sh");
-    let verbs = BTreeSet::from_iter(functions(&kit[0]));
+fn the_shared_verbs_are_defined_once() {
+    let scripts = test_scripts();
+    let is_kit = |script: &&Source| ["tests/kit/check.sh", "tests/kit/network.sh"].contains(&script.path.as_str());
+    let mut verbs = BTreeSet::from_iter(scripts.iter().filter(is_kit).flat_map(functions));
     assert!(verbs.contains("within"), "{verbs:?}");
+    verbs.extend(["on", "on_machine", "on_pc", "await", "eventually", "yaml_of"]);
 
     let mut found = Vec::new();
-    for script in &others {
-        for verb in functions(script).filter(|name| verbs.contains(name)) {
-            found.push(finding(script, 1, &format!("tests/kit/check.sh defines `{verb}`; choose another name")));
+    for verb in verbs {
+        let places = Vec::from_iter(scripts.iter().filter(|script| functions(script).any(|name| name == verb)));
+        if let [first, second, ..] = places[..] {
+            found.push(finding(second, 1, &format!("{} defines `{verb}` too; choose another name", first.path)));
         }
     }
     super::none(&found);

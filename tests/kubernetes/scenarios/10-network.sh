@@ -5,7 +5,7 @@ all_take_pods() { kube get nodes -o json | jq -e 'all(.items[].spec.taints[]?; .
 
 one_pod_on_each_node() {
     # A controller removes the taint some time after the node has become Ready.
-    eventually 120 all_take_pods || because "a node keeps the taint not-ready" || return
+    eventually "$generous" all_take_pods || because "a node keeps the taint not-ready" || return
     web_up web 3 || return
     [ "$(pods_of web | cut -d ' ' -f 2 | sort | paste -sd ' ')" = 'node1 node2 node3' ] || because "the pods are: $(pods_of web)"
 }
@@ -17,7 +17,7 @@ pod_to_pod() {
     local client server address before bytes
     read -r client _ < <(pods_of web | grep ' node2 ')
     read -r server _ address < <(pods_of web | grep ' node3 ')
-    eventually 60 all_answer 2 web || because "node2 does not reach every pod" || return
+    eventually "$generous" all_answer 2 web || because "node2 does not reach every pod" || return
     kube exec "$server" -- dd if=/dev/urandom of=/tmp/large bs=1000 count=1000 || return
     before=$(received_by_wg0 2)
     bytes=$(kube exec "$client" -- sh -c "timeout 60 wget -q -O - http://$address/large | wc -c")
@@ -33,9 +33,9 @@ three_answer() {
 service_across_nodes() {
     local address k
     address=$(service_address web)
-    eventually 60 three_answer "$address" kube exec deployment/web -- || because "a pod does not reach all three" || return
+    eventually "$generous" three_answer "$address" kube exec deployment/web -- || because "a pod does not reach all three" || return
     for k in 1 2 3; do
-        eventually 60 three_answer "$address" on "$k" || because "node$k does not reach all three" || return
+        eventually "$generous" three_answer "$address" on "$k" || because "node$k does not reach all three" || return
     done
 }
 
@@ -52,7 +52,7 @@ status_is_ready() { on "$1" node-agent status --json | jq -e '.kubernetes.ready 
 status_says_ready() {
     local k
     for k in 1 2; do
-        eventually 60 status_is_ready "$k" || because "node$k says: $(on "$k" node-agent status)" || return
+        eventually "$generous" status_is_ready "$k" || because "node$k says: $(on "$k" node-agent status)" || return
     done
 }
 

@@ -17,7 +17,7 @@ status_warns() {
     for k in 1 2; do
         said=$(certificate_warnings "$k") && [ -z "$said" ] || because "node$k warns of new certificates: $said" || return
         pid=$(unit "$k" k3s pid)
-        on "$k" initctl stop node-agent --wait=120 && on "$k" initctl restart k3s && within 180 k3s_is_new "$k" "$pid" || return
+        on "$k" initctl stop node-agent --wait=120 && on "$k" initctl restart k3s && within "$generous" k3s_is_new "$k" "$pid" || return
         said=$(certificate_warnings "$k")
         [[ $said == *' expires in 44 days; a restart of k3s is due'* ]] || because "node$k says: $said" || return
     done
@@ -26,7 +26,8 @@ status_warns() {
 
 # `renews K PID PODS` waits until node K has renewed its certificates, in a k3s other than PID, and with the same pods.
 renews() {
-    within 240 agent_says "$1" 'the certificates of k3s are renewed' && within 10 k3s_is_new "$1" "$2" ||
+    # k3s has restarted when the agent says so, so the second limit is short.
+    within "$generous" agent_says "$1" 'the certificates of k3s are renewed' && within 10 k3s_is_new "$1" "$2" ||
         because "node$1 has not renewed them: $(agent_says "$1" k3s)" || return
     [ "$(agent_says "$1" 'restarting k3s to renew' | wc -l)" = 1 ] || because "it has restarted k3s more than once" || return
     [ -z "$(certificate_warnings "$1")" ] || because "node$1 still says: $(certificate_warnings "$1")" || return
@@ -37,12 +38,12 @@ nodes_renew() {
     local server agent server_pods agent_pods
     server=$(unit 1 k3s pid) agent=$(unit 2 k3s pid) && server_pods=$(web_pids 1) && agent_pods=$(web_pids 2) || return
     kube create "${lock[@]}" --from-literal=holder=other && on 1 initctl start node-agent && on 2 initctl start node-agent || return
-    within 120 agent_says 1 'the server other restarts its k3s first' || because "node1 does not wait: $(agent_says 1 k3s)" || return
+    within "$generous" agent_says 1 'the server other restarts its k3s first' || because "node1 does not wait: $(agent_says 1 k3s)" || return
     renews 2 "$agent" "$agent_pods" || return
     [ "$(unit 1 k3s pid)" = "$server" ] || because "node1 has restarted k3s without the lock" || return
     kube patch "${lock[@]}" --patch='{"data": {"holder": ""}}' && renews 1 "$server" "$server_pods" || return
     [ -z "$(kube get "${lock[@]}" -o 'jsonpath={.data.holder}')" ] || because "node1 keeps the lock" || return
-    eventually 60 all_answer 1 web
+    eventually "$generous" all_answer 1 web
 }
 
 CHECKS='*' check pods-to-keep web_up web 3

@@ -18,9 +18,9 @@ nodes_reach_each_other() { all_answer 1 probe && all_answer 2 probe && all_answe
 
 # `is_back K` waits until node K has uncordoned itself, and its pods are reachable.
 is_back() {
-    within 240 unit_is "$1" k3s-node 'done' || because "k3s-node on node$1 is $(unit "$1" k3s-node state)" || return
+    within "$generous" unit_is "$1" k3s-node 'done' || because "k3s-node on node$1 is $(unit "$1" k3s-node state)" || return
     ! is_cordoned "$1" || because "node$1 is still cordoned" || return
-    eventually 180 nodes_reach_each_other || because "the pods do not answer: $(kube get pods -o wide)"
+    eventually "$generous" nodes_reach_each_other || because "the pods do not answer: $(kube get pods -o wide)"
 }
 
 everything_on_node2() {
@@ -32,7 +32,7 @@ everything_on_node2() {
     kube rollout status deployment/mover --timeout=180s || return
     kube rollout status statefulset/db --timeout=180s ||
         { kube describe pod db-0 | tail -n 20 && return 1; }
-    eventually 180 all_pods_are_ready && kube uncordon node1 node3 && eventually 180 nodes_reach_each_other
+    eventually "$generous" all_pods_are_ready && kube uncordon node1 node3 && eventually "$generous" nodes_reach_each_other
 }
 
 restart() {
@@ -48,10 +48,10 @@ restart() {
 loses_no_request() {
     local address client log=$checks/requests status=0
     address=$(service_address web)
-    eventually 60 get "$2" "$address" || because "node$2 does not reach the Service" || return
+    eventually "$generous" get "$2" "$address" || because "node$2 does not reach the Service" || return
     nsenter -t "$(pid1 "$2")" -n "$bed_sources/requests.pl" "$address" >"$log" &
     client=$!
-    within 60 grep -q . "$log" && restart "$1" || status=1
+    within "$generous" grep -q . "$log" && restart "$1" || status=1
     end_jobs "$client"
     echo "node$1: $(grep -c '^ok$' "$log") requests answered; $(last_drain "$1")"
     [ "$status" = 0 ] || return
@@ -85,8 +85,8 @@ budget_holds() {
     local k said pods
     pods=$(pods_of web) && k=$(head -n 1 <<<"$pods" | cut -d ' ' -f 2 | tr -d node)
     kube patch pdb web --type=merge -p '{"spec": {"minAvailable": 2}}' || return
-    eventually 60 kube wait pdb/web --for='jsonpath={.status.desiredHealthy}=2' --timeout=5s || return
-    eventually 60 agent_prints 1 status 'never allows an eviction.*default/web' || because "no warning names the budget" || return
+    eventually "$generous" kube wait pdb/web --for='jsonpath={.status.desiredHealthy}=2' --timeout=5s || return
+    eventually "$generous" agent_prints 1 status 'never allows an eviction.*default/web' || because "no warning names the budget" || return
     # On a busy machine a short drain may not get to its first eviction.
     said=$(drain_by_hand "$k" 10)
     [[ $said == *'disruption budget'* ]] || said=$(drain_by_hand "$k" 60)
@@ -103,21 +103,21 @@ no_other_node() {
     local said pods
     kube cordon node1 node3 && kube delete pods -l app=web --timeout=120s || return
     kube rollout status deployment/web --timeout=180s && kube uncordon node3 && kube cordon node2 || return
-    pods=$(pods_of web | grep ' node2 ') && bed_kill 3 && eventually 120 is_away || return
+    pods=$(pods_of web | grep ' node2 ') && bed_kill 3 && eventually "$generous" is_away || return
     said=$(drain_by_hand 2 120)
     [[ $said == *'(no other node is Ready and schedulable): '*default/web-*'exit 1' ]] || because "node2 said: $said" || return
     [ "$(pods_of web | grep ' node2 ')" = "$pods" ] || because "the pods were $pods, and are $(pods_of web)"
 }
 
 saved_without_api() {
-    eventually 180 kube wait pod/solo --for=condition=Ready --timeout=5s || return
-    : >"$saved/solo" && on 1 initctl stop k3s && within 120 unit_is 1 k3s off && lab stop 2 && holds solo 'hook term saved'
+    eventually "$generous" kube wait pod/solo --for=condition=Ready --timeout=5s || return
+    : >"$saved/solo" && on 1 initctl stop k3s && within "$generous" unit_is 1 k3s off && lab stop 2 && holds solo 'hook term saved'
 }
 
 owners_cordon_stays() {
     local k
-    on 1 initctl start k3s && lab start 2 && lab start 3 && within 240 unit_is 1 k3s up || return
-    for k in 1 2 3; do within 240 unit_is "$k" k3s-node 'done' || because "node$k is not back" || return; done
+    on 1 initctl start k3s && lab start 2 && lab start 3 && within "$generous" unit_is 1 k3s up || return
+    for k in 1 2 3; do within "$generous" unit_is "$k" k3s-node 'done' || because "node$k is not back" || return; done
     is_cordoned 2 || because "node2 has undone its owner's cordon" || return
     kube uncordon node1 node2
 }
@@ -132,7 +132,7 @@ no_pods() { [ -z "$(kube get pods -o name)" ]; }
 remove_workloads() {
     kube delete pod solo --grace-period=1 --wait=false
     kube delete deployment,service web --wait=false && kube delete -f - --ignore-not-found --wait=false <"$bed_sources/drain.yaml" &&
-        eventually 180 no_pods
+        eventually "$generous" no_pods
 }
 
 check drain-everything-is-on-node2 everything_on_node2

@@ -1,5 +1,5 @@
 # Nodes leave Kubernetes and the mesh. This scenario is the last, since they do not come back.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154
 
 nodes_are() { [ "$(kube get nodes -o 'jsonpath={.items[*].metadata.name}')" = "$1" ]; }
 
@@ -10,8 +10,9 @@ the_only_server_stays() {
 # The command runs on an agent, which may not delete a Node.
 expel_deletes_the_node() {
     on 2 node-agent expel node3 || return
+    # The limit ends before the server looks by itself, after five minutes.
     eventually 60 nodes_are 'node1 node2' || because "the nodes are: $(kube get nodes)" || return
-    eventually 60 is_ready 2 || because "node2 is not Ready with the new key"
+    eventually "$generous" is_ready 2 || because "node2 is not Ready with the new key"
 }
 
 volume_on() {
@@ -33,10 +34,11 @@ remove_completes_by_itself() {
     volume_on node1 && volume_on node2 || return
     # shellcheck disable=SC2016 # the node's shell expands it
     on 2 sh -c 'echo $$ >/run/remove.pid && exec node-agent remove node2' >"$said" 2>&1 &
-    within 120 grep -q 'is recorded, and goes on' "$said" && grep -q 'will be lost: on-node2, in /srv/photos' "$said" ||
+    within "$generous" grep -q 'is recorded, and goes on' "$said" && grep -q 'will be lost: on-node2, in /srv/photos' "$said" ||
         because "it said: $(cat "$said")" || return
     on 2 sh -c 'xargs kill -KILL </run/remove.pid'
     ! grep on-node1 "$said" || because "a volume of node1 is named" || return
+    # The limit ends before the server looks by itself, after five minutes.
     eventually 240 grep -q ' node2$' "$LAB_STATE/node1/lib/expelled" || because "$(on 1 node-agent status)" || return
     nodes_are node1 || because "the nodes are: $(kube get nodes)"
 }

@@ -13,6 +13,7 @@ where() { because "the pods are: $(system get pods -o wide)"; }
 both_are_spread() { { eventually 240 are_apart "$coredns" && eventually 120 are_apart "$traefik"; } || where; }
 
 # A server looks soon after the start of its node-agent, and otherwise perhaps only after ten minutes.
+# The waits for its work end before that.
 hasten() { on 1 initctl restart node-agent; }
 changes() { grep -cE 'CoreDNS|Traefik' <<<"$(on 1 initctl logs node-agent)"; }
 
@@ -23,7 +24,7 @@ an_upgrade_keeps_them() {
     local before files=$LAB_STATE/node1/rancher/lib/k3s/data/parts/node
     before=$(changes)
     sed -i 's/^    metadata: {labels: /    metadata: {annotations: {release: newer}, labels: /' "$files"/{addons/coredns,chart/traefik}.yaml
-    on 1 initctl restart k3s --wait=300 && eventually 180 is_newer "$coredns" && eventually 120 is_newer "$traefik" || where || return
+    on 1 initctl restart k3s --wait=300 && eventually "$generous" is_newer "$coredns" && eventually "$generous" is_newer "$traefik" || where || return
     [ "$(changes)" = "$before" ] || because "the server has had to repair them" || return
     hasten && both_are_spread
 }
@@ -63,7 +64,7 @@ the_owners_scale_stays() {
     [ "$(system get deployment coredns -o 'jsonpath={.spec.replicas}')" = 1 ]
 }
 
-node3_is_back() { on 3 initctl start k3s k3s-node --wait=300 && eventually 120 is_ready 3; }
+node3_is_back() { on 3 initctl start k3s k3s-node --wait=300 && eventually "$generous" is_ready 3; }
 
 for step in both_are_spread an_upgrade_keeps_them two_nodes a_drain_leaves_none_pending they_part_again one_node_runs_one \
     the_owners_config_stays the_owners_scale_stays node3_is_back; do

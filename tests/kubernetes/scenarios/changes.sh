@@ -68,7 +68,7 @@ share() {
 # `write_to K` changes a ConfigMap through the API of node K. A write needs etcd's quorum.
 write_to() {
     local tls=$LAB_STATE/node1/rancher/lib/k3s/server/tls
-    nsenter --target "$(pid1 4)" --net curl -fsS -o /dev/null --noproxy '*' --connect-timeout 3 --max-time 10 \
+    in_network_of 4 curl -fsS -o /dev/null --noproxy '*' --connect-timeout 3 --max-time 10 \
         --cacert "$tls/server-ca.crt" --cert "$tls/client-admin.crt" --key "$tls/client-admin.key" -X PATCH \
         -H 'Content-Type: application/merge-patch+json' -d "{\"data\": {\"time\": \"$EPOCHREALTIME\"}}" \
         "https://${LAB_NET%.*}.1$1:6443/api/v1/namespaces/default/configmaps/stream"
@@ -96,7 +96,7 @@ has_writes() { [ "$(writes)" -ge "$1" ]; }
 
 # `api_goes_on N` waits for N more writes, and fails if one was ever lost.
 api_goes_on() {
-    eventually 300 has_writes $(($(writes) + $1)) || because "the stream has stopped: $(tail -n 1 "$checks/stream")" || return
+    eventually "$generous" has_writes $(($(writes) + $1)) || because "the stream has stopped: $(tail -n 1 "$checks/stream")" || return
     ! grep -B 3 ^lost "$checks/stream"
 }
 
@@ -119,15 +119,16 @@ none_is_cordoned() { [ "$(kube get nodes --field-selector spec.unschedulable=fal
 all_work() {
     local k
     for k in 1 2 3; do
-        eventually 300 runs_kept "$k" || because "node$k does not run $kept: $(on "$k" node-agent status)" || return
+        eventually "$generous" runs_kept "$k" || because "node$k does not run $kept: $(on "$k" node-agent status)" || return
     done
-    eventually 120 none_is_cordoned && eventually 120 all_answer 4 web && api_goes_on 15
+    eventually "$generous" none_is_cordoned && eventually "$generous" all_answer 4 web && api_goes_on 15
 }
 
 # `all_log PATTERN K...` waits until the agents of these nodes have logged that.
 all_log() {
     local k
     for k in "${@:2}"; do
+        # The limit ends before a turn that hangs is given up, after 20 minutes.
         eventually 900 has_logged "$k" "$1" || because "node$k lacks '$1': $(on "$k" node-agent status)" || return
     done
 }

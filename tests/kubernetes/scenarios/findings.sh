@@ -15,9 +15,9 @@ finding() {
 # `shows K KIND PATTERN` awaits the post first, because `status` and `nodes` make a server look.
 shows() {
     is_posted 240 ".*$3" || return
-    eventually 60 finding "$@" && eventually 60 agent_prints "$1" status "$3" || because "$(on "$1" node-agent status)" || return
+    eventually "$generous" finding "$@" && eventually "$generous" agent_prints "$1" status "$3" || because "$(on "$1" node-agent status)" || return
     echo "$2" >>"${SEEN_FINDINGS:-/dev/null}"
-    eventually 60 agent_prints "$1" nodes "$3" || because "$(on "$1" node-agent nodes)"
+    eventually "$generous" agent_prints "$1" nodes "$3" || because "$(on "$1" node-agent nodes)"
 }
 recovers() { is_posted 300 "[^ ]* recovered[^:]*: .*$1"; }
 is_not_posted() { ! has_post "$1" || because "it was posted: $(has_post "$1")"; }
@@ -58,8 +58,8 @@ workloads_show() {
 }
 
 remedies_work_as_typed() {
-    eventually 60 remedy_prints shop 'no database' && eventually 60 remedy_prints backup 'no space' &&
-        eventually 60 remedy_prints db FailedScheduling
+    eventually "$generous" remedy_prints shop 'no database' && eventually "$generous" remedy_prints backup 'no space' &&
+        eventually "$generous" remedy_prints db FailedScheduling
 }
 
 a_budget_with_a_finished_pod_shows() { shows 1 kubernetes 'never allows an eviction.*default/tight'; }
@@ -95,7 +95,7 @@ a_certificate_shows() {
 no_agent_is_blamed_for_the_server() {
     : >"$posts"
     bed_kill 1 && is_posted 240 'node1: missing' && shows 2 k3s 'every k3s server is off' || return
-    eventually 90 refuses 'unable to run pods' on 3 node-agent status --check || return
+    eventually "$generous" refuses 'unable to run pods' on 3 node-agent status --check || return
     lab start 1 && recovers 'in Kubernetes' && is_not_posted 'node[23]: .*in Kubernetes'
 }
 
@@ -111,10 +111,10 @@ a_dead_node_makes_one_post() {
     kube wait deployments -l group=apps --for=condition=Available --timeout=300s &&
         kube annotate deployments -l group=apps clusteros-alerts- || return
     # The start of so many pods can make the nodes of a busy host miss their health checks.
-    eventually 400 nodes_are_calm || because "$(on 1 node-agent alerts)" || return
+    eventually "$generous" nodes_are_calm || because "$(on 1 node-agent alerts)" || return
 
     : >"$posts"
-    bed_kill 3 && is_posted 120 'node3: missing' && eventually 120 is_not_ready 3 || return
+    bed_kill 3 && is_posted 120 'node3: missing' && eventually "$generous" is_not_ready 3 || return
     kube annotate deployment excluded-here clusteros-alerts- && is_posted 120 '.*default/excluded-here' || return
     [ "$(grep -cE 'node3|default/app-' "$posts")" = 1 ] && has_post '.*default/app-.*its node node3 is down' ||
         because "the posts are: $(cat "$posts")" || return

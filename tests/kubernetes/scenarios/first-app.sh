@@ -24,7 +24,7 @@ each_server_answers() {
     take curl && command=${typed/curl/curl --silent --noproxy \'*\'} || return
     for k in 1 2 3; do
         typed=${command/192.168.1.32/${LAB_NET%.*}.1$k}
-        eventually 120 attempt nsenter --target "$(pid1 4)" --net && [ "$printed" = Welcome ] || return
+        eventually "$generous" attempt nsenter --target "$(pid1 4)" --net && [ "$printed" = Welcome ] || return
     done
     nothing_remains && kube delete ingress/web && web_down web
 }

@@ -48,7 +48,7 @@ spec:
         command: [sh, -c, '$3; echo up >/data/log; sleep 100000 & wait']
         volumeMounts: [{name: data, mountPath: /data}]
 END
-    within 180 logs "$4" "$1" up && kube uncordon node1 node2 node3
+    within "$generous" logs "$4" "$1" up && kube uncordon node1 node2 node3
 }
 
 # `logs K NAME PATTERN` succeeds if that is what the app has last written on node K.
@@ -74,7 +74,7 @@ reports() {
 }
 
 # `boots K NAME` starts node K, and waits until that app runs there.
-boots() { lab start "$1" && within 240 unit_is "$1" k3s-node 'done' && within 180 logs "$1" "$2" up; }
+boots() { lab start "$1" && within "$generous" unit_is "$1" k3s-node 'done' && within "$generous" logs "$1" "$2" up; }
 
 agent_waits() { lab stop 2 && ended_cleanly 2 db2 && boots 2 db2; }
 
@@ -85,14 +85,15 @@ kills_are_reported() {
 
 server_waits() {
     lab stop 1 && ended_cleanly 1 db1 && ended_cleanly 1 mover || return
-    within 30 logs 3 mover up || because "mover has no replacement while the API is off" || return
+    within "$generous" logs 3 mover up || because "mover has no replacement while the API is off" || return
     boots 1 db1 && reports 1 grace-period '' && reports 1 cut-short ''
 }
 
 # `interrupt SIGNAL PODS` sends that signal to the PID 1 of node2 while db2 stops.
 interrupt() {
     local pid
-    pid=$(pid1 2) && kill -TERM "$pid" && within 120 logs 2 db2 '[0-9]*' && kill "-$1" "$pid" || return
+    pid=$(pid1 2) && kill -TERM "$pid" && within "$generous" logs 2 db2 '[0-9]*' && kill "-$1" "$pid" || return
+    # The limit ends before the grace period of db2.
     within 20 test ! -e "/proc/$pid" || because "node2 still waits" || return
     bed_kill 2
     boots 2 db2 && reports 2 cut-short "$2"

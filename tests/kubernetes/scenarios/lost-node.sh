@@ -43,15 +43,16 @@ answers_all() { on 3 sh -c "for _ in \$(seq 20); do timeout 2 wget -q -O /dev/nu
 workloads() {
     kube cordon node1 && web_up web 2 && kube cordon node3 && shared_volume && web_up web-only 1 || return
     kube rollout status deployment/db --timeout=120s && kube uncordon node3 && is_on web node2 node3 || return
-    eventually 60 answers_all web && eventually 60 answers_all web-only
+    eventually "$generous" answers_all web && eventually "$generous" answers_all web-only
 }
 
 has_withdrawn() { grep 'sending no more requests' <<<"$(on 1 initctl logs node-agent)"; }
 
 suspect_falsely() {
     local gossip
+    # The limits in seconds in this file end before Kubernetes itself evicts the pods, after five minutes.
     gossip=$(unit 2 gossip pid) && on 2 kill -STOP "$gossip" && eventually 60 has_withdrawn || return
-    kube wait pods --all --for=condition=Ready --timeout=30s && on 2 kill -CONT "$gossip" && eventually 60 agent_prints 1 peers 'node2.*alive'
+    kube wait pods --all --for=condition=Ready --timeout=30s && on 2 kill -CONT "$gossip" && eventually "$generous" agent_prints 1 peers 'node2.*alive'
 }
 
 suspicion_loses_nothing() {

@@ -4,14 +4,14 @@
 
 # `both_say K PATTERN` waits until the status of node K, and `nodes` on node3, have a matching line.
 both_say() {
-    eventually 90 agent_prints "$1" status "$2" || because "the status is: $(on "$1" node-agent status)" || return
-    eventually 60 agent_prints 3 nodes "$2" || because "the nodes are: $(on 3 node-agent nodes)"
+    eventually "$generous" agent_prints "$1" status "$2" || because "the status is: $(on "$1" node-agent status)" || return
+    eventually "$generous" agent_prints 3 nodes "$2" || because "the nodes are: $(on 3 node-agent nodes)"
 }
 
 # `follow_advice PATTERN` runs the kubectl command at the end of that warning.
 follow_advice() {
     local line
-    line=$(eventually 60 agent_prints 1 status "$1") && on 1 sh -c "k3s kubectl ${line##*k3s kubectl }"
+    line=$(eventually "$generous" agent_prints 1 status "$1") && on 1 sh -c "k3s kubectl ${line##*k3s kubectl }"
 }
 
 is_healthy() { on "$1" node-agent status --check; }
@@ -42,7 +42,7 @@ END
     tolerant patient '{key: gpu, operator: Exists}, {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 300}' &&
         tolerant addon '{key: CriticalAddonsOnly, operator: Exists}' || return
     web_up web 2 && kube rollout status statefulset/db --timeout=120s || return
-    eventually 60 agent_prints 3 status "cordoned until 'kubectl uncordon'" && eventually 60 agent_prints 1 nodes '^node3 .* cordoned$' &&
+    eventually "$generous" agent_prints 3 status "cordoned until 'kubectl uncordon'" && eventually "$generous" agent_prints 1 nodes '^node3 .* cordoned$' &&
         kube uncordon node1 node3
 }
 
@@ -51,6 +51,7 @@ runs_elsewhere() { [ "$(kube get pods -l "app=$1" --field-selector 'spec.nodeNam
 
 # The restarted node-agent of the server has never seen node2 alive.
 deployment_moves() {
+    # The limits in seconds, here and below, end before Kubernetes itself evicts the pods, after five minutes.
     local end=$((SECONDS + 90))
     bed_kill 2 && eventually 60 agent_prints 1 peers 'node2.*failed' && on 1 initctl restart node-agent || return
     eventually $((end - SECONDS)) runs_elsewhere web 2 || because "the pods are: $(kube get pods -o wide)" || return
@@ -90,12 +91,12 @@ END
 has_no_warning() { ! agent_prints 1 status '^warning'; }
 warnings_end() {
     follow_advice 'a Node ghost' && kube label nodes --all node-role.kubernetes.io/etcd- || return
-    kube delete --wait=false service/vpn pod/speaker pdb/db statefulset/db deployment/web service/web && eventually 60 has_no_warning
+    kube delete --wait=false service/vpn pod/speaker pdb/db statefulset/db deployment/web service/web && eventually "$generous" has_no_warning
 }
 
 deleted_node_returns() {
     kube delete node node2 && both_say 2 "no Node node2.*'initctl restart k3s-pods'" && is_unhealthy 2 || return
-    on 2 initctl restart k3s-pods && eventually 120 is_healthy 2 && runs_a_new_pod registered
+    on 2 initctl restart k3s-pods && eventually "$generous" is_healthy 2 && runs_a_new_pod registered
 }
 
 # `restart_kubelet [SETTING...]` restarts k3s on node2 with these lines in kubelet's configuration.
@@ -112,7 +113,7 @@ pressure_is_named() {
 
 failing_k3s_is_named() {
     restart_kubelet 'maxPods: -1' && both_say 2 'k3s keeps failing' && is_unhealthy 2 || return
-    restart_kubelet && eventually 120 is_healthy 2
+    restart_kubelet && eventually "$generous" is_healthy 2
 }
 
 check outage-workloads workloads_on_node2

@@ -3,7 +3,6 @@
 # shellcheck shell=bash disable=SC2154
 
 lan=${LAB_NET%.*}
-in_network() { nsenter -t "$(pid1 "$1")" -n "${@:2}"; }
 
 # `all_have_rule PATTERN` succeeds if each node has such a rule of iptables.
 all_have_rule() {
@@ -13,15 +12,15 @@ all_have_rule() {
 
 # `reaches K L` succeeds if node K reaches node L by WireGuard, and at gossip's TCP port.
 reaches() {
-    on "$1" ping -c 1 -W 2 "$(mesh_address "$2")" && in_network "$1" timeout 2 bash -c ": </dev/tcp/$lan.1$2/7946"
+    on "$1" ping -c 1 -W 2 "$(mesh_address "$2")" && in_network_of "$1" timeout 2 bash -c ": </dev/tcp/$lan.1$2/7946"
 }
 
 # kube-proxy's rules apply only to new connections.
 mesh_connects_anew() {
     local k
-    for k in 1 2 3; do in_network "$k" conntrack -F || return; done
+    for k in 1 2 3; do in_network_of "$k" conntrack -F || return; done
     for k in 1 2 3; do
-        eventually 60 reaches "$k" $((k % 3 + 1)) || because "node$k says: $(on "$k" node-agent peers)" || return
+        eventually "$generous" reaches "$k" $((k % 3 + 1)) || because "node$k says: $(on "$k" node-agent peers)" || return
     done
 }
 
@@ -38,13 +37,13 @@ spec:
 END
     kube patch service vpn --subresource=status --type=merge \
         -p "status: {loadBalancer: {ingress: [{ip: $lan.11}, {ip: $lan.12}, {ip: $lan.13}]}}" &&
-        eventually 60 all_have_rule 'KUBE-EXTERNAL-SERVICES.* 7946 .*REJECT' && mesh_connects_anew &&
-        eventually 60 agent_prints 2 status 'UDP port 51820 .*Service default/vpn'
+        eventually "$generous" all_have_rule 'KUBE-EXTERNAL-SERVICES.* 7946 .*REJECT' && mesh_connects_anew &&
+        eventually "$generous" agent_prints 2 status 'UDP port 51820 .*Service default/vpn'
 }
 
-node_joins() { bed_kill 3 && lab start 3 && mesh_connects_anew && within 180 unit_is 3 k3s-node 'done'; }
+node_joins() { bed_kill 3 && lab start 3 && mesh_connects_anew && within "$generous" unit_is 3 k3s-node 'done'; }
 
-has_no_bypass() { ! grep clusteros-unblock <<<"$(in_network 1 nft list tables)"; }
+has_no_bypass() { ! grep clusteros-unblock <<<"$(in_network_of 1 nft list tables)"; }
 
 service_with_host_ports() {
     kube apply -f - <<'END' || return
@@ -59,12 +58,12 @@ spec:
       terminationGracePeriodSeconds: 1
       containers: [{name: vpn, image: 'bed.invalid/busybox:1', ports: [{containerPort: 51820, hostPort: 51820, protocol: UDP}]}]
 END
-    eventually 120 all_have_rule 'CNI-DN.* 51820 .*DNAT' && eventually 60 has_no_bypass && mesh_connects_anew
+    eventually "$generous" all_have_rule 'CNI-DN.* 51820 .*DNAT' && eventually "$generous" has_no_bypass && mesh_connects_anew
 }
 
 service_with_source_ranges() {
     kube patch service vpn -p 'spec: {loadBalancerSourceRanges: [192.0.2.0/24]}' &&
-        eventually 60 all_have_rule 'KUBE-PROXY-FIREWALL.* 51820 .*DROP' && mesh_connects_anew &&
+        eventually "$generous" all_have_rule 'KUBE-PROXY-FIREWALL.* 51820 .*DROP' && mesh_connects_anew &&
         kube delete service,daemonset vpn
 }
 
@@ -91,13 +90,13 @@ speaker_is_refused() { grep 'already in use' <<<"$(kube logs speaker-7946)"; }
 
 metallb_needs_another_port() {
     local said
-    speaker 7946 && speaker 7947 && eventually 90 speaker_is_refused && eventually 60 get 3 "$(mesh_address 2):7947" &&
-        said=$(eventually 60 agent_prints 1 status 'port 7946 .*pod default/speaker-7946') && [[ $said != *7947* ]]
+    speaker 7946 && speaker 7947 && eventually "$generous" speaker_is_refused && eventually "$generous" get 3 "$(mesh_address 2):7947" &&
+        said=$(eventually "$generous" agent_prints 1 status 'port 7946 .*pod default/speaker-7946') && [[ $said != *7947* ]]
 }
 
 port_is_taken_back() {
-    on 2 initctl stop --wait gossip && eventually 60 get 2 "$(mesh_address 2):7946" && on 2 initctl start gossip &&
-        eventually 60 grep 'killed the container of' "$LAB_STATE/node2/console.log" && mesh_connects_anew &&
+    on 2 initctl stop --wait gossip && eventually "$generous" get 2 "$(mesh_address 2):7946" && on 2 initctl start gossip &&
+        eventually "$generous" grep 'killed the container of' "$LAB_STATE/node2/console.log" && mesh_connects_anew &&
         kube delete pods -l app=speaker --wait=false
 }
 

@@ -19,7 +19,7 @@ database_runs() {
     fetch_postgresql && lay_postgresql 2 && install -d -o 999 "$volume" || return
     rm -f "$LAB_STATE/node2/etc/units.d/bed.toml" && on 2 initctl reload || return
     postgresql_up 'hostPath: {path: /var/lib/rancher/database}' || return
-    eventually 240 sql -c 'create table rows (id serial primary key)' || because "$(cat "$volume/log"; kube describe pod postgresql-0)"
+    eventually "$generous" sql -c 'create table rows (id serial primary key)' || because "$(cat "$volume/log"; kube describe pod postgresql-0)"
 }
 
 insert='insert into rows default values returning id'
@@ -39,7 +39,7 @@ has_logged() { [ "$(grep -c "$2" "$volume/log")" = "$1" ]; }
 slow_transaction() {
     {
         echo "begin; $insert;"
-        within 900 has_logged "$1" 'received smart shutdown request' && sleep 50 && echo 'commit;'
+        within "$very_generous" has_logged "$1" 'received smart shutdown request' && sleep 50 && echo 'commit;'
     } | sql >"$checks/slow" && cat "$checks/slow" >>"$committed"
 }
 
@@ -58,23 +58,23 @@ round() {
         rm -f "$checks/slow"
         slow_transaction "$1" &
         client=$!
-        within 60 test -s "$checks/slow" || because "the transaction has not begun" || return
+        within "$generous" test -s "$checks/slow" || because "the transaction has not begun" || return
     fi
 
     "${@:3}" &
     command=$!
-    eventually 600 powered has_logged $(($1 + 1)) 'ready to accept connections'
-    eventually 600 has_exited "$command" || kill "$command"
+    eventually "$generous" powered has_logged $(($1 + 1)) 'ready to accept connections'
+    eventually "$generous" has_exited "$command" || kill "$command"
     wait "$command" || because "$3 has failed" || return
 
     has_logged $(($1 + 1)) 'cluster state: *shut down$' && has_logged 0 'automatic recovery' ||
         because "PostgreSQL was not shut down, or is not back: $(tail -n 12 "$volume/log")" || return
     [ -z "$client" ] || wait "$client" || because "the open transaction was not committed" || return
 
-    within 60 has_more_rows $(($(wc -l <"$committed") + 3)) || because "the client writes no more" || return
+    within "$generous" has_more_rows $(($(wc -l <"$committed") + 3)) || because "the client writes no more" || return
     sort "$committed" >"$checks/expected" && lost=$(sql -c 'select id from rows' | sort | comm -13 - "$checks/expected")
     [ -z "$lost" ] || because "committed rows are lost: $lost" || return
-    within 240 unit_is 2 k3s-node 'done'
+    within "$generous" unit_is 2 k3s-node 'done'
 }
 
 no_pod_was_killed() {

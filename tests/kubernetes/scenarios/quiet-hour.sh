@@ -29,7 +29,7 @@ round_of_work() {
         rolled_out deployment/web daemonset/daemon statefulset/db || return
     kube create job "$job" --image=bed.invalid/busybox:1 -- true &&
         kube wait "job/$job" --for=condition=Complete --timeout=240s || return
-    kube scale statefulset/db --replicas=0 && eventually 240 has_ticked_since "$(last_tick)" && is_quiet
+    kube scale statefulset/db --replicas=0 && eventually "$generous" has_ticked_since "$(last_tick)" && is_quiet
 }
 last_tick() { kube get cronjob tick -o 'jsonpath={.status.lastSuccessfulTime}'; }
 has_ticked_since() { sleep 5 && [[ $(last_tick) > $1 ]]; }
@@ -49,7 +49,7 @@ a_rolling_reboot() {
     local k
     for k in 1 2 3 4; do
         lab stop "$k" && lab start "$k" || return
-        eventually 300 unit_is "$k" k3s up && eventually 120 takes_pods "$k" || because "node$k is not back" || return
+        eventually "$generous" unit_is "$k" k3s up && eventually "$generous" takes_pods "$k" || because "node$k is not back" || return
     done
     is_quiet
 }

@@ -1,12 +1,12 @@
 # node2 is removed while it has the virtual IP, a replica, and a StatefulSet's pod with a local volume and a budget. The
 # budget delays the removal, which is cancelled and repeated. Then node3 is removed while it is dead. Run this scenario
 # last, since the nodes do not come back.
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154
 
 virtual_ip=${LAB_NET%.*}.50 said=$LAB_STATE/node3/remove.said
 record=(configmap clusteros-removals --namespace=kube-system)
 
-holds() { [ -n "$(nsenter -t "$(pid1 "$1")" -n ip -o address show to "$virtual_ip")" ]; }
+holds() { [ -n "$(in_network_of "$1" ip -o address show to "$virtual_ip")" ]; }
 cordon_is() { local is && is=$(kube get node node2 -o 'jsonpath={.spec.unschedulable}') && [ "$is" = "$1" ]; }
 has_no_removal() { kube get "${record[@]}" -o json | jq -e '.data["removals.json"] | fromjson | .removals == []'; }
 db_runs() { on 2 ps -o args | grep -x 'sleep 86400'; }
@@ -14,7 +14,7 @@ web_is_on() { [ "$(pods_of web | cut -d ' ' -f 2 | xargs)" = "$1" ]; }
 
 set_virtual_ip() {
     echo "virtual_ip: $virtual_ip" >>"$LAB_STATE/node$1/etc/node.yaml"
-    on "$1" initctl restart identity node-agent && eventually 60 agent_prints "$1" status '^virtual ip.*held by'
+    on "$1" initctl restart identity node-agent && eventually "$generous" agent_prints "$1" status '^virtual ip.*held by'
 }
 
 node2_has_work() {
@@ -50,7 +50,6 @@ END
 
 a_terminal_is_asked_first() {
     local asked
-    # shellcheck disable=SC2154 # bed.sh sets it
     ! asked=$(echo n | script -qec "$bed_sources/../../images/lab.sh exec 3 node-agent remove node2" /dev/null) &&
         [[ $asked == *'will be lost: db'*'[y/N]'*'nothing was changed'* ]] || because "it said: $asked" || return
     refuses 'not being removed' on 1 node-agent remove --cancel node2 && db_runs
@@ -58,6 +57,7 @@ a_terminal_is_asked_first() {
 
 the_address_moves_before_the_drain() {
     on 3 node-agent remove node2 >"$said" 2>&1 &
+    # The limits in seconds in this file end before the server looks by itself, after five minutes.
     eventually 120 cordon_is true || because "it said: $(cat "$said")" || return
     holds 3 && ! holds 2 || because "node2 is cordoned, and holds the address" || return
     grep 'will be lost: db, claimed by default/data-db-0, in /var/lib/rancher/db' "$said"
@@ -87,7 +87,7 @@ a_foreign_finalizer_is_named() {
     local line
     kube patch node node3 -p 'metadata: {finalizers: [example.com/disks]}' && bed_kill 3 || return
     on 1 node-agent remove node3 >"$said" 2>&1 &
-    line=$(eventually 400 agent_prints 1 status 'the finalizer example.com/disks holds the Node node3') || because "it said: $(cat "$said")" || return
+    line=$(eventually "$generous" agent_prints 1 status 'the finalizer example.com/disks holds the Node node3') || because "it said: $(cat "$said")" || return
     on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" && wait $!
 }
 
@@ -95,6 +95,5 @@ a_dead_node_is_removed() { refuses NotFound kube get node node3 && eventually 15
 
 for step in node2_has_work a_terminal_is_asked_first the_address_moves_before_the_drain a_removal_that_waits_is_cancelled \
     an_earlier_record_removes_nothing no_pod_outlives_its_node a_foreign_finalizer_is_named a_dead_node_is_removed; do
-    # shellcheck disable=SC2154 # check.sh counts the failures
     [ "$failed" != 0 ] || check "${step//_/-}" "$step"
 done

@@ -16,9 +16,9 @@ writes() { kube exec deployment/db -- sh -c "echo $1 >/data/file"; }
 # `is_whole TEXT K...` waits until the cluster of these computers works, and the pod's file has TEXT.
 is_whole() {
     local k
-    eventually 500 has_file "$1" || because "$(for k in "${@:2}"; do on "$k" node-agent status; done; kube get nodes,pods -o wide)" || return
+    eventually "$generous" has_file "$1" || because "$(for k in "${@:2}"; do on "$k" node-agent status; done; kube get nodes,pods -o wide)" || return
     for k in "${@:2}"; do
-        eventually 400 sees_three_voters "$k" && eventually 240 on "$k" node-agent status --check && is_one_of_three "$k" ||
+        eventually "$generous" sees_three_voters "$k" && eventually "$generous" on "$k" node-agent status --check && is_one_of_three "$k" ||
             because "$(on "$k" node-agent status)" || return
     done
 }
@@ -29,7 +29,7 @@ pod_has_a_file() {
     local_volume 1 && kube create deployment db --image=bed.invalid/busybox:1 --replicas=0 -- sleep 99999 || return
     kube patch deployment db -p 'spec: {replicas: 1, template: {spec: {volumes: [{name: db, persistentVolumeClaim: {claimName: db}}],
         containers: [{name: busybox, volumeMounts: [{name: db, mountPath: /data}]}]}}}' || return
-    eventually 240 writes first && is_whole first 1 2 3 && turn_backups_on && backs_up 1 2 3 || return
+    eventually "$generous" writes first && is_whole first 1 2 3 && turn_backups_on && backs_up 1 2 3 || return
     ! agent_prints 1 status 'no backup has'
 }
 
@@ -37,7 +37,7 @@ pod_has_a_file() {
 one_disk() {
     kube patch node node1 -p 'metadata: {finalizers: [wrangler.cattle.io/node]}' &&
         kube --namespace=kube-system create secret generic node1.node-password.k3s || return
-    bed_kill 1 && rm -rf "$LAB_STATE/node1" && new_node 4 && eventually 90 is_accepted 4 node1 && is_whole first 2 3 4 || return
+    bed_kill 1 && rm -rf "$LAB_STATE/node1" && new_node 4 && eventually "$generous" is_accepted 4 node1 && is_whole first 2 3 4 || return
     refuses NotFound kube --namespace=kube-system get secret node1.node-password.k3s && writes second
 }
 
@@ -52,10 +52,10 @@ all_disks() {
     bed_kill 2 && bed_kill 3 && bed_kill 4 && rm -rf "$LAB_STATE/node4" || return
     new_node 3 "$lan" && is_accepted 3 node2 && new_node 2 "$lan" && is_accepted 2 node3 && new_node 1 "$lan" && is_accepted 1 node1 || return
 
-    eventually 180 agent_prints 1 status 'default/cache is not restored' && on 1 node-agent restore --cancel || return
-    eventually 180 agent_prints 1 status 'no server of k3s is alive' && on 1 node-agent restore --cancel && ! kube get nodes || return
+    eventually "$generous" agent_prints 1 status 'default/cache is not restored' && on 1 node-agent restore --cancel || return
+    eventually "$generous" agent_prints 1 status 'no server of k3s is alive' && on 1 node-agent restore --cancel && ! kube get nodes || return
 
-    is_accepted 1 node1 --new-cluster --at 2999-01-01 && eventually 180 agent_prints 1 status 'default/cache is not restored' || return
+    is_accepted 1 node1 --new-cluster --at 2999-01-01 && eventually "$generous" agent_prints 1 status 'default/cache is not restored' || return
     on 1 node-agent restore --cancel && is_whole second 1 2 3 && had_no_stale_address && ! agent_prints 1 status 'started unchecked'
 }
 

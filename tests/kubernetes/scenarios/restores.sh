@@ -9,11 +9,11 @@
 
 sql() { kube exec postgresql-0 -- psql -XqAt -h /data -U postgres -c "$1"; }
 has_rows() { [ "$(sql 'select count(*) from rows')" = "$1" ]; }
-rows_are_back() { eventually 400 has_rows "$1" || because "$(on "$2" node-agent backup status; kube get nodes,pods -o wide)"; }
+rows_are_back() { eventually "$generous" has_rows "$1" || because "$(on "$2" node-agent backup status; kube get nodes,pods -o wide)"; }
 
 database_runs() {
     fetch_postgresql && lay_postgresql 2 && local_volume 2 || return
-    postgresql_up 'persistentVolumeClaim: {claimName: db}' && eventually 240 sql 'create table rows as select generate_series(1, 1000)' &&
+    postgresql_up 'persistentVolumeClaim: {claimName: db}' && eventually "$generous" sql 'create table rows as select generate_series(1, 1000)' &&
         turn_backups_on
 }
 
@@ -31,18 +31,18 @@ spares_the_living() {
 }
 
 one_disk() {
-    bed_kill 2 && rm -rf "$LAB_STATE/node2" && eventually 60 is_accepted 4 node2 && rows_are_back 1000 4 || return
-    eventually 60 is_one_of_three 1 && eventually 60 on 4 node-agent status --check && sql 'insert into rows select generate_series(1, 234)'
+    bed_kill 2 && rm -rf "$LAB_STATE/node2" && eventually "$generous" is_accepted 4 node2 && rows_are_back 1000 4 || return
+    eventually "$generous" is_one_of_three 1 && eventually "$generous" on 4 node-agent status --check && sql 'insert into rows select generate_series(1, 234)'
 }
 
 # The server is first restored without the option, and must not guess it.
 all_disks() {
     bed_kill 1 && bed_kill 3 && bed_kill 4 && rm -rf "$LAB_STATE/node4" || return
     new_node 2 && lay_postgresql 2 && on 2 node-agent restore node2 && new_node 1 && on 1 node-agent restore node1 || return
-    eventually 120 agent_prints 1 status 'no server of k3s is alive.*restore node1 --new-cluster' && ! kube get nodes || return
+    eventually "$generous" agent_prints 1 status 'no server of k3s is alive.*restore node1 --new-cluster' && ! kube get nodes || return
 
-    on 1 node-agent restore node1 --new-cluster && eventually 300 is_ready 1 && new_node 3 && on 3 node-agent restore node3 || return
-    rows_are_back 1234 1 && eventually 240 on 3 node-agent status --check && is_one_of_three 1 && had_no_stale_address
+    on 1 node-agent restore node1 --new-cluster && eventually "$generous" is_ready 1 && new_node 3 && on 3 node-agent restore node3 || return
+    rows_are_back 1234 1 && eventually "$generous" on 3 node-agent status --check && is_one_of_three 1 && had_no_stale_address
 }
 
 check restores-database-runs database_runs

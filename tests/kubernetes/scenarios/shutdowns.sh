@@ -52,7 +52,7 @@ has_lines() { [ "$(wc -l <"$1")" -ge "$2" ]; }
 # `stop_loses_no_request K` sends requests from node3 until 100 of them have followed the stop of node K.
 stop_loses_no_request() {
     local client log=$checks/requests status=0
-    kube rollout status daemonset/web-all --timeout=120s && eventually 120 all_answer 3 web-all || return
+    kube rollout status daemonset/web-all --timeout=120s && eventually "$generous" all_answer 3 web-all || return
     nsenter -t "$(pid1 3)" -n "$bed_sources/requests.pl" "$(service_address web-all)" >"$log" &
     client=$!
     lab stop "$1" && within 30 has_lines "$log" $(($(wc -l <"$log") + 100)) || status=1
@@ -65,12 +65,13 @@ stop_loses_no_request() {
 slow_has_moved() { [[ $(pods_of slow) == *' node'[13]' '* ]]; }
 
 slow_pod_is_replaced() {
+    # The limits in seconds from here on end before the timers of Kubernetes and of the server, which also move pods.
     eventually 30 slow_has_moved || because "the pods are: $(kube get pods -o wide)" || return
     kube delete statefulset slow --cascade=orphan && kube delete pod slow-0 --grace-period=1 && lab start 2
 }
 
 all_on_node3() {
-    within 120 unit_is 2 k3s-node 'done' && kube cordon node1 node2 && web_up web 3 && kube uncordon node1 node2
+    within "$generous" unit_is 2 k3s-node 'done' && kube cordon node1 node2 && web_up web 3 && kube uncordon node1 node2
 }
 
 # The API is off, so only the processes show the replacement.
@@ -80,7 +81,7 @@ is_spread() { [ "$(pods_of web | cut -d ' ' -f 2 | sort -u | xargs)" = 'node1 no
 
 agents_boot_first() {
     bed_kill 2 && bed_kill 3 && lab start 3 && lab start 2 || return
-    eventually 60 agent_prints 2 status '^kubernetes not known; every k3s server is off' || because "$(on 2 node-agent status)"
+    eventually "$generous" agent_prints 2 status '^kubernetes not known; every k3s server is off' || because "$(on 2 node-agent status)"
 }
 
 pods_are_spread() {
@@ -103,7 +104,7 @@ check shutdown-leaves-no-pod-terminating slow_pod_is_replaced
 check shutdown-one-node-has-all-pods all_on_node3
 check shutdown-workloads-on-the-server stubborn_workloads 1
 check shutdown-of-the-only-server-withdraws-its-pods stop_loses_no_request 1
-check shutdown-of-the-only-server-replaces-a-slow-pod eventually 30 slow_runs_on_an_agent
+check shutdown-of-the-only-server-replaces-a-slow-pod eventually "$generous" slow_runs_on_an_agent
 check shutdown-an-agent-names-the-missing-server agents_boot_first
 check shutdown-pods-are-spread-afterwards pods_are_spread
 check shutdown-pods-leave-a-server-that-outlived-the-agents server_outlives_the_agents

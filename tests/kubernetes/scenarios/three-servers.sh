@@ -14,9 +14,9 @@ servers_have_labels() { [ "$(kube get nodes -l node-role.kubernetes.io/etcd=true
 three_voters() {
     local k
     for k in 1 2 3; do
-        eventually 60 sees_three_voters "$k" || because "the etcd of node$k does not have three voters" || return
+        eventually "$generous" sees_three_voters "$k" || because "the etcd of node$k does not have three voters" || return
     done
-    eventually 60 servers_have_labels || because "the nodes are: $(kube get nodes)"
+    eventually "$generous" servers_have_labels || because "the nodes are: $(kube get nodes)"
 }
 
 # `on_the_agent NAME` creates a Deployment with one pod on node4, and waits for it.
@@ -42,6 +42,7 @@ web_answers() { [[ $(ask_ingress "$1" web.test) == web-* ]]; }
 ingress_answers() {
     local k
     for k in 1 2 3 4; do
+        # After a cut, the limits in seconds end before Kubernetes itself evicts the pods, after five minutes.
         eventually 120 web_answers "$k" || because "node$k answers: $(ask_ingress "$k" web.test 2>&1)" || return
     done
     refuses '404 Not Found' ask_ingress 4 other.test
@@ -59,8 +60,8 @@ another_server_leads() {
 # The Node may still be Ready from before the cut, but the unit is up only with a new kubelet.
 server_rejoins() {
     lab start "$cut_server" || return
-    eventually 240 unit_is "$cut_server" k3s up || because "k3s is not up on node$cut_server" || return
-    on "$cut_server" k3s kubectl get configmap note && three_voters && eventually 120 is_ready "$cut_server"
+    eventually "$generous" unit_is "$cut_server" k3s up || because "k3s is not up on node$cut_server" || return
+    on "$cut_server" k3s kubectl get configmap note && three_voters && eventually "$generous" is_ready "$cut_server"
 }
 
 addons_answer() { eventually 120 resolves && ingress_answers; }
@@ -68,13 +69,14 @@ remove_workloads() { kube delete ingress/web configmap/note deployment/client de
 
 check servers-are-three-voters three_voters
 check servers-workloads workloads
+# The limit ends before the server looks by itself, after ten minutes.
 check servers-coredns-has-two-replicas eventually 240 are_apart k8s-app=kube-dns
 check servers-traefik-has-two-replicas eventually 240 are_apart app.kubernetes.io/name=traefik
-check servers-a-pod-resolves-a-service eventually 60 resolves
+check servers-a-pod-resolves-a-service eventually "$generous" resolves
 check servers-an-ingress-answers-on-each-node ingress_answers
 [ "$failed" = 0 ] || return
 check servers-take-writes-without-the-leader writes_after_a_cut
-check servers-elect-another-leader eventually 90 another_server_leads
+check servers-elect-another-leader eventually "$generous" another_server_leads
 check servers-start-a-pod-on-the-agent on_the_agent late
 check servers-the-leader-rejoins server_rejoins
 check servers-dns-and-ingress-answer-afterwards addons_answer

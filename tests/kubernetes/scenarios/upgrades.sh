@@ -15,7 +15,7 @@ rollout() {
     local command
     on 3 node-agent upgrade --all "$@" &
     command=$!
-    eventually 1500 powered has_exited "$command" || kill "$command"
+    eventually "$very_generous" powered has_exited "$command" || kill "$command"
     wait "$command"
 }
 
@@ -49,7 +49,7 @@ spec:
         volumeMounts: [{name: image, mountPath: /image, readOnly: true}]
 END
     done
-    web_up web 3 && eventually 300 driver_is_settled
+    web_up web 3 && eventually "$generous" driver_is_settled
 }
 
 uid_of() { kube get daemonset "$1" -o 'jsonpath={.metadata.uid}'; }
@@ -98,6 +98,7 @@ no_device='echo 100 >/run/image/trial-seconds; rm /run/image/device'
 driver_fails='.wrong // "" | test("its pod default/driver-.* was not ready")'
 
 trial_notices_the_workload() {
+    # The limits in seconds from here on end before a trial of the default length, or a later cleanup of the probes.
     release 1 5 "$no_device" && on 1 node-agent upgrade /5.upgrade && on 1 initctl reboot &&
         eventually 400 powered baseline 1 "$driver_fails"
 }
@@ -107,7 +108,7 @@ both_images_are_rolled_back() {
     release 1 6 "$no_device" && on 1 node-agent upgrade /6.upgrade && last_attempt 5 && last_attempt 6 &&
         on 1 initctl reboot || return
     eventually 700 powered has_booted 1 '3 5 6 5 3' || because "it has booted: $(on 1 cat /esp/boots)" || return
-    baseline 1 "$driver_fails" && eventually 60 agent_prints 1 status 'did not become good'
+    baseline 1 "$driver_fails" && eventually "$generous" agent_prints 1 status 'did not become good'
 }
 
 image_is_not_blamed_for_an_outage() {
@@ -117,7 +118,7 @@ image_is_not_blamed_for_an_outage() {
 
     # The next attempt has the server, and the usual time.
     echo true >"$LAB_STATE/node2/over/upper/esp/EFI/clusteros/7.efi" && lab start 1 || return
-    eventually 600 powered on 2 test -e /esp/loader/entries/clusteros-7.conf && eventually 180 is_at_rest
+    eventually "$very_generous" powered on 2 test -e /esp/loader/entries/clusteros-7.conf && eventually 180 is_at_rest
 }
 
 machines_become_nodes() {

@@ -231,7 +231,7 @@ fn the_arguments_of_a_download_have_no_password() {
     let mut child = command.env_clear().stderr(Stdio::null()).spawn().unwrap();
     let (sender, accepted) = mpsc::channel();
     thread::spawn(move || sender.send(listener.accept()));
-    let connection = accepted.recv_timeout(std::time::Duration::from_secs(120)).expect("a request");
+    let connection = accepted.recv_timeout(kit::EVENTUALLY).expect("a request");
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", child.id())).unwrap();
     drop(connection);
     child.wait().unwrap();

@@ -8,16 +8,15 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
 use crate::client;
+use kit::network::Namespace;
 use kit::port::address;
-use kit::{kill, wait_until, within};
-
-/// Long enough to detect a failed member on a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+use kit::{EVENTUALLY, kill, wait_until, within};
 
 /// Why the tests cannot use `serf`; `None` if they can.
 pub fn no_serf() -> Option<&'static str> {
@@ -37,8 +36,8 @@ pub struct Host {
     /// The address and port of its gossip.
     pub gossip: String,
     pub rpc: String,
-    /// The name of its network namespace, if it is not the test's.
-    pub namespace: Option<String>,
+    /// `None` for that of the test.
+    pub namespace: Option<Arc<Namespace>>,
 }
 
 /// A running agent.
@@ -47,7 +46,7 @@ pub struct Agent {
     pub gossip: String,
     pub rpc: String,
     pub program: Program,
-    namespace: Option<String>,
+    namespace: Option<Arc<Namespace>>,
     file: PathBuf,
     child: Option<Child>,
 }
@@ -96,18 +95,21 @@ impl Agent {
         let log = File::options().append(true).create(true).open(self.file.with_extension("log")).expect("a log");
         let serf = self.program == Program::Serf || std::env::var_os("UNDER_TEST").is_some_and(|it| it == "serf");
         let argv: &[&str] = if serf { &["serf", "agent"] } else { &[env!("CARGO_BIN_EXE_gossipd")] };
-        let inside = self.namespace.iter().flat_map(|name| ["ip", "netns", "exec", name]);
-        let mut argv = inside.chain(argv.iter().copied());
-        let mut command = Command::new(argv.next().expect("a program"));
-        command.args(argv).arg(format!("-config-file={}", self.file.display()));
+        let mut command = Command::new(argv[0]);
+        command.args(&argv[1..]).arg(format!("-config-file={}", self.file.display()));
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
-        self.child = Some(command.spawn().expect("it starts"));
+
+        let child = match &self.namespace {
+            Some(namespace) => namespace.enter(|| command.spawn()),
+            None => command.spawn(),
+        };
+        self.child = Some(child.expect("it starts"));
     }
 
     /// Waits until the agent answers.
     #[track_caller]
     pub fn wait(&self) {
-        wait_until(&format!("{} answers", self.name), TIMEOUT, || client::members(&self.rpc).is_some());
+        wait_until(&format!("{} answers", self.name), EVENTUALLY, || client::members(&self.rpc).is_some());
     }
 
     /// Kills the agent, so that it cannot leave the cluster.
@@ -143,7 +145,7 @@ impl Agent {
     pub fn end(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("it runs");
         let mut status = None;
-        wait_until(&format!("{} ends", self.name), TIMEOUT, || {
+        wait_until(&format!("{} ends", self.name), EVENTUALLY, || {
             status = child.try_wait().expect("a process of our own");
             status.is_some()
         });
@@ -195,7 +197,7 @@ impl Agent {
         let path = self.file.with_extension("query");
         let file = File::create(&path).expect("a file");
         let mut command = Command::new("serf");
-        command.args(["query", &format!("-rpc-addr={}", self.rpc), &format!("-timeout={}s", TIMEOUT.as_secs())]);
+        command.args(["query", &format!("-rpc-addr={}", self.rpc), &format!("-timeout={}s", EVENTUALLY.as_secs())]);
         command.args(arguments).stdout(file.try_clone().expect("a file")).stderr(file);
         Query { _command: Running(command.spawn().expect("serf runs")), path }
     }
@@ -215,7 +217,7 @@ impl Agent {
     #[track_caller]
     pub fn wait_for_status(&self, name: &str, status: &str) {
         let wanted = format!("{} sees {name} {status}", self.name);
-        wait_until(&wanted, TIMEOUT, || self.statuses().get(name).is_some_and(|seen| seen == status));
+        wait_until(&wanted, EVENTUALLY, || self.statuses().get(name).is_some_and(|seen| seen == status));
     }
 }
 
@@ -257,7 +259,7 @@ impl Query {
         };
         let is_exact = || counts() == [1, acks, responses];
         assert!(
-            within(TIMEOUT, is_exact) && !within(QUIET_TIME, || !is_exact()),
+            within(EVENTUALLY, is_exact) && !within(QUIET_TIME, || !is_exact()),
             "not {acks} acks and {responses} responses: {}",
             output()
         );

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::cluster::{Agent, Program, TIMEOUT, cluster, no_serf};
+use crate::cluster::{Agent, Program, cluster, no_serf};
 use kit::need;
-use kit::{directory, wait_until};
+use kit::{EVENTUALLY, directory, wait_until};
 
 #[test]
 fn the_later_of_two_agents_with_one_name_exits() {
@@ -42,7 +42,7 @@ fn a_crashed_member_may_return_at_another_address() {
     });
     back.restart();
     // Until the other agents have declared the old member failed, the new agent exits and has to be restarted.
-    wait_until("it is let in", TIMEOUT, || {
+    wait_until("it is let in", EVENTUALLY, || {
         if back.has_ended() {
             back.restart();
         }

@@ -10,8 +10,8 @@ use clusteros_init::gossip::wire::message::{Addr, Alive, Dead, Message, Suspect}
 use clusteros_init::gossip::wire::{Layers, packet};
 use clusteros_init::rng::{Rng, SplitMix64};
 
-use crate::cluster::{Agent, Program, TIMEOUT, cluster};
-use kit::{directory, wait_until};
+use crate::cluster::{Agent, Program, cluster};
+use kit::{EVENTUALLY, directory, wait_until};
 
 const KEY: &str = "Vk/hxhubMAAPFe+bEcR5FGmiRas2bpzCs5FfX1eQpTM=";
 const OTHER_KEY: &str = "dGVzdGtleTE2Ynl0ZXMhIQ==";
@@ -126,7 +126,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
     // New messages of the agent still spread: a new tag reaches the other agents.
     agents[0].change(|configuration| configuration["tags"] = serde_json::json!({"after": "all"}));
     agents[0].signal(1);
-    wait_until("a tag gets around", TIMEOUT, || agents[2].tags(&names[0]).contains_key("after"));
+    wait_until("a tag gets around", EVENTUALLY, || agents[2].tags(&names[0]).contains_key("after"));
 }
 
 /// Checks that each cause was logged with the sender, and at most once a minute.

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::cluster::{Program, TIMEOUT, cluster, no_serf};
+use crate::cluster::{Program, cluster, no_serf};
 use kit::need;
-use kit::{directory, wait_until};
+use kit::{EVENTUALLY, directory, wait_until};
 
 const OLD_KEY: &str = "Vk/hxhubMAAPFe+bEcR5FGmiRas2bpzCs5FfX1eQpTM=";
 const SHORT_KEY: &str = "dGVzdGtleTE2Ynl0ZXMhIQ==";
@@ -36,7 +36,7 @@ fn keys_are_rotated_from_either_side() {
             let listed = agent.serf(&["keys", "-list"]);
             assert!(listed.contains(&format!("{new}  [3/3]")) && !listed.contains(old), "{listed}");
             let file = dir.join(format!("keyring-{}", agent.name));
-            wait_until("the keyring is kept", TIMEOUT, || {
+            wait_until("the keyring is kept", EVENTUALLY, || {
                 fs::read_to_string(&file).is_ok_and(|text| text == format!("[\n  \"{new}\"\n]"))
             });
         }

@@ -5,23 +5,26 @@
 
 use std::io::Write;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use crate::cluster::Host;
+use kit::network::Namespace;
 
 /// The netem options for gossip packets to a host: 20 % are lost, and 2 % are duplicated. The delay is normally
 /// distributed around 100 ms, with a deviation of 50 ms. But 25 % are not delayed, and so overtake earlier ones.
 const NETEM_OPTIONS: &str = "limit 10000 delay 100ms 50ms distribution normal loss 20% duplicate 2% reorder 25% 50%";
 
-/// The network. Its interfaces and namespaces remain until the machine shuts down.
+/// The network. Its bridges are in the namespace of the test, and remain until the machine shuts down.
 pub struct Lan {
     number: usize,
-    hosts: usize,
+    hosts: Vec<Arc<Namespace>>,
 }
 
 impl Lan {
     /// Creates a network with this many hosts, attached alternately to the two bridges. `number` must be unique.
     pub fn new(number: usize, hosts: usize) -> Lan {
-        let lan = Lan { number, hosts };
+        let lan = Lan { number, hosts: Vec::from_iter((0..hosts).map(|_| Arc::new(Namespace::new()))) };
+
         let mut batch = String::new();
         for switch in ["near", "far", "ask"] {
             batch += &format!("link add {switch}{number} up type bridge\n");
@@ -30,29 +33,19 @@ impl Lan {
         batch += &format!("link add wire{number} type veth peer name eriw{number}\n");
         batch +=
             &format!("link set wire{number} master near{number} up\nlink set eriw{number} master far{number} up\n");
-        for host in 0..hosts {
-            let name = lan.name(host);
-            batch += &format!("netns add {name}\n");
-            let switch = if host % 2 == 0 { "near" } else { "far" };
-            for (link, switch) in [("gossip", switch), ("rpc", "ask")] {
-                let port = format!("{link}{number}x{host}");
-                batch += &format!("link add {port} type veth peer name {link} netns {name}\n");
-                batch += &format!("link set {port} master {switch}{number} up\n");
-            }
-        }
         run(&["ip", "-batch", "-"], &batch);
-        for host in 0..hosts {
-            let mut batch = "link set lo up\n".to_owned();
-            for (net, link) in ["gossip", "rpc"].into_iter().enumerate() {
-                batch += &format!("address add 10.{number}.{net}.{}/24 dev {link}\nlink set {link} up\n", host + 1);
+
+        let own = Namespace::current();
+        for (index, host) in lan.hosts.iter().enumerate() {
+            let switch = if index % 2 == 0 { "near" } else { "far" };
+            for (net, link, switch) in [(0, "gossip", switch), (1, "rpc", "ask")] {
+                let port = format!("{link}{number}x{index}");
+                own.connect(&port, host, link);
+                own.run(&format!("ip link set {port} master {switch}{number}"));
+                host.run(&format!("ip address add 10.{number}.{net}.{}/24 dev {link}", index + 1));
             }
-            run(&["ip", "-n", &lan.name(host), "-batch", "-"], &batch);
         }
         lan
-    }
-
-    fn name(&self, host: usize) -> String {
-        format!("host{}x{host}", self.number)
     }
 
     /// The name of the bridge port that leads to a host.
@@ -65,14 +58,14 @@ impl Lan {
         Host {
             gossip: format!("10.{}.0.{}:7946", self.number, host + 1),
             rpc: format!("10.{}.1.{}:7373", self.number, host + 1),
-            namespace: Some(self.name(host)),
+            namespace: Some(Arc::clone(&self.hosts[host])),
         }
     }
 
     /// Starts the faults: from now on packets from the switches to the hosts are lost, delayed,
     /// duplicated and reordered.
     pub fn start_faults(&self) {
-        let batch: String = (0..self.hosts)
+        let batch: String = (0..self.hosts.len())
             .map(|host| format!("qdisc add dev {} root netem {NETEM_OPTIONS}\n", self.port(host)))
             .collect();
         run(&["tc", "-batch", "-"], &batch);
@@ -80,7 +73,7 @@ impl Lan {
 
     /// The number of all gossip packets, and of the lost ones.
     pub fn lost(&self) -> (u64, u64) {
-        let batch: String = (0..self.hosts).map(|host| format!("qdisc show dev {}\n", self.port(host))).collect();
+        let batch: String = (0..self.hosts.len()).map(|host| format!("qdisc show dev {}\n", self.port(host))).collect();
         // A line of the output: Sent 1824 bytes 12 pkt (dropped 3, overlimits 0 requeues 0)
         let output = run(&["tc", "-s", "-batch", "-"], &batch);
         let sum = |before: &str, after: &str| -> u64 {

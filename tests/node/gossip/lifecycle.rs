@@ -6,9 +6,9 @@ use std::process::Command;
 
 use serde_json::{Value as Json, json};
 
-use crate::cluster::{Agent, Program, TIMEOUT, cluster, no_serf};
+use crate::cluster::{Agent, Program, cluster, no_serf};
 use kit::need;
-use kit::{directory, wait_until};
+use kit::{EVENTUALLY, directory, wait_until};
 
 /// Adds scripts to an agent's configuration: two record events, and one responds to queries.
 #[track_caller]
@@ -42,7 +42,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
     }
     for agent in &agents {
         for name in &names {
-            wait_until(&format!("{} sees the tags of {name}", agent.name), TIMEOUT, || {
+            wait_until(&format!("{} sees the tags of {name}", agent.name), EVENTUALLY, || {
                 agent.tags(name).get("of") == Some(name)
             });
         }
@@ -50,7 +50,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
         assert!(agent.serf(&["members", "-tag", "role=w"]).trim().is_empty());
     }
     agents[0].serf(&["tags", "-delete", "role"]);
-    wait_until("a tag is gone", TIMEOUT, || !agents[1].tags(&names[0]).contains_key("role"));
+    wait_until("a tag is gone", EVENTUALLY, || !agents[1].tags(&names[0]).contains_key("role"));
 
     // Each agent sends an event, and all receive it.
     for agent in &agents {
@@ -58,7 +58,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
     }
     for name in &names {
         for from in &names {
-            wait_until(&format!("{name} hears of {from}"), TIMEOUT, || {
+            wait_until(&format!("{name} hears of {from}"), EVENTUALLY, || {
                 events(name).contains(&format!("from-{from} payload"))
             });
         }
@@ -79,7 +79,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
         let (success, output) = agent.try_serf(&["join", "127.0.0.1:1"]);
         assert!(!success && output.contains("connection refused"), "{output}");
         let other = if agent.name == names[0] { &names[1] } else { &names[0] };
-        wait_until("a round-trip time", TIMEOUT, || agent.try_serf(&["rtt", other]).1.contains("rtt:"));
+        wait_until("a round-trip time", EVENTUALLY, || agent.try_serf(&["rtt", other]).1.contains("rtt:"));
     }
 
     let output = agents[0].serf(&["reachability"]);
@@ -91,14 +91,14 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
     agents[last].end();
     for agent in &agents[..last] {
         agent.wait_for_status(&names[last], "left");
-        wait_until("the leave is told", TIMEOUT, || {
+        wait_until("the leave is told", EVENTUALLY, || {
             events(&agent.name).contains(&format!("member-leave\n{}", names[last]))
         });
     }
     agents[0].kill();
     for agent in &agents[1..last] {
         agent.wait_for_status(&names[0], "failed");
-        wait_until("the failure is told", TIMEOUT, || {
+        wait_until("the failure is told", EVENTUALLY, || {
             events(&agent.name).contains(&format!("member-failed\n{}", names[0]))
         });
     }
@@ -117,7 +117,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
     }
     agents[1].serf(&["force-leave", "-prune", &names[0]]);
     for agent in &agents[1..last] {
-        wait_until("one is forgotten", TIMEOUT, || !agent.statuses().contains_key(&names[0]));
+        wait_until("one is forgotten", EVENTUALLY, || !agent.statuses().contains_key(&names[0]));
     }
 }
 
@@ -157,7 +157,7 @@ fn members_gone_for_long_are_forgotten() {
     gone[2].kill();
     gone[3].kill();
     for other in &gone {
-        wait_until(&format!("{} is forgotten", other.name), TIMEOUT, || {
+        wait_until(&format!("{} is forgotten", other.name), EVENTUALLY, || {
             let events = fs::read_to_string(dir.join("events-ours0")).unwrap_or_default();
             !agents[0].statuses().contains_key(&other.name) && events.contains(&other.name)
         });
@@ -177,9 +177,9 @@ fn a_monitor_shows_lines_as_they_come() {
         .expect("serf runs");
     let shows = |text: &str| fs::read_to_string(&shown).is_ok_and(|output| output.contains(text));
     // Lines from before the monitor started, and new ones.
-    wait_until("what was said is shown", TIMEOUT, || shows("agent: Serf agent starting"));
+    wait_until("what was said is shown", EVENTUALLY, || shows("agent: Serf agent starting"));
     ours.serf(&["event", "-coalesce=false", "deploy", "now"]);
-    wait_until("what happens is shown", TIMEOUT, || shows("deploy"));
+    wait_until("what happens is shown", EVENTUALLY, || shows("deploy"));
     monitor.kill().expect("a process of our own");
     monitor.wait().expect("a process of our own");
     // A client that disconnects abruptly does not stop the agent.
@@ -207,5 +207,5 @@ fn an_agent_rejoins_through_its_snapshot() {
     back.wait();
     back.wait_for_status("stays", "alive");
     stays.wait_for_status("back", "alive");
-    wait_until("it says so", TIMEOUT, || back.log().contains("Re-joined to previously known node: stays"));
+    wait_until("it says so", EVENTUALLY, || back.log().contains("Re-joined to previously known node: stays"));
 }

@@ -17,7 +17,7 @@ use crate::cluster::{Agent, Program, no_serf};
 use crate::lan::Lan;
 use crate::views::Views;
 use kit::need;
-use kit::{directory, within};
+use kit::{EVENTUALLY, directory, within};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
@@ -104,7 +104,7 @@ fn clusters(test: &str, first: usize, alone: bool) -> Vec<Cluster> {
         .map(|(lan, (title, programs))| Cluster::new(lan, title, &directory(test), programs))
         .collect();
     for cluster in &clusters {
-        let whole = within(Duration::from_secs(120), || cluster.views.agree(CLUSTER_SIZE));
+        let whole = within(EVENTUALLY, || cluster.views.agree(CLUSTER_SIZE));
         assert!(whole, "{} do not come together\n{}", cluster.title, cluster.log());
     }
     eprintln!("{} clusters of {CLUSTER_SIZE} after {} s", clusters.len(), began.elapsed().as_secs());
@@ -200,7 +200,7 @@ fn a_split_network_becomes_one_cluster_again() {
     let mut parted = Vec::new();
     for cluster in &clusters {
         let wanted = |by: &str, of: &str| if cluster.side(by) == cluster.side(of) { "alive" } else { "failed" };
-        let apart = within(Duration::from_secs(120), || cluster.views.are(wanted));
+        let apart = within(EVENTUALLY, || cluster.views.are(wanted));
         assert!(apart, "{}: the halves still see each other\n{}", cluster.title, cluster.log());
         parted.push(began.elapsed());
     }

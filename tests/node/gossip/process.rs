@@ -2,15 +2,14 @@
 
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::json;
 
 use crate::client::receive;
-use crate::cluster::{Agent, Program, TIMEOUT, cluster, no_serf};
+use crate::cluster::{Agent, Program, cluster, no_serf};
 use kit::need;
 use kit::port::address;
-use kit::{directory, wait_until};
+use kit::{EVENTUALLY, directory, wait_until};
 
 const INT: i32 = 2;
 const TERM: i32 = 15;
@@ -42,7 +41,7 @@ fn a_hangup_changes_tags() {
     assert_eq!(ours.tags("ours").get("v").map(String::as_str), Some("1"));
     ours.change(|configuration| configuration["tags"] = json!({"v": "2"}));
     ours.signal(HUP);
-    wait_until("the tag is another", TIMEOUT, || ours.tags("ours").get("v").is_some_and(|value| value == "2"));
+    wait_until("the tag is another", EVENTUALLY, || ours.tags("ours").get("v").is_some_and(|value| value == "2"));
 }
 
 #[test]
@@ -53,7 +52,7 @@ fn a_seed_that_comes_late_is_joined() {
     let ours = Agent::start(&dir, Program::Ours, "ours", |configuration| {
         configuration["retry_join"] = json!([seed.gossip]);
     });
-    wait_until("it has tried", TIMEOUT, || ours.log().contains("retrying in"));
+    wait_until("it has tried", EVENTUALLY, || ours.log().contains("retrying in"));
     seed.restart();
     seed.wait();
     seed.wait_for_status("ours", "alive");
@@ -70,10 +69,10 @@ fn an_unread_log_blocks_nothing() {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .expect("it runs");
-    wait_until("it answers", TIMEOUT, || crate::client::members(&rpc).is_some());
+    wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
     // Each request writes log lines of more than 100 bytes; a pipe holds 65,536.
     let mut stream = std::net::TcpStream::connect(&rpc).expect("a client");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
+    stream.set_read_timeout(Some(EVENTUALLY)).expect("a limit");
     let mut request = b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01".to_vec();
     for _ in 0..2000 {
         request.extend(b"\x82\xa7Command\xabforce-leave\xa3Seq\x02\x82\xa4Node\xa6nobody\xa5Prune\xc2");
@@ -125,7 +124,7 @@ fn readiness_is_notified_and_a_unix_socket_serves_clients() {
     let dir = directory("ready");
     let path = dir.join("notify");
     let supervisor = UnixDatagram::bind(&path).expect("a socket");
-    supervisor.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
+    supervisor.set_read_timeout(Some(EVENTUALLY)).expect("a limit");
     let socket = dir.join("rpc");
     let mut child = Command::new(env!("CARGO_BIN_EXE_gossipd"))
         .args(["-node=ready", "-rpc-addr=", &format!("-bind={}", address())])

@@ -8,11 +8,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::client::receive;
-use crate::cluster::{Agent, Program, Running, TIMEOUT, cluster, no_serf};
+use crate::cluster::{Agent, Program, Running, cluster, no_serf};
 use Program::{Ours, Serf};
 use kit::need;
+use kit::network::{Namespace, no_network};
 use kit::port::address;
-use kit::{directory, kill, no_namespaces, wait_until, within};
+use kit::{EVENTUALLY, directory, kill, wait_until, within};
 
 const BOTH: [Program; 2] = [Serf, Ours];
 const HUP: i32 = 1;
@@ -42,7 +43,7 @@ fn a_seed_that_was_joined_is_not_asked_again() {
             configuration["retry_join"] = json!([seed.gossip]);
         });
         node.wait_for_status("seed", "alive");
-        wait_until("the join is over", TIMEOUT, || node.log().contains("Join completed"));
+        wait_until("the join is over", EVENTUALLY, || node.log().contains("Join completed"));
         // The seed sends its state before it merges that of the node.
         seed.wait_for_status("node", "alive");
         seed.serf(&["leave"]);
@@ -139,7 +140,7 @@ fn a_host_may_be_named_and_either_option_takes_a_directory() {
         ];
         let _child = run(&dir, program, &arguments);
         let rpc = rpc.replace("localhost", "127.0.0.1");
-        wait_until("it answers", TIMEOUT, || crate::client::members(&rpc).is_some());
+        wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
         let shown = Command::new("serf").args(["members", &format!("-rpc-addr={rpc}")]).output().expect("serf runs");
         let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
         assert!(["127.0.0.1:7 ", "a=1", "b=2"].iter().all(|text| shown.contains(text)), "{program:?}: {shown}");
@@ -154,14 +155,14 @@ fn the_log_is_output_and_usr1_prints_counters() {
         let rpc = address();
         let arguments = ["-node=counts".to_owned(), format!("-bind={}", address()), format!("-rpc-addr={rpc}")];
         let mut child = run(&dir, program, &arguments);
-        wait_until("it answers", TIMEOUT, || crate::client::members(&rpc).is_some());
+        wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
         let read = |name: &str| fs::read_to_string(dir.join(name)).expect("a file");
-        wait_until("the log is there", TIMEOUT, || read("out").contains("[INFO] agent: Serf agent starting"));
+        wait_until("the log is there", EVENTUALLY, || read("out").contains("[INFO] agent: Serf agent starting"));
         assert_eq!(read("err"), "", "{program:?}");
         let pid = child.0.id().try_into().expect("a pid");
         kill(pid, USR2);
         // Serf has no counters in its first 10 s.
-        wait_until("the counters are there", TIMEOUT, || {
+        wait_until("the counters are there", EVENTUALLY, || {
             kill(pid, USR1);
             read("err").contains("[G] 'serf-agent.")
         });
@@ -182,7 +183,7 @@ fn a_hangup_changes_what_signals_do() {
         });
         agents[0].signal(HUP);
         let name = agents[0].name.clone();
-        wait_until("it was read", TIMEOUT, || agents[1].tags(&name).contains_key("v"));
+        wait_until("it was read", EVENTUALLY, || agents[1].tags(&name).contains_key("v"));
         agents[0].signal(TERM);
         assert_eq!(agents[0].end().code(), Some(0), "{program:?}");
         agents[1].wait_for_status(&name, "left");
@@ -252,7 +253,7 @@ fn tags_that_cannot_be_saved_are_not_set() {
         assert!(node.tags("node").is_empty(), "{program:?}");
         fs::create_dir(dir.join("none")).expect("a directory");
         node.serf(&["tags", "-set", "a=1"]);
-        wait_until("the tag is set", TIMEOUT, || node.tags("node").contains_key("a"));
+        wait_until("the tag is set", EVENTUALLY, || node.tags("node").contains_key("a"));
         let kept = fs::read_to_string(dir.join("none/tags")).expect("tags");
         assert_eq!(kept, "{\n  \"a\": \"1\"\n}", "{program:?}");
     }
@@ -281,7 +282,7 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
         let dir = directory(&format!("long-{program:?}"));
         let node = Agent::start(&dir, program, "node", |_| {});
         let mut stream = std::net::TcpStream::connect(&node.rpc).expect("a client");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
+        stream.set_read_timeout(Some(EVENTUALLY)).expect("a limit");
         let mut ask = |request: &[u8], end: &[u8]| {
             stream.write_all(request).expect("sent");
             let mut output = Vec::new();
@@ -326,7 +327,7 @@ fn events_from_before_a_join_are_no_cause_for_a_warning() {
         // its queue only if it has a member to send to.
         let earlier = Agent::start(&dir, Serf, "earlier", |_| {});
         earlier.serf(&["join", &seed.gossip]);
-        wait_until("no event is queued", TIMEOUT, || {
+        wait_until("no event is queued", EVENTUALLY, || {
             [&seed, &earlier].iter().all(|agent| agent.serf(&["info"]).contains("event_queue = 0\n"))
         });
         let node = Agent::start(&dir, program, "node", |configuration| {
@@ -335,7 +336,7 @@ fn events_from_before_a_join_are_no_cause_for_a_warning() {
         node.wait_for_status("seed", "alive");
         seed.wait_for_status("node", "alive");
         seed.serf(&["event", "-coalesce=false", "after"]);
-        wait_until("the event is there", TIMEOUT, || node.log().contains("user-event: after"));
+        wait_until("the event is there", EVENTUALLY, || node.log().contains("user-event: after"));
         let log = node.log();
         assert!(!log.contains("received old event") && !log.contains("user-event: before"), "{program:?}: {log}");
     }
@@ -361,11 +362,11 @@ fn a_member_that_is_back_joins() {
         back.wait();
         back.serf(&["join", &node.gossip]);
         back.serf(&["tags", "-set", "a=1"]);
-        wait_until("it has its tag", TIMEOUT, || has_event("a=1"));
+        wait_until("it has its tag", EVENTUALLY, || has_event("a=1"));
         assert!(has_event("member-join\nback"), "{round}: {:?}", fs::read_to_string(&events));
         back.serf(&["leave"]);
         back.end();
-        wait_until("it left", TIMEOUT, || has_event("member-leave\nback"));
+        wait_until("it left", EVENTUALLY, || has_event("member-leave\nback"));
         fs::remove_file(&events).expect("events");
     }
 }
@@ -391,7 +392,7 @@ fn names_can_be_restricted() {
             assert_eq!(child.0.wait().expect("a process of our own").code(), code);
             continue;
         }
-        wait_until("it answers", TIMEOUT, || crate::client::members(&rpc).is_some());
+        wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
         need!("names_can_be_restricted", no_serf());
         for (other, taken) in [("good", true), ("not_good", false)] {
             let other = Agent::start(&dir, Ours, other, |_| {});
@@ -401,9 +402,9 @@ fn names_can_be_restricted() {
             joined.expect("serf runs");
             let seen = || crate::client::members(&rpc).expect("members").contains_key(&other.name);
             if taken {
-                wait_until("it is seen", TIMEOUT, seen);
+                wait_until("it is seen", EVENTUALLY, seen);
             } else {
-                wait_until("it is refused", TIMEOUT, || {
+                wait_until("it is refused", EVENTUALLY, || {
                     fs::read_to_string(dir.join("out")).is_ok_and(|log| log.contains("its name is not a host name"))
                 });
                 assert!(!seen());
@@ -416,7 +417,7 @@ fn names_can_be_restricted() {
 /// runs the command in `$@`, and prints the members that the agent shows.
 const HOST_SCRIPT: &str = r#"
 set -e
-ip link set lo up && ip link add name eth0 type veth peer name there && ip link set eth0 up && ip link set there up
+ip link add name eth0 type veth peer name there && ip link set eth0 up && ip link set there up
 ip link add name eth1 type veth peer name yonder && ip link set eth1 up && ip link set yonder up
 ip address add 11.0.0.2/24 dev eth0 && ip address add 11.0.0.3/24 dev eth0 && ip route add default via 11.0.0.1
 ip address add 10.3.0.2/24 dev eth1
@@ -432,16 +433,19 @@ echo "$shown"
 
 #[test]
 fn a_host_advertises_its_private_address_and_binds_any_of_an_interface() {
-    need!("a_host_advertises_its_private_address_and_binds_any_of_an_interface", no_namespaces().or(no_serf()));
+    need!(
+        "a_host_advertises_its_private_address_and_binds_any_of_an_interface",
+        no_network().or(no_serf().map(str::to_owned))
+    );
     for program in [&["serf", "agent"][..], &[env!("CARGO_BIN_EXE_gossipd")]] {
         for (arguments, shown) in [
             (&[][..], "10.3.0.2:7946"),
             (&["-iface=eth0"], "11.0.0.2:7946"),
             (&["-iface=eth0", "-bind=11.0.0.3"], "11.0.0.3:7946"),
         ] {
-            let mut command = Command::new("unshare");
-            command.args(["--net", "sh", "-c", HOST_SCRIPT, "sh"]).args(program).args(arguments);
-            let output = command.output().expect("unshare runs");
+            let mut command = Command::new("sh");
+            command.args(["-c", HOST_SCRIPT, "sh"]).args(program).args(arguments);
+            let output = Namespace::new().enter(|| command.output()).expect("sh runs");
             let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
             assert!(out.contains(shown), "{program:?} {arguments:?}:\n{out}{err}");
         }

@@ -16,8 +16,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, timeout};
 
 use crate::agent::{Agent, Program};
-use kit::directory;
+use kit::{EVENTUALLY, directory};
 
+/// Ends before `follow` reads the members again by itself, which would hide a lost event.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates each test twice: with `gossipd` and with `serf agent`.
@@ -57,7 +58,7 @@ both! {
 /// Runs a test on a new runtime, with a timeout.
 fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async { timeout(TIMEOUT * 2, test).await.expect("the test ends in time") });
+    runtime.block_on(async { timeout(2 * EVENTUALLY, test).await.expect("the test ends in time") });
 }
 
 /// Connects as soon as the agent answers.
@@ -71,7 +72,7 @@ async fn connect(agent: &Agent) -> Client {
             }
         }
     };
-    timeout(TIMEOUT, patiently).await.unwrap_or_else(|_| panic!("no answer from {}:\n{}", agent.name, agent.log()))
+    timeout(EVENTUALLY, patiently).await.unwrap_or_else(|_| panic!("no answer from {}:\n{}", agent.name, agent.log()))
 }
 
 fn tags(pairs: &[(&str, &str)]) -> Tags {
@@ -121,7 +122,7 @@ fn members_tags_joins_and_events(program: Program) {
         connect(&two).await;
         other.join(&[two.gossip.clone()]).await.expect("a join");
         until(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
-        connect(&two).await.leave(TIMEOUT).await.expect("a leave");
+        connect(&two).await.leave(EVENTUALLY).await.expect("a leave");
         until(&mut client, |all| all.get("two") == Some(&Status::Left)).await;
     });
 }
@@ -149,7 +150,7 @@ async fn until(client: &mut Client, holds: impl Fn(&BTreeMap<String, Status>) ->
             client.next_event().await.expect("an event");
         }
     };
-    timeout(TIMEOUT, waiting).await.expect("an event for every change");
+    timeout(EVENTUALLY, waiting).await.expect("an event for every change");
 }
 
 /// A client can change the advertised address of gossipd. `serf agent` does not support that, and returns an error.
@@ -200,7 +201,7 @@ async fn until_seen(client: &mut Client, name: &str, at: IpAddr) {
             }
         }
     };
-    timeout(TIMEOUT, seen).await.unwrap_or_else(|_| panic!("{name} is not seen at {at}"));
+    timeout(EVENTUALLY, seen).await.unwrap_or_else(|_| panic!("{name} is not seen at {at}"));
 }
 
 fn following_survives_every_restart_of_gossip(program: Program) {
@@ -243,7 +244,7 @@ fn following_survives_every_restart_of_gossip(program: Program) {
             one.restart();
         }
         drop(memberships);
-        timeout(TIMEOUT, following).await.expect("following ends when its receiver is dropped").expect("no panic");
+        timeout(EVENTUALLY, following).await.expect("following ends when its receiver is dropped").expect("no panic");
     });
 }
 

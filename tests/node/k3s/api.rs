@@ -4,9 +4,8 @@
 
 use serde_json::{Value, json};
 
-use crate::k3s::kubeconfig;
 use crate::{Sandbox, start};
-use kit::need;
+use kit::{kubeconfig, need};
 
 const KUBELET: &str = "var/lib/rancher/k3s/agent/kubelet.kubeconfig";
 
@@ -45,7 +44,7 @@ fn servers_that_leave_out_different_parts_are_named() {
     let first = page("node1", r#"["server"]"#, "second");
     let second = page("node2", r#"["server","--disable","coredns"]"#, "");
     sandbox
-        .write("api.sh", &format!("case $3 in *continue=second) echo '{second}' ;; *limit=*) echo '{first}' ;; esac"));
+        .write("api.sh", &format!("case $2 in *continue=second) echo '{second}' ;; *limit=*) echo '{first}' ;; esac"));
 
     let result = sandbox.run(&["k3s", "--uncordon"]);
     assert_eq!(result.code, Some(0), "{}", result.err);

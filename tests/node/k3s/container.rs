@@ -10,7 +10,7 @@ use clusteros_init::unit::Operation;
 use crate::{IGNORED_FINDINGS, Sandbox};
 use kit::cgroup_tree::{EMPTY, Tree, ask, no_cgroup2, no_controllers, wait_restarted};
 use kit::need;
-use kit::{Node, SOON, fact, kill, lives, wait_until};
+use kit::{EVENTUALLY, Node, SOON, fact, kill, lives, wait_until};
 
 /// Creates a sandbox, and a unit table that runs k3s with the shipped settings. `by` is a wrapper command for
 /// node-agent.
@@ -44,7 +44,7 @@ pub fn node(sandbox: &Sandbox, tree: &Tree, name: &str, table: &str, more: &str)
 /// Waits until `file` has a pid, and returns it.
 #[track_caller]
 fn pid(sandbox: &Sandbox, file: &str) -> i32 {
-    wait_until(&format!("{file} is written"), SOON, || !sandbox.text(file).is_empty());
+    wait_until(&format!("{file} is written"), EVENTUALLY, || !sandbox.text(file).is_empty());
     sandbox.text(file).trim().parse().expect("a pid")
 }
 
@@ -158,7 +158,7 @@ fn down_takes_away_what_pods_leave() {
         let script = format!("trap '' TERM; echo 0 >{}; {script}", procs.display());
         let mut child = Command::new("sh").args(["-c", &script]).stdout(Stdio::null()).spawn().expect("a pod");
         let pid = child.id().to_string();
-        wait_until("the pod is in its cgroup", SOON, || {
+        wait_until("the pod is in its cgroup", EVENTUALLY, || {
             std::fs::read_to_string(&procs).unwrap_or_default().lines().any(|line| line == pid)
         });
         // The pod must be reaped when it ends: a zombie would count as running.

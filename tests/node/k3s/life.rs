@@ -116,7 +116,7 @@ pub fn of_a_server(name: &str, budget: u64) {
 fn a_drain_that_hangs_is_bounded() {
     need!("life::a_drain_that_hangs_is_bounded", no_cgroup2());
     let sandbox = sandbox("hangs", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1000")]);
-    sandbox.write("api.sh", "case $3 in /api/v1/nodes?limit=*) exit 99 ;; esac");
+    sandbox.write("api.sh", "case $2 in /api/v1/nodes?limit=*) exit 99 ;; esac");
     let tree = Tree::new("hangs");
     let mut node = start_with(&sandbox, &tree, "hangs", 12);
     up(&node, &tree);
@@ -168,7 +168,7 @@ fn a_second_term_is_a_failure_of_its_own() {
     sandbox.holding(|| {
         kill(first, 15);
         // The kernel merges two pending signals, and two threads that handle one each could both take theirs for the first.
-        node.wait_for("out", crate::k3s::STOPPING);
+        node.wait_for("out", kit::K3S_STOPS);
         kill(first, 15);
         wait_until("it ended", SOON, || !lives(first));
     });

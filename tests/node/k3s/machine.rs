@@ -18,11 +18,10 @@ fn kubelets_gates_are_open() {
     let read_only = "mount --bind /proc/sys /proc/sys && mount -o remount,bind,ro /proc/sys || exit 1\n";
     let node = node(&sandbox, &tree, "gates", &table, read_only);
     node.wait_state("k3s", "up");
-    let report = sandbox.text("report");
-    let gates: Vec<&str> = report.lines().filter(|line| line.starts_with("preflight ")).collect();
-    eprintln!("{report}");
-    assert_eq!(gates.len(), 7, "{report}");
-    assert!(gates.iter().all(|line| line.ends_with(": ok")), "{gates:#?}\n{}", node.read("out"));
+    let log = node.read("out");
+    let gates: Vec<&str> = log.lines().filter(|line| line.contains("preflight ")).collect();
+    assert_eq!(gates.len(), 7, "{log}");
+    assert!(gates.iter().all(|line| line.ends_with(": ok")), "{log}");
     assert_eq!((sandbox.reported("kmsg").as_str(), sandbox.reported("cgroup").as_str()), ("opens", "/k3s.service"));
     assert!(tree.procs("k3s.service").contains(&node.unit_pid("k3s").expect("its pid")));
     assert_eq!(tree.procs("."), EMPTY);

@@ -1,11 +1,10 @@
 //! Tests `node-agent k3s` in its own namespaces: what it repairs, what it rejects, how it configures k3s, and that it
-//! replaces itself by k3s. The k3s here is a stand-in (`tests/node/k3s/k3s.rs`). Tests that need cgroup v2 run in a
+//! replaces itself by k3s. The k3s here is the fake of `tests/kit/k3s.sh`. Tests that need cgroup v2 run in a
 //! machine, by `tests/node/k3s/machine.sh`.
 
 mod api;
 mod container;
 mod election;
-mod k3s;
 mod kmsg;
 mod life;
 mod machine;
@@ -26,6 +25,21 @@ const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 /// The preflight checks that are overridden, because their repair would change this host or is impossible here. All
 /// other repairs only change the test's own namespaces.
 const IGNORED_FINDINGS: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
+
+/// The settings of a k3s that writes no data. It has an API if `STAND_IN_API` names the file that lists the requests.
+/// The script `STAND_IN_API.sh` may answer them; without it the cluster has no nodes or pods.
+const K3S: &str = r#"
+version="${STAND_IN_VERSION:-$version} (stand-in)"
+start() {
+    [ -n "$STAND_IN_API" ] && [ -n "$STAND_IN_STAYS" ] || api_server as-k3s "$*"
+    ip link set lo up && api_server as-k3s "$*" "$program" api
+}
+answer() {
+    echo "$CLIENT_USER $1 $2" >>"$STAND_IN_API"
+    [ ! -e "$STAND_IN_API.sh" ] || . "$STAND_IN_API.sh"
+    exit 0
+}
+"#;
 
 /// The files of a node. Its commands run in their own network and mount namespaces, with a fake `wg0`.
 struct Sandbox {
@@ -60,7 +74,7 @@ impl Sandbox {
         sandbox.set("STAND_IN_REPORT", &sandbox.path("report").display().to_string());
         sandbox.set("STAND_IN_HOLD", &sandbox.path("hold").display().to_string());
         fs::create_dir(sandbox.path("bin")).expect("a directory");
-        kit::write_program(sandbox.path("bin/k3s"), k3s::script());
+        kit::write_program(sandbox.path("bin/k3s"), kit::fake_k3s(K3S));
         let result = sandbox.run(&["init"]);
         assert_eq!(result.code, Some(0), "{}", result.err);
         sandbox

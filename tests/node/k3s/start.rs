@@ -81,7 +81,7 @@ pub fn peers(address: &str) -> String {
 fn waiting(name: &str) -> (Sandbox, Child) {
     let sandbox = Sandbox::new(name, &[]);
     let child = sandbox.start(&["k3s"]);
-    kit::wait_until("it waits", kit::SOON, || sandbox.text("err").contains("info: waiting for a server of k3s"));
+    kit::wait_until("it waits", kit::EVENTUALLY, || sandbox.text("err").contains("info: waiting for a server of k3s"));
     (sandbox, child)
 }
 
@@ -276,7 +276,7 @@ fn a_server_waits_until_the_other_one_has_started() {
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     let mut child = sandbox.start(&["k3s"]);
     let line = "info: waiting until k3s on 10.42.0.7 has started\n";
-    kit::wait_until("it asks again", kit::SOON, || sandbox.text("api").lines().count() > 1);
+    kit::wait_until("it asks again", kit::EVENTUALLY, || sandbox.text("api").lines().count() > 1);
     assert!(
         sandbox.text("err").matches(line).count() == 1 && !sandbox.path("report").exists(),
         "{}",

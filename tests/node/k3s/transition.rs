@@ -9,27 +9,25 @@ use kit::need;
 const DATABASES: &str = "var/lib/rancher/k3s/server/db";
 
 /// A k3s that leaves the data of its role, and its environment. Its servers have the version `SERVERS`.
-const K3S: &str = r#"#!/bin/sh
-cd "${0%/*}/.."
-case $1 in
---version) echo "k3s version v$VERSION+k3s1" ;;
-api) echo "{\"gitVersion\": \"v$SERVERS+k3s1\"}" ;;
-*)
+const K3S: &str = r#"
+version=v$VERSION+k3s1
+answer() { echo "{\"gitVersion\": \"v$SERVERS+k3s1\"}"; }
+start() {
+    cd "${0%/*}/.."
     env >environment
     mkdir -p var/lib/rancher/k3s/agent && cd var/lib/rancher/k3s && cp ../../../../kubeconfig agent/kubelet.kubeconfig
     [ "$1" = server ] || exit 0
     mkdir -p server/db/etcd/member/wal server/db/etcd/member/snap
     printf %s "$VERSION" >server/db/etcd/member/snap/db
-    ;;
-esac
+}
 "#;
 
 fn node(name: &str, is_server: bool) -> Sandbox {
     let bootstrap = is_server.to_string();
     let variables = [("NODE_BOOTSTRAP", bootstrap.as_str()), ("NODE_K3S_ENABLED", "true"), ("VERSION", "1.35.1")];
     let sandbox = Sandbox::new(&format!("transition-{name}"), &variables);
-    kit::write_program(sandbox.path("bin/k3s"), K3S);
-    sandbox.write("kubeconfig", &super::k3s::kubeconfig("kubelet"));
+    kit::write_program(sandbox.path("bin/k3s"), kit::fake_k3s(K3S));
+    sandbox.write("kubeconfig", &kit::kubeconfig("kubelet"));
     sandbox
 }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::cluster::Cluster;
 use crate::homes::{TwoHomes, all_reach_each_other, eventually};
-use crate::internet::{Internet, Nat, SERVER, nft, no_nat, run};
+use crate::internet::{Internet, Nat, SERVER, nft, no_nat};
 use crate::namespaces::{Node, no_wireguard};
 use crate::running_node::{Gossip, RunningNode};
 use kit::need;
@@ -38,7 +38,7 @@ fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
     assert!(!status(server).contains("a firewall of this host"), "{}", status(server));
     // As with ufw, pings pass.
     for rule in ["INPUT -p udp --dport 7125", "INPUT -p tcp --dport 7125", "FORWARD ! -p icmp"] {
-        run(&server.node.namespace, &format!("iptables -A {rule} -j DROP"));
+        server.node.namespace.run(&format!("iptables -A {rule} -j DROP"));
     }
     eventually("nodes names it", &[pc], || pc.cli(&["nodes"]).1.contains("only pings pass: a firewall there drops"));
     fails_check(pc, "ufw route allow in on ");
@@ -63,14 +63,14 @@ fn the_routing_table_of_a_vpn_is_named() {
     need!("the_routing_table_of_a_vpn_is_named", no_nat());
     let cluster = Cluster::new(2);
     for command in ["link add vpn0 up type bridge", "route add 10.0.0.0/8 dev vpn0 table 52", "rule add lookup 52"] {
-        run(&cluster[2].node.namespace, &format!("ip {command}"));
+        cluster[2].node.namespace.run(&format!("ip {command}"));
     }
     cluster.shows(2, "a rule for table 52 routes the mesh over vpn0, which hides ");
     let text = status(&cluster[2]);
     assert!(!text.contains("\nwrong ") && !text.to_lowercase().contains("udp open"), "{text}");
     fails_check(&cluster[2], "vpn0");
 
-    run(&cluster[2].node.namespace, "ip rule add to 10.42.0.0/16 lookup main pref 100");
+    cluster[2].node.namespace.run("ip rule add to 10.42.0.0/16 lookup main pref 100");
     cluster.converge(&[1, 2], &[]);
 }
 
@@ -154,9 +154,9 @@ fn the_status_says_why_the_node_has_not_come_up() {
     let taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51820")).expect("the port");
     names("wg0", "UDP port 51820 is taken");
     drop((taken, node.run(&["wg0", "--down"])));
-    run(&node.namespace, &format!("ip link add {} type veth peer name lan", node.interface));
+    node.namespace.run(&format!("ip link add {} type veth peer name lan", node.interface));
     names("wg0", "choose another name with networking.interface");
-    run(&node.namespace, "ip address add 10.42.0.57/24 dev lan");
+    node.namespace.run("ip address add 10.42.0.57/24 dev lan");
     fs::remove_file(node.root.join("etc/cluster-os/node.yaml")).expect("its configuration");
     names(
         "init",

@@ -6,11 +6,12 @@ use std::fs;
 
 use crate::cluster::Cluster;
 use crate::machine::web::{ALERT_TIMEOUT, Receiver};
-use crate::namespaces::{Node, no_network, no_wireguard};
+use crate::namespaces::{Node, no_wireguard};
 use crate::router::Router;
 use crate::running_node::RunningNode;
 use kit::need;
-use kit::{wait_until, within};
+use kit::network::no_network;
+use kit::{EVENTUALLY, wait_until, within};
 
 const TOPIC: &str = "my-secret-topic";
 const PULSE: &str = "my-secret-pulse";
@@ -36,12 +37,12 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     receiver.configure(&mut cluster[1], 1, true, "15s");
     let follows =
         |cluster: &Cluster, number| cluster.run(number, &["alerts"]).starts_with(&format!("{} sends", names[0]));
-    assert!(within(ALERT_TIMEOUT, || follows(&cluster, 1)), "{}", cluster[1].log());
+    assert!(within(EVENTUALLY, || follows(&cluster, 1)), "{}", cluster[1].log());
     receiver.configure(&mut cluster[2], 2, false, "15s");
     receiver.configure(&mut cluster[3], 3, true, "15s");
     let has_journal = |number| cluster.path(number, "alerts.json").exists();
     let has_beaten = || receiver.requests().iter().any(|(head, _)| head.starts_with(&format!("GET /{PULSE} ")));
-    assert!(within(ALERT_TIMEOUT, || has_journal(2) && has_journal(3) && has_beaten()), "{}", cluster[1].log());
+    assert!(within(EVENTUALLY, || has_journal(2) && has_journal(3) && has_beaten()), "{}", cluster[1].log());
 
     let off = cluster.power_off(1);
     let post = receiver.awaits(&format!("{}: missing; ", names[0]));
@@ -79,7 +80,7 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
         .expect("a mode");
     receiver.configure(&mut cluster[1], 1, false, "10s");
     let fails = || cluster[1].cli(&["status"]).1.contains("\nwarning    posts of alerts from this node fail: ");
-    assert!(within(ALERT_TIMEOUT, fails), "{}", cluster[1].log());
+    assert!(within(EVENTUALLY, fails), "{}", cluster[1].log());
     assert!(cluster[1].has_finding("posts of alerts from this node fail"));
     cluster.run(1, &["status", "--check"]);
     assert!(!cluster[1].log().contains(TOPIC));

@@ -18,9 +18,9 @@ use crate::collision::{agreed, join, own, report};
 use crate::namespaces::{Node, no_wireguard, now};
 use crate::roaming::try_members;
 use crate::router::{Router, Traffic, between, connected};
-use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::{Gossip, RunningNode};
 use kit::need;
-use kit::{SOON, within};
+use kit::{EVENTUALLY, SOON, within};
 
 /// A subnet so small that 20 nodes almost always have an address collision.
 const SUBNET: &str = "  subnet: 10.99.0.0/25\n";
@@ -115,7 +115,7 @@ impl Fleet {
     fn meet(&mut self) -> Duration {
         let began = Instant::now();
         let mut all = None;
-        let met = within(3 * SETTLE_TIMEOUT, || {
+        let met = within(EVENTUALLY, || {
             self.supervise();
             all = if gossip_agrees(&self.running_nodes()) { agreed(&self.running_nodes()) } else { None };
             all.is_some()

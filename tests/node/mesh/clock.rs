@@ -16,9 +16,9 @@ use nix::time::{ClockId, clock_settime};
 use crate::internet::nft;
 use crate::namespaces::{Node, no_kernel_wireguard, no_machine, no_wireguard, now};
 use crate::repair::pair;
-use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::RunningNode;
 use kit::need;
-use kit::{SOON, wait_until, within};
+use kit::{EVENTUALLY, SOON, wait_until, within};
 
 const DAY: u64 = 86_400;
 
@@ -56,7 +56,7 @@ impl Drop for Clock {
 fn initiate_session(node: &Node, other: &Node) {
     let ObservedPeer { key, endpoint, allowed, keepalive, psk, .. } = node.dump().peers.remove(0);
     let before = other.dump().peers[0].handshake.expect("a session").secs();
-    wait_until("a later second", SOON, || now() > before);
+    wait_until("a later second", EVENTUALLY, || now() > before);
     let spec = PeerSpec { key, endpoint, allowed, keepalive, psk };
     let anew = [Operation::Remove(key), Operation::Add(spec)];
     node.with_device(async |device| device.apply(&anew).await.expect("changed"));
@@ -93,7 +93,7 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     let chain = "chain in { type filter hook input priority 0; udp dport 51820 @th,64,8 1 drop; }";
     nft(&node.namespace, &format!("table ip own {{ {chain}; }}"));
     let two = RunningNode::start(node, "192.0.2.2");
-    wait_until("it knows its peer", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
+    wait_until("it knows its peer", EVENTUALLY, || !two.node.dump().peers.is_empty());
     assert!(!two.node.reaches(&one.node), "what is there to be done?");
     assert_eq!((anew(), two.node.dump().peers[0].handshake), (0, None));
 
@@ -104,7 +104,7 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     let two = RunningNode::start(node, "192.0.2.2");
     let began = Instant::now();
     // The kernel refuses a packet with ENOKEY until the agent has added the peer.
-    wait_until("it knows its peer", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
+    wait_until("it knows its peer", EVENTUALLY, || !two.node.dump().peers.is_empty());
     assert!(two.node.reaches(&one.node), "{:?} {:?}", two.node.dump(), one.node.dump());
     eprintln!("connected {:?} after it was up", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
@@ -138,7 +138,7 @@ fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_second
     assert!(two.node.run(&["wg0", "--down"]).status.success());
     let _agent = two.node.up();
     let began = Instant::now();
-    wait_until("its peer is back", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
+    wait_until("its peer is back", EVENTUALLY, || !two.node.dump().peers.is_empty());
     assert!(two.node.reaches(&one.node), "{:?} {:?}", two.node.dump(), one.node.dump());
     eprintln!("connected {:?} after it was up", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
@@ -153,7 +153,7 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
     let mut node = two.end();
     node.boot_id = Some("0badcafe-0000-4000-8000-000000000000\n");
     let two = RunningNode::start(node, "192.0.2.2");
-    wait_until("it knows its peer", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
+    wait_until("it knows its peer", EVENTUALLY, || !two.node.dump().peers.is_empty());
     assert!(two.node.reaches(&one.node) && one.node.reaches(&two.node), "{}", one.log());
     assert!(one.log().matches("is recreated: ").count() <= 1, "{}", one.log());
 }
@@ -206,10 +206,10 @@ fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
     let two = RunningNode::start(two, "192.0.2.2");
     assert_eq!(two.cli(&["join", "192.0.2.1"]).0, Some(0));
     let is_healthy = || one.cli(&["status", "--check"]).0 == Some(0) && two.cli(&["status", "--check"]).0 == Some(0);
-    wait_until("both are healthy", SETTLE_TIMEOUT, is_healthy);
+    wait_until("both are healthy", EVENTUALLY, is_healthy);
 
     let mut buffer = [0; 64];
-    wait_until("the first node answers with the host's time", SETTLE_TIMEOUT, || {
+    wait_until("the first node answers with the host's time", EVENTUALLY, || {
         let asking = two.node.namespace.enter(|| UdpSocket::bind((two.node.address, 0))).expect("a socket");
         asking.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
         let before = now();
@@ -229,7 +229,7 @@ fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
             }
         });
         let warning = " is 2 h ahead of that of this node; check the time server there\n";
-        let is_shown = within(SETTLE_TIMEOUT, || one.cli(&["status"]).1.contains(warning) && is_healthy());
+        let is_shown = within(EVENTUALLY, || one.cli(&["status"]).1.contains(warning) && is_healthy());
         is_done.store(true, Ordering::Relaxed);
         is_shown
     });

@@ -10,10 +10,11 @@ use serde_json::Value;
 
 use crate::namespaces::Node;
 use crate::router::{Router, connected};
-use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT};
-use kit::{wait_until, within};
+use crate::running_node::{Gossip, Process, RunningNode};
+use kit::{EVENTUALLY, wait_until, within};
 
-/// The timeout for connected nodes to agree on one key.
+/// The limit for news to reach all connected nodes. It ends before they compare their state by themselves, every five
+/// minutes, which would hide lost news.
 pub const CONVERGENCE: Duration = Duration::from_secs(60);
 
 /// The nodes by their numbers, which count from one. A node that is switched off leaves its slot empty.
@@ -54,7 +55,7 @@ impl Cluster {
     #[track_caller]
     pub fn join(&self, number: u8, through: u8) {
         let target = Router::address(through).to_string();
-        wait_until("it joins", SETTLE_TIMEOUT, || self[number].cli(&["join", &target]).0 == Some(0));
+        wait_until("it joins", EVENTUALLY, || self[number].cli(&["join", &target]).0 == Some(0));
     }
 
     /// Powers a node off, and returns its disk and its network.

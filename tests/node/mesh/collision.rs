@@ -13,9 +13,9 @@ use serde_json::Value;
 use crate::namespaces::{Node, no_wireguard};
 use crate::roaming::members;
 use crate::router::{Router, Traffic, connected, peer};
-use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::{Gossip, RunningNode};
 use kit::need;
-use kit::{wait_until, within};
+use kit::{EVENTUALLY, wait_until, within};
 
 /// A subnet so small that ids often share an address.
 const SMALL_SUBNET: &str = "10.99.0.0/27";
@@ -96,7 +96,7 @@ fn each(running_nodes: &[RunningNode]) -> Vec<&RunningNode> {
 #[track_caller]
 pub fn join(running: &RunningNode, number: u8) {
     let mut result = Default::default();
-    wait_until("its gossip is up", SETTLE_TIMEOUT, || {
+    wait_until("its gossip is up", EVENTUALLY, || {
         result = running.cli(&["join", &Router::address(number).to_string()]);
         !result.2.contains("is the unit gossip up?")
     });
@@ -138,7 +138,7 @@ fn settled_and_remembered() -> Duration {
         running_nodes.push(start_node(node, number));
     }
     for running in &running_nodes {
-        wait_until("each is alone at the same address", SETTLE_TIMEOUT, || own(running) == shared.to_string());
+        wait_until("each is alone at the same address", EVENTUALLY, || own(running) == shared.to_string());
     }
 
     // The smallest id keeps the address only if all three meet at once. Otherwise a node may learn of a rival from the
@@ -146,12 +146,12 @@ fn settled_and_remembered() -> Duration {
     running_nodes.iter_mut().for_each(|running| running.agent.end());
     join(&running_nodes[1], 1);
     join(&running_nodes[2], 1);
-    wait_until("gossip shows all three", SETTLE_TIMEOUT, || running_nodes.iter().all(|running| sees(running, 3)));
+    wait_until("gossip shows all three", EVENTUALLY, || running_nodes.iter().all(|running| sees(running, 3)));
     let met = Instant::now();
     running_nodes.iter_mut().for_each(RunningNode::restart_agent);
 
     let mut settled = None;
-    let holds = within(SETTLE_TIMEOUT, || {
+    let holds = within(EVENTUALLY, || {
         settled = agreed(&each(&running_nodes));
         settled.is_some()
     });
@@ -168,7 +168,7 @@ fn settled_and_remembered() -> Duration {
     let again: Vec<RunningNode> = nodes.into_iter().zip(1..).map(|(node, number)| start_node(node, number)).collect();
     join(&again[0], 3);
     join(&again[1], 3);
-    wait_until("all know each other again", SETTLE_TIMEOUT, || agreed(&each(&again)).is_some());
+    wait_until("all know each other again", EVENTUALLY, || agreed(&each(&again)).is_some());
     assert_eq!(agreed(&each(&again)), Some(settled));
     for running in &again {
         assert!(!running.log().contains("another node has this node's mesh address"), "{}", running.log());
@@ -214,7 +214,7 @@ fn moves_under_traffic(smaller_first: bool) {
     let by_id = [Traffic::by(third, first, ula), Traffic::by(first, third, ula)];
     let by_address = Traffic::by(third, first, |running| own_address(running, "address"));
     join(second, 1);
-    wait_until("all agree on the address of each node", SETTLE_TIMEOUT, || agreed(&each(&running_nodes)).is_some());
+    wait_until("all agree on the address of each node", EVENTUALLY, || agreed(&each(&running_nodes)).is_some());
     connected(&each(&running_nodes));
     let late = Traffic::by(second, first, ula);
 
@@ -251,15 +251,15 @@ fn a_new_node_leaves_its_address_to_a_member_that_is_shut_down() {
     let first = start(&Identity::from_seed(&[0x35; 32]), 1);
     let member = start(&member, 2);
     join(&member, 1);
-    wait_until("the member is settled", SETTLE_TIMEOUT, || member.is_settled());
+    wait_until("the member is settled", EVENTUALLY, || member.is_settled());
     let member = member.shut_down();
 
     let newcomer = start(&newcomer, 3);
     join(&newcomer, 1);
-    wait_until("the new node is settled", SETTLE_TIMEOUT, || newcomer.is_settled());
+    wait_until("the new node is settled", EVENTUALLY, || newcomer.is_settled());
 
     let member = start_node(member, 2);
-    wait_until("all agree on the addresses", SETTLE_TIMEOUT, || agreed(&[&first, &member, &newcomer]).is_some());
+    wait_until("all agree on the addresses", EVENTUALLY, || agreed(&[&first, &member, &newcomer]).is_some());
     assert_eq!(own(&member), shared.to_string());
 }
 
@@ -281,10 +281,10 @@ fn a_cloned_identity_is_named_on_every_node() {
         peer(&running_nodes[on], name(of))["reason"].as_str().is_some_and(|reason| reason.contains(text))
     };
     let own = "it carries this node's own identity under another name (a copied disk?)";
-    wait_until("each of the two names the other one", SETTLE_TIMEOUT, || {
+    wait_until("each of the two names the other one", EVENTUALLY, || {
         reason_contains(0, 2, own) && reason_contains(2, 0, own)
     });
-    wait_until("the third node names the older one", SETTLE_TIMEOUT, || {
+    wait_until("the third node names the older one", EVENTUALLY, || {
         reason_contains(1, 0, "its node id is held by member ")
             || reason_contains(1, 2, "its node id is held by member ")
     });

@@ -8,9 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 
 use crate::cluster::Cluster;
 use crate::namespaces::{Node, no_wireguard};
-use crate::running_node::{Process, SETTLE_TIMEOUT};
+use crate::running_node::Process;
 use kit::need;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 /// Powers a node off, and edits its `membership.json`.
 fn damage(cluster: &mut Cluster, number: u8, edit: impl Fn(&str) -> String) -> Node {
@@ -76,11 +76,11 @@ fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
     strace.args(["-qq", "-xx", "-e", "trace=getrandom,read,accept4", "-p", &pid, "-o"]).arg(&trace);
     let _strace = Process(strace.spawn().expect("strace"));
     let has = |text: &str| fs::read_to_string(&trace).is_ok_and(|calls| calls.contains(text));
-    wait_until("strace is attached", SETTLE_TIMEOUT, || cluster[1].cli(&["invite"]).0.is_some() && has("accept4"));
+    wait_until("strace is attached", EVENTUALLY, || cluster[1].cli(&["invite"]).0.is_some() && has("accept4"));
     cluster.run(1, &["keys", "rotate"]);
     let key = STANDARD.decode(&cluster.keyring(1)[0]).expect("a key");
     let key: String = key.iter().map(|byte| format!("\\x{byte:02x}")).collect();
-    wait_until("the kernel has returned the key", SETTLE_TIMEOUT, || has(&key));
+    wait_until("the kernel has returned the key", EVENTUALLY, || has(&key));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::namespaces::{Node, no_wireguard};
 use crate::router::{peer, report};
 use crate::running_node::Gossip;
 use kit::need;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 #[test]
 fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
@@ -87,7 +87,7 @@ fn a_killed_ephemeral_node_is_no_fault_and_only_its_expulsion_changes_the_key() 
     wait_until("it knows their setting", CONVERGENCE, || stored().matches("\"ephemeral\":true").count() == 2);
 
     let names = [2, 3].map(|number| cluster.power_off(number).interface.clone());
-    wait_until("they have failed", CONVERGENCE, || names.iter().all(|it| peer(&cluster[1], it)["status"] == "failed"));
+    wait_until("they have failed", EVENTUALLY, || names.iter().all(|it| peer(&cluster[1], it)["status"] == "failed"));
     assert!(report(&cluster[1])["missing"].is_null() && !cluster.run(1, &["status"]).contains("node-agent remove"));
     assert_eq!(cluster.run(1, &["nodes"]).lines().count(), 2);
 

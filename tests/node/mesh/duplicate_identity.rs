@@ -8,18 +8,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clusteros_init::mesh::{Identity, Record};
 
-use crate::insider::{VOTE_TIMEOUT, keyring, tags, three};
+use crate::insider::{keyring, tags, three};
 use crate::namespaces::{Node, no_wireguard};
 use crate::router::{Insider, KEY, Router, Traffic, connected, peer};
-use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::RunningNode;
 use kit::need;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 /// Waits until `running` reports this reason for the member called `name`.
 #[track_caller]
 fn await_reason(running: &RunningNode, name: &str, text: &str) {
     let what = format!("{} says of {name}: {text}", running.node.interface);
-    wait_until(&what, SETTLE_TIMEOUT, || {
+    wait_until(&what, EVENTUALLY, || {
         peer(running, name)["reason"].as_str().is_some_and(|reason| reason.contains(text))
     });
 }
@@ -50,14 +50,14 @@ fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
     let newer = Record { generation: own.generation + 3, endpoints: elsewhere, ..own.clone() };
     insider.join(&name, &newer.tags(&identity, &keyring()), &key, &all);
     for running in others {
-        wait_until("every other node names the second one of that name", SETTLE_TIMEOUT, || {
+        wait_until("every other node names the second one of that name", EVENTUALLY, || {
             gossip(running).contains(&format!("Name conflict for '{name}'"))
         });
     }
-    wait_until("the victim says that another node has its name", SETTLE_TIMEOUT, || {
+    wait_until("the victim says that another node has its name", EVENTUALLY, || {
         gossip(victim).contains("Node name conflicts with another node at ")
     });
-    wait_until("the node that took the name gives up", VOTE_TIMEOUT, || {
+    wait_until("the node that took the name gives up", EVENTUALLY, || {
         insider.log().contains("minority in name conflict resolution, quitting")
     });
     assert!(others.iter().all(|running| peer(running, &name)["verified"] == true), "{}", others[0].log());
@@ -95,7 +95,7 @@ fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
     assert_eq!(copy.cli(&["join", &Router::address(2).to_string()]).0, Some(0));
     let original = &running_nodes[0].node.interface;
     let wrong = format!("this node has the identity of {original}, which is up at {}", Router::address(1));
-    wait_until("the copy knows what it is", SETTLE_TIMEOUT, || {
+    wait_until("the copy knows what it is", EVENTUALLY, || {
         let (code, _, stderr) = copy.cli(&["status", "--check"]);
         code == Some(1)
             && stderr.contains(&wrong)

@@ -15,9 +15,9 @@ use tokio::time::timeout;
 use crate::collision::join;
 use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::router::{Router, peer};
-use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::{Gossip, RunningNode};
 use kit::need;
-use kit::{SOON, wait_until};
+use kit::{EVENTUALLY, wait_until};
 
 /// WireGuard retransmits a handshake initiation after this time. If no handshake is in progress, it starts one sooner.
 const HANDSHAKE_RETRY: Duration = Duration::from_secs(5);
@@ -48,12 +48,12 @@ fn a_handshake_to_all_endpoints_finds_the_peer() {
         one.namespace.enter(|| block_on(answer))
     };
     assert_eq!(ask(Psk::new([5; 32]), Duration::from_secs(3)), None, "it has another preshared key");
-    assert_eq!(ask(Psk::none(), SOON), Some((two.key, there)));
+    assert_eq!(ask(Psk::none(), EVENTUALLY), Some((two.key, there)));
 
     let anew = [Operation::Remove(two.key), Operation::Add(PeerSpec { keepalive: 25, ..two.peer("192.0.2.2:51820") })];
     one.with_device(async |device| device.apply(&anew).await.expect("changed"));
     let started = Instant::now();
-    wait_until("a session", SOON, || one.dump().peers[0].handshake.is_some());
+    wait_until("a session", EVENTUALLY, || one.dump().peers[0].handshake.is_some());
     assert!(started.elapsed() < HANDSHAKE_RETRY, "the first handshake was refused: {:?}", started.elapsed());
     assert!(one.reaches(&two) && two.reaches(&one));
 }
@@ -96,7 +96,7 @@ fn a_node_behind_port_forwarding_is_found_before_its_last_endpoint_is_tried() {
     let started = Instant::now();
     join(&running_nodes[1], 1);
     let name = running_nodes[1].node.interface.clone();
-    wait_until("a tunnel", SETTLE_TIMEOUT, || peer(&running_nodes[0], &name)["connected"] == true);
+    wait_until("a tunnel", EVENTUALLY, || peer(&running_nodes[0], &name)["connected"] == true);
     let took = started.elapsed();
     eprintln!("found at the third of its endpoints after {took:.1?}");
     assert!(took < Duration::from_secs(2 * ATTEMPT_SECS), "{took:?}: {}", running_nodes[0].log());

@@ -5,12 +5,12 @@ use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, thread};
 
-use crate::cluster::{CONVERGENCE, Cluster};
+use crate::cluster::Cluster;
 use crate::namespaces::{Node, no_wireguard};
 use crate::router::{Router, peer};
 use crate::running_node::RunningNode;
 use kit::need;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 /// The limit for the traffic and the writes. The memory is only reported.
 const MAX_RATIO: f64 = 1.5;
@@ -38,11 +38,11 @@ fn visit(cluster: &Cluster, number: u8) {
     let name = running.node.interface.clone();
     let id = || peer(&cluster[1], &name)["node_id"].as_str().map(|id| format!("\"{id}\":{{\"number\""));
     let has_mark = |at, mark: &str| stored(cluster, at).contains(mark);
-    wait_until("it is a member", CONVERGENCE, || id().is_some_and(|mark| has_mark(1, &mark) && has_mark(2, &mark)));
+    wait_until("it is a member", EVENTUALLY, || id().is_some_and(|mark| has_mark(1, &mark) && has_mark(2, &mark)));
 
     let _node = running.shut_down();
     cluster.router.unplug(number);
-    wait_until("it is forgotten", CONVERGENCE, || !stored(cluster, 1).contains(&format!("{name:?}")));
+    wait_until("it is forgotten", EVENTUALLY, || !stored(cluster, 1).contains(&format!("{name:?}")));
 }
 
 fn stored(cluster: &Cluster, number: u8) -> String {

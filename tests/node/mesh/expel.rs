@@ -14,7 +14,7 @@ use crate::repair::pair;
 use crate::router::{Router, Traffic, connected, peer};
 use crate::running_node::{Process, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
-use kit::{api_server, wait_until, within, write_program};
+use kit::{EVENTUALLY, api_server, wait_until, within, write_program};
 
 /// The contents of a file in the node's `/var/lib/cluster-os`.
 fn state_file(running: &RunningNode, file: &str) -> String {
@@ -33,12 +33,11 @@ fn expelled_from_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
     for file in [&program, &credentials] {
         fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
     }
-    let kubeconfig = Command::new(api_server()).args(["kubeconfig", "admin"]).output().expect("api-server");
-    fs::write(&credentials, kubeconfig.stdout).expect("credentials");
-    write_program(&program, format!("#!/bin/sh\necho \"$@\" >>\"$0.told\"\nexit {code}\n"));
+    fs::write(&credentials, kit::kubeconfig("admin")).expect("credentials");
+    write_program(&program, kit::fake_k3s(&format!(r#"answer() {{ echo "$@" >>"$0.told"; exit {code}; }}"#)));
     let _api = by.node.namespace.enter(|| {
-        let server = Process(Command::new(api_server()).arg(&program).spawn().expect("api-server"));
-        wait_until("the API listens", SETTLE_TIMEOUT, || TcpStream::connect("127.0.0.1:6443").is_ok());
+        let server = Process(Command::new(api_server()).arg(&program).arg("api").spawn().expect("api-server"));
+        wait_until("the API listens", EVENTUALLY, || TcpStream::connect("127.0.0.1:6443").is_ok());
         server
     });
 
@@ -121,7 +120,7 @@ fn a_stolen_node_is_out_for_good() {
         running.restart_gossip();
         running.restart_agent();
     }
-    wait_until("it is a member again", SETTLE_TIMEOUT, || {
+    wait_until("it is a member again", EVENTUALLY, || {
         running_nodes[2].cli(&["join", &Router::address(1).to_string()]);
         peer(&running_nodes[0], &names[2])["status"] == "alive"
     });

@@ -6,7 +6,6 @@ mod reloads;
 use std::fs;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::AsRawFd;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -14,11 +13,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::namespaces::{Agent, Namespace, Node, no_wireguard, receive};
+use crate::namespaces::{Agent, Node, no_wireguard, receive};
 use crate::router::connected;
 use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
-use kit::{SOON, wait_until, within};
+use kit::network::Namespace;
+use kit::{EVENTUALLY, SOON, wait_until, within};
 
 /// The addresses of the node and of its neighbour on the LAN.
 const NODE: &str = "192.0.2.1";
@@ -72,17 +72,10 @@ fn connects(from: &Namespace, target: SocketAddr, to: &Namespace, port: u16) -> 
     from.enter(|| TcpStream::connect_timeout(&target, DELIVERY_TIMEOUT)).is_ok()
 }
 
-/// Connects `other` to `host` by a veth that is called `name` in `host`, and `eth0` in `other`.
-fn veth(host: &Namespace, name: &str, other: &Namespace) {
-    let there = format!("/proc/{}/fd/{}", std::process::id(), other.file().as_raw_fd());
-    sh(host, &format!("ip link add {name} up type veth peer name eth0 netns {there}"));
-    sh(other, "ip link set eth0 up");
-}
-
 /// Creates a LAN host at `network`.2/24. Its default gateway is `network`.1, on the interface `name` of `host`.
 fn lan(host: &Namespace, name: &str, network: &str) -> Namespace {
     let other = Namespace::new();
-    veth(host, name, &other);
+    host.connect(name, &other, "eth0");
     sh(host, &format!("ip address add {network}.1/24 dev {name}"));
     sh(&other, &format!("ip address add {network}.2/24 dev eth0; ip route add default via {network}.1"));
     other
@@ -93,11 +86,11 @@ fn lan(host: &Namespace, name: &str, network: &str) -> Namespace {
 fn bridged(host: &Namespace, name: &str, network: &str) -> Namespace {
     let other = Namespace::new();
     let port = format!("v{network}");
-    veth(host, &port, &other);
+    host.connect(&port, &other, "eth0");
     sh(host, &format!("ip link add {name} up type bridge; ip link set {port} master {name}"));
     sh(host, &format!("ip address add {network}.1/24 dev {name}"));
     sh(&other, &format!("ip address add {network}.2/24 dev eth0; ip route add default via {network}.1"));
-    wait_until("the bridge forwards", SOON, || arrives(host, at(format!("{network}.2"), 9), &other));
+    wait_until("the bridge forwards", EVENTUALLY, || arrives(host, at(format!("{network}.2"), 9), &other));
     other
 }
 
@@ -111,7 +104,7 @@ fn neighbour_of(node: &Node) -> Namespace {
     let neighbour = lan(host, "lan0", "192.0.2");
     sh(host, &format!("ip address add {NODE_V6}/64 dev lan0; ip route add default via {NEIGHBOUR}"));
     sh(&neighbour, &format!("ip address add 2001:db8::2/64 dev eth0 nodad; ip route add default via {NODE_V6}"));
-    wait_until("IPv6 on the LAN", SOON, || arrives(&neighbour, at(NODE_V6, 9), host));
+    wait_until("IPv6 on the LAN", EVENTUALLY, || arrives(&neighbour, at(NODE_V6, 9), host));
     neighbour
 }
 
@@ -188,7 +181,7 @@ impl Site {
         }
         sh(self.host(), "nft delete table inet clusteros; nft delete table arp clusteros");
         for (path, passes) in probes {
-            wait_until(&format!("without the firewall: {path}"), SOON, passes);
+            wait_until(&format!("without the firewall: {path}"), EVENTUALLY, passes);
         }
     }
 }
@@ -376,7 +369,7 @@ fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
     };
     let one = start(one, NODE, 4500);
     let two = start(two, NEIGHBOUR, 4501);
-    wait_until("the join", SETTLE_TIMEOUT, || two.cli(&["join", NODE]).0 == Some(0));
+    wait_until("the join", EVENTUALLY, || two.cli(&["join", NODE]).0 == Some(0));
     connected(&[&one, &two]);
     assert!(one.node.reaches(&two.node) && two.node.reaches_by_ipv6(&one.node));
     let from = &two.node.namespace;
@@ -431,7 +424,7 @@ fn a_router_without_k3s_still_forwards_to_a_lan_within_the_ranges() {
     need!("a_router_without_k3s_still_forwards_to_a_lan_within_the_ranges", no_firewall());
     let (running, neighbour) = start_node("");
     let behind = lan(&running.node.namespace, "lan1", "10.43.7");
-    wait_until("the route", SOON, || connects(&neighbour, at("10.43.7.2", 80), &behind, 80));
+    wait_until("the route", EVENTUALLY, || connects(&neighbour, at("10.43.7.2", 80), &behind, 80));
     assert!(!arrives(&neighbour, at(running.node.address, 9), &running.node.namespace));
 }
 
@@ -503,14 +496,14 @@ fn a_neighbour_cannot_slip_through_a_restart() {
     let mut links = Vec::new();
     thread::scope(|scope| {
         scope.spawn(|| {
-            within(4 * SETTLE_TIMEOUT, || {
+            within(EVENTUALLY, || {
                 send();
                 done.load(Ordering::Relaxed)
             })
         });
         for _ in 0..2 {
             running.restart_agent();
-            wait_until("a report", SETTLE_TIMEOUT, || running.node.root.join("run/cluster-os/peers.json").exists());
+            wait_until("a report", EVENTUALLY, || running.node.root.join("run/cluster-os/peers.json").exists());
             let mut stop = running.node.command(&["wg0", "--down"]);
             assert!(
                 running.node.namespace.enter(|| stop.env("CLUSTEROS_STOP", "restart").status()).expect("wg0").success()
@@ -521,7 +514,7 @@ fn a_neighbour_cannot_slip_through_a_restart() {
     });
     assert!(receive(|| sink.recv(&mut [0; 8])).is_err(), "a datagram has arrived");
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
-    wait_until("a datagram without the firewall", SOON, || {
+    wait_until("a datagram without the firewall", EVENTUALLY, || {
         send();
         receive(|| sink.recv(&mut [0; 8])).is_ok()
     });
@@ -534,7 +527,7 @@ fn false_removes_the_tables() {
     assert_eq!(firewall_status(&running)["mesh"], "closed");
     running.reconfigure(NODE, "firewall: false\n");
     let host = &running.node.namespace;
-    wait_until("the status", SETTLE_TIMEOUT, || running.cli(&["status"]).1.contains("\nfirewall   off in node.yaml: "));
+    wait_until("the status", EVENTUALLY, || running.cli(&["status"]).1.contains("\nfirewall   off in node.yaml: "));
     assert!(tables(host).is_empty() && arrives(&neighbour, at(running.node.address, 9), host));
     assert_eq!(running.cli(&["status", "--check"]).0, Some(0));
 }

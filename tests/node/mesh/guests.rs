@@ -12,11 +12,12 @@ use serde_json::{Value, json};
 use crate::cluster::{CONVERGENCE, Cluster};
 use crate::firewall::{no_firewall, sh};
 use crate::laptop::{Laptop, no_laptop};
-use crate::namespaces::{Node, block_on, no_network};
+use crate::namespaces::{Node, block_on};
 use crate::router::Router;
 use crate::running_node::Gossip;
 use kit::need;
-use kit::wait_until;
+use kit::network::no_network;
+use kit::{EVENTUALLY, wait_until};
 
 /// An address in the default network of Services.
 const SERVICE: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 43, 0, 10), 5353);
@@ -93,7 +94,7 @@ fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
     let mut cluster = Cluster::new(3);
     // A node is in the file only if it has answered.
     let is_complete = |list: Value| list["waiting"] == json!([]) && list["away"] == json!([]);
-    wait_until("all nodes answer", CONVERGENCE, || is_complete(list(&cluster, 1)));
+    wait_until("all nodes answer", EVENTUALLY, || is_complete(list(&cluster, 1)));
     let file = cluster.run(1, &["guest", "add", "laptop"]);
     let mistake = cluster.refused(3, &["guest", "add", "phone", "--endpoint", &Router::address(1).to_string()]);
     assert!(mistake.contains(&format!("not to this node; add --via {}", cluster.name(1))), "{mistake}");
@@ -112,7 +113,7 @@ fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
 
     // The owner gets in while the gateway is down, and removes a guest.
     let gateway = cluster.power_off(1);
-    wait_until("the gateway is away", CONVERGENCE, || list(&cluster, 2)["away"] == json!([gateway.interface]));
+    wait_until("the gateway is away", EVENTUALLY, || list(&cluster, 2)["away"] == json!([gateway.interface]));
     assert!(laptop.reaches(&cluster[2].node));
     assert!(cluster.run(2, &["guest", "remove", "phone"]).contains("\naway: "));
     cluster.power_on(1, gateway);

@@ -19,7 +19,7 @@ use crate::running_node::{Gossip, RunningNode};
 use kit::need;
 use kit::within;
 
-/// Long enough for two rounds of hole punching on a busy host.
+/// Allows for two rounds of hole punching, but ends before a session or the reason of a refusal expires by itself.
 const PATH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server, and two homes that use the same private addresses.

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
@@ -14,15 +13,11 @@ use serde_json::Value;
 
 use crate::namespaces::{Node, no_wireguard};
 use crate::router::{Insider, KEY, Router, Traffic, connected, peer, report};
-use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::RunningNode;
 use kit::need;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 type Tags = BTreeMap<String, String>;
-
-/// A vote on a name waits 3.2 s for responses, which a busy host can miss. The next vote follows a push-pull: the first
-/// of those comes after 30 to 60 s, and the others every 30 s.
-pub const VOTE_TIMEOUT: Duration = Duration::from_secs(130);
 
 /// Starts three connected nodes; the first one is the victim.
 pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
@@ -39,7 +34,7 @@ pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
     }
     connected(&nodes.iter().collect::<Vec<_>>());
     for node in &nodes {
-        wait_until("it is settled", SETTLE_TIMEOUT, || tags(node).contains_key("st"));
+        wait_until("it is settled", EVENTUALLY, || tags(node).contains_key("st"));
     }
     nodes
 }
@@ -170,7 +165,7 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
             let what = format!("{} says of {}: {expected}", running.node.interface, attempt.name);
             let holds =
                 || peer(running, attempt.name)["reason"].as_str().is_some_and(|reason| reason.contains(expected));
-            if !kit::within(SETTLE_TIMEOUT, holds) {
+            if !kit::within(EVENTUALLY, holds) {
                 panic!("{what}: {:?}", peer(running, attempt.name));
             }
         }
@@ -184,16 +179,16 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
     insider.join(name, &record(&mine, name).tags(&mine, &keyring()), &key, &all);
     let gossip = |running: &RunningNode| fs::read_to_string(running.node.root.join("gossip.log")).expect("a log");
     for running in &others[..] {
-        wait_until("every other node names the second one of that name", SETTLE_TIMEOUT, || {
+        wait_until("every other node names the second one of that name", EVENTUALLY, || {
             gossip(running).contains(&format!("Name conflict for '{name}'"))
         });
     }
-    wait_until("the victim says that another node has its name", SETTLE_TIMEOUT, || {
+    wait_until("the victim says that another node has its name", EVENTUALLY, || {
         gossip(victim).contains("Node name conflicts with another node at ")
     });
     // Each of the two also logs this text as a warning.
     let have_quit = || insider.log().matches("[ERR] serf: minority in name conflict resolution, quitting").count() == 2;
-    if !kit::within(VOTE_TIMEOUT, have_quit) {
+    if !kit::within(EVENTUALLY, have_quit) {
         let log = insider.log();
         let votes: Vec<&str> =
             log.lines().filter(|line| line.contains("conflict") || line.contains("whose name")).collect();
@@ -226,7 +221,7 @@ fn without_the_clusters_key_nothing_gets_in() {
     let mut insider = Insider::new(&router, 4);
     insider.join("stranger", &tags(victim), &STANDARD.encode([9; 32]), &[Router::address(1)]);
     let gossip = || fs::read_to_string(victim.node.root.join("gossip.log")).expect("a log");
-    wait_until("gossip says that it refused a packet", Duration::from_secs(90), || {
+    wait_until("gossip says that it refused a packet", EVENTUALLY, || {
         gossip().contains(&Router::address(4).to_string())
     });
     for running in &running_nodes {

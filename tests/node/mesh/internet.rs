@@ -1,12 +1,12 @@
 //! A small internet in network namespaces: one switch with public addresses, and routers with NAT made of nftables.
 
 use std::fs;
-use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::namespaces::{Namespace, Node, no_wireguard};
+use crate::namespaces::{Node, no_wireguard};
 use crate::running_node::RunningNode;
+use kit::network::Namespace;
 
 /// The address of the first server, which all other nodes join.
 pub const SERVER: &str = "203.0.113.10";
@@ -37,7 +37,7 @@ pub struct Home(Namespace);
 
 impl Internet {
     pub fn new() -> Internet {
-        Internet(switch())
+        Internet(Namespace::with_switch())
     }
 
     /// Gives `host` the public address that ends in `number`.
@@ -49,16 +49,16 @@ impl Internet {
     pub fn server(&self, mut node: Node, number: u8) -> RunningNode {
         self.plug(&node.namespace, number);
         // As on a real server, packets for private addresses leave by the default route, and get no answer.
-        run(&node.namespace, "ip route add default dev wire");
+        node.namespace.run("ip route add default dev wire");
         node.join = if format!("203.0.113.{number}") == SERVER { "" } else { SERVER };
         RunningNode::start(node, "")
     }
 
     /// Creates a router with the public address that ends in `number`.
     pub fn home(&self, number: u8, nat: Nat) -> Home {
-        let router = switch();
+        let router = Namespace::with_switch();
         self.plug(&router, number);
-        run(&router, "ip address add 192.168.1.1/24 dev switch");
+        router.run("ip address add 192.168.1.1/24 dev switch");
         let (inbound, outbound) = match nat {
             Nat::KeepsPorts => ("", ""),
             Nat::RandomPorts => ("", "fully-random"),
@@ -85,7 +85,7 @@ impl Home {
     /// Gives `host` the private address that ends in `number`, and the default route.
     pub fn plug(&self, host: &Namespace, number: u8) {
         plug(&self.0, host, &format!("192.168.1.{number}/24"));
-        run(host, "ip route add default via 192.168.1.1");
+        host.run("ip route add default via 192.168.1.1");
     }
 
     /// Starts a node in this home, with no setting but `NODE_JOIN`.
@@ -102,8 +102,8 @@ impl Home {
 
     /// Replaces the public address by the one that ends in `number`. The kernel drops the mappings with the old one.
     pub fn renumber(&self, number: u8) {
-        run(&self.0, "ip -4 address flush dev wire");
-        run(&self.0, &format!("ip address add 203.0.113.{number}/24 dev wire"));
+        self.0.run("ip -4 address flush dev wire");
+        self.0.run(&format!("ip address add 203.0.113.{number}/24 dev wire"));
     }
 }
 
@@ -115,29 +115,9 @@ pub fn nft(namespace: &Namespace, rules: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs a command line, whose words are separated by spaces, in a namespace. Returns the output.
-#[track_caller]
-pub fn run(namespace: &Namespace, line: &str) -> String {
-    let mut words = line.split(' ');
-    let mut command = Command::new(words.next().expect("a program"));
-    let output = namespace.enter(|| command.args(words).output()).expect("a process");
-    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-/// A namespace with a bridge called `switch`.
-fn switch() -> Namespace {
-    let namespace = Namespace::new();
-    run(&namespace, "ip link add switch up type bridge");
-    namespace
-}
-
 /// Connects `host` to the bridge in `switch`. The host's interface is called `wire`.
 fn plug(switch: &Namespace, host: &Namespace, address: &str) {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let port = format!("port{}", NEXT.fetch_add(1, Ordering::Relaxed));
-    let there = format!("/proc/{}/fd/{}", std::process::id(), host.file().as_raw_fd());
-    run(switch, &format!("ip link add {port} up master switch type veth peer name wire netns {there}"));
-    run(host, &format!("ip address add {address} dev wire"));
-    run(host, "ip link set wire up");
+    switch.plug(&port, host, address);
 }

@@ -1,7 +1,6 @@
 //! Tests `node-agent invite` with real nodes. A new node gets only the invitation, a node name and an interface name.
 
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 use clusteros_init::agent::wg::Links;
@@ -9,9 +8,9 @@ use serde_json::Value;
 
 use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::router::Router;
-use crate::running_node::{Process, SETTLE_TIMEOUT, gossipd};
+use crate::running_node::{Process, gossipd};
 use kit::need;
-use kit::{wait_until, within};
+use kit::{EVENTUALLY, wait_until, within};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 /// The token that HKDF derives from [`KEY`], computed by Python's hmac.
@@ -41,8 +40,7 @@ impl Guest {
         fs::write(node.root.join("etc/cluster-os/node.yaml"), yaml).expect("node.yaml");
         let k3s = node.root.join("bin/k3s");
         fs::create_dir(node.root.join("bin")).expect("a directory");
-        fs::write(&k3s, "#!/bin/sh\necho \"$1\" >\"$0.role\"\n").expect("a program");
-        fs::set_permissions(&k3s, fs::Permissions::from_mode(0o755)).expect("a program");
+        kit::write_program(k3s, kit::fake_k3s(r#"start() { echo "$1" >"$0.role"; }"#));
         let own = format!("NODE_NAME=node{number}\nPATH={}/bin:/usr/sbin:/usr/bin:/sbin:/bin\n", node.root.display());
         let lines = own.lines().chain(variables.lines()).map(|line| line.split_once('=').expect("a variable"));
         let variables = lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -53,7 +51,7 @@ impl Guest {
         guest.node.address = info["address"].as_str().expect("an address").parse().expect("an address");
         guest.spawn(guest.command(&["wg0"]));
         let link = || block_on(async { Links::open()?.find(&guest.node.interface).await }).expect("links");
-        wait_until("the interface", SETTLE_TIMEOUT, || guest.node.namespace.enter(link).is_some_and(|link| link.up));
+        wait_until("the interface", EVENTUALLY, || guest.node.namespace.enter(link).is_some_and(|link| link.up));
         guest.spawn(gossipd(&guest.node.root.join("run/cluster-os/serf.json")));
         guest.spawn(guest.command(&["start"]));
         guest
@@ -88,9 +86,9 @@ impl Guest {
     fn connects(&self, other: &Guest) {
         for (one, two) in [(self, other), (other, self)] {
             let has_peer = || one.text("run/cluster-os/peers.json").contains(&format!("\"{}\"", two.node.address));
-            assert!(within(SETTLE_TIMEOUT, has_peer), "no peer: {}", one.text("log"));
+            assert!(within(EVENTUALLY, has_peer), "no peer: {}", one.text("log"));
         }
-        assert!(within(SETTLE_TIMEOUT, || self.node.reaches(&other.node)), "no tunnel: {}", self.text("log"));
+        assert!(within(EVENTUALLY, || self.node.reaches(&other.node)), "no tunnel: {}", self.text("log"));
     }
 
     /// Starts k3s, and returns its role and its token.
@@ -137,5 +135,5 @@ fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
         assert!([join_key, KEY, TOKEN].iter().all(|secret| !guest.text("log").contains(secret)));
     }
     let dead = format!("{}:7000", Router::address(3));
-    wait_until("an invitation without the dead node", SETTLE_TIMEOUT, || !first.run(&["invite"]).contains(&dead));
+    wait_until("an invitation without the dead node", EVENTUALLY, || !first.run(&["invite"]).contains(&dead));
 }

@@ -22,29 +22,24 @@ const FIRST: &str = "1.34.2";
 /// `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`. While `/shared/pods` exists, a static pod
 /// runs, unless the version ends in 14.
 const K3S: &str = r#"
-case $* in
---version) echo "k3s version v$version+k3s1" ;;
-'api GET /version' | 'api GET /cacerts') cat /tmp$3 ;;
-"api GET "*/nodes\?field*) [ ! -e /shared/pods ] ||
-    echo '{"items": [{"status": {"conditions": [{"type": "Ready", "status": "True"}]}}]}' ;;
-"api GET "*/pods\?field*) [ -e /shared/pods ] && [ "${version##*.}" != 14 ] &&
-    sed 's/^{/{"items": [{"status": {"conditions": [{"type": "Ready", "status": "True"}]},/; s/$/]}/' \
-        /var/lib/rancher/k3s/agent/pod-manifests/*.json || true ;;
-server | agent)
-    echo "$(hostname) $version" >>/shared/starts
-    [ "${version##*.}" != 13 ] && [ ! -e /shared/broken ] || exit 1
+release=${version%+*}
+api_server() { exec /shared/api-server "$@"; }
+answer() {
+    case $2 in
+    */nodes\?field*) [ ! -e /shared/pods ] || answer_as_ready "$@" ;;
+    */pods\?field*) [ -e /shared/pods ] && [ "${release##*.}" != 14 ] &&
+        sed 's/^{/{"items": [{"status": {"conditions": [{"type": "Ready", "status": "True"}]},/; s/$/]}/' \
+            $data/agent/pod-manifests/*.json || true ;;
+    *) answer_as_ready "$@" ;;
+    esac
+}
+start() {
+    echo "$(hostname) ${release#v}" >>/shared/starts
+    [ "${release##*.}" != 13 ] && [ ! -e /shared/broken ] || exit 1
     [ ! -e /shared/breaks-logins ] || chmod 777 /etc/dropbear
-    cd /var/lib/rancher/k3s
-    cat /proc/sys/kernel/random/uuid >agent/client-kubelet.crt
-    joined=$(sed -n 's,^server: "https\(.*\)",http\1,p' /etc/rancher/k3s/config.yaml)
-    { cat server/tls/server-ca.crt || timeout 5 wget -q -O - "$joined/cacerts" || cat /shared/ca; } >/tmp/cacerts
-    cp /tmp/cacerts agent/server-ca.crt
-    [ "$1" = agent ] || { mkdir -p server/tls server/cred && cp /tmp/cacerts server/tls/server-ca.crt; }
-    [ "$1" = agent ] || mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal
-    echo "{\"gitVersion\": \"v$version+k3s1\"}" >/tmp/version
-    exec /shared/api-server "$0" api
-    ;;
-esac
+    write_data "$1" "$(cat $data/server/tls/server-ca.crt || get "$(joined_server)/cacerts" || cat /shared/ca || echo CA)"
+    serve "$1"
+}
 "#;
 
 /// This stands for the choice of `/init`.
@@ -59,7 +54,7 @@ const WIPE: &str = "[ ! -e shared/wipe ] || rm -r shared/wipe var/lib/rancher va
 
 /// Writes a k3s, and returns a cluster.yaml that names it.
 fn naming(site: &Site, version: &str) -> String {
-    let script = format!("#!/bin/sh\nversion={version}{K3S}");
+    let script = kit::fake_k3s(&format!("version=v{version}+k3s1{K3S}"));
     kit::write_program(site.shared.join(version), &script);
 
     let sum = Vec::from_iter(Sha256::digest(script).iter().map(|byte| format!("{byte:02x}"))).concat();
@@ -430,14 +425,14 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
 
     // Without its CA the agent is a new node, which would prefer the server that it has stored.
     agent.run("rm /var/lib/rancher/k3s/agent/server-ca.crt && initctl restart k3s --wait");
-    assert_eq!(agent.run("cat /tmp/cacerts"), old_ca);
+    assert_eq!(agent.run("cat /var/lib/rancher/k3s/agent/server-ca.crt"), old_ca);
     old.run("initctl restart k3s --wait");
     assert!(old.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
 
     let status = new.shell("node-agent status --json").1;
     let remedy = status.split_once("its servers, type: ").and_then(|(_, rest)| rest.split_once('"')).expect(&status).0;
     remedy.split("; then on each: ").for_each(|command| drop(new.run(command)));
-    eventually("it joins the older cluster", || new.run("cat /tmp/cacerts") == old_ca);
+    eventually("it joins the older cluster", || new.shell("cat /var/lib/rancher/k3s/agent/server-ca.crt").1 == old_ca);
     eventually("the finding ends", || !(new.status() + &old.status()).contains("two Kubernetes"));
 }
 

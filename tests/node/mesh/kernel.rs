@@ -15,7 +15,7 @@ use crate::repair;
 use crate::running_node::SETTLE_TIMEOUT;
 use crate::tunnels::{many, pair};
 use kit::need;
-use kit::{SOON, wait_until};
+use kit::{EVENTUALLY, wait_until};
 
 #[test]
 fn running_it_again_changes_nothing() {
@@ -70,7 +70,7 @@ fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
     let mut key: Zeroizing<[u8; 32]> = Identity::parse(&text).expect("an identity").wireguard_secret();
     key[0] &= 0b1111_1000;
     key[31] = key[31] & 0b0111_1111 | 0b0100_0000;
-    wait_until("a later second", SOON, || now() > before);
+    wait_until("a later second", EVENTUALLY, || now() > before);
     let send = |key: &Zeroizing<[u8; 32]>| {
         one.with_device(async |device| device.configure(Some(key), None).await.expect("taken"));
         assert_eq!(one.dump().public_key, Some(one.key));
@@ -148,7 +148,7 @@ impl Module {
     fn remove() -> Module {
         // Without this the kernel loads the module again when an interface is created.
         std::fs::write("/proc/sys/kernel/modprobe", "/bin/false").expect("a sysctl");
-        wait_until("the module is unloaded", SOON, || module(&["-r", "wireguard"]));
+        wait_until("the module is unloaded", EVENTUALLY, || module(&["-r", "wireguard"]));
         Module
     }
 }

@@ -20,7 +20,7 @@ use crate::namespaces::{Node, no_wireguard};
 use crate::router;
 use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT, gossipd};
 use kit::need;
-use kit::{wait_until, within};
+use kit::{EVENTUALLY, wait_until, within};
 
 /// The key of the nodes' configuration, and another one, each with its fingerprint.
 pub const OLD: (&str, &str) = ("d33459ed", "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=");
@@ -44,9 +44,9 @@ fn cluster(second: Gossip) -> [RunningNode; 2] {
     let one = RunningNode::start(one, "192.0.2.1");
     let two = RunningNode::start_with(two, "192.0.2.2", second, "");
     let joined = || two.cli(&["join", "192.0.2.1"]).0 == Some(0);
-    wait_until("a cluster", SETTLE_TIMEOUT, joined);
-    wait_until("peers", SETTLE_TIMEOUT, || [&one, &two].iter().all(|running| running.node.dump().peers.len() == 1));
-    wait_until("a tunnel", SETTLE_TIMEOUT, || one.node.reaches(&two.node));
+    wait_until("a cluster", EVENTUALLY, joined);
+    wait_until("peers", EVENTUALLY, || [&one, &two].iter().all(|running| running.node.dump().peers.len() == 1));
+    wait_until("a tunnel", EVENTUALLY, || one.node.reaches(&two.node));
     [one, two]
 }
 
@@ -128,7 +128,7 @@ fn listed(of: &RunningNode) -> Vec<(String, u64, u64)> {
 #[track_caller]
 fn await_failure(one: &RunningNode, two: &RunningNode) {
     assert!(
-        within(SETTLE_TIMEOUT, || router::peer(one, &two.node.interface)["status"] == "failed"),
+        within(EVENTUALLY, || router::peer(one, &two.node.interface)["status"] == "failed"),
         "no failed member: {:?}\n{}{}",
         one.cli(&["peers", "--json"]),
         fs::read_to_string(one.node.root.join("gossip.log")).expect("a log"),
@@ -242,7 +242,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
         (code, (out + &err).replace(&two.node.interface, "node2").replace(&one.node.interface, "node1"))
     };
     let text = fs::read_to_string(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
-    wait_until("records with the key", SETTLE_TIMEOUT, || listed(one) == [row(OLD.0, 2, 2)]);
+    wait_until("records with the key", EVENTUALLY, || listed(one) == [row(OLD.0, 2, 2)]);
     let refused = |cause: &str| (Some(1), format!("node-agent: error: unable to {cause} (nothing was changed)\n"));
     assert_eq!(
         run_keys(&["use", NEW.1]),
@@ -278,7 +278,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
 fn a_key_that_a_node_could_not_keep_is_not_used() {
     need!("a_key_that_a_node_could_not_keep_is_not_used", no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
-    wait_until("records with the key", SETTLE_TIMEOUT, || listed(one) == [row(OLD.0, 2, 2)]);
+    wait_until("records with the key", EVENTUALLY, || listed(one) == [row(OLD.0, 2, 2)]);
     // The new keyring file cannot be created, as on a full disk.
     let draft = two.node.root.join("var/lib/cluster-os/keyring.new");
     fs::create_dir_all(draft.join("full")).expect("a directory");
@@ -306,7 +306,7 @@ fn a_key_that_a_node_could_not_keep_is_not_used() {
 fn an_unknown_member_gets_no_key() {
     need!("an_unknown_member_gets_no_key", no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
-    wait_until("records with the key", SETTLE_TIMEOUT, || listed(one) == [row(OLD.0, 2, 2)]);
+    wait_until("records with the key", EVENTUALLY, || listed(one) == [row(OLD.0, 2, 2)]);
     // This member has the cluster's key but runs no node-agent.
     let file = two.node.root.join("printer.json");
     let settings = json!({
@@ -320,7 +320,7 @@ fn an_unknown_member_gets_no_key() {
     let mut command = gossipd(&file);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let _printer = Process(two.node.namespace.enter(|| command.spawn().expect("a process")));
-    wait_until("a member without a record", SETTLE_TIMEOUT, || one.cli(&["peers"]).1.contains("\nprinter "));
+    wait_until("a member without a record", EVENTUALLY, || one.cli(&["peers"]).1.contains("\nprinter "));
 
     for arguments in [&["keys", "rotate"][..], &["keys", "install", NEW.1], &["keys", "use", OLD.0]] {
         let (code, out, err) = one.cli(arguments);
@@ -344,7 +344,7 @@ fn a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing() {
         let mut command = one.node.command(&["keys", "rotate", "--force"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut command = Process(one.node.namespace.enter(|| command.spawn().expect("a process")));
-        wait_until("the first node has changed", SETTLE_TIMEOUT, || keyring(one) != keyring(two));
+        wait_until("the first node has changed", EVENTUALLY, || keyring(one) != keyring(two));
         command.end();
         await_failure(one, two);
         two.gossip.signal(libc::SIGCONT);

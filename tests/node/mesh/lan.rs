@@ -3,19 +3,21 @@
 //! Tags: host, guest-slow
 
 use std::net::Ipv4Addr;
-use std::os::fd::AsRawFd;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clusteros_init::agent::wg::Links;
 use clusteros_init::cluster::{Member, Status};
-use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth};
 
-use crate::namespaces::{Namespace, Node, block_on, configure_link, no_wireguard};
+use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::roaming::try_members;
 use crate::router::connected;
-use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::{Gossip, RunningNode};
 use kit::need;
-use kit::wait_until;
+use kit::network::Namespace;
+use kit::{EVENTUALLY, wait_until};
+
+/// The manual promises this time after all addresses have changed.
+const RECONNECT_TIME: Duration = Duration::from_secs(120);
 
 /// A switch with a router. Broadcasts reach every node.
 pub struct Switch(pub Namespace);
@@ -23,36 +25,14 @@ pub struct Switch(pub Namespace);
 impl Switch {
     /// A switch whose router has the address `gateway`.
     pub fn new(gateway: Ipv4Addr) -> Switch {
-        let switch = Namespace::new();
-        switch.enter(|| {
-            block_on(async {
-                let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
-                let _connection = tokio::spawn(connection);
-                handle.link().add(LinkBridge::new("switch").up().build()).execute().await.expect("a bridge");
-            });
-            configure_link("switch", gateway, 24);
-        });
+        let switch = Namespace::with_switch();
+        switch.run(&format!("ip address add {gateway}/24 dev switch"));
         Switch(switch)
     }
 
     /// Connects `node` to port `number`, at `address`.
     pub fn plug(&self, node: &Node, number: u8, address: Ipv4Addr, gateway: Ipv4Addr) {
-        let name = format!("port{number}");
-        let there = node.namespace.file().as_raw_fd();
-        self.0.enter(|| {
-            block_on(async {
-                let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
-                let _connection = tokio::spawn(connection);
-                let links = Links::open().expect("rtnetlink");
-                let switch = links.find("switch").await.expect("links").expect("the switch").index;
-                handle.link().add(LinkVeth::new(&name, "wire").build()).execute().await.expect("a wire");
-                let moved = LinkUnspec::new_with_name("wire").setns_by_fd(there).build();
-                handle.link().change(moved).execute().await.expect("its other end");
-                let plugged = LinkUnspec::new_with_name(&name).controller(switch).up().build();
-                handle.link().change(plugged).execute().await.expect("a port");
-            });
-        });
-        node.namespace.enter(|| configure_link("wire", address, 24));
+        self.0.plug(&format!("port{number}"), &node.namespace, &format!("{address}/24"));
         lease(node, address, gateway);
     }
 }
@@ -98,7 +78,7 @@ fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
     for running in [&first, &second] {
         let status = running.cli(&["status"]).1;
         assert!(!status.contains("\nalone "), "{status}");
-        wait_until("it is healthy", SETTLE_TIMEOUT, || running.cli(&["status", "--check"]).0 == Some(0));
+        wait_until("it is healthy", EVENTUALLY, || running.cli(&["status", "--check"]).0 == Some(0));
     }
 }
 
@@ -113,7 +93,7 @@ fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
     }
     connected(&running_nodes.iter().collect::<Vec<_>>());
     let router = Ipv4Addr::new(203, 0, 113, 1);
-    switch.0.enter(|| configure_link("switch", router, 24));
+    switch.0.run(&format!("ip address add {router}/24 dev switch"));
     for (running, number) in running_nodes.iter().zip(101..) {
         lease(&running.node, Ipv4Addr::new(203, 0, 113, number), router);
     }
@@ -135,7 +115,7 @@ fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
     let began = Instant::now();
     // Gossip accepts a failed node at a new address only after 30 s. If discovery runs before that, its next round is a
     // minute later.
-    wait_until("they are together again", 3 * SETTLE_TIMEOUT, || all_reconnected(&running_nodes));
+    wait_until("they are together again", RECONNECT_TIME, || all_reconnected(&running_nodes));
     eprintln!("together after {:.1?}", began.elapsed());
     connected(&running_nodes.iter().collect::<Vec<_>>());
     assert!(running_nodes[0].node.reaches(&running_nodes[2].node));
@@ -147,12 +127,12 @@ fn nodes_whose_addresses_all_change_at_once_say_what_to_type() {
     let (_switch, running_nodes) = renumbered("");
     let advice = "; if they have other addresses now: 'node-agent join ADDRESS', or NODE_JOIN=lan on one network\n";
     for running in &running_nodes {
-        wait_until("it says what to type", 2 * SETTLE_TIMEOUT, || running.cli(&["status"]).1.contains(advice));
+        wait_until("it says what to type", EVENTUALLY, || running.cli(&["status"]).1.contains(advice));
     }
     for running in &running_nodes[1..] {
         let result = running.cli(&["join", "203.0.113.101"]);
         assert_eq!(result.0, Some(0), "{result:?}");
     }
-    wait_until("they are together again", 2 * SETTLE_TIMEOUT, || all_reconnected(&running_nodes));
+    wait_until("they are together again", EVENTUALLY, || all_reconnected(&running_nodes));
     connected(&running_nodes.iter().collect::<Vec<_>>());
 }

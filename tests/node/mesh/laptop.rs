@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::cluster::CONVERGENCE;
-use crate::namespaces::{Namespace, Node, no_kernel_wireguard, no_wireguard, receive};
-use kit::within;
+use crate::namespaces::{Node, no_kernel_wireguard, no_wireguard, receive};
+use kit::network::Namespace;
+use kit::{EVENTUALLY, within};
 
 /// The time for one attempt to connect, and for a datagram to arrive.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -73,7 +74,7 @@ impl Laptop {
         });
         let Some(client) = client else { return false };
         let carries = |mut from: &TcpStream, mut to: &TcpStream| {
-            to.set_read_timeout(Some(CONVERGENCE)).expect("a timeout");
+            to.set_read_timeout(Some(EVENTUALLY)).expect("a timeout");
             from.write_all(&[7; 4000]).and_then(|()| to.read_exact(&mut [0; 4000])).is_ok()
         };
         // An attempt that has timed out here may be complete there.

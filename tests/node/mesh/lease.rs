@@ -10,24 +10,22 @@ use crate::machine::{Machine, connected, eventually, no_machines, succeeded};
 use kit::need;
 use kit::write_program;
 
-const K3S: &str = r#"#!/bin/sh
-case $* in
-    "api GET /api/v1/nodes/"*) ;;
-    api*) exit 1 ;;
-    run)
-        value=$(grep -o 'tpyo\|native' /etc/cluster-os/node.yaml)
-        echo "$(cat /etc/name) $value" >>/shared/starts
-        [ "$value" != tpyo ] || [ -e /shared/tolerant ] && exec sleep 9999
-        exit 1 ;;
-esac
+const K3S: &str = r#"
+answer() { case $* in "GET /api/v1/nodes/"*) ;; *) exit 1 ;; esac; }
+start() {
+    value=$(grep -o 'tpyo\|native' /etc/cluster-os/node.yaml)
+    echo "$(cat /etc/name) $value" >>/shared/starts
+    [ "$value" != tpyo ] || [ -e /shared/tolerant ] && exec sleep 9999
+    exit 1
+}
 "#;
 
-const UNITS: &str = r#"printf '%s\n' '[unit.k3s]' 'exec = ["k3s", "run"]' '[unit.k3s-pods]' 'exec = ["sleep", "9999"]' \
+const UNITS: &str = r#"printf '%s\n' '[unit.k3s]' 'exec = ["k3s", "agent"]' '[unit.k3s-pods]' 'exec = ["sleep", "9999"]' \
     >>etc/cluster-os/units.toml"#;
 
 #[track_caller]
 fn start<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
-    write_program(site.shared.join("k3s"), K3S);
+    write_program(site.shared.join("k3s"), kit::fake_k3s(K3S));
     let machines = std::array::from_fn(|at| {
         site.plan(at as u8 + 1)
             .settings(&format!("roles: {{k3s: true, enabled: [{}]}}", roles[at]))

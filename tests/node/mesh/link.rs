@@ -3,10 +3,8 @@
 
 use std::process::Command;
 
+use kit::network::{Namespace, no_network};
 use serde_json::Value;
-
-use crate::internet::run;
-use crate::namespaces::{Namespace, no_network};
 
 /// An idle link sends this much at once.
 pub const BURST_BYTES: u32 = 4096;
@@ -43,13 +41,13 @@ impl<'a> Link<'a> {
     /// Sets or changes the limits of an interface.
     pub fn limit(namespace: &'a Namespace, interface: &'a str, limits: Limits) -> Link<'a> {
         let options = format!("rate {}bps burst {BURST_BYTES} limit {}", limits.bytes_per_second, limits.queue_bytes);
-        run(namespace, &format!("tc qdisc replace dev {interface} root tbf {options}"));
+        namespace.run(&format!("tc qdisc replace dev {interface} root tbf {options}"));
         Link { namespace, interface }
     }
 
     /// Reads the kernel's counters.
     pub fn counters(&self) -> Counters {
-        let shown = run(self.namespace, &format!("tc -s -j qdisc show dev {}", self.interface));
+        let shown = self.namespace.run(&format!("tc -s -j qdisc show dev {}", self.interface));
         let qdiscs: Value = serde_json::from_str(&shown).expect("JSON");
         let number = |name: &str| qdiscs[0][name].as_u64().expect("a counter");
         Counters { sent_bytes: number("bytes"), dropped_packets: number("drops") }

@@ -48,13 +48,15 @@ use clusteros_init::agent::machine::appliance_status;
 use clusteros_init::agent::paths::Paths;
 use clusteros_init::findings::Kind;
 
-use crate::namespaces::{Namespace, no_wireguard};
+use crate::namespaces::no_wireguard;
 use crate::running_node::Process;
 use crate::seen;
+use kit::network::Namespace;
 pub use plan::Plan;
 use power::Power;
 
-/// The timeout for all machines to take their turns.
+/// The limit for all machines to take their turns. It ends before a machine at rest asks by itself, and before a turn or
+/// a trial of k3s times out.
 pub const TURNS_TIMEOUT: Duration = Duration::from_secs(300);
 /// The number of lines of each console that a failed test prints.
 const SHOWN_LINES: usize = 80;

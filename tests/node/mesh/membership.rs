@@ -10,7 +10,7 @@ use crate::namespaces::{Node, no_wireguard};
 use crate::router::{Router, connected, peer};
 use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 use kit::need;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 /// The one secret of the invitation that the node `by` prints.
 pub fn invitation(cluster: &Cluster, by: u8) -> String {
@@ -129,7 +129,7 @@ fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gon
     let away = cluster.power_off(2);
     // While gossip has it alive at its old address, its return is a name conflict, which ends its gossipd. PID 1 would
     // restart that, but there is none here.
-    wait_until("gossip sees it down", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] != "alive");
+    wait_until("gossip sees it down", EVENTUALLY, || peer(&cluster[1], &name)["status"] != "alive");
     cluster.run(1, &["keys", "rotate", "--force"]);
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);
@@ -286,10 +286,10 @@ fn a_node_that_was_away_during_the_steps_by_hand_returns() {
     let name = cluster.name(3).to_owned();
     let away = cluster.power_off(3);
     for number in [1, 2] {
-        wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[number], &name)["status"] == "failed");
+        wait_until("it has failed", EVENTUALLY, || peer(&cluster[number], &name)["status"] == "failed");
     }
     for step in [["keys", "install", NEW.1], ["keys", "use", NEW.0], ["keys", "remove", OLD.0]] {
-        wait_until("the next step", SETTLE_TIMEOUT, || cluster[1].cli(&step).0 == Some(0));
+        wait_until("the next step", EVENTUALLY, || cluster[1].cli(&step).0 == Some(0));
     }
     cluster.power_on(3, away);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), NEW.1);

@@ -8,7 +8,7 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::cluster::Cluster;
 use crate::homes::{all_reach_each_other, eventually};
-use crate::internet::{Internet, Nat, SERVER, no_nat, run};
+use crate::internet::{Internet, Nat, SERVER, no_nat};
 use crate::namespaces::{Node, no_wireguard, now};
 use crate::router::report;
 use crate::running_node::RunningNode;
@@ -55,7 +55,7 @@ fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key
         for line in
             ["-4 address flush dev wire", "address add 203.0.113.11/24 dev wire", "route replace default dev wire"]
         {
-            run(&node.namespace, &format!("ip {line}"));
+            node.namespace.run(&format!("ip {line}"));
         }
         let server = RunningNode::start(node, "");
         fs::write(hosts, "203.0.113.11 server.example\n").expect("a name");

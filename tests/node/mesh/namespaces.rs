@@ -1,4 +1,4 @@
-//! Creates network namespaces, the veth pairs ("wires") between them, and a node with `node-agent wg0` in each.
+//! A node with `node-agent wg0` in a network namespace of its own.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base::UnixTime;
@@ -17,17 +16,8 @@ use clusteros_init::agent::wg::{self, Device, Links, Settings};
 use clusteros_init::mesh::endpoints::EndpointSelector;
 use clusteros_init::mesh::peers::{Observed, Operation, PeerSpec, WgKey, diff};
 use clusteros_init::mesh::{Identity, Psk};
-use nix::sched::{CloneFlags, setns, unshare};
-use rtnetlink::{LinkUnspec, LinkVeth};
+use kit::network::{Namespace, no_network};
 use zeroize::Zeroizing;
-
-/// Why this host cannot create network namespaces; `None` if it can.
-pub fn no_network() -> Option<String> {
-    thread::spawn(|| unshare(CloneFlags::CLONE_NEWNET).err())
-        .join()
-        .expect("a thread")
-        .map(|errno| format!("no right to make a network namespace: {errno}"))
-}
 
 /// Why this host has neither implementation of WireGuard; `None` if it has one.
 pub fn no_wireguard() -> Option<String> {
@@ -62,82 +52,6 @@ fn kernel_has_wireguard() -> bool {
 /// Runs a future on its own runtime.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future)
-}
-
-/// A network namespace. It exists as long as the file is open.
-pub struct Namespace(File);
-
-impl Namespace {
-    /// Creates a namespace in which `lo` is up.
-    pub fn new() -> Namespace {
-        let made = thread::spawn(|| {
-            unshare(CloneFlags::CLONE_NEWNET).expect("a network namespace");
-            block_on(async {
-                let links = Links::open().expect("rtnetlink");
-                let lo = links.find("lo").await.expect("links").expect("lo");
-                links.set_up(lo.index).await.expect("lo up");
-            });
-            File::open("/proc/thread-self/ns/net").expect("the namespace")
-        });
-        Namespace(made.join().expect("a thread"))
-    }
-
-    /// Runs `task` inside the namespace.
-    pub fn enter<T: Send>(&self, task: impl FnOnce() -> T + Send) -> T {
-        thread::scope(|scope| {
-            let inside = scope.spawn(|| {
-                setns(&self.0, CloneFlags::CLONE_NEWNET).expect("into the namespace");
-                task()
-            });
-            inside.join().expect("what runs inside")
-        })
-    }
-
-    /// Calls `bind` in this namespace until its port is free. A child that another test forks has a copy of every socket
-    /// until its exec, so a port can stay bound after its socket is dropped.
-    #[track_caller]
-    pub fn bind<T: Send>(&self, bind: impl Fn() -> std::io::Result<T> + Sync) -> T {
-        let mut socket = None;
-        kit::wait_until("the port is free", kit::SOON, || {
-            socket = match self.enter(&bind) {
-                Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => None,
-                bound => Some(bound.expect("a socket")),
-            };
-            socket.is_some()
-        });
-        socket.expect("a socket")
-    }
-
-    /// The file for entering the namespace.
-    pub fn file(&self) -> &File {
-        &self.0
-    }
-
-    /// Connects this namespace to `other` by a wire. This end has 192.0.2.1, the other 192.0.2.2.
-    pub fn wire(&self, other: &Namespace) {
-        let there = std::os::fd::AsRawFd::as_raw_fd(&other.0);
-        self.enter(|| {
-            block_on(async {
-                let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
-                let _connection = tokio::spawn(connection);
-                handle.link().add(LinkVeth::new("wire", "far").build()).execute().await.expect("a wire");
-                let moved = LinkUnspec::new_with_name("far").setns_by_fd(there).build();
-                handle.link().change(moved).execute().await.expect("its other end");
-            });
-            configure_link("wire", Ipv4Addr::new(192, 0, 2, 1), 24);
-        });
-        other.enter(|| configure_link("far", Ipv4Addr::new(192, 0, 2, 2), 24));
-    }
-}
-
-/// Assigns this address to the interface `name`, and brings it up.
-pub fn configure_link(name: &str, address: Ipv4Addr, prefix: u8) {
-    block_on(async {
-        let links = Links::open().expect("rtnetlink");
-        let link = links.find(name).await.expect("links").expect("the end of a wire");
-        links.add_address(link.index, address.into(), prefix).await.expect("an address");
-        links.set_up(link.index).await.expect("the wire up");
-    });
 }
 
 /// A node: its namespace, files and interface. The interface name is unique, because the control sockets of all nodes
@@ -389,7 +303,7 @@ impl Node {
     #[track_caller]
     fn bind(&self, address: IpAddr) -> UdpSocket {
         let mut socket = None;
-        kit::wait_until(&format!("{address} can be bound"), kit::SOON, || {
+        kit::wait_until(&format!("{address} can be bound"), kit::EVENTUALLY, || {
             match self.namespace.enter(|| UdpSocket::bind(SocketAddr::from((address, 0)))) {
                 Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {}
                 bound => socket = Some(bound.expect("a socket")),
@@ -466,7 +380,7 @@ impl Agent {
     pub fn ended(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("a process");
         let mut status = None;
-        kit::wait_until("the end of node-agent wg0", kit::SOON, || {
+        kit::wait_until("the end of node-agent wg0", kit::EVENTUALLY, || {
             status = child.try_wait().expect("its status");
             status.is_some()
         });

@@ -6,8 +6,9 @@ use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
 use std::process::{Output, Stdio};
 
-use crate::namespaces::{Namespace, Node, no_network};
+use crate::namespaces::Node;
 use kit::need;
+use kit::network::{Namespace, no_network};
 
 /// Runs `node-agent network` with these environment variables.
 fn network(node: &Node, variables: &[(&str, &str)]) -> Output {

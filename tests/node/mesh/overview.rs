@@ -17,15 +17,15 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::namespaces::no_wireguard;
 use crate::router::KEY;
-use crate::running_node::{Process, SETTLE_TIMEOUT};
+use crate::running_node::Process;
 use kit::need;
-use kit::{wait_until, within};
+use kit::{EVENTUALLY, wait_until, within};
 
 /// Waits until `node-agent nodes --json` on the first node shows node `number` as `wanted`, and returns its row.
 #[track_caller]
 fn row(cluster: &Cluster, number: u8, wanted: impl Fn(&Value) -> bool) -> Value {
     let mut row = Value::Null;
-    let is_shown = within(SETTLE_TIMEOUT, || {
+    let is_shown = within(EVENTUALLY, || {
         let all: Value = serde_json::from_str(&cluster[1].cli(&["nodes", "--json"]).1).expect("JSON");
         let mut rows = all["nodes"].as_array().expect("nodes").iter();
         row = rows.find(|row| row["name"] == cluster.name(number)).cloned().unwrap_or_default();
@@ -39,7 +39,7 @@ fn row(cluster: &Cluster, number: u8, wanted: impl Fn(&Value) -> bool) -> Value 
 fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
     need!("every_node_is_shown_or_named", no_wireguard());
     let mut cluster = Cluster::new(2);
-    wait_until("both are healthy", SETTLE_TIMEOUT, || cluster[1].cli(&["nodes"]).0 == Some(0));
+    wait_until("both are healthy", EVENTUALLY, || cluster[1].cli(&["nodes"]).0 == Some(0));
     let other = row(&cluster, 2, |row| row["healthy"] == true);
     assert_eq!((&other["self"], &other["version"]), (&false.into(), &env!("CARGO_PKG_VERSION").into()));
     let numbers =
@@ -47,7 +47,7 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
     assert!(numbers.iter().all(|number| number.is_number()), "{other}");
     let connected =
         format!("peer_connected{{peer=\"{}\",address=\"{}\"}} 1\n", cluster.name(2), cluster[2].node.address);
-    wait_until("the tunnel is in the metrics", SETTLE_TIMEOUT, || cluster.run(1, &["metrics"]).contains(&connected));
+    wait_until("the tunnel is in the metrics", EVENTUALLY, || cluster.run(1, &["metrics"]).contains(&connected));
 
     // A pod or a guest has the address of a member, but no key. Its requests precede the valid ones.
     let own = cluster[1].node.address;
@@ -56,7 +56,7 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
     socket.set_nonblocking(true).expect("a socket");
     let Ok(SocketAddr::V4(from)) = socket.local_addr() else { panic!("no IPv4") };
     let mut buffer = [0; summary::MAX_DATAGRAM_BYTES];
-    wait_until("the key gets an answer", SETTLE_TIMEOUT, || {
+    wait_until("the key gets an answer", EVENTUALLY, || {
         for (key, nonce) in [([9; 32], [1; 16]), (KEY, [2; 16])] {
             socket.send_to(&summary::request(&Keyring::new([&key[..]]), from, to, nonce), (to, PORT)).expect("sent");
         }
@@ -71,7 +71,7 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
         Process(cluster[1].node.namespace.enter(|| watch.stdout(Stdio::piped()).spawn().expect("a process")));
     let lines = BufReader::new(watch.0.stdout.take().expect("its output")).lines().take(2);
     assert_eq!(lines.filter(|line| serde_json::from_str::<Value>(line.as_ref().expect("text")).is_ok()).count(), 2);
-    wait_until("it ends with its pipe", SETTLE_TIMEOUT, || watch.0.try_wait().expect("its status").is_some());
+    wait_until("it ends with its pipe", EVENTUALLY, || watch.0.try_wait().expect("its status").is_some());
 
     cluster[2].gossip.end();
     let sick = row(&cluster, 2, |row| row["healthy"] == false);
@@ -86,7 +86,7 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
 fn a_node_with_a_slow_health_check_is_healthy_at_the_first_call() {
     need!("a_node_with_a_slow_health_check_is_healthy", no_wireguard());
     let cluster = Cluster::new(1);
-    wait_until("it is healthy", SETTLE_TIMEOUT, || cluster[1].cli(&["nodes"]).0 == Some(0));
+    wait_until("it is healthy", EVENTUALLY, || cluster[1].cli(&["nodes"]).0 == Some(0));
 
     // The check asks gossip, so it takes as long as gossip is stopped.
     let gossip = &cluster[1].gossip;
@@ -197,12 +197,12 @@ fn a_member_that_stays_off_after_a_power_cut_of_all_is_listed() {
     let mut cluster = Cluster::new(2);
     let is_stored =
         || std::fs::read_to_string(cluster.path(1, "membership.json")).is_ok_and(|text| text.contains(cluster.name(2)));
-    wait_until("it is a member", SETTLE_TIMEOUT, is_stored);
+    wait_until("it is a member", EVENTUALLY, is_stored);
     let name = cluster.name(2).to_owned();
     let first = cluster.power_off(1);
     let _second = cluster.power_off(2);
     cluster.power_on(1, first);
-    wait_until("it is listed", SETTLE_TIMEOUT, || {
+    wait_until("it is listed", EVENTUALLY, || {
         let (code, out, _) = cluster[1].cli(&["nodes"]);
         code == Some(1) && out.contains(&format!("\n{name} did not answer: "))
     });

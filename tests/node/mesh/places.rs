@@ -12,7 +12,7 @@ use crate::namespaces::{Node, no_wireguard, now};
 use crate::router::{connected, report};
 use crate::running_node::Gossip;
 use kit::need;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 #[test]
 fn a_node_that_is_out_of_touch_changes_the_key_only_by_force_and_who_is_left_out_stays_visible() {
@@ -61,7 +61,7 @@ fn a_node_without_its_files_stays_in_a_rebuilt_cluster_when_its_former_one_calls
     cluster.power_on(1, node);
 
     let has_called = || cluster[1].log().contains("former cluster") || cluster.keyring(1) != [OLD.1];
-    wait_until("the former cluster has called", CONVERGENCE, has_called);
+    wait_until("the former cluster has called", EVENTUALLY, has_called);
     assert_eq!(cluster.converge(&[1, rebuilt], &[2]), OLD.1);
     assert!(report(&cluster[rebuilt])["missing"].is_null());
 }
@@ -71,12 +71,12 @@ fn an_original_that_was_shut_down_takes_its_identity_back_from_a_copy() {
     need!("an_original_that_was_shut_down_takes_its_identity_back", no_wireguard());
     let identity = Identity::from_seed(&[0x47; 32]);
     let mut cluster = Cluster::of([Node::new(), Node::of(&identity)].map(|node| (node, Gossip::Ours)));
-    wait_until("the original is settled", CONVERGENCE, || cluster[2].is_settled());
+    wait_until("the original is settled", EVENTUALLY, || cluster[2].is_settled());
     let original = cluster.shut_down(2);
 
     let copy = cluster.add(Node::of(&identity), Gossip::Ours);
     cluster.join(copy, 1);
-    wait_until("the copy is settled", CONVERGENCE, || cluster[copy].is_settled());
+    wait_until("the copy is settled", EVENTUALLY, || cluster[copy].is_settled());
 
     cluster.power_on(2, original);
     cluster.shows(copy, &format!("this node has the identity of {}", cluster.name(2)));

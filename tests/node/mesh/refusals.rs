@@ -5,9 +5,10 @@
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::{Command, Output};
 
-use crate::namespaces::{Node, no_kernel_wireguard, no_network, no_wireguard};
+use crate::namespaces::{Node, no_kernel_wireguard, no_wireguard};
 use kit::need;
-use kit::{SOON, wait_until};
+use kit::network::no_network;
+use kit::{EVENTUALLY, wait_until};
 
 /// Checks the error and the exit code of `wg0`, which must have created nothing.
 fn refused(node: &Node, output: &Output, code: i32, cause: &str) {
@@ -80,7 +81,7 @@ fn with_a_taken_port() {
     drop(taken);
     // A child that another test forks has a copy of the socket until its exec.
     let sockets = || std::fs::read_to_string("/proc/thread-self/net/udp").expect("the sockets");
-    wait_until("the port is free", SOON, || !node.namespace.enter(sockets).contains(&format!(":{:X} ", 51820)));
+    wait_until("the port is free", EVENTUALLY, || !node.namespace.enter(sockets).contains(&format!(":{:X} ", 51820)));
     let (mut agent, _) = node.up();
     assert!(node.run(&["wg0", "--down"]).status.success());
     agent.ended();
@@ -124,7 +125,7 @@ fn assert_overlap(node: &Node, clash: &str) {
 fn a_mesh_that_overlaps_the_host() {
     need!("a_mesh_that_overlaps_the_host", no_wireguard());
     let node = Node::new();
-    let other = crate::namespaces::Namespace::new();
+    let other = kit::network::Namespace::new();
     node.namespace.wire(&other);
     let over = |network: &str, length: u8, add: bool| {
         let network: Ipv4Addr = network.parse().expect("a network");

@@ -13,9 +13,9 @@ use crate::keys::OLD;
 use crate::membership::{invitation, restart_with};
 use crate::namespaces::{Node, no_wireguard};
 use crate::router::{Traffic, connected, peer, report};
-use crate::running_node::{Gossip, SETTLE_TIMEOUT};
+use crate::running_node::Gossip;
 use kit::need;
-use kit::{wait_until, within};
+use kit::{EVENTUALLY, wait_until, within};
 
 const V0_1_0A: Option<&str> = Some("0.1.0a");
 const V0_1_0B: Option<&str> = Some("0.1.0b");
@@ -53,7 +53,7 @@ fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
 #[track_caller]
 fn lists(cluster: &Cluster, at: u8, name: &str, field: &str, value: bool) {
     let mut table = Value::Null;
-    let is_listed = within(SETTLE_TIMEOUT, || {
+    let is_listed = within(EVENTUALLY, || {
         table = serde_json::from_str(&cluster[at].cli(&["nodes", "--json"]).1).expect("JSON");
         table["nodes"].as_array().expect("nodes").iter().any(|row| row["name"] == name && row[field] == value)
     });
@@ -96,7 +96,7 @@ fn this_version_and_the_last_release_list_each_other_and_notice_dead_nodes() {
     for dead in [3, 4].map(|number| cluster.power_off(number)) {
         let name = dead.interface.as_str();
         for at in [1, 2] {
-            wait_until("it is missing", CONVERGENCE, || {
+            wait_until("it is missing", EVENTUALLY, || {
                 report(&cluster[at])["missing"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == name))
             });
             lists(&cluster, at, name, "answered", false);
@@ -148,7 +148,7 @@ fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
 
     let name = cluster.name(2).to_owned();
     drop(cluster.power_off(2));
-    wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] == "failed");
+    wait_until("it has failed", EVENTUALLY, || peer(&cluster[1], &name)["status"] == "failed");
     let stderr = cluster.refused(1, &["keys", "rotate"]);
     assert!(stderr.contains(&format!("{name} is away")) && stderr.contains("upgrade it"), "{stderr}");
 }
@@ -206,7 +206,7 @@ fn a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation_returns_by_its_upg
     cluster.run(1, &["keys", "rotate"]);
     let name = cluster.name(2).to_owned();
     let mut away = cluster.power_off(2);
-    wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] == "failed");
+    wait_until("it has failed", EVENTUALLY, || peer(&cluster[1], &name)["status"] == "failed");
     cluster.expel(1, 3);
     let key = cluster.converge(&[1, 4], &[3]);
     away.programs = None;

@@ -10,10 +10,11 @@ use clusteros_init::mesh::Psk;
 use clusteros_init::mesh::peers::{ObservedPeer, Operation, PeerSpec, WgKey};
 use zeroize::Zeroizing;
 
-use crate::namespaces::{Namespace, Node, block_on, no_network, no_wireguard};
+use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
 use kit::need;
-use kit::wait_until;
+use kit::network::{Namespace, no_network};
+use kit::{EVENTUALLY, wait_until};
 
 /// Changes inside the device cause no event. The agent finds them when it reads the device, once a minute.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(75);
@@ -203,7 +204,7 @@ fn repairs_device(one: &RunningNode, two: &RunningNode) {
     wait_until("key and port as they were", REPAIR_TIMEOUT, || seen() == (Some(node.key), 51820));
     wait_until("connectivity", SETTLE_TIMEOUT, || is_connected(one, two));
     let message = "was changed by another program; restored: its private key, its port";
-    wait_until("it says so", SETTLE_TIMEOUT, || one.log().contains(message));
+    wait_until("it says so", EVENTUALLY, || one.log().contains(message));
     assert_eq!(one.log().matches(message).count(), 1, "{}", one.log());
 }
 
@@ -239,7 +240,7 @@ fn recreates_link(one: &RunningNode, two: &RunningNode) {
         one.log().matches("there is no WireGuard link of that name yet").count() > 1
     });
     let asked = std::time::Instant::now();
-    wait_until("longer than a deleted link takes", SETTLE_TIMEOUT, || asked.elapsed() > Duration::from_secs(4));
+    wait_until("longer than a deleted link takes", EVENTUALLY, || asked.elapsed() > Duration::from_secs(4));
     assert_eq!(node.index(), None);
     assert_eq!(one.log().matches(" was deleted: ").count(), 1, "{}", one.log());
 }

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use crate::collision::join;
 use crate::namespaces::{Node, no_wireguard};
 use crate::router::{Router, Traffic, connected};
-use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::RunningNode;
 use kit::need;
-use kit::within;
+use kit::{EVENTUALLY, within};
 
 const NODES: u8 = 5;
 const SECOND: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ fn nodes_at_rest_are_healthy_at_every_second() {
     let all: Vec<&RunningNode> = running_nodes.iter().collect();
     connected(&all);
     let healthy = || all.iter().all(|running| running.cli(&["status", "--check"]).0 == Some(0));
-    assert!(within(SETTLE_TIMEOUT, healthy), "{:?}", all[0].cli(&["status", "--check"]));
+    assert!(within(EVENTUALLY, healthy), "{:?}", all[0].cli(&["status", "--check"]));
 
     // The tunnels between the other nodes carry nothing but keepalives.
     let traffic: Vec<Traffic> = all[1..].iter().map(|to| Traffic::begin(all[0], to)).collect();

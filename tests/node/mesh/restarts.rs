@@ -9,8 +9,8 @@ use crate::cluster::Cluster;
 use crate::internet::no_nat;
 use crate::namespaces::{Node, no_wireguard};
 use crate::router::connected;
-use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
-use kit::{need, wait_until};
+use crate::running_node::{Gossip, RunningNode};
+use kit::{EVENTUALLY, need, wait_until};
 
 const OTHER_KEY: &str = "HxwdHhscGRoXGBUWExQREg8QDQ4LDAkKBwgFBgMEAQI=";
 
@@ -22,7 +22,7 @@ fn a_second_agent_touches_nothing() {
         let file = fs::metadata(node.node.root.join("run/cluster-os/agent.sock"));
         file.and_then(|file| file.modified()).ok()
     };
-    wait_until("the socket", SETTLE_TIMEOUT, || socket().is_some());
+    wait_until("the socket", EVENTUALLY, || socket().is_some());
     let before = socket();
 
     let (code, _, error) = node.cli(&["start"]);
@@ -35,7 +35,7 @@ fn a_new_key_outlasts_a_restart_of_the_agent_alone() {
     need!("a_new_key_outlasts_a_restart_of_the_agent_alone", no_nat());
     let mut cluster = Cluster::new(1);
     let new = cluster.add(Node::with_key(OTHER_KEY), Gossip::Ours);
-    wait_until("its state", SETTLE_TIMEOUT, || cluster.path(new, "membership.json").exists());
+    wait_until("its state", EVENTUALLY, || cluster.path(new, "membership.json").exists());
 
     cluster[new].node.auth_key = cluster[1].node.auth_key.clone();
     cluster[new].restart_agent();
@@ -54,7 +54,7 @@ fn a_key_that_was_recorded_but_never_used_is_applied() {
     need!("a_key_that_was_recorded_but_never_used", no_wireguard());
     let running = RunningNode::start(Node::new(), "192.0.2.1");
     let state = running.node.root.join("var/lib/cluster-os");
-    wait_until("its state", SETTLE_TIMEOUT, || state.join("membership.json").exists());
+    wait_until("its state", EVENTUALLY, || state.join("membership.json").exists());
     let mut node = running.end();
 
     let read = |path| serde_json::from_slice::<Value>(&fs::read(path).expect("a file")).expect("JSON");

@@ -21,7 +21,7 @@ use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::router::{Insider, Router, Traffic, connected};
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
-use kit::{wait_until, within};
+use kit::{EVENTUALLY, wait_until, within};
 
 /// The timeout of the recovery. A new address must be stable for two seconds. The announcement takes one or two more,
 /// and the other nodes react at once.
@@ -83,7 +83,7 @@ fn a_host_moves(lossy: bool) {
         running_nodes.push(running);
     }
     let all: Vec<&RunningNode> = running_nodes.iter().collect();
-    wait_until("all know all", 2 * SETTLE_TIMEOUT, || agreed(&all).is_some());
+    wait_until("all know all", EVENTUALLY, || agreed(&all).is_some());
     connected(&all);
     let [one, two, three, moved] = all[..] else { panic!("four nodes") };
     let name = &moved.node.interface;
@@ -143,11 +143,11 @@ fn a_host_whose_uplink_is_away_for_a_moment_stays_where_it_is() {
     join(&away, 1);
     let name = &away.node.interface;
     let there = Some(Router::address(2).into());
-    wait_until("it is there", SETTLE_TIMEOUT, || gossip_address(&one, name) == there);
+    wait_until("it is there", EVENTUALLY, || gossip_address(&one, name) == there);
     // The bridge keeps this address when the uplink is lost. The node must not announce it.
     bridge(&away.node, "172.17.0.1", 16);
     router.unplug(2);
-    wait_until("it is missed", SETTLE_TIMEOUT, || gossip_address(&one, name).is_none());
+    wait_until("it is missed", EVENTUALLY, || gossip_address(&one, name).is_none());
     router.plug(&away.node.namespace, 2);
     wait_until("it is back", SETTLE_TIMEOUT, || gossip_address(&one, name) == there);
     assert!(!away.log().contains("this host is at"), "{}", away.log());
@@ -219,9 +219,7 @@ fn an_address_that_was_given_by_hand_is_the_hands_to_change() {
     router.plug(&node.namespace, 1);
     let running = RunningNode::start(node, &Router::address(1).to_string());
     let name = &running.node.interface;
-    wait_until("its gossip is there", SETTLE_TIMEOUT, || {
-        gossip_address(&running, name) == Some(Router::address(1).into())
-    });
+    wait_until("its gossip is there", EVENTUALLY, || gossip_address(&running, name) == Some(Router::address(1).into()));
     router.unplug(1);
     router.plug(&running.node.namespace, 2);
     let line = format!(
@@ -247,19 +245,17 @@ fn an_address_where_a_stranger_is_now_is_asked_rarely() {
     stranger.port = 7946;
     stranger.join("stranger", &Default::default(), &STANDARD.encode([9; 32]), &[]);
     for running in [&one, &two] {
-        wait_until("it is missed", SETTLE_TIMEOUT, || crate::router::peer(running, &name)["status"] == "failed");
+        wait_until("it is missed", EVENTUALLY, || crate::router::peer(running, &name)["status"] == "failed");
     }
     let asked =
         |running: &RunningNode| gossip_log(running).matches(&format!("agent: joining: [{address}:7946]")).count();
     // Attempts before the foreign node starts fail with a different error, so only the refusals are counted.
     let refused =
         |running: &RunningNode| gossip_log(running).matches(&format!("Failed to join {address}: EOF")).count();
-    wait_until("each was refused three times", 2 * SETTLE_TIMEOUT, || {
-        [&one, &two].iter().all(|running| refused(running) >= 3)
-    });
+    wait_until("each was refused three times", EVENTUALLY, || [&one, &two].iter().all(|running| refused(running) >= 3));
     let before = [asked(&one), asked(&two)];
     let since = Instant::now();
     // Without a backoff after refusals, the two nodes together would try the address every ten seconds.
-    wait_until("a while", SETTLE_TIMEOUT, || since.elapsed() > Duration::from_secs(25));
+    wait_until("a while", EVENTUALLY, || since.elapsed() > Duration::from_secs(25));
     assert_eq!([asked(&one), asked(&two)], before, "{}", gossip_log(&one));
 }

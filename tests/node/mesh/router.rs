@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,12 +13,12 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use clusteros_init::agent::wg::Links;
-use rtnetlink::{LinkUnspec, LinkVeth, RouteMessageBuilder};
 use serde_json::{Value, json};
 
-use crate::namespaces::{Namespace, block_on, configure_link, receive};
-use crate::running_node::{Process, RunningNode, SETTLE_TIMEOUT, gossipd};
-use kit::{wait_until, within};
+use crate::namespaces::{block_on, receive};
+use crate::running_node::{Process, RunningNode, gossipd};
+use kit::network::Namespace;
+use kit::{EVENTUALLY, wait_until, within};
 
 /// The cluster's key.
 pub const KEY: [u8; 32] = {
@@ -77,30 +76,13 @@ impl Router {
 
     /// Connects `namespace` to the router, and so to all other nodes.
     pub fn plug(&self, namespace: &Namespace, number: u8) {
-        let name = format!("port{number}");
-        let there = namespace.file().as_raw_fd();
-        self.0.enter(|| {
-            block_on(async {
-                let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
-                let _connection = tokio::spawn(connection);
-                handle.link().add(LinkVeth::new(&name, "wire").build()).execute().await.expect("a wire");
-                let moved = LinkUnspec::new_with_name("wire").setns_by_fd(there).build();
-                handle.link().change(moved).execute().await.expect("its other end");
-            });
-            configure_link(&name, Ipv4Addr::new(198, 51, 100, 4 * number + 1), 30);
-        });
-        namespace.enter(|| {
-            configure_link("wire", Router::address(number), 30);
-            block_on(async {
-                let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
-                let _connection = tokio::spawn(connection);
-                let route = RouteMessageBuilder::<Ipv4Addr>::new()
-                    .destination_prefix(Ipv4Addr::UNSPECIFIED, 0)
-                    .gateway(Ipv4Addr::new(198, 51, 100, 4 * number + 1))
-                    .build();
-                handle.route().add(route).execute().await.expect("a route");
-            });
-        });
+        let port = format!("port{number}");
+        let gateway = Ipv4Addr::new(198, 51, 100, 4 * number + 1);
+
+        self.0.connect(&port, namespace, "wire");
+        self.0.run(&format!("ip address add {gateway}/30 dev {port}"));
+        namespace.run(&format!("ip address add {}/30 dev wire", Router::address(number)));
+        namespace.run(&format!("ip route add default via {gateway}"));
     }
 }
 
@@ -154,7 +136,7 @@ impl Insider {
     pub fn leave(&mut self) {
         let mut member = self.members.pop().expect("a member");
         member.signal(libc::SIGINT);
-        wait_until("it has left", SETTLE_TIMEOUT, || member.0.try_wait().expect("its status").is_some());
+        wait_until("it has left", EVENTUALLY, || member.0.try_wait().expect("its status").is_some());
     }
 
     /// The logs of the insider's members.
@@ -267,7 +249,7 @@ pub fn connected(running_nodes: &[&RunningNode]) {
     for running in running_nodes {
         for other in running_nodes.iter().filter(|other| other.node.interface != running.node.interface) {
             let stands = || peer(running, &other.node.interface)["connected"] == true;
-            assert!(within(SETTLE_TIMEOUT, stands), "no tunnel after {SETTLE_TIMEOUT:?}: {}", between(running, other));
+            assert!(within(EVENTUALLY, stands), "no tunnel after {EVENTUALLY:?}: {}", between(running, other));
         }
     }
 }

@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 
 use crate::namespaces::{Agent, Node, no_wireguard};
 use kit::need;
-use kit::{kill, wait_until};
+use kit::{EVENTUALLY, kill, wait_until};
 
-/// Long enough for a join and a handshake to be retried.
+/// The limit for the agent's reaction to an event. It ends before the agent reads gossip and the device by itself, once
+/// a minute, which would hide a lost event.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A process that ends with the test.
@@ -74,7 +75,7 @@ impl RunningNode {
         let gossip = gossip(&node, kind);
         let agent = agent(&node);
         let peers = node.root.join("run/cluster-os/peers.json");
-        wait_until("the agent's first report", SETTLE_TIMEOUT, || peers.exists());
+        wait_until("the agent's first report", EVENTUALLY, || peers.exists());
         RunningNode { node, link, kind, gossip, agent }
     }
 
@@ -251,7 +252,7 @@ fn a_node_joins_has_a_name_and_leaves() {
     one.namespace.wire(&two.namespace);
     let one = RunningNode::start(one, "192.0.2.1");
     let mut two = RunningNode::start(two, "192.0.2.2");
-    wait_until("a node alone has its own name", SETTLE_TIMEOUT, || one.hosts().contains(&line(&one)));
+    wait_until("a node alone has its own name", EVENTUALLY, || one.hosts().contains(&line(&one)));
     let alone = one.cli(&["status"]);
     assert!(
         alone.1.contains("peers      0, 0 connected, 0 refused\n")
@@ -286,12 +287,12 @@ fn a_node_joins_has_a_name_and_leaves() {
     wait_until("the name is gone", SETTLE_TIMEOUT, || !one.hosts().contains(&line(&two)));
     assert_eq!(one.hosts().matches(".mesh\n").count(), 1, "{}", one.hosts());
     wait_until("the node that left has no names", SETTLE_TIMEOUT, || two.hosts() == "127.0.0.1\tlocalhost\n");
-    wait_until("its gossip has ended", SETTLE_TIMEOUT, || two.gossip.0.try_wait().expect("its status").is_some());
+    wait_until("its gossip has ended", EVENTUALLY, || two.gossip.0.try_wait().expect("its status").is_some());
     let (code, _, err) = two.cli(&["leave"]);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.starts_with("node-agent: error: unable to leave the cluster: gossip at 127.0.0.1:7373: "), "{err}");
     two.restart_gossip();
-    wait_until("it leaves again", SETTLE_TIMEOUT, || {
+    wait_until("it leaves again", EVENTUALLY, || {
         let (code, out, _) = two.cli(&["leave", "--json"]);
         code == Some(0) && json(&out) == json!({ "version": 1, "left": true })
     });

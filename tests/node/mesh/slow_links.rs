@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use crate::internet::{Internet, Nat, SERVER, no_nat};
 use crate::link::{BURST_BYTES, Limits, Link, no_limits};
-use crate::namespaces::{Namespace, Node, receive};
+use crate::namespaces::{Node, receive};
 use crate::router::connected;
-use crate::running_node::SETTLE_TIMEOUT;
-use kit::need;
+use kit::network::Namespace;
+use kit::{EVENTUALLY, need};
 
 /// 512 kbit/s, with a queue of half a second.
 const UPLINK: Limits = Limits { bytes_per_second: 64_000, queue_bytes: 32_000 };
@@ -35,7 +35,7 @@ fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
     let arrival = || receive(|| sink.recv(&mut [0; 1000])).ok().map(|_| Instant::now());
 
     // The first packet waits for ARP, which has a queue of its own.
-    sink.set_read_timeout(Some(SETTLE_TIMEOUT)).expect("a timeout");
+    sink.set_read_timeout(Some(EVENTUALLY)).expect("a timeout");
     send();
     arrival().expect("the first packet");
     sink.set_read_timeout(Some(Duration::from_secs(3))).expect("a timeout");
@@ -72,8 +72,8 @@ fn a_node_joins_and_sends_a_stream_over_a_slow_uplink() {
     let listener = server.node.namespace.bind(|| TcpListener::bind(address));
     let mut source = client.node.namespace.enter(|| TcpStream::connect(address)).expect("a connection");
     let (mut sink, _) = listener.accept().expect("a connection");
-    source.set_write_timeout(Some(SETTLE_TIMEOUT)).expect("a timeout");
-    sink.set_read_timeout(Some(SETTLE_TIMEOUT)).expect("a timeout");
+    source.set_write_timeout(Some(EVENTUALLY)).expect("a timeout");
+    sink.set_read_timeout(Some(EVENTUALLY)).expect("a timeout");
 
     let sent = Vec::from_iter((0..64_000_u32).flat_map(u32::to_be_bytes));
     let mut received = vec![0; sent.len()];

@@ -8,9 +8,10 @@ use clusteros_init::agent::wg::{Links, Mode};
 use clusteros_init::mesh::Psk;
 use clusteros_init::mesh::peers::{Operation, PeerSpec};
 
-use crate::namespaces::{Node, block_on, no_network, no_wireguard};
+use crate::namespaces::{Node, block_on, no_wireguard};
 use kit::need;
-use kit::{SOON, wait_until};
+use kit::network::no_network;
+use kit::{EVENTUALLY, SOON, wait_until};
 
 /// Two nodes with a tunnel between them, their `wg0` processes, and the first one's sd_notify message.
 pub fn pair() -> (Node, Node, [crate::namespaces::Agent; 2], String) {
@@ -331,7 +332,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     let (agent, _) = node.up_in_user_space();
     agent.signal(9);
     drop(agent);
-    wait_until("the end of the link", SOON, || node.index().is_none());
+    wait_until("the end of the link", EVENTUALLY, || node.index().is_none());
     assert!(node.socket().exists(), "a leftover to be taken over");
     let (mut agent, _) = node.up_in_user_space();
     let again = node.run(&["wg0", "--userspace"]);

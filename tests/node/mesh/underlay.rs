@@ -7,13 +7,13 @@ use clusteros_init::agent::wg::{Links, forwarding};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::internet::{no_nat, run};
+use crate::internet::no_nat;
 use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::roaming::try_members;
 use crate::router::connected;
-use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
+use crate::running_node::RunningNode;
 use kit::need;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 /// Two nodes at the ends of a wire, at 192.0.2.1 and 192.0.2.2, without a default route.
 fn pair(join: [&'static str; 2]) -> [Node; 2] {
@@ -49,7 +49,7 @@ fn renumber(node: &Node, old: &str, new: &str) {
 /// Waits until the gossip of `running` shows a living member at `address`.
 #[track_caller]
 fn shows(running: &RunningNode, address: &str) {
-    wait_until(address, 4 * SETTLE_TIMEOUT, || {
+    wait_until(address, EVENTUALLY, || {
         let members = try_members(running).unwrap_or_default();
         members
             .iter()
@@ -64,13 +64,13 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
     // A veth drops what exceeds the MTU of its receiving end by more than four bytes, and sends no ICMP.
     change(&two, async |links, wire| links.set_mtu(wire, 1400).await);
     // It passes a batch of packets (GSO) whatever their size, so the kernel has to split batches before.
-    run(&one.namespace, "ip link set wire gso_max_segs 1");
-    run(&two.namespace, "ip link set far gso_max_segs 1");
+    one.namespace.run("ip link set wire gso_max_segs 1");
+    two.namespace.run("ip link set far gso_max_segs 1");
     let one = RunningNode::start(one, "");
     let two = RunningNode::start(two, "");
     let mtu = || one.cli(&["status"]).1.split_once(" has an MTU of ")?.1.split_once(',')?.0.parse::<u32>().ok();
     // The path carries 1344 bytes. On a busy host a probe that is lost by chance gives less.
-    wait_until("the status names the MTU", 4 * SETTLE_TIMEOUT, || mtu().is_some_and(|mtu| mtu <= 1344));
+    wait_until("the status names the MTU", EVENTUALLY, || mtu().is_some_and(|mtu| mtu <= 1344));
     for (own, to, size) in [
         (IpAddr::V4(one.node.address), IpAddr::V4(two.node.address), 1392),
         (one.node.ula.into(), two.node.ula.into(), 1372),
@@ -78,7 +78,7 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
         let sink = two.node.namespace.enter(|| UdpSocket::bind((to, 0))).expect("a socket");
         sink.set_nonblocking(true).expect("a socket");
         let source = one.node.namespace.enter(|| UdpSocket::bind((own, 0))).expect("a socket");
-        wait_until("a full-size packet arrives", SETTLE_TIMEOUT, || {
+        wait_until("a full-size packet arrives", EVENTUALLY, || {
             source.send_to(&vec![7; size], sink.local_addr().expect("an address")).expect("sent");
             sink.recv(&mut [0; 1500]).is_ok_and(|length| length == size)
         });
@@ -89,7 +89,7 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
     change(&two.node, async |links, wire| links.set_mtu(wire, 1500).await);
     let index = one.node.index().expect("the interface");
     one.restart_agent();
-    wait_until("the routes are gone", 4 * SETTLE_TIMEOUT, || {
+    wait_until("the routes are gone", EVENTUALLY, || {
         let routes = one.node.namespace.enter(|| block_on(async { Links::open()?.mtu_routes(index).await }));
         routes.expect("routes").is_empty()
     });
@@ -137,7 +137,7 @@ fn nodes_without_a_default_route_find_each_other_after_renumbering() {
     renumber(&two.node, "192.0.2.2", "203.0.113.2");
     shows(&one, "203.0.113.2");
     shows(&two, "203.0.113.1");
-    wait_until("a packet arrives", SETTLE_TIMEOUT, || one.node.reaches(&two.node));
+    wait_until("a packet arrives", EVENTUALLY, || one.node.reaches(&two.node));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn a_node_follows_the_address_of_its_dns_name() {
         fs::write(&hosts, "").expect("a file");
         two.reconfigure("home.test", "");
         let warning = "; this node announces 192.0.2.4, as before";
-        wait_until("the status says so", SETTLE_TIMEOUT, || two.cli(&["status"]).1.contains(warning));
+        wait_until("the status says so", EVENTUALLY, || two.cli(&["status"]).1.contains(warning));
         shows(&two, "192.0.2.4");
     };
     std::thread::spawn(test).join().expect("the test");
@@ -175,7 +175,7 @@ fn a_node_that_started_before_its_uplink_leaves_the_bridge_of_its_containers() {
     need!("a_node_that_started_before_its_uplink", no_nat());
     let node = Node::new();
     for command in ["link add docker0 up type bridge", "address add 172.17.0.1/16 dev docker0"] {
-        run(&node.namespace, &format!("ip {command}"));
+        node.namespace.run(&format!("ip {command}"));
     }
     let running = RunningNode::start(node, "");
     shows(&running, "172.17.0.1");
@@ -190,9 +190,9 @@ fn a_node_that_started_before_its_uplink_leaves_the_bridge_of_its_containers() {
 fn an_invitation_has_both_versions_of_ip() {
     need!("an_invitation_has_both_versions_of_ip", no_nat());
     let [one, _two] = pair(["", ""]);
-    run(&one.namespace, "ip address add 2001:db8::1/64 dev wire nodad");
+    one.namespace.run("ip address add 2001:db8::1/64 dev wire nodad");
     let one = RunningNode::start(one, "");
-    wait_until("both addresses", SETTLE_TIMEOUT, || {
+    wait_until("both addresses", EVENTUALLY, || {
         let invitation = one.cli(&["invite", "--env"]).1;
         invitation.contains("192.0.2.1:7946,[2001:db8::1]:7946")
     });

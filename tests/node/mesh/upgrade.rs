@@ -16,18 +16,21 @@ use crate::machine::site::Site;
 use crate::machine::{Machine, Plan, connected, no_machines, release};
 use crate::running_node::{Process, SETTLE_TIMEOUT};
 use kit::need;
-use kit::within;
+use kit::{EVENTUALLY, within};
 
-/// The timeout of a rollout, which reboots every machine.
+/// The limit of a rollout. It ends before the coordinator would give up a drain whose outcome is lost.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The stand-in for k3s, which only answers requests. The state of Kubernetes is in `/shared`.
-const API: &str = r#"#!/bin/sh
-name=${3##*/} && name=${name%\?*}
-cd /shared && case "$* $(cat)" in
-*"GET /api/v1/nodes?limit="*) echo "{\"items\": [$(cat *.node | paste -sd ,)]}" ;;
-*PATCH*true*) sed s/false/true/ $name.node >new && mv new $name.node && cat $name.node && echo $name $CLIENT_USER >>told ;;
-esac
+/// The settings of a k3s that only answers requests. The state of Kubernetes is in `/shared`.
+const API: &str = r#"
+answer() { answer_about_nodes "$@"; }
+answer_about_nodes() {
+    name=${2##*/} && name=${name%\?*}
+    cd /shared && case "$* $(cat)" in
+    "GET /api/v1/nodes?limit="*) echo "{\"items\": [$(cat *.node | paste -sd ,)]}" ;;
+    PATCH*true*) sed s/false/true/ $name.node >new && mv new $name.node && cat $name.node && echo $name $CLIENT_USER >>told ;;
+    esac
+}
 "#;
 
 /// Holds a shutdown up, while the node still runs, until the test removes `/run/held`.
@@ -89,7 +92,7 @@ fn replay(machine: &Machine, coordinator: &Machine, version: &str) -> Value {
 fn cut_power(machine: &Machine, witness: &Machine) {
     machine.power_off();
     let failure = format!("EventMemberFailed: {}", machine.name);
-    kit::wait_until("gossip sees the machine down", SETTLE_TIMEOUT, || witness.console().contains(&failure));
+    kit::wait_until("gossip sees the machine down", EVENTUALLY, || witness.console().contains(&failure));
     machine.power_on();
 }
 
@@ -132,7 +135,7 @@ fn machines_are_upgraded_one_after_another() {
     need!("machines_are_upgraded_one_after_another", no_machines());
     let site = Site::new();
     let directory = &site.shared;
-    kit::write_program(directory.join("k3s"), API);
+    kit::write_program(directory.join("k3s"), kit::fake_k3s(API));
     let machines = [1, 2, 3, 4].map(|number| match number {
         4 => k3s_agent(&site, number).container().start(),
         _ => k3s_agent(&site, number).units(HOLD).start(),
@@ -153,10 +156,7 @@ fn machines_are_upgraded_one_after_another() {
 
     // The first machine rolls back, and the others stay as they are. A second rollout is refused.
     let command = upgrade_all(&site, &machines[0], &upgrade(&site, "2", "exit 1"));
-    assert!(
-        within(SETTLE_TIMEOUT, || fs::read_to_string(&command.1).is_ok_and(|log| log.contains("left out"))),
-        "no plan"
-    );
+    assert!(within(EVENTUALLY, || fs::read_to_string(&command.1).is_ok_and(|log| log.contains("left out"))), "no plan");
     let (code, _, err) = machines[3].shell(&format!("node-agent upgrade {good} --all"));
     assert!(code == Some(1) && err.contains(&format!("{own} upgrades all nodes already; ")), "{err}");
     let (code, output) = follow(&machines, command);

@@ -17,11 +17,12 @@ use nix::ifaddrs::getifaddrs;
 use serde_json::Value;
 
 use crate::lan::Switch;
-use crate::namespaces::{Namespace, Node, no_wireguard};
+use crate::namespaces::{Node, no_wireguard};
 use crate::router::connected;
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
-use kit::{wait_until, within};
+use kit::network::Namespace;
+use kit::{EVENTUALLY, wait_until, within};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
@@ -131,7 +132,7 @@ impl Site {
             sleep(5 * PAUSE);
             self.nodes[at].cli(command).1.contains(text)
         };
-        assert!(within(SETTLE_TIMEOUT, prints), "no {text:?} in {:?}", self.nodes[at].cli(command));
+        assert!(within(EVENTUALLY, prints), "no {text:?} in {:?}", self.nodes[at].cli(command));
     }
 }
 
@@ -165,7 +166,7 @@ fn the_address_outlasts_a_hang_a_lost_carrier_a_partition_and_an_exit() {
     site.expect_holder(1, "the carrier is back");
 
     ip(&site.switch.0, "link set port1 nomaster");
-    wait_until("a holder on each side", SETTLE_TIMEOUT, || site.holders() == [0, 1]);
+    wait_until("a holder on each side", EVENTUALLY, || site.holders() == [0, 1]);
     wait_until("the client follows", SETTLE_TIMEOUT, || site.ask(80).as_deref() == Some("0"));
     ip(&site.switch.0, "link set port1 master switch");
     site.expect_holder(1, "a healed partition");
@@ -183,7 +184,7 @@ fn an_agent_forwards_the_api_until_it_is_drained_or_expelled() {
     for (hung, working) in [(0, 1), (1, 0)] {
         let _hung = site.nodes[hung].node.namespace.bind(|| TcpListener::bind("0.0.0.0:6443"));
         let _api = Server::start(&site.nodes[working].node, 6443, "the API");
-        wait_until("the API answers", SETTLE_TIMEOUT, || site.ask(6443).as_deref() == Some("the API"));
+        wait_until("the API answers", EVENTUALLY, || site.ask(6443).as_deref() == Some("the API"));
     }
     let _unlisted = Server::start(&site.nodes[2].node, 81, "closed by the firewall");
     assert_eq!(site.ask(81), None);

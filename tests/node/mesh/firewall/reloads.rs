@@ -8,7 +8,7 @@ use super::{DELIVERY_TIMEOUT, NEIGHBOUR, NODE, arrives, at, no_firewall, sh, sta
 use crate::namespaces::receive;
 use crate::running_node::{Process, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
-use kit::{SOON, wait_until, within};
+use kit::{EVENTUALLY, SOON, wait_until, within};
 
 const RELOADS: usize = 10;
 /// How long the agent runs between two looks at its tables. The steps grow, because the host may be slow.
@@ -83,7 +83,7 @@ fn during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them() {
         stop_in_a_load(&running);
         let down = || node.command(&["wg0", "--down"]).env("CLUSTEROS_STOP", reason).spawn();
         let mut down = Process(node.namespace.enter(down).expect("wg0"));
-        wait_until("the interface is gone", SOON, || node.index().is_none());
+        wait_until("the interface is gone", EVENTUALLY, || node.index().is_none());
         running.agent.signal(libc::SIGCONT);
         assert!(down.0.wait().expect("its status").success());
         wait_until("the agent sees no interface", SOON, || running.log().contains("there is no WireGuard link"));

@@ -4,22 +4,20 @@
 
 use std::fs;
 use std::net::UdpSocket;
-use std::os::fd::AsRawFd;
 
 use super::{TwoHomes, all_reach_each_other, block, entry, eventually, is_healthy, takes_path};
-use crate::internet::{Internet, Nat, SERVER, nft, no_nat, run};
-use crate::namespaces::{Namespace, Node};
+use crate::internet::{Internet, Nat, SERVER, nft, no_nat};
+use crate::namespaces::Node;
 use crate::roaming::try_members;
 use crate::running_node::RunningNode;
 use kit::need;
+use kit::network::Namespace;
 
 /// Connects two hosts by a cable. Both ends are called `name`.
 fn cable(name: &str, ends: [(&Namespace, &str); 2]) {
-    let there = format!("/proc/{}/fd/{}", std::process::id(), ends[1].0.file().as_raw_fd());
-    run(ends[0].0, &format!("ip link add {name} type veth peer name {name} netns {there}"));
+    ends[0].0.connect(name, ends[1].0, name);
     for (host, address) in ends {
-        run(host, &format!("ip address add dev {name} {address}"));
-        run(host, &format!("ip link set {name} up"));
+        host.run(&format!("ip address add dev {name} {address}"));
     }
 }
 
@@ -57,7 +55,7 @@ fn a_server_replies_from_its_floating_address() {
     let server = Node::new();
     let public = Node::new();
     internet.plug(&server.namespace, 7);
-    run(&server.namespace, &format!("ip address add {SERVER}/24 dev wire"));
+    server.namespace.run(&format!("ip address add {SERVER}/24 dev wire"));
     internet.plug(&public.namespace, 11);
     let server = start(server, "", SERVER);
     let home = internet.home(1, Nat::KeepsPorts);
@@ -108,7 +106,7 @@ fn a_lease_comes_late(has_router: bool) {
     announces(&node, &node, "10.9.9.9", None);
     internet.plug(&node.node.namespace, 11);
     if has_router {
-        run(&node.node.namespace, "ip route add default dev wire");
+        node.node.namespace.run("ip route add default dev wire");
     }
     announces(&first, &node, "203.0.113.11", Some("10.9.9.9"));
     all_reach_each_other(&[&first, &node]);
@@ -147,9 +145,9 @@ fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address
     }
     cable("six", [(&both.namespace, "fe80::1/64"), (&six.namespace, "fe80::2/64")]);
     for (node, number) in [(&both, 1), (&six, 2)] {
-        run(&node.namespace, &format!("ip address add 2001:db8::{number}/64 dev six nodad mngtmpaddr"));
+        node.namespace.run(&format!("ip address add 2001:db8::{number}/64 dev six nodad mngtmpaddr"));
         eventually("a temporary address", &[], || {
-            !run(&node.namespace, "ip -6 address show temporary -tentative").is_empty()
+            !node.namespace.run("ip -6 address show temporary -tentative").is_empty()
         });
     }
     let both = internet.server(both, 10);
@@ -168,7 +166,7 @@ fn a_node_that_moves_to_the_lan_of_a_peer_gets_a_direct_tunnel() {
     let cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     let [one, other] = &cluster.inner[..] else { unreachable!() };
     takes_path(one, other, Some(&cluster.server));
-    run(&other.node.namespace, "ip link delete wire");
+    other.node.namespace.run("ip link delete wire");
     cluster.homes[0].plug(&other.node.namespace, 66);
     takes_path(one, other, None);
 }
@@ -181,9 +179,9 @@ fn a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there() 
     all_reach_each_other(&[&server, &inner[0], &inner[1]]);
     gets_gossip(&inner[1], &format!("ip saddr {}", server.node.address));
     let node = inner.remove(1).end();
-    run(&node.namespace, "ip -4 address flush dev wire");
-    run(&node.namespace, "ip address add 192.168.1.77/24 dev wire");
-    run(&node.namespace, "ip route add default via 192.168.1.1");
+    node.namespace.run("ip -4 address flush dev wire");
+    node.namespace.run("ip address add 192.168.1.77/24 dev wire");
+    node.namespace.run("ip route add default via 192.168.1.1");
     let moved = RunningNode::start(node, "");
     for other in [&server, &inner[0]] {
         announces(other, &moved, "192.168.1.77", None);

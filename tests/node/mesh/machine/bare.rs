@@ -14,9 +14,9 @@ use clusteros_init::upkeep::settings::change::Step;
 
 use super::init::{self, AUTHORIZED_KEYS, write_keys};
 use super::laptop::Laptop;
-use super::{TURNS_TIMEOUT, loader, release, write};
+use super::{loader, release, write};
 use crate::cluster::Cluster;
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 /// Gives a node an ESP with the version 1, and what it needs to verify an upgrade.
 pub fn install(root: &Path) {
@@ -64,7 +64,7 @@ pub fn publish(cluster: &Cluster, number: u8, laptop: &Laptop, arguments: &[&str
     let mut command = node.command(arguments);
     command.env("SSH_AUTH_SOCK", laptop.directory.join("agent")).env("VISUAL", editor).stdin(Stdio::null());
     let mut child = command.stdout(Stdio::piped()).spawn().expect("a process");
-    wait_until("the command ends", TURNS_TIMEOUT, || {
+    wait_until("the command ends", EVENTUALLY, || {
         activate(&node.root);
         child.try_wait().expect("its status").is_some()
     });

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::running_node::{Process, SETTLE_TIMEOUT};
-use kit::wait_until;
+use crate::running_node::Process;
+use kit::{EVENTUALLY, wait_until};
 
 /// The owner's computer.
 pub struct Laptop {
@@ -25,9 +25,7 @@ impl Laptop {
         for name in ["a", "b"] {
             laptop.run(&format!("ssh-keygen -q -t ed25519 -N '' -C {name} -f {name}"));
         }
-        wait_until("the SSH agent listens", SETTLE_TIMEOUT, || {
-            std::os::unix::net::UnixStream::connect(&socket).is_ok()
-        });
+        wait_until("the SSH agent listens", EVENTUALLY, || std::os::unix::net::UnixStream::connect(&socket).is_ok());
         laptop.run("ssh-add -q a");
         laptop
     }

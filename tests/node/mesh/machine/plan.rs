@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::power::Power;
 use super::{Machine, loader, write};
-use crate::namespaces::Namespace;
+use kit::network::Namespace;
 
 /// A machine that is plugged in, and has not booted yet. [`super::site::Site::plan`] makes one.
 pub struct Plan {

@@ -13,8 +13,8 @@ use super::laptop::Laptop;
 use super::web::{self, Receiver};
 use super::{Machine, Outcome, Plan, outcome, release, succeeded};
 use crate::internet::Internet;
-use crate::namespaces::Namespace;
 use crate::router::KEY;
+use kit::network::Namespace;
 
 /// The number of the owner's computer on the LAN.
 const OWNER: u8 = 100;

@@ -10,10 +10,10 @@ use std::{fs, thread};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::namespaces::Namespace;
+use kit::network::Namespace;
 use kit::within;
 
-/// The timeout for an alert to arrive.
+/// The limit for an alert to arrive. It ends before the default of `after` would bring it.
 pub const ALERT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Answers each request with the status and the body that `answer` makes of its head and its body. Returns the port.

@@ -17,12 +17,10 @@ use crate::machine::release;
 use crate::machine::web::{Receiver, serve};
 use crate::namespaces::Node;
 use crate::running_node::{Gossip, Process, RunningNode};
-use kit::wait_until;
+use kit::{EVENTUALLY, wait_until};
 
 /// An address of the router, which has the web servers.
 const SERVER: &str = "198.51.100.5";
-/// The first sender of alerts listens for two minutes before it begins.
-const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The interval at which every machine runs `upgrade --channel`.
 const CHANNEL_INTERVAL: Duration = Duration::from_secs(3600);
 /// A machine polls all its peers for cluster.yaml together, and then pauses this long for each of them.
@@ -134,7 +132,7 @@ fn the_cost_at_rest() {
     }
     let with = &clusters[1];
     let heartbeats = || receiver.requests().iter().filter(|(head, _)| head.starts_with("GET /pulse ")).count();
-    wait_until("the first heartbeat", START_TIMEOUT, || heartbeats() > 0);
+    wait_until("the first heartbeat", EVENTUALLY, || heartbeats() > 0);
 
     let all = |value: &dyn Fn(&RunningNode) -> f64| -> Figures {
         clusters.each_ref().map(|cluster| (1..=count).map(|at| value(&cluster[at])).collect())

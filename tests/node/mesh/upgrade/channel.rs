@@ -11,10 +11,7 @@ use crate::machine::release::{list, publish, sign};
 use crate::machine::site::Site;
 use crate::machine::{Machine, connected, no_machines};
 use kit::need;
-use kit::within;
-
-/// The agent looks at its schedule once a minute.
-const TIMEOUT: Duration = Duration::from_secs(600);
+use kit::{EVENTUALLY, within};
 
 /// A short trial. It expects a peer, and a tunnel may take longer than such a trial, so it begins when one is up.
 const TRIAL: &str = r#"#!/bin/sh
@@ -27,14 +24,16 @@ exec applianced trial-boot 40
 const TRIAL_UNIT: &str = "[unit.upgrade]\nexec = ['/shared/trial']\nwants = ['node-agent', 'ssh']";
 
 /// A k3s that is up, and lists its pods, unless the image has the file `/nopods`.
-const K3S: &str = r#"#!/bin/sh
+const K3S: &str = r#"
 ready='"status": {"conditions": [{"type": "Ready", "status": "True"}]}'
-case $* in
-*/nodes\?field*) echo "{\"items\": [{$ready}]}" ;;
-*/pods\?field*) [ -e /nopods ] && echo '{"items": []}' ||
-    sed "s/^{/{\"items\": [{$ready,/; s/\$/]}/" /var/lib/rancher/k3s/agent/pod-manifests/*.json ;;
-*) exec /shared/api "$@" ;;
-esac
+answer() {
+    case $2 in
+    */nodes\?field*) echo "{\"items\": [{$ready}]}" ;;
+    */pods\?field*) [ -e /nopods ] && echo '{"items": []}' ||
+        sed "s/^{/{\"items\": [{$ready,/; s/\$/]}/" /var/lib/rancher/k3s/agent/pod-manifests/*.json ;;
+    *) answer_about_nodes "$@" ;;
+    esac
+}
 "#;
 const K3S_UNIT: &str = "[unit.k3s]\nexec = ['sleep', '1d']";
 const CONTAINERD: &str = r#"containerd=var/lib/rancher/k3s/agent/etc/containerd
@@ -51,7 +50,7 @@ fn run_until(machines: &[Machine], what: &str, holds: impl Fn(&[Machine]) -> boo
     // The command goes on if it begins a rollout.
     let read_channel = || machines[0].spawn("exec node-agent upgrade --channel");
     let mut command = read_channel();
-    let held = within(TIMEOUT, || {
+    let held = within(EVENTUALLY, || {
         let rebooting = || machines.iter().filter(|machine| !machine.is_settled()).count();
         assert!(!within(Duration::from_secs(2), || rebooting() > 1), "two machines reboot at once");
 
@@ -69,8 +68,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     need!("a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run", no_machines());
     let site = Site::new();
     let directory = &site.shared;
-    kit::write_program(directory.join("api"), API);
-    kit::write_program(directory.join("k3s"), K3S);
+    kit::write_program(directory.join("k3s"), kit::fake_k3s(&[API, K3S].concat()));
     kit::write_program(directory.join("trial"), TRIAL);
     let machines = [1, 2, 3].map(|number| {
         let plan = k3s_agent(&site, number).settings(&site.channel("0s"));
@@ -84,7 +82,11 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     run_until(&machines, "an empty channel", says("upgrade    http://me@203.0.113.100:8080/c: channel.txt: "));
     // The agent may be running the same command.
     let read = || machines[0].shell("node-agent upgrade --channel");
-    assert!(within(TIMEOUT, || matches!(read(), (Some(1), _, error) if error.contains("channel.txt"))), "{:?}", read());
+    assert!(
+        within(EVENTUALLY, || matches!(read(), (Some(1), _, error) if error.contains("channel.txt"))),
+        "{:?}",
+        read()
+    );
     publish(directory, "2", "touch nopods");
     run_until(&machines, "an unsigned file", says("new.upgrade: it is not signed"));
     list(directory, "3");

@@ -1,0 +1,40 @@
+# Network namespaces for the shell tests. None of them has a route out.
+# shellcheck shell=bash
+
+# The command that runs another one as PID 1 of new pid, mount and network namespaces. All that it starts or mounts ends
+# with it.
+# shellcheck disable=SC2034
+isolated=(unshare --fork --kill-child --pid --mount --net --mount-proc)
+
+# `add_network NAME` creates a namespace for `ip netns`, with its loopback interface up.
+add_network() { ip netns add "$1" && ip -n "$1" link set lo up; }
+
+# `add_host NAME BRIDGE ADDRESS` does that, and connects its eth0 to BRIDGE, in a /24. The bridge's port is to-NAME.
+add_host() {
+    add_network "$1" || return
+    ip link add "to-$1" up master "$2" type veth peer name eth0 netns "$1" || return
+    printf '%s\n' 'link set eth0 up' "address add $3/24 dev eth0" | ip -n "$1" -batch -
+}
+
+# `remove_host NAME` ends its processes. The port goes first, because open connections would keep it for a while.
+remove_host() {
+    ip netns pids "$1" | xargs -r kill 2>/dev/null || true
+    ip link delete "to-$1" 2>/dev/null || true
+    ip netns delete "$1"
+}
+
+# `hold_network VARIABLE` starts a background job in a namespace without a name, and stores its pid in VARIABLE. The
+# namespace ends with that job.
+hold_network() {
+    unshare --net sleep infinity &
+    printf -v "$1" %s "$!"
+    while [ "/proc/$!/ns/net" -ef /proc/self/ns/net ]; do sleep 0.05; done
+    nsenter --target "$!" --net ip link set lo up
+}
+
+# A host that has been booted in such a namespace has the pid of its unshare in $scratch/NAME.pid. PID 1 is the only child.
+# shellcheck disable=SC2154
+init_of() { pgrep -x 'systemd|clusteros-init' -P "$(<"$scratch/$1.pid")"; }
+
+# `on_host NAME COMMAND...` runs COMMAND as root on that host.
+on_host() { nsenter --target "$(init_of "$1")" --all --wdns=/root env -i HOME=/root PATH=/usr/sbin:/usr/bin "${@:2}"; }
