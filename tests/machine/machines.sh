@@ -45,6 +45,9 @@ version_of() {
 appliance() { "$repo/images/appliance/run" "$@"; }
 on_machine() { appliance exec "$@"; }
 inside() { on_machine 1 "$@"; }
+# `on_pc K COMMAND...` runs COMMAND by SSH, with the options in $ssh_options. It needs `in_lan` of pcs.sh or owner.sh.
+ssh_options=()
+on_pc() { in_lan ssh "${ssh_options[@]}" "root@10.99.0.$1" "${@:2}"; }
 # shellcheck disable=SC2329 # called by the trap
 clean() {
     local node job

@@ -7,10 +7,6 @@ pcs=()
 
 in_lan() { (as_router "$@"); }
 
-# `on_pc K COMMAND...` runs COMMAND as root on PC K, by SSH with the options in $ssh_options.
-ssh_options=()
-on_pc() { in_lan ssh "${ssh_options[@]}" "root@10.99.0.$1" "${@:2}"; }
-
 start_lan() {
     local k hosts=() router
     hold_network router && mkdir "$run/node0" && echo "$router" >"$run/node0/pid" || return
