@@ -19,14 +19,16 @@ root=$work/root image=$work/root/image
 
 debootstrap --variant=minbase --include=podman,crun,catatonit,kmod,linux-image-cloud-amd64 trixie "$root" >"$work/log" 2>&1 ||
     fail "unable to install Debian 13: $(tail -n 3 "$work/log")"
-debian_root "$image" busybox-static ca-certificates conntrack iproute2 ipset iptables iputils-ping jq perl procps python3 \
-    wireguard-tools >"$work/log" 2>&1 || fail "unable to install Debian 12: $(tail -n 3 "$work/log")"
+debian_root "$image" binutils busybox-static ca-certificates conntrack iproute2 ipset iptables iputils-ping jq perl procps \
+    python3 wireguard-tools >"$work/log" 2>&1 || fail "unable to install Debian 12: $(tail -n 3 "$work/log")"
 
 # The suites look for the sources and the debug programs where they were compiled.
 mkdir -p "$image$repo" "$image/test"
 cp -a "$repo"/{Cargo.toml,LICENSE,images,rootfs,tests} "$image$repo/"
 cp -a "$LAB_BIN/." "$image/test/bin"
 fake_k3s "$image/test/k3s"
+# tests/lab/run.sh writes its own fake, and the container has no cargo.
+strip -o "$image/test/api-server" "$(api_server)"
 for suite in mesh ns; do
     build "$suite"
     strip -o "$image/test/$suite" "$program"
@@ -38,7 +40,8 @@ cat >"$root/checks" <<END
 # Docker loads it on a host, and only with it does iptables see the lab's packets.
 modprobe br_netfilter
 podman --cgroup-manager=cgroupfs --events-backend=none run --rm --privileged --init --network=none --log-driver=none $volumes \\
-    --env LAB_BIN=/test/bin --env NEED=all --env 'CHECKS=${CHECKS:-}' --rootfs /image:O '$repo/tests/lab/container.sh'
+    --env LAB_BIN=/test/bin --env API_SERVER=/test/api-server --env NEED=all --env 'CHECKS=${CHECKS:-}' \\
+    --rootfs /image:O '$repo/tests/lab/container.sh'
 echo "ended: \$?"
 kill -38 1
 END
