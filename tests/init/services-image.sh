@@ -101,7 +101,8 @@ ask_unbound() { in_it dig +time=2 +tries=1 @127.0.0.1 localhost | grep NOERROR; 
 ask_redis() { in_it redis-cli ping | grep PONG; }
 ask_rsyslog() {
     local word=$RANDOM-$RANDOM
-    in_it logger "$word" && within "$generous" in_it grep -q "$word" /var/log/syslog
+    # This wait runs out while the service is off. The callers repeat the request.
+    in_it logger "$word" && within 5 in_it grep -q "$word" /var/log/syslog
 }
 ask_haproxy() { in_it sh -c 'echo "show info" | nc -w 5 -U /run/haproxy/admin.sock' | grep '^Name: HAProxy'; }
 ask_gunicorn() { in_it curl -sf http://127.0.0.1:8000/ | grep hello; }
