@@ -183,6 +183,8 @@ node_password() {
     local joined ended=0
     joined=/var/lib/containers/storage/volumes/node1-var/_data/lib/rancher/k3s/agent
     mkdir -p "$joined" && touch "$joined/client-kubelet.crt"
+    # The earlier starts have kept a password in the volume.
+    rm -f "$joined/../node/password"
     refused node-password "${all[@]}" && advised 'k3s kubectl delete node node1; then start again with NODE_K3S_IGNORE=node-password' &&
         taken "${all[@]}" -e NODE_K3S_IGNORE=node-password || ended=$?
     rm -r "$joined"
