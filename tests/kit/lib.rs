@@ -28,7 +28,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 pub use fake_k3s::{K3S_STOPS, api_server, fake_k3s, kubeconfig};
-pub use wait::{EVENTUALLY, SOON, seen, seen_output, wait_until, within};
+pub use wait::{EVENTUALLY, SOON, read, seen, seen_output, wait_until, within};
 
 /// Skips the test with a message if this host lacks a requirement. With `NEED=all` in the
 /// environment the test fails instead.

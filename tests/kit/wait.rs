@@ -2,9 +2,11 @@
 
 use std::cell::RefCell;
 use std::fmt::Display;
+use std::path::Path;
 use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 /// The limit of a wait for something that must happen eventually. The shell tests have it in limits.sh.
 pub const EVENTUALLY: Duration = Duration::from_secs(600);
@@ -81,6 +83,13 @@ pub fn seen(source: impl Display, text: String) -> String {
         entries.push(entry);
     });
     text
+}
+
+/// Reads a file, and keeps it as [`seen`] does.
+pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
+    let path = path.as_ref();
+    let text = fs::read_to_string(path).inspect_err(|error| drop(seen(path.display(), error.to_string())))?;
+    Ok(seen(path.display(), text))
 }
 
 /// [`seen`] for the result of a command.

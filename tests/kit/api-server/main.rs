@@ -35,6 +35,7 @@ const PORT: u16 = 6443;
 const TLS_HANDSHAKE: u8 = 0x16;
 const EXIT_NO_ANSWER: i32 = 99;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() {
     let arguments = Vec::from_iter(env::args().skip(1));
@@ -58,6 +59,7 @@ fn main() {
 fn get(url: &str) -> io::Result<String> {
     let (address, path) = url.split_once('/').ok_or(io::ErrorKind::InvalidInput)?;
     let mut stream = TcpStream::connect_timeout(&address.parse().map_err(io::Error::other)?, CONNECT_TIMEOUT)?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.write_all(format!("GET /{path} HTTP/1.1\r\n\r\n").as_bytes())?;
 
     let response = io::read_to_string(stream)?;

@@ -23,7 +23,7 @@ impl Receiver {
         let server = format!("http://{a}.{b}.{c}.{}:{}", d - 1, if is_reachable { self.port } else { 1 });
         let file = node.node.root.join("etc/cluster-os/node.yaml");
         let section = format!("alerts: {{url: '{server}/{TOPIC}', heartbeat: '{server}/{PULSE}', after: {after}}}\n");
-        fs::write(&file, fs::read_to_string(&file).expect("node.yaml") + &section).expect("node.yaml");
+        fs::write(&file, kit::read(&file).expect("node.yaml") + &section).expect("node.yaml");
         node.restart_agent();
     }
 }
@@ -86,7 +86,7 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
     assert!(!cluster[1].log().contains(TOPIC));
 
     let file = root.join("etc/cluster-os/node.yaml");
-    let text = fs::read_to_string(&file).expect("node.yaml");
+    let text = kit::read(&file).expect("node.yaml");
     fs::write(file, text.replace(":1/", &format!(":{}/", receiver.port))).expect("node.yaml");
     receiver.awaits(": the disk /dev/sdb (WD 7) fails its SMART check; ");
     assert!(cluster[1].cli(&["status"]).1.contains("\nwarning    the disk /dev/sdb (WD 7) fails"));

@@ -259,7 +259,7 @@ fn unknown_peers(running_nodes: &[&RunningNode]) -> String {
         let others = running_nodes.iter().filter(|other| other.node.interface != running.node.interface);
         let unknown: Vec<String> = others.filter_map(|other| of(&other)).collect();
         if !unknown.is_empty() {
-            let gossip = std::fs::read_to_string(running.node.root.join("gossip.log")).unwrap_or_default();
+            let gossip = kit::read(running.node.root.join("gossip.log")).unwrap_or_default();
             let name = &running.node.interface;
             let log = running.log();
             writeln!(text, "{name} does not know {}\n{log}{gossip}", unknown.join(", ")).expect("a string");

@@ -81,7 +81,7 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     clock.set(DAY);
     let (one, two) = pair();
     initiate_session(&two.node, &one.node);
-    let text = fs::read_to_string(clock_file(&two.node)).expect("the time is kept");
+    let text = kit::read(clock_file(&two.node)).expect("the time is kept");
     let ahead: u64 = text.trim().parse().expect("seconds");
     assert!(now() - ahead < 600, "{text}");
     let anew = || one.log().matches("is recreated: it was dead, or its host has rebooted").count();

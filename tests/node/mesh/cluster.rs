@@ -93,7 +93,7 @@ impl Cluster {
 
     /// The keys in a node's keyring, in base64.
     pub fn keyring(&self, number: u8) -> Vec<String> {
-        serde_json::from_str(&fs::read_to_string(self.path(number, "keyring")).expect("a keyring")).unwrap_or_default()
+        serde_json::from_str(&kit::read(self.path(number, "keyring")).expect("a keyring")).unwrap_or_default()
     }
 
     /// Runs a command, checks that it succeeds, and returns its output.
@@ -152,7 +152,7 @@ impl Cluster {
         let key = self.keyring(members[0]).remove(0);
         for outsider in outsiders {
             for file in fs::read_dir(self.path(*outsider, "")).expect("its files").flatten() {
-                let text = fs::read_to_string(file.path()).unwrap_or_default();
+                let text = kit::read(file.path()).unwrap_or_default();
                 assert!(!text.contains(&key), "{} has the key of the cluster", file.path().display());
             }
         }

@@ -1,7 +1,6 @@
 //! Tests conflicts: three node ids that result in the same address, and two nodes with the same identity.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
@@ -56,7 +55,7 @@ fn start_node(node: Node, number: u8) -> RunningNode {
 
 /// The last report of the agent.
 pub fn report(running: &RunningNode) -> Value {
-    let text = fs::read_to_string(running.node.root.join("run/cluster-os/peers.json")).unwrap_or_default();
+    let text = kit::read(running.node.root.join("run/cluster-os/peers.json")).unwrap_or_default();
     serde_json::from_str(&kit::seen("peers.json", text)).unwrap_or_default()
 }
 

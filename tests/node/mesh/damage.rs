@@ -16,7 +16,7 @@ use kit::{EVENTUALLY, wait_until};
 fn damage(cluster: &mut Cluster, number: u8, edit: impl Fn(&str) -> String) -> Node {
     let path = cluster.path(number, "membership.json");
     let node = cluster.power_off(number);
-    let text = fs::read_to_string(&path).expect("the file");
+    let text = kit::read(&path).expect("the file");
     assert_ne!(edit(&text), text);
     fs::write(path, edit(&text)).expect("the file");
     node
@@ -75,7 +75,7 @@ fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
     // A statically linked program reads /dev/urandom.
     strace.args(["-qq", "-xx", "-e", "trace=getrandom,read,accept4", "-p", &pid, "-o"]).arg(&trace);
     let _strace = Process(strace.spawn().expect("strace"));
-    let has = |text: &str| fs::read_to_string(&trace).is_ok_and(|calls| calls.contains(text));
+    let has = |text: &str| kit::read(&trace).is_ok_and(|calls| calls.contains(text));
     wait_until("strace is attached", EVENTUALLY, || cluster[1].cli(&["invite"]).0.is_some() && has("accept4"));
     cluster.run(1, &["keys", "rotate"]);
     let key = STANDARD.decode(&cluster.keyring(1)[0]).expect("a key");
@@ -93,5 +93,5 @@ fn a_damaged_address_file_is_set_aside_and_shown() {
 
     cluster.power_on(1, node);
     cluster.shows(1, "address.json was damaged, and is set aside");
-    assert_eq!(fs::read_to_string(file.with_extension("damaged")).expect("the copy"), "{bad");
+    assert_eq!(kit::read(file.with_extension("damaged")).expect("the copy"), "{bad");
 }

@@ -44,7 +44,7 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
     let mut cluster = Cluster::of([Node::new(), Node::new(), worker].map(|node| (node, Gossip::Ours)));
     assert!(cluster.run(1, &["invite", "--env", "--ephemeral"]).contains("\nNODE_EPHEMERAL=true\n"));
     let stores = |cluster: &Cluster, number, text: &str| {
-        std::fs::read_to_string(cluster.path(number, "membership.json")).is_ok_and(|file| file.contains(text))
+        kit::read(cluster.path(number, "membership.json")).is_ok_and(|file| file.contains(text))
     };
     wait_until("both know its setting", CONVERGENCE, || [1, 2].iter().all(|at| stores(&cluster, *at, "ephemeral")));
     let worker = cluster.shut_down(3);
@@ -83,7 +83,7 @@ fn a_killed_ephemeral_node_is_no_fault_and_only_its_expulsion_changes_the_key() 
         (node, Gossip::Ours)
     });
     let mut cluster = Cluster::of(nodes);
-    let stored = || std::fs::read_to_string(cluster.path(1, "membership.json")).expect("its members");
+    let stored = || kit::read(cluster.path(1, "membership.json")).expect("its members");
     wait_until("it knows their setting", CONVERGENCE, || stored().matches("\"ephemeral\":true").count() == 2);
 
     let names = [2, 3].map(|number| cluster.power_off(number).interface.clone());

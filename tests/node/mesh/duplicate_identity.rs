@@ -2,8 +2,6 @@
 //!
 //! Tags: host, guest-slow
 
-use std::fs;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clusteros_init::mesh::{Identity, Record};
@@ -43,7 +41,7 @@ fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
     let before = [&others[0], &others[1]].map(endpoint_of);
     assert!(before.iter().all(|at| at.is_some_and(|at| at.ip() == Router::address(1))), "{before:?}");
     let traffic = [Traffic::begin(&others[0], victim), Traffic::begin(&others[1], victim)];
-    let gossip = |running: &RunningNode| fs::read_to_string(running.node.root.join("gossip.log")).expect("a log");
+    let gossip = |running: &RunningNode| kit::read(running.node.root.join("gossip.log")).expect("a log");
 
     // The copy joins under the same name, with a newer record and another endpoint.
     let elsewhere = vec![format!("{}:51820", Router::address(4)).parse().expect("an endpoint")];

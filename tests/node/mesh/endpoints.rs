@@ -2,7 +2,6 @@
 //!
 //! Tags: host, guest-slow
 
-use std::fs;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -33,7 +32,7 @@ fn a_handshake_to_all_endpoints_finds_the_peer() {
     two.reconcile(&[PeerSpec { endpoint: None, ..one.peer("192.0.2.1:51820") }]);
     one.reconcile(&[PeerSpec { keepalive: 25, ..two.peer("192.0.2.77:51820") }]);
 
-    let text = fs::read_to_string(one.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
+    let text = kit::read(one.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let own = Identity::parse(&text).expect("an identity").wireguard_secret();
     let there: SocketAddr = "192.0.2.2:51820".parse().expect("an endpoint");
     let candidates =

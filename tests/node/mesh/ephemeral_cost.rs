@@ -46,12 +46,12 @@ fn visit(cluster: &Cluster, number: u8) {
 }
 
 fn stored(cluster: &Cluster, number: u8) -> String {
-    fs::read_to_string(cluster.path(number, "membership.json")).expect("its members")
+    kit::read(cluster.path(number, "membership.json")).expect("its members")
 }
 
 /// The number of members that gossip has logged, and has not reaped.
 fn listed(running: &RunningNode) -> usize {
-    let log = fs::read_to_string(running.node.root.join("gossip.log")).expect("its log");
+    let log = kit::read(running.node.root.join("gossip.log")).expect("its log");
     let names = |event: &'static str| log.lines().filter_map(move |line| line.split_once(event)?.1.split(' ').next());
     let reaped: HashSet<&str> = names("EventMemberReap: ").collect();
     names("EventMemberJoin: ").filter(|name| !reaped.contains(name)).collect::<HashSet<_>>().len()

@@ -18,7 +18,7 @@ use kit::{EVENTUALLY, api_server, wait_until, within, write_program};
 
 /// The contents of a file in the node's `/var/lib/cluster-os`.
 fn state_file(running: &RunningNode, file: &str) -> String {
-    fs::read_to_string(running.node.root.join("var/lib/cluster-os").join(file)).unwrap_or_default()
+    kit::read(running.node.root.join("var/lib/cluster-os").join(file)).unwrap_or_default()
 }
 
 /// Runs `node-agent expel`. Returns its exit code, its output and its errors.
@@ -52,7 +52,7 @@ fn expelled_from_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
             .expect("node-agent")
     });
     assert_eq!(output.status.code(), Some(code), "{}", String::from_utf8_lossy(&output.stderr));
-    let told = fs::read_to_string(program.with_extension("told")).expect("its requests");
+    let told = kit::read(program.with_extension("told")).expect("its requests");
     assert!(told.contains(&format!("DELETE /api/v1/nodes/{name}\n")), "{told}");
     serde_json::from_slice(&output.stdout).expect("JSON")
 }

@@ -54,7 +54,7 @@ fn reboot(machine: &Machine) {
 #[track_caller]
 fn set_key(machine: &Machine, key: &str) {
     let file = machine.disk.join("config/node.yaml");
-    let text = fs::read_to_string(&file).expect("node.yaml");
+    let text = kit::read(&file).expect("node.yaml");
     let old = text.split("auth_key: ").nth(1).and_then(|rest| rest.split('}').next()).expect("a key");
     fs::write(file, text.replace(old, &format!("'{key}'"))).expect("node.yaml");
     reboot(machine);

@@ -539,7 +539,7 @@ fn a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh() {
     let host = &running.node.namespace;
     let accepts = |port| connects(&neighbour, at(NODE, port), host, port);
     assert!(accepts(22) && accepts(80) && !accepts(6443) && !arrives(&neighbour, at(running.node.address, 80), host));
-    let text = fs::read_to_string(running.node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
+    let text = kit::read(running.node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
     let line = text.lines().position(|line| line.contains("22/tpc")).expect("the entry") + 1;
     let message = format!("line {line}: firewall.allow: 22/tpc has an unknown protocol; write /tcp, ");
     let (code, _, error) = running.cli(&["config"]);

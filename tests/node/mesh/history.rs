@@ -19,7 +19,7 @@ fn move_to(cluster: &mut Cluster, number: u8, by: u8) {
 }
 
 fn expelled(cluster: &Cluster, number: u8) -> String {
-    fs::read_to_string(cluster.path(number, "expelled")).unwrap_or_default()
+    kit::read(cluster.path(number, "expelled")).unwrap_or_default()
 }
 
 /// Rotates the key on a node until its record becomes smaller.

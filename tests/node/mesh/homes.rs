@@ -211,7 +211,7 @@ fn a_relay_carries_key_changes_and_is_replaced_when_it_fails() {
     let second = RunningNode::start_with(second, "", Gossip::Ours, "firewall:\n  allow: [22]\n");
     let nodes = [&server, &second, one, other];
     all_reach_each_other(&nodes);
-    let keyring = |node: &RunningNode| fs::read_to_string(node.node.root.join("var/lib/cluster-os/keyring")).ok();
+    let keyring = |node: &RunningNode| kit::read(node.node.root.join("var/lib/cluster-os/keyring")).ok();
     let before = keyring(one);
     eventually("a rotation", &nodes, || keyring(one) != before || one.cli(&["keys", "rotate"]).0 == Some(0));
     eventually("one new key", &nodes, || nodes.iter().all(|node| keyring(node) == keyring(one)));

@@ -2,7 +2,6 @@
 //! stranger without any key.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::Ipv4Addr;
 
 use base64::Engine;
@@ -41,7 +40,7 @@ pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
 
 /// The tags of the node in gossip.
 pub fn tags(running: &RunningNode) -> Tags {
-    let file = fs::read_to_string(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
+    let file = kit::read(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
     let file: Value = serde_json::from_str(&file).expect("JSON");
     serde_json::from_value(file["tags"].clone()).expect("tags")
 }
@@ -177,7 +176,7 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
     let mine = forged(&mut seed, &tags(victim)["id"].parse().expect("an id"), true);
     insider.join(name, &tags(victim), &key, &all);
     insider.join(name, &record(&mine, name).tags(&mine, &keyring()), &key, &all);
-    let gossip = |running: &RunningNode| fs::read_to_string(running.node.root.join("gossip.log")).expect("a log");
+    let gossip = |running: &RunningNode| kit::read(running.node.root.join("gossip.log")).expect("a log");
     for running in &others[..] {
         wait_until("every other node names the second one of that name", EVENTUALLY, || {
             gossip(running).contains(&format!("Name conflict for '{name}'"))
@@ -220,7 +219,7 @@ fn without_the_clusters_key_nothing_gets_in() {
     let traffic = Traffic::begin(other, victim);
     let mut insider = Insider::new(&router, 4);
     insider.join("stranger", &tags(victim), &STANDARD.encode([9; 32]), &[Router::address(1)]);
-    let gossip = || fs::read_to_string(victim.node.root.join("gossip.log")).expect("a log");
+    let gossip = || kit::read(victim.node.root.join("gossip.log")).expect("a log");
     wait_until("gossip says that it refused a packet", EVENTUALLY, || {
         gossip().contains(&Router::address(4).to_string())
     });

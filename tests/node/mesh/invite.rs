@@ -78,7 +78,7 @@ impl Guest {
     }
 
     fn text(&self, path: &str) -> String {
-        fs::read_to_string(self.node.root.join(path)).unwrap_or_default()
+        kit::read(self.node.root.join(path)).unwrap_or_default()
     }
 
     /// Waits until both nodes have the other as a peer, and a packet has passed their tunnel.

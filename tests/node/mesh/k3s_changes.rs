@@ -112,7 +112,7 @@ fn share(site: &Site, machine: &Machine, version: &str) {
 
 /// The machines that have started this version, in that order.
 fn starters(site: &Site, version: &str) -> Vec<String> {
-    let starts = fs::read_to_string(site.shared.join("starts")).unwrap_or_default();
+    let starts = kit::read(site.shared.join("starts")).unwrap_or_default();
     let mut names =
         Vec::from_iter(starts.lines().filter_map(|line| Some(line.strip_suffix(version)?.trim().to_owned())));
     names.dedup();

@@ -66,7 +66,7 @@ fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
     assert!(one.reaches(&two));
     let handshake = || one.dump().peers[0].handshake.expect("a handshake").secs();
     let before = handshake();
-    let text = std::fs::read_to_string(one.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
+    let text = kit::read(one.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let mut key: Zeroizing<[u8; 32]> = Identity::parse(&text).expect("an identity").wireguard_secret();
     key[0] &= 0b1111_1000;
     key[31] = key[31] & 0b0111_1111 | 0b0100_0000;

@@ -131,7 +131,7 @@ fn await_failure(one: &RunningNode, two: &RunningNode) {
         within(EVENTUALLY, || router::peer(one, &two.node.interface)["status"] == "failed"),
         "no failed member: {:?}\n{}{}",
         one.cli(&["peers", "--json"]),
-        fs::read_to_string(one.node.root.join("gossip.log")).expect("a log"),
+        kit::read(one.node.root.join("gossip.log")).expect("a log"),
         router::between(one, two)
     );
 }
@@ -205,13 +205,13 @@ fn the_key_changes(second: Gossip) {
     assert_eq!((peer(one).psk, peer(two).psk), (last.clone(), last));
 
     let keyring = |running: &RunningNode| running.node.root.join("var/lib/cluster-os/keyring");
-    let text = fs::read_to_string(keyring(one)).expect("a keyring");
-    assert_eq!(fs::read_to_string(keyring(two)).expect("a keyring"), text);
+    let text = kit::read(keyring(one)).expect("a keyring");
+    assert_eq!(kit::read(keyring(two)).expect("a keyring"), text);
     let secret = text.split('"').nth(1).expect("a key");
     for running in &cluster {
         assert_eq!(fs::metadata(keyring(running)).expect("a keyring").permissions().mode() & 0o777, 0o600);
         for log in ["gossip.log", "agent.log", "log", "run/cluster-os/peers.json", "run/cluster-os/serf.json"] {
-            let text = fs::read_to_string(running.node.root.join(log)).expect("a file");
+            let text = kit::read(running.node.root.join(log)).expect("a file");
             assert!([OLD.1, NEW.1, secret].iter().all(|key| !text.contains(key)), "a key is in {log}");
         }
     }
@@ -241,7 +241,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
         let (code, out, err) = one.cli(&[&["keys"], arguments].concat());
         (code, (out + &err).replace(&two.node.interface, "node2").replace(&one.node.interface, "node1"))
     };
-    let text = fs::read_to_string(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
+    let text = kit::read(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
     wait_until("records with the key", EVENTUALLY, || listed(one) == [row(OLD.0, 2, 2)]);
     let refused = |cause: &str| (Some(1), format!("node-agent: error: unable to {cause} (nothing was changed)\n"));
     assert_eq!(
@@ -269,7 +269,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
             "KEY       HELD BY         USED BY\nd33459ed  1 of 1          1\nnode2 does not answer gossip: what is held there is not known\n"
         )
     );
-    assert_eq!(fs::read_to_string(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring"), text);
+    assert_eq!(kit::read(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring"), text);
 
     two.gossip.signal(libc::SIGCONT);
 }
@@ -335,9 +335,8 @@ fn an_unknown_member_gets_no_key() {
 fn a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing() {
     need!("a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing", no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
-    let keyring = |running: &RunningNode| {
-        fs::read_to_string(running.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring")
-    };
+    let keyring =
+        |running: &RunningNode| kit::read(running.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
     let before = peer(one);
     let ((), sent, back) = with_traffic(&one.node, &two.node, || {
         two.gossip.signal(libc::SIGSTOP);

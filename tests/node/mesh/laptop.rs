@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::cluster::CONVERGENCE;
 use crate::namespaces::{Node, no_kernel_wireguard, no_wireguard, receive};
 use kit::network::Namespace;
-use kit::{EVENTUALLY, within};
+use kit::within;
 
 /// The time for one attempt to connect, and for a datagram to arrive.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -47,7 +47,7 @@ impl Laptop {
     pub fn up(&self, file: &str) {
         self.wg_quick("down");
         fs::write(self.file(), file).expect("its file");
-        assert!(self.wg_quick("up"), "{}", fs::read_to_string(self.directory.join("log")).unwrap_or_default());
+        assert!(self.wg_quick("up"), "{}", kit::read(self.directory.join("log")).unwrap_or_default());
     }
 
     fn file(&self) -> PathBuf {
@@ -74,7 +74,7 @@ impl Laptop {
         });
         let Some(client) = client else { return false };
         let carries = |mut from: &TcpStream, mut to: &TcpStream| {
-            to.set_read_timeout(Some(EVENTUALLY)).expect("a timeout");
+            to.set_read_timeout(Some(CONVERGENCE)).expect("a timeout");
             from.write_all(&[7; 4000]).and_then(|()| to.read_exact(&mut [0; 4000])).is_ok()
         };
         // An attempt that has timed out here may be complete there.

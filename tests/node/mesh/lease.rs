@@ -48,7 +48,7 @@ fn share(site: &Site, machine: &Machine, keys: &[&str], value: &str) -> String {
 
 /// The machines whose k3s has started with `value`, in their order.
 fn starts(site: &Site, value: &str) -> Vec<String> {
-    let all = fs::read_to_string(site.shared.join("starts")).unwrap_or_default();
+    let all = kit::read(site.shared.join("starts")).unwrap_or_default();
     let mut names = Vec::from_iter(all.lines().filter_map(|line| Some(line.strip_suffix(value)?.trim().to_owned())));
     names.dedup();
     names

@@ -44,7 +44,7 @@ fn has_in_force(machine: &Machine, serial: u8) {
 #[track_caller]
 fn has_only_b(site: &Site, machine: &Machine) {
     eventually("b replaces a", || is_refused(site, "a", machine) && logs_in(site, "b", machine));
-    let key = fs::read_to_string(site.laptop.directory.join("b.pub")).expect("a key");
+    let key = kit::read(site.laptop.directory.join("b.pub")).expect("a key");
     eventually("node.yaml has b", || machine.shell("node-agent config --ssh-keys /config/node.yaml").1 == key);
 }
 

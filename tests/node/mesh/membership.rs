@@ -110,7 +110,7 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
 
     cluster.cut(&[]);
     cluster.converge(&[1, 2, 4], &[3, fresh]);
-    let listed = |number| fs::read_to_string(cluster.path(number, "expelled")).expect("a list");
+    let listed = |number| kit::read(cluster.path(number, "expelled")).expect("a list");
     wait_until("the void line is gone", SETTLE_TIMEOUT, || listed(4) == listed(1) && listed(1).lines().count() == 1);
     cluster.shows(4, &format!("{} was shut out before it expelled {}", cluster.name(3), cluster.name(2)));
     cluster.shows(3, &format!("{} has expelled this node", cluster.name(1)));

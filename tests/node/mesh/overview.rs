@@ -120,7 +120,7 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
     let key = cluster.converge(&[1, 2], &[]);
     let node = &cluster[1].node;
     let root = &cluster[1].node.root;
-    let read = |path: &str| fs::read_to_string(root.join(path)).expect("a file");
+    let read = |path: &str| kit::read(root.join(path)).expect("a file");
     let field = |path, name: &str| {
         serde_json::from_str::<Value>(&read(path)).expect("JSON")[name].as_str().expect("text").to_owned()
     };
@@ -195,8 +195,7 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
 fn a_member_that_stays_off_after_a_power_cut_of_all_is_listed() {
     need!("a_member_that_stays_off", no_wireguard());
     let mut cluster = Cluster::new(2);
-    let is_stored =
-        || std::fs::read_to_string(cluster.path(1, "membership.json")).is_ok_and(|text| text.contains(cluster.name(2)));
+    let is_stored = || kit::read(cluster.path(1, "membership.json")).is_ok_and(|text| text.contains(cluster.name(2)));
     wait_until("it is a member", EVENTUALLY, is_stored);
     let name = cluster.name(2).to_owned();
     let first = cluster.power_off(1);

@@ -182,7 +182,7 @@ fn a_mesh_that_overlaps_the_host() {
     // A node that has joined before still starts if a route shadows some peers. A route that shadows the whole mesh is
     // still an error.
     let file = node.root.join("var/lib/cluster-os/address.json");
-    let text = std::fs::read_to_string(&file).expect("its address");
+    let text = kit::read(&file).expect("its address");
     assert!(text.contains("\"settled\": false"), "{text}");
     std::fs::write(&file, text.replace("\"settled\": false", "\"settled\": true")).expect("its address");
     let (agent, _) = node.up();

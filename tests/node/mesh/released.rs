@@ -2,7 +2,6 @@
 //!
 //! Tags: released
 
-use std::fs;
 use std::path::PathBuf;
 
 use serde_json::Value;
@@ -161,7 +160,7 @@ fn a_node_of_0_1_0b_takes_part_in_an_expulsion_and_makes_one() {
     cluster.converge(&[1, 2, 4, 5, 6], &[3]);
     cluster.expel(2, 4);
     let key = cluster.converge(&[1, 2, 5, 6], &[3, 4]);
-    let lines = |number| fs::read_to_string(cluster.path(number, "expelled")).expect("a list").lines().count();
+    let lines = |number| kit::read(cluster.path(number, "expelled")).expect("a list").lines().count();
     assert_eq!([1, 2, 5, 6].map(lines), [2; 4]);
     cluster.run(5, &["keys", "rotate"]);
     assert_ne!(cluster.converge(&[1, 2, 5, 6], &[3, 4]), key);
@@ -184,7 +183,7 @@ fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_thro
     let mut cluster = cluster(&[V0_1_0B, V0_1_0B, V0_1_0B]);
     cluster[2].agent.end();
     cluster.refused(1, &["expel", cluster.name(3)]);
-    let listed = fs::read_to_string(cluster.path(1, "expelled")).expect("a list");
+    let listed = kit::read(cluster.path(1, "expelled")).expect("a list");
     for number in [1, 2] {
         install(&mut cluster, number, THIS);
     }
@@ -194,7 +193,7 @@ fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_thro
     connected(&[&cluster[1], &cluster[2]]);
     assert_eq!(cluster.keyring(2), [key]);
     assert_eq!(
-        [1, 2].map(|number| fs::read_to_string(cluster.path(number, "expelled")).expect("a list")),
+        [1, 2].map(|number| kit::read(cluster.path(number, "expelled")).expect("a list")),
         [listed.clone(), listed]
     );
 }
@@ -361,7 +360,7 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
     for version in [THIS, V0_1_0B, V0_1_0C, V0_2_0, V0_3_0, LAST] {
         node.programs = version.and_then(programs);
         assert!(node.run(&["init"]).status.success(), "{version:?}");
-        let text = fs::read_to_string(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
+        let text = kit::read(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
         assert!(text.contains("ephemeral: true"), "{version:?}");
     }
     // The first version has no disk that rolls back. It refuses the key by name, as the upgrade notes say.
@@ -377,7 +376,7 @@ fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
     for version in [V0_1_0B, V0_1_0C] {
         let mut node = Node::new();
         let file = node.root.join("etc/cluster-os/node.yaml");
-        let read = || std::fs::read_to_string(&file).expect("node.yaml");
+        let read = || kit::read(&file).expect("node.yaml");
         std::fs::write(&file, read() + "virtual_ip: 192.0.2.50\n").expect("node.yaml");
         for (version, code) in [(version, 78), (THIS, 0), (version, 0)] {
             node.programs = version.and_then(programs);

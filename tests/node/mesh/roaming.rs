@@ -3,7 +3,6 @@
 //!
 //! Tags: host, guest-slow
 
-use std::fs;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -37,7 +36,7 @@ pub fn members(running: &RunningNode) -> Vec<Member> {
 
 /// The same, or `None` while gossip does not answer.
 pub fn try_members(running: &RunningNode) -> Option<Vec<Member>> {
-    let text = fs::read_to_string(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
+    let text = kit::read(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
     let file: serde_json::Value = serde_json::from_str(&text).expect("JSON");
     let rpc = file["rpc_addr"].as_str().expect("an address");
     let password = file["rpc_auth"].as_str().expect("a password");
@@ -208,7 +207,7 @@ fn bridge(node: &Node, address: &str, prefix: u8) {
 }
 
 fn gossip_log(running: &RunningNode) -> String {
-    fs::read_to_string(running.node.root.join("gossip.log")).expect("its log")
+    kit::read(running.node.root.join("gossip.log")).expect("its log")
 }
 
 #[test]

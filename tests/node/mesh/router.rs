@@ -143,7 +143,7 @@ impl Insider {
     pub fn log(&self) -> String {
         let all = fs::read_dir(&self.root).expect("the directory").map(|entry| entry.expect("a file").path());
         all.filter(|path| path.extension().is_some_and(|end| end == "log"))
-            .map(|path| fs::read_to_string(path).unwrap_or_default())
+            .map(|path| kit::read(path).unwrap_or_default())
             .collect()
     }
 }

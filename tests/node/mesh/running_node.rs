@@ -150,8 +150,7 @@ impl RunningNode {
 
     /// Whether the node keeps its address and its identity in a conflict.
     pub fn is_settled(&self) -> bool {
-        fs::read_to_string(self.node.root.join("var/lib/cluster-os/address.json"))
-            .is_ok_and(|it| json(&it)["settled"] == true)
+        kit::read(self.node.root.join("var/lib/cluster-os/address.json")).is_ok_and(|it| json(&it)["settled"] == true)
     }
 
     pub fn has_finding(&self, text: &str) -> bool {
@@ -160,7 +159,7 @@ impl RunningNode {
 
     /// The node's `/etc/hosts`.
     fn hosts(&self) -> String {
-        fs::read_to_string(self.node.root.join("etc/hosts")).expect("hosts")
+        kit::read(self.node.root.join("etc/hosts")).expect("hosts")
     }
 
     /// The log of the agent.
@@ -307,8 +306,8 @@ fn a_setting_that_is_taken_back_makes_no_old_record() {
     let mut one = RunningNode::start(one, "192.0.2.1");
     let file = one.node.root.join("etc/cluster-os/node.yaml");
     let address = one.node.root.join("var/lib/cluster-os/address.json");
-    let generation = || json(&fs::read_to_string(&address).expect("its address"))["generation"].as_u64();
-    let before = fs::read_to_string(&file).expect("node.yaml");
+    let generation = || json(&kit::read(&address).expect("its address"))["generation"].as_u64();
+    let before = kit::read(&file).expect("node.yaml");
     let more = format!(
         "discovery:\n  advertise: 192.0.2.1\nnetworking:\n  interface: {}\n  endpoints: [\"203.0.113.7:51820\"]\n",
         one.node.interface

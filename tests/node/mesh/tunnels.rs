@@ -189,7 +189,7 @@ fn a_link_in_user_space_is_no_larger_than_its_packets() {
     need!("a_link_in_user_space_is_no_larger_than_its_packets", no_wireguard());
     let node = Node::new();
     let file = node.root.join("etc/cluster-os/node.yaml");
-    let text = std::fs::read_to_string(&file).expect("node.yaml");
+    let text = kit::read(&file).expect("node.yaml");
     std::fs::write(&file, text.replace("networking:\n", "networking:\n  mtu: 8900\n")).expect("node.yaml");
     let (agent, notification) = node.up();
     let in_user_space = notification.contains("USERSPACE");

@@ -231,7 +231,7 @@ fn a_foreign_host_keeps_the_address_and_no_node_announces_it() {
     ip(&node.namespace, "address add 198.51.100.7/24 dev wire");
     ip(&node.namespace, "address delete 192.0.2.1/24 dev wire");
     assert!(node.run(&["init"]).status.success());
-    let gossip = fs::read_to_string(node.root.join("run/cluster-os/serf.json")).expect("serf.json");
+    let gossip = kit::read(node.root.join("run/cluster-os/serf.json")).expect("serf.json");
     let advertised = serde_json::from_str::<Value>(&gossip).expect("JSON")["advertise"].to_string();
     assert!(advertised.contains("198.51.100.7") && !gossip.contains("192.0.2.50"), "{advertised}");
     agent.signal(libc::SIGCONT);

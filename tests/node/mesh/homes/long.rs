@@ -153,7 +153,7 @@ fn no_node_fails_when_the_server_closes_its_wireguard_port() {
 
 /// How often gossip on these nodes has declared a member failed.
 pub(super) fn failures(nodes: &[&RunningNode]) -> usize {
-    let log = |node: &&RunningNode| fs::read_to_string(node.node.root.join("gossip.log")).expect("its log");
+    let log = |node: &&RunningNode| kit::read(node.node.root.join("gossip.log")).expect("its log");
     nodes.iter().map(|node| log(node).matches("EventMemberFailed").count()).sum()
 }
 

@@ -53,7 +53,7 @@ pub fn activate(root: &Path) -> Option<String> {
         state.activated(Some(0));
         lock.save(&state).expect("the state");
     }
-    let keys = fs::read_to_string(root.join(AUTHORIZED_KEYS)).expect("the keys");
+    let keys = kit::read(root.join(AUTHORIZED_KEYS)).expect("the keys");
     state.deadline().is_none().then(|| keys.lines().filter_map(|line| line.chars().last()).collect())
 }
 

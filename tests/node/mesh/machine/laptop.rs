@@ -40,8 +40,7 @@ impl Laptop {
 
     /// The section `login` with these keys.
     pub fn login(&self, names: &[&str]) -> String {
-        let line =
-            |name| format!("  - {}", fs::read_to_string(self.directory.join(format!("{name}.pub"))).expect("a key"));
+        let line = |name| format!("  - {}", kit::read(self.directory.join(format!("{name}.pub"))).expect("a key"));
         format!("login:\n  ssh_authorized_keys:\n{}", names.iter().map(line).collect::<String>())
     }
 

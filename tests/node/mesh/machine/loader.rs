@@ -36,6 +36,6 @@ pub fn choose(esp: &Path) -> Choice {
         fs::rename(directory.join(name), directory.join(counted)).expect("a count");
     }
 
-    let image = fs::read_to_string(esp.join(format!("EFI/clusteros/{version}.efi"))).expect("the image");
+    let image = kit::read(esp.join(format!("EFI/clusteros/{version}.efi"))).expect("the image");
     Choice { version, image, is_trial: entry.tries_left.is_some() }
 }

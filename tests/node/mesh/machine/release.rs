@@ -33,7 +33,7 @@ pub fn public_key() -> String {
 
 /// Makes `version` the release of the channel. Like a real one, its file is not signed, and has a constant name.
 pub fn publish(directory: &Path, version: &str, system: &str) {
-    let signed = fs::read_to_string(upgrade(directory, version, system)).expect("an upgrade");
+    let signed = kit::read(upgrade(directory, version, system)).expect("an upgrade");
     let (head, _) = signed.split_once("signature ").expect("a manifest");
     fs::write(directory.join("new.upgrade"), format!("{head}signature none\n{system}")).expect("a release");
     list(directory, version);

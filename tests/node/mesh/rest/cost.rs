@@ -66,7 +66,7 @@ fn machines(count: u8, directory: &Path) -> (Cluster, Receiver) {
         let paths = paths(&cluster[at]);
         let root = &cluster[at].node.root;
         fs::write(history_path(&paths), &versions).expect("the versions");
-        let own = fs::read_to_string(paths.node_yaml()).expect("node.yaml");
+        let own = kit::read(paths.node_yaml()).expect("node.yaml");
         fs::write(paths.node_yaml(), own + &shared).expect("node.yaml");
         boot(root, &keys);
         publish_disks(root);
