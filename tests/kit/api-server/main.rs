@@ -16,6 +16,8 @@
 //! - `API_TLS_DIR`: takes the certificates from the directory in which a k3s server has them.
 //! - `API_REAL_PORT`: passes each client that offers ALPN on to this local port. All but `node-agent` offer it.
 
+#![expect(clippy::print_stdout, reason = "a program for the tests")]
+
 mod certificates;
 mod k3s_process;
 mod preflight;
