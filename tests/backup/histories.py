@@ -37,14 +37,16 @@ class Computer:
     files: dict = field(default_factory=dict)
     # The runs that it was restored from, and then its own.
     runs: list = field(default_factory=list)
+    # The files of its killed runs.
+    unfinished: list = field(default_factory=list)
     has_own_run: bool = False
     is_successor: bool = False
     has_written: bool = False
     is_on: bool = True
 
 
-def agent(*arguments):
-    command = ["node-agent", "--root", ROOT, *arguments]
+def agent(*arguments, runner=()):
+    command = [*runner, "node-agent", "--root", ROOT, *arguments]
     return subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
@@ -58,6 +60,13 @@ def volume(claim):
     return STORAGE / f"pvc-1_default_{claim}"
 
 
+def mount_disk(name):
+    disk = WORK / "computers/first" / name
+    disk.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["umount", "--lazy", ROOT], check=True)
+    subprocess.run(["mount", "--bind", disk, ROOT], check=True)
+
+
 def files_on_disk():
     return {claim: {it.name: it.read_text() for it in volume(claim).iterdir()} for claim in CLAIMS if volume(claim).exists()}
 
@@ -69,16 +78,10 @@ class History:
         self.computers = []
         self.changes = 0
 
-    def use(self, computer):
-        disk = WORK / "computers/first" / computer.disk
-        disk.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["umount", "--lazy", ROOT], check=True)
-        subprocess.run(["mount", "--bind", disk, ROOT], check=True)
-
     def new_computer(self, settings):
         computer = Computer(str(len(self.computers)))
         self.computers.append(computer)
-        self.use(computer)
+        mount_disk(computer.disk)
 
         (ROOT / "etc/cluster-os").mkdir(parents=True)
         (ROOT / "etc/cluster-os/node.yaml").write_text(settings)
@@ -126,7 +129,7 @@ class History:
 
     def night(self, computer=None):
         computer = computer or self.random.choice([it for it in self.computers if it.is_on])
-        self.use(computer)
+        mount_disk(computer.disk)
         self.change_files(computer)
 
         self.time += datetime.timedelta(hours=self.random.choice([1, 24, 24, 100]))
@@ -142,6 +145,7 @@ class History:
             (WORK / "fatal-start").write_text(str(self.random.randint(1, sources)))
             assert agent("backup", "now").returncode < 0, "the run was not killed"
             (WORK / "fatal-start").unlink()
+            computer.unfinished.append(computer.files)
             print("  the run is killed")
             return
 
@@ -175,14 +179,19 @@ class History:
         succeeds("backup", "scheduled")
         computer.files, computer.runs, computer.is_successor = files_on_disk(), list(chosen.runs), True
         print(f"  computer {computer.disk} succeeds computer {chosen.disk}")
-        assert computer.files == chosen.runs[-1].files, f"it has {computer.files}, and not {chosen.runs[-1].files}"
+
+        # A volume that only a killed run has saved may come too.
+        killed = [files for it in self.computers for files in it.unfinished]
+        wanted = {claim: files for claim, files in computer.files.items() if any(it.get(claim) == files for it in killed)}
+        wanted |= chosen.runs[-1].files
+        assert computer.files == wanted, f"it has {computer.files}, and not {chosen.runs[-1].files}"
         self.switch_off_others(computer)
 
     def restore_volume(self):
         computer = self.random.choice([it for it in self.computers if it.is_on])
         if not computer.has_own_run:
             return
-        self.use(computer)
+        mount_disk(computer.disk)
         claim, wanted = self.random.choice(sorted(computer.runs[-1].files.items()))
         shutil.rmtree(volume(claim), ignore_errors=True)
         volume(claim).mkdir()
@@ -204,4 +213,5 @@ class History:
             event()
 
 
-History(int(sys.argv[1])).play(int(sys.argv[2]))
+if __name__ == "__main__":
+    History(int(sys.argv[1])).play(int(sys.argv[2]))

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Plays random histories of backups and restores with histories.py. It needs root.
+# Plays random histories of backups and restores with histories.py and damaged_histories.py. It needs root.
 # BACKUP_SEED is the first seed, HISTORIES their number, and EVENTS the number of events of each.
 #
 #   LAB_BIN=DIR tests/backup/histories.sh
@@ -7,10 +7,14 @@ set -uo pipefail
 # shellcheck source=tests/backup/node.sh
 . "$(dirname "${BASH_SOURCE[0]}")/node.sh"
 watch_restic
+serve_sftp
 
-plays() { FORGET=$(manual_forget) PASSWORD=$password KEY=$key python3 "$here/histories.py" "$seed" "${EVENTS:-30}"; }
+plays() { FORGET=$(manual_forget) PASSWORD=$password KEY=$key python3 -B "$here/$1.py" "$seed" "${EVENTS:-30}"; }
+undamaged() { plays histories; }
+damaged() { plays damaged_histories; }
 
 for seed in $(seq "${BACKUP_SEED:-1}" $((${BACKUP_SEED:-1} + ${HISTORIES:-2} - 1))); do
-    check "history-$seed" scene plays
+    check "history-$seed" scene undamaged
+    check "damaged-history-$seed" scene damaged
 done
 summary

@@ -88,10 +88,13 @@ volume_of_a_dead_node() {
 }
 
 killed_run() {
+    local id
     configure && put "$storage/pvc-2_default_db" one && clock yesterday && night one && rm starts clock && echo 3 >fatal-start || return
     put "$storage/pvc-2_default_db" two && ! night two && rm fatal-start && has_kinds _photos 'complete partial' && volume_has one || return
-    says 'has no record of its run' agent restore --volume default/photos || return
-    night three && has_kinds _photos 'complete complete'
+    id=$(agent restore --volume default/photos | sed -n 's/.* is later, and has files; --at \([^ ]*\) .*/\1/p')
+
+    night three && has_kinds _photos 'complete partial complete' || return
+    volume_has two --at "$id"
 }
 
 # The second source stands for an upload of days.
@@ -178,6 +181,58 @@ rollback() {
     volume_has third && night fourth && has_no_finding && restored last && has_contents "$photos" fourth
 }
 
+# `elsewhere DIRECTORY COMMAND...` runs COMMAND while DIRECTORY takes the place of the repository.
+elsewhere() {
+    mv server/n1 server/away && cp -r "$1" server/n1 && "${@:2}" || return
+    rm -r server/n1 && mv server/away server/n1
+}
+
+# The newest files are `$1`, and the volume has been emptied since.
+has_one_line() {
+    agent restore --volume default/photos && has_contents "$photos" "$1" || return
+    restored last && has_contents "$photos" "$1"
+}
+
+destination_that_was_away() {
+    configure && night first && cp -r server/n1 server/older && night second || return
+    restored new && night third && night fourth || return
+
+    elsewhere server/n2 night away && night fifth && has_no_finding || return
+    elsewhere server/older night older && has_no_finding || return
+    rm "$photos/file" && agent backup now || return
+    ! findings | grep 'another computer' || return
+    has_one_line fifth
+}
+
+destination_that_stays_older() {
+    configure && night first && cp -r server/n1 server/older && restored new && night second || return
+    rm -r server/n1 && mv server/older server/n1 || return
+
+    night third && has_no_finding && has_one_line third
+}
+
+# The copy of the disk keeps its new id at the new address.
+moved_repository() {
+    local to=$to
+    configure && night shared && computer clone && cp -a computers/first/. "$root" || return
+    computer first && night real && computer clone && night stale || return
+    computer third && replace_node && refuses 'several nodes had this name' agent restore n1 || return
+
+    mkdir server/new && mv server/n1 server/new && to+=/new
+    computer clone && configure && night moved || return
+    computer first && configure && volume_has real
+}
+
+split_by_0_4_0() {
+    local old=("$RELEASES/0.4.0/node-agent" --root "$root" backup now) text
+    configure || return
+    for text in first second third; do put "$photos" $text && "${old[@]}" || return; done
+    elsewhere server/n2 "${old[@]}" && rm "$photos/file" || return
+    says 'a copy of this node' "${old[@]}" || return
+
+    agent backup now && has_one_line third
+}
+
 read_only_disk() {
     configure && night first && put "$photos" last && new_disk "$root/run" && mount -o remount,ro,bind "$root" || return
     agent backup now
@@ -186,6 +241,8 @@ read_only_disk() {
 
 scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \
     volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0 \
-    repository_of_0_4_0 read_only_disk
-if [ -n "${RELEASES:-}" ]; then scenes rollback; else skip rollback 'RELEASES does not name the programs of the releases'; fi
+    repository_of_0_4_0 destination_that_was_away destination_that_stays_older moved_repository read_only_disk
+for name in rollback split_by_0_4_0; do
+    if [ -n "${RELEASES:-}" ]; then scenes $name; else skip "${name//_/-}" 'RELEASES does not name the programs of the releases'; fi
+done
 summary

@@ -77,6 +77,37 @@ backups_of_an_earlier_computer() {
     has_kinds _photos complete && restored last && has_contents "$photos" present
 }
 
+backups_of_a_deleted_volume() {
+    local db=$storage/pvc-2_default_db
+    configure && put "$db" row && night photo && rm -r "$db" || return
+
+    read_guide reference/backup 'Which backups stay'
+    take 'restic forget --path' || return
+    typed=${typed/PATH/$db}
+    typed=${typed/--dry-run/}
+    attempt with_repository || return
+    has_kinds _db '' && has_kinds _photos complete
+}
+
+# The node still has the photo, so its next backup heals the first one.
+repair() {
+    local advice first
+    configure && mkdir -p "$photos" && head -c 400k /dev/urandom | tee photo >"$photos/photo" && succeeds && flip_a_bit || return
+    first=$(agent backup list --json | jq -r '.backups[0].id')
+
+    read_guide reference/backup 'A damaged backup'
+    take 'restic check' || return
+    ! advice=$(with_repository bash -c "$typed" 2>&1) || because "$typed finds nothing" || return
+    typed=$(grep 'restic repair packs' <<<"$advice")
+    attempt with_repository || return
+    follow 'repair index' with_repository || return
+    follow 'backup now' on_node || return
+    follow 'repair snapshots' with_repository || return
+
+    with_repository restic check --read-data || return
+    agent restore --volume default/photos --at "$first" && cmp photo "$photos/photo"
+}
+
 # restic reads the new password from its input, if that is no terminal.
 new_password() {
     local old=$password password=$password
@@ -135,6 +166,6 @@ plain_restic() {
     has_contents "restored$photos/other" other && [ ! -e "restored$photos/file" ]
 }
 
-scenes turn_backups_on volume_of_a_day volume_of_another_node backups_of_an_earlier_computer new_password \
-    rehearsal_of_a_volume rehearsal_of_a_node plain_restic
+scenes turn_backups_on volume_of_a_day volume_of_another_node backups_of_an_earlier_computer backups_of_a_deleted_volume \
+    repair new_password rehearsal_of_a_volume rehearsal_of_a_node plain_restic
 summary

@@ -87,12 +87,35 @@ new_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
 watch_restic() {
     mkdir watched && cat >watched/restic <<END && chmod +x watched/restic && PATH=$work/watched:$PATH
 #!/bin/sh
+case \$3 in --option=*) option=\$3 command=\$4 && shift 4 && set -- --json --cleanup-cache "\$command" "\$option" "\$@" ;; esac
 echo "\$3" >>$work/starts
 [ "\$3" != backup ] || [ ! -e $work/fatal-start ] || [ "\$(grep -cx backup $work/starts)" != "\$(cat $work/fatal-start)" ] || exec kill -KILL \$PPID
 [ "\$3" != backup ] || [ ! -e $work/clock ] || { shift 3 && set -- --json backup --time "\$(cat $work/clock)" "\$@"; }
 exec $(command -v restic) "\$@"
 END
 }
+
+# `serve_sftp` lets the address $sftp reach OpenSSH's server of SFTP without SSH. It needs watch_restic. A line
+# `COMMAND COUNT BYTES [STATUS]` of the file `breaks` ends the next COUNT connections of that command of restic after BYTES.
+serve_sftp() {
+    sftp=sftp:owner@nas:$work/server
+    cat >watched/dbclient <<END && chmod +x watched/dbclient
+#!/bin/bash
+cd $work
+[ -s breaks ] && read -r command count bytes status <breaks && [ "\$command" = "\$(tail -n 1 starts)" ] || exec /usr/lib/sftp-server
+if [ "\$count" = 1 ]; then sed -i 1d breaks; else sed -i "1s/ \$count / \$((count - 1)) /" breaks; fi
+stdbuf -o0 head -c "\$bytes" < <(exec /usr/lib/sftp-server 2>/dev/null)
+exit "\${status:-1}"
+END
+}
+
+# Flips one bit in a pack of n1 that has more than 300 kB.
+flip_a_bit() {
+    local pack
+    pack=$(find server/n1/data -type f -size +300k | head -n 1)
+    python3 -c 'import mmap, os, sys; mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0)[5000] ^= 1' "$pack"
+}
+
 # `clock WHEN` sets the time of the next backups, in the words of date(1).
 clock() { date -u -d "$1" '+%F %T' >clock; }
 
@@ -102,7 +125,7 @@ scene() (
     local disk
     ! mountpoint -q "$root" || umount --lazy "$root" || exit
     for disk in computers/*; do [ ! -d "$disk" ] || umount --lazy "$disk" || exit; done
-    rm -rf computers server clock fatal-start starts && mkdir server && cp -r "$here/empty" server/n1 && cp -r "$here/empty" server/n2 || exit
+    rm -rf computers server breaks clock fatal-start starts && mkdir server && cp -r "$here/empty" server/n1 && cp -r "$here/empty" server/n2 || exit
     mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
 
     trap 'pkill -x restic; jobs -p | xargs -r kill; wait' EXIT

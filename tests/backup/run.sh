@@ -109,7 +109,7 @@ retention() {
     plain backup --time '2020-12-01 02:00:00' --tag node=former,complete "$old" && rm "$old/file" || return
 
     configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' && agent backup now && agent backup now || return
-    has_kinds _old 'complete complete empty' && says 2020-12-29 agent restore --volume default/old && rm -r "$old" && configure
+    has_kinds _old 'complete complete empty empty' && says 2020-12-29 agent restore --volume default/old && rm -r "$old" && configure
 }
 
 reinstall() {
@@ -174,7 +174,8 @@ damaged_repository() {
     cp -a server/n1/data data || return
     for file in server/n1/data/*/*; do truncate -s -1 "$file"; done
     rm "$root/var/lib/cluster-os/backup.json"
-    agent backup now
+    refuses 'the check has failed' agent backup now || return
+    says "run 'restic check --read-data'" agent backup status || return
     says 'the check of the backups has failed' findings && cp -a data server/n1/
 }
 

@@ -45,9 +45,12 @@ all_disks() {
     rows_are_back 1234 1 && eventually "$generous" on 3 node-agent status --check && is_one_of_three 1 && had_no_stale_address
 }
 
+warns_of_backups() { says 'the next backup has the new key' on 1 node-agent expel node3; }
+
 check restores-database-runs database_runs
 [ "$failed" != 0 ] || check restores-backs-up backs_up 2
 [ "$failed" != 0 ] || check restores-spares-the-living spares_the_living
 [ "$failed" != 0 ] || check restores-one-disk one_disk
 [ "$failed" != 0 ] || check restores-backs-up-again backs_up 4
 [ "$failed" != 0 ] || check restores-all-disks all_disks
+[ "$failed" != 0 ] || check restores-expel-warns-of-backups warns_of_backups

@@ -3,6 +3,7 @@
 //! The rest of the restore goes on. A server that left it would find no cluster, and found an empty one.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use super::lock::Lock;
@@ -44,13 +45,23 @@ fn give_up_files(paths: &Paths) -> base::Result<String> {
     let _lock = Lock::take_from_restore(paths)?;
     let mut intent = node_restore::unfinished(paths).ok_or("it has just ended")?;
 
-    // The disk may be too full for the intent.
-    intent.items.iter().for_each(|item| placement::clear_stage(&paths.resolve(Path::new(&item.target))));
+    let fetched = |item: &Item| placement::fetched(&paths.resolve(Path::new(&item.target)), &item.snapshot);
+    let mut downloads = Vec::from_iter(intent.items.iter().filter(|item| item.is_missing()).map(fetched));
+    downloads.retain(|path| placement::has_any_file(path).unwrap_or(true));
     let names = intent.give_up_files();
-    FILE.write(paths, &intent).map_err(|error| format!("{}: {}", FILE.path(paths).display(), reason(&error)))?;
 
+    let mut written = FILE.write(paths, &intent);
+    let mut fate = "stay in";
+    if written.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull) {
+        downloads.iter().for_each(|path| drop(placement::clear_stage(path)));
+        fate = "have filled the disk, and are removed from";
+        written = FILE.write(paths, &intent);
+    }
+    written.map_err(|error| format!("{}: {}", FILE.path(paths).display(), reason(&error)))?;
+
+    let kept = String::from_iter(downloads.iter().map(|path| format!("the files so far {fate} {}\n", path.display())));
     let lines = names.iter().map(|name| format!("gives up {name}; 'node-agent restore --volume' can bring it later\n"));
-    Ok(lines.collect::<String>() + "what is restored stays, and the rest of the restore goes on\n")
+    Ok(lines.collect::<String>() + &kept + "what is restored stays, and the rest of the restore goes on\n")
 }
 
 fn end(paths: &Paths) -> base::Result<String> {

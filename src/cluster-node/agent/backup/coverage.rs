@@ -53,6 +53,7 @@ impl<'a> Coverage<'a> {
             left_out: left_out.into_iter().collect(),
             vanished: self.vanished(line),
             beside_the_backups: self.beside_the_backups(),
+            downloads: self.downloads(),
         }
     }
 
@@ -143,6 +144,15 @@ impl<'a> Coverage<'a> {
 
         let names = BTreeSet::from_iter(line.recent_sources().into_iter().filter(has_none).map(volume::name));
         names.into_iter().collect()
+    }
+
+    fn downloads(&self) -> Vec<String> {
+        // A volume has no directory before its restore has ended.
+        let any_volume = self.volume_directory().join("pvc");
+        let targets = self.sources.iter().map(|source| &source.path).chain([&any_volume]);
+
+        let stages = BTreeSet::from_iter(targets.flat_map(|target| placement::stages(target)));
+        stages.iter().map(|stage| self.shown(stage)).collect()
     }
 
     fn volume_directory(&self) -> PathBuf {

@@ -1,46 +1,63 @@
-//! Fetches a snapshot into a stage, if there is room for it.
+//! Fetches a snapshot into a stage, if there is room for it. What is fetched stays, unless it fills the disk.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
+use log::info;
 use nix::sys::statvfs::statvfs;
 
 use super::lock::Lock;
-use super::restic::{Error, Restic};
-use super::tree::Tree;
+use super::restic::{Error, Files, Restic, Restored};
+use super::tree::{BLOCK_BYTES, Tree};
 use super::{mount_table, placement};
 use base::bail;
 use base::logging::reason;
 use base::render::size;
 use node::files;
 use upkeep::backup::copy::{Kind, Snapshot};
+use upkeep::backup::state::REPAIR;
 use upkeep::backup::volume;
 
-/// restic gives up at once when a connection of SFTP breaks. It then goes on with what it has.
-const MAX_ATTEMPTS: u32 = 3;
+/// restic gives up at once when a connection of SFTP breaks. A download ends after this many attempts in a row that have
+/// brought nothing new.
+const MAX_IDLE_ATTEMPTS: u32 = 3;
+/// How long a download waits for a line that has broken, and how often it tries it.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(90);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
+/// A file counts as sparse if its holes are larger.
+const MAX_HOLE_BYTES: u64 = 16 << 20;
+/// The number of files that a message names.
+const MAX_NAMES: usize = 10;
 
-/// Why a snapshot is not in its stage.
+/// Why a snapshot is not whole in its stage.
 pub(super) enum Failure {
-    /// The repository cannot be used. The stage is kept, so that the next attempt goes on.
+    /// The repository cannot be used. The next attempt goes on with the stage.
     Repository(base::Error),
     /// The disk is not fit for it, and nothing was fetched.
     Disk(base::Error),
-    /// The backup is damaged, or has turned out too large.
-    Backup(base::Error),
+    /// It has filled the disk, so its stage is removed.
+    TooLarge,
+    /// The backup is damaged. The stage has what restic could fetch.
+    Damaged(Files),
 }
 
 impl From<Failure> for base::Error {
     fn from(failure: Failure) -> base::Error {
-        let (Failure::Repository(cause) | Failure::Disk(cause) | Failure::Backup(cause)) = failure;
-        cause
+        match failure {
+            Failure::Repository(cause) | Failure::Disk(cause) => cause,
+            Failure::TooLarge => "its disk has no room for it".into(),
+            Failure::Damaged(missing) => lack(&missing).into(),
+        }
     }
 }
 
 /// Returns the space that `snapshot` needs at `place`. Fails if that is lacking once `promised` bytes are taken too.
 pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, promised: u64) -> base::Result<u64> {
-    let Ok(stats) = statvfs(mount_table::nearest(place)) else { return Ok(0) };
-    let available = stats.blocks_available().saturating_mul(stats.fragment_size());
-    let free = available.saturating_add(Tree::of(place).disk_bytes).saturating_sub(promised);
+    let Some(room) = room(place) else { return Ok(0) };
+    let free = room.saturating_sub(promised);
 
     // The size of a snapshot without a record includes the holes of sparse files.
     let needed = match snapshot.disk_bytes {
@@ -48,10 +65,42 @@ pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, 
         None if snapshot.bytes > free => restic.distinct_bytes(snapshot).unwrap_or(0),
         None => snapshot.bytes,
     };
-    if needed > free {
-        bail!("it needs {}, and its disk has {} free", size::format(needed), size::format(free));
+    if needed <= free {
+        return Ok(needed);
     }
-    Ok(needed)
+
+    bail!("it needs {}, and its disk has {} free{}", size::format(needed), size::format(free), remains(place));
+}
+
+/// The space that `place` may take, including what it has.
+fn room(place: &Path) -> Option<u64> {
+    let stats = statvfs(mount_table::nearest(place)).ok()?;
+    let available = stats.blocks_available().saturating_mul(stats.fragment_size());
+    Some(available.saturating_add(Tree::of(place).disk_bytes))
+}
+
+/// The words about what other restores have left beside `fetched`, if there is anything.
+fn remains(fetched: &Path) -> String {
+    let all = Vec::from_iter(placement::remains_around(fetched).iter().map(|path| path.display().to_string()));
+    if all.is_empty() { String::new() } else { format!(" (earlier restores have left {})", listed(all.iter())) }
+}
+
+/// restic allocates the holes of a file that it continues, which would fill the disk.
+fn remove_sparse_files(directory: &Path) {
+    for entry in files::entries(directory) {
+        match entry.metadata() {
+            Ok(found) if found.is_dir() => remove_sparse_files(&entry.path()),
+            Ok(found) if found.size().saturating_sub(found.blocks() * BLOCK_BYTES) > MAX_HOLE_BYTES => {
+                drop(fs::remove_file(entry.path()));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Whether `restic repair` has cut short the `fetched` files of a snapshot that counts as whole.
+pub(super) fn is_cut(snapshot: &Snapshot, fetched: &Path) -> bool {
+    judged(snapshot, fetched).kind != snapshot.kind
 }
 
 /// `snapshot` with the kind that its `fetched` files show. `restic repair` cuts damaged files short, and keeps the tags.
@@ -65,36 +114,128 @@ pub(super) fn is_nearly_full(place: &Path) -> bool {
     statvfs(place).is_ok_and(|stats| stats.blocks_available() < stats.blocks() / 10)
 }
 
-/// Makes `fetched` a durable copy of `snapshot`, and the only entry of the directory above it.
-pub(super) fn fetch(restic: &Restic, lock: &Lock, snapshot: &Snapshot, fetched: &Path) -> Result<(), Failure> {
+/// Makes `fetched` a durable copy of `snapshot`. The directory above it is its stage, which may have nothing but an
+/// earlier attempt. Returns the warning about the attributes that the disk has refused.
+pub(super) fn fetch(
+    restic: &Restic,
+    lock: &Lock,
+    snapshot: &Snapshot,
+    fetched: &Path,
+) -> Result<Option<String>, Failure> {
     let stage = fetched.parent().unwrap_or(fetched);
-    let result = fill(restic, lock, snapshot, stage, fetched);
-
-    if matches!(result, Err(Failure::Disk(_) | Failure::Backup(_))) {
-        drop(fs::remove_dir_all(stage));
-    }
-    result
-}
-
-fn fill(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage: &Path, fetched: &Path) -> Result<(), Failure> {
     let unwritable = |error| Failure::Disk(format!("{}: {}", stage.display(), reason(&error)).into());
-    for other in files::entries(stage).map(|entry| entry.path()).filter(|path| path != fetched) {
-        drop(fs::remove_dir_all(other));
-    }
     require_space(restic, snapshot, fetched, 0).map_err(Failure::Disk)?;
     placement::create_stage(stage).map_err(unwritable)?;
 
-    let mut progress = lock.step(format!("restoring {}", volume::name(&snapshot.path)), snapshot.bytes);
-    let mut attempts = 1;
-    while let Err(error) = restic.restore(snapshot, stage, &mut progress) {
-        if error == Error::FullDisk {
-            return Err(Failure::Backup("its disk has no room for it".into()));
-        }
-        restic.probe().map_err(|error| Failure::Repository(error.into()))?;
-        if attempts == MAX_ATTEMPTS {
-            return Err(Failure::Backup(format!("its backup cannot be read: {error}").into()));
-        }
-        attempts += 1;
+    let result = fill(restic, lock, snapshot, stage);
+    if matches!(result, Err(Failure::TooLarge)) {
+        drop(placement::clear_stage(fetched));
     }
-    placement::sync(stage).map_err(unwritable)
+    let refused = result?;
+    placement::sync(stage).map_err(unwritable)?;
+
+    if refused.names.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(format!("its disk has refused attributes of {} ({})", listed(refused.names.iter()), refused.cause)))
+}
+
+/// Returns the files that lack an attribute.
+fn fill(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage: &Path) -> Result<Files, Failure> {
+    let mut progress = lock.step(format!("restoring {}", volume::name(&snapshot.path)), snapshot.bytes);
+    let mut most_bytes = 0;
+    let mut idle_attempts = 0;
+    let mut was_damaged = false;
+
+    loop {
+        if snapshot.bytes > room(stage).unwrap_or(u64::MAX) {
+            remove_sparse_files(stage);
+        }
+        let Restored { result, done_bytes, is_damaged, disconnection, mut missing, refused } =
+            restic.restore(snapshot, stage, &mut progress);
+        let error = match result {
+            Ok(()) => return Ok(refused),
+            Err(Error::FullDisk) => return Err(Failure::TooLarge),
+            Err(error) => error,
+        };
+
+        let has_advanced = done_bytes > most_bytes;
+        most_bytes = most_bytes.max(done_bytes);
+        idle_attempts = if has_advanced { 0 } else { idle_attempts + 1 };
+
+        let timeout = if has_advanced { RECONNECT_TIMEOUT } else { Duration::ZERO };
+        reconnect(restic, timeout).map_err(|error| Failure::Repository(error.into()))?;
+        let is_confirmed = is_damaged && was_damaged && !has_advanced;
+        was_damaged = is_damaged;
+        if !is_confirmed && idle_attempts < MAX_IDLE_ATTEMPTS {
+            info!("the download has stopped at {}; trying again", size::format(most_bytes));
+            continue;
+        }
+
+        let error = disconnection.map_or(error, Error::Absent);
+        if !matches!(error, Error::Failed(_)) {
+            return Err(Failure::Repository(error.into()));
+        }
+        if missing.names.is_empty() {
+            missing.cause = error.to_string();
+        }
+        return Err(Failure::Damaged(missing));
+    }
+}
+
+fn reconnect(restic: &Restic, timeout: Duration) -> Result<(), Error> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match restic.probe() {
+            Err(_) if Instant::now() < deadline => sleep(RECONNECT_INTERVAL),
+            result => return result,
+        }
+    }
+}
+
+/// Moves what was `fetched` of a damaged backup out of its stage, and returns the message for the owner.
+pub(super) fn salvage(missing: &Files, fetched: &Path, target: &Path) -> String {
+    let lack = lack(missing);
+    if !placement::has_any_file(fetched).unwrap_or(true) {
+        drop(placement::clear_stage(fetched));
+        return format!("{lack}; {REPAIR}");
+    }
+
+    let remains = remains(fetched);
+    let directory = placement::keep_incomplete(fetched, target).unwrap_or_else(|_| fetched.to_owned());
+    let mut message = match missing.names.is_empty() {
+        true => format!("{lack}, and unchecked parts of it are in {}", directory.display()),
+        false => {
+            format!("{lack}, and the other files are in {}, maybe with damaged copies of those", directory.display())
+        }
+    };
+
+    if missing.names.len() > MAX_NAMES {
+        let list = format!("{}.missing", directory.display());
+        if fs::write(&list, String::from_iter(missing.names.iter().flat_map(|name| [name, "\n"]))).is_ok() {
+            message += &format!(" ({list} names all that are missing or damaged)");
+        }
+    }
+    if is_nearly_full(&directory) {
+        message += ", whose disk is nearly full now";
+    }
+    format!(
+        "{message}{remains}; if they will do, move away what is in {}, and put them there; {REPAIR}",
+        target.display()
+    )
+}
+
+fn lack(missing: &Files) -> String {
+    // A semicolon would end the text of a finding.
+    let cause = missing.cause.replace("; ", ", ");
+    match missing.names.is_empty() {
+        true => format!("its backup cannot be read ({cause})"),
+        false => format!("its backup cannot bring {} ({cause})", listed(missing.names.iter())),
+    }
+}
+
+fn listed<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
+    let rest = names.len().saturating_sub(MAX_NAMES);
+    let first = Vec::from_iter(names.take(MAX_NAMES).map(String::as_str)).join(", ");
+    if rest == 0 { first } else { format!("{first} and {rest} more") }
 }

@@ -1,6 +1,7 @@
 //! What follows the saving: the weekly check, the retention, the tags, and the weekly prune.
 //!
-//! All but the check need the repository's exclusive lock. They are tried again after the next run, and fail none.
+//! All but the check need the repository's exclusive lock. They are tried again after the next run, and fail none. A
+//! retention that keeps failing is a finding.
 
 use log::warn;
 
@@ -11,7 +12,7 @@ use node::clock;
 use upkeep::backup::copy::{Kind, Snapshot};
 use upkeep::backup::line::Line;
 use upkeep::backup::retention;
-use upkeep::backup::state::State;
+use upkeep::backup::state::{Setback, State};
 
 pub(super) struct Housekeeping<'a> {
     pub restic: &'a Restic<'a>,
@@ -20,6 +21,8 @@ pub(super) struct Housekeeping<'a> {
     pub retention: Option<Retention>,
     /// Whether the run has failed for lack of space.
     pub is_full: bool,
+    /// The ids of this run's attempts that a copy with all files has replaced. They never were a backup.
+    pub replaced: &'a [String],
 }
 
 impl Housekeeping<'_> {
@@ -32,20 +35,44 @@ impl Housekeeping<'_> {
 
         // The repair of a damaged repository may need its older snapshots.
         let retention = self.retention.filter(|_| state.check_failure.is_none());
-        let expired = retention.map(|it| retention::expired(line, it, clock::unix_time())).unwrap_or_default();
-        if !expired.is_empty() {
-            match self.restic.forget(&expired) {
-                Ok(has_forgotten) => state.has_garbage |= has_forgotten,
-                Err(cause) => warn!("unable to forget old backups: {cause}; trying again after the next one"),
-            }
+        let mut expired = Vec::new();
+        if let Some(retention) = retention {
+            expired = retention::expired(line, retention, clock::unix_time());
+            expired.extend(line.snapshots.iter().filter(|it| self.replaced.contains(&it.id)));
         }
+        self.forget(&expired, state);
         self.correct_tags(line, &expired);
 
-        if retention.is_some() && state.has_garbage && (part.is_some() || self.is_full) {
-            drop(self.lock.step("pruning the repository".to_owned(), 0));
-            match self.restic.prune(self.is_full) {
-                Ok(()) => state.has_garbage = self.is_full,
-                Err(cause) => warn!("unable to free the space of old backups: {cause}; trying again in a week"),
+        let is_due = part.is_some() || self.is_full || state.prune_failure.is_some();
+        if retention.is_some() && state.has_garbage && is_due {
+            self.prune(state);
+        }
+    }
+
+    fn forget(&self, expired: &[&Snapshot], state: &mut State) {
+        let result = if expired.is_empty() { Ok(false) } else { self.restic.forget(expired) };
+        match result {
+            Ok(has_forgotten) => {
+                state.has_garbage |= has_forgotten;
+                state.forget_failure = None;
+            }
+            Err(cause) => {
+                warn!("unable to forget old backups: {cause}; trying again after the next one");
+                Setback::note(&mut state.forget_failure, clock::unix_time(), cause.to_string());
+            }
+        }
+    }
+
+    fn prune(&self, state: &mut State) {
+        drop(self.lock.step("pruning the repository".to_owned(), 0));
+        match self.restic.prune(self.is_full) {
+            Ok(()) => {
+                state.has_garbage = self.is_full;
+                state.prune_failure = None;
+            }
+            Err(cause) => {
+                warn!("unable to free the space of old backups: {cause}; trying again after the next one");
+                Setback::note(&mut state.prune_failure, clock::unix_time(), cause.to_string());
             }
         }
     }

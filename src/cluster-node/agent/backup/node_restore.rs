@@ -1,7 +1,7 @@
 //! Performs the stages of a [restore of a whole node](upkeep::backup::node_restore), once its settings are in force.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use log::info;
 
@@ -11,6 +11,7 @@ use super::restic::Restic;
 use super::{manifest, placement, repository, roll_call, sources};
 use crate::membership::control;
 use base::logging::reason;
+use base::text::printable;
 use base::{Context, Error};
 use cluster::membership::Command;
 use config::Config;
@@ -32,6 +33,15 @@ enum Progress {
     Waits(String),
     /// Some files are missing, and k3s must not start without them unless the owner says so.
     Lacks(Vec<String>),
+}
+
+/// Why an item stays missing.
+enum Obstacle {
+    /// It holds up all items.
+    General(Error),
+    Disk(Error),
+    /// Its backup is damaged or too large, and is not tried again.
+    Backup(Error),
 }
 
 struct Successor<'a> {
@@ -91,7 +101,7 @@ impl Successor<'_> {
             self.store()?;
         }
 
-        drop(fs::remove_dir_all(self.etcd_stage()));
+        drop(fs::remove_dir_all(etcd_stage(self.paths)));
         info!("this node is the successor of {name}");
         Ok(Progress::Next(Stage::Done))
     }
@@ -102,7 +112,7 @@ impl Successor<'_> {
             return Ok(());
         }
 
-        info!("the restore waits: {obstacle}");
+        info!("the restore waits: {}", printable(&obstacle));
         self.intent.obstacle = Some(obstacle);
         self.store()
     }
@@ -139,12 +149,12 @@ impl Successor<'_> {
 
                 let (cause, remedy) = match result {
                     Ok(()) => continue,
-                    Err(Failure::Repository(cause)) => return Err(cause),
-                    Err(Failure::Disk(cause)) if replaces => {
+                    Err(Obstacle::General(cause)) => return Err(cause),
+                    Err(Obstacle::Disk(cause)) if replaces => {
                         (cause, "remove the earlier restore's files of it".to_owned())
                     }
-                    Err(Failure::Disk(cause)) => (cause, "attach a disk that has room".to_owned()),
-                    Err(Failure::Backup(cause)) => {
+                    Err(Obstacle::Disk(cause)) => (cause, "attach a disk that has room".to_owned()),
+                    Err(Obstacle::Backup(cause)) => {
                         (cause, format!("try 'node-agent restore --volume {name}' with --at"))
                     }
                 };
@@ -156,11 +166,12 @@ impl Successor<'_> {
     }
 
     /// Performs the next step of an item that is missing.
-    fn step(&self, restic: &Restic, item: &mut Item) -> Result<(), Failure> {
+    fn step(&self, restic: &Restic, item: &mut Item) -> Result<(), Obstacle> {
         let target = self.paths.resolve(Path::new(&item.target));
-        let unwritable = |error| Failure::Disk(failed(&target, &error));
-        sources::require_disk(self.paths, self.config, &target).map_err(Failure::Disk)?;
-        let fetched = placement::fetched(&target, &item.snapshot.path);
+        let unwritable = |error| Obstacle::Disk(failed(&target, &error));
+        sources::require_disk(self.paths, self.config, &target).map_err(Obstacle::Disk)?;
+        let fetched = placement::fetched(&target, &item.snapshot);
+        placement::adopt_former_stage(&fetched).map_err(unwritable)?;
 
         if item.is_fetched() {
             // `restore --volume` uses the same stage.
@@ -168,8 +179,7 @@ impl Successor<'_> {
                 item.state = ItemState::Wanted;
                 return Ok(());
             }
-            // The next item would empty the stage, so a failure here holds up all.
-            return put_in_place(item, &fetched, &target).map_err(|error| Failure::Repository(failed(&target, &error)));
+            return put_in_place(item, &fetched, &target).map_err(|error| Obstacle::General(failed(&target, &error)));
         }
         if !item.replaces && item.target != KEPT && placement::has_files(&target).map_err(unwritable)? {
             item.state = ItemState::Skipped;
@@ -178,20 +188,29 @@ impl Successor<'_> {
         }
         // Each attempt would download all of it again.
         if let Some(cause) = &item.failure {
-            return Err(Failure::Backup(cause.as_str().into()));
+            return Err(Obstacle::Backup(cause.as_str().into()));
         }
 
-        restic.probe().map_err(|error| Failure::Repository(error.into()))?;
-        let result = download::fetch(restic, self.lock, &item.snapshot, &fetched);
-        match &result {
-            Ok(()) => {
-                item.snapshot = download::judged(&item.snapshot, &fetched);
+        restic.probe().map_err(|error| Obstacle::General(error.into()))?;
+        let cause = match download::fetch(restic, self.lock, &item.snapshot, &fetched) {
+            Ok(_) if download::is_cut(&item.snapshot, &fetched) => format!(
+                "'restic repair' has cut files of its backup short, which is in {}; 'node-agent restore --volume {}' \
+                 takes it as it is",
+                fetched.display(),
+                volume::name(&item.target)
+            ),
+            Ok(warning) => {
                 item.state = ItemState::Fetched;
+                item.warning = warning;
+                return Ok(());
             }
-            Err(Failure::Backup(cause)) => item.failure = Some(cause.to_string()),
-            Err(_) => {}
-        }
-        result
+            Err(Failure::Repository(cause)) => return Err(Obstacle::General(cause)),
+            Err(Failure::Disk(cause)) => return Err(Obstacle::Disk(cause)),
+            Err(Failure::Damaged(missing)) => download::salvage(&missing, &fetched, &target),
+            Err(failure @ Failure::TooLarge) => Error::from(failure).to_string(),
+        };
+        item.failure = Some(cause.clone());
+        Err(Obstacle::Backup(cause.into()))
     }
 
     /// Removes the predecessor from the living cluster, or prepares a new cluster.
@@ -239,19 +258,16 @@ impl Successor<'_> {
         peers.map(|it| Living { is_server: it.k3s.as_deref() == Some(Role::Server.word()), name: it.name }).collect()
     }
 
-    fn etcd_stage(&self) -> std::path::PathBuf {
-        node_restore::directory(self.paths).join(".restoring")
-    }
-
     /// Fetches the snapshot, and orders its restore before k3s may start.
     fn fetch_etcd(&self) -> base::Result<()> {
         let snapshot = self.intent.etcd.as_ref().ok_or("its backups have no snapshot of etcd")?;
         let settings = self.settings()?;
-        let stage = self.etcd_stage();
+        let stage = etcd_stage(self.paths);
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
         restic.probe()?;
         download::fetch(&restic, self.lock, snapshot, &stage.join("etcd")).map_err(|failure| match failure {
-            Failure::Backup(cause) => {
+            Failure::Damaged(_) | Failure::TooLarge => {
+                let cause = Error::from(failure);
                 let name = &self.intent.name;
                 format!("etcd: {cause}; 'node-agent restore {name} --new-cluster --at DATE' takes an earlier one")
             }
@@ -262,11 +278,15 @@ impl Successor<'_> {
     }
 
     fn restore_etcd(&self) -> base::Result<Progress> {
-        match k3s::etcd::restore_saved(self.paths, &self.etcd_stage().join("etcd"))? {
+        match k3s::etcd::restore_saved(self.paths, &etcd_stage(self.paths).join("etcd"))? {
             true => Ok(Progress::Next(Stage::Done)),
             false => Ok(Progress::Waits("the unit k3s restores etcd; 'initctl status k3s' shows its step".to_owned())),
         }
     }
+}
+
+pub(super) fn etcd_stage(paths: &Paths) -> PathBuf {
+    node_restore::directory(paths).join(".restoring")
 }
 
 /// Performs the next step of an item that is fetched.
@@ -280,7 +300,7 @@ fn put_in_place(item: &mut Item, fetched: &Path, target: &Path) -> std::io::Resu
     }
 
     placement::move_in(fetched, target)?;
-    info!("restored {}", item.described());
+    info!("restored {}", printable(&item.described()));
     item.state = ItemState::Restored;
     Ok(())
 }

@@ -1,22 +1,31 @@
 //! Moves fetched files into their place, and never deletes a file there. Each function may be interrupted and called
 //! again.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Metadata};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
+use log::warn;
+
 use super::mount_table;
+use base::logging::reason;
+use base::text::printable;
 use config::disks::LOCAL_PATH_DIRECTORY;
 use node::state::backup::KEPT;
 use node::{clock, files};
-use sys::file::rename;
+use sys::file::{rename, xattr};
+use upkeep::backup::at::ID_DIGITS;
+use upkeep::backup::copy::Snapshot;
 use upkeep::backup::{date, volume};
 
-/// The name of the directory into which files are fetched. It is on the file system of their place.
+/// The name of the directory with the stages, into each of which one snapshot is fetched. It is on the file system of
+/// their place.
 const STAGE: &str = ".restoring";
-/// The name of the directory beside it, for the files that were replaced.
+/// The name of the directory beside it, for the files that were replaced, and for those of a damaged backup.
 const ASIDE: &str = ".set-aside";
+/// The end of the name of the latter.
+const INCOMPLETE: &str = ".incomplete";
 /// No backup has these.
 pub(super) const OF_RESTORES: [&str; 2] = [STAGE, ASIDE];
 
@@ -30,19 +39,66 @@ fn beside(target: &Path, name: &str) -> PathBuf {
     if is_fixed(target) { target.join(name) } else { target.with_file_name(name) }
 }
 
-/// Where the directory that was saved as `saved` is fetched to, on its way to `target`.
-pub(super) fn fetched(target: &Path, saved: &str) -> PathBuf {
-    beside(target, STAGE).join(Path::new(saved).file_name().unwrap_or_default())
+/// Where `snapshot` is fetched to, on its way to `target`.
+pub(super) fn fetched(target: &Path, snapshot: &Snapshot) -> PathBuf {
+    let stage = beside(target, STAGE).join(format!("{:.ID_DIGITS$}", snapshot.id));
+    stage.join(Path::new(&snapshot.path).file_name().unwrap_or_default())
 }
 
-/// Removes what a restore of `target` has fetched.
-pub(super) fn clear_stage(target: &Path) {
-    drop(fs::remove_dir_all(beside(target, STAGE)));
+/// Takes over a download of 0.4.0, which had no stage for each snapshot.
+pub(super) fn adopt_former_stage(fetched: &Path) -> io::Result<()> {
+    let (Some(stage), Some(name)) = (fetched.parent(), fetched.file_name()) else { return Ok(()) };
+    let former = stage.with_file_name(name);
+    if stage.exists() || !former.is_dir() {
+        return Ok(());
+    }
+
+    create_stage(stage)?;
+    fs::rename(former, fetched)
+}
+
+/// Removes the stage of `fetched`.
+pub(super) fn clear_stage(fetched: &Path) -> io::Result<()> {
+    let Some(stage) = fetched.parent() else { return Ok(()) };
+    files::ignore_missing(fs::remove_dir_all(stage))?;
+
+    // It stays if it has other stages.
+    if let Some(stages) = stage.parent().filter(|it| it.ends_with(STAGE)) {
+        drop(fs::remove_dir(stages));
+    }
+    Ok(())
+}
+
+/// The stages with files that restores of `target` and of its neighbours have left.
+pub(super) fn stages(target: &Path) -> Vec<PathBuf> {
+    let all = files::entries(beside(target, STAGE)).map(|entry| entry.path());
+    all.filter(|stage| has_any_file(stage).unwrap_or(false)).collect()
+}
+
+/// What other restores have left on the disk of `fetched`: their stages, and the files of damaged backups.
+pub(super) fn remains_around(fetched: &Path) -> Vec<PathBuf> {
+    let Some(stages) = fetched.ancestors().find(|path| path.ends_with(STAGE)) else { return Vec::new() };
+    let others = files::entries(stages).map(|entry| entry.path()).filter(|stage| !fetched.starts_with(stage));
+
+    let aside = files::entries(stages.with_file_name(ASIDE)).map(|entry| entry.path());
+    others.chain(aside.filter(|path| path.to_string_lossy().ends_with(INCOMPLETE))).collect()
+}
+
+/// Moves the incomplete files of `target` out of their stage, and returns where they are.
+pub(super) fn keep_incomplete(fetched: &Path, target: &Path) -> io::Result<PathBuf> {
+    let aside = new_aside(target, INCOMPLETE)?;
+    rename::without_replacing(fetched, &aside)?;
+
+    drop(sync(&aside));
+    drop(clear_stage(fetched));
+    Ok(aside)
 }
 
 /// Creates a stage, and the directories above it with the modes that k3s gives them.
 pub(super) fn create_stage(stage: &Path) -> io::Result<()> {
-    let is_private = |path: &Path| path == stage || path.ends_with(LOCAL_PATH_DIRECTORY.trim_start_matches('/'));
+    let is_private = |path: &Path| {
+        path == stage || path.ends_with(STAGE) || path.ends_with(LOCAL_PATH_DIRECTORY.trim_start_matches('/'))
+    };
     let public = stage.ancestors().find(|path| !is_private(path));
     public.map_or(Ok(()), fs::create_dir_all)?;
     create_private(stage)
@@ -92,7 +148,7 @@ pub(super) fn move_in(fetched: &Path, target: &Path) -> io::Result<()> {
         merge(fetched, target)?;
         sync(target)?;
     }
-    fetched.parent().map_or(Ok(()), |stage| files::ignore_missing(fs::remove_dir_all(stage)))
+    clear_stage(fetched)
 }
 
 fn merge(from: &Path, to: &Path) -> io::Result<()> {
@@ -105,8 +161,9 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    lchown(to, Some(source.uid()), Some(source.gid()))?;
-    fs::set_permissions(to, source.permissions())?;
+    if let Err(error) = copy_attributes(from, to, &source) {
+        warn!("unable to restore an attribute of {}: {}", printable(&to.to_string_lossy()), reason(&error));
+    }
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
         let to = to.join(entry.file_name());
         if !is_volume(&to) || !to.exists() {
@@ -114,6 +171,20 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Gives a directory that stays the owner, the extended attributes and the mode of `from`. One that is refused does not
+/// stop the others.
+fn copy_attributes(from: &Path, to: &Path, source: &Metadata) -> io::Result<()> {
+    let mut result = lchown(to, Some(source.uid()), Some(source.gid()));
+
+    let from = File::open(from)?;
+    let to = File::open(to)?;
+    for name in xattr::names(&from).unwrap_or_default() {
+        result = result.and(xattr::copy(&from, &to, &name).map_err(io::Error::from));
+    }
+
+    result.and(to.set_permissions(source.permissions()))
 }
 
 /// Puts `fetched` in the place of `target`, and returns where the former files are. Unless a mount is in the way, one
@@ -125,13 +196,13 @@ pub(super) fn replace(fetched: &Path, target: &Path) -> io::Result<Option<PathBu
     }
 
     // The former files must never be in the stage, which the next restore overwrites.
-    let aside = new_aside(target)?;
+    let aside = new_aside(target, "")?;
     rename::without_replacing(fetched, &aside)?;
     sync(target)?;
     rename::exchange(&aside, target)?;
     sync(target)?;
 
-    clear_stage(target);
+    drop(clear_stage(fetched));
     Ok(Some(aside))
 }
 
@@ -141,7 +212,7 @@ pub(super) fn set_aside(target: &Path) -> io::Result<Option<PathBuf>> {
         return Ok(None);
     }
 
-    let aside = new_aside(target)?;
+    let aside = new_aside(target, "")?;
     Obstacles::of(target)?.move_away(&fs::canonicalize(target)?, &aside)?;
     sync(&aside).map(|()| Some(aside))
 }
@@ -186,18 +257,20 @@ impl Obstacles {
     }
 }
 
-/// An unused path for the files of `target`.
-fn new_aside(target: &Path) -> io::Result<PathBuf> {
+/// An unused path for files of `target`, which ends with `suffix`.
+fn new_aside(target: &Path, suffix: &str) -> io::Result<PathBuf> {
     let directory = beside(target, ASIDE);
     create_private(&directory)?;
 
-    let name = format!("{}.{}", target.file_name().unwrap_or_default().display(), date::format(clock::unix_time()));
-    let mut aside = directory.join(name);
-    // Another restore may have ended in the same second.
-    while aside.symlink_metadata().is_ok() {
-        aside.as_mut_os_string().push("+");
+    let mut name = format!("{}.{}", target.file_name().unwrap_or_default().display(), date::format(clock::unix_time()));
+    loop {
+        let aside = directory.join(format!("{name}{suffix}"));
+        if aside.symlink_metadata().is_err() {
+            return Ok(aside);
+        }
+        // Another restore has ended in the same second.
+        name.push('+');
     }
-    Ok(aside)
 }
 
 /// Makes the file system of `path` durable.

@@ -63,7 +63,7 @@ impl Plan<'_> {
             return format!("not restored: {name} has files here; 'restore --volume' replaces them");
         }
 
-        let fetched = placement::fetched(&target, &item.snapshot.path);
+        let fetched = placement::fetched(&target, &item.snapshot);
         let promised = promised.entry(mount_table::device(&fetched)).or_default();
         match download::require_space(self.restic, &item.snapshot, &fetched, *promised) {
             Ok(needed) => {

@@ -10,7 +10,7 @@ use node::report::Document;
 use node::state::backup::Settings;
 use node::state::{expelled, local_node, node_restore};
 use upkeep::backup::copy::Snapshot;
-use upkeep::backup::line::Line;
+use upkeep::backup::line::{self, Line};
 use upkeep::backup::record::Predecessor;
 use upkeep::backup::state::{Fork, State};
 
@@ -53,7 +53,7 @@ impl Repository {
         }
 
         let other = named(from)?;
-        other.require("if that is an id, write --from NAME/ID")?;
+        other.require("check backup.to, and if that is an id, write --from NAME/ID")?;
         Ok(other)
     }
 
@@ -129,21 +129,27 @@ pub(super) fn own_id(paths: &Paths, config: &Config) -> Option<String> {
 /// How a node signs its snapshots, and whose line they continue.
 pub(super) struct Writer {
     pub node_id: String,
-    /// `None` if there is none, or if the records name it.
+    /// `None` if there is none.
     pub predecessor: Option<Predecessor>,
+    /// Whether that is certainly another computer.
+    pub is_branch: bool,
 }
 
 impl Writer {
     /// This node in the repository of `settings`, which has the snapshots `all`.
     pub(super) fn of(paths: &Paths, settings: &Settings, state: &State, all: &[Snapshot], own_id: String) -> Writer {
-        if let Some(Fork { node_id, predecessor }) = state.fork.clone() {
-            return Writer { node_id, predecessor: Some(predecessor) };
+        if let Some(Fork { node_id, predecessor, is_certain }) = state.fork.clone() {
+            return Writer { node_id, predecessor: Some(predecessor), is_branch: is_certain };
         }
         let restore = node_restore::FILE.intact(paths).filter(|intent| intent.name == settings.node);
-        Writer { predecessor: restore.and_then(|intent| intent.predecessor(all, &own_id)), node_id: own_id }
+        let restored = restore.and_then(|intent| intent.predecessor(all, &own_id));
+
+        // An older copy of the repository may have no record of this node.
+        let recorded = line::recorded_predecessor(all, &own_id).or_else(|| state.predecessor.clone());
+        Writer { predecessor: restored.or(recorded), node_id: own_id, is_branch: true }
     }
 
     pub(super) fn line<'a>(&'a self, all: &'a [Snapshot]) -> Line<'a> {
-        Line::of(all, &self.node_id, self.predecessor.clone())
+        Line::of_writer(all, &self.node_id, self.predecessor.clone(), self.is_branch)
     }
 }

@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use log::warn;
 use zeroize::Zeroizing;
 
+use super::download::{self, Failure};
 use super::lock::{Lock, is_this_node};
+use super::node_restore::etcd_stage;
 use super::plan::{Plan, shared_advice};
 use super::repository::{Repository, own_id};
 use super::restic::Restic;
-use super::{manifest, placement, roll_call, sources};
+use super::{manifest, roll_call, sources};
 use base::Context;
 use base::bail;
 use base::logging::reason;
@@ -25,23 +27,26 @@ use node::state::backup::{self, Settings};
 use node::state::node_restore::{self, FILE};
 use node::state::seeds;
 use node::supervisor::{self, ActiveState, Request};
-use node::{Paths, confirm, print_text};
+use node::{Paths, clock, confirm, print_text};
+use upkeep::backup::at::At;
 use upkeep::backup::copy::Snapshot;
-use upkeep::backup::line::{self, Line, Moment};
-use upkeep::backup::node_restore::{Backups, Intent, Item, Living, MANIFEST, Manifest, Stage, origin};
-use upkeep::backup::state::State;
+use upkeep::backup::line::{self, Line};
+use upkeep::backup::node_restore::{Backups, Intent, Living, MANIFEST, Manifest, Stage, origin};
+use upkeep::backup::state::{REPAIR, State};
 use upkeep::backup::successor_settings::{self, Files};
 
 /// The units that read the settings of a node, or wait for its restore.
 const UNITS: [&str; 5] = ["identity", "wg0", "gossip", "node-agent", "k3s"];
+
+/// The number of damaged settings that a restore passes over. A server that only appends has those of every night.
+const MAX_DAMAGED_SETTINGS: usize = 20;
 
 pub(crate) struct RestoreRequest<'a> {
     pub name: &'a str,
     /// The id of the node whose line is taken.
     pub from: Option<&'a str>,
     pub is_new_cluster: bool,
-    /// No later backup is taken.
-    pub moment: Moment,
+    pub at: &'a At,
     /// Whether a terminal gets no question.
     pub is_confirmed: bool,
 }
@@ -60,7 +65,7 @@ pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, request:
 
     let earlier = node_restore::unfinished(paths);
     if let Some(intent) = &earlier {
-        let is_same = intent.name == request.name && request.moment.until.is_none() && request.from.is_none();
+        let is_same = intent.name == request.name && *request.at == At::Latest && request.from.is_none();
         if is_same && (intent.is_new_cluster != request.is_new_cluster || intent.stage == Stage::Etcd) {
             return amend(paths, config, intent.clone(), request, lock);
         }
@@ -116,11 +121,16 @@ fn prepare(
     // A new node with the old name saves its own files in the same repository.
     let mut all = repository.require("check the name, and backup.to")?.to_vec();
     all.retain(|it| Some(&it.node_id) != own_id.as_ref());
-    let backups = match &repository.chosen {
-        Some(node_id) => Backups::of(&Line::of(&all, node_id, None), request.moment)?,
-        None => Backups::choose(&all, request.moment)?,
+    let moment = request.at.moment(clock::unix_time());
+    let mut backups = match (request.at.snapshot(&all)?, &repository.chosen) {
+        (Some(named), _) => Backups::through(&all, named)?,
+        (None, Some(node_id)) => Backups::of(&Line::of(&all, node_id, None), moment)?,
+        (None, None) => Backups::choose(&all, moment)?,
     };
-    let saved = fetch_settings(paths, &restic, &backups)?;
+    if backups.is_joined() {
+        warn!("{}", line::JOINED);
+    }
+    let saved = fetch_settings(paths, &restic, lock, &mut backups)?;
 
     let report = Document::read(paths).ok().flatten();
     let is_invited = report.as_ref().is_some_and(|report| is_in_cluster(report, &saved.manifest));
@@ -187,12 +197,6 @@ fn prepare(
     // The first run then notices a predecessor that has gone on.
     let state =
         State { others: Some(line::ends(&all)), ..State::default().of(&repository.settings.shown_repository()) };
-    // A download of the same snapshot goes on.
-    let is_dropped =
-        |old: &&Item| old.is_missing() && intent.items.iter().all(|new| new.snapshot.id != old.snapshot.id);
-    for item in earlier.iter().filter(is_dropped) {
-        placement::clear_stage(&paths.resolve(Path::new(&item.target)));
-    }
     store(paths, &intent, &saved, &successor.content, &state)
         .map_err(|error| format!("{}: {}", node_restore::directory(paths).display(), reason(&error)).into())
 }
@@ -250,11 +254,11 @@ fn is_in_cluster(report: &Document, manifest: &Manifest) -> bool {
 }
 
 /// The cluster is reached by the latest manifest: an earlier key is superseded, and an expelled node may know it.
-fn fetch_settings(paths: &Paths, restic: &Restic, backups: &Backups) -> base::Result<Saved> {
-    let mut saved = fetch(paths, restic, backups.latest)?;
+fn fetch_settings(paths: &Paths, restic: &Restic, lock: &Lock, backups: &mut Backups) -> base::Result<Saved> {
+    let mut saved = fetch_readable(paths, restic, lock, backups, |backups| backups.latest)?;
     if backups.latest != backups.settings {
         let latest = saved.manifest;
-        saved = fetch(paths, restic, backups.settings)?;
+        saved = fetch_readable(paths, restic, lock, backups, |backups| backups.settings)?;
 
         let [new, old] = [&latest, &saved.manifest].map(|it| AuthKey::parse(it.auth_key.as_deref()?).ok());
         let key =
@@ -265,14 +269,38 @@ fn fetch_settings(paths: &Paths, restic: &Restic, backups: &Backups) -> base::Re
     Ok(saved)
 }
 
-fn fetch(paths: &Paths, restic: &Restic, settings: &Snapshot) -> base::Result<Saved> {
-    let directory = draft(paths);
-    placement::create_private(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
-    restic.restore(settings, &directory, &mut |_| ())?;
+/// Fetches the `wanted` settings. If they are damaged, `backups` gets the last ones before them that are not.
+fn fetch_readable<'a>(
+    paths: &Paths,
+    restic: &Restic,
+    lock: &Lock,
+    backups: &mut Backups<'a>,
+    wanted: fn(&Backups<'a>) -> &'a Snapshot,
+) -> base::Result<Saved> {
+    let directory = draft(paths).join("settings");
+    let mut passed_over = 0;
+    loop {
+        let settings = wanted(backups);
+        drop(fs::remove_dir_all(draft(paths)));
+        let cause = match download::fetch(restic, lock, settings, &directory) {
+            Ok(_) if download::is_cut(settings, &directory) => "'restic repair' has cut them short".into(),
+            Ok(_) => return read_settings(&directory),
+            Err(failure @ Failure::Damaged(_)) => base::Error::from(failure),
+            Err(failure) => return Err(failure.into()),
+        };
 
+        passed_over += 1;
+        if passed_over > MAX_DAMAGED_SETTINGS || !backups.pass_over(settings) {
+            let remedy = "or set this node up as a new one, and restore each volume with --volume and --from";
+            bail!("its settings: {cause}; {REPAIR}, {remedy}");
+        }
+        warn!("unable to use the settings {}: {cause}; taking earlier ones", origin(settings));
+    }
+}
+
+fn read_settings(directory: &Path) -> base::Result<Saved> {
     let read = |name: &str| {
-        files::read_bytes(&directory.join("settings").join(name))
-            .map_err(|error| format!("its {name}: {}", reason(&error)))
+        files::read_bytes(&directory.join(name)).map_err(|error| format!("its {name}: {}", reason(&error)))
     };
     let manifest = read(MANIFEST)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
     Ok(Saved {
@@ -299,6 +327,7 @@ fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8], state:
         files::replace(&file, token.as_str(), true, Location::State)?;
     }
 
+    files::ignore_missing(fs::remove_dir_all(etcd_stage(paths)))?;
     let settings = node_restore::directory(paths).join("settings");
     files::ignore_missing(fs::remove_dir_all(&settings))?;
     fs::rename(draft(paths).join("settings"), settings)?;

@@ -9,12 +9,12 @@ use super::coverage::Coverage;
 use super::frozen::Obstacle;
 use super::housekeeping::Housekeeping;
 use super::lock::Lock;
+use super::mount_table;
 use super::repository::Writer;
 use super::restic::{Error, Request, Restic};
 use super::saver::Saver;
 use super::sources::{self, Source};
 use super::tree::Tree;
-use super::{mount_table, placement};
 use base::logging::reason;
 use base::render::size;
 use config::Config;
@@ -23,10 +23,10 @@ use node::state::backup::{self, FILE, Settings};
 use node::state::{local_node, node_restore};
 use node::{Paths, clock};
 use upkeep::backup::copy::{self, Kind, Snapshot};
-use upkeep::backup::line::{self, Line};
+use upkeep::backup::line::Line;
 use upkeep::backup::node_restore::Intent;
 use upkeep::backup::record::{Position, Predecessor, Saved};
-use upkeep::backup::state::{Fork, Live, LiveCause, State};
+use upkeep::backup::state::{Fork, Live, LiveCause, Rival, State};
 use upkeep::backup::volume;
 
 const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes off site, \
@@ -46,6 +46,8 @@ struct Run<'a> {
     all: Vec<Snapshot>,
     /// What the next record names.
     saved: Vec<Saved>,
+    /// The ids of the attempts that a copy with all files has replaced.
+    replaced: Vec<String>,
     live: Vec<Live>,
     /// Where restic has left out other file systems.
     borders: Vec<PathBuf>,
@@ -93,9 +95,11 @@ fn fork(state: &mut State, former_id: String, serial: u64) -> base::Result<Write
     let node_id = NodeId::of(&random).to_string();
     info!("a copy of this node's disk has made backups too; those of this one now have the id {node_id}");
 
+    state.rival = Some(Rival { node_id: former_id.clone(), seen: clock::unix_time() });
     let predecessor = Predecessor { node_id: former_id, position: Position::of_run(serial) };
-    state.fork = Some(Fork { node_id: node_id.clone(), predecessor: predecessor.clone() });
-    Ok(Writer { node_id, predecessor: Some(predecessor) })
+    let is_certain = state.highest_serial > 0;
+    state.fork = Some(Fork { node_id: node_id.clone(), predecessor: predecessor.clone(), is_certain });
+    Ok(Writer { node_id, predecessor: Some(predecessor), is_branch: is_certain })
 }
 
 impl<'a> Run<'a> {
@@ -124,15 +128,15 @@ impl<'a> Run<'a> {
             }
             all => all?,
         };
-        if follows_a_kill {
+        if follows_a_kill || restic.may_have_left_a_lock() {
             restic.unlock()?;
         }
 
         let mut writer = Writer::of(paths, settings, state, &all, node_id);
-        if let Some(serial) = state.serial.filter(|serial| line::is_overtaken(&all, &writer.node_id, *serial)) {
+        if let Some(serial) = state.overtaken_at(&writer.node_id, &all) {
             writer = fork(state, writer.node_id, serial)?;
         }
-        state.observe(&writer.node_id, line::ends(&all), clock::unix_time());
+        state.observe(&writer.node_id, &all, clock::unix_time());
         store(paths, state);
 
         Ok(Run {
@@ -145,6 +149,7 @@ impl<'a> Run<'a> {
             writer,
             all,
             saved: Vec::new(),
+            replaced: Vec::new(),
             live: Vec::new(),
             borders: Vec::new(),
             failures: Vec::new(),
@@ -166,14 +171,14 @@ impl<'a> Run<'a> {
         if saved.is_ok() {
             let may_forget = backup::ignored_settings(self.paths).is_empty();
             let retention = may_forget.then_some(self.settings.backup.retention);
-            let housekeeping = Housekeeping { restic: &self.restic, lock: self.lock, retention, is_full: self.is_full };
-
-            // Without its record, the snapshots of this run would pass for the remains of an earlier one.
-            let mut line = self.writer.line(&self.all);
-            if !self.saved.is_empty() {
-                line.unrecorded.clear();
-            }
-            housekeeping.perform(&line, self.state);
+            let housekeeping = Housekeeping {
+                restic: &self.restic,
+                lock: self.lock,
+                retention,
+                is_full: self.is_full,
+                replaced: &self.replaced,
+            };
+            housekeeping.perform(&self.writer.line(&self.all), self.state);
             store(self.paths, self.state);
         }
         result.map(drop)
@@ -216,7 +221,6 @@ impl<'a> Run<'a> {
             }
             return Ok(());
         }
-        placement::clear_stage(&source.path);
 
         let tree = Tree::of(&source.path);
         self.borders.extend(tree.borders);
@@ -229,8 +233,12 @@ impl<'a> Run<'a> {
         let mut saver = Saver::new(&self.restic, self.lock, &earlier, &path, &name);
         let result = saver.save(&tree.contents);
         let Saver { rejected, obstacle, .. } = saver;
-        for id in rejected {
-            self.add(source, Snapshot { id, ..Snapshot::default() });
+        if result.as_ref().is_ok_and(|copy| copy.kind.has_data()) {
+            self.replaced.extend(rejected.iter().map(|attempt| attempt.id.clone()));
+        }
+        for attempt in rejected {
+            self.add(source, Snapshot { id: attempt.id.clone(), tagged: attempt.tagged, ..Snapshot::default() });
+            self.saved.push(Saved { id: attempt.id, kind: Kind::Partial, disk_bytes: tree.disk_bytes });
         }
 
         let copy = match result {
@@ -258,11 +266,16 @@ impl<'a> Run<'a> {
         let kind = if prepared.is_ok() { Kind::Complete } else { Kind::Partial };
         self.failures.extend(prepared.err().map(|cause| format!("{path} is not saved: {cause}")));
 
+        let highest = self.state.highest_serial.max(self.state.serial.unwrap_or(0));
+        let mut record = self.line().next_record(highest, self.saved.clone());
+        record.is_branch &= self.writer.is_branch;
+
         // After a kill, the next run cannot tell whose this record is.
         self.state.serial = None;
+        self.state.highest_serial = record.serial;
+        self.state.predecessor.clone_from(&record.predecessor);
         store(self.paths, self.state);
 
-        let record = self.line().next_record(self.saved.clone());
         let request = Request {
             path: &path,
             excluded: &[],

@@ -13,6 +13,7 @@ use upkeep::backup::copy::{Contents, Kind, Snapshot};
 use upkeep::backup::line::Line;
 
 /// The snapshot that one start of restic has made.
+#[derive(Clone)]
 pub(super) struct Attempt {
     pub id: String,
     pub bytes: u64,
@@ -30,11 +31,11 @@ pub(super) struct Saver<'a> {
     node_id: &'a str,
     path: &'a str,
     name: &'a str,
-    /// The last snapshot of the source, and its last complete one.
+    /// The last snapshot of the source that has all files, and its last complete one.
     last: Option<&'a Snapshot>,
     complete: Option<&'a Snapshot>,
-    /// The ids of the snapshots that were made besides the result.
-    pub rejected: Vec<String>,
+    /// The snapshots that were made besides the result.
+    pub rejected: Vec<Attempt>,
     /// Why the result is not from a snapshot of the disk, although the source has changed.
     pub obstacle: Option<Obstacle>,
 }
@@ -48,7 +49,7 @@ impl<'a> Saver<'a> {
         path: &'a str,
         name: &'a str,
     ) -> Saver<'a> {
-        let last = earlier.snapshots.last().copied();
+        let last = earlier.snapshots.iter().copied().rfind(|it| it.kind.has_data());
         let complete = earlier.snapshots.iter().copied().rfind(|it| it.kind == Kind::Complete);
         Saver {
             restic,
@@ -78,7 +79,7 @@ impl<'a> Saver<'a> {
         if direct.kind == Kind::Live
             && let Some(frozen) = self.read_frozen()
         {
-            self.rejected.push(direct.id);
+            self.rejected.push(direct);
             return Ok(frozen);
         }
         Ok(direct)
@@ -99,7 +100,7 @@ impl<'a> Saver<'a> {
             if copy.kind != Kind::Complete {
                 return Ok(copy);
             }
-            self.rejected.push(copy.id);
+            self.rejected.push(copy);
         }
         self.copy(self.complete, before, best, best)
     }
@@ -112,7 +113,7 @@ impl<'a> Saver<'a> {
         let mut made = None;
         let result = frozen::with(self.lock, path, || {
             let copy = self.copy(self.complete, &Tree::of(path).contents, expected, Kind::Complete)?;
-            made = Some(copy.id.clone());
+            made = Some(copy.clone());
             copy.failure.clone().map_or(Ok(copy), |error| Err(error.into()))
         });
 

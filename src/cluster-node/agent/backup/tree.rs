@@ -13,7 +13,7 @@ use node::clock;
 use upkeep::backup::copy::Contents;
 
 /// The unit of `st_blocks`.
-const BLOCK_BYTES: u64 = 512;
+pub(super) const BLOCK_BYTES: u64 = 512;
 
 /// What a walk has found.
 #[derive(Default)]

@@ -3,19 +3,22 @@
 
 use std::path::{Path, PathBuf};
 
+use super::download::{self, Failure};
 use super::lock::Lock;
 use super::mount_table::{self, Place};
 use super::repository::{self, ID_CHARS, Repository, Writer};
 use super::restic::Restic;
-use super::{download, placement, sources};
+use super::{placement, sources};
 use base::bail;
 use base::logging::reason;
+use base::text::printable;
 use config::Config;
-use node::Paths;
 use node::state::backup::{self, KEPT, Settings};
 use node::state::node_restore;
+use node::{Paths, clock};
+use upkeep::backup::at::{At, ID_DIGITS};
 use upkeep::backup::copy::{ETCD, Kind, Snapshot};
-use upkeep::backup::line::{Line, Moment};
+use upkeep::backup::line::{JOINED, Line};
 use upkeep::backup::volume::Wanted;
 use upkeep::backup::{date, volume};
 
@@ -23,7 +26,17 @@ pub(crate) struct Request<'a> {
     /// A claim, or a path.
     pub source: &'a str,
     pub from: Option<&'a str>,
-    pub moment: Moment,
+    pub at: &'a At,
+}
+
+/// What has become of a source.
+struct Replaced {
+    /// What its snapshot has turned out to be.
+    snapshot: Snapshot,
+    /// Where the former files are.
+    aside: Option<PathBuf>,
+    /// Which attributes its disk has refused.
+    refusal: Option<String>,
 }
 
 /// Restores the source, and returns the report for the owner.
@@ -39,21 +52,34 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     // The path of a claim's present directory says where the files go. Any other says which ones are meant.
     let is_target = present_name.is_some() && present_name == request.source.rsplit('/').next();
     let name = if is_target { volume::name(request.source) } else { request.source.to_owned() };
-    let wanted = Wanted { name: &name, present: present_name, moment: request.moment };
+    let wanted = Wanted { name: &name, present: present_name, moment: request.at.moment(clock::unix_time()) };
 
     let repository = Repository::open(paths, settings, request.from, Some(&lock))?;
     let all = repository.require("name the node that had the files with --from")?;
     let own_id = repository::own_id(paths, config).unwrap_or_default();
     let writer = Writer::of(paths, &repository.settings, &repository.settings.state(paths), all, own_id);
-    let (line, snapshot) = choose(paths, config, &repository, &writer, &wanted)?;
+    let (line, snapshot) = match request.at.snapshot(all)? {
+        Some(named) if wanted.matches(named) => (Line::of(all, &named.node_id, None), named),
+        Some(other) => bail!("that backup is of {0}; write --volume {0}", volume::name(&other.source)),
+        None => choose(paths, config, &repository, &writer, &wanted)?,
+    };
+    let copies = line.of_sources(|it| wanted.matches(it)).until(wanted.moment);
+    let mut notes = Vec::from_iter(copies.later_copies(snapshot).iter().map(|it| volume::later_note(it, snapshot)));
+
+    if line.is_joined {
+        notes.push(JOINED.to_owned());
+    }
 
     let target = present.clone().unwrap_or_else(|| new_directory(paths, config, snapshot));
     sources::require_disk(paths, config, &target)?;
     require_unused(&target)?;
 
     let restic = Restic::new(paths, &repository.settings, Some(&lock))?;
-    let replaced = fetch_and_replace(&restic, &lock, snapshot, &target);
-    let (snapshot, aside) = replaced.inspect_err(|_| placement::clear_stage(&target))?;
+    let listed_kind = snapshot.kind;
+    let Replaced { snapshot, aside, refusal } = match fetch_and_replace(&restic, &lock, snapshot, &target) {
+        Ok(replaced) => replaced,
+        Err(cause) => return Err(Vec::from_iter([cause.to_string()].into_iter().chain(notes)).join("; ").into()),
+    };
 
     let whole_restore = node_restore::unfinished(paths);
     let is_in_its_place = present.is_some() || whole_restore.is_some();
@@ -65,8 +91,15 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     let mut lines = vec![headline(request.source, &snapshot, &writer.node_id, &target)];
     lines.extend(aside.map(|it| format!("the former files are in {}; remove them when all is well", it.display())));
     lines.extend(advice(&snapshot, &target, is_in_its_place));
+    if snapshot.kind != listed_kind {
+        lines.push(
+            "warning: 'restic repair' has cut files of it short; compare their sizes with the former ones".to_owned(),
+        );
+    }
     lines.extend(warning(&snapshot, &line));
-    lines.extend(line.until(request.moment).later_copy(&snapshot).map(|note| format!("warning: {note}")));
+    lines.extend(refusal.iter().chain(&notes).map(|note| format!("warning: {}", printable(note))));
+    lines
+        .extend(placement::stages(&target).iter().map(|it| format!("an unfinished restore has left {}", it.display())));
     if download::is_nearly_full(&target) {
         lines.push("warning: its disk is nearly full now, and Kubernetes may evict pods; make room".to_owned());
     }
@@ -138,28 +171,35 @@ fn new_directory(paths: &Paths, config: &Config, snapshot: &Snapshot) -> PathBuf
     }
 }
 
-/// Returns what the snapshot has turned out to be, and where the former files are.
-fn fetch_and_replace(
-    restic: &Restic,
-    lock: &Lock,
-    snapshot: &Snapshot,
-    target: &Path,
-) -> base::Result<(Snapshot, Option<PathBuf>)> {
-    let fetched = placement::fetched(target, &snapshot.path);
-    download::fetch(restic, lock, snapshot, &fetched).map_err(|failure| {
-        let remedy = match failure {
-            download::Failure::Repository(_) => "",
-            download::Failure::Disk(_) => "; make room, or fetch single files with plain restic",
-            download::Failure::Backup(_) => "; --at takes an earlier backup",
-        };
-        format!("{}; nothing is changed{remedy}", base::Error::from(failure))
-    })?;
+fn fetch_and_replace(restic: &Restic, lock: &Lock, snapshot: &Snapshot, target: &Path) -> base::Result<Replaced> {
+    let fetched = placement::fetched(target, snapshot);
+    let refusal = download::fetch(restic, lock, snapshot, &fetched)
+        .map_err(|failure| explained(failure, snapshot, &fetched, target))?;
 
     let snapshot = download::judged(snapshot, &fetched);
     require_unused(target)?;
     let aside =
         placement::replace(&fetched, target).map_err(|error| format!("{}: {}", target.display(), reason(&error)))?;
-    Ok((snapshot, aside))
+    Ok(Replaced { snapshot, aside, refusal })
+}
+
+fn explained(failure: Failure, snapshot: &Snapshot, fetched: &Path, target: &Path) -> String {
+    match failure {
+        Failure::Damaged(missing) => {
+            let damage = download::salvage(&missing, fetched, target);
+            format!("{damage}; nothing is changed there, and --at takes an earlier backup")
+        }
+        Failure::Repository(cause) if placement::has_any_file(fetched).unwrap_or(false) => format!(
+            "{cause}; nothing is changed; the files so far stay in {}, and the same command with --at {:.ID_DIGITS$} goes on",
+            fetched.display(),
+            snapshot.id
+        ),
+        Failure::Repository(cause) => format!("{cause}; nothing is changed"),
+        Failure::Disk(_) | Failure::TooLarge => {
+            let cause = base::Error::from(failure);
+            format!("{cause}; nothing is changed; make room, or fetch single files with plain restic")
+        }
+    }
 }
 
 /// Fails if a container has mounted the directory, or a part of it. It would go on with the files that are set aside.
@@ -178,9 +218,7 @@ fn require_unused(directory: &Path) -> base::Result<()> {
 }
 
 fn headline(source: &str, snapshot: &Snapshot, own_id: &str, target: &Path) -> String {
-    let kind = snapshot.kind.word();
-    let time = date::format(snapshot.time);
-    let mut line = format!("restored {source} from the {kind} backup of {time} UTC into {}", target.display());
+    let mut line = format!("restored {source} from {} into {}", snapshot.described(), target.display());
     if snapshot.node_id != own_id {
         line += &format!("\nthe node with the id {:.ID_CHARS$} has made that backup", snapshot.node_id);
     }

@@ -8,11 +8,11 @@ use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueH
 
 use super::groups::{GROUPS, OF_UNITS};
 use super::guest::GuestArgs;
-use base::UnixTime;
 use base::suggest::nearest;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, lossy_text, seconds_or};
 use node::{Failure, Paths};
+use upkeep::backup::at::At;
 use upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
 use upkeep::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 
@@ -216,7 +216,7 @@ pub(super) enum Command {
     /// With NAME, this new node gets the name, the settings and the files of that node before k3s starts, and removes
     /// the lost node from the cluster. A machine reboots. No existing file is replaced. Until k3s starts, a second
     /// command replaces the first. With --volume, the present files are set aside, and no pod may use them meanwhile.
-    /// Both say which backups they take. If several nodes had the name, they list these, and --from chooses one.
+    /// Both name the backups that they take, and later ones. If several nodes had the name, they list these, and --from chooses one.
     Restore(RestoreArgs),
     /// Print the mesh as metrics for Prometheus.
     ///
@@ -278,7 +278,7 @@ pub(super) enum Command {
     /// All other nodes refuse the identity of NAME for good, and change to a new key of the cluster, which NAME does
     /// not get. The command lists the nodes that get the key, and waits for those that are up. The change goes on if
     /// the command ends. A server of k3s then deletes the node from Kubernetes, without a drain. To retire a node of your
-    /// own, use `remove`.
+    /// own, use `remove`. Each backup has the new key, so first revoke the credentials of `backup` that NAME had.
     Expel {
         /// The name or the node id of a member, running or off.
         #[arg(value_parser = lossy_text(), required_unless_present = "left")]
@@ -480,8 +480,8 @@ fn source(text: &str) -> Result<String, &'static str> {
 }
 
 /// Parses the value of `--at`.
-fn date(text: &str) -> Result<UnixTime, &'static str> {
-    upkeep::backup::date::parse_end(text).ok_or("a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30")
+fn at(text: &str) -> Result<At, &'static str> {
+    At::parse(text).ok_or("a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30, or an ID of 'backup list'")
 }
 
 fn node_name(text: &str) -> Result<String, String> {
@@ -502,9 +502,10 @@ pub(super) struct RestoreArgs {
     /// Take the backups of this node: a name, an id, or NAME/ID. Beside the operand NAME, it is an id.
     #[arg(long, value_name = "NODE")]
     pub from: Option<String>,
-    /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30.
-    #[arg(long, value_name = "DATE", value_parser = date)]
-    pub at: Option<UnixTime>,
+    /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30. With an ID of
+    /// `backup list`, take that backup.
+    #[arg(long, value_name = "WHEN", value_parser = at)]
+    pub at: Option<At>,
     /// Give up the files that the restore of a node has not brought yet. The rest of that restore goes on.
     #[arg(long, conflicts_with_all = ["name", "volume", "from", "at"])]
     pub cancel: bool,

@@ -17,6 +17,7 @@ use mesh::NodeId;
 use node::state::backup::{self, PROGRESS, Settings};
 use node::state::node_restore::{FILE as RESTORE, unfinished};
 use node::{Failure, Host, Paths, clock, print_json, print_text};
+use upkeep::backup::at::ID_DIGITS;
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::{date, volume};
 
@@ -80,7 +81,7 @@ fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> base::Result
 
 fn listed(all: &[Snapshot]) -> String {
     let row = |it: &Snapshot| {
-        let id = it.id.chars().take(8).collect();
+        let id = it.id.chars().take(ID_DIGITS).collect();
         let name = printable(&volume::name(&it.path));
         let node = printable(&it.node_id).chars().take(ID_CHARS).collect();
         [date::format(it.time), id, it.kind.word().to_owned(), size::format(it.bytes), name, node]

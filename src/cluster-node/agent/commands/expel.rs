@@ -123,6 +123,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
             "each machine still accepts a repair stick with the former key; 'node-agent status' there says what to do"
         );
     }
+    warn_of_backups(host);
 
     // If an earlier identity was expelled by id, the tags under that name are those of a current member.
     let is_taken = progress.nodes.iter().any(|node| node.name.eq_ignore_ascii_case(&name));
@@ -190,6 +191,7 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
     if !dry_run && !done.left.is_empty() {
         info!("expelling {}", done.names);
         info!("{}", key_change::recipients_line(&progress));
+        warn_of_backups(host);
         let changed = key_change::follow(paths, progress.clone()).map_err(failed)?;
         done.key = Some(changed.key);
         done.changed = Some(changed);
@@ -207,6 +209,15 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
     }
 
     if json { print_json(&done) } else { print_text(&done.text()) }
+}
+
+fn warn_of_backups(host: &Host) {
+    if host.config_or_warn().is_some_and(|config| config.backup() != Ok(None)) {
+        warn!(
+            "the next backup has the new key, and the settings of 'backup' on an expelled node can read it; revoke these \
+             credentials on the backup server now, and keep the old backups and their password: they have its volumes"
+        );
+    }
 }
 
 /// Fails if `wanted` is a living server without which Kubernetes stops.

@@ -5,8 +5,7 @@ use super::backup::{failure, required};
 use crate::backup::restore_request::{self, RestoreRequest};
 use crate::backup::{cancel, volume_restore};
 use node::state::backup::Settings;
-use node::{Failure, Host, clock, print_text};
-use upkeep::backup::line::Moment;
+use node::{Failure, Host, print_text};
 
 pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
     let paths = &host.paths;
@@ -17,12 +16,12 @@ pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
     let config = host.config()?;
     let settings = required(Settings::of(paths, config)).map_err(failed)?;
     let from = args.from.as_deref();
-    let moment = Moment { until: args.at, now: clock::unix_time() };
+    let at = &args.at.clone().unwrap_or_default();
 
     if args.volume.is_some() {
-        let request = volume_restore::Request { source: name, from, moment };
+        let request = volume_restore::Request { source: name, from, at };
         return print_text(&volume_restore::volume(paths, config, settings, &request).map_err(failed)?);
     }
-    let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, moment, is_confirmed: args.yes };
+    let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, at, is_confirmed: args.yes };
     restore_request::place(paths, config, settings, &request).map_err(failed)
 }

@@ -164,7 +164,8 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
         Ok(Some(settings)) => {
             // A run may begin or end between the two looks at its lock.
             let was_running = is_running(paths);
-            let state = settings.state(paths);
+            let mut state = settings.state(paths);
+            state.omissions.downloads.retain(|stage| paths.resolve(Path::new(stage)).exists());
             let mut all =
                 state.findings(&settings.timetable(paths), clock::unix_time(), was_running || is_running(paths));
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::date;
 pub use super::kind::{Contents, Kind};
 use super::record::{Position, Record, short};
 use base::UnixTime;
@@ -54,6 +55,16 @@ impl Snapshot {
     /// Whether it has files of the owner, and not the settings or etcd.
     pub fn is_of_files(&self) -> bool {
         self.source != SETTINGS && self.source != ETCD
+    }
+
+    /// Whether it has any file. Its source may have become empty only while it was read.
+    pub fn has_files(&self) -> bool {
+        self.kind != Kind::Empty || self.bytes > 0
+    }
+
+    /// Its kind and its time, as in `the live backup of 2026-03-01T02:00:00 UTC`.
+    pub fn described(&self) -> String {
+        format!("the {} backup of {} UTC", self.kind.word(), date::format(self.time))
     }
 }
 

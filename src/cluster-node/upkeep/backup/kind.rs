@@ -17,7 +17,7 @@ pub enum Kind {
     Complete,
     /// It has all files, but some changed while they were read. A database in it may be corrupt.
     Live,
-    /// Files are missing, or the run ended before it could tell.
+    /// Files are missing, the run ended before it could tell, or it has read the source again for a better copy.
     #[default]
     Partial,
     /// The source had no file, as after the loss of a disk.

@@ -16,6 +16,10 @@ use base::render::size;
 /// For this long, a source without files is reported, and a node that was reinstalled may want its former backups.
 const WEEK: Duration = DAY.saturating_mul(7);
 
+/// The warning about a line that [`Line::is_joined`].
+pub const JOINED: &str = "0.4.0 has split these backups, and they count as one line again; if the cause was a restore \
+                          with --at, check the dates, and choose by --at ID";
+
 /// The time that a restore returns to.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
@@ -40,6 +44,10 @@ pub struct Line<'a> {
     pub snapshots: Vec<&'a Snapshot>,
     /// Those that no record names, as a killed run leaves them.
     pub unrecorded: Vec<&'a Snapshot>,
+    /// The other snapshots of the repository. A restore only names them.
+    pub foreign: Vec<&'a Snapshot>,
+    /// Whether it has runs that a record of 0.4.0 has left out.
+    pub is_joined: bool,
 }
 
 /// The part of a line that one node has written.
@@ -74,15 +82,25 @@ pub fn ends(all: &[Snapshot]) -> BTreeMap<String, Position> {
     ends
 }
 
-fn records<'a>(all: &'a [Snapshot], node_id: &str) -> impl Iterator<Item = &'a Record> {
+pub(super) fn records<'a>(all: &'a [Snapshot], node_id: &str) -> impl Iterator<Item = &'a Record> {
     all.iter().filter(move |it| it.node_id == node_id).filter_map(|it| it.record.as_ref())
 }
 
-/// Whether a copy of this node's disk has written a record after the run `serial`. A node whose disk is full cannot
-/// store its serial number, and saves no settings either.
-pub fn is_overtaken(all: &[Snapshot], node_id: &str, serial: u64) -> bool {
-    let sound = all.iter().filter(|it| it.node_id == node_id && it.kind == Kind::Complete);
-    sound.filter_map(|it| it.record.as_ref()).any(|record| record.serial > serial)
+/// Whether 0.4.0 has taken the earlier runs of the node `node_id` for those of a copy of its disk, and so has named a
+/// `predecessor` that is the node itself. That happened when a destination came back after a night in which it was away.
+///
+/// Such a predecessor has written its last snapshot before the first record of its successor. So has one whose last runs
+/// the owner has passed over with `--at`, and the repository does not tell the two apart.
+fn is_false_split(all: &[Snapshot], node_id: &str, predecessor: &Predecessor) -> bool {
+    let names_it = |it: &&Snapshot| it.record.as_ref().is_some_and(|it| it.predecessor.as_ref() == Some(predecessor));
+    let first_record = all.iter().filter(|it| it.node_id == node_id).filter(names_it).map(|it| it.time).min();
+    let Some(first_record) = first_record else { return false };
+
+    let is_left_out = |it: &&Snapshot| it.node_id == predecessor.node_id && it.position > Some(predecessor.position);
+    predecessor.position.time == UnixTime::EPOCH
+        && all.iter().any(|it| is_left_out(&it))
+        && !records(all, node_id).any(|record| record.is_branch)
+        && all.iter().filter(is_left_out).all(|it| it.time <= first_record)
 }
 
 /// The predecessor that the last record of a node names.
@@ -121,19 +139,37 @@ impl Doubt {
 impl<'a> Line<'a> {
     /// The line of a node. `predecessor` is for a restore that no record knows of yet.
     pub fn of(all: &'a [Snapshot], node_id: &'a str, predecessor: Option<Predecessor>) -> Line<'a> {
+        Line::of_writer(all, node_id, predecessor, false)
+    }
+
+    /// The same for a node that knows whether its predecessor is another computer.
+    pub fn of_writer(
+        all: &'a [Snapshot],
+        node_id: &'a str,
+        predecessor: Option<Predecessor>,
+        is_branch: bool,
+    ) -> Line<'a> {
         let predecessor = predecessor.or_else(|| recorded_predecessor(all, node_id));
         let mut line = Line { node_id, predecessor: predecessor.clone(), ..Line::default() };
 
         // Two nodes may have succeeded each other.
         let mut segments = vec![Segment { node_id: node_id.to_owned(), end: None, predecessor }];
-        while let Some(Predecessor { node_id, position }) = segments.last().and_then(|last| last.predecessor.clone())
-            && segments.iter().all(|known| known.node_id != node_id)
+        while let Some(successor) = segments.last()
+            && let Some(former) = &successor.predecessor
+            && segments.iter().all(|known| known.node_id != former.node_id)
         {
-            let predecessor = recorded_predecessor(all, &node_id);
-            segments.push(Segment { node_id, end: Some(position), predecessor });
-        }
+            let is_certain = is_branch && successor.node_id == node_id;
+            let is_joined = !is_certain && is_false_split(all, &successor.node_id, former);
+            line.is_joined |= is_joined;
 
+            let end = if is_joined { None } else { Some(former.position) };
+            let predecessor = recorded_predecessor(all, &former.node_id);
+            segments.push(Segment { node_id: former.node_id.clone(), end, predecessor });
+        }
         segments.iter().rev().for_each(|segment| line.append(all, segment));
+
+        let own = BTreeSet::from_iter(line.snapshots.iter().chain(&line.unrecorded).map(|it| &it.id));
+        line.foreign = all.iter().filter(|it| !own.contains(&it.id)).collect();
         line
     }
 
@@ -156,13 +192,14 @@ impl<'a> Line<'a> {
         self.snapshots = [before, &self.snapshots, after].concat();
     }
 
-    /// The record of this line's next run.
-    pub fn next_record(&self, saved: Vec<Saved>) -> Record {
+    /// The record of this line's next run. `highest` is the highest serial number that its node has used anywhere.
+    pub fn next_record(&self, highest: u64, saved: Vec<Saved>) -> Record {
         let last = self.snapshots.iter().filter_map(|it| it.position).map(|position| position.serial).max();
         let legacy = self.snapshots.iter().filter(|it| it.is_legacy && it.node_id == self.node_id);
         Record {
-            serial: last.unwrap_or(0).saturating_add(1),
+            serial: last.unwrap_or(0).max(highest).saturating_add(1),
             predecessor: self.predecessor.clone(),
+            is_branch: self.predecessor.is_some(),
             legacy_until: legacy.map(|it| it.time).max().unwrap_or(UnixTime::EPOCH),
             saved,
         }
@@ -177,6 +214,8 @@ impl<'a> Line<'a> {
             predecessor: self.predecessor.clone(),
             snapshots: wanted(&self.snapshots),
             unrecorded: wanted(&self.unrecorded),
+            foreign: wanted(&self.foreign),
+            is_joined: self.is_joined,
         }
     }
 
@@ -193,6 +232,22 @@ impl<'a> Line<'a> {
         let mut line = self.clone();
         line.snapshots.truncate(length);
         line.of_sources(|it| it.time <= until)
+    }
+
+    /// This line up to the end of the run that has made `last`.
+    #[must_use]
+    pub fn through(&self, last: &Snapshot) -> Line<'a> {
+        let Some(index) = self.snapshots.iter().position(|it| it.id == last.id) else {
+            return self.until(Moment { until: Some(last.time), now: UnixTime::EPOCH });
+        };
+        // A run of 0.3.0 has no number, and begins with the settings.
+        let is_of_run = |it: &&&Snapshot| {
+            it.node_id == last.node_id && (it.position == last.position || it.is_legacy && it.source != SETTINGS)
+        };
+        let length = index + 1 + self.snapshots.iter().skip(index + 1).take_while(is_of_run).count();
+
+        let early = self.of_sources(|it| it.time <= last.time);
+        Line { snapshots: self.snapshots.iter().copied().take(length).collect(), ..early }
     }
 
     /// The last snapshot that has all files, or else the last partial one.
@@ -226,14 +281,23 @@ impl<'a> Line<'a> {
         last.zip(first).is_some_and(|(last, first)| last < first && last + WEEK < until)
     }
 
-    /// A note for the owner if a snapshot without a record is later than `chosen`.
-    pub fn later_copy(&self, chosen: &Snapshot) -> Option<String> {
-        let is_later = |it: &&&Snapshot| it.source == chosen.source && it.time > chosen.time && it.kind != Kind::Empty;
-        let later = self.unrecorded.iter().rfind(is_later)?;
+    /// The snapshots with files that are later than `chosen`, by their times. The caller has narrowed this line to one
+    /// source.
+    pub fn later_copies(&self, chosen: &Snapshot) -> Vec<&'a Snapshot> {
+        let is_later = |it: &&&Snapshot| it.time >= chosen.time && it.id != chosen.id;
+        let mut later = Vec::from_iter(self.unrecorded.iter().chain(&self.foreign).filter(is_later).copied());
 
-        let time = date::format(later.time);
-        let id = &later.id;
-        Some(format!("the backup of {time} UTC has no record of its run; plain restic restores it as {id:.8}"))
+        match self.snapshots.iter().position(|it| it.id == chosen.id) {
+            Some(index) => later.extend(self.snapshots.iter().skip(index + 1)),
+            None => later.extend(self.snapshots.iter().filter(is_later)),
+        }
+
+        // A run may have made further attempts, and has kept the best.
+        let is_rejected =
+            |it: &Snapshot| chosen.kind.has_data() && it.node_id == chosen.node_id && it.position == chosen.position;
+        later.retain(|it| it.has_files() && !is_rejected(it));
+        later.sort_by_key(|it| it.time);
+        later
     }
 
     fn described(&self, own_id: &str) -> String {
@@ -295,6 +359,37 @@ mod tests {
         story.succeed("a", "b");
         nights(&mut story, "a", &[3]);
         assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [[1, 2, 3]]);
+    }
+
+    #[test]
+    fn a_line_that_0_4_0_has_split_is_one_until_the_former_id_writes_again() {
+        let mut story = Story::default();
+        nights(&mut story, "former", &[1]);
+        story.succeed("fork", "former");
+        nights(&mut story, "former", &[2, 3]);
+        nights(&mut story, "fork", &[5]);
+        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [vec![1, 2, 3], vec![1, 5]]);
+
+        story.as_by_0_4_0();
+        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [[1, 2, 3, 5]]);
+
+        nights(&mut story, "former", &[6]);
+        assert_eq!(all(&story.all).len(), 2);
+    }
+
+    #[test]
+    fn each_later_copy_with_files_is_named_whatever_its_kind_and_its_line() {
+        let mut story = Story::default();
+        story.killed_run("n", 0, DB);
+        story.run("n", 1, &[(DB, Kind::Complete), (DB, Kind::Partial)]);
+        story.run("n", 2, &[(DB, Kind::Partial)]);
+        story.killed_run("n", 3, DB);
+        story.run("n", 4, &[(DB, Kind::Empty)]);
+        nights(&mut story, "namesake", &[5]);
+
+        let line = story.line("n").of_sources(|it| it.source == DB);
+        let later = line.later_copies(line.best_copy().unwrap());
+        assert_eq!(Vec::from_iter(later.iter().map(|it| day_number(it.time))), [2, 3, 5]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! is busy, empty or gone has no effect on the backups of the others. A run ends with a [`record`] of its snapshots, so a
 //! killed run leaves nothing that counts as sound. The records form [`line`]s, which restores and retention follow.
 
+pub mod at;
 pub mod copy;
 pub mod date;
 mod kind;

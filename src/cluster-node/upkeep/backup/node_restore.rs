@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::at::ID_DIGITS;
 use super::copy::{ETCD, Kind, SETTINGS, Snapshot};
 use super::line::{self, Line, Moment};
 use super::record::{Position, Predecessor};
@@ -43,10 +44,18 @@ pub struct Backups<'a> {
     pub latest: &'a Snapshot,
     /// The line until the wanted time.
     line: Line<'a>,
+    /// The settings of the whole line, in their order.
+    all_settings: Vec<&'a Snapshot>,
+    /// The snapshot that the owner has named by its id.
+    named: Option<&'a Snapshot>,
+}
+
+fn is_of_settings(snapshot: &&Snapshot) -> bool {
+    snapshot.source == SETTINGS && snapshot.kind.has_data()
 }
 
 fn last_settings<'a>(line: &Line<'a>) -> Option<&'a Snapshot> {
-    line.snapshots.iter().copied().rfind(|it| it.source == SETTINGS && it.kind.has_data())
+    line.snapshots.iter().copied().rfind(is_of_settings)
 }
 
 impl<'a> Backups<'a> {
@@ -55,15 +64,48 @@ impl<'a> Backups<'a> {
     /// # Errors
     /// It has no settings until then.
     pub fn of(line: &Line<'a>, moment: Moment) -> base::Result<Backups<'a>> {
+        Backups::within(line, line.until(moment))
+    }
+
+    /// Those of the run that has made `named`, which is taken whatever its kind.
+    ///
+    /// # Errors
+    /// Its line has no settings until then.
+    pub fn through(all: &'a [Snapshot], named: &'a Snapshot) -> base::Result<Backups<'a>> {
+        let line = Line::of(all, &named.node_id, None);
+        Ok(Backups { named: Some(named), ..Backups::within(&line, line.through(named))? })
+    }
+
+    fn within(line: &Line<'a>, early: Line<'a>) -> base::Result<Backups<'a>> {
         let latest = last_settings(line)
             .ok_or("its repository has no settings of another node; for this node's own files, use --volume")?;
-        let early = line.until(moment);
 
         let settings = last_settings(&early).ok_or_else(|| {
             let first = line.snapshots.iter().filter(|it| it.source == SETTINGS).map(|it| it.time).min();
             format!("its first backup is of {} UTC; name a later time", date::format(first.unwrap_or_default()))
         })?;
-        Ok(Backups { settings, latest, line: early })
+
+        let all_settings = line.snapshots.iter().copied().filter(is_of_settings).collect();
+        Ok(Backups { settings, latest, line: early, all_settings, named: None })
+    }
+
+    /// Takes the settings before the `damaged` ones in their place, and returns whether there are any. The files are
+    /// still the latest.
+    pub fn pass_over(&mut self, damaged: &Snapshot) -> bool {
+        let earlier = self.all_settings.iter().copied().take_while(|it| it.id != damaged.id).last();
+        let Some(earlier) = earlier else { return false };
+
+        for taken in [&mut self.settings, &mut self.latest] {
+            if taken.id == damaged.id {
+                *taken = earlier;
+            }
+        }
+        true
+    }
+
+    /// The snapshot that is taken among the `copies` of one source.
+    fn best(&self, copies: &Line<'a>, source: &str) -> Option<&'a Snapshot> {
+        self.named.filter(|named| named.source == source).or_else(|| copies.best_copy())
     }
 
     /// Those of the only line that the owner can mean.
@@ -92,6 +134,11 @@ impl<'a> Backups<'a> {
         Backups::of(&line.or_else(|| lines.into_iter().next()).unwrap_or_default(), moment)
     }
 
+    /// See [`Line::is_joined`].
+    pub const fn is_joined(&self) -> bool {
+        self.line.is_joined
+    }
+
     /// The end of these backups, from which the successor goes on.
     pub fn end(&self) -> (String, Option<Position>) {
         let last = self.line.snapshots.last().unwrap_or(&self.settings);
@@ -100,7 +147,7 @@ impl<'a> Backups<'a> {
 
     /// The last snapshot of etcd; `None` if the node was no server. Its file has a checksum, so a partial one may serve.
     pub fn etcd(&self) -> Option<&'a Snapshot> {
-        self.line.of_sources(|it| it.source == ETCD).best_copy()
+        self.best(&self.line.of_sources(|it| it.source == ETCD), ETCD)
     }
 
     /// The directories to restore, and the notes about those that are not.
@@ -114,17 +161,21 @@ impl<'a> Backups<'a> {
             None => saved.clone(),
         };
         let later = self.line.snapshots.iter().rev().take_while(|it| it.id != self.settings.id);
+        let is_new = |it: &&&Snapshot| {
+            it.time >= self.settings.time && line.snapshots.iter().all(|recorded| recorded.source != it.source)
+        };
+        let later = later.chain(line.unrecorded.iter().filter(is_new)).chain(&self.named);
         wanted.extend(later.filter(|it| it.is_of_files()).map(|it| it.source.as_str()));
 
         let mut items = Vec::new();
         let mut notes = Vec::new();
         for &source in &wanted {
             let copies = line.of_sources(|it| it.source == source);
-            let best = copies.best_copy().or_else(|| copies.snapshots.last().copied());
+            let best = self.best(&copies, source).or_else(|| copies.snapshots.last().copied());
             match best.filter(|_| source.starts_with('/') && !source.contains("/..")) {
                 Some(snapshot) => {
                     items.push(Item::new(snapshot));
-                    notes.extend(copies.later_copy(snapshot).map(|note| format!("{}: {note}", volume::name(source))));
+                    notes.extend(copies.later_copies(snapshot).into_iter().map(later_note));
                 }
                 None => notes.push(format!("{} has no backup", volume::name(source))),
             }
@@ -136,6 +187,12 @@ impl<'a> Backups<'a> {
         notes.extend(gone.map(|name| format!("{name} was gone before the last backup; an earlier --at has it")));
         (items, notes)
     }
+}
+
+fn later_note(later: &Snapshot) -> String {
+    let name = volume::name(&later.source);
+    let command = format!("node-agent restore --volume {name} --at {:.ID_DIGITS$}", later.id);
+    format!("{name}: {} is later, and has files; '{command}' brings it afterwards", later.described())
 }
 
 /// A directory of the owner's files.
@@ -153,6 +210,9 @@ pub struct Item {
     /// Whether its place has the files of a restore that this one has replaced. They are set aside.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces: bool,
+    /// Which attributes its place has refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// How far an [`Item`] has come.
@@ -172,7 +232,14 @@ pub enum ItemState {
 impl Item {
     fn new(snapshot: &Snapshot) -> Item {
         let target = snapshot.source.clone();
-        Item { snapshot: snapshot.clone(), target, state: ItemState::Wanted, failure: None, replaces: false }
+        Item {
+            snapshot: snapshot.clone(),
+            target,
+            state: ItemState::Wanted,
+            failure: None,
+            replaces: false,
+            warning: None,
+        }
     }
 
     /// Whether the restore has yet to put it in its place.
@@ -201,7 +268,10 @@ impl Item {
         match (&self.failure, self.state) {
             (Some(cause), _) => format!("{name}: not restored: {cause}"),
             (None, ItemState::Skipped) => format!("{name}: not restored, because it had files here"),
-            (None, _) => format!("{name}: {}, {}", size::format(self.snapshot.bytes), origin(&self.snapshot)),
+            (None, _) => {
+                let warning = self.warning.as_ref().map(|text| format!("; {text}")).unwrap_or_default();
+                format!("{name}: {}, {}{warning}", size::format(self.snapshot.bytes), origin(&self.snapshot))
+            }
         }
     }
 }
@@ -213,7 +283,7 @@ pub fn origin(snapshot: &Snapshot) -> String {
         Kind::Live => "; files changed while it was made, so check a database in it",
         Kind::Partial => "; it may lack files",
     };
-    format!("from the {} backup of {} UTC{flaw}", snapshot.kind.word(), date::format(snapshot.time))
+    format!("from {}{flaw}", snapshot.described())
 }
 
 /// The stages after the settings are in force, in their order.
@@ -388,6 +458,34 @@ mod tests {
         assert!(days == [2] && notes.starts_with("/new has no backup|a/old was gone"), "{days:?} {notes}");
         assert_eq!(taken(Some(&[DB]), 1).0, [1]);
         assert_eq!(taken(None, 9), (vec![2, 1], String::new()));
+    }
+
+    #[test]
+    fn an_id_takes_its_snapshot_and_the_rest_of_its_run() {
+        let mut story = Story::default();
+        story.run("n", 1, &[(DB, Kind::Complete), (OLD, Kind::Complete)]);
+        story.run("n", 2, &[(DB, Kind::Partial), (OLD, Kind::Complete)]);
+        story.run("n", 3, &[(DB, Kind::Complete), (OLD, Kind::Complete)]);
+        let partial = story.all.iter().find(|it| it.kind == Kind::Partial).unwrap();
+
+        let backups = Backups::through(&story.all, partial).unwrap();
+        let (items, _) = backups.files(&Manifest::default());
+
+        assert_eq!(Vec::from_iter(items.iter().map(|it| day_number(it.snapshot.time))), [2, 2]);
+        assert_eq!(day_number(backups.settings.time), 2);
+    }
+
+    #[test]
+    fn damaged_settings_cost_no_file() {
+        let mut story = Story::default();
+        story.run("n", 1, &[]);
+        story.run("n", 2, &[(DB, Kind::Complete)]);
+        let mut backups = Backups::choose(&story.all, Moment::LATEST).unwrap();
+
+        assert!(backups.pass_over(backups.latest));
+        assert_eq!(day_number(backups.settings.time), 1);
+        assert_eq!(backups.files(&Manifest { sources: Some(Vec::new()), ..Manifest::default() }).0.len(), 1);
+        assert!(!backups.pass_over(backups.latest));
     }
 
     #[test]

@@ -4,8 +4,9 @@
 //! | tag | meaning |
 //! |---|---|
 //! | `node=ID`, `format=2`, a kind | every snapshot has these |
-//! | `run=SERIAL` | one more than the last serial number of the line |
+//! | `run=SERIAL` | higher than each earlier serial number of the line and of the node |
 //! | `after=ID:SERIAL:TIME` | the [`Predecessor`] |
+//! | `branch` | [`Record::is_branch`] |
 //! | `legacy=TIME` | the latest time among the node's snapshots of 0.3.0 |
 //! | `SNAPSHOT=KIND:BYTES` | one for each source: a [`Saved`] |
 
@@ -19,6 +20,7 @@ use base::text::number;
 pub const NODE_TAG: &str = "node=";
 /// The tag of a snapshot that counts only if a record names it.
 pub const FORMAT_TAG: &str = "format=2";
+const BRANCH_TAG: &str = "branch";
 /// The number of digits by which a record names a snapshot.
 const ID_DIGITS: usize = 16;
 
@@ -54,6 +56,8 @@ pub struct Record {
     pub serial: u64,
     /// The predecessor of its node.
     pub predecessor: Option<Predecessor>,
+    /// Whether the predecessor is certainly another computer. 0.4.0 has also named the node itself, under a former id.
+    pub is_branch: bool,
     /// The node's snapshots of 0.3.0 until this time are older. Later ones were made after a rollback.
     pub legacy_until: UnixTime,
     /// Its snapshots.
@@ -81,6 +85,9 @@ impl Record {
         let mut tags = vec![format!("run={}", self.serial)];
         if let Some(Predecessor { node_id, position }) = &self.predecessor {
             tags.push(format!("after={node_id}:{}:{}", position.serial, position.time.secs()));
+        }
+        if self.is_branch {
+            tags.push(BRANCH_TAG.to_owned());
         }
         if self.legacy_until > UnixTime::EPOCH {
             tags.push(format!("legacy={}", self.legacy_until.secs()));
@@ -110,6 +117,7 @@ impl Record {
         Some(Record {
             serial: number(value("run")?)?,
             predecessor: value("after").and_then(predecessor),
+            is_branch: tags.iter().any(|tag| tag == BRANCH_TAG),
             legacy_until: value("legacy").and_then(number).map_or(UnixTime::EPOCH, UnixTime::from_secs),
             saved: pairs().filter_map(saved).collect(),
         })
@@ -128,11 +136,12 @@ mod tests {
                 node_id: "old".to_owned(),
                 position: Position { serial: 7, time: UnixTime::from_secs(3) },
             }),
+            is_branch: true,
             legacy_until: UnixTime::from_secs(99),
             saved: vec![Saved { id: "0123456789abcdef".to_owned(), kind: Kind::Live, disk_bytes: 4096 }],
         };
         let mut tags = record.tags();
-        assert_eq!(tags, ["run=12", "after=old:7:3", "legacy=99", "0123456789abcdef=live:4096"]);
+        assert_eq!(tags, ["run=12", "after=old:7:3", "branch", "legacy=99", "0123456789abcdef=live:4096"]);
 
         tags.extend(["keep", "why=before:upgrade", "node=n"].map(str::to_owned));
         assert_eq!(Record::parse(&tags), Some(record));

@@ -1,7 +1,7 @@
 //! Which snapshots are forgotten.
 //!
-//! A node forgets only its own snapshots, so a rehearsed restore never touches those of the real node. A snapshot
-//! competes only with those of the same source and kind, so no live, partial or empty copy displaces a complete one.
+//! Only age ends a snapshot. It competes only with those of its [`Series`], so no live, partial or empty copy displaces a
+//! complete one. A node forgets only its own snapshots, so a rehearsed restore never touches those of the real node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,66 +13,89 @@ use base::UnixTime;
 use config::backup::Retention;
 use units::logs::line::date;
 
-/// All snapshots with data stay for this long, so that a backup right after a deletion does not replace the one before.
+/// All snapshots stay for this long, so that a backup right after a deletion does not replace the one before.
 const RECENT: Duration = DAY.saturating_mul(2);
 
 /// Maps a day to the number of its day, week or month.
 type Period = fn(u64) -> u64;
 
+/// The snapshots that compete with each other.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Series<'a> {
+    /// Those of one source and one kind.
+    Recorded(&'a str, Kind),
+    /// The same, but restic has written them anew. That may have been `restic repair`, which cuts files short.
+    Rewritten(&'a str, Kind),
+    /// Those of one source and one tag that no record names. A killed run leaves them, but the owner's `restic forget` or
+    /// `restic repair` can also turn a whole history into them.
+    Unrecorded(&'a str, Kind),
+}
+
+impl Series<'_> {
+    fn of(snapshot: &Snapshot) -> Series<'_> {
+        match snapshot.position {
+            Some(_) if snapshot.first_id != snapshot.id => Series::Rewritten(&snapshot.source, snapshot.kind),
+            Some(_) => Series::Recorded(&snapshot.source, snapshot.kind),
+            None => Series::Unrecorded(&snapshot.source, snapshot.tagged),
+        }
+    }
+}
+
 /// The snapshots that the node of `line` forgets.
 pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<&'a Snapshot> {
-    let own = || line.snapshots.iter().copied().filter(|it| it.node_id == line.node_id);
-    let mut sources = BTreeMap::<&str, Vec<&Snapshot>>::new();
+    let own = || line.snapshots.iter().chain(&line.unrecorded).copied().filter(|it| it.node_id == line.node_id);
+    let mut all_series = BTreeMap::<Series, Vec<&Snapshot>>::new();
     for snapshot in own().rev() {
-        sources.entry(&snapshot.source).or_default().push(snapshot);
+        all_series.entry(Series::of(snapshot)).or_default().push(snapshot);
     }
 
-    let kept = Vec::from_iter(sources.values().flat_map(|newest_first| kept(newest_first, retention, now)));
+    let mut kept = Vec::from_iter(all_series.values().flat_map(|newest_first| retained(newest_first, retention, now)));
+    let is_sound = |it: &Snapshot| matches!(Series::of(it), Series::Recorded(_, kind) if kind.has_data());
+    kept.retain(|it| is_sound(it) || is_recent(it, now) || !is_outlived(it, line, retention));
     let kept_ids = BTreeSet::from_iter(kept.iter().map(|it| &it.id));
     let kept_runs = BTreeSet::from_iter(kept.iter().map(|it| it.position));
     let is_kept = |it: &Snapshot| kept_ids.contains(&it.id) || it.record.is_some() && kept_runs.contains(&it.position);
 
-    // A snapshot without a record may be the only copy of its source, or its last complete one: a killed run has left it,
-    // or another `restic forget` has removed its record.
-    let last_run = own().next_back().and_then(|it| it.position);
-    let saved = BTreeMap::from_iter(own().filter(|it| it.position == last_run).map(|it| (&it.source, it.kind)));
-    let is_superseded = |it: &&&Snapshot| match saved.get(&it.source) {
-        Some(Kind::Complete) => true,
-        Some(Kind::Live) => it.tagged != Kind::Complete,
-        _ => false,
-    };
-    let superseded = line.unrecorded.iter().filter(|it| it.node_id == line.node_id).filter(is_superseded);
-
-    own().filter(|it| !is_kept(it)).chain(superseded.copied()).collect()
+    own().filter(|it| !is_kept(it)).collect()
 }
 
-/// The snapshots of one source that stay.
-fn kept<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: UnixTime) -> Vec<&'a Snapshot> {
-    let mut kept = Vec::new();
-    for kind in Kind::ALL {
-        if kind.has_data() {
-            let series = Vec::from_iter(newest_first.iter().copied().filter(|it| it.kind == kind));
-            kept.extend(series.first());
-            kept.extend(retained(&series, retention, now));
-        } else {
-            let after_the_data = newest_first.iter().take_while(|it| !it.kind.has_data());
-            kept.extend(after_the_data.copied().find(|it| it.kind == kind));
-        }
-    }
-    kept
+/// Whether so many better snapshots have followed one that may lack files that they fill each period of the retention.
+/// Its own series may get no further snapshot, and would keep it for ever.
+fn is_outlived(snapshot: &Snapshot, line: &Line, retention: Retention) -> bool {
+    let worth = if snapshot.position.is_some() { snapshot.kind } else { snapshot.tagged };
+    let is_better = |it: &&Snapshot| it.kind.has_data() && it.kind <= worth;
+    let is_later = |it: &&Snapshot| it.position > snapshot.position && it.time > snapshot.time;
+
+    let of_source =
+        line.snapshots.iter().copied().filter(|it| it.node_id == line.node_id && it.source == snapshot.source);
+    let later_days = Vec::from_iter(of_source.filter(is_better).filter(is_later).map(|it| day_number(it.time)));
+
+    let is_filled = |(count, period): (usize, Period)| {
+        let mut later = BTreeSet::from_iter(later_days.iter().copied().map(period));
+        later.remove(&period(day_number(snapshot.time)));
+        later.len() >= count
+    };
+    !later_days.is_empty() && periods(retention).into_iter().all(is_filled)
+}
+
+fn is_recent(snapshot: &Snapshot, now: UnixTime) -> bool {
+    snapshot.time.abs_diff(now) < RECENT
+}
+
+fn periods(retention: Retention) -> [(usize, Period); 3] {
+    // 1970 began on a Thursday, and a week begins on Monday.
+    [
+        (retention.days, |day| day),
+        (retention.weeks, |day| (day + 3) / 7),
+        (retention.months, |day| date(day).0 * 12 + date(day).1),
+    ]
 }
 
 /// The order decides which snapshot is the last of a period, so one under a wrong clock takes at most one place.
 fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: UnixTime) -> Vec<&'a Snapshot> {
-    // 1970 began on a Thursday, and a week begins on Monday.
-    let periods: [(usize, Period); 3] = [
-        (retention.days, |day| day),
-        (retention.weeks, |day| (day + 3) / 7),
-        (retention.months, |day| date(day).0 * 12 + date(day).1),
-    ];
-
-    let mut kept = Vec::from_iter(newest_first.iter().copied().filter(|it| it.time.abs_diff(now) < RECENT));
-    for (count, period) in periods {
+    let mut kept = Vec::from_iter(newest_first.iter().copied().filter(|it| is_recent(it, now)));
+    kept.extend(newest_first.first());
+    for (count, period) in periods(retention) {
         let mut seen = BTreeSet::new();
         kept.extend(newest_first.iter().filter(|it| seen.insert(period(day_number(it.time)))).take(count));
     }
@@ -115,7 +138,7 @@ mod tests {
     fn no_other_kind_and_no_successor_displaces_a_complete_snapshot() {
         for retention in [DEFAULT, Retention { days: 0, weeks: 0, months: 0 }] {
             for (node, kind, most) in
-                [("n", Kind::Live, 17), ("n", Kind::Partial, 1), ("n", Kind::Empty, 1), ("new", Kind::Complete, 18)]
+                [("n", Kind::Live, 17), ("n", Kind::Partial, 17), ("n", Kind::Empty, 17), ("new", Kind::Complete, 18)]
             {
                 let mut story = Story::default();
                 nights(&mut story, 0..1, "n", Kind::Complete, retention);
@@ -140,16 +163,47 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_or_unrecorded_snapshot_goes_when_a_later_one_has_the_data() {
+    fn partial_and_unrecorded_snapshots_stay_as_long_as_the_complete_one_of_their_month() {
         let mut story = Story::default();
         story.killed_run("n", 0, DB);
-        nights(&mut story, 1..3, "n", Kind::Partial, DEFAULT);
-        assert_eq!(days(&story, Kind::Partial), [0, 2]);
+        nights(&mut story, 1..4, "n", Kind::Partial, DEFAULT);
 
-        nights(&mut story, 3..4, "n", Kind::Live, DEFAULT);
-        assert_eq!((days(&story, Kind::Partial), days(&story, Kind::Live)), (vec![0], vec![3]));
+        nights(&mut story, 4..181, "n", Kind::Complete, DEFAULT);
+        assert_eq!(days(&story, Kind::Partial), [0, 1, 2, 3]);
+        assert_eq!(days(&story, Kind::Complete)[0], 30);
 
-        nights(&mut story, 4..5, "n", Kind::Complete, DEFAULT);
-        assert!(days(&story, Kind::Partial).is_empty());
+        nights(&mut story, [181], "n", Kind::Complete, DEFAULT);
+        assert_eq!(days(&story, Kind::Partial), [0_u64; 0]);
+        assert_eq!(days(&story, Kind::Complete)[0], 58);
+    }
+
+    #[test]
+    fn a_repaired_snapshot_displaces_no_untouched_one() {
+        let mut story = Story::default();
+        nights(&mut story, [1, 1], "n", Kind::Complete, DEFAULT);
+        story.all.iter_mut().rfind(|it| it.source == DB).unwrap().id = "repaired".to_owned();
+
+        nights(&mut story, [5], "n", Kind::Complete, DEFAULT);
+        assert_eq!(days(&story, Kind::Complete), [1, 1, 5]);
+    }
+
+    #[test]
+    fn no_live_snapshot_outlives_one_that_was_complete_until_it_lost_its_record() {
+        let mut story = Story::default();
+        story.killed_run("n", 0, DB);
+        nights(&mut story, 1..400, "n", Kind::Live, DEFAULT);
+
+        assert_eq!(days(&story, Kind::Partial), [0]);
+    }
+
+    #[test]
+    fn unrecorded_snapshots_age_like_complete_ones() {
+        let mut story = Story::default();
+        for day in 0..100 {
+            story.killed_run("n", day, DB);
+            nights(&mut story, [day], "n", Kind::Complete, DEFAULT);
+        }
+
+        assert_eq!(days(&story, Kind::Partial), days(&story, Kind::Complete));
     }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::copy::{self, Snapshot};
 use super::date::{self, DAY};
+use super::line;
 use super::record::{Position, Predecessor};
 use crate::zone::Zone;
 use base::UnixTime;
@@ -23,6 +25,8 @@ const MAX_AGE: Duration = DAY.saturating_mul(2);
 const CHECK_INTERVAL: Duration = Duration::from_secs(13 * DAY.as_secs() / 2);
 /// Each check reads back one of this many parts of the data.
 pub const CHECKED_PARTS: u32 = 12;
+/// The owner's own restic may be in the way of the retention for a night. A failure that lasts this long is a finding.
+const LASTING_FAILURE: Duration = Duration::from_secs(3 * DAY.as_secs() / 2);
 /// The number of sources that a finding names.
 const MAX_NAMES: usize = 5;
 
@@ -41,6 +45,9 @@ impl Timetable {
 }
 
 /// The content of `backup.json`.
+///
+/// An address may show different repositories, as while its share is not mounted, and a repository may move. So the
+/// identity of the node's line outlasts both: `highest_serial`, `predecessor` and `fork`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct State {
@@ -68,12 +75,20 @@ pub struct State {
     pub checked: Option<UnixTime>,
     /// The number of checks that have passed.
     pub checks: u32,
-    /// Why the last check or prune has failed.
+    /// Why the last check has failed.
     pub check_failure: Option<String>,
     /// Whether snapshots were forgotten since the last prune.
     pub has_garbage: bool,
+    /// Why expired snapshots are not forgotten.
+    pub forget_failure: Option<Setback>,
+    /// Why their space is not freed.
+    pub prune_failure: Option<Setback>,
     /// The serial number of this node's last record; `None` if that is not certain.
     pub serial: Option<u64>,
+    /// The highest serial number that this node has used in any repository; 0 after a run of 0.4.0.
+    pub highest_serial: u64,
+    /// The predecessor that its last record names.
+    pub predecessor: Option<Predecessor>,
     /// The line that this node has begun because a copy of its disk has continued its own.
     pub fork: Option<Fork>,
     /// Where the snapshots of each other node ended at the last run; `None` before the first run that wrote a record.
@@ -90,6 +105,31 @@ pub struct Fork {
     /// That id.
     pub node_id: String,
     pub predecessor: Predecessor,
+    /// Whether there was certainly such a copy. What 0.4.0 has stored does not show that.
+    #[serde(default)]
+    pub is_certain: bool,
+}
+
+/// A step of the retention that has failed each time since its last success.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Setback {
+    #[serde(with = "base::time::seconds")]
+    first: UnixTime,
+    #[serde(with = "base::time::seconds")]
+    last: UnixTime,
+    cause: String,
+}
+
+impl Setback {
+    /// Notes a further failure in `setback`.
+    pub fn note(setback: &mut Option<Setback>, now: UnixTime, cause: String) {
+        let first = setback.as_ref().map_or(now, |earlier| earlier.first);
+        *setback = Some(Setback { first, last: now, cause });
+    }
+
+    fn is_lasting(&self) -> bool {
+        self.first.abs_diff(self.last) > LASTING_FAILURE
+    }
 }
 
 /// A second writer.
@@ -111,10 +151,12 @@ pub struct Omissions {
     pub vanished: Vec<String>,
     /// The sources on the file system of the destination.
     pub beside_the_backups: Vec<String>,
+    /// The directories with the downloads of restores that have not ended.
+    pub downloads: Vec<String>,
 }
 
 impl Omissions {
-    /// The owner may intend the first two, so they are posted only once.
+    /// What the owner may intend is posted only once.
     fn findings(&self) -> Vec<Finding> {
         let event = |key: &str, names: &[String], text: String, remedy: &str| {
             Finding::event(Kind::Backup, format!("{key} {}", names.join(" ")), text, remedy)
@@ -138,6 +180,12 @@ impl Omissions {
             let text = format!("backup.to is on the file system of {}", listed(&self.beside_the_backups));
             let remedy = "one failure would take both: mount the disk or the share of backup.to";
             all.push(Finding::warning(Kind::Backup, "destination", text, remedy));
+        }
+
+        if !self.downloads.is_empty() {
+            let text = format!("a restore has not ended, and its files take room in {}", listed(&self.downloads));
+            let remedy = "'node-agent restore --volume' goes on if --at has the name of that directory; or remove it";
+            all.push(event("downloads", &self.downloads, text, remedy));
         }
         all
     }
@@ -178,14 +226,14 @@ impl LiveCause {
 }
 
 impl State {
-    /// This state if it is that of `repository`, otherwise an empty one.
+    /// This state if it is that of `repository`, otherwise only the identity of the line.
     #[must_use]
     pub fn of(self, repository: &str) -> State {
         if self.repository == repository {
-            self
-        } else {
-            State { repository: repository.to_owned(), ..State::default() }
+            return self;
         }
+        let State { highest_serial, predecessor, fork, .. } = self;
+        State { repository: repository.to_owned(), highest_serial, predecessor, fork, ..State::default() }
     }
 
     /// Whether only 0.3.0 has saved to the repository from this node.
@@ -225,17 +273,40 @@ impl State {
         }
     }
 
-    /// Looks for a second writer. `ends` has the end of each node's snapshots in the repository.
-    pub fn observe(&mut self, own_id: &str, mut ends: BTreeMap<String, Position>, now: UnixTime) {
-        ends.remove(own_id);
-        let has_written = |(id, end): &(&String, &Position)| {
-            self.others.as_ref().is_some_and(|known| known.get(*id).is_none_or(|known| known < end))
-        };
+    /// The last run of this node, if a copy of its disk has written a record after that. A node whose disk is full cannot
+    /// store its serial number, and saves no settings either.
+    pub fn overtaken_at(&self, own_id: &str, all: &[Snapshot]) -> Option<u64> {
+        let serial = self.serial?;
 
-        if let Some((node_id, _)) = ends.iter().find(has_written) {
-            self.rival = Some(Rival { node_id: node_id.clone(), seen: now });
+        // 0.4.0 has counted from 1 in the repository that it made while the real one was away.
+        let is_since_the_loss = |it: &&Snapshot| self.lost.is_none_or(|lost| it.time > lost);
+        let sound = all.iter().filter(|it| it.node_id == own_id && it.kind == copy::Kind::Complete);
+        let mut records = sound.filter(is_since_the_loss).filter_map(|it| it.record.as_ref());
+        records.any(|record| record.serial > serial).then_some(serial)
+    }
+
+    /// Looks for a second writer among the snapshots of the repository.
+    ///
+    /// The last run may have seen another repository, or an older copy of this one. What is new since then may thus be
+    /// old, and counts only if it is dated after this node's last record here.
+    pub fn observe(&mut self, own_id: &str, all: &[Snapshot], now: UnixTime) {
+        let mut ends = line::ends(all);
+        ends.remove(own_id);
+        let Some(known) = self.others.replace(ends.clone()) else { return };
+
+        let has_last_run = self.serial.is_none_or(|serial| line::records(all, own_id).any(|it| it.serial == serial));
+        let own_records = all.iter().filter(|it| it.node_id == own_id && it.record.is_some());
+        let last_record = own_records.max_by_key(|it| it.position).map(|it| it.time);
+        let is_dated_later =
+            |id: &str| last_record.is_some_and(|last| all.iter().any(|it| it.node_id == id && it.time >= last));
+
+        let has_written = |(id, end): &(String, Position)| match known.get(id) {
+            Some(known) => known < end && (has_last_run || is_dated_later(id)),
+            None => is_dated_later(id),
+        };
+        if let Some((node_id, _)) = ends.into_iter().find(has_written) {
+            self.rival = Some(Rival { node_id, seen: now });
         }
-        self.others = Some(ends);
     }
 
     /// The part of the data to read back, from 1; `None` if no check is due. A check that has failed is repeated.
@@ -271,8 +342,15 @@ impl State {
         }
 
         if let Some(cause) = &self.check_failure {
-            let remedy = "run 'restic check' on the repository, which says how to repair it";
-            all.push(warning("check", format!("the check of the backups has failed: {cause}"), remedy));
+            all.push(warning("check", format!("the check of the backups has failed: {cause}"), REPAIR));
+        }
+
+        if let Some(setback) = self.forget_failure.iter().chain(&self.prune_failure).find(|it| it.is_lasting()) {
+            let text =
+                format!("old backups are not removed since {} UTC: {}", date::format(setback.first), setback.cause);
+            let remedy = "correct that; if the repository is locked, and no computer uses it, run 'restic unlock \
+                          --remove-all' on it";
+            all.push(warning("retention", text, remedy));
         }
 
         if let Some(lost) = self.lost.filter(|lost| now < *lost + 7 * DAY) {
@@ -298,6 +376,8 @@ impl State {
     }
 }
 
+/// The remedy for a damaged repository. Without the option, restic reads no data.
+pub const REPAIR: &str = "run 'restic check --read-data' on the repository, and see 'A damaged backup' in the manual";
 const INTERRUPTION: &str = "it was interrupted";
 
 fn listed(names: &[String]) -> String {
@@ -320,8 +400,8 @@ pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Optio
 
 #[cfg(test)]
 mod tests {
-    use super::{DAY, Duration, Position, Schedule, State, Timetable, UnixTime, Zone};
-    use crate::backup::story::midnight;
+    use super::{DAY, Duration, Schedule, Setback, State, Timetable, UnixTime, Zone};
+    use crate::backup::story::{Story, midnight};
 
     const NIGHT: UnixTime = UnixTime::from_secs(midnight(100).secs() + 2 * 3600);
 
@@ -382,19 +462,62 @@ mod tests {
         assert_eq!(keys(&succeeded(), &monthly, NIGHT + 25 * DAY, false), ["age"]);
     }
 
+    /// Makes a run of the node `own`, and returns whether a second writer is a finding.
+    fn finds_rival(state: &mut State, story: &mut Story, day: u64) -> bool {
+        state.observe("own", &story.all, midnight(day));
+        story.run("own", day, &[]);
+        state.serial = story.all.last().and_then(|it| it.position).map(|position| position.serial);
+        keys(state, &nightly(), midnight(day), false) == ["rival"]
+    }
+
     #[test]
     fn a_second_writer_is_a_finding_while_it_writes() {
-        let has_finding = |state: &mut State, ends: &[(&str, u64)], day: u64| {
-            let ends = ends.iter().map(|(id, serial)| ((*id).to_owned(), Position::of_run(*serial)));
-            state.observe("own", ends.collect(), midnight(day));
-            keys(state, &nightly(), midnight(day), false) == ["rival"]
-        };
         let mut state = State::default();
+        let mut story = Story::default();
+        story.run("former", 0, &[]);
+        assert!(!finds_rival(&mut state, &mut story, 1));
 
-        assert!(!has_finding(&mut state, &[("former", 4), ("own", 5)], 1));
-        assert!(has_finding(&mut state, &[("former", 5), ("own", 5)], 2));
-        assert!(!has_finding(&mut state, &[("former", 5), ("own", 5)], 4));
-        assert!(has_finding(&mut state, &[("former", 5), ("new", 1)], 5));
+        story.run("former", 0, &[]);
+        assert!(finds_rival(&mut state, &mut story, 2));
+        assert!(!finds_rival(&mut state, &mut story, 4));
+
+        story.run("new", 4, &[]);
+        assert!(finds_rival(&mut state, &mut story, 5));
+    }
+
+    #[test]
+    fn a_repository_that_comes_back_shows_no_second_writer() {
+        let mut state = State::default();
+        let mut real = Story::default();
+        real.run("former", 0, &[]);
+
+        assert!(!finds_rival(&mut state, &mut real, 1));
+        assert!(!finds_rival(&mut state, &mut Story::default(), 2));
+        assert!(!finds_rival(&mut state, &mut real, 3));
+    }
+
+    #[test]
+    fn runs_from_before_the_loss_of_the_repository_are_no_copy_of_the_disk() {
+        let mut story = Story::default();
+        story.run("own", 1, &[]);
+        story.run("own", 2, &[]);
+        let state = State { serial: Some(1), ..State::default() };
+
+        assert_eq!(state.overtaken_at("own", &story.all), Some(1));
+        assert_eq!(State { lost: Some(midnight(3)), ..state }.overtaken_at("own", &story.all), None);
+    }
+
+    #[test]
+    fn a_retention_that_fails_for_days_is_a_finding() {
+        let mut state = State::default();
+        let mut keys_after = |days: u32| {
+            Setback::note(&mut state.forget_failure, NIGHT + DAY * days, "locked".to_owned());
+            keys(&state, &nightly(), NIGHT + DAY * days, false)
+        };
+
+        assert!(keys_after(0).is_empty());
+        assert!(keys_after(1).is_empty());
+        assert_eq!(keys_after(2), ["retention"]);
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Story {
             self.all.push(snapshot);
         }
 
-        let record = Record::parse(&self.line(node).next_record(saved).tags());
+        let record = Record::parse(&self.line(node).next_record(0, saved).tags());
         let settings = self.snapshot(node, day, SETTINGS);
         self.add(Snapshot { record, ..settings });
     }
@@ -60,6 +60,13 @@ impl Story {
         for path in [SETTINGS, path] {
             let snapshot = self.snapshot(node, day, path);
             self.add(Snapshot { is_legacy: true, ..snapshot });
+        }
+    }
+
+    /// Removes from the records what 0.4.0 did not write.
+    pub fn as_by_0_4_0(&mut self) {
+        for record in self.all.iter_mut().filter_map(|it| it.record.as_mut()) {
+            record.is_branch = false;
         }
     }
 

@@ -1,5 +1,6 @@
 //! The volumes of k3s's local-path provisioner, whose directories are named `pvc-UID_NAMESPACE_CLAIM`.
 
+use super::at::ID_DIGITS;
 use super::copy::Snapshot;
 use super::line::{self, Doubt, Line, Moment};
 
@@ -14,6 +15,12 @@ pub fn claim(path: &str) -> Option<String> {
 /// The name of a source for the owner: its claim, or else its path.
 pub fn name(path: &str) -> String {
     claim(path).unwrap_or_else(|| path.to_owned())
+}
+
+/// A note for the owner about a `later` copy than the one that is restored.
+pub fn later_note(later: &Snapshot, chosen: &Snapshot) -> String {
+    let maker = if later.node_id == chosen.node_id { "" } else { ", which another computer has made," };
+    format!("{}{maker} is later, and has files; --at {:.ID_DIGITS$} restores it", later.described(), later.id)
 }
 
 /// The source that `restore --volume` is to bring back.

@@ -7,6 +7,7 @@ pub mod lock;
 pub mod mount;
 pub mod rename;
 pub mod safe_directory;
+pub mod xattr;
 
 use std::fs::File;
 use std::io;

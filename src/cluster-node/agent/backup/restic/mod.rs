@@ -1,15 +1,19 @@
 //! The commands of restic that backups and restores use.
 
+mod error;
+mod locks;
 mod process;
+mod stderr;
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Instant;
 
-use log::{info, warn};
+use log::warn;
 use serde::Deserialize;
 
 use super::lock::Lock;
@@ -17,15 +21,18 @@ use base::logging::reason;
 use base::text::number;
 use config::backup::Destination;
 use config::placeholders;
+pub(crate) use error::Error;
+use error::MIN_VERSION;
 use k3s::subprocess;
 use node::state::backup::{self, Settings};
-use node::{Paths, clock, files, run};
-use process::{Ending, MIN_VERSION, OPEN_TIMEOUT, Timeout};
-pub(crate) use process::{Error, Restic};
+use node::{Paths, files, run};
+pub(crate) use process::Restic;
+use process::{OPEN_TIMEOUT, Timeout};
+pub(super) use stderr::Files;
 use upkeep::backup::copy::{Kind, Snapshot};
+use upkeep::backup::listing;
 use upkeep::backup::record::{FORMAT_TAG, NODE_TAG};
-use upkeep::backup::state::CHECKED_PARTS;
-use upkeep::backup::{listing, lock};
+use upkeep::backup::state::{CHECKED_PARTS, REPAIR};
 
 /// The number of snapshots that one command names. A server that only appends may have any number of expired ones.
 const MAX_IDS: usize = 1000;
@@ -34,8 +41,11 @@ const MAX_IDS: usize = 1000;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Report {
+    message_type: String,
     #[serde(alias = "bytes_restored")]
     bytes_done: u64,
+    /// The size of the files that an earlier attempt has restored.
+    bytes_skipped: u64,
     snapshot_id: Option<String>,
     total_bytes_processed: u64,
     total_uncompressed_size: u64,
@@ -69,10 +79,27 @@ pub(super) enum Gap {
     Unreadable(Error),
 }
 
+/// What one attempt of [`Restic::restore`] has brought.
+pub(super) struct Restored {
+    /// `Ok` if all files are there, with or without their attributes.
+    pub result: Result<(), Error>,
+    /// The bytes that are on the disk, including those of earlier attempts.
+    pub done_bytes: u64,
+    /// Whether only damage has caused its failure. A share that is away for a moment looks the same.
+    pub is_damaged: bool,
+    /// Why restic has given up its connection.
+    pub disconnection: Option<String>,
+    /// The files that are not whole; none if restic has not come to its end, and so cannot name all.
+    pub missing: Files,
+    /// The files that lack an attribute.
+    pub refused: Files,
+}
+
 impl<'a> Restic<'a> {
     /// Prepares the directories of restic. Without the lock, the caller may only read.
     pub(crate) fn new(paths: &'a Paths, settings: &'a Settings, lock: Option<&'a Lock>) -> base::Result<Restic<'a>> {
-        let restic = Restic { paths, settings, password: &settings.backup.password, lock };
+        let restic =
+            Restic { paths, settings, password: &settings.backup.password, lock, has_cache_failed: Arc::default() };
         let temporary = backup::temporary_directory(paths);
         if lock.is_some() {
             drop(fs::remove_dir_all(&temporary));
@@ -107,13 +134,26 @@ impl<'a> Restic<'a> {
     pub(crate) fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
         // An old restic refuses the second option, and so fails here rather than in the middle of a run.
         let arguments = ["snapshots", "--no-lock", "--retry-lock=1m"];
-        let list = match self.output(&arguments, Timeout::Short) {
-            // Without a cache, a long list may take more time.
-            Err(Error::Silent) => self.probe().and_then(|()| self.output(&arguments, Timeout::None))?,
+        let (list, errors) = match self.read(&arguments, Timeout::Short) {
+            // Without a cache, a long list may take more time. Damaged files cause as many errors as an absent server.
+            Err(Error::Silent | Error::Absent(_)) => {
+                self.probe().and_then(|()| self.read(&arguments, Timeout::None))?
+            }
             Err(Error::WrongPassword) if self.with_placeholder().probe().is_ok() => return Err(Error::Placeholder),
             Err(Error::Failed(_)) if self.is_too_old() => return Err(Error::TooOld),
             list => list?,
         };
+
+        // restic leaves out what it cannot read, and succeeds.
+        if let Some(cause) = errors.disconnection {
+            return Err(Error::Absent(cause));
+        }
+        if errors.ignored_snapshots > 0 {
+            warn!(
+                "{} of the repository's snapshots cannot be read, and are left out; {REPAIR}",
+                errors.ignored_snapshots
+            );
+        }
 
         listing::parse(&list, &backup::root(self.paths))
             .map_err(|error| Error::Failed(format!("restic's list of snapshots is unreadable: {error}")))
@@ -130,42 +170,8 @@ impl<'a> Restic<'a> {
         minor.is_some_and(|minor| minor < MIN_VERSION)
     }
 
-    fn locks(&self) -> Result<Vec<String>, Error> {
-        let list = self.output(&["list", "locks", "--no-lock"], Timeout::Short)?;
-        Ok(list.lines().map(|line| line.trim_matches('"').to_owned()).collect())
-    }
-
     pub(super) fn init(&self) -> Result<(), Error> {
         self.output(&["init"], Timeout::None).map(drop)
-    }
-
-    /// Removes the locks of killed runs, and returns whether it has. restic cannot remove single ones, so all stay while
-    /// one has a holder.
-    pub(super) fn unlock(&self) -> Result<bool, Error> {
-        let host = nix::unistd::gethostname().unwrap_or_default();
-        let is_stale = |id: &String| {
-            let text = self.output(&["cat", "lock", id, "--no-lock"], Timeout::None).unwrap_or_default();
-            serde_json::from_str::<lock::Lock>(&text).is_ok_and(|lock| {
-                let runs_restic = fs::read(format!("/proc/{}/comm", lock.pid)).is_ok_and(|name| name == b"restic\n");
-                lock.is_stale(clock::unix_time(), &host.to_string_lossy(), runs_restic)
-            })
-        };
-
-        let locks = self.locks()?;
-        if locks.is_empty() || !locks.iter().all(is_stale) {
-            return Ok(false);
-        }
-        info!("removing the lock of a run that was killed");
-        self.output(&["unlock", "--remove-all"], Timeout::None).map(|_| true)
-    }
-
-    /// Runs a command that takes a lock, once more if a stale one was in its way.
-    fn locking(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
-        let ending = self.execute(arguments, Timeout::None, output)?;
-        if ending.result == Err(Error::Locked) && self.unlock()? {
-            return self.execute(arguments, Timeout::None, output);
-        }
-        Ok(ending)
     }
 
     /// Saves a directory. It needs only a shared lock.
@@ -192,7 +198,9 @@ impl<'a> Restic<'a> {
 
         let gap = match ending.result {
             Ok(()) => None,
-            Err(Error::Incomplete(_)) if ending.has_only_missed_files() => Some(Gap::Vanished),
+            Err(Error::Incomplete(_)) if ending.errors.has_read_all() => {
+                ending.errors.has_missed_files.then_some(Gap::Vanished)
+            }
             Err(error @ Error::Incomplete(_)) => Some(Gap::Unreadable(error)),
             Err(error) => return Err(error),
         };
@@ -214,7 +222,7 @@ impl<'a> Restic<'a> {
         let arguments = Vec::from_iter(["forget"].into_iter().chain(ids(snapshots)));
         let ending = self.locking(&arguments, &mut drop)?;
         match ending.result {
-            Ok(()) => Ok(!ending.has_complained()),
+            Ok(()) => Ok(ending.errors.lines == 0),
             Err(Error::Incomplete(_)) => Ok(false),
             Err(error) => Err(error),
         }
@@ -238,31 +246,38 @@ impl<'a> Restic<'a> {
         Ok(serde_json::from_str::<Report>(&stats).unwrap_or_default().total_uncompressed_size)
     }
 
-    /// Makes the snapshot's directory the only entry of `target`, and reads its files back. Files that an earlier
-    /// attempt has left there are not fetched again.
-    pub(super) fn restore(
-        &self,
-        snapshot: &Snapshot,
-        target: &Path,
-        progress: &mut dyn FnMut(u64),
-    ) -> Result<(), Error> {
+    /// Fetches the snapshot's directory into `target`, and reads its files back. Files that an earlier attempt has left
+    /// there are not fetched again.
+    pub(super) fn restore(&self, snapshot: &Snapshot, target: &Path, progress: &mut dyn FnMut(u64)) -> Restored {
         let parent = snapshot.path.rsplit_once('/').map_or("", |(parent, _)| parent);
         let source = format!("{}:{parent}", snapshot.id);
-        let target = format!("--target={}", target.display());
+        let option = format!("--target={}", target.display());
+        // With --delete, restic would empty each directory whose listing it cannot load.
+        let arguments = ["restore", "--no-lock", "--sparse", "--verify", &option, &source];
 
-        let arguments = ["restore", "--no-lock", "--delete", "--sparse", "--verify", &target, &source];
+        let mut last = Report::default();
         let mut report = |line: String| {
             if let Ok(report) = serde_json::from_str::<Report>(&line) {
-                progress(report.bytes_done);
+                progress(report.bytes_done.saturating_add(report.bytes_skipped));
+                last = report;
             }
         };
-        self.execute(&arguments, Timeout::None, &mut report)?.result
-    }
+        let (result, errors) = match self.start(&arguments).and_then(|it| self.finish(it, Timeout::None, &mut report)) {
+            Ok(ending) => (ending.result, ending.errors),
+            Err(Error::Cache) => return self.restore(snapshot, target, progress),
+            Err(error) => (Err(error), stderr::Errors::default()),
+        };
 
-    fn output(&self, arguments: &[&str], timeout: Timeout) -> Result<String, Error> {
-        let mut text = String::new();
-        let ending = self.execute(arguments, timeout, &mut |line| text.extend([line.as_str(), "\n"]))?;
-        ending.result.map(|()| text)
+        let has_tried_all = last.message_type == "summary";
+        let has_all_files = has_tried_all && errors.missing.names.is_empty();
+        Restored {
+            result: if has_all_files && !errors.refused.names.is_empty() { Ok(()) } else { result },
+            done_bytes: last.bytes_done.saturating_add(last.bytes_skipped),
+            is_damaged: has_tried_all && !has_all_files && !errors.may_pass,
+            disconnection: errors.disconnection,
+            missing: if has_tried_all { errors.missing } else { Files::default() },
+            refused: errors.refused,
+        }
     }
 }
 

@@ -1,46 +1,33 @@
-//! Runs restic, and reads its errors. The secrets are in its environment, which only root can read, and never among its
+//! Runs restic. The secrets are in its environment, which only root can read, and never among its
 //! arguments.
 
-use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
-use std::{fmt, thread};
+use std::{fs, thread};
 
-use serde::Deserialize;
+use log::warn;
 
+use super::error::Error;
+use super::stderr::{Complaint, Errors};
 use crate::backup::lock::Lock;
 use base::logging::reason;
 use base::text::printable;
 use config::backup::Destination;
 use node::Paths;
-use node::state::backup::{self, CHANGE_OF_PASSWORD, Settings};
+use node::state::backup::{self, Settings};
 
 /// The cache is encrypted, and may be large. A boot without a writable disk copies the node's state into memory.
 const CACHE: &str = "/var/cache/cluster-os/restic";
-/// The minor version of restic that has brought its exit codes.
-pub(super) const MIN_VERSION: u32 = 17;
-
-/// The exit codes of restic 0.17 and later.
-const EXIT_INCOMPLETE: i32 = 3;
-const EXIT_NO_REPOSITORY: i32 = 10;
-const EXIT_LOCKED: i32 = 11;
-const EXIT_WRONG_PASSWORD: i32 = 12;
 
 /// restic tries an absent server for a quarter of an hour. The first request gets this time, and this many errors.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_OPEN_ERRORS: usize = 4;
 
-/// restic has no codes for its errors, and passes on the words of HTTP and of the kernel.
-const FULL_SERVER: &str = "507 Insufficient Storage";
-const REFUSED_LOGIN: &str = "401 Unauthorized";
-const FULL_DISK: [&str; 2] = ["no space left on device", "disk quota exceeded"];
-const MISSED_FILE: [&str; 3] = ["no such file or directory", "not a directory", "changed type"];
-
-/// The number of restic's last error lines that are kept.
-const KEPT_ERRORS: usize = 3;
 const MAX_CAUSE_CHARS: usize = 400;
 /// A shorter secret would match ordinary words.
 const MIN_HIDDEN_BYTES: usize = 6;
@@ -53,64 +40,7 @@ pub(crate) struct Restic<'a> {
     pub(super) settings: &'a Settings,
     pub(super) password: &'a str,
     pub(super) lock: Option<&'a Lock>,
-}
-
-/// Why a command has failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Error {
-    NotInstalled,
-    TooOld,
-    NoRepository,
-    WrongPassword,
-    /// The repository has the password of the template, and the settings have another.
-    Placeholder,
-    Locked,
-    /// The server has not answered in time.
-    Silent,
-    /// The server cannot be reached, for this cause.
-    Absent(String),
-    RefusedLogin,
-    FullServer,
-    FullDisk,
-    /// restic has done a part of its work.
-    Incomplete(String),
-    Failed(String),
-}
-
-impl Error {
-    /// Whether space is lacking.
-    pub(crate) const fn is_full(&self) -> bool {
-        matches!(self, Error::FullServer | Error::FullDisk)
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::NotInstalled => {
-                write!(out, "restic is not installed, and version 0.{MIN_VERSION} or later is needed")
-            }
-            Error::TooOld => write!(out, "this restic is too old; install version 0.{MIN_VERSION} or later"),
-            Error::NoRepository => write!(out, "the repository is gone"),
-            Error::WrongPassword => {
-                write!(out, "backup.password is not that of the repository; write the one with which it was made")
-            }
-            Error::Placeholder => write!(out, "the repository has the password of the example; {CHANGE_OF_PASSWORD}"),
-            Error::Locked => write!(out, "another restic has locked the repository"),
-            Error::Silent => write!(out, "the server of backup.to cannot be used: it does not answer"),
-            Error::Absent(cause) => write!(out, "the server of backup.to cannot be used: {cause}"),
-            Error::RefusedLogin => write!(out, "the server of backup.to refuses its user and password; correct them"),
-            Error::FullServer => write!(out, "the server of backup.to is full"),
-            Error::FullDisk => write!(out, "the disk to which restic writes is full"),
-            Error::Incomplete(cause) | Error::Failed(cause) => write!(out, "{cause}"),
-        }
-    }
-}
-
-impl From<Error> for base::Error {
-    fn from(error: Error) -> base::Error {
-        base::Error::new(error)
-    }
+    pub(super) has_cache_failed: Arc<AtomicBool>,
 }
 
 /// How long a command may take.
@@ -124,38 +54,7 @@ pub(super) enum Timeout {
 /// How a command has ended by itself.
 pub(super) struct Ending {
     pub result: Result<(), Error>,
-    errors: Errors,
-}
-
-impl Ending {
-    /// Whether restic has written to stderr.
-    pub(super) const fn has_complained(&self) -> bool {
-        self.errors.lines > 0
-    }
-
-    /// Whether each file that restic could not read was gone by then.
-    pub(super) const fn has_only_missed_files(&self) -> bool {
-        self.errors.files > 0 && self.errors.missed_files == self.errors.files
-    }
-}
-
-/// What restic has written to stderr.
-#[derive(Default)]
-struct Errors {
-    lines: usize,
-    /// The number of errors about single files.
-    files: usize,
-    missed_files: usize,
-    last: VecDeque<String>,
-}
-
-/// A line of stderr, if it is JSON.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Message {
-    message: Option<String>,
-    /// Only an error about a single file has this.
-    error: Option<Box<Message>>,
+    pub errors: Errors,
 }
 
 enum Line {
@@ -168,6 +67,10 @@ impl Restic<'_> {
         backup::directory(self.paths)
     }
 
+    fn cache(&self) -> PathBuf {
+        self.paths.resolve(Path::new(CACHE))
+    }
+
     fn command(&self) -> Command {
         let backup = &self.settings.backup;
         let mut command = Command::new("restic");
@@ -177,7 +80,7 @@ impl Restic<'_> {
         // these.
         command.env_clear().envs([("GOMAXPROCS", "2"), ("GOGC", "50"), ("RESTIC_PACK_SIZE", "4")]);
         command.envs([("RESTIC_PROGRESS_FPS", "1"), ("TZ", "UTC")]);
-        command.env("RESTIC_CACHE_DIR", self.paths.resolve(Path::new(CACHE))).envs(&backup.env);
+        command.env("RESTIC_CACHE_DIR", self.cache()).envs(&backup.env);
 
         command.env("PATH", std::env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into()));
         command
@@ -198,7 +101,11 @@ impl Restic<'_> {
     fn spawn(&self, arguments: &[&str]) -> io::Result<Child> {
         let stdin = self.lock.map(Lock::shared).transpose()?.map_or_else(Stdio::null, Stdio::from);
         let mut command = self.command();
-        command.args(arguments).stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.args(arguments.first());
+        if self.has_cache_failed.load(Ordering::Relaxed) {
+            command.arg("--no-cache");
+        }
+        command.args(arguments.iter().skip(1)).stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
 
         let spawn = || {
             sys::process::lower_priority(NICE_INCREMENT);
@@ -207,26 +114,45 @@ impl Restic<'_> {
         thread::scope(|scope| scope.spawn(spawn).join()).unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
     }
 
-    /// Runs a command, and passes on each line of its output. The error is why it did not start, or was killed.
-    pub(super) fn execute(
+    pub(super) fn start(&self, arguments: &[&str]) -> Result<Child, Error> {
+        self.spawn(arguments).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => Error::NotInstalled,
+            _ => Error::Failed(format!("restic does not start: {}", reason(&error))),
+        })
+    }
+
+    /// Passes on each line of a command's output. The error is why the command was killed.
+    pub(super) fn finish(
         &self,
-        arguments: &[&str],
+        mut child: Child,
         timeout: Timeout,
         output: &mut dyn FnMut(String),
     ) -> Result<Ending, Error> {
-        let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => Error::NotInstalled,
-            _ => Error::Failed(format!("restic does not start: {}", reason(&error))),
-        };
-        let mut child = self.spawn(arguments).map_err(failed)?;
-
         let errors = self.follow(&lines_of(&mut child), timeout, output);
         if errors.is_err() {
             drop(child.kill());
         }
-        let code = child.wait().map_err(failed)?.code();
+        let status = child.wait().map_err(|error| Error::Failed(format!("restic: {}", reason(&error))))?;
 
-        errors.map(|errors| Ending { result: judge(code, &errors), errors })
+        if matches!(errors, Err(Error::Cache)) {
+            self.has_cache_failed.store(true, Ordering::Relaxed);
+            drop(fs::remove_dir_all(self.cache()));
+        }
+        errors.map(|errors| Ending { result: errors.judge(status.code()), errors })
+    }
+
+    /// Runs a command that takes no lock, and returns its output.
+    pub(super) fn read(&self, arguments: &[&str], timeout: Timeout) -> Result<(String, Errors), Error> {
+        let mut text = String::new();
+        let ending = match self.finish(self.start(arguments)?, timeout, &mut |line| text.extend([&line, "\n"])) {
+            Err(Error::Cache) => return self.read(arguments, timeout),
+            ending => ending?,
+        };
+        ending.result.map(|()| (text, ending.errors))
+    }
+
+    pub(super) fn output(&self, arguments: &[&str], timeout: Timeout) -> Result<String, Error> {
+        self.read(arguments, timeout).map(|(text, _)| text)
     }
 
     /// Reads the lines until their end, or until it is clear that restic would only repeat its errors.
@@ -257,34 +183,33 @@ impl Restic<'_> {
                 break;
             }
         }
-        Err(Error::Absent(errors.last.pop_back().unwrap_or_default()))
+        Err(Error::Absent(errors.last_line()))
     }
 
     /// Adds a line of stderr to `errors`. Fails if going on is in vain.
     fn note(&self, line: String, errors: &mut Errors) -> Result<(), Error> {
-        let message = serde_json::from_str::<Message>(&line).unwrap_or_default();
-        let is_of_file = message.error.is_some();
-        let text = message.error.and_then(|error| error.message).or(message.message).unwrap_or(line);
+        let complaint = Complaint::parse(line);
+        let shown = self.shown(complaint.text.clone());
 
-        if text.contains(FULL_SERVER) {
-            return Err(Error::FullServer);
+        if !self.has_cache_failed.load(Ordering::Relaxed) && self.is_of_cache(&complaint) {
+            warn!("unable to use restic's cache: {shown}; going on without it");
+            return Err(Error::Cache);
         }
-        if text.contains(REFUSED_LOGIN) {
-            return Err(Error::RefusedLogin);
+        if let Some(error) = complaint.lasting_error() {
+            return Err(error);
         }
-        // restic goes on without a cache that is full.
-        if FULL_DISK.iter().any(|words| text.contains(words)) && (is_of_file || text.starts_with("Save(")) {
-            return Err(Error::FullDisk);
+        if errors.is_stuck(&complaint) {
+            return Err(Error::Absent("the connection is lost".to_owned()));
         }
-
-        errors.lines += 1;
-        errors.files += usize::from(is_of_file);
-        errors.missed_files += usize::from(is_of_file && MISSED_FILE.iter().any(|words| text.contains(words)));
-        if errors.last.len() == KEPT_ERRORS {
-            errors.last.pop_front();
-        }
-        errors.last.push_back(self.shown(text));
+        errors.add(&complaint, shown);
         Ok(())
+    }
+
+    fn is_of_cache(&self, complaint: &Complaint) -> bool {
+        match self.settings.backup.env.get("RESTIC_CACHE_DIR") {
+            Some(directory) if !directory.is_empty() => complaint.text.contains(directory.as_str()),
+            _ => complaint.text.contains(&*self.cache().to_string_lossy()),
+        }
     }
 
     /// An error for the owner, without the secrets.
@@ -300,23 +225,6 @@ impl Restic<'_> {
         let line = text.trim_start_matches("Fatal: ").lines().next().unwrap_or_default();
         printable(line).chars().take(MAX_CAUSE_CHARS).collect()
     }
-}
-
-/// `code` is `None` if restic was killed.
-fn judge(code: Option<i32>, errors: &Errors) -> Result<(), Error> {
-    let said = Vec::from_iter(errors.last.iter().filter(|line| !line.is_empty()).map(String::as_str)).join(" / ");
-    let cause = |code| format!("restic has exited with {code}: {said}");
-
-    Err(match code {
-        Some(0) => return Ok(()),
-        Some(EXIT_INCOMPLETE) => Error::Incomplete(cause(EXIT_INCOMPLETE)),
-        Some(EXIT_NO_REPOSITORY) => Error::NoRepository,
-        Some(EXIT_LOCKED) => Error::Locked,
-        Some(EXIT_WRONG_PASSWORD) => Error::WrongPassword,
-        Some(_) if FULL_DISK.iter().any(|words| said.contains(words)) => Error::FullDisk,
-        Some(code) => Error::Failed(cause(code)),
-        None => Error::Failed("restic was killed, perhaps for lack of memory".to_owned()),
-    })
 }
 
 /// The lines of a child's stdout and stderr, until both are closed.

@@ -1,0 +1,103 @@
+//! Runs the commands that lock the repository, and removes the locks that have no holder.
+//!
+//! A lock names a host and a pid, and a namesake of this node may have both. So each pid of ours is the name of an empty
+//! file for as long as it may have a lock.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use log::info;
+
+use super::error::Error;
+use super::process::{Ending, Restic, Timeout};
+use node::{clock, files};
+use upkeep::backup::lock::{Lock, Process};
+
+/// What restic says about a file that does not have its checksum.
+const DAMAGED_FILE: &str = "invalid data returned";
+
+impl Restic<'_> {
+    fn holders(&self) -> PathBuf {
+        self.home().join("lock-holders")
+    }
+
+    /// Whether a restic of this node may have left a lock.
+    pub(in crate::backup) fn may_have_left_a_lock(&self) -> bool {
+        files::entries(self.holders()).next().is_some()
+    }
+
+    pub(super) fn locks(&self) -> Result<Vec<String>, Error> {
+        let list = self.output(&["list", "locks", "--no-lock"], Timeout::Short)?;
+        Ok(list.lines().map(|line| line.trim_matches('"').to_owned()).collect())
+    }
+
+    /// Removes the locks of killed runs, and returns whether it has. restic cannot remove single ones, so all stay while
+    /// one has a holder.
+    pub(in crate::backup) fn unlock(&self) -> Result<bool, Error> {
+        let locks = self.locks()?;
+        if !locks.iter().all(|id| self.is_stale(id)) {
+            return Ok(false);
+        }
+
+        if !locks.is_empty() {
+            info!("removing the lock of a run that was killed");
+            self.output(&["unlock", "--remove-all"], Timeout::None)?;
+        }
+        drop(fs::remove_dir_all(self.holders()));
+        Ok(!locks.is_empty())
+    }
+
+    /// restic stores a lock by a rename, so only a power cut of the server leaves a damaged one.
+    fn is_stale(&self, id: &str) -> bool {
+        let lock = match self.output(&["cat", "lock", id, "--no-lock"], Timeout::None) {
+            Ok(text) => serde_json::from_str::<Lock>(&text),
+            Err(error) => return matches!(error, Error::Failed(cause) if cause.contains(DAMAGED_FILE)),
+        };
+
+        let host = nix::unistd::gethostname().unwrap_or_default();
+        lock.is_ok_and(|lock| lock.is_stale(clock::unix_time(), &host.to_string_lossy(), self.process(lock.pid)))
+    }
+
+    fn process(&self, pid: u32) -> Process {
+        if fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"restic\n") {
+            Process::Running
+        } else if self.holders().join(pid.to_string()).exists() {
+            Process::Dead
+        } else {
+            Process::Unknown
+        }
+    }
+
+    /// Runs a command that takes a lock, once more if a stale one was in its way.
+    pub(super) fn locking(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
+        let ending = match self.as_holder(arguments, output) {
+            Err(Error::Cache) => self.unlock().and_then(|_| self.as_holder(arguments, output))?,
+            ending => ending?,
+        };
+        if ending.result == Err(Error::Locked) && self.unlock()? {
+            return self.as_holder(arguments, output);
+        }
+        Ok(ending)
+    }
+
+    /// The file has to outlast a power cut.
+    fn note_holder(&self, holder: &Path) -> io::Result<()> {
+        fs::create_dir_all(self.holders())?;
+        File::create(holder)?.sync_all()?;
+        File::open(self.holders())?.sync_all()
+    }
+
+    fn as_holder(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
+        let child = self.start(arguments)?;
+        let holder = self.holders().join(child.id().to_string());
+        // On a disk that takes no writes, a lock that is left waits for its age.
+        drop(self.note_holder(&holder));
+
+        let ending = self.finish(child, Timeout::None, output)?;
+        if matches!(ending.result, Ok(()) | Err(Error::Incomplete(_) | Error::Locked)) {
+            drop(fs::remove_file(holder));
+        }
+        Ok(ending)
+    }
+}

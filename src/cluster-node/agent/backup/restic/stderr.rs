@@ -1,0 +1,207 @@
+//! What restic's stderr says about a command. restic has no codes for its errors, and passes on the words of HTTP, of
+//! SFTP and of the kernel.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+
+use super::error::Error;
+
+/// The exit codes of restic 0.17 and later.
+const EXIT_INCOMPLETE: i32 = 3;
+const EXIT_NO_REPOSITORY: i32 = 10;
+const EXIT_LOCKED: i32 = 11;
+const EXIT_WRONG_PASSWORD: i32 = 12;
+
+const FULL_SERVER: &[&str] = &["507 Insufficient Storage"];
+const REFUSED_LOGIN: &[&str] = &["401 Unauthorized"];
+const FULL_DISK: &[&str] = &["no space left on device", "disk quota exceeded"];
+const MISSED_FILE: &[&str] = &["no such file or directory", "not a directory", "changed type"];
+/// A backup cannot use its parent, and reads the files again.
+const DAMAGED_PARENT: &[&str] = &["the repository could be damaged", "storing the file again"];
+const DAMAGED_LOCK: &[&str] = &["invalid lock file"];
+/// A file of the repository is gone, or has other bytes than it had.
+const DAMAGE: &[&str] = &["ciphertext verification failed", "no such file or directory", "does not exist"];
+const BROKEN_CONNECTION: &[&str] =
+    &["connection lost", "ssh command exited", "connection refused", "connection reset", "no route to host"];
+const LOST_SFTP_SESSION: &[&str] = &["connection lost"];
+/// restic goes on with the same request.
+const RETRY: &[&str] = &["retrying after"];
+/// How the errors about the attributes of a restored file begin.
+const ATTRIBUTE: &[&str] = &["xattr.", "lchown ", "chmod ", "failed to restore timestamp"];
+/// How the line about a snapshot that cannot be read begins.
+const IGNORED_SNAPSHOT: &str = "Ignoring ";
+
+/// restic opens no second session of SFTP. If the client of SSH has exited with 0, it repeats each request for a quarter
+/// of an hour all the same. It gets this time to notice the loss, and to report its progress.
+const LOST_SESSION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The number of restic's last error lines that are kept.
+const KEPT_ERRORS: usize = 3;
+
+/// A line of stderr.
+pub(super) struct Complaint {
+    pub text: String,
+    /// The file that it is about.
+    file: Option<String>,
+    is_of_restore: bool,
+}
+
+/// A line of stderr, if it is JSON.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Message {
+    message: Option<String>,
+    /// Only an error about a single file has these.
+    error: Option<Box<Message>>,
+    item: String,
+    during: String,
+}
+
+impl Complaint {
+    pub(super) fn parse(line: String) -> Complaint {
+        let Message { message, error, item, during } = serde_json::from_str(&line).unwrap_or_default();
+        match error {
+            Some(error) => {
+                Complaint { text: error.message.unwrap_or(line), file: Some(item), is_of_restore: during == "restore" }
+            }
+            None => Complaint { text: message.unwrap_or(line), file: None, is_of_restore: false },
+        }
+    }
+
+    fn has(&self, phrases: &[&str]) -> bool {
+        has(&self.text, phrases)
+    }
+
+    /// ext4 refuses a large attribute with the words for a full disk.
+    fn is_of_attribute(&self) -> bool {
+        self.is_of_restore && ATTRIBUTE.iter().any(|start| self.text.starts_with(start)) && !self.has(MISSED_FILE)
+    }
+
+    /// The error that restic would only repeat from now on.
+    pub(super) fn lasting_error(&self) -> Option<Error> {
+        let is_of_a_write = self.file.is_some() && !self.is_of_attribute() || self.text.starts_with("Save(");
+
+        if self.has(FULL_SERVER) {
+            Some(Error::FullServer)
+        } else if self.has(REFUSED_LOGIN) {
+            Some(Error::RefusedLogin)
+        } else if self.has(FULL_DISK) && is_of_a_write {
+            Some(Error::FullDisk)
+        } else {
+            None
+        }
+    }
+}
+
+fn has(text: &str, phrases: &[&str]) -> bool {
+    phrases.iter().any(|phrase| text.contains(phrase))
+}
+
+/// Files of a restore, by their paths within the snapshot's directory.
+#[derive(Default)]
+pub(crate) struct Files {
+    pub names: BTreeSet<String>,
+    /// The first error about one of them.
+    pub cause: String,
+}
+
+impl Files {
+    /// `item` begins with a slash and the name of that directory.
+    fn add(&mut self, item: &str, cause: &str) {
+        if self.names.is_empty() {
+            cause.clone_into(&mut self.cause);
+        }
+        self.names.insert(item.splitn(3, '/').nth(2).unwrap_or(".").to_owned());
+    }
+}
+
+/// What restic has written to stderr.
+#[derive(Default)]
+pub(super) struct Errors {
+    pub lines: usize,
+    /// The number of errors about single files, and of those that do not make a backup partial.
+    files: usize,
+    harmless_files: usize,
+    /// Whether a file was deleted before a backup came to it.
+    pub has_missed_files: bool,
+    pub ignored_snapshots: usize,
+    /// Why restic has given up its connection.
+    pub disconnection: Option<String>,
+    /// The files that a restore has not brought whole.
+    pub missing: Files,
+    /// Whether one of those may come at the next attempt.
+    pub may_pass: bool,
+    /// The files that it has brought without some attribute.
+    pub refused: Files,
+    /// When restic first repeated a request on a session that is lost.
+    session_lost: Option<Instant>,
+    last: VecDeque<String>,
+}
+
+impl Errors {
+    /// `shown` is the text without the secrets.
+    pub(super) fn add(&mut self, complaint: &Complaint, shown: String) {
+        self.lines += 1;
+        self.ignored_snapshots += usize::from(complaint.text.starts_with(IGNORED_SNAPSHOT));
+        if complaint.has(BROKEN_CONNECTION) && !complaint.has(RETRY) {
+            self.disconnection.get_or_insert_with(|| shown.clone());
+        }
+
+        match &complaint.file {
+            Some(file) if complaint.is_of_attribute() => return self.refused.add(file, &shown),
+            Some(file) if complaint.is_of_restore => {
+                self.missing.add(file, &shown);
+                self.may_pass |= !complaint.has(DAMAGE);
+            }
+            Some(_) => {
+                let is_read_again = complaint.has(DAMAGED_PARENT);
+                let is_missed = complaint.has(MISSED_FILE) && !is_read_again;
+                self.files += 1;
+                self.harmless_files += usize::from(is_read_again || is_missed);
+                self.has_missed_files |= is_missed;
+            }
+            None => {}
+        }
+
+        if self.last.len() == KEPT_ERRORS {
+            self.last.pop_front();
+        }
+        self.last.push_back(shown);
+    }
+
+    /// Whether restic goes on and on with a session of SFTP that has ended.
+    pub(super) fn is_stuck(&mut self, complaint: &Complaint) -> bool {
+        complaint.has(LOST_SFTP_SESSION)
+            && complaint.has(RETRY)
+            && self.session_lost.get_or_insert_with(Instant::now).elapsed() > LOST_SESSION_TIMEOUT
+    }
+
+    /// Whether a backup has each file that was there when it came to it.
+    pub(super) const fn has_read_all(&self) -> bool {
+        self.files > 0 && self.harmless_files == self.files
+    }
+
+    pub(super) fn last_line(&self) -> String {
+        self.last.back().cloned().unwrap_or_default()
+    }
+
+    /// The result of the command. `code` is `None` if restic was killed.
+    pub(super) fn judge(&self, code: Option<i32>) -> Result<(), Error> {
+        let said = Vec::from_iter(self.last.iter().filter(|line| !line.is_empty()).map(String::as_str)).join(" / ");
+        let cause = |code| format!("restic has exited with {code}: {said}");
+
+        Err(match code {
+            Some(0) => return Ok(()),
+            Some(EXIT_INCOMPLETE) => Error::Incomplete(cause(EXIT_INCOMPLETE)),
+            Some(EXIT_NO_REPOSITORY) => Error::NoRepository,
+            Some(EXIT_LOCKED) => Error::Locked,
+            Some(EXIT_WRONG_PASSWORD) => Error::WrongPassword,
+            Some(_) if has(&said, DAMAGED_LOCK) => Error::Locked,
+            Some(_) if has(&said, FULL_DISK) => Error::FullDisk,
+            Some(code) => Error::Failed(cause(code)),
+            None => Error::Failed("restic was killed, perhaps for lack of memory".to_owned()),
+        })
+    }
+}

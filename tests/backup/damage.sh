@@ -1,0 +1,255 @@
+#!/usr/bin/env bash
+# Damage to a source, a repository, a connection or the node's disk costs only what is damaged. It needs root.
+#
+#   LAB_BIN=DIR tests/backup/damage.sh
+set -uo pipefail
+# shellcheck source=tests/backup/node.sh
+. "$(dirname "${BASH_SOURCE[0]}")/node.sh"
+watch_restic
+serve_sftp
+
+# `shoot SIZE NAME...` adds photos.
+shoot() {
+    local name
+    mkdir -p "$photos"
+    for name in "${@:2}"; do head -c "$1" /dev/urandom >"$photos/$name.jpg"; done
+}
+has_photos() { [ "$(find "$1" -name '*.jpg' | wc -l)" = "$2" ] || because "$1 has: $(find "$1" -name '*.jpg' -printf '%f ')"; }
+# `without CAPABILITIES ARGUMENT...` runs node-agent without those.
+without() { setpriv --bounding-set="$1" node-agent --root "$root" "${@:2}" </dev/null; }
+named_id() { grep -oE -e '--at [0-9a-f]{8}' | tail -n 1 | cut -c 6-; }
+keep_one_day() { configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0'; }
+set_xattr() { python3 -c 'import os, sys; os.setxattr(sys.argv[1], sys.argv[2], b"value")' "$@"; }
+xattrs() { python3 -c 'import os, sys; print(*os.listxattr(sys.argv[1]))' "$1"; }
+
+failing_disk() {
+    local day id
+    configure && shoot 20k old && clock '9 days ago' && succeeds || return
+    touch "$photos/unreadable" && chmod 0 "$photos/unreadable"
+    for day in 8 7; do
+        shoot 20k "wedding-$day" && clock "$day days ago"
+        refuses 'default/photos is not saved' without -dac_override,-dac_read_search backup now || return
+    done
+
+    rm "$photos"/* clock
+    id=$(agent restore --volume default/photos | named_id) || because 'the restore names no later backup' || return
+    has_photos "$photos" 1 || return
+    succeeds || return
+    has_kinds _photos 'complete partial partial complete' || return
+
+    says 'from the partial backup' agent restore --volume default/photos --at "$id" || return
+    has_photos "$photos" 3 || return
+    refuses 'that backup is of default/photos' agent restore --volume default/db --at "$id" || return
+    refuses 'no backup has the id 20260301' agent restore --volume default/photos --at 20260301 || return
+
+    restored new --at "$id" || return
+    has_photos "$photos" 3
+}
+
+moved_and_repaired_history() {
+    local former=$to/n1 to=$to
+    configure && shoot 400k first && clock '9 days ago' && succeeds || return
+    shoot 20k wedding && clock '8 days ago' && succeeds || return
+
+    mkdir server/new && cp -r server/n2 server/new/n1 && to+=/new
+    RESTIC_FROM_PASSWORD=$password plain copy --from-repo "$former" || return
+    find server/new/n1/data -type f -size +300k -delete
+    plain repair index && plain repair snapshots --forget || return
+
+    rm "$photos/wedding.jpg" clock
+    configure && succeeds || return
+    agent restore --volume default/photos --at "$(date -u -d '8 days ago' +%F)" || return
+    [ -s "$photos/wedding.jpg" ]
+}
+
+flipped_bit() {
+    local lost kept
+    configure 'roles: {k3s: true}' && shoot 100k {1..8} && succeeds && flip_a_bit || return
+
+    refuses "the other files are in $storage/.set-aside/" agent restore --volume default/photos || return
+    has_photos "$storage/.set-aside" 7 || return
+    has_photos "$photos" 8 || return
+
+    ! restored new || return
+    kept=$(echo "$storage"/.set-aside/*.incomplete)
+    lost=$(comm -23 <(ls "computers/first${photos#"$root"}") <(ls "$kept"))
+    says "cannot bring $lost (" findings || return
+    says "the other files are in $kept" findings || return
+    [ ! -e "$photos" ] || because 'a pod could start on the incomplete volume' || return
+
+    mv "$kept" "$photos"
+    agent backup scheduled || return
+    [ "$(agent backup status --json | jq -r .restore.stage)" = cluster ] || because "$(agent backup status)" || return
+    has_photos "$photos" 7
+}
+
+repaired_volume() {
+    configure && shoot 400k cut && succeeds && shoot 20k sound && succeeds || return
+    find server/n1/data -type f -size +300k -delete
+    plain repair index && plain repair snapshots --forget || return
+
+    ! restored new || return
+    says 'has cut files of its backup short' findings || return
+    [ ! -e "$photos" ] || because 'a pod could start on the incomplete volume' || return
+
+    says 'has cut files of it short' agent restore --volume default/photos || return
+    agent backup scheduled && has_no_finding && [ -s "$photos/sound.jpg" ]
+}
+
+many_missing_files() {
+    configure && shoot 1k sound && succeeds && shoot 40k {1..12} && succeeds || return
+    find server/n1/data -type f -size +300k -delete
+
+    refuses 'and 2 more' agent restore --volume default/photos || return
+    [ "$(wc -l <"$(echo "$storage"/.set-aside/*.missing)")" = 12 ] || return
+    has_photos "$storage/.set-aside" 1
+}
+
+# node.yaml is the only file of the second run that the first has not saved.
+damaged_settings() {
+    configure && put "$photos" early && succeeds && put "$photos" late && succeeds || return
+    touch mark && configure '  keep_daily: 9' && succeeds || return
+    find server/n1/data -type f -newer mark -printf '%s %p\n' | sort -n | head -n 1 | cut -d ' ' -f 2 | xargs rm
+
+    computer new && replace_node || return
+    says 'taking earlier ones' agent restore n1 || return
+    starts && has_contents "$photos" late || return
+
+    plain repair index && plain repair snapshots --forget || return
+    computer last && replace_node || return
+    says 'has cut them short' agent restore n1
+}
+
+empty_snapshot_files() {
+    local claim
+    for claim in a b c; do put "$storage/pvc-2_default_$claim" rows; done
+    configure && put "$photos" early && succeeds && touch mark && put "$photos" late && succeeds || return
+    find server/n1/snapshots -type f -newer mark -exec truncate -s 0 {} +
+
+    computer new && replace_node || return
+    says "5 of the repository's snapshots cannot be read" agent restore n1 || return
+    starts && has_contents "$photos" early
+}
+
+# restic reads the files again that its index has lost, and reports each as an error.
+lost_index() {
+    configure && put "$photos" photo && succeeds && rm server/n1/index/* || return
+    agent backup now || return
+    has_kinds _photos 'complete complete' || return
+    restored new && has_contents "$photos" photo
+}
+
+# After the first break, the client of SSH exits with 0, so restic takes the connection for alive.
+broken_connections() {
+    local to=$sftp
+    configure && shoot 1M {1..80} && succeeds || return
+    computer new && replace_node && agent restore n1 || return
+
+    : >starts && printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
+    starts || return
+    diff -r "$photos" "computers/first${photos#"$root"}" || return
+    [ "$(grep -cx restore starts)" -gt 3 ] || because "restic was started for: $(xargs <starts)"
+}
+
+# After the first connection, none lasts long enough to bring anything.
+download_that_goes_on() {
+    local to=$sftp db=$storage/pvc-2_default_db said fetched
+    configure && shoot 1M {1..40} && put "$db" row && succeeds && rm "$photos"/* || return
+
+    printf 'restore %s\n' '1 25000000' '99 50000' >breaks
+    ! said=$(agent restore --volume default/photos 2>&1) || return
+    has "$said" 'the files so far stay in' || return
+    fetched=$(find "$storage/.restoring" -name '*.jpg' | wc -l)
+    rm breaks
+
+    agent backup now && agent restore --volume default/db || return
+    says 'a restore has not ended' findings || return
+    has_photos "$storage/.restoring" "$fetched" || return
+
+    : >starts && echo 'restore 99 38000000' >breaks
+    agent restore --volume default/photos --at "$(named_id <<<"$said")" || return
+    has_photos "$photos" 40 || return
+    [ "$(grep -cx restore starts)" = 1 ] || because 'the download has begun anew' || return
+    ! findings | grep 'a restore has not ended'
+}
+
+sparse_file_and_a_break() {
+    local to=$sftp sum
+    computer small 90m && configure && shoot 24M image && truncate -s 200M "$photos/image.jpg" && succeeds || return
+    sum=$(md5sum <"$photos/image.jpg")
+
+    echo 'restore 1 20000000' >breaks
+    agent restore --volume default/photos || return
+    [ "$(md5sum <"$photos/image.jpg")" = "$sum" ] || return
+    [ "$(du -m "$photos" | cut -f 1)" -lt 40 ] || because "it takes $(du -h "$photos")"
+}
+
+refused_attribute() {
+    configure && put "$photos" photo && set_xattr "$photos/file" trusted.mark && succeeds && rm "$photos/file" || return
+
+    says 'warning: its disk has refused attributes of file' without -sys_admin restore --volume default/photos || return
+    has_contents "$photos" photo
+}
+
+attributes_of_a_disk() {
+    local media=$root/mnt/media
+    new_disk "$media" && put "$media" film && set_xattr "$media" trusted.mark && configure '  disks: [/mnt/media]' && succeeds || return
+
+    umount "$media" && new_disk "$media" && agent restore --volume /mnt/media || return
+    says trusted.mark xattrs "$media"
+}
+
+full_node() {
+    computer small 20m && new_disk "$root/run" && configure && shoot 20k old && succeeds && shoot 20k new || return
+    ! cat /dev/urandom >"$root/filler" || return
+
+    says 'saved default/photos' agent backup now || return
+    [ -z "$(ls server/n1/locks)" ] || because 'a lock is left' || return
+    restored new && has_photos "$photos" 2
+}
+
+# `hold_a_lock` starts a backup of plain restic that does not end.
+hold_a_lock() {
+    sleep 600 | plain backup --stdin &
+    within 60 compgen -G 'server/n1/locks/*'
+}
+
+damaged_lock() {
+    keep_one_day && put "$photos" photo && clock '9 days ago' && succeeds && rm clock || return
+    kill_a_run || return
+    : >"server/n1/locks/$(echo a | sha256sum | cut -c -64)"
+
+    succeeds && has_kinds _photos complete
+}
+kill_a_run() {
+    mkdir "$storage/pvc-0_default_large" && truncate -s 1T "$storage/pvc-0_default_large/zeros" || return
+    setsid node-agent --root "$root" backup now &
+    within 120 compgen -G 'server/n1/locks/*' && kill -KILL -- -$! || return
+    rm -r "$storage/pvc-0_default_large"
+}
+
+failing_retention() {
+    local state=$root/var/lib/cluster-os/backup.json
+    keep_one_day && put "$photos" photo && clock '9 days ago' && succeeds && rm clock && hold_a_lock || return
+    succeeds || return
+
+    jq '.forget_failure.first -= 2 * 86400' "$state" >earlier && cp earlier "$state"
+    agent backup now || return
+    says 'old backups are not removed since' findings || return
+
+    pkill -x restic && within 60 eval '! compgen -G "server/n1/locks/*"' || return
+    succeeds && has_kinds _photos 'complete complete complete'
+}
+
+# The other computer has this host name, and has not ended its first backup. In this node's pid namespace its pid is free.
+namesake() {
+    keep_one_day && put "$photos" photo && clock '9 days ago' && succeeds && rm clock && hold_a_lock || return
+
+    unshare --pid --fork --mount-proc node-agent --root "$root" backup now || return
+    compgen -G 'server/n1/locks/*' || because 'the lock of the namesake is removed'
+}
+
+scenes failing_disk moved_and_repaired_history flipped_bit repaired_volume many_missing_files damaged_settings \
+    empty_snapshot_files lost_index broken_connections download_that_goes_on sparse_file_and_a_break refused_attribute \
+    attributes_of_a_disk full_node damaged_lock failing_retention namesake
+summary
