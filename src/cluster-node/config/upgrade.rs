@@ -27,6 +27,8 @@ pub struct Upgrade<'a> {
     pub channel: Option<&'a str>,
     /// When the window opens, and for how long.
     pub window: Option<(Schedule, Duration)>,
+    /// Its schedule, as it is written.
+    pub window_text: Option<&'a str>,
     /// How long a release must have been known.
     pub wait: Duration,
     /// How long the first machine runs a release before the second begins.
@@ -41,6 +43,7 @@ impl Config {
         Upgrade {
             channel: text("channel"),
             window: schedule.map(|schedule| (schedule, duration("window_length", DEFAULT_LENGTH))),
+            window_text: text("window"),
             wait: duration("wait", DEFAULT_WAIT),
             soak: duration("soak", DEFAULT_SOAK),
         }

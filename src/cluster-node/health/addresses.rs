@@ -65,6 +65,12 @@ impl Tried {
     }
 }
 
+/// Whether the test post to `url` has failed, and that has taken no post since.
+pub fn has_failed(paths: &Paths, url: &str) -> bool {
+    let problems = appliance_status::read(paths).unwrap_or_default().problems;
+    problems.iter().any(|finding| finding.kind == Kind::Alerts && finding.key == key(url))
+}
+
 /// Ends the finding, after a post that has worked.
 pub fn clear(paths: &Paths) {
     appliance_status::publish(paths, &Kind::Alerts, Vec::new());

@@ -27,7 +27,7 @@ pub(crate) fn shared_config(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     shared_config::view(paths).findings()
 }
 
-/// The age of the image, and its rollback.
+/// The age of the image, its rollback, and what a failed one has broken.
 pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let Some(status) = appliance_status::read(paths) else { return Vec::new() };
     let Some(RunningImage { version, .. }) = RunningImage::read(paths) else { return Vec::new() };
@@ -42,6 +42,7 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
         rollback.remedy = record.soak.remedy();
     }
     findings.extend(record.and_then(|it| it.soak.finding(&version, it.obstacle.as_deref(), clock::unix_time())));
+    findings.extend(upgrade_state::harm(paths).and_then(|harm| harm.finding()));
     findings
 }
 

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use serde_json::json;
 
 use super::drain::objects::{Node, Pod};
+use super::drain::placement::thousandths;
 
 /// The probe's manifest, in the directory that k3s gives to kubelet.
 pub const MANIFEST_FILE: &str = "/var/lib/rancher/k3s/agent/pod-manifests/clusteros-probe.json";
@@ -47,9 +48,22 @@ pub fn is_ready(nodes: &[Node]) -> bool {
     nodes.first().is_some_and(Node::is_ready)
 }
 
+/// Whether the node has no room for the probe `id` beside its other `pods`. kubelet takes every static pod for critical,
+/// and would evict one of them. The probe requests no resource, so only their number counts.
+pub fn is_full(id: u64, nodes: &[Node], pods: &[Pod]) -> bool {
+    let limit = nodes.first().and_then(|node| node.status.allocatable.get("pods"));
+    // kubelet counts a terminating pod too.
+    let others = pods.iter().filter(|pod| !pod.is_finished() && !is_probe(id, pod)).count();
+    limit.is_some_and(|limit| others as u128 >= thousandths(limit) / 1000)
+}
+
+fn is_probe(id: u64, pod: &Pod) -> bool {
+    pod.metadata.name.starts_with(&format!("{PREFIX}{id:016x}"))
+}
+
 /// Whether the probe `id` runs. The API may still show a probe of an earlier boot as running.
 pub fn runs(id: u64, pods: &[Pod]) -> bool {
-    pods.iter().any(|pod| pod.metadata.name.starts_with(&format!("{PREFIX}{id:016x}")) && pod.is_serving())
+    pods.iter().any(|pod| is_probe(id, pod) && pod.is_serving())
 }
 
 /// The addresses of the pods that serve in the pod network.
@@ -58,26 +72,65 @@ pub fn addresses(pods: &[Pod]) -> Vec<Ipv4Addr> {
     serving.filter_map(|pod| pod.status.pod_ip.parse().ok()).collect()
 }
 
-/// The other pods that should serve: the name, what identifies its workload, whether it serves, and whether
-/// it has done so since before `time`.
-pub fn workloads(pods: &[Pod], time: &str) -> impl Iterator<Item = (String, String, bool, bool)> {
+/// A pod of this node that should serve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PodState {
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    /// The uid of its controller, or else its own. For a static pod it is the name.
+    pub workload: String,
+    /// The same with the revision of its template, which changes when the owner edits the workload.
+    pub revision: String,
+    /// Whether it is ready, and whether it has been so for a while.
+    pub is_serving: bool,
+    pub is_settled: bool,
+}
+
+/// The other pods that should serve. Those that have done so since before `time` are settled.
+pub fn workloads(pods: &[Pod], time: &str) -> Vec<PodState> {
     let lasts = |pod: &&Pod| !(pod.is_finished() || pod.is_terminating() || pod.is_controlled_by("Job"));
-    pods.iter().filter(lasts).filter(|pod| !pod.metadata.name.starts_with(PREFIX)).map(move |pod| {
-        let workload = match pod.controller() {
-            // The node controls all its static pods, and kubelet may register them again with new uids.
-            Some(owner) if owner.kind == "Node" => pod.name(),
-            Some(owner) => owner.uid.clone(),
-            None => pod.metadata.uid.clone(),
-        };
-        (pod.name(), workload, pod.is_serving(), pod.serves_since_before(time))
-    })
+    let others = pods.iter().filter(lasts).filter(|pod| !pod.metadata.name.starts_with(PREFIX));
+    others.map(|pod| state(pod, time)).collect()
+}
+
+fn state(pod: &Pod, time: &str) -> PodState {
+    let workload = match pod.controller() {
+        // The node controls all its static pods, and kubelet may register them again with new uids.
+        Some(owner) if owner.kind == "Node" => pod.name(),
+        Some(owner) => owner.uid.clone(),
+        None => pod.metadata.uid.clone(),
+    };
+    // Each revision of a Deployment has its own ReplicaSet, whose pods lack this label.
+    let revision = match pod.metadata.labels.get("controller-revision-hash") {
+        Some(hash) => format!("{workload}/{hash}"),
+        None => workload.clone(),
+    };
+    PodState {
+        name: pod.name(),
+        workload,
+        revision,
+        is_serving: pod.is_serving(),
+        is_settled: pod.serves_since_before(time),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::{sandbox_image, workloads};
+    use super::{is_full, sandbox_image, workloads};
+
+    #[test]
+    fn the_probe_needs_a_place_that_no_other_pod_has() {
+        let nodes = [serde_json::from_value(json!({"status": {"allocatable": {"pods": "2"}}})).unwrap()];
+        let pod = |name, phase| serde_json::from_value(json!({"metadata": {"name": name}, "status": {"phase": phase}}));
+        let is_full_with = |name, phase| is_full(1, &nodes, &[pod("a", "Running").unwrap(), pod(name, phase).unwrap()]);
+
+        assert!(is_full_with("b", "Pending"));
+        assert!(is_full_with("clusteros-probe-0000000000000002-n1", "Running"));
+        assert!(!is_full_with("clusteros-probe-0000000000000001-n1", "Running"));
+        assert!(!is_full_with("b", "Succeeded"));
+    }
 
     #[test]
     fn a_pod_between_two_crashes_serves_but_not_steadily() {
@@ -87,7 +140,8 @@ mod tests {
             serde_json::from_value(json!({"status": {"conditions": [ready]}})).unwrap()
         };
         let pods = [("True", 10), ("True", 21), ("False", 10)].map(pod);
-        let states = workloads(&pods, "2027-01-01T00:20:00.000Z").map(|(_, _, serves, is_steady)| (serves, is_steady));
+        let states =
+            workloads(&pods, "2027-01-01T00:20:00.000Z").into_iter().map(|pod| (pod.is_serving, pod.is_settled));
         assert_eq!(Vec::from_iter(states), [(true, true), (true, false), (false, false)]);
     }
 
@@ -99,7 +153,10 @@ mod tests {
             serde_json::from_value(json!({"metadata": metadata})).unwrap()
         };
         let pods = [("a", "Node"), ("b", "Node"), ("clusteros-probe-1", "Node"), ("c", "DaemonSet")].map(pod);
-        assert_eq!(Vec::from_iter(workloads(&pods, "").map(|(_, workload, ..)| workload)), ["d/a", "d/b", "DaemonSet"]);
+        assert_eq!(
+            Vec::from_iter(workloads(&pods, "").into_iter().map(|pod| pod.workload)),
+            ["d/a", "d/b", "DaemonSet"]
+        );
     }
 
     #[test]

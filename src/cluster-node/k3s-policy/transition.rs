@@ -23,8 +23,27 @@ pub const MINOR_SNAPSHOT: &str = "/var/lib/rancher/k3s/server/db/before-minor-up
 /// The same for a patch release, which must not replace the way back from a minor version.
 pub const PATCH_SNAPSHOT: &str = "/var/lib/rancher/k3s/server/db/before-patch-upgrade.db";
 
-/// The first k3s with etcd 3.5.26. Without that step, etcd 3.6 of k3s 1.34 can bring removed members back.
-const ETCD_STEP: Version = Version { minor: 33, patch: 7, revision: 3 };
+/// A release that all servers must run before the next minor version, which has a new etcd.
+struct EtcdStep {
+    first: Version,
+    /// The key of the finding, and why the next minor version is refused.
+    key: &'static str,
+    cause: &'static str,
+}
+
+/// The first k3s with etcd 3.5.26, and the first with etcd 3.6.11 or later.
+const ETCD_STEPS: [EtcdStep; 2] = [
+    EtcdStep {
+        first: Version { minor: 33, patch: 7, revision: 3 },
+        key: "k3s-has-etcd-which-can-bring-removed-members-back-unless-or-later-ran-before",
+        cause: "has etcd 3.6, which can bring removed members back unless 1.33.7+k3s3 or later ran before",
+    },
+    EtcdStep {
+        first: Version { minor: 36, patch: 2, revision: 0 },
+        key: "k3s-has-etcd-which-needs-a-later-patch-release-before",
+        cause: "has etcd 3.7, which supports an upgrade only from the etcd of k3s 1.36.2 or later",
+    },
+];
 
 /// The part of a k3s and of its options that cannot change freely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -201,7 +220,8 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
     let text = |cause: &str, step: &str| format!("k3s {new} {cause}; {step}, or add {name} to k3s.ignore");
     let newest_of = |minor: u32| format!("first upgrade to the newest k3s 1.{minor}");
     let next = old.minor.saturating_add(1);
-    let lacks_etcd_step = old.minor == ETCD_STEP.minor && old < ETCD_STEP;
+    let etcd_step = ETCD_STEPS.iter().find(|step| step.first.minor == old.minor);
+    let lacks_etcd_step = |version: Version| etcd_step.is_some_and(|step| version < step.first);
     let refusal = |key: &'static str, cause: &str, step: &str| Refusal { key, message: text(cause, step) };
     let skip = |step: &str| {
         let cause = format!("skips a minor version, because this node last ran {old}");
@@ -227,17 +247,17 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
                  {MINOR_SNAPSHOT}' here"
             ),
         )),
-        (Role::Server, _) if new.minor > next && lacks_etcd_step => {
+        (Role::Server, _) if new.minor > next && lacks_etcd_step(old) => {
             Objection::Refused(skip(&format!("{}, and then to 1.{next}", newest_of(old.minor))))
         }
         (Role::Server, _) if new.minor > next => Objection::Refused(skip(&newest_of(next))),
-        (Role::Server, _) if lacks_etcd_step => Objection::Refused(refusal(
-            "k3s-has-etcd-which-can-bring-removed-members-back-unless-or-later-ran-before",
-            &format!("has etcd 3.6, which can bring removed members back unless {ETCD_STEP}+k3s3 or later ran before"),
-            &newest_of(old.minor),
-        )),
-        (Role::Server, Some(server)) if server.minor < old.minor => servers_first(server),
-        (Role::Server, Some(server)) if old.minor == ETCD_STEP.minor && server < ETCD_STEP => servers_first(server),
+        (Role::Server, _)
+            if let Some(step) = etcd_step
+                && old < step.first =>
+        {
+            Objection::Refused(refusal(step.key, step.cause, &newest_of(old.minor)))
+        }
+        (Role::Server, Some(server)) if server.minor < old.minor || lacks_etcd_step(server) => servers_first(server),
         _ => return Ok(()),
     })
 }
@@ -283,6 +303,10 @@ mod tests {
             (Role::Server, "33.7+k3s1", "34.2", "", "etcd 3.6"),
             (Role::Server, "33.7+k3s3", "34.2", "33.8+k3s1", "allowed"),
             (Role::Server, "33.8+k3s1", "34.2", "33.4+k3s1", "ServersFirst"),
+            (Role::Server, "36.1+k3s1", "37.1", "", "etcd 3.7"),
+            (Role::Server, "36.2+k3s1", "37.1", "36.3+k3s1", "allowed"),
+            (Role::Server, "36.2+k3s1", "37.1", "36.1+k3s1", "ServersFirst"),
+            (Role::Agent, "36.1", "37.1", "37.1", "allowed"),
             (Role::Agent, "34.2", "34.9", "34.2", "allowed"),
             (Role::Agent, "34.2", "35.0", "34.9", "ServersFirst"),
             (Role::Agent, "33.2", "36.1", "36.0", "allowed"),

@@ -126,7 +126,9 @@ impl Cluster<'_> {
     }
 
     fn query(&self, member: &str, act: RemoteAction) -> Option<Report> {
-        self.queries.as_ref()?.ask(member, &rollout::Request { run: self.own(), act, is_unattended: false })
+        self.queries
+            .as_ref()?
+            .ask(member, &rollout::Request { run: self.own(), act, is_unattended: false, ignores_window: false })
     }
 }
 

@@ -19,8 +19,10 @@ pub mod k3s_restart;
 pub mod lease;
 pub mod machine_status;
 pub mod network;
+pub mod own_units;
 pub mod rejoin;
 pub mod settings;
+pub mod unit_checks;
 pub mod upgrade;
 pub mod zone;
 

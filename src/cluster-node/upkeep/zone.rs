@@ -15,12 +15,24 @@ impl Zone {
         TimeZone::from_tz_data(content).ok().map(|zone| Zone(Some(zone)))
     }
 
+    /// The zone that is always this many seconds ahead of UTC.
+    pub fn fixed(offset: i32) -> Zone {
+        Zone(TimeZone::fixed(offset).ok())
+    }
+
+    /// The seconds by which it is ahead of UTC at the time `now`.
+    pub fn offset(&self, now: UnixTime) -> i32 {
+        self.offset_at(now.secs().try_into().unwrap_or(i64::MAX))
+    }
+
+    fn offset_at(&self, secs: i64) -> i32 {
+        let local = self.0.as_ref().and_then(|zone| zone.find_local_time_type(secs).ok());
+        local.map_or(0, |local| local.ut_offset())
+    }
+
     /// The first time of `schedule` after `after`.
     pub fn next(&self, schedule: &Schedule, after: UnixTime) -> Option<UnixTime> {
-        let offset = |at: i64| {
-            let local = self.0.as_ref().and_then(|zone| zone.find_local_time_type(at).ok());
-            local.map_or(0, |local| local.ut_offset().into())
-        };
+        let offset = |at: i64| self.offset_at(at).into();
         let next = schedule.next(i64::try_from(after.secs()).ok()?, &offset)?;
         next.try_into().ok().map(UnixTime::from_secs)
     }

@@ -114,7 +114,7 @@ both_images_are_rolled_back() {
 image_is_not_blamed_for_an_outage() {
     release 2 7 'echo 20 >/run/image/trial-seconds' && on 2 node-agent upgrade /7.upgrade || return
     lab stop 2 && lab stop 1 && lab start 2 || return
-    eventually 240 baseline 2 '.has_verdict and .lacked_servers' || return
+    eventually 240 baseline 2 '.is_verdict and .wrong == "it waited for the servers of k3s"' || return
 
     # The next attempt has the server, and the usual time.
     echo true >"$LAB_STATE/node2/over/upper/esp/EFI/clusteros/7.efi" && lab start 1 || return

@@ -29,7 +29,7 @@ answer() {
     */nodes\?field*) [ ! -e /shared/pods ] || answer_as_ready "$@" ;;
     */pods\?field*) [ -e /shared/pods ] && [ "${release##*.}" != 14 ] &&
         sed 's/^{/{"items": [{"status": {"conditions": [{"type": "Ready", "status": "True"}]},/; s/$/]}/' \
-            $data/agent/pod-manifests/*.json || true ;;
+            $data/agent/pod-manifests/*.json 2>/dev/null || echo '{"items": []}' ;;
     *) answer_as_ready "$@" ;;
     esac
 }

@@ -14,6 +14,13 @@ const WEB: &str = "[unit.web]\nexec = ['httpd', '-f', '-p', '8000']";
 /// dropbear then runs, and refuses every key.
 const NO_LOGIN: &str = "chmod 777 etc/dropbear";
 
+/// The line of an image that adds a unit of its own.
+fn image_unit(name: &str, is_enabled: bool) -> String {
+    format!(
+        r#"echo 'unit.{name} = {{exec = ["sleep", "9999"], enabled = {is_enabled}}}' >etc/cluster-os/units.d/{name}.toml"#
+    )
+}
+
 fn baseline(machine: &Machine) -> Baseline {
     serde_json::from_slice(&fs::read(machine.path(BASELINE)).expect("a baseline")).expect("JSON")
 }
@@ -57,27 +64,25 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
     let mut plan = site.plan(1).units(WEB).units(
         "[unit.broken]\ntype = 'oneshot'\nexec = ['false']\n\
          [unit.late]\nexec = ['sleep', '9999']\nneeds = ['upgrade']\n\
-         [unit.proxy]\nexec = ['sleep', '9999']\nneeds = ['web']",
+         [unit.proxy]\nexec = ['sleep', '9999']\nneeds = ['web']\n\
+         [unit.once]\ntype = 'oneshot'\nexec = ['rm', '/shared/todo']\nwhen = { path = '/shared/todo' }",
     );
-    let old_unit = |is_enabled| {
-        format!(
-            r#"printf '[unit.old]\nexec = ["sleep", "9999"]\nenabled = {is_enabled}\n' >etc/cluster-os/units.d/old.toml"#
-        )
-    };
-    plan.image = old_unit(true);
+    plan.image = [image_unit("old", true), image_unit("dropped", true)].join("\n");
+    fs::write(site.shared.join("todo"), "").expect("a mark");
     let machine = plan.start();
     eventually("the last unit", || machine.shell("initctl status late").0 == Some(0));
 
     let traces = || machine.run("stat -c '%n %i %z' /etc/dropbear /etc/dropbear/*; cat /etc/dropbear/*");
     let before = traces();
-    install(&site, &machine, "2", &format!("rm usr/bin/httpd\n{}", old_unit(false)));
+    install(&site, &machine, "2", &format!("rm usr/bin/httpd\n{}", image_unit("old", false)));
     assert_eq!(traces(), before);
     eventually("one SSH server is left", || machine.run("pidof dropbear").split_whitespace().count() == 1);
 
     let checks = baseline(&machine).checks;
     let has = |name: &str| checks.contains(&Check::Unit(name.to_owned()));
     assert!(checks.contains(&Check::Login) && !checks.contains(&Check::Peer), "{checks:?}");
-    assert_eq!(["web", "proxy", "late", "old", "broken"].map(has), [true, true, true, true, false]);
+    assert_eq!(["web", "proxy", "late", "once", "old", "dropped"].map(has), [true; 6]);
+    assert!(!has("broken"), "{checks:?}");
 
     machine.shell("initctl reboot");
     eventually("the trial waits for web", || machine.console().contains("2 is not good yet: the unit web"));
@@ -109,6 +114,57 @@ fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_
     install_briefly(&site, &machine, "4", "mount -t tmpfs none config/units.d");
     let told = rolls_back(&machine, "4", Check::Unit("web".to_owned()));
     assert!(told.contains("the unit web has vanished"), "{told}");
+}
+
+/// Tags: long
+#[test]
+fn an_image_may_rename_its_units_but_not_disable_what_the_owner_uses() {
+    need!("an_image_may_rename_its_units", no_machines());
+    let site = Site::new();
+    let mut plan = site.plan(1).units(&format!("{WEB}\nneeds = ['storage']"));
+    plan.image = image_unit("storage", true);
+    let machine = plan.start();
+    let with_storage = |script: &str| format!("{}\n{script}", image_unit("storage", true));
+
+    install_briefly(&site, &machine, "2", &image_unit("storage", false));
+    rolls_back(&machine, "2", Check::Unit("web".to_owned()));
+
+    install_briefly(
+        &site,
+        &machine,
+        "3",
+        &with_storage("echo unit.ssh.enabled = false >etc/cluster-os/units.d/off.toml"),
+    );
+    rolls_back(&machine, "3", Check::Login);
+
+    install(&site, &machine, "4", &with_storage("sed -i s/unit.ssh/unit.sshd/ etc/cluster-os/units.d/*"));
+    machine.shell("initctl reboot");
+    machine.settles_on("4");
+    assert_eq!(site.ssh("a", &machine, "initctl status sshd").0, Some(0));
+}
+
+/// Tags: long
+#[test]
+fn what_an_image_has_spoilt_fails_the_next_one_until_the_owner_gives_it_up() {
+    need!("what_an_image_has_spoilt_fails_the_next_one", no_machines());
+    let site = Site::new();
+    let machine = site.plan(1).units("unit.web.exec = ['sh', '-c', '[ ! -e /var/spoilt ] && exec sleep 9999']").start();
+    let web = || Check::Unit("web".to_owned());
+
+    install_briefly(&site, &machine, "2", "touch var/spoilt");
+    rolls_back(&machine, "2", web());
+    machine.finds("what worked before 2 still fails");
+
+    install_briefly(&site, &machine, "3", ":");
+    let told = rolls_back(&machine, "3", web());
+    let (_, advice) = told.split_once("give it up with '").expect(&told);
+    let (command, _) = advice.split_once('\'').expect(advice);
+
+    machine.run(command);
+    assert!(!machine.status().contains("still fails"), "{}", machine.status());
+    install(&site, &machine, "4", ":");
+    machine.shell("initctl reboot");
+    machine.settles_on("4");
 }
 
 /// Tags: long

@@ -132,6 +132,29 @@ fn an_edit_tries_its_new_addresses_and_a_wrong_one_is_a_finding() {
 
 /// Tags: long
 #[test]
+fn a_failed_test_post_is_repeated_and_is_no_alert_once_it_has_arrived() {
+    need!("a_failed_test_post_is_repeated", no_machines());
+    let site = Site::new();
+    let machine = site.plan(1).start();
+    eventually("a logs in", || logs_in(&site, "a", &machine));
+    let share = |settings: String| {
+        succeeded("an edit", site.share("a", &[&machine.address], &(site.laptop.login(&["a"]) + &settings)))
+    };
+    share(String::new());
+
+    // The first connection to the receiver is refused.
+    let rule = format!("tcp dport {} tcp flags syn numgen inc mod 9999 0 reject with tcp reset", site.receiver.port);
+    machine.run(&format!("nft 'table inet fault {{ chain c {{ type filter hook output priority -10; {rule}; }}; }}'"));
+    let said = share(site.alerts());
+    assert!(said.contains("warning: a test post to the new alerts.url has failed"), "{said}");
+
+    site.receiver.awaits("This is a test");
+    eventually("the end of the finding", || !machine.status().contains("a test post"));
+    assert_eq!(site.receiver.posts("has failed"), [""; 0]);
+}
+
+/// Tags: long
+#[test]
 fn a_muted_shutdown_hides_no_death_and_the_removal_leaves_no_alert() {
     need!("a_muted_shutdown_hides_no_death", no_machines());
     let site = Site::new();

@@ -26,6 +26,8 @@ pub struct Told {
 #[derive(Default)]
 pub struct Inbox {
     pub told: Vec<Told>,
+    /// How many of those lines the owner has acted on.
+    pub read: usize,
     pub posts: usize,
     /// The times of all posts, including those that have failed.
     pub attempts: Vec<u64>,

@@ -12,7 +12,9 @@ use clusteros_init::upkeep::settings::change::State;
 use clusteros_init::upkeep::settings::shared_config::follower::Follower;
 use clusteros_init::upkeep::settings::shared_config::history::History;
 use clusteros_init::upkeep::settings::shared_config::view::View;
+use clusteros_init::upkeep::upgrade::harm::Streaks;
 use clusteros_init::upkeep::upgrade::participant::Participant;
+use clusteros_init::upkeep::upgrade::pod_evidence::Expectation;
 use clusteros_init::upkeep::upgrade::soak::Faults;
 use clusteros_init::upkeep::upgrade::trial::{Boot, BootFacts, DEFAULT_TRIAL_TIMEOUT, Health, TrialAction};
 use clusteros_init::upkeep::upgrade::{BootEntry, UpgradeStatus, Version};
@@ -54,13 +56,19 @@ impl World {
     fn start_system(&mut self, at: usize, version: Version) {
         let disk = &mut self.machines[at].disk;
         let entries = disk.entries.clone();
-        let baseline = disk.baseline.clone();
+        let mut baseline = disk.baseline.clone();
+        if let (Some(harm), Some(baseline)) = (&disk.harm, &mut baseline)
+            && baseline.is_of_upgrade()
+        {
+            harm.expect_kubernetes(&version, baseline, || Some(Expectation::default()));
+        }
         let facts =
             BootFacts { running: version.clone(), entries, baseline, is_in_memory: false, has_loader_seen: true };
         let (status, trial) = match facts.classify(DEFAULT_TRIAL_TIMEOUT) {
             Boot::Ordinary(status) => (status, None),
             Boot::Trial(mut trial) => {
                 trial.include_kubernetes();
+                disk.harm = trial.inherit(&version, disk.harm.clone()).or(disk.harm.take());
                 (UpgradeStatus::OnTrial, Some(trial))
             }
             Boot::Uncounted => unreachable!("the disk can be written"),
@@ -71,6 +79,11 @@ impl World {
         {
             soak.rolled_back(UnixTime::from_secs(self.now));
         }
+        // An image that the owner has installed gets no second try.
+        let barred = match &status {
+            UpgradeStatus::RolledBack(failed, _) if disk.soak.is_none() => failed.parse().ok(),
+            _ => None,
+        };
 
         disk.history = History::parse(&serde_json::to_vec(&disk.history).expect("JSON")).expect("a valid history");
         let config = State::booted_from(&disk.node_yaml, &disk.history);
@@ -80,6 +93,7 @@ impl World {
             booted: self.now,
             version,
             faults: Faults::default(),
+            streaks: Streaks::default(),
             register: Register::default(),
             status,
             trial,
@@ -94,6 +108,9 @@ impl World {
         });
 
         self.bar_if_final(at);
+        if let Some(version) = barred {
+            self.bar(at, version);
+        }
         self.after(at, Timer::Soak, 30..31);
         self.after(at, Timer::Binary, 1..5);
         self.after(at, Timer::AgentStart, 1..5);
@@ -139,9 +156,11 @@ impl World {
     pub fn poll_trial(&mut self, at: usize) {
         let expected = self.machines[at].system().trial.as_ref().map(|trial| trial.checks());
         let checks = self.run_checks(at, expected.as_ref());
-        let health = Health { checks, kubernetes: Some(self.observe_pods(at)) };
+        let mut health = Health { checks, kubernetes: Some(self.observe_pods(at)) };
+        let units = self.units(at);
         let Machine { disk, system: Some(system), .. } = &mut self.machines[at] else { return };
         let Some(trial) = &mut system.trial else { return };
+        trial.add_vanished(&mut health.checks, &units);
         for action in trial.poll(Duration::from_secs(self.now - system.booted), &health) {
             match action {
                 TrialAction::StoreBaseline(baseline) => disk.baseline = Some(*baseline),
@@ -149,6 +168,9 @@ impl World {
                     let own = disk.entries.iter_mut().find(|entry| entry.version == system.version);
                     own.expect("its entry").tries_left = None;
                     system.status = UpgradeStatus::Good;
+                    if trial.baseline().is_of_upgrade() {
+                        disk.harm = None;
+                    }
                     system.trial = None;
                     self.log(NAMES[at], "marks its image good");
                     self.after(at, Timer::Soak, 2..3);
@@ -156,6 +178,8 @@ impl World {
                     return self.after(at, Timer::Follower, 1..60);
                 }
                 TrialAction::Reboot(problem) => {
+                    let failed = Vec::from_iter(trial.baseline().failed.clone());
+                    self.record_harm(at, failed);
                     self.log(NAMES[at], format_args!("fails its trial: {problem}"));
                     return self.reboot(at, Cause::FailedBoot);
                 }

@@ -18,6 +18,9 @@ pub const START: u64 = 1_799_020_800;
 pub const MACHINES: usize = 10;
 pub const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 pub const WINDOW_SECS: u64 = 4 * HOUR;
+/// The window in the node.yaml of one machine, and by how much it follows that of cluster.yaml.
+pub const LATE_WINDOW: &str = "0 15 * * 0";
+const LATE_WINDOW_DELAY_SECS: u64 = 12 * HOUR;
 /// The last periods have no new fault: two with a good release, and one with a broken one.
 const CALM_PERIODS: u64 = 3;
 /// After the calendar's end, one more good release gets this many periods to reach every machine.
@@ -78,6 +81,8 @@ pub enum Incident {
     Ends(Outage),
     Breaks(usize, Defect),
     Repaired(usize, Defect),
+    /// The owner restores the data that a release has spoilt.
+    Restored(usize),
     /// The owner mutes the full disk of this machine, or ends that.
     Mute(usize, bool),
     /// The disk of this machine fails its SMART check.
@@ -98,6 +103,8 @@ pub struct Calendar {
     pub stuck_certificate: Option<(usize, u64)>,
     /// The agent that is off in each window, from the last weeks on.
     pub sleeper: Option<usize>,
+    /// The machine with the [`LATE_WINDOW`].
+    pub latecomer: Option<usize>,
     /// The values of `upgrade.window` and `upgrade.wait`.
     pub window: Option<&'static str>,
     pub wait_secs: u64,
@@ -128,6 +135,7 @@ impl Calendar {
             servers: (first..first + servers).map(|at| at % size).collect(),
             stuck_certificate: None,
             sleeper: None,
+            latecomer: None,
             window: Some("0 3 * * 0"),
             wait_secs: 3 * DAY,
             period_secs: 7 * DAY,
@@ -151,7 +159,8 @@ impl Calendar {
     /// Weekly releases and faults, and monthly edits. With three servers a disk dies, in half of the years a server's.
     pub fn year(seed: u64, shape: Shape) -> Calendar {
         let mut calendar = Calendar::weekly(seed, shape).with_releases(53);
-        // One machine misses the owner's last edits, and returns weeks later.
+        calendar.latecomer = (calendar.size >= 3).then(|| (calendar.servers[0] + 1) % calendar.size);
+        // One machine misses the owner's last edits and three releases, and returns weeks later.
         let absent = Outage::Power(1 << calendar.rng.below(calendar.size));
         calendar.add_outage(START + 2 * HOUR, 20 * DAY, absent);
         calendar.incidents.extend([3, 5].map(|hours| (START + hours * HOUR, Incident::Edit(Edit::Option))));
@@ -228,6 +237,7 @@ impl Calendar {
                 _ => self.below(3) > 0,
             };
             let quality = if is_good { Quality::Good } else { BROKEN[self.rng.below(BROKEN.len())] };
+            let quality = if period % 3 == 0 { quality } else { quality.insidious() };
             self.incidents.push((START + period * self.period_secs, Incident::Release(quality)));
         }
 
@@ -255,8 +265,22 @@ impl Calendar {
         (1 << self.size) - 1
     }
 
-    pub fn is_in_window(&self, time: u64) -> bool {
-        (self.window_offset..self.window_offset + WINDOW_SECS).contains(&((time - START) % self.period_secs))
+    /// Whether the window of the machine `at` is open.
+    pub fn is_in_window(&self, at: usize, time: u64) -> bool {
+        let offset = self.window_offset + if self.latecomer == Some(at) { LATE_WINDOW_DELAY_SECS } else { 0 };
+        (offset..offset + WINDOW_SECS).contains(&((time - START) % self.period_secs))
+    }
+
+    /// Whether neither an incident nor a window comes within `secs` after `time`.
+    pub fn is_quiet(&self, time: u64, secs: u64) -> bool {
+        (time - START) % self.period_secs + secs <= self.window_offset
+            && self.incidents.last().is_none_or(|(next, _)| *next > time + secs)
+    }
+
+    /// Adds an incident during the run.
+    pub fn schedule(&mut self, time: u64, incident: Incident) {
+        let position = self.incidents.partition_point(|(other, _)| *other > time);
+        self.incidents.insert(position, (time, incident));
     }
 
     fn below(&mut self, limit: u64) -> u64 {

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use base::Time;
+use base::{Time, UnixTime};
 use clusteros_init::cluster::alerts::machine::Event;
 use clusteros_init::cluster::alerts::view;
 use clusteros_init::config::NodeYaml;
@@ -18,6 +18,7 @@ use clusteros_init::upkeep::settings::shared_config::link::{Digest, Link};
 use clusteros_init::upkeep::settings::shared_config::peers::{Peer, Phase, Report};
 use clusteros_init::upkeep::upgrade::channel_settings;
 use clusteros_init::upkeep::upgrade::scheduler;
+use clusteros_init::upkeep::upgrade::window::OwnWindow;
 
 use crate::audit::Cause;
 use crate::binary::{self, Build};
@@ -38,6 +39,7 @@ pub struct Active {
     pub binary: K3sBinary,
     pub alerts: view::Settings,
     pub channel: Option<scheduler::Settings>,
+    pub window: Option<OwnWindow>,
     pub soak: Duration,
 }
 
@@ -60,6 +62,7 @@ impl Active {
             binary: k3s_binary,
             alerts: view::Settings { has_url, has_heartbeat, after: alerts.after, urls_digest: 0 },
             channel: channel_settings::settings(&config, Default::default),
+            window: channel_settings::own_window(&config, Default::default, UnixTime::EPOCH),
             soak: config.upgrade().soak,
         }
     }

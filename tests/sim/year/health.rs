@@ -1,6 +1,7 @@
 //! What a machine can read about itself. The functions of the programs make its findings of that.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use base::UnixTime;
 use clusteros_init::cluster::alerts::message::Health;
@@ -11,12 +12,16 @@ use clusteros_init::findings::connection::Connection;
 use clusteros_init::findings::file_system::{FileSystem, STATE_DIRECTORY};
 use clusteros_init::findings::{Finding, Findings, Kind, Severity, legacy_key, unit};
 use clusteros_init::logs::line::stamp;
-use clusteros_init::unit::UnitState::{self, Backoff, Done, Failed, Starting, Up};
+use clusteros_init::unit::Reason;
+use clusteros_init::unit::UnitState::{self, Backoff, Done, Failed, Off, Starting, Up, Waiting};
 use clusteros_init::upkeep::checks::{Check, Results};
+use clusteros_init::upkeep::own_units::OwnUnits;
 use clusteros_init::upkeep::settings::checked_trial::Examination;
+use clusteros_init::upkeep::unit_checks;
+use clusteros_init::upkeep::upgrade::harm::Harm;
 use clusteros_init::upkeep::upgrade::image_findings;
 
-use crate::calendar::{Defect, HOUR, MINUTE};
+use crate::calendar::{DAY, Defect, HOUR, MINUTE, START};
 use crate::machine::NAMES;
 use crate::release::Flaw;
 use crate::world::World;
@@ -25,6 +30,9 @@ use crate::world::World;
 pub const RUN_SECS: u64 = 3;
 /// After an event the facts change by themselves for at most this long, and otherwise only at a full hour.
 const SETTLING_SECS: u64 = 5 * MINUTE;
+
+/// The owner's `units.d`.
+pub static OWN_UNITS: LazyLock<OwnUnits> = LazyLock::new(|| OwnUnits::parse(["unit.web.exec = ['web']"]));
 
 fn unit_status(name: &str, history: impl IntoIterator<Item = (UnitState, u64)>) -> UnitStatus {
     let entry = |(state, secs): (_, u64)| HistoryEntry { at: secs * 1000, state, pid: None, why: None };
@@ -56,6 +64,7 @@ impl World {
         all.extend(self.role(at).and_then(|_| self.condition(at).finding()));
         all.extend(system.binary.problem.clone());
         all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, UnixTime::from_secs(now))));
+        all.extend(disk.harm.as_ref().and_then(Harm::finding));
         all.extend(self.clocks(at).finding());
         all.extend(machine.agent.iter().flat_map(|agent| &agent.look).flat_map(|look| look.findings.clone()));
         all.into_iter().collect()
@@ -72,7 +81,7 @@ impl World {
     pub fn run_checks(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Results {
         let units = self.units(at);
         let findings = units.iter().filter_map(|it| unit::finding(it, UnixTime::from_secs(self.now))).collect();
-        let mut results = Results::of_units(&units, &findings);
+        let mut results = unit_checks::results(&units, &findings, &OWN_UNITS);
 
         let probes = [
             (Check::Login, self.runs_ssh(at)),
@@ -117,7 +126,9 @@ impl World {
     }
 
     pub fn is_service_crashing(&self, at: usize) -> bool {
-        self.has(at, Defect::CrashingService) || self.shows(at, Flaw::Service)
+        self.has(at, Defect::CrashingService)
+            || self.shows(at, Flaw::Service)
+            || self.machines[at].disk.spoilt_by.is_some()
     }
 
     /// The answer to a poll. A year has five million, so one is repeated for as long as its facts stay.
@@ -167,8 +178,16 @@ impl World {
         let backup = unit_status("backup", runs.filter(|(_, time)| *time <= self.now));
         let backup = UnitStatus { schedule: Some("* * * * *".to_owned()), ..backup };
 
-        let mut units = vec![agent, ssh, self.k3s_unit(at)];
-        if !self.shows(at, Flaw::DroppedUnits) {
+        // Each month's images have another name for this unit.
+        let month = (self.releases[&machine.system().version].1 - START) / (30 * DAY);
+        let helper = unit_status(&format!("helper-{month}"), [(Up, booted)]);
+
+        let mut units = vec![agent, ssh, helper, self.k3s_unit(at)];
+        if self.shows(at, Flaw::DisabledUnit) {
+            let storage = UnitStatus { reason: Some(Reason::Disabled), ..unit_status("storage", [(Off, booted)]) };
+            let web = UnitStatus { needs: vec![storage.name.clone()], ..unit_status("web", [(Waiting, booted)]) };
+            units.extend([storage, web, backup]);
+        } else if !self.shows(at, Flaw::DroppedUnits) {
             units.extend([self.service(at, "web", self.is_service_crashing(at)), backup]);
         }
         units

@@ -63,7 +63,8 @@ impl World {
         let version = Some(system.version.to_string());
         let has_channel = agent.channel.is_some();
         let architecture = self.calendar.architecture(to);
-        let report = Report { ledger, version, architecture, has_channel, is_busy, ..Report::default() };
+        let window = system.active.window.clone();
+        let report = Report { ledger, version, architecture, has_channel, window, is_busy, ..Report::default() };
         if disk.ledger != before {
             self.after(to, Timer::Channel, 1..2);
         }
@@ -121,7 +122,9 @@ impl World {
             let MemberState::Report(report) = state else { continue };
             let can_count = report.is_server && !self.machines[index(name)].script.cannot_count_etcd;
             report.is_needed_by_etcd = can_count.then(|| self.is_needed_by_etcd(index(name)));
-            report.ledger = self.share(at, index(name)).and_then(|answer| answer.ledger);
+            let answer = self.share(at, index(name)).unwrap_or_default();
+            report.ledger = answer.ledger;
+            report.window = answer.window;
         }
 
         let survey = Survey { own: NAMES[at], members: &members, can_drain: self.machines[at].is_server };
@@ -172,6 +175,7 @@ impl World {
 
     pub fn end_turn(&mut self, at: usize, result: base::Result<()>) {
         self.log(NAMES[at], format_args!("ends a turn: {result:?}"));
+        self.has_turn_failed = result.is_err();
         let (disk, _, agent) = self.machines[at].parts();
         disk.scheduler.turn_ended(&agent.rollout.take().expect("a rollout").turn, result);
         self.release_lease(at, Reason::Image);

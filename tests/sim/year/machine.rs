@@ -16,6 +16,7 @@ use clusteros_init::upkeep::settings::shared_config::history::History;
 use clusteros_init::upkeep::settings::shared_config::link::Digest;
 use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::upkeep::upgrade::coordinator::{Action, Coordinator};
+use clusteros_init::upkeep::upgrade::harm::{Harm, Streaks};
 use clusteros_init::upkeep::upgrade::ledger::Ledger;
 use clusteros_init::upkeep::upgrade::participant::Participant;
 use clusteros_init::upkeep::upgrade::scheduler::{Scheduler, Settings};
@@ -67,6 +68,9 @@ pub struct Disk {
     /// The image that has failed its soak. It boots again if the previous one fails its trial.
     pub fallback: Option<Version>,
     pub soak: Option<Soak>,
+    pub harm: Option<Harm>,
+    /// The release that has spoilt the data of the owner's service.
+    pub spoilt_by: Option<Version>,
     pub node_yaml: Vec<u8>,
     pub k3s: binary::Store,
     pub baseline: Option<Baseline>,
@@ -87,6 +91,7 @@ pub struct System {
     pub booted: u64,
     pub version: Version,
     pub faults: Faults,
+    pub streaks: Streaks,
     pub register: Register,
     pub status: UpgradeStatus,
     pub trial: Option<Box<Trial>>,

@@ -7,11 +7,12 @@
 //!
 //! A year has weekly releases, of which a third have a [`release::Flaw`], good and wrong [edits](owner::Edit), power cuts,
 //! partitions, crashes, outages of a NAS, a dead disk, an expiring certificate, a machine that is off in each window,
-//! and each [`calendar::Defect`]. A storm is four days in which these overlap.
+//! one with a window of its own, and each [`calendar::Defect`]. The images rename a unit each month, and some spoil data
+//! for good. The owner types each command that a post names. A storm is four days in which these overlap.
 //! `scenes` has short scripts on the same world.
 //!
 //! After each event, at most one machine may have run a change that fails within its trial, no change may have cost etcd
-//! its quorum, and exactly the keys of the newest version that has reached a machine must log in there.
+//! its quorum, no machine may have begun an upgrade outside of its window unasked, and exactly the keys of the newest version that has reached a machine must log in there.
 //! `audit/changes.rs` has the exceptions of `src/docs/development/automation.md`.
 //!
 //! Each lasting fault must be reported within ten minutes, once a day while it is open and not muted, and when it has
@@ -29,6 +30,7 @@ mod boot;
 mod calendar;
 mod command;
 mod configuration;
+mod harm;
 mod health;
 mod keeper;
 mod kubernetes;

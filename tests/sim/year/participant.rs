@@ -1,6 +1,7 @@
 //! A machine in its turn: it answers the coordinator, installs the image, drains itself and reboots.
 
 use base::{Time, UnixTime};
+use clusteros_init::upkeep::own_units::OwnUnits;
 use clusteros_init::upkeep::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
 use clusteros_init::upkeep::upgrade::participant::{ImageFacts, Reaction, coordinator};
 use clusteros_init::upkeep::upgrade::pod_evidence::Expectation;
@@ -9,16 +10,23 @@ use clusteros_init::upkeep::upgrade::soak::Soak;
 use clusteros_init::upkeep::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
 
 use crate::audit::Cause;
+use crate::health::OWN_UNITS;
 use crate::machine::{NAMES, index};
 use crate::release::Flaw;
 use crate::world::{Timer, World};
 
 impl World {
     pub fn ask(&mut self, from: usize, to: usize, run: &str, act: RemoteAction) -> Option<Report> {
-        let request = self.reaches(from, to).then(|| Request { run: run.to_owned(), act, is_unattended: true })?;
+        if !self.reaches(from, to) {
+            return None;
+        }
+        let request = Request { run: run.to_owned(), act, is_unattended: true, ignores_window: self.is_attended };
+        let now = self.unix_time();
         let (disk, system, agent) = self.machines[to].parts();
         let is_pending = matches!(system.status, UpgradeStatus::Pending(_));
-        let image = ImageFacts { running: Some(system.version.to_string()), is_pending };
+        let is_install = matches!(request.act, RemoteAction::Install { .. });
+        let is_outside_window = is_install && system.active.window.as_ref().is_some_and(|window| !window.is_open(now));
+        let image = ImageFacts { running: Some(system.version.to_string()), is_pending, is_outside_window };
         let phase = match agent.participant.handle(request, &image) {
             Reaction::Answer(phase) => phase,
             Reaction::Install { version, url } => {
@@ -41,6 +49,7 @@ impl World {
         let findings = self.findings(at);
         let is_changing = self.is_changing(at);
         let role = self.role(at);
+        let units = self.units(at);
         let (disk, system, agent) = self.machines[at].parts();
         let mut report = Report {
             is_busy: agent.participant.is_busy() || is_changing,
@@ -56,6 +65,9 @@ impl World {
         disk.soak
             .iter()
             .for_each(|soak| report.add_soak(soak, &system.version, system.active.soak, UnixTime::from_secs(self.now)));
+        if let Some(baseline) = disk.baseline.as_ref().filter(|it| it.version == system.version.to_string()) {
+            report.add_tested_units(baseline, &units, &findings);
+        }
         report
     }
 
@@ -105,9 +117,11 @@ impl World {
         self.log(NAMES[at], format_args!("has installed {version}; expects pods: {}", kubernetes.is_some()));
         self.keep_flaw_visible(at, &version);
         let checks = self.run_checks(at, None).passed();
-        let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), checks, 1) };
+        let own_units = Some(if self.shows(at, Flaw::DroppedUnits) { OwnUnits::default() } else { OWN_UNITS.clone() });
+        let baseline = Baseline { kubernetes, own_units, ..Baseline::new(version.to_string(), checks, 1) };
         let (disk, system, agent) = self.machines[at].parts();
-        disk.soak = (!self.is_attended).then(|| Soak::installed(version.clone(), disk.soak.as_ref()));
+        disk.soak =
+            (!self.is_attended || self.orders_soak).then(|| Soak::installed(version.clone(), disk.soak.as_ref()));
         disk.fallback = None;
         let before = disk.entries.clone();
         disk.entries.retain(|entry| is_retained(&before, &system.version, &entry.version));
@@ -133,6 +147,7 @@ impl World {
         }
 
         let (_, version) = self.install(at);
+        self.audit_window(at);
         self.reboot(at, Cause::Upgrade);
         self.machines[at].is_restarting = self.flaw_of(at, &version).is_none();
     }

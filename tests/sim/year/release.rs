@@ -17,6 +17,10 @@ pub enum Flaw {
     Logins,
     /// The owner's service keeps restarting.
     Service,
+    /// It spoils the data of that service, which then keeps restarting with any image.
+    SpoiltData,
+    /// It disables a unit that the service needs.
+    DisabledUnit,
     /// Its boot leaves out the owner's units.
     DroppedUnits,
     /// It does not trust the key that signs the channel.
@@ -66,6 +70,18 @@ pub const BROKEN: [Quality; 18] = [
     Quality::OnServers(Flaw::Logins),
 ];
 
+impl Quality {
+    /// A flaw with the same effect at first, which a trial could miss more easily.
+    pub fn insidious(self) -> Quality {
+        match self {
+            Quality::Broken(Flaw::Service) => Quality::Broken(Flaw::SpoiltData),
+            Quality::Late(Flaw::Service, secs) => Quality::Late(Flaw::SpoiltData, secs),
+            Quality::Broken(Flaw::DroppedUnits) => Quality::Broken(Flaw::DisabledUnit),
+            other => other,
+        }
+    }
+}
+
 impl World {
     /// The flaw that a release has on a machine, and how long after the boot it shows.
     pub fn flaw_of(&self, at: usize, version: &Version) -> Option<(Flaw, u64)> {
@@ -89,6 +105,9 @@ impl World {
         self.log(NAMES[at], format_args!("shows the flaw {flaw:?}"));
         self.machines[at].flaw = Some(flaw);
 
+        if flaw == Flaw::SpoiltData {
+            self.spoil_data(at);
+        }
         if flaw == Flaw::Mesh {
             self.audit.disturbed = self.now;
             self.spread_news(8..30);
@@ -97,8 +116,11 @@ impl World {
 
     /// Only what has worked before counts for a trial. So a release gets another flaw if an outage would hide its own.
     pub fn keep_flaw_visible(&mut self, at: usize, version: &Version) {
+        // What this very release has broken is no outage.
+        let is_spoilt = self.machines[at].disk.spoilt_by.as_ref().is_some_and(|culprit| culprit != version);
         let is_hidden = match self.flaw_of(at, version) {
-            Some((Flaw::Service, _)) => self.has(at, Defect::CrashingService),
+            Some((Flaw::Service | Flaw::SpoiltData | Flaw::DisabledUnit | Flaw::DroppedUnits, _)) if is_spoilt => true,
+            Some((Flaw::Service | Flaw::SpoiltData | Flaw::DisabledUnit, _)) => self.has(at, Defect::CrashingService),
             Some((Flaw::Mesh, _)) => !self.has_peer(at),
             Some((Flaw::Channel, _)) => !self.is_online(at),
             _ => false,

@@ -7,7 +7,7 @@ use clusteros_init::upkeep::lease::{Reason, Urgency};
 use clusteros_init::upkeep::upgrade::boot_entry::BOOT_ATTEMPTS;
 use clusteros_init::upkeep::upgrade::soak::{Look, Stage, watched};
 use clusteros_init::upkeep::upgrade::turn::Survey;
-use clusteros_init::upkeep::upgrade::{Baseline, BootEntry};
+use clusteros_init::upkeep::upgrade::{Baseline, BootEntry, Version};
 
 use crate::audit::Cause;
 use crate::machine::NAMES;
@@ -18,13 +18,15 @@ const PAUSE_SECS: u64 = 30;
 impl World {
     pub fn soak(&mut self, at: usize) {
         let (disk, system) = self.machines[at].running();
-        let Some(soak) = disk.soak.as_ref().filter(|_| system.trial.is_none()) else { return };
+        if system.trial.is_some() {
+            return;
+        }
 
-        let step = match soak.stage {
-            _ if soak.version != system.version || disk.fallback.is_some() => return,
-            Stage::Installed | Stage::Running { .. } => World::watch_image,
-            Stage::Failed { .. } => World::leave_image,
-            Stage::Passed => return,
+        let own = disk.soak.as_ref().filter(|soak| soak.version == system.version && disk.fallback.is_none());
+        let step = match own.map(|soak| &soak.stage) {
+            Some(Stage::Installed | Stage::Running { .. }) => World::watch_image,
+            Some(Stage::Failed { .. }) => World::leave_image,
+            Some(Stage::Passed) | None => return self.watch_harm(at),
         };
         self.after(at, Timer::Soak, PAUSE_SECS..PAUSE_SECS + 1);
         step(self, at);
@@ -35,7 +37,8 @@ impl World {
             return;
         }
         let expected = self.machines[at].disk.baseline.as_ref().map(|it| watched(it.checks.clone()));
-        let results = self.run_checks(at, expected.as_ref());
+        let mut results = self.run_checks(at, expected.as_ref());
+        results.excuse_mistakes(false);
 
         let now = self.now;
         let (disk, system) = self.machines[at].running();
@@ -47,6 +50,10 @@ impl World {
         soak.observe(&mut system.faults, &look, system.active.soak);
         if !soak.is_open() {
             let text = format!("ends its soak: {:?}", soak.stage);
+            if soak.stage != Stage::Passed {
+                let failed = look.results.0.iter().filter(|(_, result)| result.is_err());
+                self.record_harm(at, failed.map(|(check, _)| check.clone()).collect());
+            }
             self.log(NAMES[at], text);
             self.bar_if_final(at);
         }
@@ -62,17 +69,22 @@ impl World {
         let checks = self.run_checks(at, None).passed();
         let (disk, system) = self.machines[at].running();
         let previous = disk.entries.iter().map(|entry| entry.version.clone()).min().expect("an image");
-        disk.baseline = Some(Baseline::new(previous.to_string(), checks, 1));
+        disk.baseline = Some(Baseline { is_rollback: true, ..Baseline::new(previous.to_string(), checks, 1) });
         disk.entries = vec![BootEntry { version: previous, tries_left: Some(BOOT_ATTEMPTS) }];
         disk.fallback = Some(system.version.clone());
         self.reboot(at, Cause::Upgrade);
     }
 
     pub fn bar_if_final(&mut self, at: usize) {
+        if let Some(soak) = self.machines[at].disk.soak.as_ref().filter(|soak| soak.bars()) {
+            self.bar(at, soak.version.clone());
+        }
+    }
+
+    pub fn bar(&mut self, at: usize, version: Version) {
         let machine = &mut self.machines[at];
-        let Some(soak) = machine.disk.soak.as_ref().filter(|soak| soak.bars()) else { return };
-        machine.disk.has_untold_rollback |= !machine.disk.ledger.bars(&soak.version);
-        machine.disk.ledger.bar(soak.version.clone());
+        machine.disk.has_untold_rollback |= !machine.disk.ledger.bars(&version);
+        machine.disk.ledger.bar(version);
 
         if machine.agent.is_some() {
             self.after(at, Timer::Channel, 0..1);

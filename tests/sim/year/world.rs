@@ -13,7 +13,7 @@ use clusteros_init::upkeep::upgrade::{BootEntry, Version};
 
 use crate::alerts::Inbox;
 use crate::audit::{Audit, Cause};
-use crate::calendar::{Calendar, DAY, Defect, HOUR, Incident, MACHINES, Outage, START, version_at};
+use crate::calendar::{Calendar, DAY, Defect, HOUR, Incident, LATE_WINDOW, MACHINES, Outage, START, version_at};
 use crate::machine::{Machine, NAMES};
 use crate::owner::{FIRST_KEY, Published, node_yaml};
 use crate::release::{Flaw, Quality};
@@ -83,8 +83,10 @@ pub struct World {
     /// The share of the datagrams of alerts that get lost.
     pub loss_percent: usize,
     pub config_polls: usize,
-    /// Whether the owner's command runs a rollout.
+    /// Whether the owner's command runs a rollout, and whether that has its one machine soak.
     pub is_attended: bool,
+    pub orders_soak: bool,
+    pub has_turn_failed: bool,
     pub outages: Vec<Outage>,
     timers: [[u64; HANDLERS.len()]; MACHINES],
     events: Vec<String>,
@@ -109,6 +111,8 @@ impl World {
             loss_percent: 1,
             config_polls: 0,
             is_attended: false,
+            orders_soak: false,
+            has_turn_failed: false,
             outages: Vec::new(),
             timers: [[NEVER; HANDLERS.len()]; MACHINES],
             events: Vec::new(),
@@ -118,6 +122,9 @@ impl World {
             machine.disk.entries.push(BootEntry { version: version.clone(), tries_left: None });
             machine.disk.certificates = world.first_certificates(at);
             machine.disk.node_yaml = node_yaml(&[FIRST_KEY]);
+            if world.calendar.latecomer == Some(at) {
+                machine.disk.node_yaml.extend(format!("upgrade: {{window: '{LATE_WINDOW}'}}\n").bytes());
+            }
             world.machines.push(machine);
         }
         world.switch_power();
@@ -142,7 +149,7 @@ impl World {
 
     /// Runs the whole calendar.
     pub fn run(mut self) {
-        self.pass(self.calendar.end - self.now);
+        self.pass_with_owner(self.calendar.end - self.now);
         self.audit_calm();
         self.audit_progress();
         self.audit_end();
@@ -235,14 +242,14 @@ impl World {
             }
             Incident::Breaks(at, defect) => self.machines[at].defects[defect as usize] += 1,
             Incident::Repaired(at, defect) => self.machines[at].defects[defect as usize] -= 1,
+            Incident::Restored(at) => self.machines[at].disk.spoilt_by = None,
             Incident::Mute(at, is_muted) => self.mute_full_disk(at, is_muted),
             Incident::DiskFails(at) => self.machines[at].disk.is_failing = true,
             // A machine that dies in its turn holds up all releases until the owner removes it. A scene shows that.
             Incident::DiskDies(at)
                 if self.machines[at].disk.ledger.open_attempt().is_some_and(|it| it.node == NAMES[at]) =>
             {
-                let later = self.calendar.incidents.partition_point(|(time, _)| *time > self.now + HOUR);
-                self.calendar.incidents.insert(later, (self.now + HOUR, incident));
+                self.calendar.schedule(self.now + HOUR, incident);
             }
             Incident::DiskDies(at) => {
                 self.machines[at].disk.is_dead = true;

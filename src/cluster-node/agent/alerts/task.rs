@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
 
 use log::{info, warn};
 use tokio::net::UdpSocket;
@@ -14,15 +15,16 @@ use tokio::time::sleep;
 use super::delivery::{self, Request};
 use super::smart;
 use crate::summary::responder::Datagram;
+use base::Time;
 use cluster::Reconciler;
 use cluster::alerts::machine::{Action, Alerts, Event};
 use cluster::alerts::message::{Health, Message};
-use cluster::alerts::post::Outcome;
+use cluster::alerts::post::{Outcome, test_text};
 use cluster::alerts::status::Status;
 use cluster::alerts::view::{Settings, View};
 use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT};
 use config::Config;
-use health::{Depth, Survey};
+use health::{Depth, Survey, addresses};
 use mesh::Keyring;
 use node::state::alert_urls;
 use node::state::stored::{ALERT_STATUS, ALERTS};
@@ -30,6 +32,8 @@ use node::{Host, Paths, clock};
 
 /// Further datagrams are dropped, and the next round makes up for them.
 const MAX_QUEUED_DATAGRAMS: usize = 256;
+/// The pause between two repetitions of a test post that has failed at an edit.
+const TEST_INTERVAL: Duration = Duration::from_secs(240);
 
 /// What the task knows from the main loop.
 #[derive(Clone)]
@@ -86,6 +90,7 @@ impl Task {
             smart: smart::Monitor::default(),
             status: ALERT_STATUS.intact(paths).unwrap_or_default(),
             is_unsaved: false,
+            next_test: Time::ZERO,
         };
 
         let (input, inputs) = watch::channel(input);
@@ -114,6 +119,7 @@ struct Performer {
     smart: smart::Monitor,
     status: Status,
     is_unsaved: bool,
+    next_test: Time,
 }
 
 impl Performer {
@@ -173,12 +179,12 @@ impl Performer {
                 self.send(&name, |keyring, from, to, nonce| vec![summary::request(keyring, from, to, nonce)]).await;
             }
             Action::Inspect => {
+                self.repeat_failed_test();
                 self.jobs.spawn_blocking(move || Event::Inspected(inspect(&paths)));
             }
             Action::Post(post) => {
                 self.jobs.spawn_blocking(move || {
-                    let outcome =
-                        delivery::send_in_child(&paths, &Request { url: urls.url, text: Some(post.text.clone()) });
+                    let outcome = deliver(&paths, urls.url, post.text.clone());
                     if outcome == Outcome::Delivered {
                         info!("posted an alert: {}", post.text.replace('\n', " | "));
                     }
@@ -200,6 +206,23 @@ impl Performer {
                 }
             }
         }
+    }
+
+    /// Repeats the test post of an edit until it arrives. This node may not be the sender, and then posts nothing else.
+    fn repeat_failed_test(&mut self) {
+        let now = clock::clocks().boot();
+        let Some(url) = self.input.urls.url.clone() else { return };
+        if now < self.next_test || !addresses::has_failed(&self.paths, &url) {
+            return;
+        }
+
+        self.next_test = now + TEST_INTERVAL;
+        let paths = self.paths.clone();
+        let text = test_text(&self.name_of(self.address).unwrap_or_default());
+        self.jobs.spawn_blocking(move || {
+            deliver(&paths, Some(url), text);
+            Event::Wake
+        });
     }
 
     /// Sends what `make` returns. Without the interface or a path the datagrams are lost.
@@ -231,6 +254,15 @@ impl Performer {
         }
         self.status = status;
     }
+}
+
+/// Posts `text`. Its arrival shows that the URL works, whatever its test has found.
+fn deliver(paths: &Paths, url: Option<String>, text: String) -> Outcome {
+    let outcome = delivery::send_in_child(paths, &Request { url: url.clone(), text: Some(text) });
+    if outcome == Outcome::Delivered && url.is_some_and(|url| addresses::has_failed(paths, &url)) {
+        addresses::clear(paths);
+    }
+    outcome
 }
 
 fn inspect(paths: &Paths) -> Health {

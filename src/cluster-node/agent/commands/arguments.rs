@@ -591,7 +591,7 @@ impl KeysArgs {
 #[derive(Debug, Args)]
 pub(super) struct UpgradeArgs {
     /// The .upgrade file of a release or a build, or its http or https URL.
-    #[arg(required_unless_present_any = ["confirm", "channel", "now"], value_hint = ValueHint::FilePath)]
+    #[arg(required_unless_present_any = ["confirm", "channel", "now", "only"], value_hint = ValueHint::FilePath)]
     pub file: Option<OsString>,
     /// With --all: the files or URLs for the machines of other architectures.
     #[arg(requires = "all", value_hint = ValueHint::FilePath)]
@@ -608,6 +608,10 @@ pub(super) struct UpgradeArgs {
     /// With --channel: install its release on all running machines, in spite of wait, the window and a bar.
     #[arg(long, group = "rollout", requires = "channel", conflicts_with_all = ["file", "confirm"])]
     pub now: bool,
+    /// With --now: upgrade only the machine NAME, which then soaks the release.
+    #[arg(long, value_name = "NAME", requires = "now", value_parser = lossy_text(), allow_hyphen_values = true)]
+    #[arg(conflicts_with_all = ["file", "all", "confirm"])]
+    pub only: Option<String>,
     /// As a unit: mark a new image good once its checks pass, or reboot after SECONDS; default: 600.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_TRIAL_TIMEOUT))]

@@ -111,7 +111,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Expel { name: Some(name), force, json, .. } => expel::expel(host, &name, force, json),
         Command::Expel { name: None, dry_run, force, json, .. } => expel::expel_left(host, dry_run, force, json),
         Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),
-        Command::Upgrade(args) if args.now => upgrade::channel::install_now(host, &args.without),
+        Command::Upgrade(args) if args.now => upgrade::channel::install_now(host, &args.without, args.only.as_deref()),
         Command::Upgrade(args) if args.channel => upgrade::channel::follow(host),
         Command::Upgrade(args) if args.all => {
             rollout::all(paths, &Vec::from_iter(args.file.into_iter().chain(args.more)), &args.without)

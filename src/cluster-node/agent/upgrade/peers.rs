@@ -19,6 +19,8 @@ pub(crate) struct Peers<'a> {
     run: String,
     /// Whether no owner watches the rollout.
     pub is_unattended: bool,
+    /// Whether the owner's command leaves its machine to soak the image.
+    pub orders_soak: bool,
 }
 
 /// The error of a rollout.
@@ -34,7 +36,7 @@ impl Peers<'_> {
         let mut bytes = [0; 32];
         random(&mut bytes)?;
         let run = format!("{} {:016x}", own.name, base::text::hash(bytes));
-        Ok(Peers { paths, own, queries, run, is_unattended: false })
+        Ok(Peers { paths, own, queries, run, is_unattended: false, orders_soak: false })
     }
 
     /// The names of the other living nodes, in order.
@@ -71,9 +73,14 @@ impl Peers<'_> {
 
     /// Sends a gossip query to a node. Returns `None` if the node is not alive, or does not answer.
     pub fn ask(&self, node: &str, act: RemoteAction) -> Option<Report> {
-        self.queries
-            .ask(node, &Request { run: self.run.clone(), act, is_unattended: self.is_unattended })
-            .map(Report::without_soak_as_trial)
+        let request =
+            Request { run: self.run.clone(), act, is_unattended: self.soaks(), ignores_window: self.orders_soak };
+        self.queries.ask(node, &request).map(Report::without_soak_as_trial)
+    }
+
+    /// Whether the machines of this rollout soak their image.
+    pub fn soaks(&self) -> bool {
+        self.is_unattended || self.orders_soak
     }
 
     /// Whether etcd would lose its quorum without `node`; `None` if that does not tell.

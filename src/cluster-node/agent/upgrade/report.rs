@@ -6,14 +6,17 @@ use findings::Kind;
 use health::{Depth, Survey};
 use node::machine::image::RunningImage;
 use node::machine::{appliance_status, config_state, soak_state, upgrade_state};
-use node::{Host, Paths, clock, lock};
+use node::{Host, Paths, clock, lock, supervisor};
 use upkeep::lease::Reason;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::rollout::Report;
-use upkeep::upgrade::{Architecture, Baseline, UpgradeStatus, Version};
+use upkeep::upgrade::window::OwnWindow;
+use upkeep::upgrade::{Architecture, Baseline, UpgradeStatus, Version, channel_settings};
 
 /// Length limit of a cause in a report. Serf limits a response to 1,024 bytes.
 const MAX_CAUSE_CHARS: usize = 250;
+/// The same for the reason of a rollback, which may stand beside a cause.
+const MAX_ROLLBACK_CHARS: usize = 200;
 /// The room in a report for the names of unreachable members.
 const MAX_UNREACHABLE_BYTES: usize = 140;
 
@@ -46,6 +49,12 @@ fn is_changing(paths: &Paths) -> bool {
         || config_state::peek(paths).is_ok_and(|state| state.shared_trial().is_some())
 }
 
+/// The window of this machine; `None` if it follows that of the keepers.
+pub(super) fn own_window(host: &Host) -> Option<OwnWindow> {
+    let zone = || node::state::time_zone::local(&host.paths);
+    channel_settings::own_window(host.config_or_warn()?, zone, clock::unix_time())
+}
+
 /// Merges `other` into this node's ledger, and returns the answer. A node that cannot store it reports no ledger.
 pub(super) fn shared(host: &Host, other: &Ledger) -> Report {
     let paths = &host.paths;
@@ -58,6 +67,7 @@ pub(super) fn shared(host: &Host, other: &Ledger) -> Report {
         version: running_image(paths).map(|(version, _)| version.to_string()),
         architecture: Architecture::from(std::env::consts::ARCH),
         has_channel: has_disk(paths) && host.config_or_warn().is_some_and(|config| config.upgrade().channel.is_some()),
+        window: own_window(host),
         ..Report::default()
     }
 }
@@ -83,11 +93,14 @@ pub(super) fn report(host: &Host) -> Report {
     report.architecture = Architecture::from(std::env::consts::ARCH);
     report.drains_itself = true;
     report.is_busy = is_changing(paths);
-    report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
+    report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_ROLLBACK_CHARS)));
 
     let survey = Survey::take(host, Depth::Check);
     report.judge(&survey.findings, unproven(paths).map(lack_of_proof));
     report.problem = report.problem.map(|problem| truncated(&problem, MAX_CAUSE_CHARS));
+    if let Some(baseline) = upgrade_state::stored_baseline(paths).filter(|it| it.version == version.to_string()) {
+        report.add_tested_units(&baseline, &supervisor::units(), &survey.findings);
+    }
 
     let unreachable = unreachable(&survey);
     // A part of the names would excuse too much, so a list that is too long is left out.

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::install::{discard, fetch, install_image};
 use super::progress::Meter;
 use super::reboot;
-use super::report::{report, running_image, shared, truncated};
+use super::report::{own_window, report, running_image, shared, truncated};
 use super::source::{Source, refused};
 use crate::gossip_client::Own;
 use gossip::node::UPGRADE_QUERY;
@@ -23,7 +23,7 @@ use node::http::Route;
 use node::rpc::{Client, Error};
 use node::state::config_file;
 use node::state::stored::ROLLOUTS;
-use node::{Failure, Host, Paths};
+use node::{Failure, Host, Paths, clock};
 use upkeep::upgrade::UpgradeStatus;
 use upkeep::upgrade::coordinator::not_rebooted;
 use upkeep::upgrade::participant::{ImageFacts, Participant, Reaction, coordinator};
@@ -124,7 +124,8 @@ fn take_part(paths: &Paths, task: &Arc<Mutex<Task>>, request: Request) -> Report
     let run = request.run.clone();
     let (running, status) = running_image(paths).unzip();
     let is_pending = matches!(status.flatten(), Some(UpgradeStatus::Pending(_)));
-    let image = ImageFacts { running: running.map(|version| version.to_string()), is_pending };
+    let is_outside_window = own_window(&Host::new(paths)).is_some_and(|window| !window.is_open(clock::unix_time()));
+    let image = ImageFacts { running: running.map(|version| version.to_string()), is_pending, is_outside_window };
 
     let mut held = lock_task(task);
     let phase = match held.participant.handle(request, &image) {

@@ -5,11 +5,12 @@
 //! interface but `lo`, and a private copy of the directory of keys, with the same owners and modes. No other process
 //! sees the key. The kernel removes everything when the first process of the namespaces ends, also after a crash.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::{MetadataExt, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
@@ -24,8 +25,7 @@ use mesh::firewall::reserved::SSH_PORT;
 use node::state::config_file;
 use node::{Host, files};
 use units::control::status::UnitStatus;
-use units::unit::UnitState;
-use upkeep::checks::describe;
+use upkeep::unit_checks::describe;
 
 const KEY_DIRECTORY: &str = "/etc/dropbear";
 const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";
@@ -37,17 +37,19 @@ const START_INTERVAL: Duration = Duration::from_millis(20);
 const SHELL_INPUT: &str = "echo logged' 'in\n";
 const SHELL_OUTPUT: &str = "logged in";
 
-/// It applies to a machine that has a key for logins, unless the owner has stopped the unit `ssh`.
-pub(super) fn check(host: &Host, units: &[UnitStatus]) -> Option<Result<(), Finding>> {
-    let unit = units.iter().find(|unit| unit.name == "ssh");
-    let is_off = unit.is_some_and(|unit| unit.state == UnitState::Off);
+/// It applies to a machine that has a key for logins, unless `ssh` is among the units that the owner has `stopped`.
+pub(super) fn check(host: &Host, units: &[UnitStatus], stopped: &BTreeSet<&str>) -> Option<Result<(), Finding>> {
+    let is_off = stopped.contains("ssh");
     let has_keys = host.paths.resolve(Path::new(AUTHORIZED_KEYS)).metadata().is_ok_and(|file| file.len() > 0);
     let wants_keys = || config_file::read_or_warn(&host.paths).is_none_or(|file| !file.login.keys.is_empty());
     if is_off || !host.is_machine() || !has_keys && !wants_keys() {
         return None;
     }
 
-    let result = match unit.and_then(|unit| unit.pid) {
+    // An image may have renamed the unit.
+    let unit = units.iter().find(|unit| unit.name == "ssh");
+    let renamed = || units.iter().filter_map(|unit| unit.pid).find(|pid| dropbear_of(*pid).is_ok());
+    let result = match unit.and_then(|unit| unit.pid).or_else(renamed) {
         _ if !has_keys => Err(format!("{AUTHORIZED_KEYS} has no key")),
         None => Err(format!("the unit ssh is {}", unit.map_or("missing", |unit| describe(unit.state)))),
         Some(pid) => await_greeting()
@@ -69,13 +71,19 @@ fn await_greeting() -> io::Result<()> {
     if start == *b"SSH-" { Ok(()) } else { Err(io::Error::other("another program has it")) }
 }
 
+/// The program of the process `pid`, if that is dropbear.
+fn dropbear_of(pid: i32) -> io::Result<PathBuf> {
+    let program = fs::read_link(format!("/proc/{pid}/exe"))?;
+    if program.ends_with("dropbear") {
+        Ok(program)
+    } else {
+        Err(io::Error::other("the unit ssh does not run dropbear"))
+    }
+}
+
 /// Logs in to a copy of the server `pid`.
 fn log_in_beside(pid: i32) -> io::Result<()> {
-    let program = fs::read_link(format!("/proc/{pid}/exe"))?;
-    if !program.ends_with("dropbear") {
-        return Err(io::Error::other("the unit ssh does not run dropbear"));
-    }
-    let mut server = Command::new(program);
+    let mut server = Command::new(dropbear_of(pid)?);
     server.args(fs::read_to_string(format!("/proc/{pid}/cmdline"))?.split_terminator('\0').skip(1));
 
     // Only this thread enters the namespaces.

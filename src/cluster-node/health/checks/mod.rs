@@ -13,12 +13,14 @@ use config::Config;
 use findings::{Finding, Findings, Kind, Severity};
 use k3s::{evidence, k3s_binary, lease, trial_checks};
 pub(crate) use network::channel;
+use node::machine::own_units;
 use node::{Host, Paths, supervisor};
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
-use upkeep::checks::{Check, Results, describe};
+use upkeep::checks::{Check, Results};
 use upkeep::lease::Reason;
 use upkeep::settings::checked_trial::Examination;
+use upkeep::unit_checks::{self, describe};
 
 /// The result of a check; `None` if it does not apply.
 type Outcome = Option<Result<(), Finding>>;
@@ -32,7 +34,10 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let units = supervisor::fresh_status().unwrap_or_default().units;
     let findings = Findings::from_iter(sources::unit_findings(paths, &units));
 
-    let mut results = Results::of_units(&units, &findings);
+    let own = own_units::present(paths);
+    let stopped = unit_checks::stopped_by_owner(&units, &own);
+
+    let mut results = unit_checks::results(&units, &findings, &own);
     results.0.retain(|check, _| is_wanted(check));
     if units.is_empty() {
         let silence =
@@ -49,7 +54,9 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let all_findings = LazyCell::new(|| Survey::without_kubernetes(host).findings);
     let mesh_fault =
         || all_findings.errors().find(|it| matches!(it.kind, Kind::Agent | Kind::Mesh | Kind::Tunnel)).cloned();
-    let unit = |name: &str| units.iter().find(|unit| unit.name == name && unit.state != UnitState::Off);
+    // Only a machine has an image that could disable a unit.
+    let is_stopped = |unit: &UnitStatus| if host.is_machine() { stopped.contains(&*unit.name) } else { unit.off() };
+    let unit = |name: &str| units.iter().find(|unit| unit.name == name && !is_stopped(unit));
     let of_kubernetes = |config: &Config| match units.iter().find(|unit| unit.name == "k3s") {
         None if config.is_k3s_enabled() && !units.is_empty() => {
             Some(Err(Finding::error(Kind::K3s, "no-unit", "the unit k3s is missing", "see 'initctl status'")))
@@ -59,7 +66,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let checks: [(Check, &dyn Fn() -> Outcome); 8] = [
         (Check::Address, &|| Some(network::address())),
         (Check::K3sSupply, &|| k3s_supply(host)),
-        (Check::Login, &|| login::check(host, &units)),
+        (Check::Login, &|| login::check(host, &units, &stopped)),
         (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
         (Check::Kubernetes, &|| with_config(&of_kubernetes)),
         (Check::NewPod, &|| only.and(unit("k3s")).and_then(|unit| new_pod(paths, unit))),
@@ -69,6 +76,9 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
 
     let wanted = checks.into_iter().filter(|(check, _)| is_wanted(check));
     results.0.extend(wanted.filter_map(|(check, run)| Some((check, run()?))));
+    if let (Some(only), Ok(config), Some(_)) = (only, &config, unit("k3s")) {
+        results.0.extend(workloads(paths, config, only));
+    }
     results.add_errors(only, || all_findings.clone());
     results
 }
@@ -90,6 +100,34 @@ fn new_pod(paths: &Paths, k3s: &UnitStatus) -> Outcome {
         Ok(false) => Err(failed("no new pod starts on this node".to_owned())),
         Err(cause) => Err(failed(format!("no new pod starts on this node: {cause}"))),
     })
+}
+
+/// The results of each [`Check::Workload`] among `checks` that has pods on this node.
+fn workloads(paths: &Paths, config: &Config, checks: &BTreeSet<Check>) -> Vec<(Check, Result<(), Finding>)> {
+    if !config.is_k3s_enabled() {
+        return Vec::new();
+    }
+    let failed = |text: String| Err(Finding::error(Kind::K3s, "workload", text, "see 'node-agent status'"));
+    let pods = LazyCell::new(|| evidence::workload_pods(paths, config));
+
+    let mut results = Vec::new();
+    for check in checks {
+        let Check::Workload(revision) = check else { continue };
+        let result = match &*pods {
+            Ok(pods) => {
+                let own = Vec::from_iter(pods.iter().filter(|pod| pod.revision == *revision));
+                let Some(first) = own.first() else { continue };
+                if own.iter().any(|pod| pod.is_serving) {
+                    Ok(())
+                } else {
+                    failed(format!("its pod {} is not ready", first.name))
+                }
+            }
+            Err(cause) => failed(format!("unable to list the pods of this node: {cause}")),
+        };
+        results.push((check.clone(), result));
+    }
+    results
 }
 
 fn k3s_supply(host: &Host) -> Outcome {

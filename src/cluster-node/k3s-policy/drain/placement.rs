@@ -97,7 +97,7 @@ fn requests(pod: &Pod) -> BTreeMap<&str, u128> {
 }
 
 /// Parses a quantity such as `250m`, `1536Mi` or `1e3`. The API writes it without a fraction.
-fn thousandths(quantity: &str) -> u128 {
+pub(crate) fn thousandths(quantity: &str) -> u128 {
     let (digits, suffix) = quantity.split_at(quantity.find(|c: char| !c.is_ascii_digit()).unwrap_or(quantity.len()));
     let position = |suffixes: [&'static str; 7]| suffixes.into_iter().zip(0..).find(|(known, _)| *known == suffix);
     let factor = if let Some((_, power)) = position(["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
-use log::warn;
+use log::{info, warn};
 
 use crate::installation::{enabled_role, living_servers};
 use crate::k3s_binary;
@@ -37,7 +37,7 @@ pub fn remove_probe(paths: &Paths) {
 }
 
 /// Whether a pod has started under the k3s with this `pid`. It begins one, which stays
-/// until [`crate::trial_checks::end`]. `None` if k3s is off, or has named no image for it.
+/// until [`crate::trial_checks::end`]. `None` if k3s is off, has named no image for it, or has no room for it.
 pub fn has_new_pod(paths: &Paths, pid: Option<i32>) -> Option<base::Result<bool>> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let observer = Observer {
@@ -46,7 +46,10 @@ pub fn has_new_pod(paths: &Paths, pid: Option<i32>) -> Option<base::Result<bool>
         image: Some(sandbox_image(paths)?),
         manifest: probe::RESTART_MANIFEST_FILE,
     };
-    Some(observer.observe()?.pods.map(|pods| pods.has_probe))
+    match observer.observe()?.pods {
+        Ok(pods) if pods.is_full => None,
+        pods => Some(pods.map(|pods| pods.has_probe)),
+    }
 }
 
 impl Observer {
@@ -77,16 +80,19 @@ impl Observer {
         }
         let api = Api::of_kubelet(&self.paths, config)?;
         let api = api.ok_or("kubelet had no credentials")?;
-        self.start_probe();
-        if !probe::is_ready(&api.list::<Node>(&requests::node(&api.node), deadline())?) {
+        let nodes = api.list::<Node>(&requests::node(&api.node), deadline())?;
+        if !probe::is_ready(&nodes) {
             bail!("kubelet did not report it");
         }
         let pods = api.list::<Pod>(&requests::pods_of(&api.node), deadline())?;
-        let settled = stamp((node::clock::unix_time() - SETTLED_TIME).millis());
-        let others = probe::workloads(&pods, &settled);
-        let others =
-            others.map(|(name, workload, is_serving, is_settled)| PodState { name, workload, is_serving, is_settled });
-        Ok(Pods { has_probe: probe::runs(self.id, &pods), others: others.collect() })
+
+        let is_full = probe::is_full(self.id, &nodes, &pods);
+        if is_full {
+            drop(fs::remove_file(self.paths.resolve(Path::new(self.manifest))));
+        } else {
+            self.start_probe();
+        }
+        Ok(Pods { has_probe: probe::runs(self.id, &pods), is_full, others: states(&pods) })
     }
 
     fn start_probe(&self) {
@@ -112,9 +118,21 @@ impl Drop for Observer {
 
 /// The addresses of this node's ready pods.
 pub fn pod_addresses(paths: &Paths, config: &Config) -> base::Result<Vec<Ipv4Addr>> {
-    let api = Api::of_kubelet(paths, config)?;
-    let api = api.ok_or("kubelet has no credentials")?;
-    Ok(probe::addresses(&api.list::<Pod>(&requests::pods_of(&api.node), deadline())?))
+    Ok(probe::addresses(&own_pods(paths, config)?))
+}
+
+/// The pods of this node that should serve.
+pub fn workload_pods(paths: &Paths, config: &Config) -> base::Result<Vec<PodState>> {
+    Ok(states(&own_pods(paths, config)?))
+}
+
+fn own_pods(paths: &Paths, config: &Config) -> base::Result<Vec<Pod>> {
+    let api = Api::of_kubelet(paths, config)?.ok_or("kubelet has no credentials")?;
+    Ok(api.list::<Pod>(&requests::pods_of(&api.node), deadline())?)
+}
+
+fn states(pods: &[Pod]) -> Vec<PodState> {
+    probe::workloads(pods, &stamp((node::clock::unix_time() - SETTLED_TIME).millis()))
 }
 
 fn sandbox_image(paths: &Paths) -> Option<String> {
@@ -144,9 +162,13 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let mut best = None;
 
     loop {
-        best = Expectation::of(&observer.observe()?, observer.image.clone(), server_program.clone()).or(best);
-        if best.as_ref().is_some_and(|it| it.probe_image == observer.image) || began.elapsed() >= PROBE_TIMEOUT {
+        let observation = observer.observe()?;
+        let is_full = observation.pods.as_ref().is_ok_and(|pods| pods.is_full);
+        best = Expectation::of(&observation, observer.image.clone(), server_program.clone()).or(best);
+        let has_probe = best.as_ref().is_some_and(|it| it.probe_image == observer.image);
+        if has_probe || is_full || began.elapsed() >= PROBE_TIMEOUT {
             match &best {
+                Some(_) if is_full => info!("no further pod fits on this node, so the trial boot will start none"),
                 None => warn!("this node is not Ready in Kubernetes, so the trial boot will not test Kubernetes"),
                 Some(Expectation { probe_image: None, .. }) => {
                     warn!("no test pod has started on this node, so the trial boot will not expect one to start")

@@ -25,6 +25,9 @@ pub struct Record {
     pub installer: Option<u32>,
     /// A hash of the node.yaml with which the previous image has run.
     pub node_yaml: Option<u64>,
+    /// A hash of the settings, with those of cluster.yaml, at the trial boot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<u64>,
     /// Why the machine stays with the image if that fails, and the remedy.
     pub obstacle: Option<String>,
 }
@@ -32,7 +35,7 @@ pub struct Record {
 impl Record {
     /// The record of an install.
     pub fn new(soak: Soak, installer: Option<u32>) -> Record {
-        Record { soak, installer, node_yaml: None, obstacle: None }
+        Record { soak, installer, node_yaml: None, settings: None, obstacle: None }
     }
 
     /// Stores it, and returns whether that has worked.

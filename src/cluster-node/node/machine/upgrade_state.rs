@@ -1,4 +1,4 @@
-//! Reads and writes what a node stores about upgrades: the baseline of a trial, the ledger, and the schedule.
+//! Reads and writes what a node stores about upgrades: the baseline of a trial, harm, the ledger, and the schedule.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::files::json::JsonFile;
 use crate::{Paths, lock, removed};
 use findings::Finding;
+use upkeep::upgrade::harm::Harm;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::scheduler::Scheduler;
 use upkeep::upgrade::{Baseline, Version};
@@ -25,6 +26,9 @@ pub(crate) const SCHEDULE: JsonFile<Stored<Scheduler>> =
     JsonFile::new(Paths::upgrade_schedule, "the wait for a release begins again").valid_if(Stored::is_known);
 pub(crate) const BASELINE: JsonFile<Baseline> =
     JsonFile::new(Paths::trial, "a trial boot cannot compare with the previous image");
+/// It has a file of its own, because older images write the baseline anew.
+pub(crate) const HARM: JsonFile<Harm> =
+    JsonFile::new(|paths| paths.state("upgrade-harm.json"), "no trial expects what a failed release has broken");
 
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Stored<T> {
@@ -111,4 +115,20 @@ pub fn store_baseline(paths: &Paths, baseline: &Baseline) {
     if let Err(error) = BASELINE.write(paths, baseline) {
         warn!("unable to write {}: {error}; if the trial boot fails, the reason is lost", paths.trial().display());
     }
+}
+
+/// What a failed release may have broken.
+pub fn harm(paths: &Paths) -> Option<Harm> {
+    HARM.intact(paths)
+}
+
+pub fn store_harm(paths: &Paths, harm: &Harm) {
+    if let Err(error) = HARM.write(paths, harm) {
+        let path = HARM.path(paths);
+        warn!("unable to write {}: {error}; a later trial may miss what a release has broken", path.display());
+    }
+}
+
+pub fn forget_harm(paths: &Paths) {
+    drop(std::fs::remove_file(HARM.path(paths)));
 }

@@ -90,6 +90,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         upgrade_state::LEDGER.finding(paths),
         upgrade_state::SCHEDULE.finding(paths),
         upgrade_state::BASELINE.finding(paths),
+        upgrade_state::HARM.finding(paths),
     ];
     all.into_iter().flatten().collect()
 }

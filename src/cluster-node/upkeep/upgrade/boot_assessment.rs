@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{Check, known_check, known_checks};
+use crate::checks::{Check, Results, known_check, known_checks};
+use crate::own_units::OwnUnits;
+use crate::unit_checks;
 use crate::upgrade::pod_evidence::Expectation;
 use crate::upgrade::ssh_format::KeyId;
 use crate::upgrade::{Manifest, TrustedKeys, Version};
 use findings::{Finding, Kind, Severity};
+use units::control::status::UnitStatus;
 
 /// The units that make a machine a node. Images up to 0.2.0 expect only these.
 pub(crate) const BASIC_UNITS: [&str; 6] = ["network", "identity", "wg0", "gossip", "node-agent", "ssh"];
@@ -36,6 +39,9 @@ pub struct Baseline {
     /// The checks that passed before the upgrade. They stay when the image is marked good. 0.2.0 stores none.
     #[serde(default, deserialize_with = "known_checks", skip_serializing_if = "BTreeSet::is_empty")]
     pub checks: BTreeSet<Check>,
+    /// The owner's units at the install. Images up to 0.4.0 store none, and the trial then adds them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_units: Option<OwnUnits>,
     /// Whether the trial is that of a return to the previous image.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,
@@ -105,6 +111,38 @@ impl Baseline {
         checks
     }
 
+    /// Whether it is that of a newer image. A trial of kernel arguments has no checks, like an upgrade from 0.2.0.
+    pub fn is_of_upgrade(&self) -> bool {
+        !self.is_rollback && !self.checks.is_empty()
+    }
+
+    /// The units that the image must have. Only the check of errors shows whether a node works without a basic unit.
+    pub(crate) fn required_units(&self) -> BTreeSet<String> {
+        let has_errors_check = self.checks.iter().any(|check| matches!(check, Check::NoErrorBut(_)));
+        let basic =
+            self.units.iter().filter(|name| !has_errors_check && self.checks.contains(&Check::Unit((*name).clone())));
+        self.own_units
+            .iter()
+            .flat_map(OwnUnits::names)
+            .chain(basic)
+            .cloned()
+            .chain([unit_checks::SOAK_UNIT.to_owned()])
+            .collect()
+    }
+
+    /// The owner's units that it expects.
+    pub(crate) fn tested_units(&self) -> Vec<&str> {
+        let own = self.own_units.iter().flat_map(OwnUnits::names);
+        own.filter(|name| self.checks.contains(&Check::Unit((*name).clone()))).map(String::as_str).collect()
+    }
+
+    /// Takes the failures out of `results` that follow from an edit since the install. `own` has the present files.
+    pub fn excuse_edits(&self, results: &mut Results, units: &[UnitStatus], own: &OwnUnits) {
+        if let Some(before) = &self.own_units {
+            unit_checks::excuse_edits(results, units, &own.edited_since(before));
+        }
+    }
+
     /// Whether it belongs to an image that was installed after `running`.
     pub fn is_for_newer_than(&self, running: &Version) -> bool {
         self.version.parse::<Version>().is_ok_and(|version| version > *running)
@@ -116,9 +154,12 @@ impl Baseline {
         let unknown = Baseline::unknown(running.to_string());
         match stored {
             Some(stored) if stored.version == unknown.version => stored,
-            Some(stored) if stored.is_for_newer_than(running) => {
-                Baseline { kubernetes: stored.kubernetes, checks: stored.checks, ..unknown }
-            }
+            Some(stored) if stored.is_for_newer_than(running) => Baseline {
+                kubernetes: stored.kubernetes,
+                checks: stored.checks,
+                own_units: stored.own_units,
+                ..unknown
+            },
             _ => unknown,
         }
     }

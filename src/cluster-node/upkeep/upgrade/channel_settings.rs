@@ -1,8 +1,9 @@
 //! Connects the scheduler of upgrades with node.yaml.
 
 use crate::upgrade::scheduler::Settings;
-use crate::upgrade::window::Window;
+use crate::upgrade::window::{OwnWindow, Window};
 use crate::zone::Zone;
+use base::UnixTime;
 use base::url::redacted;
 use config::Config;
 use config::upgrade::Upgrade;
@@ -12,4 +13,11 @@ pub fn settings(config: &Config, zone: impl FnOnce() -> Zone) -> Option<Settings
     let Upgrade { channel, window, wait, .. } = config.upgrade();
     let window = window.map(|(schedule, length)| Window { schedule, zone: zone(), length });
     Some(Settings { channel: redacted(channel?), window, wait })
+}
+
+/// What the machine tells the keepers of its window at the time `now`; `None` if it has no channel and no window.
+pub fn own_window(config: &Config, zone: impl FnOnce() -> Zone, now: UnixTime) -> Option<OwnWindow> {
+    let Upgrade { channel, window, window_text, .. } = config.upgrade();
+    let Some(((_, length), schedule)) = window.zip(window_text) else { return channel.map(|_| OwnWindow::Never) };
+    Some(OwnWindow::At { schedule: schedule.to_owned(), length, utc_offset: zone().offset(now) })
 }

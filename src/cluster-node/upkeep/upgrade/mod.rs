@@ -11,6 +11,7 @@ pub mod channel;
 pub mod channel_settings;
 pub mod coordinator;
 pub mod esp;
+pub mod harm;
 pub mod image_findings;
 pub mod initramfs;
 pub mod kernel_arguments;
@@ -47,3 +48,8 @@ pub use version::Version;
 
 /// The command that installs the release of the channel, in spite of `wait`, the window and a bar.
 pub const INSTALL_NOW: &str = "node-agent upgrade --channel --now";
+
+/// The same for one machine, which then soaks the release.
+pub fn install_only(node: &str) -> String {
+    format!("{INSTALL_NOW} --only {node}")
+}

@@ -16,6 +16,8 @@ pub struct ImageFacts {
     pub running: Option<String>,
     /// Whether an installed image waits for a reboot.
     pub is_pending: bool,
+    /// Whether the machine has a window of its own, and that is closed.
+    pub is_outside_window: bool,
 }
 
 /// What a node does about a request. It has no `Debug`, because a URL may have a password.
@@ -40,6 +42,8 @@ pub struct Participant {
     /// The rollout in which this process takes part.
     run: String,
     phase: Phase,
+    /// The last rollout that has come outside of its window. That leaves the current one as it is.
+    untimely_run: Option<String>,
     /// The rollouts for which this node has begun an install, the latest last.
     runs: Vec<String>,
 }
@@ -80,7 +84,10 @@ impl Participant {
         is_abandoned
     }
 
-    pub fn handle(&mut self, Request { run, act, .. }: Request, image: &ImageFacts) -> Reaction {
+    pub fn handle(&mut self, request: Request, image: &ImageFacts) -> Reaction {
+        let Request { run, act, is_unattended, ignores_window } = request;
+        let is_untimely = image.is_outside_window && is_unattended && !ignores_window;
+        let untimely = || Phase::Refused("its own upgrade.window is closed, by its clock and its time zone".to_owned());
         let is_current = self.run == run;
         let is_known = self.runs.contains(&run);
         let phase = match act {
@@ -90,6 +97,7 @@ impl Participant {
             }
             RemoteAction::Share(_) | RemoteAction::CountEtcd | RemoteAction::Lease(_) => Phase::Idle,
             _ if is_current => self.phase.clone(),
+            RemoteAction::Report if self.untimely_run.as_ref() == Some(&run) => untimely(),
             RemoteAction::Report => Phase::Idle,
             RemoteAction::Install { .. } if is_known => Phase::Idle,
             RemoteAction::Restart if is_known && !image.is_pending => Phase::Idle,
@@ -98,6 +106,10 @@ impl Participant {
             }
             // The previous image has installed this one, and earlier versions store no id.
             RemoteAction::Install { version, .. } if image.running.as_ref() == Some(&version) => Phase::Idle,
+            RemoteAction::Install { .. } if is_untimely => {
+                self.untimely_run = Some(run);
+                untimely()
+            }
             RemoteAction::Install { version, url } => {
                 self.runs.push(run.clone());
                 self.runs.drain(..self.runs.len().saturating_sub(MAX_STORED_RUNS));
@@ -129,11 +141,11 @@ mod tests {
     }
 
     fn request(run: &str, act: RemoteAction) -> Request {
-        Request { run: run.to_owned(), act, is_unattended: false }
+        Request { run: run.to_owned(), act, is_unattended: false, ignores_window: false }
     }
 
     fn image(running: &str, is_pending: bool) -> ImageFacts {
-        ImageFacts { running: Some(running.to_owned()), is_pending }
+        ImageFacts { running: Some(running.to_owned()), is_pending, is_outside_window: false }
     }
 
     #[test]
@@ -151,6 +163,20 @@ mod tests {
         assert!(is_refused(node.handle(request("b 1", RemoteAction::Restart), &old)));
         assert!(node.handle(request("a 1", RemoteAction::Restart), &old) == Reaction::Reboot);
         assert!(node.handle(request("a 1", RemoteAction::Restart), &old) == Reaction::Answer(Phase::Restarting));
+    }
+
+    #[test]
+    fn outside_of_its_window_a_machine_installs_only_for_the_owner() {
+        let closed = ImageFacts { is_outside_window: true, ..image("1", false) };
+        let unattended = Request { is_unattended: true, ..install("a 1") };
+
+        let mut node = Participant::default();
+        for request in [unattended.clone(), request("a 1", RemoteAction::Report)] {
+            assert!(matches!(node.handle(request, &closed), Reaction::Answer(Phase::Refused(_))));
+        }
+        for request in [install("a 1"), Request { ignores_window: true, ..unattended }] {
+            assert!(matches!(Participant::default().handle(request, &closed), Reaction::Install { .. }));
+        }
     }
 
     #[test]

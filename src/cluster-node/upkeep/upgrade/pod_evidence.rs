@@ -8,27 +8,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::judge::{self, Judge, K3S_STEADY_TIME, Sight};
 use base::Time;
+pub use k3s_policy::probe::PodState;
 
 /// How long a pod must have served before the upgrade to be expected. One that keeps crashing also serves at times.
 pub const SETTLED_TIME: Duration = Duration::from_secs(120);
-
-/// A pod of this node that should serve.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PodState {
-    /// `NAMESPACE/NAME`.
-    pub name: String,
-    /// The uid of its controller, or else its own. For a static pod it is the name.
-    pub workload: String,
-    /// Whether it is ready.
-    pub is_serving: bool,
-    pub is_settled: bool,
-}
 
 /// The pods of a node that is `Ready`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pods {
     /// Whether the probe runs.
     pub has_probe: bool,
+    /// Whether no further pod fits, so that the probe is neither started nor expected.
+    pub is_full: bool,
     /// The other pods.
     pub others: Vec<PodState>,
 }
@@ -87,7 +78,9 @@ impl Expectation {
         let Some(Observation { servers, pods }) = observation else { return Verdict::Working };
         let problem = match pods {
             Err(cause) => format!("it was not Ready in Kubernetes: {cause}"),
-            Ok(pods) if self.probe_image.is_some() && !pods.has_probe => "no new pod started on it".to_owned(),
+            Ok(pods) if self.probe_image.is_some() && !pods.has_probe && !pods.is_full => {
+                "no new pod started on it".to_owned()
+            }
             Ok(Pods { others, .. }) => {
                 let serves = |workload: &str| others.iter().any(|pod| pod.workload == workload && pod.is_serving);
                 match others.iter().find(|pod| self.workloads.contains(&pod.workload) && !serves(&pod.workload)) {
@@ -116,10 +109,11 @@ mod tests {
         let pod = |&(workload, is_serving): &(&str, bool)| PodState {
             name: format!("d/{workload}"),
             workload: workload.to_owned(),
+            revision: workload.to_owned(),
             is_serving,
             is_settled: is_serving && workload != "crashing",
         };
-        Observation { servers: 3, pods: Ok(Pods { has_probe, others: pods.iter().map(pod).collect() }) }
+        Observation { servers: 3, pods: Ok(Pods { has_probe, is_full: false, others: pods.iter().map(pod).collect() }) }
     }
 
     #[test]
@@ -131,6 +125,8 @@ mod tests {
         assert_eq!(assess(ready(true, &[("web", false), ("web", true)])), Verdict::Working);
         assert_eq!(assess(ready(false, &[])), Verdict::Broken("no new pod started on it".to_owned()));
         assert_eq!(assess(ready(true, &[("web", false)])), Verdict::Broken("its pod d/web was not ready".to_owned()));
+        let full = Pods { is_full: true, ..Pods::default() };
+        assert_eq!(assess(Observation { servers: 3, pods: Ok(full) }), Verdict::Working);
         let silent = |servers| Observation { servers, pods: Err("no answer".into()) };
         assert!(matches!([assess(silent(1)), assess(silent(2))], [Verdict::Unknown, Verdict::Broken(_)]));
         assert_eq!(expect(&silent(3)), None);

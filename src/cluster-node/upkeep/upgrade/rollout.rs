@@ -7,13 +7,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lease;
-use crate::upgrade::ledger::Ledger;
+use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::progress::Transfer;
 use crate::upgrade::soak::{Soak, Standing};
-use crate::upgrade::{Architecture, UpgradeStatus, Version};
+use crate::upgrade::window::OwnWindow;
+use crate::upgrade::{Architecture, Baseline, UpgradeStatus, Version, harm, install_only};
 use base::UnixTime;
 use findings::{Findings, Kind};
+use units::control::status::UnitStatus;
 
 /// A request from the coordinator to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -21,9 +23,12 @@ pub struct Request {
     /// The id of the rollout. A node takes part in one rollout at a time.
     pub run: String,
     pub act: RemoteAction,
-    /// Whether no owner has begun the rollout. The node then removes an image that the rollout does not boot.
+    /// Whether no owner watches the result. The node then soaks the image, or removes it if the rollout does not boot it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unattended: bool,
+    /// Whether the owner has asked for that install all the same, so that the node's window does not count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_window: bool,
 }
 
 /// What the coordinator asks a node to do. The node always answers with a [`Report`].
@@ -41,8 +46,8 @@ pub enum RemoteAction {
     },
     /// Drains and reboots the machine, if this rollout has installed an image on it.
     Restart,
-    /// Merges this ledger into the node's. The report has only the result, the image, [`Report::has_channel`] and
-    /// [`Report::is_busy`].
+    /// Merges this ledger into the node's. The report has only the result, the image, [`Report::has_channel`],
+    /// [`Report::window`] and [`Report::is_busy`].
     Share(Ledger),
     /// Asks etcd. The report has only [`Report::is_needed_by_etcd`].
     CountEtcd,
@@ -67,6 +72,26 @@ pub enum Phase {
     Restarting,
 }
 
+/// How well a machine would show the harm of a release. The best comes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fitness {
+    /// It still expects what a failed release has broken there, so the same fault would cost no further machine.
+    Harmed,
+    #[default]
+    Sound,
+    /// One of its units fails.
+    Ailing,
+    /// It has an error.
+    Broken,
+}
+
+impl Fitness {
+    fn is_sound(&self) -> bool {
+        *self == Fitness::Sound
+    }
+}
+
 /// The state of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
@@ -87,6 +112,11 @@ pub struct Report {
     /// Why it is not healthy.
     #[serde(rename = "wrong")]
     pub problem: Option<String>,
+    #[serde(skip_serializing_if = "Fitness::is_sound")]
+    pub fitness: Fitness,
+    /// A digest of the names of the owner's units that its image is tested with; `None` if there are none.
+    #[serde(rename = "units", skip_serializing_if = "Option::is_none")]
+    pub tested_units: Option<u32>,
     /// The living members that it has no path to, if that is all of its problem.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<String>,
@@ -111,6 +141,9 @@ pub struct Report {
     /// Whether it is a machine that can keep the releases of a channel.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_channel: bool,
+    /// When it may begin an upgrade by itself. Versions up to 0.4.0 do not tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window: Option<OwnWindow>,
     /// Its name in Kubernetes, if k3s runs there.
     pub kubernetes: Option<String>,
     /// Whether that k3s is a server.
@@ -151,6 +184,37 @@ impl Report {
         self.problem = findings.problem().or(lack_of_proof);
         self.is_kubernetes_down = findings.errors().any(|error| error.kind == Kind::K3s)
             || self.is_unproven && findings.errors().next().is_none();
+
+        // The harm may be an error.
+        self.fitness = if findings.iter().any(harm::is_finding) {
+            Fitness::Harmed
+        } else if self.problem.is_some() {
+            Fitness::Broken
+        } else if findings.iter().any(|finding| finding.kind == Kind::Unit) {
+            Fitness::Ailing
+        } else {
+            Fitness::Sound
+        };
+    }
+
+    /// Adds the owner's units that the `baseline` of the running image expects, after [`Report::add_soak`]. If one of
+    /// them does not run after the soak, the machine vouches for none.
+    pub fn add_tested_units(&mut self, baseline: &Baseline, units: &[UnitStatus], findings: &Findings) {
+        let names = baseline.tested_units();
+        let runs = |name: &&str| {
+            let has_failed = findings.iter().any(|finding| finding.kind == Kind::Unit && finding.key == *name);
+            !has_failed && units.iter().any(|unit| unit.name == *name && unit.settled())
+        };
+
+        let is_soaking = self.on_trial || self.soak.is_some();
+        if !names.is_empty() && (is_soaking || names.iter().all(runs)) {
+            self.tested_units = Some(base::text::hash(names.join(" ").into_bytes()) as u32);
+        }
+    }
+
+    /// Whether it shows that its image works: that has had its soak or needs none, and the machine has no error.
+    pub(crate) fn vouches(&self) -> bool {
+        !self.on_trial && self.soak.is_none() && self.problem.is_none()
     }
 
     /// Sets the version of the running image, and the fields that follow from its status.
@@ -233,7 +297,12 @@ impl Report {
 
     /// Takes the errors away, since a release may be their fix. Such a machine still tests no release for the others.
     pub(crate) fn overlook_errors(&mut self) {
-        self.is_kubernetes_down |= self.problem.take().is_some();
+        if self.problem.take().is_some() {
+            self.is_kubernetes_down = true;
+            if self.fitness != Fitness::Harmed {
+                self.fitness = Fitness::Broken;
+            }
+        }
     }
 
     /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
@@ -302,6 +371,34 @@ pub struct Plan {
     /// The PodDisruptionBudgets at which a drain will stop, as a server has reported them. `None` if the rollout
     /// drains a node, and no server has reported.
     pub strict_budgets: Option<Vec<String>>,
+}
+
+/// A machine that lacks its image.
+struct Candidate {
+    target: Target,
+    is_agent: bool,
+    /// Whether it runs no pods.
+    is_idle: bool,
+    fitness: Fitness,
+}
+
+/// The order for a channel. Pods have run with the `tested` files, and the machines that are `done` have theirs.
+///
+/// No owner watches, so the machine that can best show a fault first tests each file. An agent is preferred, because
+/// a failure costs least there.
+fn channel_order(mut waiting: Vec<Candidate>, mut tested: BTreeSet<usize>, done: &[Target]) -> Vec<Target> {
+    let is_last = |it: &Candidate| it.fitness == Fitness::Harmed && done.iter().any(|done| done.file == it.target.file);
+
+    let mut by_fitness = Vec::from_iter(waiting.iter().filter(|it| it.fitness != Fitness::Broken && !is_last(it)));
+    by_fitness.sort_by_key(|it| (it.fitness, it.is_idle, !it.is_agent));
+    by_fitness.retain(|it| tested.insert(it.target.file));
+    let mut order = Vec::from_iter(by_fitness.into_iter().map(|it| it.target.clone()));
+
+    // A harmed machine fails any release, and would keep a tested one from the others.
+    waiting.retain(|it| !order.contains(&it.target));
+    waiting.sort_by_key(|it| (it.fitness == Fitness::Harmed, it.is_agent, it.fitness));
+    order.extend(waiting.into_iter().map(|it| it.target));
+    order
 }
 
 impl Plan {
@@ -399,7 +496,12 @@ impl Plan {
 
             drains |= report.kubernetes.is_some();
             has_pods = has_pods.or_else(|| target.kubernetes_name.clone());
-            waiting.push((!report.is_server, !runs_pods, name == own, target));
+            waiting.push(Candidate {
+                target,
+                is_agent: !report.is_server,
+                is_idle: !runs_pods,
+                fitness: report.fitness,
+            });
         }
 
         if let Some(name) = has_pods.filter(|_| !moves_pods) {
@@ -414,16 +516,11 @@ impl Plan {
         }
 
         // Kubernetes does not support a kubelet that is newer than the servers.
-        waiting.sort_unstable();
-        let targets = || waiting.iter().map(|(.., target)| target);
+        waiting.sort_by_cached_key(|it| (it.is_agent, it.is_idle, it.target.name == own, it.target.name.clone()));
+        let targets = || waiting.iter().map(|it| &it.target);
         plan.others = targets().filter(|target| target.name != own).cloned().collect();
         plan.own = targets().find(|target| target.name == own).cloned();
-
-        // Where no owner watches, one agent first tests each file, because a failure costs least there.
-        let testers =
-            waiting.extract_if(.., |(is_agent, is_idle, _, it)| *is_agent && !*is_idle && tested.insert(it.file));
-        plan.order = testers.map(|(.., target)| target).collect();
-        plan.order.extend(waiting.into_iter().map(|(.., target)| target));
+        plan.order = channel_order(waiting, tested, &plan.done);
 
         if plan.others.is_empty() && plan.done.is_empty() && plan.own.is_none() {
             return Err(permanent(
@@ -489,12 +586,77 @@ impl Plan {
         plan.others.sort_by_key(|target| !is_down(target));
         Ok((plan, excused))
     }
+
+    /// The part of the plan that concerns the machine `name`.
+    ///
+    /// # Errors
+    /// Why that machine cannot take the release.
+    pub fn only(mut self, name: &str) -> Result<Plan, Obstacle> {
+        let refusal = |why: &str| Obstacle { text: format!("--only {name}: {why}"), is_transient: false };
+        if let Some((_, why)) = self.left_out.iter().find(|(other, _)| other == name) {
+            return Err(refusal(&format!("{why}; type the command again when it can take the release")));
+        }
+
+        for targets in [&mut self.others, &mut self.order, &mut self.done] {
+            targets.retain(|target| target.name == name);
+        }
+        self.own.take_if(|target| target.name != name);
+        self.left_out.clear();
+        if self.order.is_empty() && self.done.is_empty() {
+            return Err(refusal("there is no such node; 'node-agent peers' shows all"));
+        }
+        Ok(self)
+    }
+
+    /// Why the owner should think twice about this plan of `--now`, with the safer way. With `--only` it risks one
+    /// machine, which is too many only if the release has had its first.
+    pub fn doubt(
+        &self,
+        members: &[(String, MemberState)],
+        files: &[Claim],
+        ledger: &Ledger,
+        is_only: bool,
+    ) -> Option<String> {
+        let version = &self.untried(members, files)?.version;
+        let first = &self.order.first()?.name;
+        let other = ledger.open_attempt().filter(|attempt| attempt.version == *version && attempt.node != *first);
+
+        match other {
+            _ if ledger.bars(version) => {
+                Some(format!("no machine has soaked {version}, and one has left it; publish a corrected release"))
+            }
+            Some(Attempt { node, .. }) => {
+                Some(format!("no machine has soaked {version}, and it has not passed on {node}; wait for that result"))
+            }
+            None if is_only => None,
+            None => Some(format!(
+                "no machine has soaked {version}, and none rolls back by itself after its trial boot; to soak it on one \
+                 machine first, type '{}'",
+                install_only(first)
+            )),
+        }
+    }
+
+    /// A file of the plan that none of the `members` has soaked.
+    fn untried<'a>(&self, members: &[(String, MemberState)], files: &'a [Claim]) -> Option<&'a Claim> {
+        let has_soaked = |file: &Claim, state: &MemberState| {
+            let MemberState::Report(report) = state else { return false };
+            let is_alike = report.architecture == file.architecture && report.version == Some(file.version.to_string());
+            is_alike && report.vouches()
+        };
+        let mut needed = self.order.iter().filter_map(|target| files.get(target.file));
+        needed.find(|file| !members.iter().any(|(_, state)| has_soaked(file, state)))
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Claim, MemberState, Phase, Plan, Progress, RemoteAction, Report, Request};
+    use super::{
+        Claim, Duration, Fitness, MemberState, Phase, Plan, Progress, RemoteAction, Report, Request, Standing,
+    };
     use crate::upgrade::UpgradeStatus;
+    use crate::upgrade::ledger::Ledger;
+    use base::UnixTime;
 
     /// A healthy node with the image `version`.
     fn node(version: &str) -> Report {
@@ -604,6 +766,68 @@ mod tests {
         let plan = Plan::new("b", &members(&[("b", node("2")), ("a", node("2"))]), &two(), false, &[]).unwrap();
         assert_eq!((plan.others.len(), plan.own, plan.done.len()), (0, None, 2));
         assert!(Plan::new("box", &members(&[("box", Report::default())]), &two(), true, &[]).is_err());
+    }
+
+    #[test]
+    fn a_channel_begins_with_the_machine_that_can_best_show_harm() {
+        let order = |version_of_e| {
+            let with = |fitness| Report { fitness, ..node("1") };
+            let all = members(&[
+                ("a", Report { is_server: true, ..with(Fitness::Broken) }),
+                ("b", with(Fitness::Ailing)),
+                ("c", with(Fitness::Sound)),
+                ("d", with(Fitness::Harmed)),
+                ("e", node(version_of_e)),
+            ]);
+            let plan = Plan::new("c", &all, &two(), true, &[]).unwrap();
+            String::from_iter(plan.order.into_iter().map(|target| target.name))
+        };
+
+        assert_eq!(order("1"), "daecb");
+        assert_eq!(order("2"), "cabd");
+    }
+
+    #[test]
+    fn a_plan_for_one_machine_has_no_other() {
+        let mut all = members(&[("a", node("1")), ("b", node("1")), ("c", node("2"))]);
+        all.push(("d".to_owned(), MemberState::Away("failed")));
+        let only = |name| Plan::insisting("a", &all, &two(), true, &[]).unwrap().0.only(name);
+        let upgraded = |name| only(name).map(|plan| (names(&plan).concat(), plan.own.is_some())).unwrap();
+
+        assert_eq!(["a", "b", "c"].map(upgraded), [("".into(), true), ("b".into(), false), ("".into(), false)]);
+        assert!(only("d").unwrap_err().text.starts_with("--only d: gossip shows it as failed"));
+        assert!(only("e").unwrap_err().text.starts_with("--only e: there is no such node"));
+    }
+
+    #[test]
+    fn a_release_is_untried_until_a_machine_without_an_error_has_soaked_it() {
+        let is_untried = |other: Report| {
+            let all = members(&[("a", node("1")), ("b", other)]);
+            Plan::insisting("a", &all, &two(), true, &[]).unwrap().0.untried(&all, &two()).is_some()
+        };
+
+        assert!(is_untried(node("1")));
+        assert!(is_untried(Report { soak: Some(Standing::Soaking(Duration::ZERO)), ..node("2") }));
+        assert!(is_untried(Report { problem: Some("no disk".to_owned()), ..node("2") }));
+        assert!(!is_untried(node("2")));
+    }
+
+    #[test]
+    fn one_machine_may_try_a_release_unasked_unless_another_has() {
+        let all = members(&[("a", node("1")), ("b", node("1"))]);
+        let plan = Plan::insisting("a", &all, &two(), true, &[]).unwrap().0;
+        let doubts = |ledger: &Ledger| [false, true].map(|is_only| plan.doubt(&all, &two(), ledger, is_only).is_some());
+        let [Claim { version, .. }] = two();
+
+        let mut ledger = Ledger::default();
+        assert_eq!(doubts(&ledger), [true, false]);
+
+        ledger.begin("a", &version, UnixTime::EPOCH);
+        assert_eq!(doubts(&ledger), [true, true]);
+
+        let mut ledger = Ledger::default();
+        ledger.bar(version);
+        assert_eq!(doubts(&ledger), [true, true]);
     }
 
     #[test]
@@ -718,8 +942,8 @@ mod tests {
             version: "0.1.0-20270101.000000".to_owned(),
             url: "http://10.0.0.1:1/x".to_owned(),
         };
-        let text =
-            serde_json::to_string(&Request { run: "node1 1798761600".to_owned(), act, is_unattended: true }).unwrap();
+        let request = Request { run: "node1 1798761600".to_owned(), act, is_unattended: true, ignores_window: true };
+        let text = serde_json::to_string(&request).unwrap();
         assert!(text.len() < 200, "{text}");
     }
 }

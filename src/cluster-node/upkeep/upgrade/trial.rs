@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use crate::checks::{Check, Results};
 use crate::judge::{self, Judge, K3S_STEADY_TIME, Sight};
+use crate::unit_checks;
 use crate::upgrade::boot_entry::is_on_trial;
+use crate::upgrade::harm::Harm;
 use crate::upgrade::pod_evidence::{Expectation, Observation, Verdict};
 use crate::upgrade::{Baseline, BootEntry, Signatures, UpgradeStatus, Version};
 use base::Time;
@@ -70,6 +72,11 @@ pub enum TrialAction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trial {
     baseline: Baseline,
+    /// The checks that only a failed release has left, and what the owner is told of that.
+    inherited: BTreeSet<Check>,
+    explanation: String,
+    /// The units that the image must have, and that no poll has shown.
+    unseen_units: BTreeSet<String>,
     timeout: Duration,
     /// Its times count from the start of the trial. The deadline moves while the trial waits for others.
     judge: Judge,
@@ -93,8 +100,13 @@ impl BootFacts {
             return Boot::Uncounted;
         }
 
+        let baseline = Baseline::for_trial(self.baseline, &self.running);
         Boot::Trial(Box::new(Trial {
-            baseline: Baseline::for_trial(self.baseline, &self.running),
+            // The previous image may well lack some.
+            unseen_units: if baseline.is_of_upgrade() { baseline.required_units() } else { BTreeSet::new() },
+            baseline,
+            inherited: BTreeSet::new(),
+            explanation: String::new(),
             timeout,
             judge: Judge::until(Time::ZERO + timeout),
             problem: None,
@@ -117,11 +129,28 @@ impl Trial {
         self.baseline.kubernetes.as_ref().filter(|_| self.runs_k3s)
     }
 
-    /// Adds the units that have worked before, and are not among the `units`. The previous image may well lack some.
-    pub fn add_vanished(&self, results: &mut Results, units: &[UnitStatus]) {
-        if !self.baseline.is_rollback {
-            results.add_vanished(&self.baseline.checks, units);
+    /// Also expects what a failed release has broken. Returns the record of what this one, `running`, may break.
+    pub fn inherit(&mut self, running: &Version, harm: Option<Harm>) -> Option<Harm> {
+        if !self.baseline.is_of_upgrade() {
+            return None;
         }
+        let harm = Harm::possible(running, &self.baseline, harm);
+        self.inherited = &harm.expected(running) - &self.baseline.expected();
+        self.explanation = harm.explanation();
+        Some(harm)
+    }
+
+    /// Adds a failure for each unit that has worked before, and that the image must not lack. One that this boot has
+    /// had is gone by the owner's act.
+    pub fn add_vanished(&mut self, results: &mut Results, units: &[UnitStatus]) {
+        self.unseen_units.retain(|name| units.iter().all(|unit| unit.name != *name));
+        for name in &self.unseen_units {
+            results.0.entry(Check::Unit(name.clone())).or_insert(Err(unit_checks::vanished(name)));
+        }
+    }
+
+    pub fn baseline(&self) -> &Baseline {
+        &self.baseline
     }
 
     /// What [`Check::Signature`] verifies.
@@ -131,7 +160,7 @@ impl Trial {
 
     /// The checks that must pass. The [expectation](Trial::expectation) includes [`Check::Kubernetes`].
     pub fn checks(&self) -> BTreeSet<Check> {
-        let mut checks = self.baseline.expected();
+        let mut checks = &self.baseline.expected() | &self.inherited;
         checks
             .retain(|check| *check != Check::Kubernetes && (self.expectation().is_some() || !check.needs_kubernetes()));
         checks
@@ -140,6 +169,8 @@ impl Trial {
     /// Expects only the basic units from now on, at the owner's request.
     pub fn waive(&mut self) {
         self.baseline.checks.clear();
+        self.inherited.clear();
+        self.unseen_units.clear();
         self.baseline.kubernetes = None;
     }
 
@@ -216,6 +247,7 @@ impl Trial {
         self.problem = None;
         is_steady.then(|| {
             self.baseline.kubernetes.take_if(|_| self.runs_k3s);
+            self.baseline.checks.append(&mut self.inherited);
             self.baseline.wrong = None;
             self.baseline.failed = None;
             self.baseline.has_verdict = false;
@@ -224,6 +256,8 @@ impl Trial {
     }
 
     fn fail(&mut self, check: Check, problem: String, is_late: bool) -> Option<TrialAction> {
+        let problem =
+            if self.inherited.contains(&check) { format!("{problem} ({})", self.explanation) } else { problem };
         self.problem = Some(problem.clone());
 
         // Neither a power cut nor an outage of others in a later boot may erase a verdict against the image.
@@ -260,7 +294,8 @@ pub(super) mod tests {
     use std::time::Duration;
 
     use super::TrialAction::{MarkGood, Reboot, StoreBaseline};
-    use super::{Boot, BootFacts, Check, Health, Results, Trial, TrialAction};
+    use super::{Boot, BootFacts, Check, Harm, Health, Results, Trial, TrialAction, unit_checks};
+    use crate::own_units::OwnUnits;
     use crate::upgrade::boot_assessment::BASIC_UNITS;
     use crate::upgrade::pod_evidence::{Expectation, Observation, Pods};
     use crate::upgrade::{Baseline, BootEntry};
@@ -276,7 +311,8 @@ pub(super) mod tests {
             let state = if name == "gossip" { gossip } else { UnitState::Up };
             UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() }
         };
-        Health { checks: Results::of_units(&BASIC_UNITS.map(unit), &Findings::default()), kubernetes: None }
+        let checks = unit_checks::results(&BASIC_UNITS.map(unit), &Findings::default(), &OwnUnits::default());
+        Health { checks, kubernetes: None }
     }
 
     fn failing(checks: &[Check]) -> Health {
@@ -342,6 +378,41 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn an_image_may_lack_its_own_units_but_not_the_owners() {
+        let unit = |name: &str| Check::Unit(name.to_owned());
+        let vanished = |checks: &[Check], polls: &[&[&str]]| {
+            let own_units = Some(OwnUnits::parse(["unit.web.exec = ['web']"]));
+            let mut trial = trial(Some(Baseline { own_units, ..expecting(checks) }));
+            let mut results = Results::default();
+            for names in polls {
+                let status = |name: &&str| UnitStatus { name: (*name).to_owned(), ..UnitStatus::default() };
+                results = Results::default();
+                trial.add_vanished(&mut results, &Vec::from_iter(names.iter().map(status)));
+            }
+            Vec::from_iter(results.regressions(&trial.checks()).map(|(check, _)| check.clone()))
+        };
+        let before = [unit("web"), unit("watchdog"), unit("gossip"), Check::NoErrorBut([].into())];
+
+        assert_eq!(vanished(&before, &[&[]]), [unit("web")]);
+        assert_eq!(vanished(&before, &[&["web"], &[]]), [], "the owner has removed it");
+        assert_eq!(vanished(&before[..3], &[&["web"]]), [unit("gossip")], "0.3.0 notes no errors");
+    }
+
+    #[test]
+    fn what_a_failed_release_has_broken_fails_an_upgrade_but_no_rollback() {
+        let harm = Harm::possible(&"1.5".parse().unwrap(), &expecting(&[Check::Login]), None);
+        let problem = |is_rollback| {
+            let mut trial = trial(Some(Baseline { is_rollback, ..expecting(&[Check::Peer]) }));
+            trial.inherit(&"2".parse().unwrap(), Some(harm.clone()));
+            trial.poll(TIMEOUT, &failing(&[Check::Login]));
+            trial.problem().map(str::to_owned)
+        };
+
+        assert_eq!(problem(false), Some(format!("broken ({})", harm.explanation())));
+        assert_eq!(problem(true), None);
+    }
+
+    #[test]
     fn the_baseline_tells_a_verdict_from_an_interruption() {
         let both = [Check::Login, Check::Peer];
         let mut stored = expecting(&both);
@@ -365,7 +436,7 @@ pub(super) mod tests {
         let mut stored = Baseline { kubernetes: Some(expectation), ..expecting(&[Check::PodTraffic]) };
         let health = |second| {
             let (servers, has_probe) = state(second);
-            let kubernetes = Some(Observation { servers, pods: Ok(Pods { has_probe, others: Vec::new() }) });
+            let kubernetes = Some(Observation { servers, pods: Ok(Pods { has_probe, ..Pods::default() }) });
             Health { kubernetes, ..failing(broken) }
         };
 

@@ -14,7 +14,7 @@ use crate::upgrade::Version;
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
-use crate::upgrade::rollout::{MemberState, Plan, Report, Target};
+use crate::upgrade::rollout::{Fitness, MemberState, Plan, Report, Target};
 use crate::upgrade::soak::Standing;
 use base::UnixTime;
 
@@ -92,6 +92,8 @@ impl Turn {
 pub(crate) enum Choice {
     /// Every living machine has the release.
     Done,
+    /// The machines that could go next are outside of their windows, or wait for a repair.
+    Closed,
     /// A member may still recover.
     Wait,
     /// No machine can begin, for this cause and with this remedy.
@@ -141,13 +143,20 @@ impl<'a> Survey<'a> {
         self.reports().find(|(member, _)| *member == name).map(|(_, report)| report)
     }
 
-    /// Whether another machine has completed the soak of the image that `name` runs, with pods if `name` has some.
+    /// Whether the member `name` has not answered.
+    pub(crate) fn is_silent(self, name: &str) -> bool {
+        self.report(name).is_none()
+    }
+
+    /// Whether another machine has completed the soak of the image that `name` runs, and could have shown its harm: it
+    /// has no error, and has pods and the same units of the owner if `name` has some.
     pub fn has_soaked_for(self, name: &str) -> bool {
         let Some(own) = self.report(name) else { return false };
         self.reports().any(|(member, other)| {
             let is_alike = (&other.version, &other.architecture) == (&own.version, &own.architecture)
-                && (other.kubernetes.is_some() || own.kubernetes.is_none());
-            member != name && is_alike && !other.on_trial && !other.is_unproven && other.soak.is_none()
+                && (other.kubernetes.is_some() || own.kubernetes.is_none())
+                && (other.tested_units == own.tested_units || own.tested_units.is_none());
+            member != name && is_alike && other.vouches()
         })
     }
 
@@ -261,11 +270,28 @@ impl Troubles {
     }
 
     /// Chooses the next machine for `release`. If the last attempt is still `open`, only its machine may be next:
-    /// otherwise each build with the same fault would take one more.
-    pub fn choose(&mut self, now: UnixTime, survey: Survey<'_>, release: &Release, open: Option<&Attempt>) -> Choice {
+    /// otherwise each build with the same fault would take one more. `is_due` says whether a machine's window is open.
+    pub fn choose(
+        &mut self,
+        now: UnixTime,
+        survey: Survey<'_>,
+        release: &Release,
+        open: Option<&Attempt>,
+        is_due: impl Fn(&str) -> bool,
+    ) -> Choice {
         let has_waited = self.observe(now, survey);
         if survey.lacking(release).next().is_none() {
             return Choice::Done;
+        }
+        let due = || survey.lacking(release).filter(|(name, _)| is_due(name));
+        if due().next().is_none() || open.is_some_and(|attempt| !is_due(&attempt.node)) {
+            return Choice::Closed;
+        }
+
+        // That try would fail, and bar a release that may be good. The machine's own finding has the remedy.
+        let retry = open.filter(|attempt| release.has(&attempt.version)).and_then(|it| survey.report(&it.node));
+        if retry.is_some_and(|report| report.fitness == Fitness::Harmed) {
+            return Choice::Closed;
         }
 
         // A machine may fail its soak after its attempt was settled.
@@ -311,7 +337,7 @@ impl Troubles {
 
         let without: Vec<String> = left_out.keys().cloned().collect();
         let plan = Plan::new(survey.own, &members, &release.files, survey.can_drain, &without);
-        let order = plan.iter().flat_map(|plan| &plan.order);
+        let order = plan.iter().flat_map(|plan| &plan.order).filter(|target| is_due(&target.name));
         for target in order.filter(|target| open.is_none_or(|attempt| attempt.node == target.name)) {
             let Some((_, report)) = survey.reports().find(|(name, _)| **name == target.name) else { continue };
             let may_stop_etcd = report.is_server && !self.can_spare(survey, report);
@@ -342,7 +368,7 @@ impl Troubles {
             ));
         }
 
-        let cause = survey.lacking(release).find_map(|(name, report)| {
+        let cause = due().find_map(|(name, report)| {
             let no_file = format!("the channel has no file for {}; add one", report.architecture);
             let no_file = release.version_for(&report.architecture).is_none().then_some(no_file);
             Some(format!("{name}: {}", no_file.or_else(|| left_out.remove(name))?))

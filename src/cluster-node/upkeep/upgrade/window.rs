@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::zone::Zone;
 use base::UnixTime;
 use units::jobs::Schedule;
@@ -21,11 +23,46 @@ impl Window {
     pub fn start(&self, time: UnixTime) -> UnixTime {
         self.zone.next(&self.schedule, time - self.length).unwrap_or(UnixTime::MAX)
     }
+
+    pub fn is_open(&self, now: UnixTime) -> bool {
+        self.start(now) <= now
+    }
+}
+
+/// A machine's own window, as it tells the keepers. One that has none to tell follows that of the keeper.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OwnWindow {
+    /// It has a channel and no window.
+    Never,
+    At {
+        schedule: String,
+        #[serde(with = "base::time::seconds")]
+        length: Duration,
+        /// The seconds by which its zone is ahead of UTC at present.
+        utc_offset: i32,
+    },
+}
+
+impl OwnWindow {
+    /// The window. The `keeper` lends its zone if that seems to be the same, since it knows of daylight saving time.
+    pub fn resolve(&self, keeper: Option<&Window>, now: UnixTime) -> Option<Window> {
+        let OwnWindow::At { schedule, length, utc_offset } = self else { return None };
+        let zone = match keeper {
+            Some(Window { zone, .. }) if zone.offset(now) == *utc_offset => zone.clone(),
+            _ => Zone::fixed(*utc_offset),
+        };
+        Some(Window { schedule: Schedule::parse(schedule).ok()?, zone, length: *length })
+    }
+
+    pub fn is_open(&self, now: UnixTime) -> bool {
+        self.resolve(None, now).is_some_and(|window| window.is_open(now))
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Schedule, UnixTime, Window, Zone};
+    use super::{Duration, OwnWindow, Schedule, UnixTime, Window, Zone};
 
     #[test]
     fn a_window_includes_its_start_and_not_its_end() {
@@ -39,5 +76,14 @@ mod tests {
         let starts =
             [start - 1, start, start + 3599, start + 3600].map(|time| window.start(UnixTime::from_secs(time)).secs());
         assert_eq!(starts, [start, start, start, start + 7 * 86_400]);
+    }
+
+    #[test]
+    fn a_machines_window_counts_in_its_own_zone() {
+        let own =
+            OwnWindow::At { schedule: "0 3 * * *".to_owned(), length: Duration::from_secs(3600), utc_offset: 7200 };
+        let is_open = |hour: u64| own.is_open(UnixTime::from_secs(86_400 + hour * 3600));
+
+        assert_eq!([0, 1, 2, 3].map(is_open), [false, true, false, false]);
     }
 }

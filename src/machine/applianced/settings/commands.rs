@@ -386,5 +386,6 @@ pub fn update_units(paths: &Paths) -> Result<(), Failure> {
         ))
     })?;
     warnings.iter().flatten().for_each(|warning| warn!("{warning}"));
+    crate::upgrade::health::forget_removed_units(paths);
     Ok(())
 }

@@ -16,25 +16,22 @@ use super::units::{self, Files};
 use config::NodeYaml;
 use findings::Kind;
 use node::machine::appliance_status;
+use node::machine::own_units::{COPIED, IMAGE_UNITS, TABLE, TRIAL_FILE};
 use node::{Failure, Paths};
 use upkeep::settings::change::State;
 use upkeep::settings::edits::{self, Edit};
 
 const SETTINGS: &str = "/etc/cluster-os";
-const UNITS: &str = "/etc/cluster-os/units.d";
 /// The directories of the files that are compared.
-pub const WATCHED: [&str; 4] = ["/etc", "/etc/dropbear", SETTINGS, UNITS];
-/// The file that the boot adds to the table in a trial boot.
-const TRIAL_UNITS: &str = "99-trial.toml";
-/// The copies of the image's files, in the directory of the state.
+pub const WATCHED: [&str; 4] = ["/etc", "/etc/dropbear", SETTINGS, TABLE];
+/// The copies of the image's settings, in the directory of the state.
 const IMAGE_SETTINGS: &str = "image-settings";
-const IMAGE_UNITS: &str = "image-units";
 /// A prompt, or the end of an SSH command, waits this long for the warnings.
 const PROMPT_TIMEOUT_SECONDS: u32 = 10;
 
 /// Copies the image's files, before the boot adds those of the partition.
 pub fn remember_image(paths: &Paths, lock: &Lock) -> io::Result<()> {
-    [(SETTINGS, IMAGE_SETTINGS), (UNITS, IMAGE_UNITS)].into_iter().try_for_each(|(directory, copy)| {
+    [(SETTINGS, IMAGE_SETTINGS), (TABLE, IMAGE_UNITS)].into_iter().try_for_each(|(directory, copy)| {
         units::write(&lock.directory().join(copy), &Files::new(), &units::read(&paths.resolve(Path::new(directory)))?)
     })
 }
@@ -89,8 +86,8 @@ fn find(paths: &Paths, state: &State) -> Vec<Edit> {
 
     let present = |directory: &str| units::read(&paths.resolve(Path::new(directory))).unwrap_or_default();
     let saved = |name: &str| units::read(&state::directory(paths).join(name)).unwrap_or_default();
-    let table = saved(IMAGE_UNITS).into_iter().chain(saved(units::COPIED)).collect();
-    for (name, exists) in differing(&present(UNITS), &table).into_iter().filter(|(name, _)| name != TRIAL_UNITS) {
+    let table = saved(IMAGE_UNITS).into_iter().chain(saved(COPIED)).collect();
+    for (name, exists) in differing(&present(TABLE), &table).into_iter().filter(|(name, _)| name != TRIAL_FILE) {
         found.push(if exists { Edit::Unit(name) } else { Edit::RemovedUnit(name) });
     }
     let others = differing(&present(SETTINGS), &saved(IMAGE_SETTINGS)).into_iter().map(|(name, _)| name);

@@ -26,7 +26,7 @@ pub use activation::AUTHORIZED_KEYS;
 pub use boot::load_at_boot;
 pub use commands::stored_node_yaml;
 pub use state::end_trial_boot;
-pub use units::copy_own_units;
+pub use units::{copy_own_units, units_on_partition};
 pub use upgrade_keys::{EDIT_ADVICE, upgrade_keys};
 
 use std::time::Duration;

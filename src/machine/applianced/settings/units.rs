@@ -16,13 +16,13 @@ use base::logging::reason;
 use base::text::printable;
 use findings::{Finding, Kind, Severity, legacy_key};
 use node::files::{Location, replace_bytes};
+use node::machine::appliance_status;
+use node::machine::own_units::{self, COPIED, TABLE};
 use node::{Paths, supervisor};
+use upkeep::own_units::OwnUnits;
 
 /// The contents of the files of a directory, by name.
 pub type Files = BTreeMap<OsString, Vec<u8>>;
-
-/// The directory, within that of the state, with the files of the partition.
-pub const COPIED: &str = "copied-units";
 
 /// The three directories of the mirror.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Mirror {
 /// Updates the table. Returns the warnings of `initctl check`; `None` if nothing has changed. A table with a mistake
 /// would leave the machine without its own units, so it is undone, and the error names the mistake.
 pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result<Option<Vec<Finding>>> {
-    let table = paths.resolve(Path::new("/etc/cluster-os/units.d"));
+    let table = paths.resolve(Path::new(TABLE));
     let copied = lock.directory().join(COPIED);
     let hidden = lock.directory().join("hidden-units");
     let change = |from: &Mirror, to: &Mirror| {
@@ -84,6 +84,14 @@ pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result
 pub fn copy_own_units(paths: &Paths, directory: &Path) -> io::Result<bool> {
     let own = read(&state::directory(paths).join(COPIED))?;
     write(directory, &Files::new(), &own).map(|()| !own.is_empty())
+}
+
+/// The units on the partition, also if this image has left them out.
+pub fn units_on_partition(paths: &Paths) -> io::Result<OwnUnits> {
+    let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(ErrorKind::NotFound)?;
+    let lock = Lock::take(paths)?;
+    let partition = Partition::open(&lock, &disks.config)?;
+    Ok(own_units::in_directory(&partition.path("units.d")))
 }
 
 /// The problem for an error of [`update`].

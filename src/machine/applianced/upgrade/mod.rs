@@ -11,6 +11,7 @@
 //! `upgrade` writes [`Message`]s to standard output. It gets no URL, so it has no password and no TLS client.
 
 mod esp;
+mod harm;
 pub(crate) mod health;
 mod image;
 pub(crate) mod kernel_arguments;

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use super::esp::Esp;
-use super::health;
 use super::publication::{publish, publish_current};
+use super::{harm, health};
 use base::bail;
 use base::logging::reason;
 use base::text::printable;
@@ -94,6 +94,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     // An image that does not know kernel_arguments marks itself good without them, so its trial must lack them too.
     let is_plain = content.is_some_and(|content| NodeYaml::parse(&content).config.added_arguments().is_empty());
     let plan = facts.try_again(&running, &previous, if is_plain { &[] } else { &facts.arguments });
+    harm::record(paths, &running, None);
     health::store_baseline(paths, &Baseline { is_rollback: true, ..health::present(paths, &previous) });
     if caller == Caller::Owner {
         upgrade_state::record_rollback(paths, &running);

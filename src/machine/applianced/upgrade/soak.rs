@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 
-use super::rollback;
+use super::{harm, rollback};
 use k3s::{evidence, k3s_binary, lease};
 use node::machine::image::RunningImage;
 use node::machine::soak_state::{self, FILE, Record};
-use node::machine::{appliance_status, config_state, upgrade_state};
+use node::machine::{appliance_status, config_state, own_units, upgrade_state};
 use node::state::{boots, config_file};
 use node::{Failure, Host, Paths, clock, supervisor};
 use upkeep::checks::{Check, Results};
 use upkeep::lease::{Reason, Urgency};
+use upkeep::unit_checks;
 use upkeep::upgrade::soak::{Faults, Look, Soak, Stage, watched};
 use upkeep::upgrade::{Baseline, Version};
 
@@ -23,6 +24,8 @@ use upkeep::upgrade::{Baseline, Version};
 const LOOKS_PER_SOAK: u32 = 60;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// Most checks fail without these units.
+const MESH_UNITS: [&str; 3] = ["wg0", "gossip", "node-agent"];
 
 /// Notes at the trial boot of `running` what the way back depends on.
 pub(super) fn prepare(paths: &Paths, running: &Version) {
@@ -32,6 +35,7 @@ pub(super) fn prepare(paths: &Paths, running: &Version) {
     let Some(mut record) = record.filter(|record| record.soak.stage == Stage::Installed) else { return };
 
     record.node_yaml = record.node_yaml.or_else(|| node_yaml_hash(paths));
+    record.settings = settings_hash(paths);
 
     // A server that was not Ready at the install has noted nothing of its k3s.
     let before = baseline.kubernetes.or_else(|| evidence::implied(paths));
@@ -76,6 +80,7 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
     if let Some(failed) = own.and_then(|record| watch(paths, record)).filter(|it| it.soak.stage != Stage::Passed) {
         go_back(paths, failed);
     }
+    harm::watch(paths);
     Ok(())
 }
 
@@ -90,14 +95,16 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
     while record.soak.is_open() {
         sleep(pause(paths));
         let expected = expected.get_or_insert_with(|| watched(expected_checks(paths, &version)));
-        let results = health::checks::run(paths, Some(expected));
-        let look = look_with(paths, results, last.elapsed());
+        let look = look_with(paths, results(paths, &record, expected), last.elapsed());
         last = Instant::now();
 
         FILE.intact(paths).filter(|stored| stored.soak.version == version && stored.soak.is_open())?;
-        if !is_changing(paths) {
+        if !is_changing(paths) && !has_stopped_mesh(paths, expected) {
             let before = record.soak.clone();
             record.soak.observe(&mut faults, &look, soak_state::length(&Host::new(paths)));
+            if matches!(record.soak.stage, Stage::Failed { .. }) {
+                harm::record(paths, &version, look.results.regressions(expected).map(|(check, _)| check.clone()));
+            }
 
             // The keepers wait for a success that is stored.
             if !record.store(paths) && record.soak.stage == Stage::Passed {
@@ -109,6 +116,14 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
         }
     }
     Some(record)
+}
+
+/// The results of the `expected` checks, without the failures that the owner has caused.
+fn results(paths: &Paths, record: &Record, expected: &BTreeSet<Check>) -> Results {
+    let mut results = health::checks::run(paths, Some(expected));
+    results.excuse_mistakes(record.settings.is_some() && record.settings != settings_hash(paths));
+    baseline(paths, &record.soak.version).excuse_edits(&mut results, &supervisor::units(), &own_units::present(paths));
+    results
 }
 
 /// Counts the crashes at once, since the next one may come before the first checks. No soak passes without those.
@@ -147,6 +162,13 @@ fn is_changing(paths: &Paths) -> bool {
     config_state::peek(paths).is_ok_and(|state| state.deadline().is_some())
         || lease::reasons(paths).iter().any(|reason| *reason != Reason::Image)
         || supervisor::is_shutdown()
+}
+
+/// Whether the owner has taken this machine out of the mesh. The soak then neither fails nor advances.
+fn has_stopped_mesh(paths: &Paths, expected: &BTreeSet<Check>) -> bool {
+    let units = supervisor::units();
+    let stopped = unit_checks::stopped_by_owner(&units, &own_units::present(paths));
+    MESH_UNITS.into_iter().any(|name| stopped.contains(name) && expected.contains(&Check::Unit(name.to_owned())))
 }
 
 /// Leaves the failed image as soon as that is safe.
@@ -197,4 +219,8 @@ fn baseline(paths: &Paths, version: &Version) -> Baseline {
 
 fn node_yaml_hash(paths: &Paths) -> Option<u64> {
     config_state::peek(paths).ok().map(|state| base::text::hash(state.confirmed().iter().copied()))
+}
+
+fn settings_hash(paths: &Paths) -> Option<u64> {
+    config_state::peek(paths).ok().map(|state| base::text::hash(state.effective().iter().copied()))
 }

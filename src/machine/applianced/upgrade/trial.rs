@@ -9,16 +9,17 @@ use log::{info, warn};
 
 use super::esp::{Esp, Plan, command_line};
 use super::publication::{publish, publish_current};
-use super::{health, kernel_arguments, signature, soak};
+use super::{harm, health, kernel_arguments, signature, soak};
 use base::Context;
 use base::bail;
 use base::logging::reason;
 use k3s::evidence::{self, Observer};
-use node::machine::appliance_status;
 use node::machine::image::RunningImage;
+use node::machine::{appliance_status, own_units, upgrade_state};
 use node::supervisor::{self, reboot};
 use node::{Failure, Paths};
 use upkeep::checks::Check;
+use upkeep::upgrade::boot_entry::is_on_trial;
 use upkeep::upgrade::esp::EspFacts;
 use upkeep::upgrade::trial::{Boot, BootFacts, Health, Trial, TrialAction};
 use upkeep::upgrade::{UpgradeStatus, Version};
@@ -27,10 +28,6 @@ use upkeep::upgrade::{UpgradeStatus, Version};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The same if Kubernetes is asked, too. Each poll lists the pods of a node that is busy starting them.
 const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The checks that a trial does not repeat once they have passed. They fill logs, ask a foreign server, or mount a
-/// partition.
-const CHECKED_ONCE: [Check; 3] = [Check::Login, Check::Channel, Check::Signature];
 
 /// What a good image does to the ESP.
 const TIDY: [Plan; 2] = [EspFacts::remove_leftovers, EspFacts::extend_loader];
@@ -63,7 +60,10 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
     if let Some(implied) = &implied {
         health::store_baseline(paths, implied);
     }
-    let baseline = implied.or_else(|| health::stored_baseline(paths));
+    let mut baseline = implied.or_else(|| health::stored_baseline(paths));
+    if is_on_trial(&facts.entries(), &version) {
+        baseline = Some(health::for_trial(paths, baseline, &version));
+    }
 
     let boot =
         BootFacts { running: version.clone(), entries: facts.entries(), baseline, is_in_memory, has_loader_seen };
@@ -123,8 +123,18 @@ fn tidy(paths: &Paths, device: &Path, version: &Version, facts: &EspFacts) {
 }
 
 /// Marks the image good once it is healthy. Otherwise reboots, and fails.
-fn run_trial(paths: &Paths, device: &Path, version: &Version, trial: Trial, timeout: Duration) -> Result<(), Failure> {
+fn run_trial(
+    paths: &Paths,
+    device: &Path,
+    version: &Version,
+    mut trial: Trial,
+    timeout: Duration,
+) -> Result<(), Failure> {
     soak::prepare(paths, version);
+    let possible_harm = trial.inherit(version, upgrade_state::harm(paths));
+    if let Some(harm) = &possible_harm {
+        upgrade_state::store_harm(paths, harm);
+    }
     info!("trial boot of {version}: it is marked good if what worked before works within {} s", timeout.as_secs());
     publish(paths, UpgradeStatus::OnTrial);
 
@@ -133,6 +143,9 @@ fn run_trial(paths: &Paths, device: &Path, version: &Version, trial: Trial, time
 
     let esp = change(paths, device, version, &[EspFacts::mark_good]).map_err(|cause| retried(unable(cause)))?;
     kernel_arguments::forget_trial(paths);
+    if possible_harm.is_some() {
+        upgrade_state::forget_harm(paths);
+    }
     if let Err(error) = esp.change(version, &TIDY) {
         warn!("unable to clean the ESP: {}; the next boot tries again", reason(&error));
     }
@@ -166,12 +179,14 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
         let elapsed = began.elapsed();
         let kubernetes = observer.as_ref().and_then(Observer::observe);
         let mut checks = ::health::checks::run(paths, Some(&due));
-        trial.add_vanished(&mut checks, &supervisor::units());
+        let units = supervisor::units();
+        trial.add_vanished(&mut checks, &units);
+        trial.baseline().excuse_edits(&mut checks, &units, &own_units::present(paths));
         if let Some(signatures) = trial.signatures().filter(|_| due.contains(&Check::Signature)) {
             let product = RunningImage::read(paths).map(|image| image.product).unwrap_or_default();
             checks.0.insert(Check::Signature, signatures.check(&product, signature::trusted_keys(paths)));
         }
-        due.retain(|check| !CHECKED_ONCE.contains(check) || checks.0.get(check) != Some(&Ok(())));
+        due.retain(|check| !check.is_costly() || checks.0.get(check) != Some(&Ok(())));
 
         // The owner waives the checks by deleting the baseline. A later problem creates that file again.
         if is_stored && !paths.trial().exists() {
@@ -193,6 +208,7 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
                 TrialAction::Reboot(problem) => {
                     // The shutdown may kill this process before the request returns.
                     drop(observer);
+                    harm::record(paths, running, trial.baseline().failed.clone());
                     warn!("this trial boot of {running} has failed: {problem}");
                     let next = reboot().map_or_else(
                         |cause| format!("unable to reboot: {cause}"),

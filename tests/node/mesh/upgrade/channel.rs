@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{API, k3s_agent};
 use crate::machine::release::{list, publish, sign};
 use crate::machine::site::Site;
-use crate::machine::{Machine, connected, no_machines};
+use crate::machine::{Machine, connected, eventually, no_machines};
 use kit::need;
 use kit::{EVENTUALLY, within};
 
@@ -29,8 +29,9 @@ ready='"status": {"conditions": [{"type": "Ready", "status": "True"}]}'
 answer() {
     case $2 in
     */nodes\?field*) echo "{\"items\": [{$ready}]}" ;;
-    */pods\?field*) [ -e /nopods ] && echo '{"items": []}' ||
-        sed "s/^{/{\"items\": [{$ready,/; s/\$/]}/" /var/lib/rancher/k3s/agent/pod-manifests/*.json ;;
+    */pods\?field*) [ ! -e /nopods ] &&
+        sed "s/^{/{\"items\": [{$ready,/; s/\$/]}/" /var/lib/rancher/k3s/agent/pod-manifests/*.json 2>/dev/null ||
+        echo '{"items": []}' ;;
     *) answer_about_nodes "$@" ;;
     esac
 }
@@ -118,4 +119,36 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
         assert!(!(machine.console() + &machine.status()).contains("secret"));
         assert!(!machine.path("var/lib/rancher/k3s/agent/pod-manifests/clusteros-probe.json").exists());
     }
+}
+
+/// A k3s whose node has room for one pod, and has that. It is ready until `/shared/unready` exists.
+const FULL_K3S: &str = r#"#!/bin/sh
+conditions() { echo "\"conditions\": [{\"type\": \"Ready\", \"status\": \"$1\", \"lastTransitionTime\": \"2020-01-01T00:00:00Z\"}]"; }
+[ -e /shared/unready ] && ready=False || ready=True
+case $* in
+*/nodes\?field*) echo "{\"items\": [{\"status\": {\"allocatable\": {\"pods\": \"1\"}, $(conditions True)}}]}" ;;
+*/pods\?field*) echo "{\"items\": [{\"metadata\": {\"namespace\": \"d\", \"name\": \"app\", \"uid\": \"1\"}, \"status\": {$(conditions $ready)}}]}" ;;
+*) exec /shared/api "$@" ;;
+esac
+"#;
+
+/// Tags: long
+#[test]
+fn a_full_node_starts_no_probe_and_its_soak_watches_its_workloads() {
+    need!("a_full_node_starts_no_probe", no_machines());
+    let site = Site::new();
+    kit::write_program(site.shared.join("api"), API);
+    kit::write_program(site.shared.join("k3s"), FULL_K3S);
+    let channel = site.channel("0s").replace("soak: 0s", "soak: 60s");
+    let machines = [k3s_agent(&site, 1).settings(&channel).units(K3S_UNIT).at_boot(CONTAINERD).start()];
+    let machine = &machines[0];
+    machine.settles_on("1");
+
+    publish(&site.shared, "2", ":");
+    sign(&site.shared);
+    run_until(&machines, "the trial", |_| machine.version() == "2");
+    assert!(!machine.path("var/lib/rancher/k3s/agent/pod-manifests").exists());
+
+    fs::write(site.shared.join("unready"), "").expect("a mark");
+    eventually("the verdict", || machine.console().contains("2 has failed its soak: its pod d/app is not ready"));
 }

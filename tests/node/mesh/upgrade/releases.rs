@@ -98,6 +98,51 @@ fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
     assert_eq!(machines.each_ref().map(Machine::boots), [["1", "2"]; 2]);
 }
 
+#[test]
+fn the_owner_upgrades_one_machine_which_soaks_and_is_warned_before_all() {
+    need!("the_owner_upgrades_one_machine_which_soaks", no_machines());
+    let site = Site::new();
+    let channel = site.channel("3d").replace("soak: 0s", "soak: 1h").replace("* * * * *", "0 0 29 2 *");
+    let machines = [1, 2].map(|number| site.plan(number).settings(&channel).start());
+    let [first, second] = &machines;
+    connected(&machines);
+    site.release("a", "2", ":");
+
+    let (code, _, error) = first.shell("node-agent upgrade --channel --now --only n3");
+    assert_eq!(code, Some(1), "{error}");
+    assert!(error.contains("--only n3: there is no such node"), "{error}");
+
+    first.run("node-agent upgrade --channel --now --only n2");
+    assert_eq!(machines.each_ref().map(Machine::version), ["1", "2"]);
+    eventually("the soak", || second.status().contains("this image soaks"));
+
+    let _command = first.spawn("exec node-agent upgrade --channel --now");
+    first.settles_on("2");
+    assert!(first.console().contains("no machine has soaked 2"), "{}", first.console());
+}
+
+/// Tags: long
+#[test]
+fn a_machine_is_not_upgraded_in_the_window_of_another() {
+    need!("a_machine_is_not_upgraded_in_the_window_of_another", no_machines());
+    let site = Site::new();
+    let open = site.channel("0s");
+    let closed = open.replace("* * * * *", "0 0 29 2 *");
+    let machines = [site.plan(1).settings(&open).start(), site.plan(2).settings(&closed).start()];
+    let first = &machines[0];
+    connected(&machines);
+
+    site.release("a", "2", ":");
+    eventually("the first machine", || {
+        first.shell("node-agent upgrade --channel");
+        first.version() == "2"
+    });
+    eventually("the second one waits", || {
+        first.shell("node-agent upgrade --channel").1.contains("-02-29 00:00 UTC, for n2")
+    });
+    assert_eq!(machines[1].boots(), ["1"]);
+}
+
 /// Tags: long
 #[test]
 fn a_release_that_is_replaced_after_the_last_hourly_reading_is_not_installed() {

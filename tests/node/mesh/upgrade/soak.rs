@@ -5,6 +5,8 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use clusteros_init::upkeep::upgrade::harm::GIVE_UP;
+
 use crate::machine::site::Site;
 use crate::machine::{Machine, connected, eventually, no_machines};
 use kit::need;
@@ -110,4 +112,50 @@ fn a_held_release_is_barred_when_the_owner_installs_another() {
 
     machine.run("node-agent upgrade /var/signed");
     assert!(is_barred());
+}
+
+#[test]
+fn the_owners_mistakes_in_units_fail_no_soak() {
+    need!("the_owners_mistakes_in_units_fail_no_soak", no_machines());
+    let site = Site::new();
+    let channel = site.channel("0s").replace("soak: 0s", "soak: 40s");
+    let units = "unit.web.exec = ['sleep', '9999']\nunit.db.exec = ['sleep', '8888']";
+    let machines = [site.plan(1).settings(&channel).units(units).start()];
+    let machine = begin_soak(&site, &machines, "2");
+
+    machine.run("sed -i s/8888/typo/ /config/units.d/own.toml && initctl reload");
+    let (code, _, error) = machine.shell("echo unit.new.exce = 1 >/config/units.d/typo.toml && initctl reload");
+    assert_ne!(code, Some(0), "{error}");
+
+    eventually("the end of the soak", || machine.console().contains("its soak"));
+    assert!(machine.console().contains("2 has passed its soak"), "{}", machine.status());
+    assert_eq!(machine.boots(), ["1", "2"]);
+}
+
+#[test]
+fn a_release_that_has_spoilt_data_is_barred_when_the_owner_gives_that_up() {
+    need!("a_release_that_has_spoilt_data_is_barred", no_machines());
+    assert_bars_spoiling_release(GIVE_UP);
+}
+
+#[test]
+fn a_release_that_has_spoilt_data_is_barred_when_the_owner_stops_the_service() {
+    need!("a_release_that_has_spoilt_data_is_barred_when_the_owner_stops", no_machines());
+    assert_bars_spoiling_release("initctl stop web");
+}
+
+/// Has a release spoil the data of a service, and checks that the owner's `command` bars it.
+fn assert_bars_spoiling_release(command: &str) {
+    let site = Site::new();
+    let channel = site.channel("0s").replace("soak: 0s", "soak: 40s");
+    let web = "unit.web.exec = ['sh', '-c', 'until [ -e /var/spoilt ]; do sleep 1; done; exit 1']";
+    let machines = [site.plan(1).settings(&site.alerts()).settings(&channel).units(web).start()];
+    let machine = begin_soak(&site, &machines, "2");
+
+    machine.run("touch /var/spoilt");
+    let post = site.receiver.awaits("what worked before 2 still fails");
+    assert!(post.contains(GIVE_UP), "{post}");
+
+    machine.run(command);
+    eventually("the bar", || machine.status().contains("2 is barred"));
 }

@@ -90,7 +90,7 @@ impl World {
             let machine = &self.machines[at];
             machine.flaw.is_some()
                 || machine.is_server && !self.is_ready(at) && !machine.is_restarting
-                || self.has(at, Defect::CrashingService)
+                || self.is_service_crashing(at)
                 || self.has(at, Defect::BlockedPort)
                 || self.has_unwritable_disk(at)
         };

@@ -178,15 +178,15 @@ impl World {
     /// Offers a good release. Each machine must run it within two windows, or else by the command of a post.
     pub fn audit_progress(&mut self) {
         self.suffer(Incident::Release(Quality::Good));
-        self.pass(LAST_PERIODS * self.calendar.period_secs);
+        self.pass_with_owner(LAST_PERIODS * self.calendar.period_secs);
 
         let good = self.releases.keys().next_back().cloned();
         let lacking = |world: &World| Vec::from_iter(world.living().filter(|at| world.machines[*at].image != good));
-        if !lacking(self).is_empty() {
-            // One command upgrades all machines, so one post may stand for several.
-            let command = lacking(self).into_iter().find_map(|at| self.advised_command(at));
-            self.type_command(&command.unwrap_or_else(|| panic!("{:?} lack a release, without a post", lacking(self))));
-            assert_eq!(lacking(self), [0; 0], "the command has not worked");
+        while let before @ [_, ..] = &lacking(self)[..] {
+            // One command may upgrade all machines, so one post may stand for several.
+            let command = before.iter().find_map(|at| self.advised_command(*at));
+            self.type_command(&command.unwrap_or_else(|| panic!("{before:?} lack a release, without a post")));
+            assert_ne!(lacking(self), before, "the command has not worked");
         }
         self.pass(3 * HOUR);
     }

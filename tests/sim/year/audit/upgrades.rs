@@ -18,6 +18,8 @@ use crate::world::World;
 
 /// A keeper reads the channel once an hour, and the end of a fault may be held back for half an hour.
 const MAX_RECOVERY_DELAY_SECS: u64 = 2 * HOUR;
+/// The time from the start of a turn to its reboot.
+const MAX_INSTALL_SECS: u64 = 15 * MINUTE;
 
 #[derive(Default)]
 pub struct Rollback {
@@ -181,10 +183,10 @@ impl World {
     }
 
     /// Checks the start of a machine's turn.
-    pub fn audit_turn(&mut self, coordinator: usize, Attempt { node, version, .. }: &Attempt) {
+    pub fn audit_turn(&mut self, coordinator: usize, attempt: &Attempt) {
+        let Attempt { node, version, .. } = attempt;
         self.log(NAMES[coordinator], format_args!("upgrades {node} to {version}"));
-        self.audit.upgrades.last_turns.insert(version.clone(), (index(node), self.now));
-        assert!(self.calendar.is_in_window(self.now), "a turn begins outside of the window");
+        assert!(self.calendar.is_in_window(index(node), self.now), "a turn begins outside of the machine's window");
         assert!(self.now >= self.releases[version].1 + self.calendar.wait_secs, "the release has not waited");
 
         for ((at, _), rollback) in self.audit.upgrades.rollbacks.iter().filter(|((_, failed), _)| failed == version) {
@@ -196,10 +198,36 @@ impl World {
         for (_, rollback) in self.audit.upgrades.rollbacks.iter_mut().filter(|((_, failed), _)| failed == version) {
             rollback.is_retried = true;
         }
-        self.audit.upgrades.turns[index(node)] = self.now;
+        self.record_turn(attempt);
 
         let is_on_trial = |at: usize| self.reaches(coordinator, at) && self.machines[at].system().trial.is_some();
         assert!(!self.all().any(is_on_trial), "two machines have their turn");
+    }
+
+    pub fn record_turn(&mut self, Attempt { node, version, .. }: &Attempt) {
+        self.audit.upgrades.last_turns.insert(version.clone(), (index(node), self.now));
+        self.audit.upgrades.turns[index(node)] = self.now;
+    }
+
+    /// Checks a reboot into a new image.
+    pub fn audit_window(&self, at: usize) {
+        let is_in_window = [self.now, self.now - MAX_INSTALL_SECS].iter().any(|it| self.calendar.is_in_window(at, *it));
+        assert!(is_in_window || self.is_attended, "{} reboots outside of its window", NAMES[at]);
+    }
+
+    /// Whether a machine is an agent that could show the harm of a release now.
+    fn is_fit_agent(&self, at: usize) -> bool {
+        let record = &self.audit.machines[at];
+        let lately = self.now - HOUR;
+        let has_failing_unit = [Matter::Service, Matter::Ssh, Matter::K3sUnit].iter().any(|it| record.had(*it, lately));
+        let is_due = self.calendar.is_in_window(at, self.now);
+        !self.machines[at].is_server && is_due && !record.was_unhealthy(lately) && !has_failing_unit
+    }
+
+    /// Whether a machine has left a release, and lacks something that such a release may have broken.
+    pub(super) fn may_be_harmed(&self, at: usize) -> bool {
+        let is_troubled = self.audit.changes.trouble.is_since(self.now - MINUTE) || !self.is_ready(at);
+        is_troubled && (self.audit.upgrades.rollbacks.keys().any(|(it, _)| *it == at) || self.may_have_failed(at))
     }
 
     /// Whether another fault has met a machine's last upgrade.
@@ -217,9 +245,7 @@ impl World {
             return;
         }
 
-        let has_agent = self
-            .all()
-            .any(|it| !self.machines[it].is_server && !self.audit.machines[it].was_unhealthy(self.now - HOUR));
+        let has_agent = self.all().any(|it| self.is_fit_agent(it));
         let upgrades = &mut self.audit.upgrades;
         // A machine whose last upgrade has no clear result goes first.
         let has_failed = upgrades.rollbacks.keys().any(|(machine, _)| *machine == at);

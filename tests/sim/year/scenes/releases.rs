@@ -1,9 +1,10 @@
 //! Releases from the channel. They are numbered from 1.
 
 use clusteros_init::findings::Kind;
-use clusteros_init::upkeep::upgrade::INSTALL_NOW;
+use clusteros_init::upkeep::upgrade::{INSTALL_NOW, install_only};
 
 use crate::calendar::{ARCHITECTURES, Calendar, DAY, Defect, HOUR, Incident, MINUTE, Shape};
+use crate::command::Answer;
 use crate::release::{BROKEN, Flaw, Quality};
 use crate::world::World;
 
@@ -105,6 +106,99 @@ fn a_machine_that_is_off_in_each_window_is_named_with_a_command() {
         world.type_command(&world.advised_command(sleeper).expect("a command"));
         assert_eq!(world.versions(), [1; 3]);
         assert_eq!(world.notices(&Kind::Upgrade), [&format!("behind/pc{sleeper}"), "done"]);
+    }
+}
+
+#[test]
+fn the_advice_for_a_laggard_brings_an_untried_release_only_to_that_machine() {
+    let mut calendar = Calendar::weekly(0, (3, 0));
+    calendar.add_sleeper(2, 0..3);
+    let mut world = World::settled(calendar.sorted());
+    world.suffer(Incident::Release(Quality::Good));
+    world.pass(15 * DAY);
+    assert_eq!(world.advised_command(2), Some(install_only("pc2")));
+
+    world.suffer(Incident::Release(Quality::Late(Flaw::Service, 10 * MINUTE)));
+    assert!(world.try_command(INSTALL_NOW, Answer::No).is_err_and(|doubt| doubt.contains("no machine has soaked")));
+    world.follow_advice();
+    world.pass(HOUR);
+    assert_eq!((world.victims(), world.versions()), (1, vec![1, 1, 0]));
+}
+
+#[test]
+fn a_release_that_spoils_data_reaches_one_machine_whether_or_not_the_owner_gives_that_up() {
+    for quality in [Quality::Broken(Flaw::SpoiltData), Quality::Late(Flaw::SpoiltData, 10 * MINUTE)] {
+        for gives_up in [false, true] {
+            let mut world = cluster((3, 0));
+            world.release(quality);
+            // The data stays spoilt.
+            world.calendar.incidents.clear();
+            assert_eq!(world.notices(&Kind::Upgrade), ["harm"], "{quality:?}");
+
+            if gives_up {
+                world.follow_advice();
+            }
+            world.pass(2 * DAY);
+            assert_eq!((world.victims(), world.versions()), (1, vec![0; 3]), "{quality:?}");
+
+            world.follow_advice();
+            world.release(Quality::Good);
+            assert_eq!(world.versions(), [2; 3], "{quality:?}");
+        }
+    }
+}
+
+#[test]
+fn a_later_release_passes_on_the_harmed_machine_once_the_data_is_restored() {
+    let mut world = cluster((3, 0));
+    world.release(Quality::Broken(Flaw::SpoiltData));
+    world.release(Quality::Good);
+    assert_eq!(world.versions(), [0; 3]);
+
+    world.pass(2 * DAY);
+    assert_eq!(world.versions(), [2; 3]);
+}
+
+#[test]
+fn a_release_that_disables_what_the_owners_service_needs_reaches_one_machine() {
+    let mut world = cluster((3, 0));
+    world.release(Quality::Broken(Flaw::DisabledUnit));
+    assert_eq!((world.victims(), world.versions()), (1, vec![0; 3]));
+}
+
+#[test]
+fn a_machine_takes_a_release_that_lacks_a_unit_of_its_old_image() {
+    let mut world = World::settled(Calendar::weekly(0, (2, 0)));
+    world.pass(31 * DAY);
+    world.suffer(Incident::Release(Quality::Good));
+    world.pass(14 * DAY);
+    assert_eq!((world.versions(), world.notices(&Kind::Rollback)), (vec![1; 2], vec![]));
+}
+
+#[test]
+fn a_machine_with_a_fault_goes_last() {
+    for defect in [Defect::NoInodes, Defect::CrashingService] {
+        let mut world = cluster((3, 0));
+        world.suffer(Incident::Breaks(1, defect));
+        world.suffer(Incident::Release(Quality::Good));
+        for versions in [[0, 0, 1], [1, 0, 1], [1; 3]] {
+            world.pass_until(|world| world.versions() == versions);
+        }
+    }
+}
+
+#[test]
+fn a_machine_keeps_its_own_window_whether_or_not_it_is_a_keeper() {
+    for (latecomer, versions) in [(0, [0, 1, 1]), (2, [1, 1, 0])] {
+        let mut calendar = Calendar::weekly(0, (3, 0));
+        calendar.latecomer = Some(latecomer);
+        let mut world = World::settled(calendar);
+        world.suffer(Incident::Release(Quality::Good));
+        world.pass(6 * DAY + 12 * HOUR);
+        assert_eq!(world.versions(), versions);
+
+        world.pass(8 * HOUR);
+        assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; 3], vec!["done"]));
     }
 }
 

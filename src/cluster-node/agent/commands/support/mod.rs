@@ -56,6 +56,7 @@ const FILES: &[&str] = &[
     "/var/lib/cluster-os/upgrade-ledger.json",
     "/var/lib/cluster-os/upgrade-schedule.json",
     "/var/lib/cluster-os/upgrade-soak.json",
+    "/var/lib/cluster-os/upgrade-harm.json",
 ];
 
 /// A path in the archive, and the content.

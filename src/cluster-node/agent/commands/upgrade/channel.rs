@@ -9,7 +9,7 @@ use log::{info, warn};
 
 use super::channel_files::Channel;
 use super::legacy_signers;
-use super::rollout::{self, Rollout, lock};
+use super::rollout::{self, Rollout, Scope, lock};
 use crate::upgrade::install::discard;
 use crate::upgrade::peers::Peers;
 use crate::upgrade::task::SCHEDULED_VARIABLE;
@@ -25,7 +25,7 @@ use upkeep::lease::{Reason, Urgency};
 use upkeep::upgrade::channel::Listing;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::manifest::Claim;
-use upkeep::upgrade::rollout::{MemberState, Plan};
+use upkeep::upgrade::rollout::MemberState;
 use upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
 use upkeep::upgrade::turn::{Survey, Turn};
 
@@ -47,8 +47,9 @@ fn open_lock(host: &Host) -> Result<File, Failure> {
     lock::open(&path).map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))
 }
 
-/// Installs the release on all machines that lack it and are on, in spite of `wait`, the window and a bar.
-pub fn install_now(host: &Host, without: &[String]) -> Result<(), Failure> {
+/// Installs the release on all machines that lack it and are on, or on the `only` one, in spite of `wait`, the window
+/// and a bar.
+pub fn install_now(host: &Host, without: &[String], only: Option<&str>) -> Result<(), Failure> {
     let paths = &host.paths;
     let single = open_lock(host)?;
     let channel = Channel { paths, url: host.config()?.upgrade().channel.ok_or_else(|| failed(NO_CHANNEL))? };
@@ -70,7 +71,7 @@ pub fn install_now(host: &Host, without: &[String]) -> Result<(), Failure> {
         let claim = channel.fetch(listing).map_err(refused)?;
         files.push(channel.open(&claim).ok_or_else(|| failed("its stored file is damaged; check the disk"))?);
     }
-    rollout::command(paths, &files, Plan::insisting, without)
+    rollout::command(paths, &files, only.map_or(Scope::Running, Scope::Only), without)
 }
 
 /// Performs what is due. If the owner has typed the command, the channel is read first, and the result is printed.
@@ -205,7 +206,7 @@ impl Keeper<'_> {
         Err(PollError::Refused(format!("{name}: {objection}")))
     }
 
-    /// All members with their states, their ledgers, and whether etcd needs them.
+    /// All members with their states, their ledgers, their windows, and whether etcd needs them.
     fn members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
         let peers = &self.peers;
         let mut members = peers.all_members()?;
@@ -215,7 +216,10 @@ impl Keeper<'_> {
                 report.is_needed_by_etcd = peers.is_needed_by_etcd(name);
             }
             match peers.share(name, &self.ledger) {
-                Some(answer) => report.ledger = answer.ledger,
+                Some(answer) => {
+                    report.ledger = answer.ledger;
+                    report.window = answer.window;
+                }
                 None => *state = MemberState::Silent,
             }
         }

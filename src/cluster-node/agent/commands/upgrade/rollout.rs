@@ -34,32 +34,35 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     let sources = Source::from_command_line(operands);
     let _lock = lock(paths)?;
     let files = sources.into_iter().map(|source| open(paths, source)).collect::<Result<Vec<_>, _>>()?;
-    let planner: Planner = |own, members, files, can_drain, without| {
-        let counts =
-            |(name, state): &&(String, MemberState)| *state != MemberState::FORGOTTEN || without.contains(name);
-        let members = Vec::from_iter(members.iter().filter(counts).cloned());
-        Ok((Plan::new(own, &members, files, can_drain, without)?, without.to_vec()))
-    };
-    command(paths, &files, planner, without)
+    command(paths, &files, Scope::All, without)
 }
 
-/// Makes a plan, and names the members whose troubles do not stop it. See [`Plan::insisting`].
-pub(super) type Planner =
-    fn(&str, &[(String, MemberState)], &[Claim], bool, &[String]) -> Result<(Plan, Vec<String>), rollout::Obstacle>;
+/// The machines that the owner's command upgrades.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope<'a> {
+    /// All, and only if all are healthy.
+    All,
+    /// Those that are on, whatever errors they have.
+    Running,
+    /// This one of them, which then soaks the image.
+    Only(&'a str),
+}
 
 /// Performs the owner's rollout of `files`. The caller has the rollout [`lock`].
 pub(super) fn command(
     paths: &Paths,
     files: &[UpgradeFile],
-    planner: Planner,
+    scope: Scope<'_>,
     without: &[String],
 ) -> Result<(), Failure> {
     let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
     // An owner who leaves nodes out has seen that they are down, and insists.
     let urgency = if without.is_empty() { Urgency::Owner } else { Urgency::Overdue };
 
-    let rollout = Rollout { peers: &Peers::open(paths)?, files, claims: &claims, urgency };
-    let (plan, excused) = rollout.plan(planner, without)?;
+    let mut peers = Peers::open(paths)?;
+    peers.orders_soak = matches!(scope, Scope::Only(_));
+    let rollout = Rollout { peers: &peers, files, claims: &claims, urgency };
+    let (plan, excused) = rollout.plan(scope, without)?;
     super::legacy_signers::require_verifiable(paths, files, &plan)?;
 
     for (name, why) in &plan.left_out {
@@ -80,6 +83,15 @@ pub(super) fn command(
     let result = rollout.run(plan, &excused);
     lease::release(paths, Reason::Image);
     result.map_err(|stop| stop.failure)
+}
+
+/// Warns of a `doubt` about the release. Fails if the owner is at a terminal, and declines.
+fn confirm(doubt: &str) -> Result<(), Failure> {
+    log::warn!("{doubt}");
+    match node::confirm("Install it all the same?") {
+        Some(false) => Err(failed("no machine has soaked the release (nothing was changed)")),
+        Some(true) | None => Ok(()),
+    }
 }
 
 fn print_line(text: &str) -> Result<(), Failure> {
@@ -135,18 +147,50 @@ pub(super) struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    /// Makes the plan, once nothing is in its way.
-    fn plan(&self, planner: Planner, without: &[String]) -> Result<(Plan, Vec<String>), Failure> {
+    /// Makes the plan, once nothing is in its way. Also returns the members whose troubles do not stop it.
+    fn plan(&self, scope: Scope<'_>, without: &[String]) -> Result<(Plan, Vec<String>), Failure> {
         let Peers { paths, own, .. } = self.peers;
         let can_drain = k3s::is_server(paths, &own.config)?;
         let started = Instant::now();
         loop {
-            match planner(&own.name, &self.peers.all_members()?, self.claims, can_drain, without) {
-                Ok(plan) => return Ok(plan),
+            let members = self.peers.all_members()?;
+            match self.plan_for(&members, scope, can_drain, without) {
+                Ok((plan, excused)) => {
+                    let ledger = upgrade_state::ledger(paths).ledger;
+                    if scope != Scope::All
+                        && let Some(doubt) = plan.doubt(&members, self.claims, &ledger, self.peers.orders_soak)
+                    {
+                        confirm(&doubt)?;
+                    }
+                    return Ok((plan, excused));
+                }
                 Err(obstacle) if !obstacle.is_transient || started.elapsed() >= OBSTACLE_TIMEOUT => {
                     return Err(failed(format!("{} (nothing was changed)", obstacle.text)));
                 }
                 Err(_) => sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    fn plan_for(
+        &self,
+        members: &[(String, MemberState)],
+        scope: Scope<'_>,
+        can_drain: bool,
+        without: &[String],
+    ) -> Result<(Plan, Vec<String>), rollout::Obstacle> {
+        let own = &self.peers.own.name;
+        let insisting = || Plan::insisting(own, members, self.claims, can_drain, without);
+        match scope {
+            Scope::All => {
+                let mut members = members.to_vec();
+                members.retain(|(name, state)| *state != MemberState::FORGOTTEN || without.contains(name));
+                Ok((Plan::new(own, &members, self.claims, can_drain, without)?, without.to_vec()))
+            }
+            Scope::Running => insisting(),
+            Scope::Only(name) => {
+                let (plan, excused) = insisting()?;
+                Ok((plan.only(name)?, excused))
             }
         }
     }
@@ -174,9 +218,13 @@ impl Rollout<'_> {
         let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, excused.to_vec(), Duration::ZERO);
 
         loop {
+            let mut lines = coordinator.take_lines();
             // The last line of a turn would count only one machine.
-            let lines =
-                coordinator.take_lines().into_iter().filter(|_| !is_unattended || action != Action::End(Ok(())));
+            match action {
+                Action::End(Ok(())) if is_unattended => lines.clear(),
+                Action::End(Ok(())) if self.peers.orders_soak => _ = lines.pop(),
+                _ => {}
+            }
             let printed = lines.into_iter().try_for_each(|line| print_line(&line));
             // If the terminal has gone, the rollout ends only before it changes a node again.
             if !matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon) {
@@ -230,7 +278,10 @@ impl Rollout<'_> {
         }
 
         let mut ledger = upgrade_state::ledger(paths).ledger;
-        ledger.begin(node, version, clock::unix_time()).was_healthy = excused.iter().all(|name| name != node);
+        let attempt = ledger.begin(node, version, clock::unix_time());
+        attempt.was_healthy = excused.iter().all(|name| name != node);
+        // A machine that soaks asks the ledger before it reboots.
+        attempt.may_stop_etcd = is_needed;
         self.peers.share_with_all(&ledger);
         Ok(())
     }
@@ -267,17 +318,17 @@ impl Rollout<'_> {
         let Peers { paths, own, is_unattended, .. } = self.peers;
         let name = &own.name;
         let mut meter = Meter::of(name);
-        install_image(paths, upgrade, *is_unattended, &mut move |transfer| meter.show(transfer))?;
+        install_image(paths, upgrade, self.peers.soaks(), &mut move |transfer| meter.show(transfer))?;
 
         let started = Instant::now();
         let announce = |drained: Option<String>| {
             let drained = drained.map(|outcome| format!("{name}: {outcome} ({} s)", started.elapsed().as_secs()));
+            let others = if self.peers.orders_soak { "" } else { " All other nodes are done." };
             let rest = match is_unattended {
-                true => "",
-                false => {
-                    ", which ends this command. All other nodes are done. To see the result, type here in some minutes: \
-                     node-agent status"
-                }
+                true => String::new(),
+                false => format!(
+                    ", which ends this command.{others} To see the result, type here in some minutes: node-agent status"
+                ),
             };
             let last = format!("{name}: {version} is installed; this machine restarts now{rest}");
             drained.into_iter().chain([last]).try_for_each(|line| Ok(print_line(&line)?))

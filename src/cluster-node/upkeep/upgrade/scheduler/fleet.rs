@@ -1,6 +1,6 @@
 //! The image of each machine, as this machine has last seen it, and how far a rollout is by that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
+use crate::upgrade::window::{OwnWindow, Window};
 use crate::upgrade::{Architecture, Version};
 use base::UnixTime;
 
@@ -24,6 +25,8 @@ struct Machine {
     /// Since when it has lacked a release that works on another machine. A later release does not reset that.
     #[serde(with = "base::time::seconds")]
     lags_since: Option<UnixTime>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    window: Option<OwnWindow>,
 }
 
 /// How far the machines are with a release.
@@ -35,6 +38,8 @@ pub(super) enum Rollout<'a> {
     Barred,
     /// The result of this attempt comes first.
     Trying(&'a Attempt),
+    /// The machine of this attempt has gone back, and tries once more.
+    Suspended(&'a Attempt),
     /// These have yet to take it.
     Waiting(Vec<&'a str>),
 }
@@ -51,8 +56,34 @@ impl Fleet {
         match image {
             None => _ = self.0.remove(name),
             Some(image) if self.0.get(name).is_some_and(|known| known.image == image) => {}
-            Some(image) => _ = self.0.insert(name.to_owned(), Machine { image, lags_since: None }),
+            Some(image) => _ = self.0.insert(name.to_owned(), Machine { image, lags_since: None, window: None }),
         }
+    }
+
+    pub fn see_window(&mut self, name: &str, window: Option<&OwnWindow>) {
+        if let Some(machine) = self.0.get_mut(name) {
+            machine.window = window.cloned();
+        }
+    }
+
+    /// The window of the machine `name`. One that has told none follows the `keeper`.
+    pub fn window_of(&self, name: &str, keeper: Option<&Window>, now: UnixTime) -> Option<Window> {
+        match self.0.get(name).and_then(|machine| machine.window.as_ref()) {
+            Some(own) => own.resolve(keeper, now),
+            None => keeper.cloned(),
+        }
+    }
+
+    /// The windows of the `keeper` and of all machines.
+    pub fn windows(&self, keeper: Option<&Window>, now: UnixTime) -> Vec<Window> {
+        let told = BTreeSet::from_iter(self.0.values().filter_map(|machine| machine.window.as_ref()));
+        let others = told.into_iter().filter_map(|own| own.resolve(keeper, now)).filter(|it| Some(it) != keeper);
+        keeper.cloned().into_iter().chain(others).collect()
+    }
+
+    /// Whether a machine has told a window.
+    pub fn has_window(&self) -> bool {
+        self.0.values().any(|machine| matches!(machine.window, Some(OwnWindow::At { .. })))
     }
 
     pub fn retain(&mut self, is_member: impl Fn(&str) -> bool) {
@@ -72,20 +103,29 @@ impl Fleet {
         self.0.values().any(|machine| !machine.has(release))
     }
 
+    /// Whether a machine has `release`, and no result is awaited.
+    pub fn has_proven(&self, release: &Release, ledger: &Ledger) -> bool {
+        ledger.open_attempt().is_none() && self.0.values().any(|machine| machine.has(release))
+    }
+
     /// All that the status says of the rollout. Keepers that have seen the same ledger and versions say the same.
     pub fn rollout<'a>(&'a self, release: &Release, ledger: &'a Ledger) -> Rollout<'a> {
-        let lacking = self.0.iter().filter(|(_, machine)| !machine.has(release)).map(|(name, _)| name.as_str());
         match ledger.open_attempt().filter(|attempt| self.0.contains_key(&attempt.node)) {
             _ if release.is_barred(ledger) && self.lacks(release) => Rollout::Barred,
             Some(attempt) => Rollout::Trying(attempt),
-            None if self.lacks(release) => Rollout::Waiting(lacking.collect()),
-            None => Rollout::Done(self.0.len()),
+            None => self.progress(release),
         }
+    }
+
+    /// The same, whatever the ledger has.
+    pub fn progress(&self, release: &Release) -> Rollout<'_> {
+        let lacking = self.0.iter().filter(|(_, machine)| !machine.has(release)).map(|(name, _)| name.as_str());
+        if self.lacks(release) { Rollout::Waiting(lacking.collect()) } else { Rollout::Done(self.0.len()) }
     }
 
     /// Notes which machines lag at the time `now`, which is trusted.
     pub fn time_lags(&mut self, now: UnixTime, release: &Release, ledger: &Ledger) {
-        let is_proven = ledger.open_attempt().is_none() && self.0.values().any(|machine| machine.has(release));
+        let is_proven = self.has_proven(release, ledger);
         let newest = self.0.values().map(|machine| &machine.image.version).max().cloned();
 
         for machine in self.0.values_mut() {

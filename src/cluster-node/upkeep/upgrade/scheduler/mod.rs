@@ -1,7 +1,7 @@
 //! Upgrades by themselves: when a machine reads its channel, and when it coordinates the turn of the next machine.
 //!
 //! The first [`KEEPERS`] living machines that have a channel are its *keepers*. Each downloads and verifies the
-//! release, and counts its wait. In a window, a keeper takes the rollout lock, surveys the members, and performs
+//! release, and counts its wait. In the window of any machine, a keeper takes the rollout lock, surveys the members, and performs
 //! one [`Turn`] after another. It stores nothing that the rollout needs: if it dies, the other keeper goes on.
 //!
 //! ```text
@@ -60,7 +60,7 @@ const MAX_STANDBY_POLLS: u32 = 24;
 pub struct Settings {
     /// The URL of the channel, without its secrets.
     pub channel: String,
-    /// When machines may begin; `None` if a release is only reported.
+    /// When this machine may begin, and those that tell no window of their own; `None` if a release is only reported.
     pub window: Option<Window>,
     /// How long a release must have been known.
     pub wait: Duration,
@@ -134,7 +134,7 @@ pub struct Scheduler {
     releases: Vec<Release>,
     /// What the channel offers, if that is barred. Its files are neither stored nor verified.
     barred: Option<Release>,
-    /// How many releases in a row were replaced before all machines had them.
+    /// How many releases in a row were replaced before a machine had proven them.
     replaced: u32,
     #[serde(skip)]
     recheck: Recheck,
@@ -203,14 +203,31 @@ impl Scheduler {
             return Some(after(self.surveyed_at, BUSY_SURVEY_INTERVAL + stagger, now));
         }
 
-        let window = settings.window.as_ref()?;
+        if !self.has_window(settings) {
+            return None;
+        }
         let due = self.release(ledger).map(|release| release.due(settings.wait).max(earliest));
-        let in_window = due.map(|due| due.max(window.start(due) + stagger));
+        let in_window = due.and_then(|due| Some(due.max(self.next_window(settings, now, due)?.0 + stagger)));
 
         // A spare server may come and go between two windows. The pause after a look for it must not delay a window.
         let between = after(self.surveyed_at, POLL_INTERVAL + stagger, now).max(now);
         let has_time = in_window.is_none_or(|start| between + 2 * IDLE_SURVEY_INTERVAL <= start);
         if self.troubles.lacks_spare() && has_time { Some(between) } else { in_window }
+    }
+
+    /// Whether any machine upgrades by itself.
+    fn has_window(&self, settings: &Settings) -> bool {
+        settings.window.is_some() || self.fleet.has_window()
+    }
+
+    /// The start and the length of the first window of any machine that includes or follows `time`.
+    fn next_window(&self, settings: &Settings, now: UnixTime, time: UnixTime) -> Option<(UnixTime, Duration)> {
+        self.fleet.windows(settings.window.as_ref(), now).iter().map(|it| (it.start(time), it.length)).min()
+    }
+
+    /// Whether a survey has seen the machine of the open `attempt` back on its previous image. It may be off by now.
+    fn has_gone_back(&self, attempt: &Attempt, ledger: &Ledger) -> bool {
+        ledger.open_attempt() == Some(attempt) && self.followed == attempt.serial
     }
 
     /// The release of the channel, unless it was rolled back.
@@ -250,6 +267,7 @@ impl Scheduler {
             // A machine of 0.1.0 answers a poll without an image and without a ledger.
             if image.is_some() || report.ledger.is_some() {
                 self.fleet.see(name, image);
+                self.fleet.see_window(name, report.window.as_ref());
             }
 
             // An older image keeps no ledger.
@@ -270,10 +288,11 @@ impl Scheduler {
         index.sort_by(|a, b| a.claim.cmp(&b.claim));
 
         let is_listed = |release: &Release| release.files.iter().eq(index.iter().map(|listing| &listing.claim));
-        let has_gone_back = |it: &Attempt| self.fleet.version_of(&it.node).is_some_and(|own| *own < it.version);
-        let is_held_up = self.blocked.is_some() || ledger.open_attempt().is_some_and(has_gone_back);
+        let runs_older = |it: &Attempt| self.fleet.version_of(&it.node).is_some_and(|own| *own < it.version);
+        let is_held_up = self.blocked.is_some() || ledger.open_attempt().is_some_and(runs_older);
         self.replaced = match self.release(ledger) {
-            Some(release) if !self.fleet.lacks(release) => 0,
+            // A machine that misses its turns has its own finding.
+            Some(release) if !self.fleet.lacks(release) || self.fleet.has_proven(release, ledger) => 0,
             Some(release) if !is_listed(release) && !is_held_up => self.replaced.saturating_add(1),
             _ => self.replaced,
         };
@@ -372,19 +391,18 @@ impl Scheduler {
         self.time_lags(now, ledger);
 
         // Without a window, only the owner's commands make attempts.
-        let Some(window) = &settings.window else {
+        let Some((start, length)) = self.next_window(settings, now.unix, now.unix) else {
             self.is_idle = open.is_none_or(|attempt| now.unix.abs_diff(attempt.began) >= OVERDUE_AFTER);
             return None;
         };
-        if now.unix >= self.window_end || self.window_end.since(now.unix) > window.length {
+        if now.unix >= self.window_end || self.window_end.since(now.unix) > length {
             self.troubles.end_window();
             // Windows may overlap, and then a period without a break counts as one.
-            self.window_end = now.unix + window.length;
+            self.window_end = now.unix + length;
         }
 
-        let start = window.start(now.unix);
         let release = self.release(ledger).filter(|it| it.due(settings.wait).max(start) <= now.unix).cloned();
-        if open.as_ref().is_some_and(|attempt| self.awaits(now.unix, survey, attempt, release.as_ref())) {
+        if open.as_ref().is_some_and(|attempt| self.awaits(now.unix, survey, attempt, release.as_ref(), ledger)) {
             self.troubles.observe(now.unix, survey);
             return None;
         }
@@ -403,8 +421,15 @@ impl Scheduler {
         }
 
         let is_rechecked = matches!(recheck, Recheck::Done(at) if now.unix.abs_diff(at) < MAX_RECHECK_AGE);
-        match self.troubles.choose(now.unix, survey, &release, open.as_ref()) {
+        let is_due = |name: &str| {
+            self.fleet.window_of(name, settings.window.as_ref(), now.unix).is_some_and(|it| it.is_open(now.unix))
+        };
+        match self.troubles.choose(now.unix, survey, &release, open.as_ref(), is_due) {
             Choice::Wait => None,
+            Choice::Closed => {
+                self.is_idle = true;
+                None
+            }
             Choice::Done => {
                 self.blocked = None;
                 self.is_idle = true;
@@ -444,7 +469,14 @@ impl Scheduler {
     }
 
     /// Whether the open `attempt` keeps every machine from beginning the `due` release. Reports one that takes too long.
-    fn awaits(&mut self, now: UnixTime, survey: Survey<'_>, attempt: &Attempt, due: Option<&Release>) -> bool {
+    fn awaits(
+        &mut self,
+        now: UnixTime,
+        survey: Survey<'_>,
+        attempt: &Attempt,
+        due: Option<&Release>,
+        ledger: &Ledger,
+    ) -> bool {
         let Attempt { version, began, .. } = attempt;
         let has_later = due.is_some_and(|release| !release.has(version));
 
@@ -465,6 +497,10 @@ impl Scheduler {
                     return true;
                 }
             }
+            None if survey.is_silent(&attempt.node) && self.has_gone_back(attempt, ledger) => {
+                self.is_idle = true;
+                return true;
+            }
             Some(Standing::Failed) | None => {}
         }
 
@@ -484,10 +520,11 @@ impl Scheduler {
     fn follow_attempt(&mut self, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
         let mut has_gone_back = false;
         if let Some(attempt) = ledger.open_attempt().cloned() {
-            has_gone_back = survey.standing(&attempt).and_then(Standing::excused).is_some();
+            has_gone_back = survey.standing(&attempt).and_then(Standing::excused).is_some()
+                || survey.is_silent(&attempt.node) && self.has_gone_back(&attempt, ledger);
             self.blocked.take_if(|cause| has_gone_back && *cause == overdue(&attempt));
-            // A later release takes the place of the second try, and need not wait for that machine.
-            let is_superseded = has_gone_back && self.releases.last().is_some_and(|it| it.follows(&attempt.version));
+            // Another release takes the place of the second try, and need not wait for that machine.
+            let is_superseded = has_gone_back && self.releases.last().is_some_and(|it| !it.has(&attempt.version));
 
             // The image may be why the owner had to remove the machine.
             if is_superseded || survey.has_lost(&attempt) {

@@ -1,15 +1,15 @@
 //! What the owner hears of upgrades by themselves: in alerts, and in `node-agent status`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::fleet::{Fleet, Rollout};
 use super::{PollError, Scheduler, Settings};
-use crate::upgrade::INSTALL_NOW;
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::releases::Release;
+use crate::upgrade::{INSTALL_NOW, install_only};
 use base::UnixTime;
 use findings::{Finding, Kind, Severity};
 use units::logs::line::date;
@@ -20,7 +20,7 @@ const MAX_FAILING: Duration = Duration::from_secs(3 * 3600);
 const STALE_DAYS: u64 = 60;
 /// A clock is reported after this many polls in a row. It is doubtful for some minutes after a boot.
 const MAX_DOUBTFUL_POLLS: u32 = 6;
-/// This many releases in a row that were replaced before all machines had them are reported.
+/// This many releases in a row that were replaced before a machine had proven them are reported.
 const MAX_REPLACED: u32 = 3;
 
 /// The polls that have failed in a row.
@@ -57,6 +57,10 @@ impl Scheduler {
             Rollout::Waiting(_) | Rollout::Trying(_) if self.barred.is_some() && self.fleet.lacks(release) => {
                 (release, Rollout::Barred)
             }
+            Rollout::Trying(attempt) if self.has_gone_back(attempt, ledger) => match release.has(&attempt.version) {
+                true => (release, Rollout::Suspended(attempt)),
+                false => (release, self.fleet.progress(release)),
+            },
             rollout => (release, rollout),
         })
     }
@@ -72,7 +76,9 @@ impl Scheduler {
             all.extend(self.news(release, &rollout, settings, ledger));
             all.extend(self.laggards(&rollout));
         }
-        all.extend(settings.window.as_ref().and_then(|_| self.obstacle(ledger)));
+        if self.has_window(settings) {
+            all.extend(self.obstacle(ledger));
+        }
         all.into_iter().map(Finding::cluster_wide).collect()
     }
 
@@ -106,14 +112,14 @@ impl Scheduler {
         };
 
         match (rollout, ledger.attempt().filter(|attempt| release.has(&attempt.version))) {
-            (Rollout::Done(count), Some(_)) if settings.window.is_some() => {
+            (Rollout::Done(count), Some(_)) if self.has_window(settings) => {
                 event("done", format!("the upgrade to {name} is done: {count} of {count} machines have it"), "")
             }
             (Rollout::Barred, Some(attempt)) if self.fleet.version_of(&attempt.node).is_none() => {
                 let text = format!("the upgrade to {name} has stopped: {} was removed while it tried it", attempt.node);
                 event("stopped", text, &format!("publish a later release, or insist with '{INSTALL_NOW}'"))
             }
-            (Rollout::Waiting(_), None) if settings.window.is_none() => {
+            (Rollout::Waiting(_), None) if !self.has_window(settings) => {
                 let remedy = format!("set upgrade.window, or type '{INSTALL_NOW}'");
                 event("available", format!("{name} is available"), &remedy)
             }
@@ -124,20 +130,21 @@ impl Scheduler {
     /// A finding for each machine that misses its turns. It is not posted while that machine is reported as missing.
     fn laggards(&self, rollout: &Rollout<'_>) -> impl Iterator<Item = Finding> {
         let first = match rollout {
-            Rollout::Barred => "publish a corrected release, or ",
+            Rollout::Barred | Rollout::Suspended(_) => "publish a corrected release, and then ",
             Rollout::Trying(_) => "wait for the upgrade that is under way, and ",
             Rollout::Waiting(_) | Rollout::Done(_) => "",
         };
+        // The laggard's own image may lack that option.
         self.fleet.laggards(self.polled_at.unwrap_or_default()).map(move |(name, version)| {
             let text = format!("{name} lacks a release that other machines have had for a week: it runs {version}");
-            let remedy = format!("{first}type '{INSTALL_NOW}' while it is on");
+            let remedy = format!("{first}type '{}' on another machine while {name} is on", install_only(name));
             Finding::warning(Kind::Upgrade, format!("behind/{name}"), text, remedy).with_peers([name.clone()])
         })
     }
 
     /// What keeps the machines from beginning in their window.
     fn obstacle(&self, ledger: &Ledger) -> Option<Finding> {
-        let is_awaited = matches!(self.rollout(ledger), Some((_, Rollout::Waiting(_) | Rollout::Trying(_))));
+        let is_awaited = !matches!(self.rollout(ledger), None | Some((_, Rollout::Done(_) | Rollout::Barred)));
         let (key, message) = match &self.blocked {
             _ if self.doubtful_polls > MAX_DOUBTFUL_POLLS => {
                 ("clock", "upgrades are blocked, because the clock may be wrong; check the time server")
@@ -160,29 +167,54 @@ impl Scheduler {
             _ if !self.is_keeper() => "two machines with earlier names read it".to_owned(),
             (_, Some(failure)) => format!("{} (as of {})", failure.cause, utc(failure.last)),
             (None, None) => "not read yet".to_owned(),
-            (Some((release, rollout)), None) => describe(now, release, &rollout, settings),
+            (Some((release, rollout)), None) => self.describe(now, release, &rollout, settings),
         };
         format!("{}: {state}", settings.channel)
     }
-}
 
-fn describe(now: UnixTime, release: &Release, rollout: &Rollout<'_>, settings: &Settings) -> String {
-    let name = release.name();
-    match (rollout, &settings.window) {
-        (Rollout::Done(_), _) => "nothing to install".to_owned(),
-        (Rollout::Barred, _) => format!("{name} is barred, because a machine has left it; to insist: {INSTALL_NOW}"),
-        (Rollout::Trying(Attempt { node, version, .. }), _) if release.follows(version) => {
-            format!("{name} waits for the result of {version} on {node}")
+    fn describe(&self, now: UnixTime, release: &Release, rollout: &Rollout<'_>, settings: &Settings) -> String {
+        let name = release.name();
+        match rollout {
+            Rollout::Done(_) => "nothing to install".to_owned(),
+            Rollout::Barred => format!("{name} is barred, because a machine has left it; to insist: {INSTALL_NOW}"),
+            Rollout::Trying(Attempt { node, version, .. }) if release.follows(version) => {
+                format!("{name} waits for the result of {version} on {node}")
+            }
+            Rollout::Trying(Attempt { node, version, .. }) => format!("{version} is being tried on {node}"),
+            Rollout::Suspended(Attempt { node, .. }) => {
+                let command = install_only(node);
+                format!("{name} has failed on {node}, and waits for its second try there; to try it now: {command}")
+            }
+            Rollout::Waiting(machines) => self.describe_wait(now, release, machines, settings),
         }
-        (Rollout::Trying(Attempt { node, version, .. }), _) => format!("{version} is being tried on {node}"),
-        (Rollout::Waiting(_), None) => format!("{name} is available; to install it: {INSTALL_NOW}"),
-        (Rollout::Waiting(_), Some(_)) if release.seen.is_none() => format!("{name} waits for a trusted clock"),
-        (Rollout::Waiting(machines), Some(window)) => {
-            let earliest = release.due(settings.wait).max(now);
-            let start = window.start(earliest).max(earliest);
+    }
+
+    /// When each of the `machines` takes the release.
+    fn describe_wait(&self, now: UnixTime, release: &Release, machines: &[&str], settings: &Settings) -> String {
+        let name = release.name();
+        let earliest = release.due(settings.wait).max(now);
+        let mut starts = BTreeMap::<UnixTime, Vec<&str>>::new();
+        let mut never = Vec::new();
+        for machine in machines {
+            match self.fleet.window_of(machine, settings.window.as_ref(), now) {
+                Some(_) if release.seen.is_none() => return format!("{name} waits for a trusted clock"),
+                Some(window) => starts.entry(window.start(earliest).max(earliest)).or_default().push(machine),
+                None => never.push(*machine),
+            }
+        }
+        if starts.is_empty() {
+            return format!("{name} is available; to install it: {INSTALL_NOW}");
+        }
+
+        let turn = |(start, machines): (UnixTime, Vec<&str>)| {
             let when = if start <= now { "now".to_owned() } else { format!("at {}", utc(start)) };
-            format!("{name} is due {when}, for {}", machines.join(", "))
+            format!("{when}, for {}", machines.join(", "))
+        };
+        let mut parts = Vec::from_iter(starts.into_iter().map(turn));
+        if !never.is_empty() {
+            parts.push(format!("no window is set on {}", never.join(", ")));
         }
+        format!("{name} is due {}", parts.join("; "))
     }
 }
 

@@ -7,10 +7,10 @@ use crate::upgrade::Architecture;
 use crate::upgrade::channel::Listing;
 use crate::upgrade::ledger::Ledger;
 use crate::upgrade::manifest::Claim;
-use crate::upgrade::rollout::{MemberState, Report};
+use crate::upgrade::rollout::{Fitness, MemberState, Report};
 use crate::upgrade::soak::Standing;
 use crate::upgrade::turn::Survey;
-use crate::upgrade::window::Window;
+use crate::upgrade::window::{OwnWindow, Window};
 use base::UnixTime;
 use units::jobs::Schedule;
 
@@ -38,15 +38,29 @@ fn runs(version: &str) -> MemberState {
     member(Some(version), None)
 }
 
+fn answers(report: Report) -> MemberState {
+    MemberState::Report(Box::new(report))
+}
+
+fn settings() -> Settings {
+    let schedule = Schedule::parse("0 3 * * *").unwrap();
+    let window = Some(Window { schedule, zone: crate::zone::Zone::default(), length: HOUR });
+    Settings { channel: "channel".to_owned(), window, wait: Duration::ZERO }
+}
+
 impl Keeper {
+    fn line(&self) -> String {
+        self.scheduler.line(self.now, &settings(), &self.ledger)
+    }
+
+    /// The keys of its findings.
+    fn findings(&self) -> Vec<String> {
+        self.scheduler.findings(&settings(), &self.ledger).into_iter().map(|finding| finding.key).collect()
+    }
+
     /// The machine whose turn comes within `hours`, while the channel offers `version`.
     fn next(&mut self, hours: u32, version: &str, states: [MemberState; 3]) -> Option<String> {
-        let window = Some(Window {
-            schedule: Schedule::parse("0 3 * * *").unwrap(),
-            zone: crate::zone::Zone::default(),
-            length: HOUR,
-        });
-        let settings = Settings { channel: "channel".to_owned(), window, wait: Duration::ZERO };
+        let settings = settings();
         let members = Vec::from_iter(["a", "b", "c"].map(str::to_owned).into_iter().zip(states));
         let survey = Survey { own: "a", members: &members, can_drain: false };
         let claim = Claim { architecture: Architecture::default(), version: version.parse().unwrap() };
@@ -161,4 +175,72 @@ fn a_machine_that_a_release_has_broken_takes_the_next_one_and_names_the_way_back
     assert_eq!(keeper.next(12, "2", [runs("1"), broken(), runs("1")]), None);
     assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("'node-agent rollback' on b"));
     assert_eq!(keeper.next(24, "3", [runs("1"), broken(), runs("1")]).unwrap(), "b");
+}
+
+#[test]
+fn a_machine_has_its_turn_in_its_own_window_or_never() {
+    let with_window = |version, window| answers(Report { window: Some(window), ..report(version, None) });
+    let at_noon = OwnWindow::At { schedule: "0 12 * * *".to_owned(), length: HOUR, utc_offset: 0 };
+    let states = |a, b| [runs(a), with_window(b, at_noon.clone()), with_window("1", OwnWindow::Never)];
+
+    let mut keeper = Keeper::default();
+    assert_eq!(keeper.next(1, "2", states("1", "1")), None);
+    let due = "at 1970-01-01 03:00 UTC, for a; at 1970-01-01 12:00 UTC, for b; no window is set on c";
+    assert_eq!(keeper.line(), format!("channel: 2 is due {due}"));
+
+    assert_eq!(keeper.next(24, "2", states("1", "1")).unwrap(), "a");
+    assert_eq!(keeper.next(24, "2", states("2", "1")).unwrap(), "b");
+    assert_eq!(keeper.now.secs() / HOUR.as_secs(), 12);
+    assert_eq!(keeper.next(72, "2", states("2", "2")), None);
+    assert_eq!(keeper.findings(), [""; 0]);
+}
+
+#[test]
+fn only_a_machine_without_an_error_and_with_the_same_units_shortens_a_soak() {
+    let has_soaked = |other: Report| {
+        let own = Report { tested_units: Some(1), ..report("2", Some(Standing::Soaking(HOUR))) };
+        let members = [("a".to_owned(), answers(own)), ("b".to_owned(), answers(other))];
+        Survey { own: "a", members: &members, can_drain: false }.has_soaked_for("a")
+    };
+    let alike = Report { tested_units: Some(1), ..report("2", None) };
+
+    assert!(has_soaked(alike.clone()));
+    assert!(!has_soaked(Report { problem: Some("no disk".to_owned()), ..alike.clone() }));
+    assert!(!has_soaked(Report { tested_units: None, ..alike }));
+}
+
+#[test]
+fn a_machine_that_is_off_before_its_second_try_is_not_reported_as_broken() {
+    let suspended = member(Some("1"), Some(Standing::Suspended("2".parse().unwrap())));
+    let mut keeper = Keeper::begun();
+    assert_eq!(keeper.next(2, "2", [runs("1"), suspended, runs("1")]), None);
+
+    assert_eq!(keeper.next(72, "2", [runs("1"), AWAY, runs("1")]), None);
+    assert_eq!(keeper.findings(), [""; 0]);
+    assert!(keeper.line().contains("2 has failed on b"), "{}", keeper.line());
+
+    // The owner withdraws the release.
+    assert_eq!(keeper.next(2, "1", [runs("1"), AWAY, runs("1")]), None);
+    assert_eq!(keeper.line(), "channel: nothing to install");
+}
+
+#[test]
+fn a_dead_machine_is_not_blamed_on_the_channel() {
+    let mut keeper = Keeper::default();
+    assert_eq!(keeper.next(1, "1", ["1"; 3].map(runs)), None);
+
+    for version in ["2", "3", "4", "5", "6"] {
+        assert_eq!(keeper.next(7 * 24, version, [runs(version), runs(version), AWAY]), None);
+    }
+    assert_eq!(keeper.findings(), ["behind/c"]);
+}
+
+#[test]
+fn the_second_try_waits_for_the_repair_of_lasting_harm() {
+    let retry = Some(Standing::Retry("2".parse().unwrap()));
+    let states = |fitness| [runs("1"), answers(Report { fitness, ..report("1", retry.clone()) }), runs("1")];
+    let mut keeper = Keeper::begun();
+
+    assert_eq!(keeper.next(72, "2", states(Fitness::Harmed)), None);
+    assert_eq!(keeper.next(24, "2", states(Fitness::Sound)).unwrap(), "b");
 }

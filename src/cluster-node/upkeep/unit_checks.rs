@@ -1,0 +1,201 @@
+//! The [checks](crate::checks) of PID 1's units. The owner's units must run, unless the owner has stopped them. The
+//! image's units must not fail, and the image may drop, disable or skip them.
+
+use std::collections::BTreeSet;
+
+use crate::checks::{Check, Results};
+use crate::own_units::OwnUnits;
+use findings::{Finding, Findings, Kind, Severity};
+use units::control::status::UnitStatus;
+use units::unit::Reason;
+use units::unit::UnitState::{self, Backoff, Done, Off, Skipped, Up, Waiting};
+
+/// The unit that runs the trial of an image.
+const TRIAL_UNIT: &str = "upgrade";
+/// No rollout gets past a machine without this unit, so an image must keep it.
+pub(crate) const SOAK_UNIT: &str = "upgrade-soak";
+
+/// The checks of the `units`, given the node's findings. Of the jobs only the owner's have one: they must be able to run.
+pub fn results(units: &[UnitStatus], findings: &Findings, own: &OwnUnits) -> Results {
+    let stopped = stopped_by_owner(units, own);
+    let unused = with_dependents(units, |unit| unit.off() || unit.state == Skipped);
+    // The soak judges what has waited for the end of the trial, and k3s has its own check.
+    let after_trial = with_dependents(units, |unit| unit.name == TRIAL_UNIT);
+    let after_k3s = with_dependents(units, |unit| unit.name == "k3s" && !matches!(unit.state, Off | Skipped));
+
+    let mut results = Results::default();
+    for unit in units {
+        let name = unit.name.as_str();
+        let is_postponed = after_trial.contains(name) || after_k3s.contains(name) && name != "k3s";
+        let is_needed = own.has(name) || name == SOAK_UNIT;
+        let is_spare = if is_needed { unit.state == Skipped && may_skip(name, own) } else { unused.contains(name) };
+
+        let result = match unit.schedule {
+            _ if stopped.contains(name) || is_postponed || is_spare => continue,
+            None => result(unit, findings),
+            Some(_) if !own.has(name) || requirements(unit).any(|other| stopped.contains(other)) => continue,
+            Some(_) => match requirements(unit).find(|other| unused.contains(other)) {
+                Some(requirement) => Err(blocked(name, requirement)),
+                None => Ok(()),
+            },
+        };
+        results.0.insert(Check::Unit(unit.name.clone()), result);
+    }
+    results
+}
+
+/// The units that the owner has stopped or disabled, and those that wait for them.
+pub fn stopped_by_owner<'a>(units: &'a [UnitStatus], own: &OwnUnits) -> BTreeSet<&'a str> {
+    with_dependents(units, |unit| unit.off() && (unit.reason() != Some(Reason::Disabled) || own.disables(&unit.name)))
+}
+
+/// Takes the failures out of `results` that follow from the owner's edit of the units `edited`.
+pub fn excuse_edits(results: &mut Results, units: &[UnitStatus], edited: &BTreeSet<&str>) {
+    let affected = with_dependents(units, |unit| edited.contains(&*unit.name));
+    let is_excused = |check: &Check| match check {
+        Check::Unit(name) => affected.contains(name.as_str()),
+        Check::Login => affected.contains("ssh"),
+        other => other.needs_kubernetes() && affected.contains("k3s"),
+    };
+    results.0.retain(|check, result| result.is_ok() || !is_excused(check));
+}
+
+/// The failure of a unit that the table lacks.
+pub(crate) fn vanished(name: &str) -> Finding {
+    Finding::warning(Kind::Unit, name, format!("the unit {name} has vanished"), "see 'initctl check'")
+}
+
+fn blocked(job: &str, requirement: &str) -> Finding {
+    let text = format!("the job {job} cannot run: it needs {requirement}, which does not start");
+    Finding::warning(Kind::Job, job, text, format!("see 'initctl status {requirement}'"))
+}
+
+/// A unit's state, as the end of "the unit X is".
+pub fn describe(state: UnitState) -> &'static str {
+    if state == Backoff { "waiting for its restart" } else { state.word() }
+}
+
+/// A oneshot may have done its work for good. The settings turn SSH and k3s on and off, which have checks of their own.
+fn may_skip(name: &str, own: &OwnUnits) -> bool {
+    own.is_oneshot(name) || name == "ssh" || name.starts_with("k3s")
+}
+
+#[expect(clippy::result_large_err, reason = "a result is stored in a map, and not passed up through calls")]
+fn result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
+    let name = &unit.name;
+    if let Some(finding) = findings.iter().find(|it| it.kind == Kind::Unit && it.key == *name) {
+        return Err(finding.clone());
+    }
+
+    let text = |why: Option<&str>| {
+        format!("the unit {name} is {}{}", describe(unit.state), why.map(|why| format!(": {why}")).unwrap_or_default())
+    };
+    let (severity, text) = match unit.state {
+        Up | Done => return Ok(()),
+        // Another unit has the fault.
+        Waiting => (Severity::Note, format!("the unit {name} is {}", unit.why.as_deref().unwrap_or("waiting"))),
+        // The unit's own text has a countdown, and a trial would store each new text.
+        Backoff => (Severity::Warning, text(unit.history.last().and_then(|entry| entry.why.as_deref()))),
+        _ => (Severity::Warning, text(unit.why.as_deref())),
+    };
+    Err(Finding::new(severity, Kind::Unit, name, text, format!("see 'initctl logs {name}'")))
+}
+
+/// The units for which `is_cause` holds, and those that wait for them, directly or not.
+fn with_dependents(units: &[UnitStatus], is_cause: impl Fn(&UnitStatus) -> bool) -> BTreeSet<&str> {
+    let mut holders = Vec::from_iter(units.iter().filter(|unit| is_cause(unit)));
+    let mut found = BTreeSet::from_iter(holders.iter().map(|unit| unit.name.as_str()));
+
+    while let Some(holder) = holders.pop() {
+        for unit in units.iter().filter(|unit| waits_for(unit, holder)) {
+            if found.insert(&unit.name) {
+                holders.push(unit);
+            }
+        }
+    }
+    found
+}
+
+/// The units that `unit` needs or binds. The name of an optional one ends in `?`.
+fn requirements(unit: &UnitStatus) -> impl Iterator<Item = &str> {
+    unit.needs.iter().chain(&unit.binds).map(String::as_str)
+}
+
+fn waits_for(unit: &UnitStatus, holder: &UnitStatus) -> bool {
+    let mut all = requirements(unit).chain(unit.wants.iter().map(String::as_str));
+    match holder.state {
+        _ if unit.state != Waiting => false,
+        Up | Done => false,
+        Off | Skipped => requirements(unit).any(|name| name == holder.name),
+        _ => all.any(|name| name.trim_end_matches('?') == holder.name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Check, Findings, OwnUnits, Reason, UnitState, UnitStatus, excuse_edits, results};
+    use UnitState::{Failed, Off, Skipped, Starting, Up, Waiting};
+
+    const OWN: &str = "unit.web.exec = ['web']\nunit.setup = {type = 'oneshot', exec = ['setup']}";
+
+    fn unit(name: &str, state: UnitState) -> UnitStatus {
+        UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() }
+    }
+
+    fn off(name: &str, reason: Reason) -> UnitStatus {
+        UnitStatus { reason: Some(reason), ..unit(name, Off) }
+    }
+
+    fn waiting(name: &str, needed: &str) -> UnitStatus {
+        UnitStatus { needs: vec![needed.to_owned()], ..unit(name, Waiting) }
+    }
+
+    /// The units that fail their check, if the owner has these `files`.
+    fn failed(files: &[&str], units: &[UnitStatus]) -> Vec<String> {
+        let own = OwnUnits::parse(files);
+        let mut results = results(units, &Findings::default(), &own);
+        excuse_edits(&mut results, units, &own.edited_since(&OwnUnits::parse([OWN])));
+
+        let has_failed = |name: &String| results.0.get(&Check::Unit(name.clone())).is_some_and(Result::is_err);
+        units.iter().map(|unit| unit.name.clone()).filter(has_failed).collect()
+    }
+
+    #[test]
+    fn the_image_may_turn_off_its_own_units_but_not_the_owners() {
+        for cause in [off("storage", Reason::Disabled), unit("storage", Skipped)] {
+            assert_eq!(failed(&[OWN], &[cause, waiting("screen", "storage"), waiting("web", "screen")]), ["web"]);
+        }
+        assert_eq!(failed(&[OWN], &[off("web", Reason::Disabled)]), ["web"]);
+        assert_eq!(failed(&[OWN], &[off("upgrade-soak", Reason::Disabled)]), ["upgrade-soak"]);
+        assert_eq!(failed(&[OWN], &[unit("web", Skipped), unit("setup", Skipped)]), ["web"]);
+        assert_eq!(failed(&[OWN], &[unit("storage", Failed), unit("web", Up)]), ["storage"]);
+    }
+
+    #[test]
+    fn the_owners_act_excuses_a_unit_and_what_waits_for_it() {
+        let web = || waiting("web", "storage");
+        let none = [""; 0];
+
+        assert_eq!(failed(&[OWN], &[off("storage", Reason::Idle), web()]), none);
+        assert_eq!(failed(&[OWN, "unit.storage.enabled = false"], &[off("storage", Reason::Disabled), web()]), none);
+        assert_eq!(failed(&[OWN, "unit.storage.exec = ['typo']"], &[unit("storage", Failed), web()]), none);
+        assert_eq!(failed(&[OWN, "unit.storage.nice = 1"], &[unit("storage", Up), unit("web", Failed)]), ["web"]);
+    }
+
+    #[test]
+    fn the_owners_job_fails_only_if_the_image_turns_off_what_it_needs() {
+        let job = |state| UnitStatus { schedule: Some("@daily".to_owned()), state, ..waiting("setup", "storage") };
+
+        assert_eq!(failed(&[OWN], &[off("storage", Reason::Disabled), job(Off)]), ["setup"]);
+        assert_eq!(failed(&[OWN], &[off("storage", Reason::Idle), job(Off)]), [""; 0]);
+        assert_eq!(failed(&[OWN], &[unit("storage", Up), job(Failed)]), [""; 0]);
+    }
+
+    #[test]
+    fn what_waits_for_the_trial_or_for_k3s_is_judged_later() {
+        let held = [unit("upgrade", Starting), waiting("k3s-pods", "upgrade"), waiting("k3s", "k3s-pods")];
+
+        assert_eq!(failed(&[OWN], &held), [""; 0]);
+        assert_eq!(failed(&[OWN], &[unit("k3s", Starting), waiting("web", "k3s")]), ["k3s"]);
+    }
+}

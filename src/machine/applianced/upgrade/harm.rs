@@ -1,0 +1,85 @@
+//! Performs the decisions of [`upkeep::upgrade::harm`].
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::warn;
+
+use node::machine::own_units;
+use node::machine::upgrade_state::{harm, record_rollback, store_harm, stored_baseline};
+use node::{Paths, supervisor};
+use upkeep::checks::{Check, Results};
+use upkeep::unit_checks;
+use upkeep::upgrade::Version;
+use upkeep::upgrade::harm::{Harm, Streaks};
+
+/// The pause between two runs of the checks.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// Records that the image `running` has failed, by these checks if they are known.
+pub(super) fn record(paths: &Paths, running: &Version, failed: impl IntoIterator<Item = Check>) {
+    let Some(baseline) = stored_baseline(paths) else { return };
+    if baseline.version == running.to_string() && baseline.is_of_upgrade() {
+        let mut harm = Harm::possible(running, &baseline, harm(paths));
+        harm.blame(failed);
+        store_harm(paths, &harm);
+    }
+}
+
+/// Forgets what the owner has turned off, before the install of `version`. Its boot would start a stopped unit again.
+pub(super) fn forget_excused(paths: &Paths, version: &Version) {
+    let Some(mut harm) = harm(paths) else { return };
+    let results = health::checks::run(paths, Some(&harm.expected(version)));
+    bar_if_turned_off(paths, &harm, &results);
+
+    harm.forget_excused(&results);
+    store_harm(paths, &harm);
+}
+
+/// Repeats the checks that a failed release may have broken, until each has worked or the owner has given them up.
+pub(super) fn watch(paths: &Paths) {
+    let mut streaks = Streaks::default();
+    let mut last = Instant::now();
+
+    while let Some(before) = harm(paths).filter(|harm| !harm.suspects().is_empty()) {
+        let mut results = health::checks::run(paths, Some(before.suspects()));
+        // A shutdown stops the units too.
+        if supervisor::is_shutting_down() {
+            return;
+        }
+        bar_if_turned_off(paths, &before, &results);
+
+        results.excuse_mistakes(false);
+        let mut after = before.clone();
+        after.observe(&mut streaks, &results, last.elapsed());
+        last = Instant::now();
+
+        // The owner or an install may have changed the file during the checks.
+        if after != before && harm(paths).as_ref() == Some(&before) {
+            store_harm(paths, &after);
+            if after.finding() != before.finding() {
+                after.finding().iter().for_each(|finding| warn!("{finding}"));
+            }
+        }
+        sleep(PAUSE);
+
+        if harm(paths).is_none()
+            && let Some(culprit) = after.culprit()
+        {
+            record_rollback(paths, culprit);
+        }
+    }
+}
+
+fn bar_if_turned_off(paths: &Paths, harm: &Harm, results: &Results) {
+    if let Some(culprit) = harm.culprit_by(results, |name| is_turned_off(paths, name)) {
+        record_rollback(paths, culprit);
+    }
+}
+
+/// Whether the owner has stopped, disabled or removed the unit `name`.
+fn is_turned_off(paths: &Paths, name: &str) -> bool {
+    let Some(status) = supervisor::status().filter(|status| status.goal.is_none()) else { return false };
+    status.units.iter().all(|unit| unit.name != name)
+        || unit_checks::stopped_by_owner(&status.units, &own_units::present(paths)).contains(name)
+}
