@@ -495,7 +495,15 @@ pub fn inner_pid(pid: i32) -> Option<i32> {
     fact(pid, "NSpid").split_ascii_whitespace().last()?.parse().ok()
 }
 
-/// The path of the program that `pid` runs.
+/// The path of the program that `pid` runs. Under qemu-user that is the emulator's first argument.
 pub fn exe(pid: i32) -> Option<PathBuf> {
-    fs::read_link(format!("/proc/{pid}/exe")).ok()
+    let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+    if !["qemu-x86_64", "qemu-aarch64"].iter().any(|emulator| program.ends_with(emulator)) {
+        return Some(program);
+    }
+
+    // Until the program has blocked its signals, QEMU would die of one.
+    let blocks_signals = !fact(pid, "SigBlk").trim_matches('0').is_empty();
+    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    if blocks_signals { arguments.split('\0').nth(1).map(PathBuf::from) } else { None }
 }

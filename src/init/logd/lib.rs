@@ -163,7 +163,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let given = options.stage.map(|number| inherited::take(number).and_then(Stage::open));
     if let Some(Err(error)) = &given {
         messages.push(format!(
-            "warning: unable to use the staging_buffer memfd: {}; unwritten lines are lost if logd is killed",
+            "warning: unable to use the stage memfd: {}; unwritten lines are lost if logd is killed",
             reason(error)
         ));
     }

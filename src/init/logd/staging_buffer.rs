@@ -259,19 +259,14 @@ impl Stage {
 
     /// Reads `N` numbers at this offset.
     fn numbers<const N: usize>(&self, at: u64) -> io::Result<[u64; N]> {
-        let mut bytes = vec![0; 8 * N];
-        self.file.read_exact_at(&mut bytes, at)?;
-        let mut numbers = [0; N];
-        for (number, bytes) in numbers.iter_mut().zip(bytes.chunks_exact(8)) {
-            *number = u64::from_ne_bytes(bytes.try_into().unwrap_or_default());
-        }
-        Ok(numbers)
+        let mut words = [[0; 8]; N];
+        self.file.read_exact_at(words.as_flattened_mut(), at)?;
+        Ok(words.map(u64::from_ne_bytes))
     }
 
     /// Writes numbers at this offset.
-    fn set(&self, at: u64, numbers: &[u64]) -> io::Result<()> {
-        let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
-        self.file.write_all_at(&bytes, at)
+    fn set<const N: usize>(&self, at: u64, numbers: &[u64; N]) -> io::Result<()> {
+        self.file.write_all_at(numbers.map(u64::to_ne_bytes).as_flattened(), at)
     }
 
     /// Reads `length` bytes at this offset, at most [`MAX_LINE_BYTES`].

@@ -1,7 +1,7 @@
 //! A cache of freed blocks in front of musl's `malloc`.
 //!
-//! musl unmaps a group of blocks as soon as all of them are free. PID 1 has few blocks, so most temporary buffers would
-//! cost it an mmap, a page fault and an munmap. That would double its system calls for an event.
+//! musl unmaps a group of blocks as soon as all of them are free. PID 1 and `logd` have few blocks, so most temporary
+//! buffers would cost an mmap, a page fault and an munmap. That would double PID 1's system calls for an event.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr::null_mut;

@@ -8,7 +8,7 @@ use crate::errno::check;
 pub fn force_clone_fallback() {
     // SAFETY: the arguments have size 0, so nothing is read. Where the call is allowed, it fails because of that size.
     let probe = check(unsafe { libc::syscall(libc::SYS_clone3, std::ptr::null::<libc::clone_args>(), 0_usize) });
-    if probe == Err(Errno::EPERM) {
+    if matches!(probe, Err(Errno::EPERM | Errno::EACCES)) {
         // If there is no filter, code that needs a thread reports that it cannot create one.
         let _ = refuse(libc::SYS_clone3, Errno::ENOSYS);
     }

@@ -169,7 +169,7 @@ fn lines_are_shown_and_kept() {
 fn startup_memory_is_returned_to_the_kernel() {
     let directory = LogDirectory::new("rest");
     let (reader, mut writer) = pipe().expect("a pipe");
-    // logd trims only once, at its first pause. A line that came after that would map the pages again.
+    // logd trims at its first pause, and after a burst. A single line after that would map the pages again.
     writer.write_all(b"first\n").expect("written");
     let logd = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a")]);
     let size = |what: &str| -> u64 {

@@ -16,6 +16,7 @@ fn status_of(name: &str, arguments: &[&str]) -> i32 {
     Plan::new(name).arguments(arguments).start().end()
 }
 
+/// Tags: host, loop, command, guest-slow, emulated
 #[test]
 fn pid_1_exits_with_the_status_of_the_command() {
     need!("pid_1_exits_with_the_status_of_the_command", kit::no_namespaces());
@@ -37,6 +38,7 @@ fn pid_1_exits_with_the_status_of_the_command() {
     }
 }
 
+/// Tags: host, loop, command, guest-slow, emulated
 #[test]
 fn a_script_that_cannot_run_is_reported_with_the_cause() {
     need!("a_script_that_cannot_run", kit::no_namespaces());
@@ -80,6 +82,7 @@ fn nothing_to_do_is_a_configuration_error() {
     assert!(node.read("out").contains("unable to find anything to do"), "{}", node.read("out"));
 }
 
+/// Tags: host, loop, command, guest-slow, emulated
 #[test]
 fn pid_1_adds_no_output_to_a_command() {
     need!("pid_1_adds_no_output_to_a_command", kit::no_namespaces());
@@ -221,6 +224,7 @@ fn a_command_starts_without_a_table_but_not_with_an_invalid_one() {
     }
 }
 
+/// Tags: host, loop, command, guest-slow, emulated
 #[test]
 fn orphans_get_a_term_and_a_bounded_grace() {
     need!("orphans_get_a_term", kit::no_namespaces());

@@ -121,6 +121,7 @@ fn a_machine_with_a_damaged_table_starts_the_last_good_one() {
     node.wait_state("logd", "up");
 }
 
+/// Tags: host, loop, guest, emulated
 #[test]
 fn a_service_behind_a_shell_gets_its_stop_timeout() {
     need!("a_service_behind_a_shell_gets_its_stop_timeout", kit::no_namespaces());

@@ -35,6 +35,7 @@ fn up(node: &Node, unit: &str) -> String {
     format!("{unit} is up (pid {pid})\n")
 }
 
+/// Tags: host, guest-slow, emulated
 #[test]
 fn initctl_starts_stops_and_restarts_units() {
     need!("initctl_starts_stops_and_restarts_units", kit::no_namespaces());
@@ -249,6 +250,7 @@ fn a_full_queue_is_waited_for() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), up(&node, "web"));
 }
 
+/// Tags: host, guest-slow, emulated
 #[test]
 fn reexec_waits_for_the_new_program() {
     need!("reexec_waits_for_the_new_program", kit::no_namespaces());

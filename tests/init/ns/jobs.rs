@@ -106,6 +106,7 @@ fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
     assert_eq!(node.read("out").matches("unable to find the time zone").count(), 1);
 }
 
+/// Tags: host, loop, guest, emulated
 #[test]
 fn jobs_run_without_a_writable_run() {
     need!("jobs_run_without", kit::no_namespaces());

@@ -1,6 +1,8 @@
 //! Tests `clusteros-init` as a real PID 1 in its own namespaces. Needs root and unshare(1).
 
 mod attributes;
+#[cfg(feature = "ctl")]
+mod changed_directory;
 mod command;
 mod daemons_and_volumes;
 mod ending;
@@ -27,6 +29,8 @@ mod restart_and_readiness;
 mod restricted;
 mod seccomp_filter;
 mod signals;
+mod slow_reader;
+mod stop_signals;
 mod supervision;
 #[cfg(feature = "ctl")]
 mod systemd_compat;

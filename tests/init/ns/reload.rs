@@ -49,6 +49,7 @@ fn names(node: &Node) -> Vec<String> {
     lines.filter_map(|line| Some(line.split('"').next()?.to_owned())).collect()
 }
 
+/// Tags: host, guest-slow, emulated
 #[test]
 fn a_reload_applies_only_the_differences() {
     need!("a_reload_applies_only_the_differences", kit::no_namespaces());

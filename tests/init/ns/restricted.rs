@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 
+use crate::reexec::{RTMAX, no_fault_injection};
 use crate::seccomp_filter::refusing;
 use kit::need;
 use kit::notify_service;
@@ -155,4 +156,45 @@ fn a_container_may_refuse_clone3() {
     node.wait_state("web", "up");
     node.signal(15);
     assert_eq!((node.end(), count_in_output(&node, "unable to")), (0, 0), "{}", node.read("out"));
+}
+
+#[test]
+fn plain_calls_replace_quicker_ones_that_are_refused() {
+    need!("plain_calls_replace_quicker_ones_that_are_refused", kit::no_namespaces());
+    let own = std::env::current_exe().expect("our own path");
+    let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo hello; exec sleep 1000\"]\n";
+    let mut node = Plan::new("plain").table(table).started_as(&refusing("quicker", &own)).start();
+
+    node.wait_for("out", "web  | hello\n");
+    node.signal(15);
+    assert_eq!((node.end(), count_in_output(&node, "unable to")), (0, 0), "{}", node.read("out"));
+}
+
+#[test]
+fn a_forbidden_fork_is_not_tried_again() {
+    need!("a_forbidden_fork_is_not_tried_again", kit::no_namespaces());
+    let forbidden = refusing("clone", &std::env::current_exe().expect("our own path"));
+    let plan = || Plan::new("forbidden").started_as(&forbidden);
+    let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n";
+
+    for plan in [plan(), plan().table(table)] {
+        let mut node = plan.arguments(&["true"]).launch();
+        assert_eq!(node.end(), 126, "{}", node.read("out"));
+        node.wait_for("out", "no process could be made: operation not permitted; exiting");
+    }
+
+    plan().table(table).start().wait_state("web", "failed");
+}
+
+#[test]
+fn a_fault_is_survived_without_execveat() {
+    need!("a_fault_is_survived_without_execveat", no_fault_injection());
+    let refused = refusing("execveat", &std::env::current_exe().expect("our own path"));
+    let mut node = Plan::new("execveat").started_as(&refused).arguments(&["--drill", "sleep", "1000"]).start();
+    node.wait_idle();
+
+    node.signal(RTMAX);
+    node.wait_for("out", "went on as version");
+    node.signal(15);
+    assert_eq!(node.end(), 143);
 }

@@ -1,6 +1,7 @@
 //! Starts a node whose system calls are partly refused: clone3, as by the seccomp rules of Docker before 20.10.10,
 //! chmod, as on a file system such as CIFS, or a signal by pidfd, as Linux before 6.9 refuses one to a process group.
-//! The name of an older kernel hides all calls that came after it.
+//! The name of an older kernel hides all calls that came after it. `quicker` stands for calls that have a plain
+//! equivalent, and `clone` for all that create a process.
 //! This test program installs the filter and then becomes the init.
 
 use std::os::unix::process::CommandExt;
@@ -11,8 +12,11 @@ use clusteros_init::sys::{Errno, seccomp};
 use nix::libc;
 
 /// The system calls that fail and their error, by the name of their group.
-const CALLS: [(&str, Errno, &[libc::c_long]); 3] = [
+const CALLS: [(&str, Errno, &[libc::c_long]); 6] = [
     ("clone3", Errno::EPERM, &[libc::SYS_clone3]),
+    ("clone", Errno::EPERM, &[libc::SYS_clone3, libc::SYS_clone]),
+    ("quicker", Errno::EACCES, &[libc::SYS_clone3, libc::SYS_splice, libc::SYS_pwritev2, libc::SYS_close_range]),
+    ("execveat", Errno::ENOSYS, &[libc::SYS_execveat]),
     ("pidfd_send_signal", Errno::EINVAL, &[libc::SYS_pidfd_send_signal]),
     (
         "chmod",

@@ -683,6 +683,105 @@ emptied_at_the_start() {
     within 30 "${nobody[@]}" initctl status
 }
 
+# Starts a program whose output goes through a FIFO.
+start_with_log_file() {
+    printf '[program:a]\ncommand=sh -c "echo up; exec cat"\nstdout_logfile=a.log\nstartsecs=0\n' >s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+    await_state a RUNNING
+}
+
+given_away_before() {
+    local count
+    for count in 1 2 3 4; do
+        chown -R nobody /run /tmp
+        start_with_log_file
+        within 30 prints "^$count " wc -l a.log
+        initctl status
+        # The owner of /run and /tmp could rename it there.
+        [ "$(find /run /tmp /dev/shm -maxdepth 1 -name 'initctl-run-*' -printf %h)" = /dev/shm ]
+        kill $!
+        wait $!
+    done
+}
+
+# Each request follows the change at once, and so has to wait for the repair.
+given_away_later() {
+    start_with_log_file
+    local change count=1
+    for change in 'chown -R nobody' 'chmod -R 777' 'chmod -R go=' 'chown -R nobody'; do
+        # A file may be replaced meanwhile.
+        $change /run || true
+        supervisorctl restart a
+        count=$((count + 1))
+        within 30 prints "^$count " wc -l a.log
+        [ "$(stat -c '%u %a' /run/initctl-run-*)" = '0 700' ]
+    done
+
+    printf '[program:b]\ncommand=cat\nstartsecs=0\n' >>s.conf
+    chown -R nobody /run || true
+    supervisorctl update
+    await_state b RUNNING
+}
+
+made_readable() {
+    printf '[program:a]\ncommand=sh -c "echo kept; exec cat"\nstdout_logfile=AUTO\nstderr_logfile=a.err\n' >s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+    within 30 prints kept supervisorctl tail a
+
+    chmod -R g+rX /run || true
+    within 30 prints 700 stat -c %a /run/initctl-run-*
+    prints kept supervisorctl tail a
+}
+
+replaced_table() {
+    start_with_log_file
+    local directory
+    directory=$(echo /run/initctl-run-*)
+    chown nobody /run
+    "${nobody[@]}" mv "$directory" /run/moved
+    "${nobody[@]}" mkdir "$directory"
+    echo 'unit.theirs = { exec = ["touch", "/run/app/ran"] }' | "${nobody[@]}" tee "$directory/units.toml"
+
+    kill -HUP $!
+    await_line out 'units.toml: another user may have changed it'
+    [ ! -e ran ]
+}
+
+odd_scripts() {
+    echo "echo plain \$1; exec cat" >plain
+    printf '#!/bin/sh\r\necho windows\r\n' >windows
+    chmod +x plain windows
+    printf '[program:plain]\ncommand=./plain word\nstdout_logfile=plain.log\n[program:windows]\ncommand=./windows\n' >s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+
+    await_line plain.log '^plain word$'
+    await_line out 'unable to execute .*windows: .*its first line ends in CR LF'
+}
+
+# The shell exits only after the server has recorded a signal: the kernel would merge two that are pending at once.
+one_stop_signal() {
+    cat >server <<'END'
+trap 'echo TERM >>$1' TERM
+touch "$1.up"
+until [ -e end ]; do sleep 0.02; done
+END
+    cat >shell <<'END'
+trap 'until [ -s member ]; do sleep 0.02; done; exit' TERM
+sh server member &
+setsid sh server daemon &
+wait
+END
+    printf '[program:a]\ncommand=sh shell\nstopasgroup=true\n' >s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+    within 30 test -e member.up -a -e daemon.up
+
+    kill $!
+    await_line daemon TERM
+    touch end
+    wait $!
+    [ "$(cat member)" = TERM ]
+}
+
 similar_directory() {
     mkdir initctl-run-123456 /tmp/initctl-run-123456
     touch initctl-run-123456/record.json
@@ -810,7 +909,8 @@ case ${1:-} in
             copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs rotated_tail \
             long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile \
             own_lines emptied_directory emptied_at_the_start similar_directory full_directory leftovers \
-            few_capabilities prompt_calls; do
+            few_capabilities prompt_calls given_away_before given_away_later made_readable replaced_table odd_scripts \
+            one_stop_signal; do
             check "$name" "$0" --isolated "$name"
         done
     else

@@ -29,6 +29,7 @@ declare -A packages=(
     [podman]='podman:podman runc:runc'
     [gcc-arm64]='aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/lib/libc.a:libc6-dev-arm64-cross'
     [qemu-arm64]='qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 qemu-aarch64:qemu-user'
+    [qemu-user]='qemu-x86_64:qemu-user'
     [unit-tools]='openssl:openssl ssh-keygen:openssh-client zsh:zsh fish:fish groff:groff-base python3:python3 ip:iproute2'
     [ns-tools]='tini:tini dumb-init:dumb-init catatonit:catatonit strace:strace script:bsdutils python3:python3 ps:procps'
     [mesh-tools]="serf:serf iptables-restore:iptables nft:nftables wireguard-go:wireguard-go strace:strace
@@ -76,6 +77,10 @@ lack() {
         ;;
     debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
     history) git cat-file -e "$(commit_of 0.1.0a)^{commit}" 2>/dev/null || echo 'it needs a clone with the whole history' ;;
+    qemu-user)
+        unshare --map-root-user --mount mount -t binfmt_misc none /proc/sys/fs/binfmt_misc 2>/dev/null ||
+            echo 'a user namespace cannot have its own binfmt_misc here; that needs Linux 6.7'
+        ;;
     real-k3s) [ -n "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to a file, a version or stable' ;;
     superlance)
         /usr/bin/python3 -c 'import superlance' 2>/dev/null ||

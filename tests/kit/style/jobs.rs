@@ -27,14 +27,15 @@ impl Job<'_> {
         (self.tier != "-").then(|| &self.command[at + start.len()..])
     }
 
-    /// The suite and the tags that it selects, on the host or in a guest.
+    /// The suite and the tags that it selects, on the host, in a guest or under qemu-user.
     fn selection(&self) -> Option<(&str, Vec<&str>)> {
+        let runs_tags = |script: &str| script.ends_with("/machine.sh") || script.ends_with("/emulated.sh");
         let (suite, arguments) = match self.after(&["tests/suite.sh"]) {
             Some([suite, arguments @ ..]) => (*suite, arguments),
             _ => self
                 .command
                 .iter()
-                .find_map(|word| suite_of(word).filter(|_| word.ends_with("/machine.sh")).zip(self.after(&[word])))?,
+                .find_map(|word| suite_of(word).filter(|_| runs_tags(word)).zip(self.after(&[word])))?,
         };
         Some((suite, arguments.iter().copied().take_while(|word| word.starts_with(char::is_alphabetic)).collect()))
     }

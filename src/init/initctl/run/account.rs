@@ -34,7 +34,7 @@ pub(super) fn become_user(uid: u32) -> Result<(), Error> {
     let all: Vec<Gid> = [gid].into_iter().chain(account::groups_of(&groups, name)).map(Gid::from_raw).collect();
     let changed = setgroups(&all).and_then(|()| setgid(Gid::from_raw(gid))).and_then(|()| setuid(Uid::from_raw(uid)));
     changed.map_err(|errno| {
-        let next = "run as that user, or as root with the capabilities SETUID and SETGID";
+        let next = "run as that user, or as root with the capabilities SETUID, SETGID and KILL";
         Error::new(FAILURE, format!("unable to act as uid {uid}: {}; {next}", errno_text(errno)))
     })
 }

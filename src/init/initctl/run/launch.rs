@@ -3,13 +3,16 @@
 //! The unit is ready just before the exec. So a missing program is always a failed start, and `supervisorctl` can tell it
 //! from one that has exited with 127.
 
+use std::ffi::{CString, OsStr};
 use std::fs::File;
+use std::io::Read;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::{env, io};
+use std::time::Duration;
+use std::{env, io, thread};
 
 use log::warn;
 use nix::unistd::{AccessFlags, access, dup2_stderr, dup2_stdout};
@@ -26,8 +29,13 @@ use import::plan::{COMMAND_VARIABLE, READY_FD};
 use import::supervisor::control::{NOT_EXECUTABLE, NOT_FOUND};
 use import::supervisor::split_command;
 use sys::descriptor;
-use units::control::status::is_private_directory;
+use sys::spawn::missing_interpreter;
 use units::logs::syslog;
+use units::unit::{self, SpawnError, messages};
+
+/// How often to look whether a FIFO has its reader, and how often the private directory may be lost meanwhile.
+const FIFO_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_FIFO_FAILURES: u32 = 100;
 
 /// Executes the program. Returns only after a failure.
 pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &LaunchArgs) -> Result<u8, Error> {
@@ -64,18 +72,40 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
 
     user.map_or(Ok(()), become_user)?;
     env::set_current_dir(directory).map_err(|cause| unable(FAILURE, "enter the directory", directory, cause))?;
-    check(program).map_err(|(code, errno)| unable(code, "execute", program, io::Error::from_raw_os_error(errno)))?;
+    let file =
+        find(program).map_err(|(code, errno)| unable(code, "execute", program, io::Error::from_raw_os_error(errno)))?;
 
     let own_errors = io::stderr().as_fd().try_clone_to_owned();
     report_ready();
+    let cause = exec(&mut command, arguments);
+    // glibc runs a script without an interpreter line by the shell, and musl does not. The streams are in place by now.
+    if cause.raw_os_error() == Some(libc::ENOEXEC) && !is_binary(&file) {
+        exec(Command::new("/bin/sh").arg(&file), arguments);
+    }
+
+    // The message belongs into the container's output.
+    let _ = own_errors.map(dup2_stderr);
+    Err(Error::new(NOT_FOUND, format!("unable to execute {program}: {}", explain(program, &file, &cause))))
+}
+
+/// Executes `command` with `arguments`, and without our own variables. Returns only after a failure.
+fn exec(command: &mut Command, arguments: &[String]) -> io::Error {
     for name in [COMMAND_VARIABLE, spare_logs::VARIABLE, syslog::DISABLING_VARIABLE] {
         command.env_remove(name);
     }
+    command.args(arguments).exec()
+}
 
-    let cause = command.args(arguments).exec();
-    // The message belongs into the container's output.
-    let _ = own_errors.map(dup2_stderr);
-    Err(unable(NOT_FOUND, "execute", program, cause))
+fn is_binary(file: &str) -> bool {
+    let mut magic = [0; 4];
+    File::open(file).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *b"\x7fELF"
+}
+
+/// Why the exec of `program` has failed, although its `file` exists. The words are those of PID 1.
+fn explain(program: &str, file: &str, cause: &io::Error) -> String {
+    let Some(errno) = cause.raw_os_error() else { return reason(cause) };
+    let runner = CString::new(file).ok().and_then(|file| missing_interpreter(&file));
+    messages::exec_failure(program, &SpawnError { detail: 1, runner, ..SpawnError::exec(unit::Errno(errno)) })
 }
 
 /// The stream behind `fd`, with flags of its own. A socket, and a pipe of another user, cannot be opened again.
@@ -85,7 +115,6 @@ fn reopened(fd: RawFd) -> Option<OwnedFd> {
 
 /// Opens `path` as the output of a program.
 fn open_sink(path: &str) -> io::Result<File> {
-    let open = || File::options().append(true).custom_flags(libc::O_NOCTTY).open(path);
     // The container's output may be a socket, or belong to another user, so it is not opened again.
     let duplicate = |is_stdout: bool| {
         let own = if is_stdout {
@@ -101,18 +130,44 @@ fn open_sink(path: &str) -> io::Result<File> {
         match name {
             "/dev/stdout" | "/dev/stderr" => return duplicate(name == "/dev/stdout"),
             "/proc/1/fd/1" | "/proc/1/fd/2" if sys::process::parent() == 1 => return duplicate(name.ends_with('1')),
-            "/proc/1/fd/1" | "/proc/1/fd/2" => return open().or_else(|_| duplicate(name.ends_with('1'))),
+            "/proc/1/fd/1" | "/proc/1/fd/2" => {
+                let opened = File::options().append(true).custom_flags(libc::O_NOCTTY).open(path);
+                return opened.or_else(|_| duplicate(name.ends_with('1')));
+            }
             _ => {}
         }
     }
 
-    if let Some(directory) = Path::new(path).parent().filter(|directory| is_private_directory(directory)) {
-        private_directory::restore(directory)?;
-        create_fifo(Path::new(path))?;
-    }
+    let Some((directory, name)) = private_directory::split(Path::new(path)) else {
+        return open_output(Path::new(path));
+    };
 
+    // The directory may be replaced while we wait for the reader, whose FIFO is then another one.
+    let mut failures = 0;
+    loop {
+        match open_private_fifo(directory, name) {
+            Err(cause) if cause.raw_os_error() == Some(libc::ENXIO) => {}
+            Err(_) if failures < MAX_FIFO_FAILURES => failures += 1,
+            result => return result,
+        }
+        thread::sleep(FIFO_POLL_INTERVAL);
+    }
+}
+
+/// Opens the FIFO `name` of the private `directory`. Returns `ENXIO` while it has no reader.
+fn open_private_fifo(directory: &Path, name: &OsStr) -> io::Result<File> {
+    let directory = private_directory::restore(directory)?;
+    let path = directory.join(name);
+    create_fifo(&path)?;
+
+    let _writer = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&path)?;
+    // A program that is also a reader gets no SIGPIPE while the real reader restarts.
+    File::options().read(true).write(true).open(&path)
+}
+
+fn open_output(path: &Path) -> io::Result<File> {
     // This waits for the reader of a FIFO. Without one, the output of a short program would be lost at its exit.
-    let file = open()?;
+    let file = File::options().append(true).custom_flags(libc::O_NOCTTY).open(path)?;
     // A program that is also a reader gets no SIGPIPE while the real reader restarts.
     let is_fifo = file.metadata()?.file_type().is_fifo();
     Ok(if is_fifo { File::options().read(true).write(true).open(path).unwrap_or(file) } else { file })
@@ -132,12 +187,12 @@ fn silent_pipe() -> io::Result<File> {
     File::options().read(true).write(true).open(format!("/proc/self/fd/{}", reader.as_raw_fd()))
 }
 
-/// Checks that this process may execute `program`. The error has the exit code and the errno.
-fn check(program: &str) -> Result<(), (u8, i32)> {
+/// Finds the file of `program` that this process may execute. The error has the exit code and the errno.
+fn find(program: &str) -> Result<String, (u8, i32)> {
     let mut result = Err((NOT_FOUND, libc::ENOENT));
-    for path in candidates(program, env::var("PATH").ok().as_deref(), ".").iter().map(Path::new) {
-        match path.metadata() {
-            Ok(file) if file.is_file() && access(path, AccessFlags::X_OK).is_ok() => return Ok(()),
+    for path in candidates(program, env::var("PATH").ok().as_deref(), ".") {
+        match Path::new(&path).metadata() {
+            Ok(file) if file.is_file() && access(path.as_str(), AccessFlags::X_OK).is_ok() => return Ok(path),
             Err(cause) if cause.kind() != io::ErrorKind::PermissionDenied || !program.contains('/') => {}
             _ => result = Err((NOT_EXECUTABLE, libc::EACCES)),
         }

@@ -45,7 +45,8 @@ fn open_end(path: &Path, writes: bool) -> io::Result<File> {
 pub(super) fn join(directory: &Path, pool: &str) -> io::Result<(File, File)> {
     let mut server = private_directory::connect(directory)?;
     let pid = std::process::id();
-    let paths = fifos(directory, pid);
+    let directory = private_directory::open(directory)?;
+    let paths = fifos(&directory, pid);
     paths.iter().try_for_each(|path| create_fifo(path))?;
     let _reader = open_end(&paths[1], false)?;
     let ends = (open_end(&paths[0], false)?, open_end(&paths[1], true)?);
@@ -164,9 +165,11 @@ impl Pools {
     ) -> io::Result<()> {
         let (pid, pool) = greeting.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
         let pid = pid.parse().map_err(io::Error::other)?;
-        let paths = fifos(directory, pid);
+        let directory = private_directory::open(directory)?;
+        let paths = fifos(&directory, pid);
         let mut events = open_end(&paths[0], true)?;
         let mut answers = BufReader::new(open_end(&paths[1], false)?);
+        drop(directory);
         launcher.write_all(b"\n")?;
 
         let result = match self.converse(pool, pid, &mut events, &mut answers, goes_on) {

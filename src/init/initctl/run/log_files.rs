@@ -18,7 +18,7 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
-use super::private_directory::RemovalWatch;
+use super::private_directory::{self, DamageWatch};
 use super::stream_copy::{StreamCopy, warn_without_waiting};
 use super::syslog;
 use crate::arguments::LogFilesArgs;
@@ -27,19 +27,26 @@ use crate::output::print;
 use base::logging::reason;
 use import::host::parent;
 use import::plan::LogFile;
-use sys::Wait;
+use sys::{Errno, Wait};
 
 /// The capacity of a pipe, so that one read empties it.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Creates the FIFO `path`, unless the path exists.
+/// A program of any user may open /dev/stdout. The directory keeps others out.
+const FIFO_MODE: u32 = 0o666;
+
+/// Creates the FIFO `path`, unless the path exists, and gives it its mode.
 pub(super) fn create_fifo(path: &Path) -> io::Result<()> {
     match mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR) {
-        // A program of any user may open /dev/stdout. The directory keeps others out.
-        Ok(()) => fs::set_permissions(path, Permissions::from_mode(0o666)),
-        Err(_) if path.exists() => Ok(()),
-        Err(errno) => Err(errno.into()),
+        Ok(()) | Err(Errno::EEXIST) => {}
+        Err(errno) => return Err(errno.into()),
     }
+
+    // Even a chmod that changes nothing causes another repair.
+    if path.metadata()?.mode() & 0o777 == FIFO_MODE {
+        return Ok(());
+    }
+    fs::set_permissions(path, Permissions::from_mode(FIFO_MODE))
 }
 
 /// `initctl log-files`: copies from the FIFOs to the files, until SIGTERM.
@@ -54,7 +61,7 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
     let signals = SigSet::from(Signal::SIGTERM);
     signals.thread_block()?;
     let stop = SignalFd::new(&signals)?;
-    let mut removals = RemovalWatch::new(Path::new(&directory))?;
+    let (mut damage, own) = DamageWatch::new(Path::new(&directory))?;
 
     let removed_outputs = removed_outputs();
     let mut streams = Vec::new();
@@ -64,9 +71,10 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
         let readers = readers.filter_map(|(_, link)| open_reader(link).ok()).collect();
         let mut fifo = Fifo { path, readers, writer: None };
         let writer = Writer::new(log);
-        fifo.open()?;
+        fifo.open(&own)?;
         streams.push((fifo, writer));
     }
+    drop(own);
 
     let mut copy = copy.map(Writer::new);
     let mut stderr = StreamCopy::new(libc::STDERR_FILENO, "supervisorctl tail");
@@ -81,7 +89,7 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
         for (fifo, _) in streams.iter().filter(|(_, writer)| pause.is_none() || !is_automatic(writer)) {
             fifo.readers.iter().for_each(|reader| wait.add(reader.as_raw_fd()));
         }
-        let repair = removals.add_to(&mut wait);
+        let repair = damage.add_to(&mut wait);
         wait.sleep(pause.into_iter().chain(repair).min())?;
 
         let is_stopping = wait.ready(stop.as_raw_fd());
@@ -106,7 +114,7 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
             });
         }
 
-        removals.repair(&wait, || streams.iter_mut().try_for_each(|(fifo, _)| fifo.open()));
+        damage.repair(&wait, |own| streams.iter_mut().try_for_each(|(fifo, _)| fifo.open(own)));
         stderr.flush();
         if is_stopping {
             return Ok(stderr.finish()?);
@@ -141,14 +149,17 @@ struct Fifo {
 }
 
 impl Fifo {
-    /// Creates and opens the FIFO, unless the one at the path is open.
-    fn open(&mut self) -> io::Result<()> {
-        if self.writer.as_ref().is_some_and(|writer| writer.metadata().is_ok_and(|known| known.nlink() > 0)) {
+    /// Creates and opens the FIFO in `directory`, unless the one there is open.
+    fn open(&mut self, directory: &Path) -> io::Result<()> {
+        let path = directory.join(self.path.file_name().unwrap_or_default());
+        create_fifo(&path)?;
+        let inode = path.metadata()?.ino();
+        if self.writer.as_ref().is_some_and(|writer| writer.metadata().is_ok_and(|known| known.ino() == inode)) {
             return Ok(());
         }
-        create_fifo(&self.path)?;
-        let reader = open_reader(&self.path)?;
-        self.writer = Some(File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&self.path)?);
+
+        let reader = open_reader(&path)?;
+        self.writer = Some(File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&path)?);
         self.readers.push(reader);
         Ok(())
     }
@@ -167,7 +178,9 @@ pub(super) struct Writer {
 impl Writer {
     pub fn new(log: LogFile) -> Writer {
         // Supervisor's package has created directories such as /var/log/supervisor. A failure shows at the first write.
-        drop(fs::create_dir_all(parent(&log.path)));
+        if private_directory::split(Path::new(&log.path)).is_none() {
+            drop(fs::create_dir_all(parent(&log.path)));
+        }
         let mut writer = Writer { log, held: None, is_failing: false, has_reached_syslog: false };
         writer.write(b"");
         writer
@@ -198,9 +211,18 @@ impl Writer {
             _ => {}
         }
 
+        let own;
+        let path = match private_directory::split(Path::new(path)) {
+            Some((directory, name)) => {
+                own = private_directory::open(directory)?;
+                own.join(name)
+            }
+            None => PathBuf::from(path),
+        };
+
         // The open of a FIFO without a reader must not block. A write to a full pipe has to wait.
         let open =
-            || File::options().append(true).create(true).custom_flags(libc::O_NOCTTY | libc::O_NONBLOCK).open(path);
+            || File::options().append(true).create(true).custom_flags(libc::O_NOCTTY | libc::O_NONBLOCK).open(&path);
         let mut file = open()?;
         fcntl(&file, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
         file.write_all(bytes)?;
@@ -216,8 +238,8 @@ impl Writer {
         if *backups == 0 {
             return file.set_len(0);
         }
-        let name = |number: u32| if number == 0 { path.clone() } else { format!("{path}.{number}") };
-        let last = (1..*backups).find(|number| !Path::new(&name(*number)).exists()).unwrap_or(*backups);
+        let name = |number: u32| if number == 0 { path.clone() } else { path.with_added_extension(number.to_string()) };
+        let last = (1..*backups).find(|number| !name(*number).exists()).unwrap_or(*backups);
         (0..last).rev().try_for_each(|number| fs::rename(name(number), name(number + 1)))?;
         open().map(drop)
     }

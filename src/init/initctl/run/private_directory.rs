@@ -1,12 +1,16 @@
 //! The private directory of `initctl run`, which has the table, the record and the FIFOs.
 //!
-//! The application may empty `/tmp` or `/dev/shm`. Each of our units then creates its own files again. PID 1 removes
-//! the directory at its exit, and the next start removes that of a killed PID 1.
+//! The application may empty `/tmp` or `/dev/shm`. Each of our units then creates its own files again. A directory that
+//! another user may have changed, after a chown or chmod, is removed first. The owner of its parent
+//! can replace it at any time, so every file in it is reached through [`open`].
+//!
+//! PID 1 removes the directory at its exit, and the next start removes that of a killed PID 1.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -18,14 +22,14 @@ use nix::unistd::{geteuid, mkdtemp};
 
 use crate::exit_code::{Error, FAILURE};
 use crate::readers::proc_status::is_clusteros_init;
-use crate::readers::untrusted_files::read_text;
+use crate::readers::untrusted_files::{open_regular, read_text};
+use sys::file::own_directory::OwnDirectory;
 use sys::file::{dnotify, safe_directory};
 use sys::{Wait, process};
-use units::control::status::{PRIVATE_DIR_PREFIX, is_private_directory};
+use units::control::status::{PRIVATE_DIR_PARENTS, PRIVATE_DIR_PREFIX, is_private_directory};
 
-/// The places for the directory. `/dev/shm` is writable for any uid under a read-only root, but it is small, and all
-/// containers of a pod share it. PID 1 removes the directory only from these places, and has its own list of them.
-const PARENTS: [&str; 3] = ["/run", "/tmp", "/dev/shm"];
+/// Only its owner can enter the directory, because the table may have secrets.
+const MODE: u32 = 0o700;
 /// The name of the file with the pid of the init.
 pub(super) const PID: &str = "pid";
 /// The name of the server's socket for our own programs.
@@ -40,7 +44,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a client waits for a server that restarts, or that repairs its socket.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates the directory. Only its owner can enter it, because the table may have secrets.
+/// Creates the directory. The first choice is a place with free space, in which no other user can rename it.
 pub(super) fn create() -> Result<PathBuf, Error> {
     for dead in list().filter(|directory| is_dead(directory)) {
         drop(fs::remove_dir_all(dead));
@@ -49,19 +53,43 @@ pub(super) fn create() -> Result<PathBuf, Error> {
     // If /dev/shm is no mount point yet, PID 1 may mount a tmpfs over it.
     let device = |path: &str| fs::metadata(path).map(|directory| directory.dev()).ok();
     let is_mounted = device("/dev/shm") != device("/dev");
-    let usable = PARENTS.into_iter().filter(|parent| is_mounted || *parent != "/dev/shm");
-    let (full, free): (Vec<_>, Vec<_>) = usable.partition(|parent| safe_directory::is_full(Path::new(parent)));
+    let usable = PRIVATE_DIR_PARENTS.into_iter().filter(|parent| is_mounted || *parent != "/dev/shm");
+    let mut parents: Vec<&Path> = usable.map(Path::new).collect();
+    parents.sort_by_key(|parent| (safe_directory::is_full(parent), !safe_directory::protects_names(parent)));
 
-    let create_in = |parent| mkdtemp(format!("{parent}/{PRIVATE_DIR_PREFIX}XXXXXX").as_str()).ok();
-    free.into_iter().chain(full).find_map(create_in).ok_or_else(|| {
+    parents.into_iter().find_map(create_in).ok_or_else(|| {
         let text = "unable to store the unit table: none of /run, /tmp and /dev/shm is writable; add --tmpfs /tmp";
         Error::new(FAILURE, text.to_owned())
     })
 }
 
+fn create_in(parent: &Path) -> Option<PathBuf> {
+    let directory = mkdtemp(&parent.join(format!("{PRIVATE_DIR_PREFIX}XXXXXX"))).ok()?;
+    if open(&directory).is_err() {
+        // The file system has no owners or modes.
+        drop(fs::remove_dir(directory));
+        return None;
+    }
+    Some(directory)
+}
+
+/// Opens `directory`. Fails if it belongs to another user, or others may enter it.
+pub(super) fn open(directory: &Path) -> io::Result<OwnDirectory> {
+    let own = OwnDirectory::open(directory)?;
+    if !own.has_mode(MODE) {
+        return Err(io::Error::new(ErrorKind::PermissionDenied, "its mode was changed"));
+    }
+    Ok(own)
+}
+
+/// The private directory that contains `file`, and the name of `file` in it; `None` for a file of the user.
+pub(super) fn split(file: &Path) -> Option<(&Path, &OsStr)> {
+    file.parent().filter(|directory| is_private_directory(directory)).zip(file.file_name())
+}
+
 /// The private directories of all users.
 pub(super) fn list() -> impl Iterator<Item = PathBuf> {
-    let entries = PARENTS.iter().flat_map(fs::read_dir).flatten().flatten();
+    let entries = PRIVATE_DIR_PARENTS.iter().flat_map(fs::read_dir).flatten().flatten();
     entries.map(|entry| entry.path()).filter(|path| is_private_directory(path))
 }
 
@@ -70,16 +98,23 @@ pub(super) fn pid(directory: &Path) -> Option<i32> {
     read_text(&directory.join(PID), libc::O_NOFOLLOW).ok()?.trim().parse().ok()
 }
 
-fn is_own(directory: &Path) -> bool {
-    directory.symlink_metadata().is_ok_and(|known| known.is_dir() && known.uid() == geteuid().as_raw())
+/// Whether `directory` is a directory of `user`, with its mode.
+pub(super) fn is_intact(directory: &Path, user: u32) -> bool {
+    let is_right = |known: fs::Metadata| known.is_dir() && known.uid() == user && known.mode() & 0o777 == MODE;
+    directory.symlink_metadata().is_ok_and(is_right)
 }
 
-/// Whether a killed init of our user has left `directory`. Its pid means nothing if it runs in another container. A
-/// directory without the file of the lock is new, or belongs to an older version.
+/// Whether a killed init has left `directory`, and we may remove it. An entrypoint may have given that of root to
+/// another user since. Its pid means nothing if it runs in another container. A directory without the file of the lock
+/// is new, or belongs to an older version.
 fn is_dead(directory: &Path) -> bool {
-    let runs = |pid| pid != process::own_pid() && is_clusteros_init(pid).unwrap_or(false);
+    let may_remove = |known: fs::Metadata| known.is_dir() && (geteuid().is_root() || known.uid() == geteuid().as_raw());
     let is_free = |lock: File| lock.try_lock().is_ok();
-    is_own(directory) && File::open(directory.join(LOCK)).is_ok_and(is_free) && !pid(directory).is_some_and(runs)
+    let runs = |pid| pid != process::own_pid() && is_clusteros_init(pid).unwrap_or(false);
+
+    directory.symlink_metadata().is_ok_and(may_remove)
+        && open_regular(&directory.join(LOCK), libc::O_NOFOLLOW).ok().flatten().is_some_and(is_free)
+        && !pid(directory).is_some_and(runs)
 }
 
 /// Marks `directory` as being in use, until the result is dropped.
@@ -90,29 +125,47 @@ pub(super) fn hold(directory: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
-/// Creates `directory` again if it was removed.
-pub(super) fn restore(directory: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(directory) {
-        Err(cause) if cause.kind() != ErrorKind::AlreadyExists => Err(cause),
-        _ if !is_own(directory) => Err(io::Error::other("another user has taken its name")),
-        // The writer of a log may have created it, with the usual mode.
-        _ => fs::set_permissions(directory, Permissions::from_mode(0o700)),
+/// Opens `directory`. Creates it again if it was removed, or has got another owner or mode.
+pub(super) fn restore(directory: &Path) -> io::Result<OwnDirectory> {
+    if !is_intact(directory, geteuid().as_raw()) && close_if_unchanged(directory).is_none() {
+        // Another of our units may be doing the same. So only the result counts.
+        drop(fs::remove_dir_all(directory).or_else(|_| fs::remove_file(directory)));
+        drop(directory.parent().map(safe_directory::set_sticky_if_world_writable));
+
+        if let Err(cause) = DirBuilder::new().mode(MODE).create(directory)
+            && cause.kind() != ErrorKind::AlreadyExists
+        {
+            return Err(cause);
+        }
     }
+    open(directory)
+}
+
+/// Gives `directory` its mode again, if others could only read it. So its logs stay.
+fn close_if_unchanged(directory: &Path) -> Option<()> {
+    let own = OwnDirectory::open(directory).ok()?;
+    for entry in fs::read_dir(&*own).ok()? {
+        let entry = entry.ok()?;
+        if entry.file_type().ok()?.is_file() {
+            own.open_file(entry.file_name()).ok()?;
+        }
+    }
+    own.into_file().set_permissions(Permissions::from_mode(MODE)).ok()
 }
 
 /// Connects to the server of `directory`.
 pub(super) fn connect(directory: &Path) -> io::Result<UnixStream> {
     let began = Instant::now();
     loop {
-        match UnixStream::connect(directory.join(SOCKET)) {
+        match open(directory).and_then(|directory| UnixStream::connect(directory.join(SOCKET))) {
             Err(_) if began.elapsed() < CONNECT_TIMEOUT => thread::sleep(REPAIR_DELAY),
             result => return result,
         }
     }
 }
 
-/// Notices that files were removed from the directory.
-pub(super) struct RemovalWatch {
+/// Notices that files of the directory were removed, or have got another owner or mode.
+pub(super) struct DamageWatch {
     directory: PathBuf,
     signals: SignalFd,
     /// The kernel sends SIGIO as long as this is open.
@@ -121,40 +174,46 @@ pub(super) struct RemovalWatch {
     due: Option<Instant>,
 }
 
-impl RemovalWatch {
-    /// To be called before a thread is started, because it blocks SIGIO.
-    pub fn new(directory: &Path) -> io::Result<RemovalWatch> {
+impl DamageWatch {
+    /// Restores and opens `directory`. To be called before a thread is started, because it blocks SIGIO.
+    pub fn new(directory: &Path) -> io::Result<(DamageWatch, OwnDirectory)> {
         let signals = SigSet::from(Signal::SIGIO);
         signals.thread_block()?;
         let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
 
-        let mut watch = RemovalWatch { directory: directory.to_owned(), signals, open: None, due: None };
-        watch.renew()?;
-        Ok(watch)
+        let mut watch = DamageWatch { directory: directory.to_owned(), signals, open: None, due: None };
+        let directory = watch.renew()?;
+        Ok((watch, directory))
     }
 
-    /// Makes `wait` end at a removal. Returns the limit for that wait.
+    /// Makes `wait` end at any damage. Returns the limit for that wait.
     pub fn add_to(&self, wait: &mut Wait) -> Option<Duration> {
         wait.add(self.signals.as_raw_fd());
         self.due.map(|due| due.saturating_duration_since(Instant::now()))
     }
 
-    /// To be called after `wait`. If files were removed, restores the directory, and has `create_missing` create them.
-    pub fn repair(&mut self, wait: &Wait, create_missing: impl FnOnce() -> io::Result<()>) {
+    /// To be called after `wait`. After damage, restores the directory, and has `create_missing` create its files.
+    pub fn repair(&mut self, wait: &Wait, create_missing: impl FnOnce(&OwnDirectory) -> io::Result<()>) {
         if wait.ready(self.signals.as_raw_fd()) && matches!(self.signals.read_signal(), Ok(Some(_))) {
-            self.due.get_or_insert(Instant::now() + REPAIR_DELAY);
+            let soon = Instant::now() + REPAIR_DELAY;
+            self.due = Some(self.due.map_or(soon, |due| due.min(soon)));
         }
-        if self.due.is_some_and(|due| due <= Instant::now()) {
-            let repaired = self.renew().and_then(|()| create_missing());
-            self.due = repaired.is_err().then(|| Instant::now() + RETRY_DELAY);
+
+        if self.due.is_some_and(|due| due <= Instant::now())
+            && self.renew().and_then(|directory| create_missing(&directory)).is_err()
+        {
+            self.due = Some(Instant::now() + RETRY_DELAY);
         }
     }
 
-    fn renew(&mut self) -> io::Result<()> {
-        restore(&self.directory)?;
-        let open = File::options().read(true).custom_flags(libc::O_NOFOLLOW).open(&self.directory)?;
-        // gVisor has no dnotify.
-        self.open = dnotify::watch_removals(&open).ok().map(|()| open);
-        Ok(())
+    /// Restores the directory, and watches it.
+    fn renew(&mut self) -> io::Result<OwnDirectory> {
+        let directory = restore(&self.directory)?;
+        let open = File::open(&*directory)?;
+        self.open = dnotify::watch_damage(&open).ok().map(|()| open);
+        // gVisor has no dnotify. And the watch does not report a change that came just before it.
+        let is_watched = self.open.is_some() && is_intact(&self.directory, geteuid().as_raw());
+        self.due = (!is_watched).then(|| Instant::now() + RETRY_DELAY);
+        Ok(directory)
     }
 }

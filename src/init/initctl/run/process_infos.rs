@@ -57,7 +57,7 @@ impl Parsed {
         let document = Document::open(target)?;
         document.start_watch();
         let status = document.read()?.status;
-        let plan = Record::read(directory)?.plan;
+        let plan = Record::read_when_whole(directory)?.plan;
 
         let validity = next_running(&plan, &status).map_or(Duration::MAX, |time| time - Duration::from_millis(1));
         Ok(Parsed { time_offset: time_offset(&status), document, plan, status, validity })

@@ -1,11 +1,12 @@
 //! The table that PID 1 reads, and the record of how it was translated. Both are in the private directory.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, BufReader, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{env, thread};
 
 use log::warn;
 use nix::unistd::geteuid;
@@ -24,6 +25,7 @@ use base::logging::reason;
 use import::host::Context;
 use import::plan::{Plan, Program, SERVER};
 use import::server::Address;
+use sys::file::own_directory::OwnDirectory;
 use sys::process;
 use units::control::status::is_private_directory;
 use units::unit::literal;
@@ -35,6 +37,9 @@ const RECORD: &str = "record.json";
 pub(super) const ENVIRONMENT_REQUEST: &str = "environment";
 /// The variable in which the server gets the files and the context of the translation, as JSON.
 const INPUTS_VARIABLE: &str = "INITCTL_RUN_INPUTS";
+/// How long a client waits for the repair of the directory, and how often it looks.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The inputs and the result of the translation that is running.
 #[derive(Serialize, Deserialize)]
@@ -52,6 +57,36 @@ fn directory_of(target: &Target) -> Option<PathBuf> {
     Path::new(&file).parent().filter(|directory| is_private_directory(directory)).map(Path::to_owned)
 }
 
+/// Whether `directory` belongs to `user`, and has its files. The server restores the record last.
+fn is_whole(directory: &Path, user: u32) -> bool {
+    // Another user cannot look into it.
+    private_directory::is_intact(directory, user) && !matches!(directory.join(RECORD).try_exists(), Ok(false))
+}
+
+/// Waits while the server restores `directory`, which belongs to an init of `user`.
+fn await_repair(directory: &Path, user: u32) {
+    let began = Instant::now();
+    while !is_whole(directory, user) && began.elapsed() < REPAIR_TIMEOUT {
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Waits while the directory of the init `target` is restored: a script may call us right after its `chown -R`.
+fn await_repair_for(target: &Target) {
+    let init = Document::open(target).ok().and_then(|document| document.pid());
+    if let Some(process) = init.and_then(|pid| fs::metadata(format!("/proc/{pid}")).ok())
+        && let Some(directory) = directory_of(target)
+    {
+        await_repair(&directory, process.uid());
+    }
+}
+
+/// Makes this process the owner of `directory`. Its record names files to read, and root must not open them for another
+/// user.
+pub(super) fn become_owner(directory: &Path) -> Result<(), Error> {
+    become_user(directory.symlink_metadata().map_err(|cause| file_error("read", directory, &cause))?.uid())
+}
+
 /// The init of `directory`. Root may lack the capability to enter `/proc/PID/root` of another user.
 pub(super) fn target(directory: &Path) -> Option<Target> {
     Some(Target { pid: Some(private_directory::pid(directory)?), root: Some("/".into()) })
@@ -61,6 +96,10 @@ pub(super) fn target(directory: &Path) -> Option<Target> {
 /// is that with `file` or `address`, and the next an ancestor. With `is_exact`, one with other sockets or programs
 /// does not count: a request for an instance that has exited must not go to another one.
 pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: bool) -> Option<(Target, PathBuf)> {
+    if !private_directory::list().any(|directory| is_whole(&directory, geteuid().as_raw())) {
+        await_repair_for(&Target::default());
+    }
+
     let ancestors = process::ancestors();
     let file = file.and_then(|file| file.canonicalize().ok());
 
@@ -111,21 +150,37 @@ fn file_error(verb: &str, path: &Path, cause: &io::Error) -> Error {
     Error::new(FAILURE, format!("unable to {verb} {}: {}", path.display(), reason(cause)))
 }
 
+/// Writes a file that no other user can change, whatever the umask is.
+fn write_new(path: &Path, text: &str) -> io::Result<()> {
+    drop(fs::remove_file(path));
+    File::options().write(true).create_new(true).mode(0o600).open(path)?.write_all(text.as_bytes())
+}
+
 /// Keeps other updates out of `directory` until the result is dropped.
 pub(super) fn lock(directory: &Path) -> Result<File, Error> {
-    File::open(directory)
+    private_directory::open(directory)
+        .map(OwnDirectory::into_file)
         .and_then(|file| file.lock().map(|()| file))
         .map_err(|cause| file_error("lock", directory, &cause))
 }
 
 impl Record {
-    /// Reads the record. This process becomes the owner of `directory` first: the record names files to read, and root
-    /// must not open them for another user.
+    /// Reads the record. Fails if another user may have written it.
     pub fn read(directory: &Path) -> Result<Record, Error> {
-        let path = directory.join(RECORD);
-        let unable = |cause: io::Error| file_error("read", &path, &cause);
-        become_user(directory.symlink_metadata().map_err(unable)?.uid())?;
-        serde_json::from_str(&read_text(&path, libc::O_NOFOLLOW).map_err(unable)?).map_err(|cause| unable(cause.into()))
+        let unable = |cause: io::Error| file_error("read", &directory.join(RECORD), &cause);
+        let file = private_directory::open(directory).and_then(|own| own.open_file(RECORD)).map_err(unable)?;
+        serde_json::from_str(&io::read_to_string(file).map_err(unable)?).map_err(|cause| unable(cause.into()))
+    }
+
+    /// Like [`Record::read`], but waits for a repair that is due.
+    pub fn read_when_whole(directory: &Path) -> Result<Record, Error> {
+        let began = Instant::now();
+        loop {
+            match Record::read(directory) {
+                Err(_) if began.elapsed() < REPAIR_TIMEOUT => thread::sleep(POLL_INTERVAL),
+                result => return result,
+            }
+        }
     }
 
     /// For the server: reads the record, or translates the files again if it was removed.
@@ -139,14 +194,11 @@ impl Record {
         })
     }
 
-    /// The checked table. The programs of a Procfile or a crontab do not wait for the server, as that would halve their
-    /// time at a shutdown. They may remove the record before the server has read it, so it gets the inputs.
+    /// The checked table. The record may be lost before the server has read it, so the server gets the inputs.
     fn table(&self) -> Result<String, Error> {
         let mut text = table(&self.plan, &self.context)?;
         let context = Context { variables: BTreeMap::new(), ..self.context.clone() };
-        if self.plan.programs.iter().any(|program| program.priority.is_none())
-            && let Ok(inputs) = serde_json::to_string(&(&self.files, context))
-        {
+        if let Ok(inputs) = serde_json::to_string(&(&self.files, context)) {
             text.push_str(&format!("env.{INPUTS_VARIABLE} = {}\n", literal(&inputs)));
         }
         Ok(text)
@@ -157,15 +209,19 @@ impl Record {
         self.write_files(directory, &[TABLE, RECORD], "draft")
     }
 
-    /// Writes those of the two files that were removed.
+    /// Writes those of the two files that were removed, or that another user may have changed.
     pub fn restore(&self, directory: &Path) -> Result<(), Error> {
-        let missing: Vec<_> = [TABLE, RECORD].into_iter().filter(|name| !directory.join(name).exists()).collect();
+        let own = private_directory::open(directory).map_err(|cause| file_error("open", directory, &cause))?;
+        let is_lost = |cause: io::Error| matches!(cause.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
+        let missing: Vec<_> =
+            [TABLE, RECORD].into_iter().filter(|name| own.open_file(name).is_err_and(is_lost)).collect();
         // An update may be using the other draft.
         self.write_files(directory, &missing, "restored")
     }
 
     fn write_files(&self, directory: &Path, names: &[&str], draft: &str) -> Result<(), Error> {
-        let draft = directory.join(draft);
+        let own = private_directory::open(directory).map_err(|cause| file_error("open", directory, &cause))?;
+        let draft = own.join(draft);
         for name in names {
             let path = directory.join(name);
             let unable = |cause: io::Error| file_error("write", &path, &cause);
@@ -173,7 +229,7 @@ impl Record {
                 TABLE => self.table()?,
                 _ => serde_json::to_string(self).map_err(|cause| unable(cause.into()))?,
             };
-            fs::write(&draft, text).and_then(|()| fs::rename(&draft, &path)).map_err(unable)?;
+            write_new(&draft, &text).and_then(|()| fs::rename(&draft, own.join(name))).map_err(unable)?;
         }
         Ok(())
     }
@@ -216,7 +272,9 @@ pub(crate) fn renew(target: &Target, stores: bool) -> Result<Option<String>, Err
         let text = "unable to translate the files of initctl run from outside; run this command in the container";
         return Err(Error::new(FAILURE, text.to_owned()));
     }
-    let mut record = Record::read(&directory)?;
+    await_repair_for(target);
+    become_owner(&directory)?;
+    let mut record = Record::read_when_whole(&directory)?;
     let _lock = lock(&directory)?;
     record.plan = record.translate_again().map_err(|error| error.with_hint("nothing was changed"))?;
     if stores {

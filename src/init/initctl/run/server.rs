@@ -25,7 +25,7 @@ use super::journal::Journal;
 use super::launch::report_ready;
 use super::listeners::{self, Pools};
 use super::methods::{self, Parameters};
-use super::private_directory::{self, PID, RemovalWatch, SOCKET};
+use super::private_directory::{self, DamageWatch, PID, SOCKET};
 use super::process_infos::ProcessInfos;
 use super::record::{ENVIRONMENT_REQUEST, Record};
 use super::session::Session;
@@ -84,11 +84,12 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
     let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGHUP]);
     signals.thread_block().map_err(|errno| unable(errno.into()))?;
     let record = Record::recover(&directory)?;
-    let removals = RemovalWatch::new(&directory).map_err(unable)?;
-    let is_repeated = fs::remove_file(directory.join(SOCKET)).is_ok();
-    let mut files = PrivateFiles::create(&directory).map_err(unable)?;
+    let (damage, own) = DamageWatch::new(&directory).map_err(unable)?;
+    let is_repeated = fs::remove_file(own.join(SOCKET)).is_ok();
+    let mut files = PrivateFiles::create(&own).map_err(unable)?;
     // The watch does not report what was removed before it began.
-    drop(files.restore(&directory));
+    drop(files.restore(&own));
+    drop(own);
     drop(record.restore(&directory));
 
     let mut sockets = Vec::new();
@@ -117,7 +118,7 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
     for (socket, accept) in sockets {
         spawn(move || server.accept(&accept, socket.login)).map_err(unable)?;
     }
-    spawn(move || server.keep(files, removals)).map_err(unable)?;
+    spawn(move || server.keep(files, damage)).map_err(unable)?;
     spawn(move || server.handle_signals(signals)).map_err(unable)?;
     server.follow(&document)
 }
@@ -296,11 +297,11 @@ impl Server {
     }
 
     /// Serves the private socket, and repairs the private directory.
-    fn keep(&'static self, mut files: PrivateFiles, mut removals: RemovalWatch) {
+    fn keep(&'static self, mut files: PrivateFiles, mut damage: DamageWatch) {
         loop {
             let mut wait = Wait::default();
             wait.add(files.socket.as_raw_fd());
-            let limit = removals.add_to(&mut wait);
+            let limit = damage.add_to(&mut wait);
             let _ = wait.sleep(limit);
 
             // An error of `answer` is the exit of the client.
@@ -308,8 +309,8 @@ impl Server {
             if wait.ready(files.socket.as_raw_fd()) && files.socket.accept().and_then(answer).is_err() {
                 thread::sleep(ACCEPT_PAUSE);
             }
-            removals.repair(&wait, || {
-                files.restore(&self.directory)?;
+            damage.repair(&wait, |own| {
+                files.restore(own)?;
                 self.journal().record.restore(&self.directory).map_err(|error| io::Error::other(error.to_string()))
             });
         }

@@ -89,7 +89,7 @@ pub(super) struct Session {
 
 impl Session {
     pub fn open(target: Target, directory: &Path, is_fresh: bool) -> Result<Session, Error> {
-        let record = Record::read(directory)?;
+        let record = Record::read_when_whole(directory)?;
         let document = Document::open(&target)?;
         Ok(Session { target, directory: directory.to_owned(), document, record, is_fresh: Cell::new(is_fresh) })
     }

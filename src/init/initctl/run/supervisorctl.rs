@@ -140,7 +140,8 @@ impl Client {
             return report(print_ok(ACTIONS));
         }
         let result = match record::find(self.file.as_deref(), self.address.as_ref(), self.is_exact) {
-            Some((target, directory)) => Session::open(target, &directory, true)
+            Some((target, directory)) => record::become_owner(&directory)
+                .and_then(|()| Session::open(target, &directory, true))
                 .map_err(Into::into)
                 .and_then(|session| actions::perform(&session, &words, &show))
                 .map_err(|fault| fault.detail.into()),

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use crate::readers::table_files::read_node_files;
 use base::logging::reason;
+use sys::file::safe_directory::protects_names;
 
 /// The directories in which systemd looks for unit files, the one that overrides the others first.
 const UNIT_PATH: [&str; 5] = [
@@ -26,7 +27,10 @@ pub fn read(path: &str) -> DropIns {
     let parent = path.parent().unwrap_or(path);
     let real = fs::canonicalize(Path::new(".").join(parent)).unwrap_or_default();
     let installed = UNIT_PATH.map(Path::new);
-    let parents = if installed.contains(&real.as_path()) { &installed[..] } else { &[parent] };
+    // An image may have given `/run` to the user of its service.
+    let is_safe = |directory: &&Path| !directory.starts_with("/run") || directory.ancestors().all(protects_names);
+    let safe: Vec<&Path> = installed.into_iter().filter(is_safe).collect();
+    let parents = if installed.contains(&real.as_path()) { &safe[..] } else { &[parent] };
 
     let mut found = DropIns::new();
     for directory in directories(parents, &path.file_name().unwrap_or_default().to_string_lossy()) {

@@ -10,6 +10,8 @@ pub(crate) mod polled_processes;
 pub(crate) mod process_table;
 pub(crate) mod ready_fd;
 pub(crate) mod reaping;
+pub(crate) mod refused_signals;
 pub(crate) mod spawn;
+pub(crate) mod stopped_group;
 pub(crate) mod sweep;
 pub(crate) mod unit_members;

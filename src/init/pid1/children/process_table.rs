@@ -26,7 +26,7 @@ pub struct Processes {
     all: BTreeMap<i32, Process>,
     /// Processes whose exec or readiness may still be reported.
     starting: Vec<i32>,
-    /// Processes that were created, changed or reaped since the last snapshot.
+    /// Processes that were created, changed or reaped since the last snapshot, sorted.
     unsaved: Vec<i32>,
     /// Processes whose exit was handled, and which are reaped next. A snapshot leaves them out.
     handled: Vec<i32>,
@@ -127,8 +127,10 @@ impl Processes {
 
     /// Records a change of `pid` for the next snapshot.
     fn changed(&mut self, pid: i32) {
-        if self.unsaved.len() <= MAX_UNSAVED_CHANGES && self.unsaved.last() != Some(&pid) {
-            self.unsaved.push(pid);
+        if self.unsaved.len() <= MAX_UNSAVED_CHANGES
+            && let Err(at) = self.unsaved.binary_search(&pid)
+        {
+            self.unsaved.insert(at, pid);
         }
     }
 

@@ -19,7 +19,7 @@ use base::Time;
 use sys::program::own_limits;
 use sys::program::snapshot_memfd::SpawnRecord;
 use sys::spawn::request::Program;
-use sys::spawn::{Spawned, spawn};
+use sys::spawn::{Spawned, is_shortage, spawn};
 use sys::{Errno, Pidfd, pidfd, process, signal};
 use units::unit::ExitReason;
 
@@ -114,7 +114,7 @@ impl Reaping {
         let unsaved = AtomicI32::new(-1);
         let fd_slot = fd_slot.unwrap_or(&unsaved);
         let mut made = match spawn(program, spawn_record, self.kernel.then_some(fd_slot)) {
-            Err(Errno::ENOSYS | Errno::EPERM) if self.kernel => {
+            Err(errno) if self.kernel && !is_shortage(errno) => {
                 self.disable_kernel_reaping();
                 spawn(program, spawn_record, None)?
             }

@@ -6,6 +6,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::{fmt, fs};
 
+use nix::libc::SIGTERM;
+
+use super::refused_signals;
+use super::stopped_group::StoppedGroup;
 use sys::file::kernel_files;
 use sys::{process, signal};
 use units::boot::proc_stat::ProcStat;
@@ -51,12 +55,30 @@ pub struct Sweep {
     signalled: BTreeSet<(i32, i32)>,
     left: BTreeSet<i32>,
     foreign: Vec<ForeignChild>,
+    stopped_groups: Vec<StoppedGroup>,
 }
 
 impl Sweep {
     /// Continues a sweep that has sent `signalled`, as (pid, signal). The children `foreign` are never signalled.
     pub fn new(signalled: BTreeSet<(i32, i32)>, foreign: Vec<ForeignChild>) -> Sweep {
-        Sweep { signalled, left: BTreeSet::new(), foreign }
+        Sweep { signalled, foreign, ..Sweep::default() }
+    }
+
+    /// To be called just before `group` gets the stop signal `signal`. The children that it reaches get no SIGTERM.
+    pub fn record_stop(&mut self, group: i32, signal: i32) {
+        self.stopped_groups.retain(|stopped| stopped.group != group);
+        self.stopped_groups.push(StoppedGroup::new(group, signal));
+    }
+
+    /// Forgets the stop signals so far: the groups have outlived them.
+    pub fn forget_stops(&mut self) {
+        self.stopped_groups.clear();
+    }
+
+    /// Whether a stop signal to its group has reached the child `pid`.
+    fn has_stop_signal(&self, pid: i32) -> bool {
+        let group = process::group(pid);
+        self.stopped_groups.iter().any(|stopped| Some(stopped.group) == group && stopped.has_reached(pid))
     }
 
     /// The children that got a signal, each with the signal.
@@ -68,8 +90,8 @@ impl Sweep {
     /// many children are left, without the spared ones. Orphans become our children when their parents exit, so a later
     /// call may find more.
     ///
-    /// Returns `None` without `/proc`. If we are PID 1 of a PID namespace, all its processes were then signalled,
-    /// spared or not.
+    /// Returns `None` without `/proc`. If we are PID 1 of a PID namespace, all its processes are then signalled,
+    /// spared or not. SIGTERM waits until the groups that have got a stop signal are empty.
     pub fn signal(&mut self, wanted: i32, spared: impl Fn(i32) -> bool) -> Option<usize> {
         if !process::has_children() {
             self.left.clear();
@@ -77,7 +99,8 @@ impl Sweep {
         }
 
         let Some(children) = children() else {
-            if self.signalled.insert((0, wanted)) {
+            let must_wait = wanted == SIGTERM && self.stopped_groups.iter().any(StoppedGroup::has_members);
+            if !must_wait && self.signalled.insert((0, wanted)) {
                 let _ = signal::send_all(wanted);
             }
             return None;
@@ -89,10 +112,10 @@ impl Sweep {
         self.left = children.into_iter().filter(ours).collect();
 
         for pid in &self.left {
-            if self.signalled.insert((*pid, wanted)) {
-                // The child is not reaped yet, so its pid cannot be reused. It may be a zombie already, which is no
-                // error.
-                let _ = signal::send(*pid, wanted);
+            let is_new = self.signalled.insert((*pid, wanted));
+            if is_new && !(wanted == SIGTERM && self.has_stop_signal(*pid)) {
+                // The child is not reaped yet, so its pid cannot be reused.
+                refused_signals::report(*pid, signal::send(*pid, wanted));
             }
         }
 

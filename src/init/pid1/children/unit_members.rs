@@ -7,7 +7,7 @@ use std::path::Path;
 use nix::libc;
 use nix::sys::stat::SFlag;
 
-use super::sweep;
+use super::{refused_signals, sweep};
 use crate::event_loop::Node;
 use crate::table::table_loader;
 use sys::file::{kernel_files, mount};
@@ -64,12 +64,13 @@ impl Member {
     /// Sends the signal `wanted` to the process, unless its pid was reused.
     fn signal(&self, wanted: i32) {
         let still = || Member::exists(self.pid, self.started);
-        let _ = match Pidfd::of(self.pid) {
+        let sent = match Pidfd::of(self.pid) {
             Ok(descriptor) if still() => descriptor.send(wanted),
             // There are no pidfds before Linux 5.3, and some containers do not allow them.
             Err(Errno::ENOSYS | Errno::EPERM) if still() => signal::send(self.pid, wanted),
             Ok(_) | Err(_) => Ok(()),
         };
+        refused_signals::report(self.pid, sent);
     }
 }
 
@@ -240,7 +241,7 @@ impl Node {
 
         if scope == SignalScope::All && unit.waits_for(in_group, false) {
             for wanted in wanted {
-                let _ = signal::send_group(group.0, wanted);
+                refused_signals::report(group.0, signal::send_group(group.0, wanted));
             }
         }
 
@@ -280,17 +281,17 @@ impl Node {
         // As long as `pid` is in the group, the group id is not reused.
         let unit = self.processes.get(&pid.0).map(|process| process.unit);
         if is_in_it || unit.map_or(group_has_process(group) == Some(true), |unit| self.group_is_alive(unit, group)) {
-            let _ = signal::send_group(group.0, signal);
+            refused_signals::report(group.0, signal::send_group(group.0, signal));
         }
         if !is_in_it {
-            let _ = self.reaping.signal(pid.0, signal);
+            refused_signals::report(pid.0, self.reaping.signal(pid.0, signal));
         }
     }
 
     /// Sends SIGKILL to the process group `group`, if it still has a process of the unit.
     pub(crate) fn kill_leftover_group(&self, id: UnitId, group: Pid) {
         if self.group_is_alive(id, group) {
-            let _ = signal::send_group(group.0, libc::SIGKILL);
+            refused_signals::report(group.0, signal::send_group(group.0, libc::SIGKILL));
         }
     }
 

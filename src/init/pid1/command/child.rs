@@ -2,6 +2,7 @@
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 
+use crate::children::refused_signals;
 use base::Signal;
 use sys::program::inherited;
 use sys::program::snapshot_memfd::SpawnRecord;
@@ -109,18 +110,17 @@ impl Child {
     /// Sends `signal`. If the process has no group, it gets the signal itself: it is about to create its group, or has
     /// left it.
     pub fn signal(&self, Signal(number): Signal, to: Recipient) {
-        let to_group = || match &self.pidfd {
-            Some(pidfd) => pidfd.send_group(number),
-            None => signal::send_group(self.pid, number),
+        let mut sent = match (to, &self.pidfd) {
+            (Recipient::Child, _) => Err(Errno::ESRCH),
+            (Recipient::Group, Some(pidfd)) => pidfd.send_group(number),
+            (Recipient::Group, None) => signal::send_group(self.pid, number),
         };
-        if to == Recipient::Group && to_group() != Err(Errno::ESRCH) {
-            return;
+        if sent == Err(Errno::ESRCH) {
+            sent = match &self.pidfd {
+                Some(pidfd) => pidfd.send(number),
+                None => signal::send(self.pid, number),
+            };
         }
-
-        // ESRCH is not an error: the command is gone.
-        let _ = match &self.pidfd {
-            Some(pidfd) => pidfd.send(number),
-            None => signal::send(self.pid, number),
-        };
+        refused_signals::report(self.pid, sent);
     }
 }

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use nix::libc::{SIGPIPE, SIGXFSZ};
 
-use crate::children::reaping;
 use crate::children::sweep::{self, ForeignChild, Sweep};
+use crate::children::{reaping, refused_signals};
 use crate::clock::time;
 use crate::exit;
 use crate::logs::log_throttle::LogThrottle;
@@ -23,6 +23,7 @@ use crate::logs::logger;
 use crate::reexec::{fault_injection, open_own_program, rescue};
 use crate::startup::detect_container::Platform;
 use crate::startup::options::Options;
+use base::Time;
 use base::signal::{Signal, name};
 use child::Child;
 use compat::Compat;
@@ -34,12 +35,15 @@ use sys::{Errno, SignalState, Signals, Wait, descriptor, memory, pidfd, process,
 use units::control::command_shutdown::{Limits, Shutdown, Step};
 use units::control::init_compat::LogEvent;
 use units::control::{CompatInit, Mode, Recipient, SignalAction, WrapOptions, meaning, wrap_options};
+use units::unit::machine::process_exit::CANNOT_EXECUTE;
 use units::unit::{self, ExitReason, Goal, messages};
 
 /// PID 1 has settled after this long without an event, or at its first orphan. Short commands have exited by then.
 const SETTLE_DELAY: Duration = Duration::from_millis(200);
 /// The pause after a failed fork or a failed wait.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Without `--kill-after`, a stop signal other than TERM counts if the command exits within this time.
+const DOUBTFUL_STOP_TIME: Duration = Duration::from_secs(5);
 /// The key under which the log throttle limits the message of a failed fork. It is not a signal number.
 const FORK_THROTTLE_KEY: i32 = 0;
 /// The maximum number of children reaped in one turn, before signals are read again.
@@ -74,6 +78,8 @@ struct Wrapper {
     launch: Option<Launch>,
     shutdown: Option<Shutdown>,
     sweep: Sweep,
+    /// If the command outlives the last stop signal until then, that was no stop: Java prints its threads at QUIT.
+    stop_expires: Option<Time>,
     foreign: Vec<ForeignChild>,
     age: Age,
     /// Whether the kernel reaps the children that exit from now on.
@@ -115,6 +121,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
         launch: None,
         shutdown: None,
         sweep: Sweep::new(Default::default(), foreign.clone()),
+        stop_expires: None,
         foreign,
         age: Age::Young,
         kernel_reaps: false,
@@ -187,8 +194,18 @@ impl Wrapper {
                 self.launch = None;
                 self.close_inherited();
             }
-            Err(_) if self.log_throttle.is_throttled(time(), FORK_THROTTLE_KEY) => {}
-            Err(errno) => log::warn!("{}", messages::command_not_forked(unit::Errno(errno as i32))),
+            Err(errno) => self.handle_failed_fork(unit::Errno(errno as i32)),
+        }
+    }
+
+    fn handle_failed_fork(&mut self, errno: unit::Errno) {
+        if errno.is_lasting() {
+            log::error!("{}", messages::command_not_forked(errno));
+            self.wrap.not_run = true;
+            self.command = Command::Exited(self.wrap.status(CANNOT_EXECUTE));
+            self.request_shutdown();
+        } else if !self.log_throttle.is_throttled(time(), FORK_THROTTLE_KEY) {
+            log::warn!("{}", messages::command_not_forked(errno));
         }
     }
 
@@ -291,6 +308,11 @@ impl Wrapper {
             (None, _) => log::debug!("{} is dropped, as asked", name(Signal(number))),
             (Some(passed), Command::Running(child)) => {
                 log::debug!("passing {} on to pid {}", name(passed), child.pid);
+                if self.wrap.stops_group(number) {
+                    self.sweep.record_stop(child.pid, passed.0);
+                    let grace = self.wrap.grace().unwrap_or(DOUBTFUL_STOP_TIME);
+                    self.stop_expires = (number != Signal::TERM.0).then(|| time() + grace);
+                }
                 // A terminal stops the whole group, so SIGCONT goes to the whole group.
                 child.signal(passed, if passed == Signal::CONT { Recipient::Group } else { self.wrap.recipient() });
             }
@@ -310,7 +332,14 @@ impl Wrapper {
         }
 
         if let Command::Running(child) = &self.command {
-            for signal in self.wrap.passes(Signal::TERM.0).into_iter().chain([Signal::CONT]) {
+            let stop_signal = self.wrap.passes(Signal::TERM.0);
+            if let Some(Signal(number)) = stop_signal
+                && self.wrap.stops_group(Signal::TERM.0)
+            {
+                self.sweep.record_stop(child.pid, number);
+                self.stop_expires = None;
+            }
+            for signal in stop_signal.into_iter().chain([Signal::CONT]) {
                 child.signal(signal, self.wrap.recipient());
             }
         }
@@ -372,6 +401,10 @@ impl Wrapper {
             }
         };
 
+        if self.stop_expires.is_some_and(|expiry| expiry < time()) {
+            self.sweep.forget_stops();
+        }
+
         self.compat().command_exited(pid, how);
         self.command = Command::Exited(self.wrap.status(status));
         match &mut self.shutdown {
@@ -405,7 +438,7 @@ impl Wrapper {
                     child.signal(Signal::KILL, if is_forced { self.wrap.recipient() } else { Recipient::Child });
                 }
                 (Step::StopOrphans, Command::Running(child)) => {
-                    log::error!("{}", messages::stuck("main", unit::Pid(child.pid)));
+                    log::error!("{}", messages::stuck("main", unit::Pid(child.pid), refused_signals::has_occurred()));
                 }
                 (Step::KillOrphans, _) => log::warn!("{}", messages::KILLING_ORPHANS),
                 _ => {}

@@ -3,14 +3,16 @@
 //!
 //! Several PID 1s may share `/run`, on a volume or without a mount namespace of their own. Each holds the lock of its
 //! directory as long as it runs. The first uses `/run/cluster-os` itself, each further one a subdirectory whose name is
-//! a number. If `/run/cluster-os` belongs to another user, the PID 1s of one user share `/run/cluster-os-UID` in the
-//! same way. If `/run` is read-only or forbidden, that directory is in `/dev/shm` or `/tmp`. Files that are removed
-//! there are created again.
+//! a number. If `/run/cluster-os` is that of another user's PID 1, the PID 1s of one user share `/run/cluster-os-UID` in
+//! the same way. If `/run` is read-only or forbidden, that directory is in `/dev/shm` or `/tmp`.
+//!
+//! Files that are removed there are created again. After a `chown -R` or `chmod -R`, PID 1 takes the directory back, and
+//! removes all of them but the sockets itself.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,6 +25,7 @@ use crate::logs::logger;
 use crate::table::table_files::PUBLISHED_DIRECTORY;
 use base::Time;
 use sys::file::lock::{self, Holder};
+use sys::file::own_directory::{self, OwnDirectory};
 use sys::file::{dnotify, safe_directory};
 use sys::{Errno, descriptor, process};
 use units::control::status::{
@@ -38,6 +41,13 @@ const REPAIR_DELAY: Duration = Duration::from_millis(50);
 /// The minimum and maximum delay between two attempts to create the directory, if there is no space for it.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// A process that may write to the directory could replace our files by links or FIFOs.
+const DIRECTORY_MODE: u32 = 0o755;
+/// Daemons of other users can reach their sockets by name, but cannot list or replace them.
+const NOTIFY_MODE: u32 = 0o711;
+const SOCKET_MODE: u32 = 0o666;
+const LOCK_MODE: u32 = 0o644;
 
 /// The files and directories that PID 1 itself creates in its directory.
 const OWN_FILES: [&str; 6] = {
@@ -63,8 +73,10 @@ struct LockedDirectory {
     directory: PathBuf,
     /// Its lock; `None` if the file system does not support locks.
     lock: Option<File>,
-    /// The directory of the sockets. It stays open so that the kernel reports removals in it.
+    /// The directory of the sockets. It stays open so that the kernel reports damage to it.
     _watch: Option<File>,
+    /// Whether the file system stores modes, unlike vfat and CIFS.
+    keeps_modes: bool,
 }
 
 impl RuntimeDirectory {
@@ -112,10 +124,11 @@ impl RuntimeDirectory {
         let has_lock = |base: &PathBuf| {
             lock.as_ref().is_some_and(|lock| is_same_file(lock, &numbered_path(base, number).join(LOCK_FILE)))
         };
-        let base = [own_base()].into_iter().chain(fallback_bases()).find(has_lock).unwrap_or_else(base);
+        let base =
+            [RUNTIME_DIR.into(), own_base()].into_iter().chain(fallback_bases()).find(has_lock).unwrap_or_else(base);
         let directory = create(&base).and_then(|first| create_numbered(&first, number));
         let held = directory.and_then(|directory| match lock {
-            Some(lock) => Ok(Some(LockedDirectory { number, _watch: watch(&directory), directory, lock: Some(lock) })),
+            Some(lock) => Ok(Some(LockedDirectory::new(number, directory, Some(lock), true))),
             // Earlier versions held no lock.
             None => try_lock(number, directory),
         });
@@ -135,10 +148,7 @@ impl RuntimeDirectory {
             let _ = fs::remove_dir_all(directory);
         } else {
             // The copy of the table may have secrets.
-            let _ = remove_all(directory, |name| {
-                let is_own = OWN_FILES.iter().any(|own| name == Path::new(own));
-                is_own && (is_fallback || name != Path::new(status_file::NAME) && name != Path::new(NOTIFY_DIR))
-            });
+            remove_own_files(directory, if is_fallback { &[] } else { &[status_file::NAME, NOTIFY_DIR] });
         }
         if is_fallback {
             // This fails while another PID 1 has its directory in there.
@@ -170,7 +180,7 @@ impl RuntimeDirectory {
         self.held.as_ref()?.lock.as_ref().map(AsRawFd::as_raw_fd)
     }
 
-    /// Plans a check of the directory, after a file was removed in it.
+    /// Plans a check of the directory, after a file in it was removed, or has got another owner or mode.
     pub fn schedule_check(&mut self, now: Time) {
         self.due.get_or_insert(now + REPAIR_DELAY);
     }
@@ -178,6 +188,13 @@ impl RuntimeDirectory {
     /// When to call [`Node::repair_runtime_directory`] at the latest.
     pub fn deadline(&self) -> Option<Time> {
         self.due
+    }
+
+    /// Plans a check at once, if another user may write to the directory. The kernel reports only a recursive change.
+    pub fn check_if_changed(&mut self, now: Time) {
+        if self.held.as_ref().is_some_and(LockedDirectory::is_changed) {
+            self.due = Some(now);
+        }
     }
 
     /// Plans another attempt after a failed one, if `error` is a shortage that may end.
@@ -190,6 +207,35 @@ impl RuntimeDirectory {
 }
 
 impl LockedDirectory {
+    fn new(number: u32, directory: PathBuf, lock: Option<File>, keeps_modes: bool) -> LockedDirectory {
+        LockedDirectory { number, _watch: watch(&directory), directory, lock, keeps_modes }
+    }
+
+    fn is_changed(&self) -> bool {
+        self.keeps_modes && !has_own_modes(&self.directory)
+    }
+
+    /// Takes the directory back if it has another owner or mode now, and removes our files, which another user may have
+    /// changed. The sockets stay, because services may be connected to them, and so does the status document until it is
+    /// replaced. Returns whether the directory had changed.
+    fn take_back(&self) -> bool {
+        let is_changed = self.is_changed();
+        if is_changed {
+            if self.number > 1
+                && let Some(first) = self.directory.parent()
+            {
+                let _ = OwnDirectory::take_back(first, DIRECTORY_MODE);
+            }
+            remove_own_files(&self.directory, &[status_file::NAME, NOTIFY_DIR]);
+        }
+
+        if self.keeps_modes {
+            // If the sockets' directory is lost, a new one is created next.
+            let _ = take_back_sockets(&self.directory);
+        }
+        is_changed
+    }
+
     /// The path of the directory for log messages.
     fn name(&self) -> String {
         safe_directory::display_path(&self.directory).display().to_string()
@@ -221,11 +267,16 @@ impl Node {
         }
 
         self.runtime.due = None;
+        if self.runtime.held.as_ref().is_some_and(LockedDirectory::take_back) {
+            self.status_writer.write_again(now);
+        }
+
         let mut former = None;
         if !self.runtime.held.as_ref().is_some_and(LockedDirectory::is_ours) {
             match claim(self.runtime.number(), self.runtime.directory()) {
                 Ok(held) => {
                     self.status_writer.write_to(&held.directory);
+                    self.status_writer.write_again(now);
                     former = self.runtime.held.replace(held);
                     self.runtime.pause = Duration::ZERO;
                 }
@@ -233,6 +284,9 @@ impl Node {
                 Err(error) => return self.runtime.try_later(now, &error),
             }
         }
+
+        // This comes first, because messages to a missing socket are lost.
+        self.restore_sockets();
 
         let Some(held) = &self.runtime.held else { return };
         if !held.owns_lock() {
@@ -247,11 +301,49 @@ impl Node {
             self.status_writer.write_again(now);
         }
 
-        self.restore_sockets();
         // The last snapshot names the lock of the former directory. So that lock is closed after the next snapshot.
         self.save_snapshot();
         drop(former);
     }
+}
+
+/// Whether `directory` and that of its sockets belong to our user, and have their modes.
+fn has_own_modes(directory: &Path) -> bool {
+    own_directory::is_intact(directory, DIRECTORY_MODE)
+        && own_directory::is_intact(&directory.join(NOTIFY_DIR), NOTIFY_MODE)
+}
+
+/// Gives the directory of the sockets in `directory`, the sockets and the lock their owner and mode again. Removes any
+/// other file.
+fn take_back_sockets(directory: &Path) -> io::Result<()> {
+    let directory = OwnDirectory::open(directory)?;
+    let notify = OwnDirectory::take_back(&directory.join(NOTIFY_DIR), NOTIFY_MODE)?;
+
+    for entry in fs::read_dir(&*notify)? {
+        let entry = entry?;
+        let known = entry.metadata()?;
+        let is_lock = known.is_file() && Path::new(LOCK_FILE).ends_with(entry.file_name());
+        let mode = if is_lock { LOCK_MODE } else { SOCKET_MODE };
+
+        if known.nlink() > 1 || !(is_lock || known.file_type().is_socket()) {
+            remove(&entry)?;
+        } else if known.uid() != process::own_user() || known.mode() & 0o777 != mode {
+            lchown(entry.path(), Some(process::own_user()), None)?;
+            fs::set_permissions(entry.path(), Permissions::from_mode(mode))?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a running PID 1 has `first`, or a numbered directory in it.
+fn is_in_use(first: &Path) -> bool {
+    let mut entries = fs::read_dir(first).into_iter().flatten().flatten();
+    holder(first).is_some() || entries.any(|entry| is_of_running_instance(&entry))
+}
+
+/// Whether `entry` is the numbered directory of a running PID 1.
+fn is_of_running_instance(entry: &fs::DirEntry) -> bool {
+    entry.file_name().to_str().and_then(number_of).is_some() && holder(&entry.path()).is_some()
 }
 
 /// The directory of the first PID 1 of our user.
@@ -286,9 +378,14 @@ fn is_shortage(error: &io::Error) -> bool {
 /// Takes a directory that no other PID 1 holds: the one with the number `wanted`, if that is free. Removes nothing. The
 /// error is that of `/run`. `former` is a directory of ours that was removed, in which clients still look.
 fn claim(wanted: u32, former: Option<&Path>) -> io::Result<LockedDirectory> {
-    let first = base();
+    let mut first = base();
+    if first != Path::new(RUNTIME_DIR) && !is_in_use(Path::new(RUNTIME_DIR)) {
+        // An entrypoint has probably given it away, with all of `/run`.
+        first = RUNTIME_DIR.into();
+    }
+
     let claimed = claim_below(&first, wanted).or_else(|error| match base() {
-        // The PID 1 of another user has created the directory at the same moment.
+        // We may not take it back, or the PID 1 of another user has created it at the same moment.
         own if own != first => claim_below(&own, wanted),
         _ => Err(error),
     });
@@ -328,31 +425,25 @@ fn numbered_path(first: &Path, number: u32) -> PathBuf {
     if number > 1 { first.join(number.to_string()) } else { first.to_owned() }
 }
 
-/// Creates the directory `path` if it does not exist, and returns a path that leads to it. Fails if `path` is not a
-/// directory of our user, or is a link.
+/// Creates the directory `path` if it does not exist, and returns a path that leads to it. Fails if `path` is a link or
+/// another file, or belongs to another user from whom we may not take it.
 fn create(path: &Path) -> io::Result<PathBuf> {
-    let ours = || match fs::symlink_metadata(path) {
-        Ok(found) if !found.is_dir() => Err(io::Error::other("it is not a directory")),
-        Ok(found) if found.uid() != process::own_user() => Err(io::Error::other("it belongs to another user")),
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        Ok(_) | Err(_) => Ok(()),
-    };
-    ours()?;
-    let directory = safe_directory::pin(path)?;
-    if !safe_directory::is_descriptor_path(&directory) {
-        // The directory may have been replaced before its name was protected.
-        ours()?;
+    match fs::symlink_metadata(path) {
+        Ok(found) if !found.is_dir() => return Err(io::Error::other("it is not a directory")),
+        Ok(found) if found.uid() != process::own_user() => drop(OwnDirectory::take_back(path, DIRECTORY_MODE)?),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        Ok(_) | Err(_) => {}
     }
-    // The mode is set explicitly, whatever the umask and the former mode are: a process that may write here can replace
-    // our files by links or FIFOs. A file system without such modes refuses this; see
-    // `safe_directory::is_writable_by_others`.
-    let _ = fs::set_permissions(&directory, Permissions::from_mode(0o755));
-    Ok(directory)
+
+    // The directory may have been replaced before its name was protected, and the umask has changed its mode.
+    let directory = safe_directory::pin(path)?;
+    OwnDirectory::take_back(&directory, DIRECTORY_MODE).map(|_| directory)
 }
 
 /// Takes the lock of `directory`, whose number is `number`; `None` if another PID 1 holds it.
 fn try_lock(number: u32, directory: PathBuf) -> io::Result<Option<LockedDirectory>> {
-    let notify = directory.join(NOTIFY_DIR);
+    let own = OwnDirectory::take_back(&directory, DIRECTORY_MODE)?;
+    let notify = own.join(NOTIFY_DIR);
     let found = fs::symlink_metadata(&notify);
     if !found.as_ref().is_ok_and(|known| known.is_dir() && known.uid() == process::own_user()) {
         if found.is_ok() {
@@ -366,12 +457,12 @@ fn try_lock(number: u32, directory: PathBuf) -> io::Result<Option<LockedDirector
         }
     }
 
-    // Daemons of other users can reach their sockets by name, but cannot list or replace them.
-    let _ = fs::set_permissions(&notify, Permissions::from_mode(0o711));
-    let path = directory.join(LOCK_FILE);
+    OwnDirectory::take_back(&notify, NOTIFY_MODE)?;
+    let path = own.join(LOCK_FILE);
     for _ in 0..MAX_LOCK_ATTEMPTS {
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-        let lock = File::options().read(true).write(true).create(true).mode(0o644).custom_flags(flags).open(&path)?;
+        let lock =
+            File::options().read(true).write(true).create(true).mode(LOCK_MODE).custom_flags(flags).open(&path)?;
         // The descriptor is moved before the file is locked: closing any descriptor of the file releases the lock.
         let lock = File::from(descriptor::move_high(lock.into()));
 
@@ -388,22 +479,24 @@ fn try_lock(number: u32, directory: PathBuf) -> io::Result<Option<LockedDirector
                 _ => return Ok(None),
             },
             Err(errno) => {
-                log::debug!("unable to lock {}: {}; going on without", path.display(), errno.desc());
+                log::debug!("unable to lock {}: {}; going on without", directory.display(), errno.desc());
                 fs::remove_file(&path)?;
                 None
             }
         };
 
-        return Ok(Some(LockedDirectory { number, _watch: watch(&directory), directory, lock }));
+        let keeps_modes = has_own_modes(&directory);
+        return Ok(Some(LockedDirectory::new(number, directory, lock, keeps_modes)));
     }
     Err(io::Error::other("its lock is removed again and again"))
 }
 
-/// Makes the kernel send SIGIO when a file is removed from the directory of the sockets, which also contains the lock.
+/// Makes the kernel send SIGIO after damage to the directory of the sockets, which also contains the lock. The directory
+/// above it is not watched, because its files change all the time.
 fn watch(directory: &Path) -> Option<File> {
     let notify =
         File::open(directory.join(NOTIFY_DIR)).map(|notify| File::from(descriptor::move_high(notify.into()))).ok()?;
-    dnotify::watch_removals(&notify).ok().map(|()| notify)
+    dnotify::watch_damage(&notify).ok().map(|()| notify)
 }
 
 /// Whether `path` leads to the open `file`.
@@ -415,10 +508,11 @@ fn is_same_file(file: &File, path: &Path) -> bool {
 /// Removes the files of an earlier run from `directory`, which belongs to us. If another running PID 1 has its
 /// directory in `directory`, only files that a PID 1 writes are removed: its units may have written the others.
 fn clear(directory: &Path) -> io::Result<()> {
+    let directory = OwnDirectory::take_back(directory, DIRECTORY_MODE)?;
     let mut entries = Vec::new();
-    for entry in fs::read_dir(directory)? {
+    for entry in fs::read_dir(&*directory)? {
         let entry = entry?;
-        let other = entry.file_name().to_str().and_then(number_of).is_some() && holder(&entry.path()).is_some();
+        let other = is_of_running_instance(&entry);
         entries.push((entry, other));
     }
 
@@ -442,6 +536,13 @@ fn holder(directory: &Path) -> Option<Holder> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let lock = File::options().read(true).custom_flags(flags).open(directory.join(LOCK_FILE)).ok()?;
     lock::holder(&lock).ok().filter(|holder| *holder != Holder::Free)
+}
+
+/// Takes `directory` back, and removes the files that PID 1 writes there, except those named `kept`.
+fn remove_own_files(directory: &Path, kept: &[&str]) {
+    let is_removed = |name: &Path| name.to_str().is_some_and(|name| OWN_FILES.contains(&name) && !kept.contains(&name));
+    // The next claim of the directory reports a failure.
+    let _ = OwnDirectory::take_back(directory, DIRECTORY_MODE).and_then(|directory| remove_all(&directory, is_removed));
 }
 
 /// Removes the entries of `directory` for whose names `selects` returns true.

@@ -114,8 +114,8 @@ impl StatusWriter {
     }
 
     /// Answers a request for the status, and writes the document if something has changed. Unless a client waits for
-    /// it, either is delayed if it was done within the last 100 ms.
-    pub fn refresh(&mut self, now: Time, machine: &Machine, cgroups: &Cgroups) {
+    /// it, either is delayed if it was done within the last 100 ms. `is_busy`: more changes follow at once.
+    pub fn refresh(&mut self, now: Time, machine: &Machine, cgroups: &Cgroups, is_busy: bool) {
         let units = u32::try_from(machine.table().units.len()).unwrap_or(u32::MAX);
         self.prompt_interval = PROMPT_INTERVAL_PER_UNIT.saturating_mul(units);
         if machine.request_counts().count() != self.requests || self.node.table.reading {
@@ -149,6 +149,7 @@ impl StatusWriter {
                     // During a shutdown there is no hurry: the node is gone before its document is read, or a process
                     // waits for the node to exit.
                     Some(_) => first_change + MIN_WRITE_INTERVAL,
+                    None if requests == self.requests && is_busy => first_change + MIN_WRITE_INTERVAL,
                     None if requests == self.requests && !self.skips_debounce => first_change + DEBOUNCE,
                     None => first_change,
                 };

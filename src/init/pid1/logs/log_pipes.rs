@@ -312,6 +312,17 @@ impl LogPipes {
         u64::try_from(known.st_atime).is_ok_and(|last| is_within(Duration::from_secs(last), HEARTBEAT_TIMEOUT))
     }
 
+    /// Whether the processes of `unit` cannot write, because the reader of our output is slower than they are.
+    pub fn is_held_back(&self, unit: UnitId) -> bool {
+        let pipe = self.pipes.iter().find(|pipe| pipe.owner == Owner::Unit(unit));
+        let Some(write) = pipe.and_then(|pipe| pipe.write.as_ref()) else { return false };
+
+        let mut wait = Wait::default();
+        wait.watch(write.as_raw_fd(), false, true);
+        let is_full = wait.sleep(Some(Duration::ZERO)) == Ok(false);
+        is_full && self.logd_waits_for_reader()
+    }
+
     /// The write end of PID 1's own pipe.
     fn own_writer(&self) -> Option<RawFd> {
         self.pipes.iter().find(|pipe| pipe.owner == Owner::Own)?.write.as_ref().map(AsRawFd::as_raw_fd)

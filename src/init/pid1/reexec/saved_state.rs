@@ -10,7 +10,7 @@ use crate::table::table_files::TableFiles;
 use base::{Signal, Time};
 use sys::signal::SignalState;
 use units::control::Node;
-use units::unit::snapshot::codec::{Codec, Record, Scalar as _, record};
+use units::unit::snapshot::codec::{Codec, Record, Scalar as _, push_word, record};
 use units::unit::{Pid, Role, Table, UnitId};
 
 /// The name of the section for [`SavedNode`].
@@ -200,9 +200,9 @@ impl SavedProcess {
 
     /// Writes the section of the process `pid`; with `None`, the section tells that the process is gone.
     pub fn write(pid: i32, saved_process: Option<SavedProcess>, table: &Table, out: &mut String) {
-        out.push_str("[process.");
+        push_word("[process.", out);
         pid.write(out);
-        out.push_str("]\n");
+        push_word("]\n", out);
         let mut codec = Codec::write(out, table);
         match saved_process {
             Some(mut saved_process) => saved_process.visit(&mut codec),

@@ -37,6 +37,7 @@ impl Node {
         if self.machine.goal().is_some() {
             return self.not_reloaded(&Refusal::Other("the node is shutting down".to_owned()));
         }
+        self.runtime.check_if_changed(time());
         match Reader::start(&self.context, self.platform, self.source.chosen.as_deref(), &mut self.reaping) {
             Ok(reader) => {
                 self.status_writer.node.table.reading = true;

@@ -9,7 +9,9 @@ use crate::logs::logger;
 use base::drop_in::{self, DropIn};
 use base::text;
 use sys::file::file_error::dangling;
+use sys::file::own_directory::OwnDirectory;
 use sys::file::safe_directory;
+use units::control::status::{PRIVATE_DIR_PARENTS, is_private_directory};
 use units::unit::Table;
 use units::unit::parser::{self, MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
 use units::unit::table::SHIPPED_TABLE;
@@ -104,8 +106,22 @@ pub fn texts(chosen: Option<&Path>) -> Result<FileTexts, String> {
 /// The first `count` bytes of a file, and one more if the file is longer.
 fn read_at_most(path: &Path, count: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    fs::File::open(path)?.take(count as u64 + 1).read_to_end(&mut bytes)?;
+    open(path)?.take(count as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+/// Opens a file of the table. That of `initctl run` is below `/run` or `/tmp`, which may belong to another user by now.
+fn open(path: &Path) -> io::Result<fs::File> {
+    match (private_directory_of(path), path.file_name()) {
+        (Some(directory), Some(name)) => OwnDirectory::open(directory)?.open_file(name),
+        _ => fs::File::open(path),
+    }
+}
+
+/// The directory of `table`, if it has the name and the place of one that `initctl run` creates.
+pub fn private_directory_of(table: &Path) -> Option<&Path> {
+    let directory = table.parent().filter(|directory| is_private_directory(directory))?;
+    PRIVATE_DIR_PARENTS.contains(&directory.parent()?.to_str()?).then_some(directory)
 }
 
 /// Whether [`DROP_IN_DIRECTORY`] has a file of the table.
@@ -193,6 +209,7 @@ pub fn publish(runtime: &Path, texts: &FileTexts, generation: u64) -> io::Result
     if safe_directory::is_writable_by_others(runtime) {
         return Err(io::Error::other("its file system lets every user write there"));
     }
+    let runtime = OwnDirectory::open(runtime)?;
     let all = runtime.join(PUBLISHED_DIRECTORY);
     let directory = all.join(generation.to_string());
     fs::DirBuilder::new().mode(0o700).recursive(true).create(&directory)?;

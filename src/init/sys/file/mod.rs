@@ -5,6 +5,7 @@ pub mod file_error;
 pub mod kernel_files;
 pub mod lock;
 pub mod mount;
+pub mod own_directory;
 pub mod rename;
 pub mod safe_directory;
 pub mod xattr;

@@ -13,7 +13,7 @@ use nix::sys::statvfs::statvfs;
 use crate::process;
 
 /// The directory in which the kernel shows the open descriptors of a process.
-const PROC_SELF_FD: &str = "/proc/self/fd";
+pub(super) const PROC_SELF_FD: &str = "/proc/self/fd";
 
 /// Sets the sticky bit on `directory` if every user may write to it. Then only the owner of a file in it can rename or
 /// delete the file.
@@ -60,21 +60,37 @@ fn pin_by_descriptor(path: &Path) -> io::Result<PathBuf> {
         return Err(io::Error::other("it belongs to another user"));
     }
 
-    let path_of = |number: RawFd| Path::new(PROC_SELF_FD).join(number.to_string());
     let mut pinned = PINNED.lock().unwrap_or_else(PoisonError::into_inner);
     let same = pinned.iter().find(|(device, inode, _)| (*device, *inode) == (metadata.dev(), metadata.ino()));
     if let Some((_, _, number)) = same {
         return Ok(path_of(*number));
     }
 
-    let seen = fs::metadata(path_of(directory.as_raw_fd()))?;
-    if (seen.dev(), seen.ino()) != (metadata.dev(), metadata.ino()) {
+    if descriptor_path(directory.as_raw_fd(), &metadata).is_none() {
         return Err(io::Error::other("others may rename it, and there is no /proc of ours to hold it by"));
     }
 
     let number = directory.into_raw_fd();
     pinned.push((metadata.dev(), metadata.ino(), number));
     Ok(path_of(number))
+}
+
+fn path_of(number: RawFd) -> PathBuf {
+    Path::new(PROC_SELF_FD).join(number.to_string())
+}
+
+/// The path of the descriptor `number`, whose file has `metadata`; `None` without a `/proc` of ours.
+pub(super) fn descriptor_path(number: RawFd, metadata: &fs::Metadata) -> Option<PathBuf> {
+    let path = path_of(number);
+    let seen = fs::metadata(&path).ok()?;
+    ((seen.dev(), seen.ino()) == (metadata.dev(), metadata.ino())).then_some(path)
+}
+
+/// Whether only root and our user can rename our files in `directory`.
+pub fn protects_names(directory: &Path) -> bool {
+    let Ok(metadata) = fs::metadata(directory) else { return false };
+    let is_sticky = metadata.mode() & 0o1000 != 0;
+    [0, process::own_user()].contains(&metadata.uid()) && (is_sticky || metadata.mode() & 0o022 == 0)
 }
 
 /// Whether `path`, as returned by [`pin`], is that of a descriptor. Other processes cannot use such a path.

@@ -1,13 +1,13 @@
 //! The sockets on which units report that they are ready (sd_notify).
 
+use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::{fs, io};
 
 use nix::sys::socket::sockopt::PassCred;
 use nix::sys::socket::{UnixAddr, bind, getsockname, setsockopt};
-use std::os::unix::fs::PermissionsExt;
+use nix::sys::stat::{Mode, umask};
 
 use super::received_fds::{self, PeekedMessage};
 use crate::{Errno, process};
@@ -20,9 +20,11 @@ impl NotifySocket {
     /// daemon that starts as root may change its user before it reports. The credentials of the sender decide whether a
     /// message is valid.
     pub fn bind(path: &Path) -> io::Result<NotifySocket> {
-        let socket = UnixDatagram::bind(path)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(0o666))?;
-        NotifySocket::with_credentials(socket)
+        // A chmod would follow a link that has taken the socket's name in the meantime.
+        let mask = umask(Mode::from_bits_truncate(0o111));
+        let socket = UnixDatagram::bind(path);
+        umask(mask);
+        NotifySocket::with_credentials(socket?)
     }
 
     /// Binds a socket under an abstract name that the kernel chooses. Also returns that name, after an `@`. Every

@@ -86,6 +86,13 @@ impl MissingInterpreter {
     }
 }
 
+/// The path of the interpreter or loader of `file`, whose exec has failed with ENOENT although it exists.
+pub fn missing_interpreter(file: &CStr) -> Option<String> {
+    let mut missing = MissingInterpreter::NONE;
+    missing.inspect(file);
+    Some(String::from_utf8_lossy(missing.path()).into_owned()).filter(|path| !path.is_empty())
+}
+
 /// Where an ELF file that begins with `header` has the path of its loader.
 fn loader_offset(header: &[u8]) -> Option<usize> {
     const PT_INTERP: u8 = 3;

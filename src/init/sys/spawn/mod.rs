@@ -35,6 +35,7 @@ use child_setup::{CStringList, ChildSetup, REPORT_BYTES, Report, child_main, err
 use child_stack::Stack;
 use exec_attributes::Scratch;
 use failure::Failure;
+pub use interpreter::missing_interpreter;
 use request::{Program, Setup};
 use units::unit::table::attributes::DeniedAttribute;
 
@@ -223,7 +224,7 @@ fn clone_copying_memory(
         None => {}
         Some(Ok(pid)) => return Ok(pid),
         // No process can be created, whether in the cgroup or not.
-        Some(Err(errno @ (Errno::EAGAIN | Errno::ENOMEM))) => return Err(errno),
+        Some(Err(errno)) if is_shortage(errno) => return Err(errno),
         // The kernel is too old, a container's rules forbid it, or the cgroup accepts no process. The new process then
         // enters by itself.
         Some(Err(_)) => child.is_in_cgroup = false,
@@ -258,10 +259,16 @@ fn clone_sharing_memory(
 
     let share_flags = libc::CLONE_VM | if table.is_some() { libc::CLONE_FILES } else { 0 };
     match clone(child, Some((share_flags, arena.below())), spawn_record, pidfd, directory) {
-        // The process has to enter its cgroup by itself. That is done through libc, which needs a copy of the memory.
-        Err(errno) if directory.is_some() && ![Errno::EAGAIN, Errno::ENOMEM].contains(&errno) => Ok(None),
+        // QEMU's user mode shares memory only among threads. And a process that has to enter its cgroup by itself does
+        // that through libc, which needs a copy of the memory.
+        Err(errno) if !is_shortage(errno) => Ok(None),
         made => made.map(Some),
     }
+}
+
+/// Whether clone has failed for lack of a resource, so that no other way to create the process would succeed.
+pub fn is_shortage(errno: Errno) -> bool {
+    matches!(errno, Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE)
 }
 
 /// Creates the process that runs [`child_main`] with `child`, in the cgroup of the directory `directory`. `shared`
@@ -296,14 +303,9 @@ fn clone(
 
         let wanted = [(&raw mut wanted).expose_provenance(), size_of::<libc::clone_args>(), 0, 0, 0];
         match raw_syscall::clone(libc::SYS_clone3, wanted, child_main, child) {
-            // Old kernels lack clone3. The seccomp rules of containers refuse it, because they cannot check its
-            // arguments.
-            refused
-                if refused < 0
-                    && directory.is_none()
-                    && pidfd.is_none()
-                    && [Errno::ENOSYS, Errno::EPERM].contains(&error(refused)) =>
-            {
+            // Old kernels and emulators lack clone3. The seccomp rules of containers refuse it, because they cannot
+            // check its arguments.
+            refused if refused < 0 && directory.is_none() && pidfd.is_none() && !is_shortage(error(refused)) => {
                 let flags = libc::SIGCHLD | libc::CLONE_PARENT_SETTID | share_flags;
                 let wanted = [flags as usize, stack + size, spawn_record.pid.as_ptr().expose_provenance(), 0, 0];
                 raw_syscall::clone(libc::SYS_clone, wanted, child_main, child)

@@ -37,7 +37,7 @@ pub enum Step {
     StopCommand,
     /// The command has got SIGKILL.
     KillCommand,
-    /// Each child gets SIGTERM.
+    /// Each child gets SIGTERM, unless it has got the stop signal.
     StopOrphans,
     /// Each child gets SIGKILL.
     KillOrphans,

@@ -1,6 +1,6 @@
 //! Writes JSON. PID 1 only writes JSON, it never parses any, so it needs no library for it.
 
-use crate::unit::snapshot::codec::{Scalar, quote};
+use crate::unit::snapshot::codec::{Scalar, push_word};
 use crate::unit::{Operation, Reason, ReloadEffect, UnitState};
 
 /// A value that can be written as JSON.
@@ -26,7 +26,7 @@ impl<T: Json> Json for Option<T> {
     fn write(&self, out: &mut String) {
         match self {
             Some(value) => value.write(out),
-            None => out.push_str("null"),
+            None => push_word("null", out),
         }
     }
 }
@@ -44,10 +44,10 @@ pub fn list(items: impl Iterator<Item = impl Json>, before: &str, out: &mut Stri
         if index > 0 {
             out.push(',');
         }
-        out.push_str(before);
+        push_word(before, out);
         item.write(out);
     }
-    out.push_str(before);
+    push_word(before, out);
     out.push(']');
 }
 
@@ -57,13 +57,14 @@ impl<T: Json> Json for &T {
     }
 }
 
-/// Appends the name of an object member and its colon, after a comma if it is not the first member.
+/// Appends the name of an object member, which needs no escapes, and its colon. A comma precedes all but the first.
 pub fn name(name: &str, out: &mut String) {
     if !out.ends_with('{') {
         out.push(',');
     }
-    quote(name, out);
-    out.push(':');
+    out.push('"');
+    push_word(name, out);
+    push_word("\":", out);
 }
 
 /// Implements [`Json`] for structs: each field becomes a member of the same name. `FIELD if is_some` leaves out the

@@ -32,8 +32,14 @@ pub const NOTIFY_DIR: &str = "notify";
 /// The file on which PID 1 holds a lock as long as it runs, relative to the runtime directory.
 pub const LOCK_FILE: &str = "notify/lock";
 
+/// The document does not have to grow for units of up to this length.
+const USUAL_UNIT_BYTES: usize = 640;
+
 /// The start of the name of the private directory of `initctl run`, in which PID 1 then finds its table.
 pub const PRIVATE_DIR_PREFIX: &str = "initctl-run-";
+/// The places for that directory, in their order. `/dev/shm` is writable for any uid under a read-only root, but it is
+/// small, and all containers of a pod share it.
+pub const PRIVATE_DIR_PARENTS: [&str; 3] = ["/run", "/tmp", "/dev/shm"];
 
 /// Whether `directory` has the name of a private directory. PID 1 removes such a directory at its exit.
 pub fn is_private_directory(directory: &Path) -> bool {
@@ -259,7 +265,8 @@ impl Status {
 
     /// Writes all members of the document, with `units` instead of its own.
     fn with_units(&self, units: impl Iterator<Item = impl Json>) -> String {
-        let mut text = "{".to_owned();
+        let mut text = String::with_capacity((units.size_hint().0 + 1) * USUAL_UNIT_BYTES);
+        text.push('{');
         let mut member = |known: &str, value: &dyn Json| {
             name(known, &mut text);
             value.write(&mut text);

@@ -25,10 +25,11 @@ pub fn format_bare(line: Line<'_>, out: &mut Vec<u8>) {
 /// [`escape_keeping_colours`]. Drops a carriage return at the end.
 pub fn format_for_terminal(name: &str, width: usize, line: Line<'_>, out: &mut Vec<u8>) {
     // The names of units are ASCII, so a byte is a column.
-    let column = out.len() + width.max(name.len());
-    out.extend_from_slice(name.as_bytes());
-    out.resize(column, b' ');
-    out.extend_from_slice(b" | ");
+    // A few pushes take less time than a call of musl's `memcpy`.
+    for column in 0..width.max(name.len()) {
+        out.push(name.as_bytes().get(column).copied().unwrap_or(b' '));
+    }
+    out.extend(*b" | ");
 
     let text = if line.goes_on { line.text } else { line.text.strip_suffix(b"\r").unwrap_or(line.text) };
     escape_keeping_colours(text, out);
@@ -123,7 +124,11 @@ pub(super) fn hex_digits(byte: u8) -> [u8; 2] {
 
 /// Appends a line as it stands in a log file: the time, a space, the bytes unchanged, a newline.
 pub fn format_for_file(stamp: &str, line: Line<'_>, out: &mut Vec<u8>) {
-    out.extend_from_slice(stamp.as_bytes());
+    // An array is copied without a call of `memcpy`.
+    match <[u8; TIMESTAMP_PREFIX_BYTES - 1]>::try_from(stamp.as_bytes()) {
+        Ok(usual) => out.extend(usual),
+        Err(_) => out.extend_from_slice(stamp.as_bytes()),
+    }
     out.push(b' ');
     format_bare(line, out);
 }

@@ -2,6 +2,8 @@
 //! the lines of the last two processes of each unit begin. All its lines have the same length, so that one can be
 //! overwritten in place.
 
+use crate::unit::snapshot::codec::digits;
+
 /// The name of the index of the first PID 1 that writes into a directory.
 pub const INDEX_FILE: &str = ".index";
 
@@ -56,7 +58,7 @@ pub fn head(first: &[u8]) -> u64 {
 
 /// Formats the line that names the PID 1 that writes the files.
 pub fn owner_line(owner: &str) -> Vec<u8> {
-    padded(&format!("{OWNER_PREFIX}{owner}"))
+    padded(format!("{OWNER_PREFIX}{owner}"))
 }
 
 /// The PID 1 that the index names.
@@ -66,8 +68,15 @@ pub fn owner(index: &[u8]) -> Option<&str> {
 
 /// Formats the line of the unit `name`. `starts` has the oldest first.
 pub fn unit_line(name: &str, starts: &[Start]) -> Vec<u8> {
-    let numbers = |start: &Start| start.numbers().map(|number| number.to_string()).join(":");
-    padded(&[name.to_owned()].into_iter().chain(starts.iter().map(numbers)).collect::<Vec<_>>().join(" "))
+    let mut text = String::with_capacity(LINE_BYTES);
+    text.push_str(name);
+    for start in starts {
+        for (at, number) in start.numbers().into_iter().enumerate() {
+            text.push(if at == 0 { ' ' } else { ':' });
+            digits(number.into(), &mut text);
+        }
+    }
+    padded(text)
 }
 
 /// Parses the units of an index: the number of the line, the name, and the starts, the oldest first.
@@ -86,8 +95,8 @@ fn line(index: &[u8], number: usize) -> Option<&str> {
 }
 
 /// Pads `text` to the length of a line.
-fn padded(text: &str) -> Vec<u8> {
-    let mut line = text.as_bytes().to_vec();
+fn padded(text: String) -> Vec<u8> {
+    let mut line = text.into_bytes();
     line.resize(LINE_BYTES - 1, b' ');
     line.push(b'\n');
     line

@@ -36,6 +36,11 @@ impl Agenda {
         self.epoch == Some(epoch) && self.due.next(0).is_none() && self.recheck_leaving.next(0).is_none()
     }
 
+    /// The earliest deadline of the units that were evaluated.
+    pub fn first_alarm(&self) -> Option<Time> {
+        self.alarms.first()
+    }
+
     /// Removes and returns the next unit. It is always the first in the order, so that the result depends only on the
     /// states of the units, and not on the order of their changes.
     pub fn next(&mut self) -> Option<usize> {

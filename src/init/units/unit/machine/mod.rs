@@ -12,7 +12,7 @@ pub(crate) mod leftover_processes;
 pub(crate) mod notify_handling;
 pub(crate) mod pid_index;
 pub(crate) mod probing;
-pub(crate) mod process_exit;
+pub mod process_exit;
 pub(crate) mod reload;
 pub(crate) mod request_handling;
 pub(crate) mod restart_policy;
@@ -69,6 +69,8 @@ pub struct Machine {
     pub(super) cause_status: Option<u8>,
     /// Something had to be killed during the shutdown.
     pub(super) killed: bool,
+    /// The kernel has refused a signal, so a process that outlives SIGKILL need not sleep in the kernel.
+    pub(super) signal_was_refused: bool,
     /// The number of requests for all units.
     pub(super) request_counts: RequestCounts,
 }
@@ -160,6 +162,11 @@ impl Machine {
         self.request_counts.refuse(cause);
     }
 
+    /// Records that the kernel has refused a signal of the caller.
+    pub fn note_refused_signal(&mut self) {
+        self.signal_was_refused = true;
+    }
+
     /// The running table.
     pub fn table(&self) -> &Table {
         &self.table
@@ -211,10 +218,10 @@ impl Machine {
 
     /// The status of every unit, in the order of the table. Units that a reload has removed follow until they are down.
     pub fn views(&self, now: Time) -> Vec<UnitView<'_>> {
-        numbered(&self.table)
-            .zip(&*self.runtimes)
-            .filter(|(_, runtime)| !runtime.forgotten)
-            .map(|((id, unit), runtime)| UnitView {
+        let shown = numbered(&self.table).zip(&*self.runtimes).filter(|(_, runtime)| !runtime.forgotten);
+        let mut views = Vec::with_capacity(self.runtimes.len());
+        for ((id, unit), runtime) in shown {
+            views.push(UnitView {
                 name: &unit.name,
                 description: &unit.description,
                 state: runtime.state(),
@@ -240,8 +247,9 @@ impl Machine {
                 pending: runtime.pending(),
                 history: &runtime.history,
                 dependencies: DependencyNames::new(&self.table, unit),
-            })
-            .collect()
+            });
+        }
+        views
     }
 
     /// A hash of everything in the views that events can change. It does not change with time alone. A new hash means a

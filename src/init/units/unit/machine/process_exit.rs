@@ -13,10 +13,13 @@ use crate::unit::table::give_up::{GiveUp, GiveUpAction, IN_A_ROW};
 use crate::unit::{Backoff, Kill, Kind, UnitId, messages};
 use base::{Signal, Time};
 
+/// The exit status of a shell for a command that exists, but cannot be started.
+pub const CANNOT_EXECUTE: u8 = 126;
+
 impl SpawnError {
     /// The exit status of a shell after this failure: 126 for EACCES and ENOEXEC, otherwise 127.
     pub fn shell_status(&self) -> u8 {
-        if matches!(self.errno, Errno(13 | 8)) { 126 } else { 127 }
+        if matches!(self.errno, Errno(13 | 8)) { CANNOT_EXECUTE } else { 127 }
     }
 }
 
@@ -76,9 +79,20 @@ impl Machine {
 
     /// Handles a failed fork of a unit's main process.
     pub(crate) fn fork_failed(&mut self, now: Time, id: UnitId, errno: Errno) {
-        let Some((_, runtime)) = self.unit_mut(id) else { return };
-        if matches!(runtime.state, State::Starting { pid: None, .. }) {
-            self.retry(now, id, DownReason::Fork(errno));
+        let Some((unit, runtime)) = self.unit_mut(id) else { return };
+        if !matches!(runtime.state, State::Starting { pid: None, .. }) {
+            return;
+        }
+        // `startretries` limits the attempts of a program of a `supervisord.conf`.
+        if !errno.is_lasting() || unit.supervisor.is_some() {
+            return self.retry(now, id, DownReason::Fork(errno));
+        }
+
+        let is_main = unit.main;
+        self.enter_next_state(now, id, Policy::Fail, DownReason::Fork(errno));
+        if is_main && matches!(self.phase, NodePhase::Running) {
+            self.main_status = Some(CANNOT_EXECUTE);
+            self.shut_down(now, self.options.goal);
         }
     }
 
@@ -226,7 +240,7 @@ impl Machine {
             // The exit of the main command shuts the node down. Only a failed start is logged: any other exit shows in
             // the node's exit status.
             let failure = match why {
-                DownReason::Exec(_) => Some(messages::main_not_started(unit, &why)),
+                DownReason::Exec(_) | DownReason::Fork(_) => Some(messages::main_not_started(unit, &why)),
                 _ => None,
             };
             runtime.wanted = false;

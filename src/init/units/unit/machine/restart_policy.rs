@@ -8,6 +8,15 @@ const MISSING_PROGRAM_ERRNOS: [Errno; 3] = [Errno(2), Errno(13), Errno(20)];
 /// EINTR, EIO, EAGAIN, ENOMEM, ENFILE, EMFILE, ETXTBSY, ENOSPC: transient errors, mostly resource shortages.
 const TRANSIENT_ERRNOS: [Errno; 8] =
     [Errno(4), Errno(5), Errno(11), Errno(12), Errno(23), Errno(24), Errno(26), Errno(28)];
+/// EPERM, EACCES, EINVAL, ENOSYS, EOPNOTSUPP: the call is forbidden or unknown.
+const LASTING_ERRNOS: [Errno; 5] = [Errno(1), Errno(13), Errno(22), Errno(38), Errno(95)];
+
+impl Errno {
+    /// Whether a fork that has failed with this error would fail again, however long it waits.
+    pub fn is_lasting(self) -> bool {
+        LASTING_ERRNOS.contains(&self)
+    }
+}
 
 /// Whether a quick retry is useless, because an operator must fix the cause. In the steps before exec, every failure is
 /// of that kind, except a resource shortage.
@@ -22,7 +31,7 @@ pub(crate) fn needs_operator(error: &SpawnError) -> bool {
 /// Whether the cause was a resource shortage. That delays a unit, but does not count for `give-up`.
 pub(crate) fn is_resource_shortage(why: &DownReason) -> bool {
     match why {
-        DownReason::Fork(_) => true,
+        DownReason::Fork(errno) => !errno.is_lasting(),
         DownReason::Exec(error) => TRANSIENT_ERRNOS.contains(&error.errno),
         DownReason::Ended(_)
         | DownReason::EarlyEnd(_)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::state::{State, Stop, StopStep, UnitRuntime};
 use crate::unit::table::dependency_index::{edges, numbered};
 use crate::unit::table::{DEFAULT_STOP_TIMEOUT, Kind, Unit, UnitId};
-use crate::unit::{Action, Goal, Level, Machine, Target, Verdict, messages};
+use crate::unit::{Action, Goal, Kill, Level, Machine, Pid, Role, Target, Verdict, messages};
 use base::{Signal, Time};
 
 /// The limit of every timeout after a second shutdown request.
@@ -195,6 +195,10 @@ impl Machine {
 
     /// Whether a unit that this one depends on has to stop in a shutdown, directly or through idle units.
     fn has_later_stop(&self, id: UnitId, role: impl Fn(&Unit, &UnitRuntime) -> ShutdownRole) -> bool {
+        if self.unit(id).is_none_or(|unit| edges(unit).next().is_none()) {
+            return false;
+        }
+
         let mut seen = vec![false; self.runtimes.len()];
         let mut next = vec![id];
         while let Some(unit) = next.pop().and_then(|id| self.unit(id)) {
@@ -346,6 +350,15 @@ impl Machine {
             }
             NodePhase::Logs { .. } => false,
         }
+    }
+
+    /// Whether `signal` to the group of `pid` is a stop signal of this shutdown, and the stop ends with that process.
+    /// The sweep then finds the rest of the group.
+    pub fn leaves_group_to_sweep(&self, pid: Pid, signal: Signal) -> bool {
+        let Some((id, Role::Main)) = self.owner(pid) else { return false };
+        let Some(unit) = self.unit(id) else { return false };
+        let ends_with_main_process = unit.main || unit.supervisor.is_some() && unit.kill != Kill::Cgroup;
+        ends_with_main_process && self.phase.stops_units() && self.stop_signal(id) == Some(signal)
     }
 
     /// Handles the result of a sweep: if no child is left, the logs are closed.

@@ -19,7 +19,7 @@ impl Machine {
 
         let until = match why {
             _ if is_resource_shortage(&why) => now + RETRY_STEP,
-            DownReason::EarlyEnd(_) | DownReason::Exec(_) | DownReason::StartTimeout(_) => {
+            DownReason::EarlyEnd(_) | DownReason::Fork(_) | DownReason::Exec(_) | DownReason::StartTimeout(_) => {
                 runtime.failures = runtime.failures.saturating_add(1);
                 runtime.history.failed_starts = runtime.failures;
                 if runtime.failures > retries {

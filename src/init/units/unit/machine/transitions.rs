@@ -236,6 +236,7 @@ impl Machine {
     }
 
     fn apply(&mut self, now: Time, id: UnitId, step: Decision) {
+        let signal_was_refused = self.signal_was_refused;
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         if runtime.state == State::Done && unit.schedule.is_some() && !runtime.restart_pending {
             // The job leaves `done` because a unit that it binds to stops. It must not run again before its next
@@ -295,7 +296,7 @@ impl Machine {
             Decision::Kill => self.kill(now, id),
             Decision::FindLeftovers => self.find_leftovers(id),
             Decision::MarkStuck(pid) => {
-                let text = messages::stuck(&unit.name, pid);
+                let text = messages::stuck(&unit.name, pid, signal_was_refused);
                 let after_stop = runtime.take_after_stop();
                 let all = unit.kills_cgroup();
                 runtime.enter(State::Stuck { pid, after_stop }, now);

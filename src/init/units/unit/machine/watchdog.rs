@@ -16,8 +16,8 @@ impl Machine {
     /// deadline moves by that time, but only once: PID 1 may also be late repeatedly because a unit that hangs uses all
     /// CPUs. In a shutdown no deadline is extended.
     pub fn extend_deadlines_after_suspend(&mut self, began: Time, now: Time) {
-        let in_time = self.deadline().is_none_or(|due| now <= due + SUSPEND_THRESHOLD);
-        if in_time || !matches!(self.phase, NodePhase::Running) {
+        let is_in_time = || self.deadline().is_none_or(|due| now <= due + SUSPEND_THRESHOLD);
+        if !matches!(self.phase, NodePhase::Running) || is_in_time() {
             return;
         }
 

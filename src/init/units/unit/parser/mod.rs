@@ -203,6 +203,7 @@ impl Parser {
         let earlier = index(&earlier);
         let mut in_order: Vec<_> = units.iter().collect();
         in_order.sort_by_key(|(name, _)| name.span().start);
+        self.drafts.reserve(in_order.len().min(MAX_UNITS));
 
         for (name, value) in in_order {
             let position = Position { file, byte: name.span().start };

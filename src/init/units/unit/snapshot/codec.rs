@@ -79,7 +79,7 @@ macro_rules! choice {
     )*};
 }
 
-pub use super::scalar::{Scalar, digits, quote};
+pub use super::scalar::{Scalar, digits, push_word, quote};
 pub(crate) use choice;
 pub use record;
 
@@ -215,7 +215,7 @@ impl<'a> Codec<'a> {
                 out.push('[');
                 for item in items {
                     inline(out, units, &mut |codec| visit(item, codec));
-                    *out += ",";
+                    out.push(',');
                 }
                 out.push(']');
                 self.end();
@@ -279,17 +279,17 @@ impl<'a> Codec<'a> {
     fn begin(&mut self, key: &str) -> Option<&mut String> {
         let Direction::Write { out, line, first } = &mut self.direction else { return None };
         if !std::mem::take(first) && !*line {
-            **out += ",";
+            out.push(',');
         }
-        **out += key;
-        **out += "=";
+        push_word(key, out);
+        out.push('=');
         Some(out)
     }
 
     /// Ends an entry that was written.
     fn end(&mut self) {
         if let Direction::Write { out, line: true, .. } = &mut self.direction {
-            **out += "\n";
+            out.push('\n');
         }
     }
 }
@@ -308,9 +308,9 @@ pub fn parse<T: Record>(text: &str, table: &Table) -> Result<T, String> {
 
 /// Writes a TOML table in braces, as the value of an entry.
 fn inline(out: &mut String, units: &Table, visit: &mut dyn FnMut(&mut Codec<'_>)) {
-    *out += "{";
+    out.push('{');
     visit(&mut Codec { direction: Direction::Write { out, line: false, first: true }, units });
-    *out += "}";
+    out.push('}');
 }
 
 /// Stored as the name of the unit.

@@ -22,7 +22,7 @@ use super::table::dependency_index::{DependencyIndex, numbered};
 use super::{Action, Machine, Options, Role, Table, UnitId};
 pub(super) use attribute::ATTRIBUTES;
 use base::Time;
-use codec::{Codec, Record, choice, quote, record};
+use codec::{Codec, Record, choice, push_word, quote, record};
 
 /// The version of the format. It must increase if an older program could not continue correctly without the new
 /// entries. Other entries that a program does not know are ignored.
@@ -56,9 +56,9 @@ impl Machine {
         self.visit(&mut Codec::write(out, &table));
         self.runtimes.write(whole, &mut |unit, runtime| {
             let Some(unit) = table.units.get(unit.index()) else { return };
-            out.push_str("[unit.");
+            push_word("[unit.", out);
             quote(&unit.name, out);
-            out.push_str("]\n");
+            push_word("]\n", out);
             runtime.visit(&mut Codec::write(out, &table));
         });
         self.table = table;
@@ -79,6 +79,7 @@ impl Machine {
             main_status,
             cause_status,
             killed,
+            signal_was_refused: _,
             request_counts,
         } = self;
 

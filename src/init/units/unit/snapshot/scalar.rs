@@ -14,14 +14,33 @@ pub trait Scalar: Sized {
     fn read(value: &DeValue<'_>) -> Option<Self>;
 }
 
+/// Up to this length, a word is appended faster letter by letter than by a call of musl's `memcpy`.
+const MAX_SHORT_WORD_BYTES: usize = 16;
+
+/// Appends `word`, which is ASCII. A snapshot and a status document consist of short words.
+pub fn push_word(word: &str, out: &mut String) {
+    if word.len() > MAX_SHORT_WORD_BYTES {
+        return out.push_str(word);
+    }
+    for byte in word.bytes() {
+        out.push(ascii(byte));
+    }
+}
+
+/// The letter of an ASCII `byte`. The mask tells the compiler that it is one byte in UTF-8.
+#[inline(always)]
+fn ascii(byte: u8) -> char {
+    char::from(byte & 0x7f)
+}
+
 /// Writes `text` as a string that is valid in TOML and in JSON: quotes, backslashes and control characters are escaped.
 /// That includes DEL and the C1 controls, because the text is also shown on terminals.
 pub fn quote(text: &str, out: &mut String) {
-    *out += "\"";
+    out.push('"');
     let plain = |byte: u8| matches!(byte, b' ' | b'!' | b'#'..=b'[' | b']'..=b'~');
     if text.bytes().all(plain) {
-        *out += text;
-        *out += "\"";
+        push_word(text, out);
+        out.push('"');
         return;
     }
 
@@ -55,8 +74,9 @@ pub fn digits(number: i128, out: &mut String) {
     if number < 0 {
         out.push('-');
     }
-    // Digits are always valid UTF-8.
-    out.push_str(buffer.get(unused..).and_then(|digits| std::str::from_utf8(digits).ok()).unwrap_or_default());
+    for digit in buffer.get(unused..).unwrap_or_default() {
+        out.push(ascii(*digit));
+    }
 }
 
 macro_rules! numbers {
@@ -77,7 +97,7 @@ numbers! { u8 u16 u32 u64 i32 i64 }
 
 impl Scalar for bool {
     fn write(&self, out: &mut String) {
-        out.push_str(if *self { "true" } else { "false" });
+        push_word(if *self { "true" } else { "false" }, out);
     }
 
     fn read(value: &DeValue<'_>) -> Option<bool> {

@@ -1,0 +1,175 @@
+//! A directory of our user, held by a descriptor.
+//!
+//! An entrypoint may give `/run` or `/tmp` to another user at any time, who can then rename our directory, and put
+//! another one in its place. So the owner and the mode are checked on the descriptor, and files are reached through it.
+
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, ErrorKind};
+use std::ops::Deref;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{OFlag, open, openat};
+use nix::sys::stat::Mode;
+
+use super::safe_directory::{PROC_SELF_FD, descriptor_path};
+use crate::errno::retry;
+use crate::process;
+
+/// It dereferences to the path of its descriptor, or without `/proc` to its name. Other processes cannot use that path.
+pub struct OwnDirectory {
+    file: File,
+    metadata: Metadata,
+    path: PathBuf,
+}
+
+impl OwnDirectory {
+    /// Opens the directory `path`.
+    ///
+    /// # Errors
+    /// It cannot be opened, is a link, or another user may change it.
+    pub fn open(path: &Path) -> io::Result<OwnDirectory> {
+        let directory = OwnDirectory::of_any_user(path)?;
+        refuse_foreign(&directory.metadata).map(|()| directory)
+    }
+
+    /// Opens the directory `path`, and gives it to our user, with `mode`. Its files stay as they are.
+    ///
+    /// # Errors
+    /// It cannot be opened, is a link, or still belongs to another user.
+    pub fn take_back(path: &Path, mode: u32) -> io::Result<OwnDirectory> {
+        let mut directory = OwnDirectory::of_any_user(path)?;
+        if is_own_with_mode(&directory.metadata, mode) {
+            return Ok(directory);
+        }
+
+        // A file system without owners or modes refuses these calls, or ignores them.
+        let user = process::own_user();
+        if directory.metadata.uid() != user {
+            let _ = fchown(&directory.file, Some(user), None);
+        }
+        let _ = directory.file.set_permissions(Permissions::from_mode(mode));
+
+        directory.metadata = directory.file.metadata()?;
+        if directory.metadata.uid() != user {
+            return Err(io::Error::new(ErrorKind::PermissionDenied, "it belongs to another user"));
+        }
+        Ok(directory)
+    }
+
+    fn of_any_user(name: &Path) -> io::Result<OwnDirectory> {
+        let mut flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+        flags.set(OFlag::O_NOFOLLOW, name.parent() != Some(Path::new(PROC_SELF_FD)));
+
+        let file = File::from(retry(|| open(name, flags, Mode::empty()))?);
+        let metadata = file.metadata()?;
+        let path = descriptor_path(file.as_raw_fd(), &metadata).unwrap_or_else(|| name.to_owned());
+        Ok(OwnDirectory { file, metadata, path })
+    }
+
+    /// Whether it had exactly this mode when it was opened.
+    pub fn has_mode(&self, mode: u32) -> bool {
+        is_own_with_mode(&self.metadata, mode)
+    }
+
+    /// Opens its file `name` for reading.
+    ///
+    /// # Errors
+    /// The file cannot be opened, is a link, or another user may change it.
+    pub fn open_file(&self, name: impl AsRef<Path>) -> io::Result<File> {
+        let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+        let file = File::from(openat(&self.file, name.as_ref(), flags, Mode::empty())?);
+        let metadata = file.metadata()?;
+        // No other user can reach it then. Earlier versions have left its mode to the umask.
+        if self.has_mode(0o700) && metadata.uid() == process::own_user() {
+            return Ok(file);
+        }
+        refuse_foreign(&metadata).map(|()| file)
+    }
+
+    pub fn into_file(self) -> File {
+        self.file
+    }
+}
+
+impl Deref for OwnDirectory {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.path
+    }
+}
+
+/// Whether `path` belongs to our user, and has exactly this mode.
+pub fn is_intact(path: &Path, mode: u32) -> bool {
+    fs::metadata(path).is_ok_and(|metadata| is_own_with_mode(&metadata, mode))
+}
+
+fn is_own_with_mode(metadata: &Metadata, mode: u32) -> bool {
+    metadata.uid() == process::own_user() && metadata.mode() & 0o777 == mode
+}
+
+fn refuse_foreign(metadata: &Metadata) -> io::Result<()> {
+    if metadata.uid() != process::own_user() || metadata.mode() & 0o022 != 0 {
+        return Err(io::Error::new(ErrorKind::PermissionDenied, "another user may have changed it"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn set_mode(path: &Path, mode: u32) {
+        fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    }
+
+    #[test]
+    fn its_path_leads_to_it_after_a_link_has_taken_its_name() {
+        let scratch = tempfile::tempdir().unwrap();
+        let [name, moved] = ["ours", "moved"].map(|name| scratch.path().join(name));
+        fs::create_dir(&name).unwrap();
+        let directory = OwnDirectory::take_back(&name, 0o700).unwrap();
+
+        fs::rename(&name, &moved).unwrap();
+        symlink(scratch.path(), &name).unwrap();
+        fs::write(directory.join("file"), "").unwrap();
+
+        assert!(moved.join("file").exists());
+        assert!(OwnDirectory::open(&directory).is_ok());
+        assert!(OwnDirectory::take_back(&name, 0o700).is_err());
+    }
+
+    #[test]
+    fn a_link_below_a_descriptor_is_not_followed() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = OwnDirectory::take_back(scratch.path(), 0o700).unwrap();
+        symlink(scratch.path(), directory.join("link")).unwrap();
+
+        assert!(OwnDirectory::open(&directory.join("link")).is_err());
+        assert!(directory.open_file("link").is_err());
+    }
+
+    #[test]
+    fn what_others_may_write_is_refused() {
+        let scratch = tempfile::tempdir().unwrap();
+        set_mode(scratch.path(), 0o770);
+        assert!(OwnDirectory::open(scratch.path()).is_err());
+
+        let directory = OwnDirectory::take_back(scratch.path(), 0o755).unwrap();
+        assert!(is_intact(scratch.path(), 0o755));
+
+        let file = scratch.path().join("file");
+        fs::write(&file, "").unwrap();
+        for (mode, is_opened) in [(0o644, true), (0o664, false), (0o646, false)] {
+            set_mode(&file, mode);
+            assert_eq!(directory.open_file("file").is_ok(), is_opened, "{mode:o}");
+        }
+
+        let closed = OwnDirectory::take_back(scratch.path(), 0o700).unwrap();
+        assert!(closed.open_file("file").is_ok());
+    }
+}

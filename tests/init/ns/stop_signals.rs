@@ -1,0 +1,139 @@
+//! Tests that one stop is one signal for each process, and that a refused signal is logged.
+//!
+//! Tags: host, loop, command, guest-slow, emulated
+
+use kit::need;
+use kit::{Node, Plan};
+
+/// `sh @/server NAME` adds its stop signals to the file NAME, and exits once the file `end` exists.
+const SERVER: &str = "for signal in HUP INT QUIT TERM; do trap \"echo $signal >>@/$1\" $signal; done
+    echo up >@/$1.up
+    until [ -e @/end ]; do sleep 0.02; done";
+
+/// Starts a shell that runs `script`, and a daemon in a session of its own. The shell exits at a signal, but only after
+/// the server has recorded one: the kernel would merge two that are pending at once.
+#[track_caller]
+fn start(plan: Plan, options: &[&str], script: &str) -> Node {
+    let shell = format!(
+        "cat >@/script <<'END'\n{SERVER}\nEND
+         finish() {{ until [ -s @/server ]; do sleep 0.02; done; exit; }}
+         trap finish HUP INT QUIT TERM
+         setsid sh @/script daemon &
+         {script}
+         wait"
+    );
+    let node = plan.arguments(&[options, &["sh", "-c", &shell]].concat()).start();
+    node.wait_for("daemon.up", "up");
+    node.wait_for("server.up", "up");
+    node
+}
+
+/// A server in the shell's process group. A background job would ignore INT and QUIT.
+const IN_THE_GROUP: &str = "env --default-signal sh @/script server &";
+
+/// Lets all processes exit once PID 1 has signalled the orphans.
+#[track_caller]
+fn end_after_the_sweep(node: &mut Node) {
+    node.wait_for("daemon", "TERM");
+    node.wait_idle();
+    std::fs::write(node.dir.join("end"), "").expect("the end");
+    node.end();
+    assert_eq!(node.read("daemon"), "TERM\n");
+}
+
+#[test]
+fn a_server_behind_a_shell_gets_only_the_stop_signal() {
+    need!("a_server_behind_a_shell_gets_only_the_stop_signal", kit::no_namespaces());
+    for (options, sent, expected) in [
+        (&[][..], 15, "TERM\n"),
+        (&[], 3, "QUIT\n"),
+        (&["-r", "TERM:QUIT"], 15, "QUIT\n"),
+        (&["-r", "TERM:INT", "--kill-after", "1h"], 15, "INT\n"),
+        // A server reloads at HUP, so it still needs its stop signal.
+        (&[], 1, "HUP\nTERM\n"),
+    ] {
+        let mut node = start(Plan::new("behind"), options, IN_THE_GROUP);
+        node.signal(sent);
+        end_after_the_sweep(&mut node);
+        assert_eq!(node.read("server"), expected, "{options:?} {sent}");
+    }
+}
+
+/// Tags: host, loop, guest-slow, emulated
+#[test]
+fn the_server_of_a_command_beside_a_table_gets_one_signal() {
+    need!("the_server_of_a_command_beside_a_table_gets_one_signal", kit::no_namespaces());
+    let plan = Plan::new("beside").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n");
+    let mut node = start(plan, kit::LONG_BUDGET, IN_THE_GROUP);
+
+    node.signal(15);
+    node.wait_for("daemon", "TERM");
+    std::fs::write(node.dir.join("end"), "").expect("the end");
+    node.end();
+    assert_eq!(node.read("server"), "TERM\n");
+}
+
+#[test]
+fn members_that_the_stop_signal_has_missed_get_term() {
+    need!("members_that_the_stop_signal_has_missed_get_term", kit::no_namespaces());
+    let script = format!(
+        "{IN_THE_GROUP}
+         sh @/script deaf &
+         trap 'env --default-signal sh @/script late & until [ -s @/late.up ]; do sleep 0.02; done; finish' INT
+         echo up >@/shell.up"
+    );
+    let mut node = start(Plan::new("missed"), &["--kill-after", "1h"], &script);
+    node.wait_for("deaf.up", "up");
+    node.wait_for("shell.up", "up");
+
+    node.signal(2);
+    end_after_the_sweep(&mut node);
+    assert_eq!(["server", "deaf", "late"].map(|name| node.read(name)), ["INT\n", "TERM\n", "TERM\n"]);
+}
+
+#[test]
+fn a_quit_that_the_command_outlives_is_no_stop() {
+    need!("a_quit_that_the_command_outlives_is_no_stop", kit::no_namespaces());
+    let script = format!("{IN_THE_GROUP}\n trap 'sleep 3; exit' QUIT; echo up >@/shell.up");
+    let mut node = start(Plan::new("outlived"), &["--kill-after", "2s"], &script);
+    node.wait_for("shell.up", "up");
+
+    node.signal(3);
+    node.wait_for("server", "QUIT\nTERM\n");
+    node.end();
+}
+
+const WITHOUT_CAP_KILL: &str = "setpriv --bounding-set -kill {}";
+const REFUSAL: &str = "operation not permitted; a process of another user needs CAP_KILL";
+
+#[test]
+fn a_refused_signal_to_the_command_is_logged_once() {
+    need!("a_refused_signal_to_the_command_is_logged_once", kit::no_namespaces());
+    let arguments = ["--kill-after", "10ms", "setpriv", "--reuid=65534", "sh", "-c", "echo up; exec sleep 1000"];
+    let mut node = Plan::new("refused").started_as(WITHOUT_CAP_KILL).arguments(&arguments).start();
+    node.wait_for("out", "up");
+
+    node.signal(10);
+    node.wait_for("out", REFUSAL);
+    node.signal(15);
+    node.wait_for("out", "is still there");
+    node.signal(15);
+    node.end();
+    assert_eq!(node.read("out").matches(REFUSAL).count(), 1, "{}", node.read("out"));
+}
+
+/// Tags: host, loop, guest-slow
+#[test]
+fn a_refused_signal_to_a_unit_is_logged_once() {
+    need!("a_refused_signal_to_a_unit_is_logged_once", kit::no_namespaces());
+    let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\nuser = 65534\ngroup = 65534\nstop-timeout = \"10ms\"\n";
+    let mut node =
+        Plan::new("refused").table(table).started_as(WITHOUT_CAP_KILL).arguments(&["--budget", "1s"]).start();
+    node.wait_state("web", "up");
+
+    node.signal(15);
+    node.end();
+    let out = node.read("out");
+    assert_eq!(out.matches(REFUSAL).count(), 1, "{out}");
+    assert!(out.contains("unable to kill web") && !out.contains("sleeps in the kernel"), "{out}");
+}
