@@ -122,14 +122,16 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
 }
 
 /// A k3s whose node has room for one pod, and has that. It is ready until `/shared/unready` exists.
-const FULL_K3S: &str = r#"#!/bin/sh
+const FULL_K3S: &str = r#"
 conditions() { echo "\"conditions\": [{\"type\": \"Ready\", \"status\": \"$1\", \"lastTransitionTime\": \"2020-01-01T00:00:00Z\"}]"; }
 [ -e /shared/unready ] && ready=False || ready=True
-case $* in
-*/nodes\?field*) echo "{\"items\": [{\"status\": {\"allocatable\": {\"pods\": \"1\"}, $(conditions True)}}]}" ;;
-*/pods\?field*) echo "{\"items\": [{\"metadata\": {\"namespace\": \"d\", \"name\": \"app\", \"uid\": \"1\"}, \"status\": {$(conditions $ready)}}]}" ;;
-*) exec /shared/api "$@" ;;
-esac
+answer() {
+    case $2 in
+    */nodes\?field*) echo "{\"items\": [{\"status\": {\"allocatable\": {\"pods\": \"1\"}, $(conditions True)}}]}" ;;
+    */pods\?field*) echo "{\"items\": [{\"metadata\": {\"namespace\": \"d\", \"name\": \"app\", \"uid\": \"1\"}, \"status\": {$(conditions $ready)}}]}" ;;
+    *) answer_about_nodes "$@" ;;
+    esac
+}
 "#;
 
 /// Tags: long
@@ -137,8 +139,7 @@ esac
 fn a_full_node_starts_no_probe_and_its_soak_watches_its_workloads() {
     need!("a_full_node_starts_no_probe", no_machines());
     let site = Site::new();
-    kit::write_program(site.shared.join("api"), API);
-    kit::write_program(site.shared.join("k3s"), FULL_K3S);
+    kit::write_program(site.shared.join("k3s"), kit::fake_k3s(&[API, FULL_K3S].concat()));
     let channel = site.channel("0s").replace("soak: 0s", "soak: 60s");
     let machines = [k3s_agent(&site, 1).settings(&channel).units(K3S_UNIT).at_boot(CONTAINERD).start()];
     let machine = &machines[0];
