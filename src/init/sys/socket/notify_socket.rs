@@ -112,7 +112,7 @@ mod tests {
             if next.has_descriptors {
                 assert_eq!(socket.receive(&mut into), Ok(next), "it is still there");
                 let (_, mut done) =
-                    socket.discard_in_child().map(|(pid, done)| (pid, fs::File::from(done))).expect("a process");
+                    socket.discard_in_child().map(|(pid, done)| (pid, std::fs::File::from(done))).expect("a process");
                 assert_eq!(done.read(&mut into).ok(), Some(0));
             }
             assert_eq!(socket.receive(&mut into), Ok(PeekedMessage { length: 4, pid, user, has_descriptors: false }));
