@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::panic::resume_unwind;
+use std::thread;
 
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use tokio::runtime::Builder;
@@ -13,10 +15,15 @@ use mesh::overlap::HostNetwork;
 /// The IPv4 addresses of every interface but `interface`, and the routes of the main table over other interfaces.
 /// Tables that are only used by a rule are left out, and so is the kernel's own table of local addresses.
 pub fn holdings(interface: &str) -> io::Result<Vec<HostNetwork>> {
-    Builder::new_current_thread().enable_all().build()?.block_on(held(interface))
+    // The agent's event loop gets here when the host has no address, and tokio starts no runtime inside another one.
+    let read = || Builder::new_current_thread().enable_all().build()?.block_on(held(interface));
+    thread::scope(|scope| {
+        let reader = thread::Builder::new().spawn_scoped(scope, read)?;
+        reader.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
 }
 
-/// Like [`holdings`], for callers inside a tokio runtime.
+/// Like [`holdings`], for callers that can await.
 pub async fn held(interface: &str) -> io::Result<Vec<HostNetwork>> {
     let links = Links::open()?;
     let names: BTreeMap<u32, String> = links.all().await?.into_iter().map(|link| (link.index, link.name)).collect();
@@ -93,7 +100,7 @@ fn described(route: &RouteMessage) -> Option<(Ipv4Addr, u8, Vec<u32>)> {
 
 #[cfg(test)]
 mod tests {
-    use super::described;
+    use super::{Builder, described, holdings};
     use netlink_packet_route::AddressFamily;
     use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
 
@@ -105,6 +112,15 @@ mod tests {
         route.header.kind = kind;
         route.attributes = attributes;
         route
+    }
+
+    #[test]
+    fn the_holdings_can_be_read_inside_a_runtime() {
+        let runtime = Builder::new_current_thread().build().unwrap();
+
+        let read = runtime.block_on(async { holdings("wg0") });
+
+        assert!(read.is_ok(), "{read:?}");
     }
 
     #[test]
