@@ -35,6 +35,7 @@ const INFALLIBLE_CALLS: &[i64] = &[
     libc::SYS_geteuid,
     libc::SYS_getuid,
     libc::SYS_gettid,
+    libc::SYS_umask,
     libc::SYS_exit,
     libc::SYS_exit_group,
     libc::SYS_rt_sigreturn,
