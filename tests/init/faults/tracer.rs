@@ -71,8 +71,10 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                     && !cannot_fail(pid, call, registers.rdi, registers.rsi)
                 {
                     trace.calls.push(call);
+                    // Like rt_sigaction, rt_sigprocmask fails only for invalid numbers and addresses.
                     if let Some(fault) = fault
                         && fault.at == trace.calls.len()
+                        && call != libc::SYS_rt_sigprocmask
                     {
                         trace.failed = Some(call);
                         injected_errno = Some(fault.errno);
