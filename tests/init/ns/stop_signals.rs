@@ -135,5 +135,6 @@ fn a_refused_signal_to_a_unit_is_logged_once() {
     node.end();
     let out = node.read("out");
     assert_eq!(out.matches(REFUSAL).count(), 1, "{out}");
-    assert!(out.contains("unable to kill web") && !out.contains("sleeps in the kernel"), "{out}");
+    assert!(out.contains("unable to kill web"), "{out}");
+    assert!(!out.contains("sleeps in the kernel"), "{out}");
 }

@@ -32,10 +32,10 @@ impl Job<'_> {
         let runs_tags = |script: &str| script.ends_with("/machine.sh") || script.ends_with("/emulated.sh");
         let (suite, arguments) = match self.after(&["tests/suite.sh"]) {
             Some([suite, arguments @ ..]) => (*suite, arguments),
-            _ => self
-                .command
-                .iter()
-                .find_map(|word| suite_of(word).filter(|_| runs_tags(word)).zip(self.after(&[word])))?,
+            _ => {
+                let script = self.command.iter().find(|word| runs_tags(word))?;
+                (suite_of(script)?, self.after(&[script])?)
+            }
         };
         Some((suite, arguments.iter().copied().take_while(|word| word.starts_with(char::is_alphabetic)).collect()))
     }

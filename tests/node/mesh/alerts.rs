@@ -42,7 +42,9 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     receiver.configure(&mut cluster[3], 3, true, "15s");
     let has_journal = |number| cluster.path(number, "alerts.json").exists();
     let has_beaten = || receiver.requests().iter().any(|(head, _)| head.starts_with(&format!("GET /{PULSE} ")));
-    assert!(within(EVENTUALLY, || has_journal(2) && has_journal(3) && has_beaten()), "{}", cluster[1].log());
+    assert!(within(EVENTUALLY, || has_journal(2)), "{}", cluster[2].log());
+    assert!(within(EVENTUALLY, || has_journal(3)), "{}", cluster[3].log());
+    assert!(within(EVENTUALLY, has_beaten), "{}", cluster[1].log());
 
     let off = cluster.power_off(1);
     let post = receiver.awaits(&format!("{}: missing; ", names[0]));
