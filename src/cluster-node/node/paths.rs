@@ -1,9 +1,12 @@
 //! The paths of the agent's files.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use config::Platform;
 use findings::advice::{NODE_SERVICE, RESTART, Supervisor};
+use sys::file::lock::{self, Holder};
+use units::control::status::{AGENT_LOCK_FILE, LOCK_FILE};
 
 /// The paths of the agent's files, all below one root.
 #[derive(Clone, Debug)]
@@ -74,7 +77,7 @@ impl Paths {
 
     /// The lock that `node-agent start` holds.
     pub fn agent_lock(&self) -> PathBuf {
-        self.runtime("agent.lock")
+        self.runtime(AGENT_LOCK_FILE)
     }
 
     /// The time when the node was last up.
@@ -153,14 +156,20 @@ impl Paths {
         self.platform() == Platform::Machine
     }
 
-    /// What runs this node's programs. Our init may also run them below systemd, and then has a status document.
+    /// What runs this node's programs. Our init may also run them below systemd.
     pub fn supervisor(&self) -> Supervisor {
         let has_service =
             |directory: &str| self.root.join(format!("{directory}/systemd/system/{NODE_SERVICE}.service")).exists();
         let is_systemd = self.root.join("run/systemd/system").exists()
             && ["usr/lib", "lib", "etc"].into_iter().any(has_service)
-            && !self.runtime("status.json").exists();
+            && !self.has_running_init();
         if is_systemd { Supervisor::Systemd } else { Supervisor::Init }
+    }
+
+    /// Its status document outlasts our init, and its lock does not.
+    fn has_running_init(&self) -> bool {
+        let is_free = File::open(self.runtime(LOCK_FILE)).is_ok_and(|file| lock::holder(&file) == Ok(Holder::Free));
+        self.runtime("status.json").exists() && !is_free
     }
 
     /// Words the settings and commands in a text about this node for its host.

@@ -100,6 +100,21 @@ fn another_users_pid_1_has_a_status_of_its_own() {
 }
 
 #[test]
+fn the_files_of_a_node_under_another_init_stay_while_it_runs() {
+    need!("the_files_of_a_node_under_another_init_stay", kit::no_namespaces());
+    for (locker, stays) in [("flock --no-fork /run/cluster-os/agent.lock", true), ("", false)] {
+        let start = format!(
+            "sh -c 'mkdir /run/cluster-os; touch /run/cluster-os/agent.lock /run/cluster-os/serf.json; exec {locker} \"$@\"' sh {{}}"
+        );
+
+        let node = Plan::new("beside").table(WEB).started_as(&start).start();
+        node.wait_state("web", "up");
+
+        assert_eq!(node.dir.join("run/cluster-os/serf.json").exists(), stays, "{start}");
+    }
+}
+
+#[test]
 fn a_missing_runtime_directory_is_logged_with_a_remedy() {
     need!("a_missing_runtime_directory_is_logged_with_a_remedy", kit::no_namespaces());
     // Simulates an image in which root has run a node before, and in which this user can write nowhere.

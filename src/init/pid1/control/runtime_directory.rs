@@ -9,7 +9,7 @@
 //! Files that are removed there are created again. After a `chown -R` or `chmod -R`, PID 1 takes the directory back, and
 //! removes all of them but the sockets itself.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
@@ -29,7 +29,8 @@ use sys::file::own_directory::{self, OwnDirectory};
 use sys::file::{dnotify, safe_directory};
 use sys::{Errno, descriptor, process};
 use units::control::status::{
-    FALLBACK_RUNTIME_DIR_PREFIXES, LOCK_FILE, NOTIFY_DIR, RUNTIME_DIR, USER_RUNTIME_DIR_PREFIX, number_of,
+    AGENT_LOCK_FILE, FALLBACK_RUNTIME_DIR_PREFIXES, LOCK_FILE, NOTIFY_DIR, RUNTIME_DIR, USER_RUNTIME_DIR_PREFIX,
+    number_of,
 };
 
 /// The maximum number of PID 1s that share a directory: far more than a machine has containers.
@@ -506,7 +507,7 @@ fn is_same_file(file: &File, path: &Path) -> bool {
 }
 
 /// Removes the files of an earlier run from `directory`, which belongs to us. If another running PID 1 has its
-/// directory in `directory`, only files that a PID 1 writes are removed: its units may have written the others.
+/// directory in `directory`, or a node runs there under systemd, only files that a PID 1 writes are removed.
 fn clear(directory: &Path) -> io::Result<()> {
     let directory = OwnDirectory::take_back(directory, DIRECTORY_MODE)?;
     let mut entries = Vec::new();
@@ -516,7 +517,7 @@ fn clear(directory: &Path) -> io::Result<()> {
         entries.push((entry, other));
     }
 
-    let shared = entries.iter().any(|(_, other)| *other);
+    let shared = entries.iter().any(|(entry, other)| *other || is_of_running_agent(entry));
     for (entry, other) in entries {
         let name = entry.file_name();
         if name == NOTIFY_DIR {
@@ -531,10 +532,19 @@ fn clear(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether `entry` is the lock of a `node-agent` that runs.
+fn is_of_running_agent(entry: &fs::DirEntry) -> bool {
+    entry.file_name() == AGENT_LOCK_FILE
+        && open_lock(&entry.path()).is_some_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+fn open_lock(path: &Path) -> Option<File> {
+    File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()
+}
+
 /// The running PID 1 that holds the lock of `directory`, if there is one.
 fn holder(directory: &Path) -> Option<Holder> {
-    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    let lock = File::options().read(true).custom_flags(flags).open(directory.join(LOCK_FILE)).ok()?;
+    let lock = open_lock(&directory.join(LOCK_FILE))?;
     lock::holder(&lock).ok().filter(|holder| *holder != Holder::Free)
 }
 

@@ -31,6 +31,8 @@ pub const FALLBACK_RUNTIME_DIR_PREFIXES: [&str; 2] = ["/dev/shm/cluster-os-", "/
 pub const NOTIFY_DIR: &str = "notify";
 /// The file on which PID 1 holds a lock as long as it runs, relative to the runtime directory.
 pub const LOCK_FILE: &str = "notify/lock";
+/// The file there on which `node-agent start` holds a flock, also under another init.
+pub const AGENT_LOCK_FILE: &str = "agent.lock";
 
 /// The document does not have to grow for units of up to this length.
 const USUAL_UNIT_BYTES: usize = 640;
