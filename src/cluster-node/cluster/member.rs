@@ -442,8 +442,8 @@ impl Display for Original {
         let Original { name, addr } = self;
         write!(
             f,
-            "this node has the identity of {name}, which is up at {addr}, so it is a copy of that disk; 'node-agent \
-             status' says what to type"
+            "this node has the identity of {name}, which gossip shows at {addr}, as after a rename or a copy of \
+             its disk; see 'node-agent status'"
         )
     }
 }

@@ -18,8 +18,9 @@ use mesh::keyring::MAC_BYTES;
 pub const PORT: u16 = 7125;
 /// The size limit of a datagram.
 pub const MAX_DATAGRAM_BYTES: usize = 4096;
-/// Length limits of a problem and of a version, in characters.
+/// Length limits of the texts, in characters.
 const MAX_PROBLEM_CHARS: usize = 600;
+const MAX_STARTING_CHARS: usize = 250;
 const MAX_VERSION_CHARS: usize = 64;
 /// What stands for the warnings that do not fit into a datagram.
 const MORE_WARNINGS: &str = "'node-agent status' on a server has more warnings";
@@ -40,6 +41,9 @@ pub struct Summary {
     pub healthy: Option<bool>,
     /// Why it is not healthy, or why that is not known.
     pub problem: Option<String>,
+    /// What it waits for, if it is starting and nothing is wrong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub starting: Option<String>,
     /// The version of its image if it is a disk appliance, otherwise that of its programs.
     pub version: Option<String>,
     /// The commit from which its programs were built. Debug builds and nodes of 0.1.0 name none.
@@ -135,6 +139,8 @@ pub enum Kubernetes {
     Evicting,
     /// Its condition is not `Ready`.
     NotReady,
+    /// k3s has never been up, and is starting.
+    Starting,
     /// k3s was stopped on request.
     Off,
     /// k3s did not answer, or the node is of a later version with more states.
@@ -147,6 +153,7 @@ impl Kubernetes {
     pub fn of(condition: &Condition) -> Kubernetes {
         match condition.ready {
             _ if condition.off => Kubernetes::Off,
+            _ if condition.is_first_start => Kubernetes::Starting,
             Some(true) if !condition.pressure.is_empty() => Kubernetes::Evicting,
             Some(true) if condition.cordoned || condition.drained.is_some() => Kubernetes::Cordoned,
             Some(true) => Kubernetes::Ready,
@@ -162,6 +169,7 @@ impl Kubernetes {
             Kubernetes::Cordoned => "cordoned",
             Kubernetes::Evicting => "evicting",
             Kubernetes::NotReady => "NotReady",
+            Kubernetes::Starting => "starting",
             Kubernetes::Off => "off",
             Kubernetes::Unknown => "unknown",
         }
@@ -187,6 +195,7 @@ impl Summary {
         let short = |text: Option<String>, limit| text.map(|text| printable(&text).chars().take(limit).collect());
         Summary {
             problem: short(self.problem, MAX_PROBLEM_CHARS),
+            starting: short(self.starting, MAX_STARTING_CHARS),
             version: short(self.version, MAX_VERSION_CHARS),
             commit: short(self.commit, MAX_VERSION_CHARS),
             config: self.config.map(SharedConfig::sanitized),

@@ -20,21 +20,30 @@ pub struct Connection {
     pub is_bootstrap: bool,
     /// The likeliest reason why gossip cannot reach other nodes.
     pub reason: Option<String>,
+    /// The port of its WireGuard.
+    pub port: Option<u16>,
 }
 
 impl Connection {
-    /// The errors of a node that is alone, or lacks tunnels.
+    /// The findings of a node that is alone, or lacks tunnels. It is unhealthy only if it reaches nobody.
     pub fn findings(&self) -> Vec<Finding> {
         [self.without_tunnels(), self.alone(), self.without_paths()].into_iter().flatten().collect()
     }
 
     fn without_tunnels(&self) -> Option<Finding> {
-        (!self.alive.is_empty() && self.connected == 0).then(|| {
-            let of_tunnel = self.cut_off.first().map(|(name, why)| format!("{name}: {why}"));
-            let why = self.reason.as_deref().or(of_tunnel.as_deref()).unwrap_or("is udp open between the nodes?");
-            let text = format!("no tunnel to any of {} peers", self.alive.len());
-            Finding::error(Kind::Tunnel, "", text, why).with_peers(self.alive.clone())
-        })
+        if self.alive.is_empty() || self.connected > 0 {
+            return None;
+        }
+
+        let remedy = match (&self.reason, self.cut_off.first(), self.port) {
+            (Some(reason), ..) => reason.clone(),
+            (None, Some((name, why)), Some(port)) => format!("is UDP port {port} of this node open? {name}: {why}"),
+            (None, Some((name, why)), None) => format!("{name}: {why}"),
+            (None, None, _) => "is udp open between the nodes?".to_owned(),
+        };
+        let severity = severity_of_isolation(self.is_bootstrap, self.alive.len());
+        let text = format!("no tunnel to any of {} peers", self.alive.len());
+        Some(Finding::new(severity, Kind::Tunnel, "", text, remedy).with_peers(self.alive.clone()))
     }
 
     fn alone(&self) -> Option<Finding> {
@@ -54,6 +63,33 @@ impl Connection {
         let (_, why) = self.cut_off.first()?;
         let names: Vec<String> = self.cut_off.iter().map(|(name, _)| name.clone()).collect();
         let message = format!("no path to {}: {why}", names.join(", "));
-        Some(Finding::from_message(Severity::Error, Kind::Tunnel, "paths", message).with_peers(names))
+        Some(Finding::from_message(Severity::Warning, Kind::Tunnel, "paths", message).with_peers(names))
+    }
+}
+
+/// How bad it is that a node works with none of its `living` members. With a single one, either may have the fault. The
+/// node that begins the cluster is then as healthy as it is while that member is off.
+pub fn severity_of_isolation(is_bootstrap: bool, living: usize) -> Severity {
+    if is_bootstrap && living == 1 { Severity::Warning } else { Severity::Error }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Connection, Finding};
+
+    #[test]
+    fn only_a_node_that_reaches_nobody_is_unhealthy() {
+        for (alive, connected, is_bootstrap, is_healthy) in
+            [(2, 1, false, true), (2, 0, false, false), (2, 0, true, false), (1, 0, false, false), (1, 0, true, true)]
+        {
+            let alive = vec!["pc".to_owned(); alive];
+            let cut_off = vec![("pc".to_owned(), "no handshake".to_owned())];
+            let connection = Connection { alive, connected, cut_off, is_bootstrap, ..Connection::default() };
+
+            let findings = connection.findings();
+
+            assert!(findings.iter().any(|it| it.text == "no path to pc: no handshake"), "{findings:?}");
+            assert_eq!(!findings.iter().any(Finding::is_error), is_healthy, "{connection:?}");
+        }
     }
 }

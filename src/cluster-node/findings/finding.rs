@@ -57,6 +57,9 @@ pub struct Finding {
     pub is_event: bool,
     /// Whether it concerns the whole cluster. It is then posted once, however many nodes have it.
     pub is_cluster_wide: bool,
+    /// Whether the node only waits for a step that is under way. Such an error fails the health check like any other, but
+    /// is not shown as wrong.
+    pub is_waiting: bool,
     /// The members whose faults would explain it. It is not posted while all of them are reported themselves.
     pub peers: Vec<String>,
 }
@@ -78,6 +81,7 @@ impl Finding {
             text: text.to_string(),
             remedy: remedy.to_string(),
             is_event: false,
+            is_waiting: false,
             peers: Vec::new(),
         }
     }
@@ -121,6 +125,12 @@ impl Finding {
     #[must_use]
     pub fn cluster_wide(self) -> Finding {
         Finding { is_cluster_wide: true, ..self }
+    }
+
+    /// Marks it as a step that is under way.
+    #[must_use]
+    pub fn waiting(self) -> Finding {
+        Finding { is_waiting: true, ..self }
     }
 
     /// Whether it fails the health check.
@@ -191,6 +201,8 @@ struct Json {
     is_event: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_cluster_wide: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_waiting: bool,
     text: String,
     remedy: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -200,16 +212,26 @@ struct Json {
 impl From<Finding> for Json {
     fn from(finding: Finding) -> Json {
         let text = finding.to_string();
-        let Finding { kind, key, severity, remedy, is_event, is_cluster_wide, peers, .. } = finding;
-        Json { kind, key: Some(key), severity, is_event, is_cluster_wide, text, remedy: Some(remedy), peers }
+        let Finding { kind, key, severity, remedy, is_event, is_cluster_wide, is_waiting, peers, .. } = finding;
+        Json {
+            kind,
+            key: Some(key),
+            severity,
+            is_event,
+            is_cluster_wide,
+            is_waiting,
+            text,
+            remedy: Some(remedy),
+            peers,
+        }
     }
 }
 
 impl From<Json> for Finding {
-    fn from(Json { kind, key, severity, is_event, is_cluster_wide, text, remedy, peers }: Json) -> Finding {
+    fn from(Json { kind, key, severity, is_event, is_cluster_wide, is_waiting, text, remedy, peers }: Json) -> Finding {
         // An older version may send no key, and no remedy.
         let worded = Finding::from_message(severity, kind, key_of(&text), &text);
-        let mut finding = Finding { is_event, is_cluster_wide, peers, ..worded };
+        let mut finding = Finding { is_event, is_cluster_wide, is_waiting, peers, ..worded };
         finding.key = key.unwrap_or(finding.key);
 
         if let Some(remedy) = remedy

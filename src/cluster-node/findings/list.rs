@@ -34,6 +34,11 @@ impl Findings {
         self.errors().any(|error| matches!(error.kind, Kind::Agent | Kind::InvalidConfig))
     }
 
+    /// The first error, if all errors are steps that are under way.
+    pub fn waiting(&self) -> Option<&Finding> {
+        if self.errors().all(|error| error.is_waiting) { self.errors().next() } else { None }
+    }
+
     /// Why the node is not healthy, as one line; `None` if it is.
     pub fn problem(&self) -> Option<String> {
         let first = self.errors().next()?;

@@ -129,6 +129,15 @@ impl Survey {
         }
     }
 
+    /// What the node waits for, if it is starting and nothing is wrong.
+    pub fn waits_for(&self) -> Option<String> {
+        if self.findings.problem().is_some() {
+            return self.findings.waiting().map(|step| step.text.clone());
+        }
+        let step = self.kubernetes.as_ref()?.starting.as_ref()?;
+        Some(format!("k3s is starting: {step}"))
+    }
+
     /// The line of `node-agent status --check`. Fails if the list has an error.
     pub fn check(&self, paths: &Paths) -> Result<String, Failure> {
         let with_warnings = |line: String| {

@@ -33,6 +33,12 @@ pub struct Condition {
     /// Whether the node is cordoned, by a drain or by its owner.
     #[serde(default, skip_serializing_if = "is_false")]
     pub cordoned: bool,
+    /// What k3s waits for, while it has not had the time to start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub starting: Option<String>,
+    /// Whether that is its first start on this node. The node has no pods yet, and passes its health check meanwhile.
+    #[serde(skip)]
+    pub is_first_start: bool,
     /// Whether the node will undo the cordon of its drain as soon as the API answers.
     #[serde(skip)]
     pub is_returning: bool,
@@ -50,6 +56,11 @@ impl Condition {
     /// The state of a node whose k3s was stopped on request.
     pub fn off() -> Condition {
         Condition { off: true, ..Condition::default() }
+    }
+
+    /// The state of a node whose k3s has never been up, and still waits for this.
+    pub fn first_start(waits_for: String) -> Condition {
+        Condition { starting: Some(waits_for), is_first_start: true, ..Condition::default() }
     }
 
     /// The state of a node that is not ready for this reason.
@@ -85,20 +96,23 @@ impl Condition {
 
     /// The error if the node should run pods, and is not known to be able to.
     pub fn problem(&self) -> Option<String> {
-        ((self.ready != Some(true) || !self.pressure.is_empty()) && !self.off).then(|| self.text())
+        let runs_pods = self.ready == Some(true) && self.pressure.is_empty();
+        (!runs_pods && !self.off && !self.is_first_start).then(|| self.text())
     }
 
     /// The same as a finding. All agents share the one about their servers.
     pub fn finding(&self) -> Option<Finding> {
         let text = format!("in Kubernetes this node is {}", self.problem()?);
         let finding = |key| Finding::error(Kind::K3s, key, &text, "see 'initctl logs k3s'");
-        Some(if self.lacks_api { finding("servers").cluster_wide() } else { finding("") })
+        let finding = if self.lacks_api { finding("servers").cluster_wide() } else { finding("") };
+        Some(Finding { is_waiting: self.starting.is_some(), ..finding })
     }
 
     /// The state for `node-agent status`.
     pub fn text(&self) -> String {
         let word = match self.ready {
             _ if self.off => "off: k3s was stopped",
+            _ if self.is_first_start => "starting",
             Some(true) if !self.pressure.is_empty() => "evicting pods",
             Some(true) => "Ready",
             Some(false) => "not ready",
@@ -111,7 +125,8 @@ impl Condition {
         };
         let pressures = PRESSURES.iter().filter(|(name, _)| self.pressure.iter().any(|it| it == name));
         let text = pressures.fold(word.to_owned(), |text, (name, meaning)| format!("{text}; {name}: {meaning}"));
-        let parts = [self.why.as_deref(), self.drained.as_deref(), cordon].into_iter().flatten();
+        let parts =
+            [self.why.as_deref(), self.starting.as_deref(), self.drained.as_deref(), cordon].into_iter().flatten();
         parts.fold(text, |text, part| format!("{text}; {part}"))
     }
 }
@@ -137,6 +152,18 @@ mod tests {
         assert_eq!(state(false, "True").problem().as_deref(), Some(text));
         assert_eq!((state(true, "False").cordoned, state(true, "False").problem()), (true, None));
         assert_eq!((state(false, "False").cordoned, state(false, "False").text().as_str()), (false, "Ready"));
+    }
+
+    #[test]
+    fn a_k3s_that_starts_is_not_wrong() {
+        let first = Condition::first_start("waiting for wg0".to_owned());
+        assert_eq!(first.text(), "starting; waiting for wg0");
+        assert_eq!(first.finding(), None);
+
+        let later = Condition { starting: Some("waiting for wg0".to_owned()), ..Condition::default() };
+        let finding = later.finding().expect("it runs no pods");
+        assert!(finding.is_error());
+        assert!(finding.is_waiting);
     }
 
     #[test]

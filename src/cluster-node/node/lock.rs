@@ -63,3 +63,8 @@ pub fn take_within(file: &File, timeout: Duration) -> io::Result<bool> {
 pub fn is_held(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
+
+/// Whether the file exists, and no process holds its lock; false if this user may not open it.
+pub fn is_free(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| file.try_lock_shared().is_ok())
+}

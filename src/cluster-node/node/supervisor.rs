@@ -5,6 +5,7 @@
 // This runs on a machine before PID 1, where a panic would end the boot.
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
 
+use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -17,11 +18,15 @@ use findings::advice::{self, Supervisor};
 use units::control::signal::QUIET_STATUS;
 use units::control::status::RUNTIME_DIR;
 use units::control::{CheckReport, Status, UnitStatus};
+use units::logs::line::TIMESTAMP_PREFIX_BYTES;
 use units::unit::ExitReason;
 
 const INITCTL: &str = "initctl";
 /// The path on a machine, for the callers that `/init` starts: they cannot rely on `PATH`.
 const MACHINE_INITCTL: &str = "/usr/bin/initctl";
+const LOG_DIR: &str = "/var/log/cluster-os";
+/// How much of the end of a log is read for its last lines.
+const LOG_TAIL_BYTES: u64 = 4096;
 
 /// Why PID 1 has not accepted a request.
 #[derive(Debug)]
@@ -108,6 +113,22 @@ pub fn fresh_status() -> Option<Status> {
 
 fn status_path() -> PathBuf {
     Path::new(RUNTIME_DIR).join("status.json")
+}
+
+/// The last lines in the log of a unit, without their timestamps.
+pub fn last_log_lines(unit: &str) -> Vec<String> {
+    let tail = read_tail(&Path::new(LOG_DIR).join(format!("{unit}.log"))).unwrap_or_default();
+    let messages = tail.split(|byte| *byte == b'\n').filter_map(|line| line.get(TIMESTAMP_PREFIX_BYTES..));
+    messages.map(|message| String::from_utf8_lossy(message).into_owned()).collect()
+}
+
+fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
+    let mut log = fs::File::open(path)?;
+    log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
+
+    let mut tail = Vec::new();
+    log.take(LOG_TAIL_BYTES).read_to_end(&mut tail)?;
+    Ok(tail)
 }
 
 /// A signal that the PID 1 of a machine answers by replacing its status document.

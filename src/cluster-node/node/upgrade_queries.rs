@@ -36,7 +36,7 @@ impl Queries {
 
     /// The members that gossip shows.
     pub fn members(&self) -> base::Result<Vec<Member>> {
-        let Gossip { rpc_addr, rpc_auth } = &self.gossip;
+        let Gossip { rpc_addr, rpc_auth, .. } = &self.gossip;
         let members = self.runtime.block_on(async { Client::connect(rpc_addr, rpc_auth).await?.members().await });
         members.map_err(|error| format!("gossip at {rpc_addr}: {error}; is the unit gossip up?").into())
     }

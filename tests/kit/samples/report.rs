@@ -58,6 +58,7 @@ pub fn document() -> Document {
             ipv6: true,
             key: String::new(),
             interface: "wg0".to_owned(),
+            port: Some(51820),
             mode: "userspace".to_owned(),
             mtu: Some(1420),
             public_address: None,

@@ -240,7 +240,7 @@ fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_pac
     let nodes = [&server, &one, &other];
     let advice = format!("no path to {}: {} does not forward", other.node.interface, server.node.interface);
     eventually("the advice", &nodes, || !entry(&one, &other)["outage"].is_null());
-    eventually("the health check fails", &nodes, || one.cli(&["status", "--check"]).2.contains(&advice));
+    eventually("the health check warns", &nodes, || one.cli(&["status", "--check"]).1.contains(&advice));
     nft(&server.node.namespace, "delete table ip docker");
     takes_path(&one, &other, Some(&server));
     is_healthy(&nodes);

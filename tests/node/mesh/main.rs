@@ -19,6 +19,7 @@ mod findings;
 mod findings_sources;
 mod firewall;
 mod first_evening;
+mod first_mistakes;
 mod guests;
 mod history;
 mod homes;

@@ -66,7 +66,7 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
     }
     if by_hand {
         let next = match paths.supervisor() {
-            Supervisor::Init => "it is back when PID 1 starts gossip again: 'initctl stop gossip' keeps it out",
+            Supervisor::Init => "it is back at its next start, or after 'initctl restart gossip'",
             Supervisor::Systemd => {
                 "it is back when its service starts again: 'systemctl disable --now clusteros-node' keeps it out"
             }

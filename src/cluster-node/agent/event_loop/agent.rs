@@ -161,6 +161,8 @@ pub(super) struct Outputs {
     pub key_changed: Option<Time>,
     /// When the hosts with another key were last probed.
     pub probed: Option<Time>,
+    /// When the living member with this node's identity counts as a second computer.
+    pub copy_proven_at: Option<Time>,
     pub restores: k3s::etcd::Follower,
     pub lan: LanWatch,
     /// Whether the last write of `last-seen.json` has failed.

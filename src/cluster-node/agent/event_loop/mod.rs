@@ -16,7 +16,7 @@ use std::time::Duration;
 use log::{info, warn};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{diagnostics, gossip_client, membership, own_record, removal, upgrade};
 use agent::{Agent, End};
@@ -32,6 +32,9 @@ use node::{Failure, Node, Paths, clock, lock, runtime, supervisor};
 
 /// A child of a killed agent holds the lock until its exec.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// systemd holds up the boot and `systemctl start` until the agent is ready. It starts the agent when gossip and the
+/// interface are up or have failed, so a longer wait would not help.
+const SYSTEMD_READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until SIGTERM or SIGINT.
 pub fn start(paths: &Paths) -> Result<(), Failure> {
@@ -131,6 +134,8 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
 
     agent.handle(Event::Sightings(stored::LAST_SEEN.intact(paths).unwrap_or_default()));
     agent.listen();
+    let is_under_systemd = paths.supervisor() == Supervisor::Systemd;
+    let ready_deadline = Instant::now() + SYSTEMD_READY_TIMEOUT;
     let mut most_members = 0;
     loop {
         // A device that hangs must not delay the exit.
@@ -151,7 +156,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
             }
         }
 
-        let left = agent.reconciler.deadline().since(clock::clocks().boot());
+        let left = agent.deadline().since(clock::clocks().boot());
         let event = tokio::select! {
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
@@ -174,6 +179,10 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
             () = agent.advertised_name.changed() => {
                 agent.advertised_name.apply(paths, &mut agent.node.config);
                 Event::LinkChanged
+            }
+            () = sleep_until(ready_deadline), if is_under_systemd && !agent.outputs.ready => {
+                agent.release_supervisor();
+                Event::Wake
             }
             () = sleep(left) => Event::Wake,
         };

@@ -7,6 +7,7 @@ use log::{Level, info, log, warn};
 
 use super::agent::Agent;
 use crate::diagnostics::Reason;
+use base::Time;
 use findings::{Finding, Kind, Severity};
 use mesh::keyring::Fingerprint;
 use mesh::overlap::Overlap;
@@ -17,6 +18,8 @@ use node::{Paths, clock, notify};
 
 /// Minimum interval between probes of the hosts that call this node with another key.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// Gossip shows the former name of a renamed node as alive for some seconds. A member that outlasts this answers probes.
+const FORMER_NAME_LIFETIME: Duration = Duration::from_secs(30);
 
 impl Agent<'_> {
     /// Updates all outputs at the end of an iteration of the event loop.
@@ -26,6 +29,7 @@ impl Agent<'_> {
         }
         self.outputs.hosts_are_current &= !new_members;
         self.update_hosts(!device_failed);
+        self.follow_original();
 
         let Some(mut draft) = self.draft_report() else {
             let status = if device_failed { "waiting for wg0 and gossip" } else { "waiting for gossip" };
@@ -66,6 +70,30 @@ impl Agent<'_> {
         } else {
             self.outputs.hosts_are_current = false;
         }
+    }
+
+    /// Records how long another member has had this node's identity.
+    fn follow_original(&mut self) {
+        if self.reconciler.roster().original().is_some() {
+            self.outputs.copy_proven_at.get_or_insert(clock::uptime() + FORMER_NAME_LIFETIME);
+        } else {
+            self.outputs.copy_proven_at = None;
+        }
+    }
+
+    /// When the loop has to wake: for the reconciler, or for a report that changes by itself.
+    pub(super) fn deadline(&self) -> Time {
+        let deadline = self.reconciler.deadline();
+        match self.outputs.copy_proven_at {
+            Some(at) if clock::uptime() < at => deadline.min(at),
+            _ => deadline,
+        }
+    }
+
+    /// Reports readiness although gossip or the interface is missing.
+    pub(super) fn release_supervisor(&mut self) {
+        self.outputs.ready = true;
+        notify::ready(&self.outputs.status);
     }
 
     /// Records when the cluster's key changes.

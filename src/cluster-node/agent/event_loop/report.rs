@@ -10,10 +10,11 @@ use crate::diagnostics::{REASON_LIFETIME, Reason, ReasonKind, closed_ports, isol
 use cluster::membership::Standing;
 use cluster::{Member, Original, Status};
 use findings::advice::RESTART;
+use findings::connection::severity_of_isolation;
 use findings::{Finding, Kind, Severity};
 use node::report::staleness::Freshness;
 use node::report::{Document, missing};
-use node::{Paths, clock, listeners, underlay};
+use node::{Paths, clock, sockets, underlay};
 
 /// For this long after a key change, gossip's reports of a closed UDP port are ignored.
 const KEY_CHANGE_GRACE: Duration = REASON_LIFETIME.saturating_mul(2);
@@ -48,7 +49,7 @@ impl Agent<'_> {
         document.lost(&history.lost);
         document.missing = reconciler.sightings().missing().to_vec();
         document.missing.retain(|member| !reconciler.membership().is_ephemeral(&member.node_id));
-        document.news = Freshness { heard: history.last_reply, silent: history.silent_since };
+        document.news = Freshness { heard: history.last_reply, silent: history.silent_since, is_agent_stopped: false };
         document.overlap.clone_from(&self.outputs.overlap);
         document.membership = reconciler.membership().status();
         document.alone_since = history.alone_since;
@@ -95,10 +96,11 @@ impl Agent<'_> {
             document.findings.push(Finding::from_message(Severity::Warning, Kind::Mesh, "name", SAME_NAME_ADVICE));
         }
 
-        let predecessors = self.reconciler.sightings().predecessors();
-        if !predecessors.is_empty() && self.host.config_or_warn().is_some_and(|config| config.is_k3s_enabled()) {
-            document.findings.extend(predecessors.iter().map(missing::predecessor));
-        }
+        // An ephemeral node is forgotten by itself, but k3s accepts only one node per name until then.
+        let has_k3s = || self.host.config_or_warn().is_some_and(|config| config.is_k3s_enabled());
+        let predecessors = self.reconciler.sightings().predecessors().iter();
+        let lasting = predecessors.filter(|id| !self.reconciler.membership().is_ephemeral(id) || has_k3s());
+        document.findings.extend(lasting.map(missing::predecessor));
     }
 
     /// The note on the settings that a restart of the agent alone has not applied. A machine restarts all that it must.
@@ -107,7 +109,7 @@ impl Agent<'_> {
         let discovery = &self.node.config.discovery;
         let is_literal = discovery.advertised_name().is_none();
         let address = discovery.advertised_address().filter(|it| is_literal && !self.node.subnet.contains(*it));
-        let is_bound = || listeners::on_port(own.port).contains(&discovery.bind_addr);
+        let is_bound = || sockets::on_port(own.port).contains(&discovery.bind_addr);
 
         let settings = [
             ("key", self.node.has_waiting_key()),
@@ -138,10 +140,11 @@ impl Agent<'_> {
         reasons.sort();
         drop_effects(&mut reasons, &document.membership.standing);
 
-        let refusal = isolation::refuses_all(self.reconciler.roster(), members);
-        document
-            .findings
-            .extend(refusal.map(|message| Finding::from_message(Severity::Error, Kind::Mesh, "refusal", message)));
+        if let Some(message) = isolation::refuses_all(self.reconciler.roster(), members) {
+            let living = members.iter().filter(|it| it.status == Status::Alive && it.name != self.node.name).count();
+            let severity = severity_of_isolation(self.node.config.discovery.bootstrap == Some(true), living);
+            document.findings.push(Finding::from_message(severity, Kind::Mesh, "refusal", message));
+        }
         let declared_failed = self.declared_failed(&document, &reasons);
         document.findings.extend(declared_failed);
 
@@ -205,6 +208,12 @@ impl Agent<'_> {
     /// The error if this node's disk is a copy of another's.
     fn copied_disk(&self) -> Option<Finding> {
         let Original { name, addr } = self.reconciler.roster().original()?;
+        if self.outputs.copy_proven_at.is_none_or(|at| clock::uptime() < at) {
+            let text = format!("gossip still shows {name} with this node's identity");
+            let remedy = "if this node had that name, this ends within a minute";
+            return Some(Finding::error(Kind::Mesh, "former-name", text, remedy).waiting());
+        }
+
         let text =
             format!("this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one");
         let remedy = format!("type here: {}", advice(self.paths, &self.node.config.identity.path));

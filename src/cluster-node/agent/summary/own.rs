@@ -50,7 +50,8 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
 
     let stage = |survey: &Survey, is_decided: bool| {
         let kubernetes = survey.kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
-        let stage = Summary { kubernetes, ..summary.clone() }.with_findings(&survey.findings);
+        let stage =
+            Summary { kubernetes, starting: survey.waits_for(), ..summary.clone() }.with_findings(&survey.findings);
         let waiting = Some("Kubernetes has not answered yet".to_owned());
         if is_decided { stage } else { Summary { healthy: None, problem: waiting, ..stage } }
     };

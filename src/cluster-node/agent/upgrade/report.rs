@@ -125,8 +125,8 @@ fn unreachable(survey: &Survey) -> Vec<String> {
     let peers = survey.report.iter().flat_map(|document| &document.peers);
     let names: Vec<String> = peers.filter(|peer| peer.is_cut_off()).map(|peer| peer.name.clone()).collect();
 
-    let mut errors = survey.findings.errors();
-    let explains_all = errors.all(|it| it.kind == Kind::Tunnel && it.peers.iter().all(|peer| names.contains(peer)));
+    let mut problems = survey.findings.iter().filter(|it| it.is_error() || it.kind == Kind::Tunnel);
+    let explains_all = problems.all(|it| it.kind == Kind::Tunnel && it.peers.iter().all(|peer| names.contains(peer)));
     if explains_all { names } else { Vec::new() }
 }
 

@@ -297,7 +297,7 @@ impl Pathfinder {
         let path = |link: &Link| {
             let outage = if link.is_relay_shunned() { Outage::NotForwarded } else { Outage::NoCommonPeer };
             // An older version answers no ping, so its session is all that is known of the path.
-            let is_mute = link.is_direct() && link.session.is_some() && link.heartbeat.is_none();
+            let is_mute = link.is_direct() && link.session.is_some() && link.heartbeat.is_none() && !link.answers_pings;
             let path = Path {
                 via: link.route.via.and_then(|via| Some(self.links.get(&via)?.name().to_owned())),
                 answers: !link.is_direct() && link.heard_at.is_some() && !link.is_broken(),

@@ -11,10 +11,7 @@ use log::warn;
 use super::pods::Pods;
 use base::text::printable;
 use mesh::firewall::ports::Protocol;
-use node::{Host, Paths, files};
-
-/// `TCP_LISTEN` in `/proc/net/tcp`.
-const LISTENING: &str = "0A";
+use node::{Host, Paths, files, sockets};
 
 /// Frees the ports of gossip, which must not be running.
 pub fn free_gossip_ports(host: &Host) {
@@ -34,7 +31,7 @@ pub fn free_port(paths: &Paths, protocol: Protocol, address: SocketAddr) {
     if !paths.k3s_address().exists() {
         return;
     }
-    let sockets = sockets(protocol, address.port());
+    let sockets = socket_links(protocol, address.port());
     if sockets.is_empty() || !address.ip().is_unspecified() && !is_taken(protocol, address) {
         return;
     }
@@ -59,17 +56,7 @@ fn is_taken(protocol: Protocol, address: SocketAddr) -> bool {
     error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
-/// The sockets of this network namespace that serve the port, as the targets of links in `/proc/PID/fd`.
-fn sockets(protocol: Protocol, port: u16) -> Vec<PathBuf> {
-    let read = |family| fs::read_to_string(format!("/proc/net/{}{family}", protocol.word())).unwrap_or_default();
-    let suffix = format!(":{port:04X}");
-    let socket = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let local = fields.get(1)?;
-        let state = fields.get(3)?;
-        let inode = fields.get(9)?;
-        let serves = local.ends_with(&suffix) && (protocol != Protocol::Tcp || *state == LISTENING);
-        serves.then(|| PathBuf::from(format!("socket:[{inode}]")))
-    };
-    ["", "6"].map(read).concat().lines().filter_map(socket).collect()
+/// The sockets that serve the port, as the targets of links in `/proc/PID/fd`.
+fn socket_links(protocol: Protocol, port: u16) -> Vec<PathBuf> {
+    sockets::serving(protocol, port).iter().map(|socket| format!("socket:[{}]", socket.inode).into()).collect()
 }

@@ -10,5 +10,6 @@ pub(crate) mod ports;
 mod reader;
 pub mod readiness;
 pub(crate) mod renewal;
+mod startup;
 pub(crate) mod steward;
 pub(crate) mod task;

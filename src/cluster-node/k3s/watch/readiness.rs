@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use super::startup::Startup;
 use crate::installation::{enabled_role, living_servers, program};
 use crate::kubernetes::{Api, KUBELET_KUBECONFIG, name};
 use base::{Time, UnixTime};
@@ -34,8 +35,8 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Failures of k3s count for this long.
 const FAILURE_PERIOD: Duration = Duration::from_secs(30 * 60);
 
-/// The state of this node in Kubernetes; `None` if k3s is disabled, or has neither started nor failed here yet. With
-/// `recent`, an earlier answer "ready" is reused.
+/// The state of this node in Kubernetes; `None` if k3s is disabled, or PID 1 has never tried to run it. With `recent`,
+/// an earlier answer "ready" is reused.
 pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Condition> {
     let role = enabled_role(config)?;
     program()?;
@@ -50,11 +51,13 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
         // Kubernetes shows the node as Ready for another minute, and for ever if kubelet runs between the failures.
         Condition::not_ready(why)
     } else if !credentials.exists() {
-        return None;
+        return Some(Startup::read(paths)?.first_condition(&supervisor::last_log_lines("k3s")));
     } else if let Some(condition) = last_ready(paths, READY_CACHE_TIME).filter(|_| recent && !is_down) {
         condition
     } else {
-        ask(paths, role, &Api::of_kubelet(paths, config).ok()??)?
+        let answer = ask(paths, role, &Api::of_kubelet(paths, config).ok()??)?;
+        let startup = if answer.ready == Some(true) { None } else { Startup::read(paths) };
+        Condition { starting: startup.and_then(Startup::pending_step), ..answer }
     };
 
     let drained = files::read(&paths.k3s_drained()).ok().flatten().map(|text| text.trim().to_owned());

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use log::warn;
 use tokio::time::timeout;
 
-use super::start_failure::Step;
+use super::start_failure::{Step, taken_gossip_port};
 use crate::firewall::drops::Counts;
 use crate::machine::disk_facts;
 use crate::probe::passage::{self, Passage};
@@ -15,7 +15,7 @@ use crate::report::{Document, Peer, VERSION};
 use crate::rpc::{self, Client};
 use crate::state::serf_config::Gossip;
 use crate::wg::{self, Device, LinkStatus, Mode};
-use crate::{Failure, Paths, runtime};
+use crate::{Failure, Paths, lock, runtime};
 use base::UnixTime;
 use cluster::Status;
 use cluster::pathfinder::Outage;
@@ -28,6 +28,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reads the last report, and adds the present state of gossip and of the device.
 pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure> {
     let mut document = read(paths)?;
+    document.news.is_agent_stopped = lock::is_free(&paths.agent_lock());
     // The WireGuard interface of another program can be read below, but the agent does not take it.
     let agent_lacks_interface = document.own.mode == Mode::word(None);
     let drops = &mut document.host_firewall_drops;
@@ -42,6 +43,9 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
             let key = key_of(format!("{} does-not-answer", document.own.interface));
             let message = format!("{} does not answer; run 'initctl restart wg0'", document.own.interface);
             document.findings.push(Finding::from_message(Severity::Error, Kind::Mesh, key, message));
+        }
+        Err(wg::Error::Denied) if !nix::unistd::geteuid().is_root() => {
+            warn!("this is the last report, and the node may have stopped since; use sudo for its present state");
         }
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }
@@ -91,20 +95,20 @@ async fn diversion(document: &Document) -> Option<Overlap> {
 }
 
 /// Adds the round-trip times from gossip. Gossip answers only root, and not during a restart, so most errors are
-/// ignored. Only a gossip that accepts the connection but does not answer is reported as a problem.
+/// ignored. Only a taken port is reported, and a gossip that accepts the connection but does not answer.
 async fn ask_gossip(paths: &Paths, document: &mut Document) {
     let Ok(gossip) = Gossip::read(paths) else { return };
-    match timeout(QUERY_TIMEOUT, Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).await {
-        Ok(Ok(client)) => drop(timeout(QUERY_TIMEOUT, round_trips(client, document)).await),
-        Ok(Err(rpc::Error::Timeout)) | Err(_) => {
-            document.findings.push(Finding::error(
-                Kind::Mesh,
-                "gossip-does-not-answer",
-                "gossip does not answer",
-                "run 'initctl restart gossip'",
-            ));
-        }
-        Ok(Err(_)) => {}
+    let is_silent = match timeout(QUERY_TIMEOUT, Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).await {
+        Ok(Ok(client)) => return drop(timeout(QUERY_TIMEOUT, round_trips(client, document)).await),
+        Ok(Err(rpc::Error::Timeout)) | Err(_) => true,
+        Ok(Err(_)) => false,
+    };
+
+    if let Some(message) = taken_gossip_port(paths) {
+        document.findings.push(Finding::from_message(Severity::Error, Kind::Mesh, "gossip-port", message));
+    } else if is_silent {
+        let remedy = "run 'initctl restart gossip'";
+        document.findings.push(Finding::error(Kind::Mesh, "gossip-does-not-answer", "gossip does not answer", remedy));
     }
 }
 
@@ -140,7 +144,10 @@ async fn observe(document: &mut Document, now: UnixTime) -> Result<(), wg::Error
 pub fn read(paths: &Paths) -> Result<Document, Failure> {
     let path = paths.peers_json();
     let start_failure = || {
-        let text = Step::Init.failure(paths).or_else(|| Step::Interface.failure(paths))?;
+        let text = Step::Init
+            .failure(paths)
+            .or_else(|| Step::Interface.failure(paths))
+            .or_else(|| taken_gossip_port(paths))?;
         Some(format!("the node is not up: {}", paths.advice(&text)))
     };
     let failed = |cause: String| {

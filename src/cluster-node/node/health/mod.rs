@@ -73,6 +73,7 @@ fn connection(document: &Document, is_bootstrap: bool) -> Connection {
         asking: document.asking.clone(),
         is_bootstrap,
         reason: document.reasons.first().cloned(),
+        port: document.own.port,
     }
 }
 

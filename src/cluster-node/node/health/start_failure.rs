@@ -1,7 +1,10 @@
 //! Keeps the error of a command that brings the node up, so that the status can name it under any supervisor.
 
 use crate::files::{self, Location};
-use crate::{Failure, Paths};
+use crate::state::serf_config::Gossip;
+use crate::{Failure, Paths, sockets};
+use findings::advice::RESTART;
+use mesh::firewall::ports::Protocol;
 
 /// The commands, in the order in which they run.
 #[derive(Clone, Copy, Debug)]
@@ -39,4 +42,19 @@ impl Step {
     pub fn failure(self, paths: &Paths) -> Option<String> {
         Some(files::read(&self.path(paths)).ok()??.to_string())
     }
+}
+
+/// Why gossip cannot start, if another program has one of its ports. A gossip that runs has both, so one alone is not its.
+pub fn taken_gossip_port(paths: &Paths) -> Option<String> {
+    let Gossip { bind, rpc_addr, .. } = Gossip::read(paths).ok()?;
+    let bind = bind?;
+    let is_port_taken = sockets::is_taken(Protocol::Tcp, bind) || sockets::is_taken(Protocol::Udp, bind);
+    let is_rpc_taken = sockets::is_taken(Protocol::Tcp, rpc_addr.parse().ok()?);
+
+    let (port, remedy) = match (is_port_taken, is_rpc_taken) {
+        (true, false) => (bind.port().to_string(), format!("stop it, or change discovery.bind_port, {RESTART}")),
+        (false, true) => (rpc_addr, "stop it".to_owned()),
+        _ => return None,
+    };
+    Some(format!("gossip cannot start: another program, which 'ss -lntup' names, has its port {port}; {remedy}"))
 }

@@ -32,10 +32,11 @@ pub fn findings(missing: &[Missing]) -> Vec<Finding> {
     missing.iter().take(MAX_NAMED).map(warning).chain(more).collect()
 }
 
-/// The warning on a node with k3s, while the earlier identity `id` with its name is a member.
+/// The warning while the absent identity `id` is a member with this node's name. No other node can report that one as
+/// missing, because its name is alive.
 pub fn predecessor(id: &NodeId) -> Finding {
-    let text = "an earlier node with this name is still a member, and k3s accepts only one node per name";
-    let remedy = format!("if this node replaces it, type: node-agent remove {id}");
+    let text = "another member has this node's name, and is off or shut out";
+    let remedy = format!("rename one of the two, or, if that one is gone for good, type: node-agent remove {id}");
     Finding::warning(Kind::Membership, id.as_str(), text, remedy)
 }
 

@@ -168,6 +168,7 @@ impl Document {
                 ipv6: false,
                 key: record.key.to_string(),
                 interface: interface.to_owned(),
+                port: Some(record.port),
                 mode: "absent".to_owned(),
                 mtu: None,
                 public_address: None,

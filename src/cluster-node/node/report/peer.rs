@@ -26,6 +26,9 @@ pub struct Own {
     pub key: String,
     /// Its WireGuard interface.
     pub interface: String,
+    /// The UDP port of that interface. The report of an older agent has none.
+    #[serde(default)]
+    pub port: Option<u16>,
     /// `kernel`, `userspace`, or `absent` while there is no interface.
     pub mode: String,
     /// The MTU of the interface; `None` while there is no interface.

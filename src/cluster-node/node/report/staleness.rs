@@ -1,4 +1,4 @@
-//! Detects a stale report: one is not trusted if gossip or the agent has been silent for too long.
+//! Detects a stale report: one is not trusted if the agent is stopped, or if it or gossip has been silent for too long.
 
 use std::time::Duration;
 
@@ -23,11 +23,17 @@ pub struct Freshness {
     /// Since when gossip has not answered; `None` if it answers.
     #[serde(default, with = "base::time::seconds")]
     pub silent: Option<Time>,
+    /// Whether the reader has found that the agent does not run.
+    #[serde(skip)]
+    pub is_agent_stopped: bool,
 }
 
 impl Freshness {
     /// Why the report is stale at `now`; `None` if it is not.
     pub fn stale(self, now: Time) -> Option<String> {
+        if self.is_agent_stopped {
+            return Some("node-agent does not run; run 'initctl restart node-agent'".to_owned());
+        }
         if let Some(silence) = self.silent.map(|since| now.since(since)).filter(|it| *it >= MAX_GOSSIP_SILENCE) {
             let silence = format_secs(silence.as_secs());
             return Some(format!("gossip has not answered for {silence}; run 'initctl restart gossip'"));
@@ -55,7 +61,7 @@ mod tests {
     #[test]
     fn a_report_is_an_answer_for_a_minute_and_a_half() {
         assert_eq!(Freshness::default().stale(Time::from_secs(1000)), None);
-        let news = Freshness { heard: Some(Time::from_secs(1000)), silent: None };
+        let news = Freshness { heard: Some(Time::from_secs(1000)), ..Freshness::default() };
         assert_eq!([1000, 1089].map(|now| news.stale(Time::from_secs(now))), [None, None]);
         assert!(news.stale(Time::from_secs(1090)).is_some_and(|why| why.contains("node-agent")));
         assert!(news.stale(Time::from_secs(999)).is_some_and(|why| why.contains("before the host started")));
@@ -63,7 +69,11 @@ mod tests {
 
     #[test]
     fn gossip_may_restart_and_not_stay_away() {
-        let news = Freshness { heard: Some(Time::from_secs(1000)), silent: Some(Time::from_secs(1050)) };
+        let news = Freshness {
+            heard: Some(Time::from_secs(1000)),
+            silent: Some(Time::from_secs(1050)),
+            is_agent_stopped: false,
+        };
         assert_eq!(news.stale(Time::from_secs(1059)), None);
         assert_eq!(
             news.stale(Time::from_secs(1070)).as_deref(),

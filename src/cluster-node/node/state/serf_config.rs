@@ -102,6 +102,9 @@ struct File<'a> {
 /// The part of serf.json that is needed to connect to gossip.
 #[derive(Deserialize)]
 pub struct Gossip {
+    /// Where it listens for other nodes.
+    #[serde(default)]
+    pub bind: Option<SocketAddr>,
     pub rpc_addr: String,
     /// The password of gossip's RPC.
     pub rpc_auth: Zeroizing<String>,

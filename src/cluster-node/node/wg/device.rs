@@ -57,6 +57,7 @@ impl Device {
                 Some(opened.map_err(|cause| Error::refused("reaching the kernel's WireGuard", cause))?)
             }
             Some("tun") if uapi::answers(&uapi::socket(name)).await => None,
+            Some("tun") if uapi::is_forbidden(&uapi::socket(name)) => return Err(Error::Denied),
             _ => return Err(Error::Absent(name.to_owned())),
         };
         Ok(Device { name: name.to_owned(), kernel })

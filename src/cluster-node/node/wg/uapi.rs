@@ -34,6 +34,11 @@ pub async fn answers(socket: &Path) -> bool {
     timeout(REQUEST_TIMEOUT, UnixStream::connect(socket)).await.is_ok_and(|connected| connected.is_ok())
 }
 
+/// Whether this user may not connect to the socket.
+pub fn is_forbidden(socket: &Path) -> bool {
+    nix::unistd::access(socket, nix::unistd::AccessFlags::W_OK) == Err(nix::errno::Errno::EACCES)
+}
+
 /// Reads the state of the device. ENOENT or ECONNREFUSED if no process serves it.
 pub async fn dump(socket: &Path) -> io::Result<Observed> {
     let text = ask(socket, "get=1\n\n").await?;

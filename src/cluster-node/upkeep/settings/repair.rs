@@ -55,7 +55,9 @@ impl Machine {
         if self.keys.is_empty() || keys_of(&file.config).any(|key| self.keys.contains(&key)) {
             return Ok(());
         }
-        Err("its auth_key is not that of this machine; write the key that the machine has now".into())
+        Err("its auth_key is not that of this machine; write the key that the machine has now. To lose this node and \
+             start over, write the image to the stick again, boot from it, and type: node-agent install DISK --erase"
+            .into())
     }
 }
 

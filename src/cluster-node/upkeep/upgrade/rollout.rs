@@ -14,7 +14,7 @@ use crate::upgrade::soak::{Soak, Standing};
 use crate::upgrade::window::OwnWindow;
 use crate::upgrade::{Architecture, Baseline, UpgradeStatus, Version, harm, install_only};
 use base::UnixTime;
-use findings::{Findings, Kind};
+use findings::{Finding, Findings, Kind, Severity};
 use units::control::status::UnitStatus;
 
 /// A request from the coordinator to another node.
@@ -177,9 +177,16 @@ pub enum Progress {
     Stop(String),
 }
 
+/// A missing tunnel may be the peer's fault, and so leaves a node healthy. But it may also be that of the new image.
+fn as_in_a_rollout(finding: Finding) -> Finding {
+    if finding.kind == Kind::Tunnel { finding.with_severity(Severity::Error) } else { finding }
+}
+
 impl Report {
     /// Sets the health. `lack_of_proof` is the problem of an image that is marked good, and has run no pods yet.
     pub fn judge(&mut self, findings: &Findings, lack_of_proof: Option<String>) {
+        let findings = Findings::from_iter(findings.iter().cloned().map(as_in_a_rollout));
+
         self.is_unproven = lack_of_proof.is_some();
         self.problem = findings.problem().or(lack_of_proof);
         self.is_kubernetes_down = findings.errors().any(|error| error.kind == Kind::K3s)

@@ -53,6 +53,8 @@ pub struct Facts {
     pub errors: Vec<String>,
     /// Why the check fails, if that is none of `errors`. A node that is starting has such a cause, too.
     pub pending: Option<String>,
+    /// What the node waits for, if it is starting and nothing is wrong. That may last beyond [`STARTUP_END`].
+    pub waits_for: Option<String>,
     /// Problems that leave the node healthy.
     pub warnings: Vec<String>,
     /// Explanations that are no problems, by their label.
@@ -133,6 +135,7 @@ impl Facts {
         let has_failed_unit = self.units.iter().any(Unit::has_failed);
         let is_retrying = self.units.iter().any(|unit| unit.state == UnitState::Backoff);
         match self.passes_check {
+            _ if self.waits_for.is_some() && !has_failed_unit => Verdict::Starting,
             true if has_failed_unit || is_retrying || !self.warnings.is_empty() => Verdict::NeedsAttention,
             true => Verdict::Healthy,
             false if self.errors.is_empty() && !has_failed_unit && self.uptime < STARTUP_END => Verdict::Starting,
@@ -152,6 +155,7 @@ impl Facts {
             units: failed.map(|unit| Unit { why: None, ..unit.clone() }).collect(),
             errors: self.errors.iter().map(timeless).collect(),
             pending: self.pending.as_ref().map(timeless),
+            waits_for: self.waits_for.as_ref().map(timeless),
             warnings: self.warnings.iter().map(timeless).collect(),
             notes: Vec::new(),
             install: self.install.clone().map(install::without_percent),
@@ -290,10 +294,10 @@ impl Facts {
         for error in &self.errors {
             section.add("wrong", Colour::Red, error);
         }
-        match (&self.pending, self.verdict()) {
-            (Some(cause), Verdict::Starting) => section.add("not yet", Colour::Yellow, cause),
-            (Some(cause), _) => section.add("wrong", Colour::Red, cause),
-            (None, _) => {}
+        match (&self.waits_for, &self.pending, self.verdict()) {
+            (Some(cause), ..) | (None, Some(cause), Verdict::Starting) => section.add("not yet", Colour::Yellow, cause),
+            (None, Some(cause), _) => section.add("wrong", Colour::Red, cause),
+            (None, None, _) => {}
         }
 
         for warning in &self.warnings {

@@ -124,6 +124,11 @@ fn the_first_line_has_the_colour_of_the_health() {
         (Facts { warnings: vec!["w".to_owned()], ..healthy() }, "\x1b[30;43mnode-131f63 is healthy, with warnings"),
         (down.clone(), "\x1b[30;43mnode-131f63 is starting"),
         (Facts { uptime: Time::from_secs(120), ..down.clone() }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
+        (Facts { waits_for: Some("k3s".to_owned()), ..healthy() }, "\x1b[30;43mnode-131f63 is starting"),
+        (
+            Facts { uptime: Time::from_secs(900), waits_for: Some("k3s".to_owned()), ..down.clone() },
+            "\x1b[30;43mnode-131f63 is starting",
+        ),
         (Facts { units: failed, ..down.clone() }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
         (Facts { errors: vec!["e".to_owned()], ..down }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
     ] {

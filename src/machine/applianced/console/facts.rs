@@ -1,7 +1,5 @@
 //! Collects the facts of the page: from the status document, the agent's report, PID 1's status and the kernel.
 
-use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -21,11 +19,7 @@ use node::report::tunnel_state::State;
 use node::report::{self, Document};
 use node::state::config_file;
 use node::{Host, Paths, clock, supervisor};
-use units::logs::line::TIMESTAMP_PREFIX_BYTES;
 use units::unit::UnitState;
-
-/// How much of the end of a log is searched for its last line.
-const LOG_TAIL_BYTES: u64 = 4096;
 
 /// The prefixes of the interfaces that k3s creates for its pods.
 const POD_INTERFACES: [&str; 4] = ["cni", "flannel", "kube-", "veth"];
@@ -47,7 +41,7 @@ impl Inputs {
     pub fn read(paths: &Paths) -> Inputs {
         let units = supervisor::units().into_iter().map(|unit| {
             let has_exited = matches!(unit.state, UnitState::Failed | UnitState::Backoff) && unit.last_exit.is_some();
-            let last_line = has_exited.then(|| last_log_line(&unit.name)).flatten();
+            let last_line = if has_exited { supervisor::last_log_lines(&unit.name).pop() } else { None };
             Unit { name: unit.name, state: unit.state, why: unit.why, last_line }
         });
         Inputs {
@@ -118,10 +112,13 @@ fn only_joins(config: &Config) -> bool {
     config.is_k3s_enabled() && config.roles.enabled.is_empty() && !may_found
 }
 
-fn add_findings(facts: &mut Facts, Survey { findings, report, .. }: &Survey) {
+fn add_findings(facts: &mut Facts, survey: &Survey) {
+    let Survey { findings, report, .. } = survey;
+
     // A node that is starting lacks its report, its peers and its k3s for a while.
     let may_pass = |error: &Finding| {
-        matches!(error.kind, Kind::Agent | Kind::Tunnel | Kind::K3s)
+        error.is_waiting
+            || matches!(error.kind, Kind::Agent | Kind::Tunnel | Kind::K3s)
             || error.kind == Kind::Mesh && ["alone", "interface", "stale"].contains(&error.key.as_str())
             || error.kind == Kind::InvalidConfig && report.is_err()
     };
@@ -129,6 +126,7 @@ fn add_findings(facts: &mut Facts, Survey { findings, report, .. }: &Survey) {
     facts.errors = findings.errors().filter(|error| !may_pass(error)).map(Finding::to_string).collect();
     // Until the agent has written a report, the units say what is missing.
     facts.pending = findings.problem().filter(|_| facts.errors.is_empty() && report.is_ok());
+    facts.waits_for = survey.waits_for();
     facts.warnings = findings.warnings().map(Finding::to_string).collect();
 }
 
@@ -173,14 +171,4 @@ fn address(entry: InterfaceAddress) -> Option<Address> {
         || interface == node::underlay::VIRTUAL_IP_LABEL
         || POD_INTERFACES.iter().any(|prefix| interface.starts_with(prefix));
     (has_carrier && !is_internal).then(|| Address { is_mesh: interface == "wg0", interface, ip, prefix })
-}
-
-/// The last line of a unit's log, without its timestamp.
-fn last_log_line(unit: &str) -> Option<String> {
-    let mut log = File::open(Path::new("/var/log/cluster-os").join(format!("{unit}.log"))).ok()?;
-    log.seek(SeekFrom::Start(log.metadata().ok()?.len().saturating_sub(LOG_TAIL_BYTES))).ok()?;
-    let mut tail = Vec::new();
-    log.take(LOG_TAIL_BYTES).read_to_end(&mut tail).ok()?;
-    let line = tail.trim_ascii_end().rsplit(|byte| *byte == b'\n').next()?;
-    Some(String::from_utf8_lossy(line.get(TIMESTAMP_PREFIX_BYTES..)?).into_owned())
 }

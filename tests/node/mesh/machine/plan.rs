@@ -18,9 +18,10 @@ pub struct Plan {
     pub image: String,
     /// How long it stays off in a reboot.
     pub reboot_time: Duration,
+    /// Its network, with the interface `wire`.
+    pub namespace: Arc<Namespace>,
     pub(super) name: String,
     pub(super) address: String,
-    pub(super) namespace: Arc<Namespace>,
     pub(super) shared: PathBuf,
     pub(super) units: String,
     pub(super) boot_script: String,

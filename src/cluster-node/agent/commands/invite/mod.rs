@@ -20,7 +20,7 @@ use mesh::other_addresses;
 use node::machine::shared_config;
 use node::report::Document;
 use node::state::{host_address, seeds};
-use node::{Failure, Paths, failure, files, listeners, print_text};
+use node::{Failure, Paths, failure, files, print_text, sockets};
 
 /// Maximum number of advertised addresses in an invitation. The new node needs only one that answers.
 const MAX_TARGETS: usize = 4;
@@ -173,9 +173,9 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
 
     // The new node may reach only one of this host's networks, or have only one version of IP.
     if let Some(own) = members.iter().find(|member| report.is_some_and(|report| report.own.name == member.name)) {
-        let bound = listeners::on_port(own.port);
+        let bound = sockets::on_port(own.port);
         let mut others = other_addresses::read(&own.tags, config.networking.subnet);
-        others.retain(|address| bound.iter().any(|bound| listeners::accepts(*bound, *address)));
+        others.retain(|address| bound.iter().any(|bound| sockets::accepts(*bound, *address)));
         let others = others.into_iter().map(|address| SocketAddr::new(address, own.port).to_string());
         all.extend(others.filter(|target| !seen.contains(target)));
     }

@@ -39,8 +39,11 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
     text
 }
 
-/// The lines which say why a node is not healthy.
+/// The lines which say why a node is not healthy, or what it waits for.
 fn errors(Row { name, answered, summary, .. }: &Row) -> Vec<String> {
+    if let Some(step) = &summary.starting {
+        return vec![format!("{name}: {step}")];
+    }
     let Some(problem) = &summary.problem else { return Vec::new() };
     let silent = if *answered { "" } else { " did not answer" };
 
@@ -73,6 +76,7 @@ fn remove_column(rows: &mut [[String; 9]], name: &str) {
 fn row(Row { name, answered, summary, .. }: &Row, has_config: bool) -> [String; 9] {
     let health = match (answered, summary.healthy) {
         (false, _) => "no answer",
+        (true, _) if summary.starting.is_some() => "starting",
         (true, Some(true)) => "healthy",
         (true, Some(false)) => "UNHEALTHY",
         (true, None) => "unknown",
@@ -166,6 +170,19 @@ mod tests {
              three did not answer: gossip shows it as failed\n\
              warning: a port\n"
         );
+    }
+
+    #[test]
+    fn a_node_that_starts_is_neither_healthy_nor_unhealthy() {
+        for healthy in [true, false] {
+            let starting = Some("k3s is being fetched".to_owned());
+            let summary = Summary { healthy: Some(healthy), starting, ..Summary::default() };
+
+            let shown = text(&[row("one", true, summary)], 80);
+
+            assert!(shown.contains("\none   starting  "), "{shown}");
+            assert!(shown.ends_with("\n\none: k3s is being fetched\n"), "{shown}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
 use base::{Time, UnixTime};
-use findings::{Finding, Findings, Kind};
+use findings::{Finding, Findings, Kind, Severity};
 use health::{Depth, Survey};
 use node::health::current::current_report;
 use node::health::notes;
@@ -172,11 +172,11 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
     let known: BTreeSet<String> =
         (text.clone() + &end).lines().filter_map(|it| it.get(LABEL_WIDTH + 1..)).map(str::to_owned).collect();
     // The first finding about tunnels has the cause of the others.
-    let repeats = Vec::from_iter(document.findings.errors().filter(|it| it.kind == Kind::Tunnel).skip(1));
+    let repeats = Vec::from_iter(document.findings.iter().filter(|it| it.kind == Kind::Tunnel).skip(1));
     let is_said = |it: &Finding| repeats.contains(&it) || it.kind == Kind::Membership && it.key == "expelled";
     for finding in document.findings.errors().chain(document.findings.warnings()).filter(|it| !is_said(it)) {
         let message = Some(printable(&finding.to_string())).filter(|message| !known.contains(message));
-        text.push_str(&labelled(if finding.is_error() { "wrong" } else { "warning" }, &message));
+        text.push_str(&labelled(label(finding), &message));
     }
     text.push_str(&end);
 
@@ -185,6 +185,14 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
         text.push_str(&peers(document, now));
     }
     text
+}
+
+fn label(finding: &Finding) -> &'static str {
+    match finding.severity {
+        Severity::Error if finding.is_waiting => "waiting",
+        Severity::Error => "wrong",
+        Severity::Warning | Severity::Note => "warning",
+    }
 }
 
 /// The table of `node-agent peers`.
@@ -357,7 +365,7 @@ mod tests {
         assert_eq!(mesh(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
         node.peers[0].connected = false;
         assert_eq!(
-            mesh(&node, true, Time::ZERO).unwrap_err(),
+            mesh(&node, false, Time::ZERO).unwrap_err(),
             "no tunnel to any of 1 peers; is udp open between the nodes?"
         );
 

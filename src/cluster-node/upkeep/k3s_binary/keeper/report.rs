@@ -73,7 +73,7 @@ impl Keeper {
     /// The problem that the status shows. Without a program `k3s` a machine is unhealthy, which stops a rollout.
     pub fn problem(&self, facts: &Facts) -> Option<Finding> {
         let progress = if facts.has_program { Severity::Note } else { Severity::Error };
-        let step = |key: &str, text: &str| Some(Finding::new(progress, Kind::K3sBinary, key, text, ""));
+        let step = |key: &str, text: &str| Some(Finding::new(progress, Kind::K3sBinary, key, text, "").waiting());
         let unnamed = |severity| {
             let key = format!("node.yaml-names-no-k3s-for-{ARCHITECTURE}");
             let text = format!("node.yaml names no k3s for {ARCHITECTURE}");
@@ -112,16 +112,17 @@ impl Keeper {
             (Some(wanted), _) if !facts.stored.contains(&wanted.sha256) => {
                 let key = key_of(format!("k3s-is-being-fetched-from-a-peer-or-from {}", wanted.source));
                 let message = format!("k3s is being fetched from a peer, or from {}", wanted.source);
-                Some(Finding::from_message(progress, Kind::K3sBinary, key, message))
+                Some(Finding::from_message(progress, Kind::K3sBinary, key, message).waiting())
             }
             (Some(_), _) if !facts.is_confirmed => step(
                 "the-new-k3s-waits-for-node-agent-config-confirm",
                 "the new k3s waits for 'node-agent config confirm'",
             ),
-            (Some(_), _) => step(
-                "the-new-k3s-is-verified-and-starts-after-the-drain-of-this-node",
-                "the new k3s is verified, and starts after the drain of this node",
-            ),
+            (Some(_), _) => {
+                let start = if facts.has_program { "after the drain of this node" } else { "now" };
+                let key = "the-new-k3s-is-verified-and-starts-after-the-drain-of-this-node";
+                step(key, &format!("the new k3s is verified, and starts {start}"))
+            }
         }
     }
 }

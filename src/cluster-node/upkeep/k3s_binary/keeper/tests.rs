@@ -142,6 +142,7 @@ fn peers_precede_a_url_and_follow_a_file() {
     let mut facts = fresh();
     assert_eq!(run(&mut keeper, &mut facts, 10, |_| None), []);
     assert!(error_of(&keeper, &facts).starts_with("k3s is being fetched"));
+    assert!(keeper.problem(&facts).unwrap().is_waiting);
     facts.peers.push(PEER);
     assert_eq!(
         run(&mut keeper, &mut facts, 9999, |_| None),
