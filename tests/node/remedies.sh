@@ -111,7 +111,7 @@ stopped_interface() { unit "$pc" stop wg0 && cures "$pc" '^wrong .*wg0 is not up
 stopped_agent() {
     unit "$pc" stop node-agent || return
     line=$(on_host "$pc" node-agent keys rotate 2>&1) || true
-    types "$pc" && connects && unit "$pc" stop node-agent && cures "$pc" '^wrong .*has not written since' && connects
+    types "$pc" && connects && unit "$pc" stop node-agent && cures "$pc" '^wrong .*node-agent does not run' && connects
 }
 
 second_agent() {
@@ -175,6 +175,77 @@ restart_without_an_address() {
     on_host "$pc" ip address flush eth0 && on_host "$pc" timeout 60 systemctl restart clusteros-node || because "it hangs" || return
     on_host "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 && on_host "$pc" ip route add default via 192.168.1.1 &&
         connects
+}
+
+# `starts_soon HOST` checks the promise that no fault holds systemd up for longer.
+starts_soon() { on_host "$1" timeout 30 systemctl start clusteros-node || because "the start hangs or fails"; }
+# Stops the node, and forgets what a reboot would.
+stop_as_for_a_boot() {
+    on_host "$pc" systemctl stop clusteros-node clusteros-gossip clusteros-wg0 || return
+    on_host "$pc" rm -r /run/cluster-os
+}
+
+boot_without_an_address() {
+    stop_as_for_a_boot || return
+    on_host "$pc" ip address flush eth0 || return
+
+    starts_soon "$pc" || return
+    finds "$pc" 'unable to find an address' || return
+
+    on_host "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 || return
+    on_host "$pc" ip route add default via 192.168.1.1 || return
+    connects
+}
+
+taken_gossip_port() {
+    stop_as_for_a_boot || return
+    on_host "$pc" systemd-run --unit=swarm --property=Type=notify gossipd -bind=0.0.0.0:7946 -rpc-addr=127.0.0.1:7399 || return
+
+    starts_soon "$pc" || return
+    finds "$pc" 'another program.* has its port 7946' || return
+
+    on_host "$pc" systemctl stop swarm || return
+    connects
+}
+
+# A service that is ordered after the node finds the interface up.
+mesh_for_later_services() {
+    stop_as_for_a_boot || return
+    on_host "$pc" systemd-run --wait --property={Wants,After}=clusteros-node.service test -e /run/cluster-os/peers.json || return
+    connects
+}
+
+stop_and_start() {
+    local file
+    file=$(settings_of "$pc")
+    cp "$file" "$scratch/settings" || return
+    sed -i 's/^discovery:/&\n  node_name: kitchen/' "$file" || return
+
+    on_host "$pc" systemctl stop clusteros-node || return
+    refuses 'node-agent does not run' on_host "$pc" node-agent status --check || return
+    on_host "$pc" systemctl start clusteros-node || return
+    within "$generous" is_renamed || because "the node keeps its name: $(status "$pc")" || return
+    [ ! -e "$scratch/advice" ] || because "the node takes itself for a copy: $(<"$scratch/advice")" || return
+
+    on_host "$pc" systemctl stop clusteros-node clusteros-gossip || return
+    ! on_host "$pc" systemctl --failed | grep clusteros || because "a stop leaves a failed unit" || return
+    cp "$scratch/settings" "$file" || return
+    on_host "$pc" systemctl start clusteros-node || return
+    connects
+}
+# Also records any advice to discard the identity.
+is_renamed() {
+    local said
+    said=$(status "$pc")
+    [[ $said != *identity.json* ]] || echo "$said" >"$scratch/advice"
+    status_matches "$seed" '^kitchen .* connected$'
+}
+
+status_without_root() {
+    local said
+    said=$(on_host "$pc" runuser -u me -- node-agent status 2>&1) || return
+    [[ $said != *'is not up'* ]] || because "it invents a fault: $said" || return
+    has "$said" 'use sudo'
 }
 
 is_gossip_inactive() { [ "$(on_host "$pc" systemctl is-active clusteros-gossip)" = inactive ]; }
@@ -253,7 +324,8 @@ for supervisor in init systemd; do
     steps=(stopped_gossip stopped_interface stopped_agent second_agent foreign_interface all_settings copied_disk)
     steps+=(damaged_membership wrong_address unknown_seeds removed_node)
     if is_systemd; then
-        steps+=(other_addresses restart_without_an_address broken_settings restart_keeps_the_interface leave names_no_initctl)
+        steps+=(other_addresses restart_without_an_address broken_settings restart_keeps_the_interface leave)
+        steps+=(boot_without_an_address taken_gossip_port mesh_for_later_services stop_and_start status_without_root names_no_initctl)
     else
         steps+=(waiting_settings)
     fi
