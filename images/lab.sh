@@ -109,10 +109,11 @@ inside() {
 
 # `environment K` prints the environment of node K's PID 1, one NAME=VALUE per line.
 environment() {
-    local k=$1 knob
+    local k=$1 knob key=$state/node$1/cluster.key
+    [ -e "$key" ] || key=$state/cluster.key
     {
         printf '%s\n' "PATH=$node_path" HOME=/root container=clusteros-lab "NODE_NAME=node$k" "NODE_ADVERTISE=$(address "$k")"
-        printf 'CLUSTER_AUTH_KEY=%s\n' "$(<"$state/cluster.key")"
+        printf 'CLUSTER_AUTH_KEY=%s\n' "$(<"$key")"
         if [ "$k" = 1 ]; then echo NODE_BOOTSTRAP=true; else printf 'NODE_JOIN=%s\n' "$(address 1)"; fi
         if has_k3s; then echo NODE_K3S_ENABLED=true; fi
         grep -s = "$state/node$k/knobs" || true
@@ -441,9 +442,24 @@ tail_of() { tail -n 15 "$state/node$1/console.log" | sed "s/^/    node$1: /" >&2
 
 # --- commands ------------------------------------------------------------------------------------------------------
 
+# `invite K MEMBER...` gives the new node K the cluster's present key, which a rotation has changed.
+invite() {
+    local member key deadline=$((SECONDS + 30))
+    while [ "$#" -gt 1 ] && ((SECONDS < deadline)); do
+        for member in "${@:2}"; do
+            key=$( (inside "$member" node-agent invite --env) 2>/dev/null | sed -n 's/^CLUSTER_AUTH_KEY=//p') || continue
+            mkdir -p "$state/node$1"
+            (umask 077 && echo "$key" >"$state/node$1/cluster.key")
+            return
+        done
+        # A member that has just started has no root directory yet.
+        sleep 0.5
+    done
+}
+
 # `up [N]` builds the programs, starts those of the nodes 1 to N that are not running, and waits for the mesh.
 up() {
-    local n=${1:-} k bin started_at=$SECONDS new=() kept=()
+    local n=${1:-} k bin started_at=$SECONDS new=() kept=() members=()
     [ -n "$n" ] || n=$(cat "$state/size" 2>/dev/null || echo 5)
     [[ $n =~ ^([1-9]|1[0-9]|20)$ ]] || fail "unable to start '$n' nodes: not a number from 1 to 20; $lab up 5"
     install_packages wg:wireguard-tools ip:iproute2 ping:iputils-ping busybox:busybox-static unshare:util-linux jq:jq
@@ -474,6 +490,7 @@ up() {
     [ -s "$state/cluster.key" ] || (umask 077 && head -c 32 /dev/urandom | base64 >"$state/cluster.key")
     lay_bridge
     for ((k = 1; k <= n; k++)); do
+        if [ -e "$state/node$k/lib/identity.json" ]; then members+=("$k"); else invite "$k" "${members[@]}"; fi
         if runs "$k"; then kept+=("node$k"); else
             start_node "$k"
             new+=("node$k")

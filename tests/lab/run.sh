@@ -628,6 +628,16 @@ alone() {
     mesh_pings
 }
 
+grow_after_a_rotation() {
+    lab down --purge || return
+    nodes=(1)
+    mesh_pings || return
+
+    lab exec 1 node-agent keys rotate || return
+    nodes=(1 2)
+    mesh_pings
+}
+
 many() {
     lab down || return
     mapfile -t nodes < <(seq 20)
@@ -676,5 +686,6 @@ check key-alone key_alone
 check kubernetes kubernetes
 check kubernetes-refused kubernetes_refused
 check expect expect
+check grow-after-a-rotation grow_after_a_rotation
 if [ -n "${LAB_NIGHTLY:-}" ]; then check twenty many; fi
 summary
