@@ -65,7 +65,7 @@ the_button_cancels() {
 }
 a_controller_without_a_driver() {
     power_pc 2 "${first_stick[@]}" "${sata[@]}" -device lsi53c810
-    gets_to_show 2 'unable to install: the storage controller PCI 1000:0001 has no driver' AHCI && pull_the_plug 2 && is_untouched "$run/laptop"
+    gets_to_show 2 'unable to install: the storage controller PCI 1000:0001 has no driver' && ! has_shown 2 AHCI && pull_the_plug 2 && is_untouched "$run/laptop"
 }
 
 # The owner has forgotten the login and `bootstrap`, and chooses the stick only once.
@@ -100,6 +100,16 @@ plug_in_again() {
     printf '%s\n' "drive_add 0 ${stick[1]}" "device_add ${stick[3]}" >"$run/buttons$1.in"
 }
 write_another_key() { stick_has if-empty "$login" && key=$(openssl rand -base64 32) save if-empty; }
+write_an_unknown_zone() { save if-empty "$login" 'time_zone: Europe/Berlim'; }
+checks_the_file_as_the_command_does() {
+    cp --sparse=always "$run/stick" "$run/used" || return
+    plug_in_again 1 write_an_unknown_zone || return
+    gets_to_show 1 'no zone Europe/Berlim' || return
+
+    ! on_pc 1 grep Berlim /etc/cluster-os/node.yaml || because "the machine has taken the file" || return
+    plug_in_again 1 cp --sparse=always "$run/used" "$run/stick" || return
+    within "$generous" on_pc 1 test -e /dev/sda
+}
 names_an_ignored_file() {
     cp --sparse=always "$run/stick" "$run/used" && plug_in_again 1 write_another_key || return
     gets_to_show 1 'is not used: its auth_key is not that of this machine' && on_pc 1 true && press_the_button 1 && cp "$run/used" "$run/stick"
@@ -127,9 +137,22 @@ names_a_foreign_stick() {
     gets_to_show 3 'is not used: the stick has installed another machine' && on_pc 3 true && pull_the_plug 3
 }
 spares_a_node() {
-    new_stick && save erase && cp --sparse=always "$run/disk" "$run/disk.before" || return
+    new_stick && save erase "$login" 'roles: {k3s: true}' && cp --sparse=always "$run/disk" "$run/disk.before" || return
     power_pc 2 "${first_stick[@]}" "${nvme[@]}"
-    gets_to_show 2 'this PC has a node already, on /dev/nvme0n1; take the stick out' && pull_the_plug 2 && is_untouched "$run/disk"
+    gets_to_show 2 'this PC has a node already, on /dev/nvme0n1; take the stick out' 'node-agent install /dev/nvme0n1 --erase'
+}
+has_gossip() { on_pc 2 netstat -ltn | grep ':7946 '; }
+a_refused_stick_stays_out() {
+    gets_to_show 2 'this stick joins no cluster' || return
+    within "$generous" slowly on_pc 2 true || return
+    ! has_gossip || because "gossip runs" || return
+    says 'waiting for new-stick' on_pc 2 initctl status k3s-binary
+}
+runs_from_the_stick_when_told() {
+    printf '%s\n' "cluster: {auth_key: $key}" "$login" | on_pc 2 node-agent config apply - || return
+    within "$generous" slowly has_gossip || return
+    pull_the_plug 2 || return
+    is_untouched "$run/disk"
 }
 
 step disks prepares
@@ -141,9 +164,12 @@ step installs-when-chosen-once installs
 step erase-is-used-up has_used_up_erase
 step takes-a-correction takes_a_correction
 step lists-the-disks lists_the_disks
+step checks-the-file-as-the-command-does checks_the_file_as_the_command_does
 step names-an-ignored-file names_an_ignored_file
 step spares-a-second-pc spares_a_second_pc
 step the-firmware-refuses the_firmware_refuses
 step names-a-foreign-stick names_a_foreign_stick
 step spares-a-node spares_a_node
+step a-refused-stick-stays-out a_refused_stick_stays_out
+step runs-from-the-stick-when-told runs_from_the_stick_when_told
 summary

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::layout::{ESP, Partition};
+use crate::layout::{ESP, Guid, Partition};
 
 /// The number of the entry from which the firmware has booted.
 const CURRENT: &str = "BootCurrent";
@@ -14,6 +14,8 @@ const ORDER: &str = "BootOrder";
 
 /// The name of the disk in the boot menu.
 pub const DESCRIPTION: &str = "ClusterOS";
+/// In an `EFI_LOAD_OPTION` it follows the attributes and the length of the path.
+const DESCRIPTION_OFFSET: usize = 6;
 /// `LOAD_OPTION_ACTIVE`.
 const ACTIVE: u32 = 1;
 /// The types and subtypes of the nodes of a device path.
@@ -26,7 +28,7 @@ const GPT_SIGNATURE: [u8; 2] = [2, 2];
 /// The values of the global variables whose names begin with `Boot`.
 pub type Variables = BTreeMap<String, Vec<u8>>;
 
-/// A variable to write, with its value.
+/// A variable to write, with its value. An empty value deletes the variable.
 pub type Write = (String, Vec<u8>);
 
 /// The write that makes the next boot use the entry of this one. A choice in the boot menu holds for one boot only.
@@ -41,28 +43,49 @@ pub fn boot_again(variables: &Variables) -> base::Result<Vec<Write>> {
 }
 
 /// The writes that make the firmware boot the file `loader` of this ESP first. There are none if the boot order has
-/// that entry, because the owner may have moved it.
+/// that entry, because the owner may have moved it. The entries of earlier installs go, unless their ESP is among the
+/// partitions `present`.
 ///
 /// # Errors
 /// Every number is taken.
-pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str) -> base::Result<Vec<Write>> {
+pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str, present: &[Guid]) -> base::Result<Vec<Write>> {
     let option = load_option(esp, loader);
     let order = numbers(variables, ORDER);
 
-    // Some firmware completes the device path, so an entry is recognised by the GUID.
-    let guid = esp.guid.to_disk();
-    let is_own = |number: &u16| entry(variables, *number).is_some_and(|it| it.windows(guid.len()).any(|it| it == guid));
+    let is_own = |number: &u16| entry(variables, *number).is_some_and(|it| boots_from(it, esp.guid));
     if order.iter().any(is_own) {
         return Ok(Vec::new());
     }
 
     // A power cut may have left the entry without its place in the order.
-    let mut present = variables.keys().filter_map(|name| number_of(name));
+    let used = Vec::from_iter(variables.keys().filter_map(|name| number_of(name)));
     let is_free = |number: &u16| entry(variables, *number).is_none() && !order.contains(number);
-    let number = present.find(is_own).or_else(|| (0..=u16::MAX).find(is_free)).ok_or("it has no free number")?;
+    let number = used.iter().copied().find(is_own).or_else(|| (0..=u16::MAX).find(is_free));
+    let number = number.ok_or("it has no free number")?;
 
-    let order = [number].into_iter().chain(order.iter().copied()).flat_map(u16::to_le_bytes).collect();
-    Ok(vec![(format!("Boot{number:04X}"), option), (ORDER.to_owned(), order)])
+    let is_dead = |other: &u16| *other != number && entry(variables, *other).is_some_and(|it| is_orphan(it, present));
+    let kept = order.iter().copied().filter(|other| !is_dead(other));
+    let order = [number].into_iter().chain(kept).flat_map(u16::to_le_bytes).collect();
+
+    let mut writes = vec![(name_of(number), option), (ORDER.to_owned(), order)];
+    writes.extend(used.into_iter().filter(is_dead).map(|dead| (name_of(dead), Vec::new())));
+    Ok(writes)
+}
+
+/// Some firmware completes the device path, so an entry is recognised by the GUID.
+fn boots_from(option: &[u8], partition: Guid) -> bool {
+    let guid = partition.to_disk();
+    option.windows(guid.len()).any(|bytes| bytes == guid)
+}
+
+/// Whether an install has written this entry, for none of the partitions `present`.
+fn is_orphan(option: &[u8], present: &[Guid]) -> bool {
+    let is_ours = option.get(DESCRIPTION_OFFSET..).is_some_and(|rest| rest.starts_with(&ucs2(DESCRIPTION)));
+    is_ours && !present.iter().any(|partition| boots_from(option, *partition))
+}
+
+fn name_of(number: u16) -> String {
+    format!("Boot{number:04X}")
 }
 
 /// The number in the name of an entry.
@@ -100,7 +123,7 @@ fn ucs2(text: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Partition, Variables, add_entry, boot_again};
+    use super::{Partition, Variables, add_entry, boot_again, load_option};
     use crate::layout::Guid;
 
     fn variables(list: &[(&str, &[u8])]) -> Variables {
@@ -129,21 +152,37 @@ mod tests {
             b"\x33\x22\x11\x00\x55\x44\x77\x66\x88\x99\xaa\xbb\xcc\xdd\xee\xff\x02\x02",
             b"\x04\x04\x0a\0\\\0A\0\0\0\x7f\xff\x04\0",
         ];
-        let writes = add_entry(&Variables::new(), &esp(), "\\A");
+        let writes = add_entry(&Variables::new(), &esp(), "\\A", &[]);
         assert_eq!(writes, Ok(vec![("Boot0000".to_owned(), expected.concat()), ("BootOrder".to_owned(), vec![0, 0])]));
     }
 
     #[test]
     fn the_entry_comes_first_and_once_and_replaces_no_other() {
         let before = variables(&[("BootOrder", &[2, 0, 0, 0]), ("Boot0000", b"Windows"), ("Boot0001", b"unlisted")]);
-        let writes = add_entry(&before, &esp(), "\\A").unwrap();
+        let writes = add_entry(&before, &esp(), "\\A", &[]).unwrap();
         assert_eq!((writes[0].0.as_str(), writes[1].1.as_slice()), ("Boot0003", &[3, 0, 2, 0, 0, 0][..]));
 
         let mut after = before;
         after.extend([writes[0].clone()]);
-        assert_eq!(add_entry(&after, &esp(), "\\A"), Ok(writes));
+        assert_eq!(add_entry(&after, &esp(), "\\A", &[]), Ok(writes));
 
         after.insert("BootOrder".to_owned(), vec![0, 0, 3, 0]);
-        assert_eq!(add_entry(&after, &esp(), "\\A"), Ok(Vec::new()));
+        assert_eq!(add_entry(&after, &esp(), "\\A", &[]), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn a_reinstall_deletes_the_entry_of_the_former_esp_and_no_other() {
+        let option = |guid| load_option(&Partition { guid: Guid(guid), ..esp() }, "\\A");
+        let before = variables(&[
+            ("BootOrder", &[1, 0, 2, 0, 0, 0]),
+            ("Boot0000", b"Windows"),
+            ("Boot0001", &option(0xdead)),
+            ("Boot0002", &option(0x2222)),
+        ]);
+
+        let writes = add_entry(&before, &esp(), "\\A", &[esp().guid, Guid(0x2222)]).unwrap();
+
+        let order = ("BootOrder".to_owned(), vec![3, 0, 2, 0, 0, 0]);
+        assert_eq!(writes[1..], [order, ("Boot0001".to_owned(), Vec::new())]);
     }
 }

@@ -68,6 +68,11 @@ pub enum Refusal {
     Unwritable(PathBuf, String),
 }
 
+/// The advice for an owner who wants a new node on the `disk` of an existing one.
+pub(crate) fn start_over(disk: impl Display) -> String {
+    format!("To lose that node: node-agent install {disk} --erase")
+}
+
 impl Display for Refusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
@@ -80,8 +85,9 @@ impl Display for Refusal {
             Refusal::InUse(disk) => write!(f, "{} is in use; unmount it", disk.display()),
             Refusal::HasData(disk, Contents::Node) => write!(
                 f,
-                "{0} has a node already; take the stick out, and reboot. To lose that node: node-agent install {0} --erase",
-                disk.display()
+                "{} has a node already; take the stick out, and reboot. {}",
+                disk.display(),
+                start_over(disk.display())
             ),
             Refusal::HasData(disk, contents) => {
                 write!(f, "{0} has {contents}; to overwrite it: node-agent install {0} --erase", disk.display())

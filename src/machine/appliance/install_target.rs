@@ -4,12 +4,13 @@
 use std::fmt::{self, Display, Formatter};
 
 use crate::disk_contents::Contents;
-use crate::install::Refusal;
+use crate::install::{Refusal, start_over};
 use config::install::Permission;
 
-/// The PCI class of mass storage controllers, and its subclass for floppy disks.
+/// The PCI class of mass storage controllers, and its subclasses for floppy disks and for RAID.
 const STORAGE_CLASS: &str = "0x01";
 const FLOPPY_CLASS: &str = "0x0102";
+const RAID_CLASS: &str = "0x0104";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attachment {
@@ -108,7 +109,9 @@ impl PciDevice {
         let is_storage = self.class.starts_with(STORAGE_CLASS) && !self.class.starts_with(FLOPPY_CLASS);
         match (self.remapped_nvme, self.has_driver) {
             (1.., _) => Some(Obstacle::HiddenDisk),
-            (0, false) if is_storage => Some(Obstacle::NoDriver(self.id.clone())),
+            (0, false) if is_storage => {
+                Some(Obstacle::NoDriver { id: self.id.clone(), is_raid: self.class.starts_with(RAID_CLASS) })
+            }
             (0, _) => None,
         }
     }
@@ -133,8 +136,13 @@ pub enum Obstacle {
     },
     /// The firmware hides an NVMe disk.
     HiddenDisk,
-    /// The storage controller with this id has no driver.
-    NoDriver(String),
+    /// A storage controller has no driver.
+    NoDriver {
+        /// Its id on the PCI bus.
+        id: String,
+        /// Whether it is in RAID mode, which the firmware may be able to change.
+        is_raid: bool,
+    },
     /// The machine has this number of internal disks, and not one.
     Count(usize),
 }
@@ -145,7 +153,7 @@ impl Obstacle {
     pub const fn lasts(&self, has_disk: bool) -> bool {
         match self {
             Obstacle::Node { is_only_disk, .. } => !*is_only_disk,
-            Obstacle::HiddenDisk | Obstacle::NoDriver(_) => has_disk,
+            Obstacle::HiddenDisk | Obstacle::NoDriver { .. } => has_disk,
             Obstacle::Count(_) => true,
         }
     }
@@ -159,14 +167,18 @@ impl Display for Obstacle {
             Obstacle::Node { name, .. } => write!(
                 f,
                 "this PC has a node already, on /dev/{name}; take the stick out, and reboot. That node ignores this \
-                 stick's node.yaml: to replace its settings, save them as repair-NAME.yaml"
+                 stick's node.yaml: to replace its settings, save them as repair-NAME.yaml. {}",
+                start_over(format_args!("/dev/{name}"))
             ),
             Obstacle::HiddenDisk => write!(f, "the firmware hides an NVMe disk; {setting}, or {by_command}"),
-            Obstacle::NoDriver(id) => write!(
-                f,
-                "the storage controller PCI {id} has no driver, and may have disks; {setting}, or disable the \
-                 controller, or {by_command}"
-            ),
+            Obstacle::NoDriver { id, is_raid } => {
+                let other_mode = if *is_raid { format!("{setting}, or ") } else { String::new() };
+                write!(
+                    f,
+                    "the storage controller PCI {id} has no driver, and may have disks; {other_mode}disable the \
+                     controller, or {by_command}"
+                )
+            }
             Obstacle::Count(0) => {
                 write!(f, "this machine has no internal disk; {by_command}, or remove install from node.yaml")
             }
@@ -308,7 +320,7 @@ mod tests {
             ("0x010200", false, 0, None),
             ("0x020000", false, 0, None),
             ("0x010400", true, 1, Some(Obstacle::HiddenDisk)),
-            ("0x010400", false, 0, Some(Obstacle::NoDriver("8086:2822".to_owned()))),
+            ("0x010400", false, 0, Some(Obstacle::NoDriver { id: "8086:2822".to_owned(), is_raid: true })),
         ] {
             let devices =
                 [PciDevice { id: "8086:2822".to_owned(), class: class.to_owned(), has_driver, remapped_nvme }];
@@ -320,6 +332,23 @@ mod tests {
                 assert_eq!(choose(&[], &devices), Err(obstacle));
             }
         }
+    }
+
+    #[test]
+    fn only_a_raid_controller_has_another_sata_mode() {
+        let ufs =
+            PciDevice { id: "8086:54ff".to_owned(), class: "0x010901".to_owned(), has_driver: false, remapped_nvme: 0 };
+
+        let advice = ufs.obstacle().unwrap().to_string();
+
+        assert!(advice.contains("PCI 8086:54ff has no driver"), "{advice}");
+        assert!(!advice.contains("SATA"), "{advice}");
+    }
+
+    #[test]
+    fn an_owner_who_starts_over_is_told_the_command() {
+        let advice = choose(&[disk(Contents::Node)], &[]).unwrap_err().to_string();
+        assert!(advice.ends_with("node-agent install /dev/sda --erase"), "{advice}");
     }
 
     #[test]

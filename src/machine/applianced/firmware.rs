@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount, umount};
 
 use appliance::boot_variables::{self, Variables, Write};
-use appliance::layout::Partition;
+use appliance::layout::{Guid, Partition};
 use base::logging::reason;
 
 /// Exists only under UEFI.
@@ -60,7 +60,7 @@ impl Store {
         Ok(variables)
     }
 
-    /// Each write(2) replaces the whole variable.
+    /// Each write(2) replaces the whole variable. One with only the attributes deletes it.
     fn write(&self, (name, value): &Write) -> io::Result<()> {
         let mut file =
             File::options().write(true).create(true).truncate(false).open(Store::path(name, GLOBAL_VENDOR))?;
@@ -81,9 +81,9 @@ pub fn boot_again() -> base::Result<()> {
     change(boot_variables::boot_again)
 }
 
-/// Gives the disk with this ESP its boot entry. A BIOS has none.
-pub fn add_entry(esp: &Partition) -> base::Result<()> {
-    change(|variables| boot_variables::add_entry(variables, esp, LOADER))
+/// Gives the disk with this ESP its boot entry. `present` has the ESPs of all disks. A BIOS has no entries.
+pub fn add_entry(esp: &Partition, present: &[Guid]) -> base::Result<()> {
+    change(|variables| boot_variables::add_entry(variables, esp, LOADER, present))
 }
 
 fn change(decide: impl FnOnce(&Variables) -> base::Result<Vec<Write>>) -> base::Result<()> {

@@ -37,6 +37,7 @@ mod drivers;
 mod firmware;
 mod install;
 mod kernel_events;
+mod new_stick;
 mod pci;
 mod self_install;
 mod storage;
@@ -104,6 +105,7 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["boot", "--after-crash"] => boot::prepare(paths, true),
         ["install", arguments @ ..] => install::install(paths, arguments),
         ["self-install"] => self_install::run(paths),
+        ["new-stick"] => new_stick::run(paths),
 
         ["screen"] => console::screen::run(paths),
         ["screen", "--stop"] => console::screen::stop(),

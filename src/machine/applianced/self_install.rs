@@ -194,7 +194,7 @@ fn refuse(paths: &Paths, file: &NodeYaml, permission: Permission, refusal: Refus
     Err(install::report(paths, &cause))
 }
 
-fn attachment(name: &str) -> Attachment {
+pub(crate) fn attachment(name: &str) -> Attachment {
     let Ok(disk) = fs::canonicalize(Path::new("/sys/block").join(name)) else { return Attachment::Other };
     let kind = block::attribute(name, "device/type");
 

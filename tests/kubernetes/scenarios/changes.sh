@@ -26,8 +26,8 @@ become_machine() {
         unit_problems: []}' "$etc/node.yaml" >"$state/config/state.json"
 
     cp "$repo"/images/appliance/disk/root/etc/cluster-os/units.d/{15-node-yaml,45-k3s-binary}.toml "$etc/units.d/"
-    # k3s-binary waits for this unit, which only a stick runs.
-    printf '[unit.self-install]\ntype = "oneshot"\nexec = ["true"]\n' >"$etc/units.d/42-self-install.toml"
+    # k3s-binary waits for these units, which only a stick runs.
+    printf '[unit.%s]\ntype = "oneshot"\nexec = ["true"]\n' self-install new-stick >"$etc/units.d/42-self-install.toml"
     on "$1" sh -ec "mkdir -p /etc/dropbear; cat >/etc/dropbear/authorized_keys; cp -a /appliance /run/
         initctl reload; initctl restart node-agent --wait" <"$owner_key.pub" || return
     printf '[unit.boot]\ntype = "oneshot"\nexec = ["cp", "-a", "/appliance", "/run/"]\n' >"$etc/units.d/machine.toml"

@@ -11,7 +11,7 @@ use nix::sys::reboot::{RebootMode, reboot};
 use super::{gpu, watchdog};
 use crate::drivers::{Drivers, modprobe};
 use crate::storage::{self, Display, Storage};
-use crate::{firmware, install, self_install, settings};
+use crate::{firmware, install, new_stick, self_install, settings};
 use appliance::boot::{Boot, Loader, Outcome};
 use appliance::boot_variables::DESCRIPTION;
 use appliance::facts::Facts;
@@ -92,6 +92,10 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         false
     });
 
+    if let Err(error) = new_stick::prepare(paths, &status) {
+        Display::Boot.show("warning", &format!("unable to keep this stick out of the cluster: {}", reason(&error)));
+    }
+
     // No install begins in a trial boot, so the arguments wait for the next boot.
     if let Some(wanted) = loaded.kernel_arguments.as_ref().filter(|_| !is_after_crash && !installs) {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
@@ -138,7 +142,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
 fn add_boot_entry(status: &ApplianceStatus, facts: &Facts) -> Option<Finding> {
     let disks = status.disks.as_ref().filter(|disks| disks.boot != disks.node && status.in_memory.is_none())?;
     let esp = facts.disk(&disks.node).filter(|disk| disk.is_bootable)?.partition(ESP)?;
-    let cause = firmware::add_entry(esp).err()?;
+    let present = Vec::from_iter(facts.disks.iter().filter_map(|disk| Some(disk.partition(ESP)?.guid)));
+    let cause = firmware::add_entry(esp, &present).err()?;
 
     let disk = install::describe(disks.node.file_name()?.to_str()?);
     let text = format!(

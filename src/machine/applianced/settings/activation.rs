@@ -10,6 +10,7 @@ use log::warn;
 use zeroize::Zeroizing;
 
 use super::{state, way_back};
+use crate::new_stick;
 use base::logging::reason;
 use config::NodeYaml;
 use node::Paths;
@@ -17,7 +18,7 @@ use node::files::{self, FileStamp, Location, stamp};
 use node::machine::appliance_status;
 use node::state::time_zone;
 use node::supervisor::{self, Request};
-use units::unit::{JOBD, Reason};
+use units::unit::{JOBD, Reason, UnitState};
 use upkeep::settings::difference::Effect;
 
 /// The SSH keys of root. They are in memory, so that no state of the disk prevents a login. `/root/.ssh` is a link to
@@ -92,10 +93,14 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     let table = supervisor::units();
     let is_disabled =
         |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
+    let is_new_stick = table.iter().any(|unit| unit.name == new_stick::UNIT && unit.state == UnitState::Starting);
     let units = |chosen: &[Effect]| -> Vec<&str> {
         let all = chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied();
         // Without the unit `dhcp`, the unit `network` sets the static addresses.
         let all = all.map(|name| if name == "dhcp" && is_disabled(name) { "network" } else { name });
+        // The agent of a new stick waits, and the unit `wg0` loads the firewall, too.
+        let agent_stand_in = (is_new_stick && !effects.contains(&Effect::WireGuard)).then_some("wg0");
+        let all = all.map(|name| if name == "node-agent" { agent_stand_in.unwrap_or(name) } else { name });
         all.filter(|name| !is_disabled(name)).collect()
     };
 

@@ -11,9 +11,8 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock, TRIAL_MARKER, failure};
-use super::{checked_trial, edits, login, units, way_back};
+use super::{checked_trial, edits, login, misfit, units, way_back};
 use crate::data::takeover;
-use crate::new_identity::NAME_FILE;
 use base::logging::reason;
 use config::{NodeYaml, Platform, joined};
 use findings::Severity;
@@ -121,10 +120,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     };
 
     let procedure = propose(&state)?;
-    let refused_k3s = || k3s::judge_settings(paths, &state.effective_with(content)).err().map(String::from);
-    let refused_zone = || node::state::time_zone::judge(paths, &state.effective_with(content)).err().map(String::from);
-    if let Some(cause) = refused_rename(paths, &state, content).or_else(refused_k3s).or_else(refused_zone) {
-        let cause = Platform::Machine.advice(&cause);
+    if let Some(cause) = misfit::find(paths, &state, content) {
         return Err(Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed")));
     }
 
@@ -179,16 +175,6 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         return Err(refusal(text.to_owned()));
     }
     print_text(if procedure == Procedure::Store { "stored, and in force\n" } else { "in force, on trial\n" })
-}
-
-/// Why this machine cannot take the new name that `content` gives it.
-fn refused_rename(paths: &Paths, state: &State, content: &[u8]) -> Option<String> {
-    let generated = || fs::read_to_string(paths.resolve(Path::new(NAME_FILE))).ok();
-    let [old, new] = [state.wanted(), content].map(|content| {
-        let config = NodeYaml::parse(content).config;
-        k3s::refused_name(paths, &config, config.discovery.node_name.clone().or_else(generated)?.trim())
-    });
-    new.filter(|new| old.as_ref() != Some(new))
 }
 
 /// Stores the confirmed file again if the owner has edited the partition by hand, or a reboot would be no rollback.

@@ -9,6 +9,7 @@ mod connections;
 mod edits;
 mod k3s_files;
 mod login;
+mod misfit;
 mod nocloud;
 mod node_restore;
 mod partition;

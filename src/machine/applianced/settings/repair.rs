@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, Stored, explain};
 use super::state::{self, Lock};
-use super::{activation, stick};
+use super::{activation, misfit, stick};
 use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
@@ -17,6 +17,7 @@ use findings::{Finding, Kind, Severity, key_of};
 use node::machine::shared_config;
 use node::state::keyring;
 use node::{Paths, files};
+use upkeep::settings::change::State;
 use upkeep::settings::repair::{self, Machine};
 use upkeep::settings::stick::{accepts_correction, without_erase};
 use upkeep::settings::store::Write;
@@ -47,12 +48,7 @@ pub fn repair(
             let source = format!("{name} on {}", device.display());
             let subject = format!("{} on {}", if target.is_some() { &name } else { STICK_KEY }, device.display());
             let previous = Partition::open(lock, own).ok().and_then(|own| own.node_yaml().content.ok());
-            let machine = machine(paths, previous.as_deref());
-            let verdict = match &target {
-                Some(target) => machine.accepts(target, &content),
-                None => accepts_correction(&machine, &content),
-            };
-            if let Err(cause) = verdict {
+            if let Err(cause) = check(paths, previous.as_deref(), target.as_deref(), &content) {
                 warn(&key_of(format!("{subject} is-not-used")), format!("{source} is not used: {cause}"));
                 continue;
             }
@@ -89,6 +85,20 @@ pub fn repair(
         }
     }
     None
+}
+
+/// Checks a file that is to replace `stored`. `target` is that of a [`File`].
+fn check(paths: &Paths, stored: Option<&Vec<u8>>, target: Option<&str>, content: &[u8]) -> base::Result<()> {
+    let machine = machine(paths, stored);
+    match target {
+        Some(target) => machine.accepts(target, content)?,
+        None => accepts_correction(&machine, content)?,
+    }
+
+    let last_good = state::last_good(paths);
+    let present = last_good.as_deref().or(stored).map(Vec::as_slice).unwrap_or_default();
+    let state = State::booted_from(present, &shared_config::history(paths));
+    misfit::find_in_repair(paths, &state, content).map_or(Ok(()), |cause| Err(cause.into()))
 }
 
 /// A file that may replace node.yaml.

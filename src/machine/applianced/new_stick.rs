@@ -1,0 +1,66 @@
+//! The unit `new-stick`, for which gossip and k3s wait. A stick that is meant to install may be taken out and written
+//! anew at any time. As a member it would then be missing for good, and as a server it would take its etcd along.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use log::warn;
+
+use crate::{self_install, storage};
+use appliance::install_target::Attachment;
+use base::logging::reason;
+use findings::{Finding, Kind};
+use node::machine::appliance_status;
+use node::state::{boots, config_file};
+use node::{Failure, Paths};
+use upkeep::machine_status::ApplianceStatus;
+
+pub const UNIT: &str = "new-stick";
+/// The unit runs only if the boot has created this file.
+const MARKER: &str = "/run/appliance/new-stick";
+/// The key of the finding.
+const KEY: &str = "new-stick";
+/// How often the unit looks at node.yaml.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Lets the unit run if the node is on a USB disk, was not installed there, and has never run.
+pub fn prepare(paths: &Paths, status: &ApplianceStatus) -> io::Result<()> {
+    let disk = status.disks.as_ref().and_then(|disks| disks.node.file_name()?.to_str());
+    let is_stick = disk.is_some_and(|name| self_install::attachment(name) == Attachment::Usb);
+    let is_installed = Path::new("/var").join(storage::INSTALLED).exists();
+    let has_run = [boots::FILE.path(paths), paths.last_seen(), paths.k3s_address()].iter().any(|path| path.exists());
+
+    if is_stick && !is_installed && !has_run { fs::write(MARKER, "") } else { Ok(()) }
+}
+
+/// Returns when node.yaml no longer asks for an install. An install ends this unit by its reboot.
+pub fn run(paths: &Paths) -> Result<(), Failure> {
+    if wants_install(paths) {
+        let text = "this stick joins no cluster and starts no k3s until it is installed";
+        let remedy = "to run from the stick instead, remove install from node.yaml";
+        publish(paths, Some(Finding::warning(Kind::Install, KEY, text, remedy)));
+    }
+
+    while wants_install(paths) {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    publish(paths, None);
+    Ok(())
+}
+
+/// A misspelt value shows the same intent.
+fn wants_install(paths: &Paths) -> bool {
+    let file = config_file::read_or_warn(paths).unwrap_or_default();
+    file.config.install.is_some() || file.mistakes.iter().any(|mistake| mistake.key == "install")
+}
+
+fn publish(paths: &Paths, finding: Option<Finding>) {
+    let updated = appliance_status::update(paths, |status| {
+        status.problems.retain(|problem| problem.kind != Kind::Install || problem.key != KEY);
+        status.problems.extend(finding);
+    });
+    if let Err(error) = updated {
+        warn!("unable to write the status: {}; it does not say what gossip waits for", reason(&error));
+    }
+}
