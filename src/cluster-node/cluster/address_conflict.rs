@@ -107,7 +107,8 @@ mod tests {
             }
 
             let mut nodes: Vec<Node> = std::mem::take(same).into_iter().map(|seed| Node::new(seed, subnet)).collect();
-            assert!(round(&mut nodes, subnet) && !round(&mut nodes, subnet), "{:?}", addresses(&nodes));
+            assert!(round(&mut nodes, subnet), "{:?}", addresses(&nodes));
+            assert!(!round(&mut nodes, subnet), "{:?}", addresses(&nodes));
             let first = nodes.iter().min_by_key(|node| node.record.node_id.clone()).unwrap();
             assert_eq!((first.record.address, first.attempt), (at, 0));
             for node in &nodes {

@@ -67,7 +67,11 @@ pub fn request(nonce: Nonce) -> Vec<u8> {
 
 /// Encodes the reply to a datagram; `None` if that is no request.
 pub fn reply(request: &[u8], own: Reading) -> Option<Vec<u8>> {
-    let nonce = request.strip_prefix(&REQUEST).filter(|_| request.len() == DATAGRAM_BYTES)?.first_chunk::<8>()?;
+    if request.len() != DATAGRAM_BYTES {
+        return None;
+    }
+
+    let nonce = request.strip_prefix(&REQUEST)?.first_chunk::<8>()?;
     Some([&REPLY[..], nonce, &own.unix_ms.to_be_bytes(), &[own.source as u8, own.is_established.into()]].concat())
 }
 
@@ -104,23 +108,38 @@ impl Correction {
     }
 }
 
+/// The rank of a clock. The fields are compared in their order. Each clock that agrees with it is a vote.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    source: Source,
+    server_votes: usize,
+    hardware_votes: usize,
+    established_votes: usize,
+    all_votes: usize,
+    /// In a tie the later clock wins, because a step forward harms neither certificates nor tunnels.
+    unix_ms: u64,
+}
+
 impl Comparison {
     fn all(&self) -> impl Iterator<Item = Reading> {
         self.peers.iter().map(|(_, reading)| *reading).chain([self.own])
     }
 
-    /// The clock to believe: of those with the best source, the one with which most others agree. Clocks with a time
-    /// server are counted first, then hardware clocks, then established ones, then all. In a tie the later clock wins,
-    /// because a step forward harms neither certificates nor tunnels.
+    /// The clock to believe: of those with the best source, the one with which most others agree.
     fn best(&self) -> Reading {
-        let rank = |candidate: &Reading| {
-            let agreeing = || self.all().filter(|other| other.unix_ms.abs_diff(candidate.unix_ms) <= AGREEMENT_MS);
-            let with = |source: Source| agreeing().filter(|other| other.source == source).count();
-            let established = agreeing().filter(|other| other.is_established).count();
-            let votes = (with(Source::Server), with(Source::Hardware), established, agreeing().count());
-            (candidate.source, votes, candidate.unix_ms)
-        };
-        self.all().max_by_key(rank).unwrap_or(self.own)
+        self.all().max_by_key(|candidate| self.rank(candidate)).unwrap_or(self.own)
+    }
+
+    fn rank(&self, candidate: &Reading) -> Rank {
+        let agreeing = || self.all().filter(|other| other.unix_ms.abs_diff(candidate.unix_ms) <= AGREEMENT_MS);
+        Rank {
+            source: candidate.source,
+            server_votes: agreeing().filter(|other| other.source == Source::Server).count(),
+            hardware_votes: agreeing().filter(|other| other.source == Source::Hardware).count(),
+            established_votes: agreeing().filter(|other| other.is_established).count(),
+            all_votes: agreeing().count(),
+            unix_ms: candidate.unix_ms,
+        }
     }
 
     /// Whether this node has a time server, or can follow a peer that has one.
@@ -149,16 +168,22 @@ impl Comparison {
     /// The error with its remedy if this node's clock is too far off to accept the certificates of any of the peers,
     /// which are servers of k3s.
     pub fn join_obstacle(&self) -> Option<String> {
-        let is_too_far = |server: &Reading| {
-            server.unix_ms.saturating_sub(self.own.unix_ms) > CERTIFICATE_SKEW_MS
-                || self.own.unix_ms.saturating_sub(server.unix_ms) > CERTIFICATE_RESERVE_MS
-        };
-        let (name, server) = self.peers.first().filter(|_| self.peers.iter().all(|(_, server)| is_too_far(server)))?;
+        if !self.peers.iter().all(|(_, server)| self.rejects_certificates_of(server)) {
+            return None;
+        }
+
+        let (name, server) = self.peers.first()?;
         Some(format!(
             "unable to join the k3s cluster: the clock of this node is {} that of the server {name}, too far off to \
              accept its certificates; give both hosts a time server",
             difference(self.own, *server)
         ))
+    }
+
+    /// Whether this node's clock is too far off to accept the certificates of a server with this clock.
+    fn rejects_certificates_of(&self, server: &Reading) -> bool {
+        server.unix_ms.saturating_sub(self.own.unix_ms) > CERTIFICATE_SKEW_MS
+            || self.own.unix_ms.saturating_sub(server.unix_ms) > CERTIFICATE_RESERVE_MS
     }
 
     /// The finding if a peer's clock differs from this node's by more than a minute. Only the wrong clock is posted.
@@ -177,7 +202,9 @@ impl Comparison {
         let others: Vec<_> = self.peers.iter().filter(|(_, reading)| differs(reading)).collect();
         let ((name, reading), rest) = others.split_first()?;
         let mut more: Vec<&str> = rest.iter().map(|(name, _)| name.as_str()).take(MAX_NAMES - 1).collect();
-        more.extend((others.len() > MAX_NAMES).then_some("others"));
+        if others.len() > MAX_NAMES {
+            more.push("others");
+        }
         let more = if more.is_empty() { String::new() } else { format!(", and on {}", more.join(", ")) };
 
         let difference = difference(*reading, self.own);

@@ -12,15 +12,16 @@ use mesh::Record;
 /// is usually not settled, except if it started where it could not reach the original. If both or neither are settled,
 /// the one that had the identity first wins. The copy then stops being settled.
 pub(super) fn original(members: &[Member], refused: &BTreeMap<String, Refusal>, local: &LocalNode) -> Option<Original> {
-    let own = &local.record;
-    let precedes = |other: &Record| {
-        let all = own.first.is_some() && other.first.is_some();
-        let order = |record: &Record| (!record.settled, record.origin(all), record.name.clone());
-        order(other) < order(own)
-    };
     let named = |name: &str| matches!(refused.get(name), Some(Refusal::Own { .. }));
-    let member = duplicates(members, named, local).find(|(_, record)| precedes(record))?.0;
+    let (member, _) = duplicates(members, named, local).find(|(_, record)| precedes(record, &local.record))?;
     Some(Original { name: member.name.clone(), addr: member.addr.to_canonical() })
+}
+
+/// Whether the node with the record `other` takes precedence over the one with `own`.
+fn precedes(other: &Record, own: &Record) -> bool {
+    let all = own.first.is_some() && other.first.is_some();
+    let order = |record: &Record| (!record.settled, record.origin(all), record.name.clone());
+    order(other) < order(own)
 }
 
 /// The living members whose valid record has this node's identity. `named` returns whether a member was refused for
@@ -134,7 +135,8 @@ mod tests {
         assert!(roster.awaits(&other.key));
 
         roster.update(&[member(&of("a", 10, true), &own)], Time::from_secs(1));
-        assert!(roster.original().is_some() && !roster.awaits(&other.key));
+        assert!(roster.original().is_some());
+        assert!(!roster.awaits(&other.key));
     }
 
     #[test]

@@ -27,6 +27,6 @@ impl DuplicateTracker {
         }
         self.0 = self.0.max(newest);
         let yields = own.settled && copies.iter().all(|record| !record.settled);
-        newest.filter(|newest| yields && *newest >= own.generation)
+        if yields { newest.filter(|newest| *newest >= own.generation) } else { None }
     }
 }

@@ -90,28 +90,30 @@ impl Obstacle {
     }
 }
 
+/// The names of `nodes`, followed by the singular or the plural of a verb.
+fn with_verb(nodes: &[String], singular: &str, plural: &str) -> String {
+    let verb = if nodes.len() == 1 { singular } else { plural };
+    format!("{} {verb}", nodes.join(", "))
+}
+
 impl Display for Obstacle {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let those = |nodes: &[String], one: &str, many: &str| {
-            let verb = if nodes.len() == 1 { one } else { many };
-            format!("{} {verb}", nodes.join(", "))
-        };
         f.write_str(&match self {
-            Obstacle::Failed(nodes) => format!("{} not answer gossip", those(nodes, "does", "do")),
-            Obstacle::Left(nodes) => format!("{} left", those(nodes, "has", "have")),
+            Obstacle::Failed(nodes) => format!("{} not answer gossip", with_verb(nodes, "does", "do")),
+            Obstacle::Left(nodes) => format!("{} left", with_verb(nodes, "has", "have")),
             Obstacle::Unrecorded(nodes) => {
-                format!("{} no valid record, and would be told the key", those(nodes, "has", "have"))
+                format!("{} no valid record, and would be told the key", with_verb(nodes, "has", "have"))
             }
             Obstacle::Silent(answered, nodes) => format!("{answered} of {nodes} nodes answered"),
             Obstacle::Held(held, nodes) => format!("{held} of {nodes} nodes hold it"),
-            Obstacle::Lacking(nodes) => format!("{} not hold it", those(nodes, "does", "do")),
+            Obstacle::Lacking(nodes) => format!("{} not hold it", with_verb(nodes, "does", "do")),
             Obstacle::Unnamed(nodes) => {
                 format!(
                     "{} not say that it is there (is its disk full, or node-agent not up?)",
-                    those(nodes, "does", "do")
+                    with_verb(nodes, "does", "do")
                 )
             }
-            Obstacle::Used(nodes) => format!("{} it", those(nodes, "uses", "use")),
+            Obstacle::Used(nodes) => format!("{} it", with_verb(nodes, "uses", "use")),
         })
     }
 }

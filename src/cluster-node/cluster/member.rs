@@ -95,8 +95,13 @@ pub struct LocalNode {
 impl LocalNode {
     /// The refusal for an identity that is expelled or barred, whatever else its record says; `None` for any other.
     pub(super) fn shuts_out(&self, record: &Record) -> Option<Refusal> {
-        let expelled = self.expelled.has(&record.node_id, record.key).then_some(Refusal::Expelled);
-        expelled.or_else(|| self.barred.contains_key(&record.node_id).then_some(Refusal::Superseded))
+        if self.expelled.has(&record.node_id, record.key) {
+            Some(Refusal::Expelled)
+        } else if self.barred.contains_key(&record.node_id) {
+            Some(Refusal::Superseded)
+        } else {
+            None
+        }
     }
 
     /// Whether [`verify`] accepts the same members with `other`: compares all fields of this node that it uses.
@@ -160,8 +165,10 @@ impl Verified {
 
     /// Its key and the boot id of its host, if it is alive and announces one.
     pub fn boot_id(&self) -> Option<(WgKey, u32)> {
-        let boot_id = self.data.record.boot_id.filter(|_| self.status == Status::Alive)?;
-        Some((self.data.record.key, boot_id))
+        if self.status != Status::Alive {
+            return None;
+        }
+        Some((self.data.record.key, self.data.record.boot_id?))
     }
 
     /// The same member with another status.
@@ -347,9 +354,11 @@ pub fn verify(member: &Member, local: &LocalNode) -> Result<Verified, Refusal> {
         return Err(Refusal::OwnAddress { address: record.address, kept });
     }
 
-    let signed =
-        record.endpoints.iter().map(|at| Ok(SocketAddr::new(usable_address(at.ip(), local.subnet)?, at.port())));
-    let signed: Vec<SocketAddr> = signed.collect::<Result<_, Refusal>>()?;
+    let mut signed = Vec::new();
+    for endpoint in &record.endpoints {
+        signed.push(SocketAddr::new(usable_address(endpoint.ip(), local.subnet)?, endpoint.port()));
+    }
+
     // The address from gossip is not signed. If it is unusable, a node with signed endpoints is accepted all the same.
     let (gossip, gossip_address_error) = match usable_address(member.addr, local.subnet) {
         Ok(address) => (Some(SocketAddr::new(address, record.port)), None),

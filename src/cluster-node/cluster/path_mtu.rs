@@ -165,7 +165,8 @@ mod tests {
         while let Step::Probe(size) = search.step() {
             search.record(path(probes, size));
             probes += 1;
-            assert!(probes < 100 && size <= link_mtu);
+            assert!(probes < 100, "{search:?}");
+            assert!(size <= link_mtu, "{size} exceeds {link_mtu}");
         }
         (search.step(), probes)
     }

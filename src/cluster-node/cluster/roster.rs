@@ -51,6 +51,28 @@ pub struct Roster {
     touched: BTreeSet<WgKey>,
 }
 
+/// The claim of a member to a node id that other members have too, the strongest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum IdClaim {
+    /// It is alive and settled.
+    Settled,
+    /// It is alive, and is already a peer with this id.
+    Peer,
+    Alive,
+    NotAlive,
+}
+
+/// The claim of a member to an address that other members have too, the strongest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AddressClaim {
+    /// It is already a peer with this address.
+    Peer,
+    /// The device had it with this address before this roster was created.
+    Inherited,
+    Settled,
+    Unsettled,
+}
+
 impl Roster {
     pub fn new(local: LocalNode) -> Roster {
         Roster {
@@ -148,18 +170,16 @@ impl Roster {
         let contest = claimants.iter().filter(|peer| addresses.contains(&peer.record().address));
         let holders = self.holders(&contest.collect::<Vec<_>>());
 
-        let mut peer = |claimant: &Verified| {
+        let mut verified = BTreeMap::new();
+        for claimant in &claimants {
             let record = claimant.record();
             if let Some((_, by)) = holders.get(&record.address).filter(|(_, by)| *by != record.name) {
                 let refusal = Refusal::AddressHeld(record.address, String::from(*by));
                 refused.entry(record.name.clone()).or_insert(refusal);
-                return None;
+            } else {
+                verified.insert(record.name.clone(), claimant.clone());
             }
-            Some((record.name.clone(), claimant.clone()))
-        };
-        let verified = claimants.iter().filter_map(&mut peer).collect();
-        for claimant in &claimants {
-            self.inherited.remove(&claimant.record().key);
+            self.inherited.remove(&record.key);
         }
 
         let deltas = self.deltas(&verified, &refused);
@@ -208,8 +228,12 @@ impl Roster {
         };
         let (mut contested, others): (Vec<&Verified>, Vec<&Verified>) = candidates.iter().partition(shares);
 
-        let without_first = contested.iter().map(|peer| peer.record()).filter(|record| record.first.is_none());
-        let without_first: HashSet<&NodeId> = without_first.map(|record| &record.node_id).collect();
+        let without_first: HashSet<&NodeId> = contested
+            .iter()
+            .map(|peer| peer.record())
+            .filter(|record| record.first.is_none())
+            .map(|record| &record.node_id)
+            .collect();
         // Sorted by id. Of several members with one id, the one that may keep it comes first.
         contested.sort_by_cached_key(|peer| {
             let all = !without_first.contains(&peer.record().node_id);
@@ -219,8 +243,11 @@ impl Roster {
         });
 
         let had = if keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
-        let holders = contested.iter().filter(|peer| had.contains_key(&identity(peer)));
-        let holders: HashMap<WgKey, &Record> = holders.map(|peer| (peer.record().key, peer.record())).collect();
+        let holders: HashMap<WgKey, &Record> = contested
+            .iter()
+            .filter(|peer| had.contains_key(&identity(peer)))
+            .map(|peer| (peer.record().key, peer.record()))
+            .collect();
 
         let mut stale_since: BTreeMap<NodeId, Time> = BTreeMap::new();
         for (name, refusal) in &*refused {
@@ -310,12 +337,13 @@ impl Roster {
     /// keeps its address.
     pub fn lost(&self) -> Option<BTreeSet<Ipv4Addr>> {
         let lost = |refusal: &Refusal| matches!(refusal, Refusal::OwnAddress { kept: false, .. });
-        self.refused.values().any(lost).then(|| {
-            let own = &self.local.record;
-            let subnet = self.local.subnet;
-            let held = self.verified.values().map(|peer| peer.record().address);
-            address_conflict::taken(&own.node_id, own.address, &self.rivals, held, subnet)
-        })
+        if !self.refused.values().any(lost) {
+            return None;
+        }
+
+        let own = &self.local.record;
+        let held = self.verified.values().map(|peer| peer.record().address);
+        Some(address_conflict::taken(&own.node_id, own.address, &self.rivals, held, self.local.subnet))
     }
 
     /// The configuration of all peers for the WireGuard device. The keepalive is in seconds.
@@ -346,14 +374,17 @@ impl Roster {
 
     /// The sort key of a member among those with the same node id: the smallest one keeps the id.
     /// `all`: see [`Record::origin`].
-    fn precedence(&self, peer: &Verified, all: bool) -> (u8, u64) {
+    fn precedence(&self, peer: &Verified, all: bool) -> (IdClaim, u64) {
         let record = peer.record();
         let had = self.verified.get(&record.name).is_some_and(|old| old.record().node_id == record.node_id);
-        match (peer.status() == Status::Alive, record.settled, had) {
-            (true, true, _) => (0, record.origin(all)),
-            (true, false, true) => (1, record.origin(all)),
-            (true, false, false) => (2, record.origin(all)),
-            (false, ..) => (3, u64::MAX - record.generation),
+        if peer.status() != Status::Alive {
+            (IdClaim::NotAlive, u64::MAX - record.generation)
+        } else if record.settled {
+            (IdClaim::Settled, record.origin(all))
+        } else if had {
+            (IdClaim::Peer, record.origin(all))
+        } else {
+            (IdClaim::Alive, record.origin(all))
         }
     }
 
@@ -380,11 +411,11 @@ impl Roster {
         let lost = |name: &str| match shown.get(name) {
             None => Some(Status::Unknown),
             Some(status) => {
-                let doubtful = matches!(
+                let is_invalid = matches!(
                     refused.get(name),
                     Some(Refusal::Record(_) | Refusal::NoCommonKey(_) | Refusal::Older { .. })
                 );
-                (doubtful && !proven.contains(name)).then_some(*status)
+                (is_invalid && !proven.contains(name)).then_some(*status)
             }
         };
 
@@ -404,17 +435,19 @@ impl Roster {
 
     /// For each address, the node that keeps it: the rank of its claim, and its name. `claimants` are sorted by id, so
     /// that the smaller id wins if the ranks are equal.
-    fn holders<'a>(&self, claimants: &[&'a Verified]) -> BTreeMap<Ipv4Addr, (u8, &'a str)> {
+    fn holders<'a>(&self, claimants: &[&'a Verified]) -> BTreeMap<Ipv4Addr, (AddressClaim, &'a str)> {
         let had = if claimants.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
-        let mut holders: BTreeMap<Ipv4Addr, (u8, &str)> = BTreeMap::new();
+        let mut holders: BTreeMap<Ipv4Addr, (AddressClaim, &str)> = BTreeMap::new();
         for claimant in claimants {
             let record = claimant.record();
             let rank = if had.get(&identity(claimant)) == Some(&record.address) {
-                0
+                AddressClaim::Peer
             } else if self.inherited.get(&record.key) == Some(&record.address) {
-                1
+                AddressClaim::Inherited
+            } else if record.settled {
+                AddressClaim::Settled
             } else {
-                u8::from(!record.settled) + 2
+                AddressClaim::Unsettled
             };
 
             let claim = (rank, record.name.as_str());
@@ -462,10 +495,9 @@ impl Roster {
         }
 
         candidates.retain(|shown| {
-            let outdated = self.outdated(shown, now);
-            let holds = outdated.is_none();
-            refused.extend(outdated.map(|refusal| (shown.record().name.clone(), refusal)));
-            holds
+            let Some(refusal) = self.outdated(shown, now) else { return true };
+            refused.insert(shown.record().name.clone(), refusal);
+            false
         });
         (candidates, refused)
     }
@@ -931,19 +963,15 @@ mod tests {
         assert!(!roster.settles(Time::from_secs(1000)));
 
         roster.update(&[joined(2, "node2")], Time::from_secs(1000));
-        assert!(
-            !roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs() - 1))
-                && roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs()))
-        );
+        assert!(!roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs() - 1)));
+        assert!(roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs())));
 
         let mut disputing = record(&identity(3), "node3");
         disputing.address = local().record.address;
         roster.update(&[joined(2, "node2"), member(&disputing, &identity(3))], Time::from_secs(1003));
         roster.update(&[joined(2, "node2")], Time::from_secs(1005));
-        assert!(
-            !roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs()))
-                && roster.settles(Time::from_secs(1005 + super::SETTLE_TIME.as_secs()))
-        );
+        assert!(!roster.settles(Time::from_secs(1000 + super::SETTLE_TIME.as_secs())));
+        assert!(roster.settles(Time::from_secs(1005 + super::SETTLE_TIME.as_secs())));
 
         roster.renew(LocalNode { record: Record { settled: true, ..local().record }, ..local() });
         assert!(!roster.settles(Time::from_secs(5000)));
@@ -1193,6 +1221,7 @@ mod tests {
             }
         }
 
-        assert!(peers > 500 && refused > 50, "{peers} {refused}");
+        assert!(peers > 500, "{peers} peers");
+        assert!(refused > 50, "{refused} refused");
     }
 }

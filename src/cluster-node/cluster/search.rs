@@ -77,12 +77,8 @@ impl Search {
     pub fn next(&mut self, own: &str, lost: &[String], nodes: usize, now: Time) -> Option<String> {
         self.asked.retain(|address, _| lost.contains(address));
         let max_pause = MAX_PAUSE.max(times(CLUSTER_JOIN_INTERVAL, lost.len() as u64));
-        let pause_end = |&(first, last): &(Time, Time)| {
-            last + Duration::from_secs(last.since(first).as_secs() / AGE_PER_PAUSE).min(max_pause)
-        };
-        let ready_at = |address: &String| {
-            self.backoff_end(address, MAX_BACKOFF).max(self.asked.get(address).map_or(Time::ZERO, pause_end))
-        };
+        let ready_at =
+            |address: &String| self.backoff_end(address, MAX_BACKOFF).max(self.pause_end(address, max_pause));
 
         let Some(first) = lost.iter().map(ready_at).min() else {
             self.due = None;
@@ -138,6 +134,12 @@ impl Search {
     /// The addresses among `targets` that a node without any other has to try at `now`.
     pub fn alone(&self, targets: &[String], now: Time) -> Vec<String> {
         targets.iter().filter(|address| self.backoff_end(address, MAX_BACKOFF_ALONE) <= now).cloned().collect()
+    }
+
+    /// When the pause after the last try of an address ends; zero if it was not tried. The pause is at most `max` long.
+    fn pause_end(&self, address: &str, max: Duration) -> Time {
+        let Some(&(first, last)) = self.asked.get(address) else { return Time::ZERO };
+        last + Duration::from_secs(last.since(first).as_secs() / AGE_PER_PAUSE).min(max)
     }
 
     /// When the backoff of an address ends; zero if it has none. The backoff is at most `max` long.
@@ -206,11 +208,8 @@ mod tests {
             known.extend(there);
         }
 
-        assert!(
-            ignorant < 5 && known.len() > 40,
-            "{ignorant} of 50 remember no other node, all of them {}",
-            known.len()
-        );
+        assert!(ignorant < 5, "{ignorant} of 50 remember no other node");
+        assert!(known.len() > 40, "all of them remember only {}", known.len());
     }
 
     /// The addresses that this many nodes try within a minute, with the times.
@@ -303,7 +302,8 @@ mod tests {
         };
         ask(&lost, 0..100);
         let late = ask(&lost, day..day + 1000);
-        assert!(late.len() <= 200 && lost.iter().all(|address| late.contains(address)), "{}", late.len());
+        assert!(late.len() <= 200, "{}", late.len());
+        assert!(lost.iter().all(|address| late.contains(address)), "{late:?}");
         assert!(ask(&addresses(1..42), day + 1000..day + 1011).contains(&addresses(41..42)[0]));
     }
 
@@ -319,10 +319,8 @@ mod tests {
         assert_eq!(search.next("a", &lost, 2, Time::from_secs(first + 10)), Some(lost[0].clone()));
         // If only few nodes of a large cluster still see each other, the delay is shorter.
         assert_eq!(search.next("a", &lost, 500, Time::from_secs(first + 11)), None);
-        assert!(
-            search.next("a", &lost, 500, Time::from_secs(first + 20)).is_some()
-                && search.next("a", &lost, 1, Time::from_secs(first + 21)).is_none()
-        );
+        assert!(search.next("a", &lost, 500, Time::from_secs(first + 20)).is_some());
+        assert_eq!(search.next("a", &lost, 1, Time::from_secs(first + 21)), None);
         assert_eq!(search.due().map(Time::secs), Some(first + 26));
         assert_eq!((search.next("a", &[], 2, Time::from_secs(first + 22)), search.due().map(Time::secs)), (None, None));
     }

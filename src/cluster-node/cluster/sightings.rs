@@ -78,8 +78,11 @@ impl Sightings {
     ) -> bool {
         let is_up = |status| matches!(status, Status::Alive | Status::Leaving);
         let listed: BTreeMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
-        let living = roster.verified().filter(|peer| is_up(peer.status()));
-        let living: BTreeMap<&NodeId, _> = living.map(|peer| (&peer.record().node_id, peer.record())).collect();
+        let living: BTreeMap<&NodeId, _> = roster
+            .verified()
+            .filter(|peer| is_up(peer.status()))
+            .map(|peer| (&peer.record().node_id, peer.record()))
+            .collect();
 
         let ledger = membership.ledger();
         let count = self.members.len();
@@ -105,8 +108,12 @@ impl Sightings {
             }
 
             if let Some((record, member)) = present {
-                let hosts = record.endpoints.iter().map(SocketAddr::ip).chain([member.addr.to_canonical()]);
-                let hosts = hosts.chain(other_addresses::read(&member.tags, subnet));
+                let hosts = record
+                    .endpoints
+                    .iter()
+                    .map(SocketAddr::ip)
+                    .chain([member.addr.to_canonical()])
+                    .chain(other_addresses::read(&member.tags, subnet));
                 let addresses: BTreeSet<SocketAddr> = hosts.map(|host| SocketAddr::new(host, member.port)).collect();
                 has_changed |= sighting.addresses.iter().ne(&addresses);
                 sighting.addresses = addresses.into_iter().collect();
@@ -115,7 +122,11 @@ impl Sightings {
             }
 
             let status = listed.get(join.name.as_str()).map(|member| member.status);
-            has_changed |= status == Some(Status::Left) && !std::mem::replace(&mut sighting.left, true);
+            if status == Some(Status::Left) && !sighting.left {
+                sighting.left = true;
+                has_changed = true;
+            }
+
             // A living member with this name is refused, or is the same machine after a new installation.
             if !status.is_some_and(is_up) && ledger.is_member(own) {
                 let Sighting { last_seen, left, addresses, .. } = sighting.clone();
@@ -133,8 +144,10 @@ impl Sightings {
             }
         }
 
-        let key = membership.intact_key().filter(|_| !self.members.is_empty());
-        has_changed |= std::mem::replace(&mut self.key, key) != key;
+        let key = if self.members.is_empty() { None } else { membership.intact_key() };
+        has_changed |= self.key != key;
+        self.key = key;
+
         self.missing.sort_by(|one, other| (other.last_seen, &one.name).cmp(&(one.last_seen, &other.name)));
         let mut names = BTreeSet::new();
         self.missing.retain(|member| names.insert(member.name.clone()));

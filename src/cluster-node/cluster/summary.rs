@@ -280,7 +280,8 @@ mod tests {
             true,
             &Summary { problem: long.clone(), version: long.clone(), commit: long, ..Summary::default() },
         );
-        assert!(datagram.len() < MAX_DATAGRAM_BYTES - 400 && parse_reply([7; 16], &datagram).is_some());
+        assert!(datagram.len() < MAX_DATAGRAM_BYTES - 400, "{}", datagram.len());
+        assert!(parse_reply([7; 16], &datagram).is_some());
         assert_eq!(parse_reply([8; 16], &datagram), None);
         let datagram = reply([7; 16], true, &Summary { warnings: vec!["\n".repeat(1500); 9], ..Summary::default() });
         let kept = "?".repeat(1500);

@@ -73,29 +73,36 @@ impl Boots {
 
     /// An event for each crash of the last day.
     pub fn findings(&self, boot: &Boot, now: UnixTime, date: impl Fn(UnixTime) -> String) -> Vec<Finding> {
-        let finding = |crash: &Crash| {
-            // The clock may have been set since the boot.
-            let began = now - boot.age;
-            let at = if crash.next_boot == boot.id && began.abs_diff(crash.at) > MAX_DRIFT { began } else { crash.at };
+        self.crashes.iter().filter_map(|crash| crash.finding(boot, now, &date)).collect()
+    }
+}
 
-            let (cause, remedy) = match crash.kernel_lines.as_slice() {
-                [] => ("it crashed, was killed or lost power".to_owned(), "check its power, memory and cooling"),
-                lines => (format!("its kernel crashed: {}", lines.join(" | ")), "test its memory, and upgrade it"),
-            };
-            let text = format!("this node booted at {} without a shutdown: {cause}", date(at));
-            let remedy = format!("if that happens again, {remedy}");
-            (now.abs_diff(at) <= LISTED_TIME).then(|| Finding::event(Kind::Crash, &crash.next_boot, text, remedy))
+impl Crash {
+    /// The event for this crash; `None` if it is too old to be listed.
+    fn finding(&self, boot: &Boot, now: UnixTime, date: impl Fn(UnixTime) -> String) -> Option<Finding> {
+        // The clock may have been set since the boot.
+        let began = now - boot.age;
+        let at = if self.next_boot == boot.id && began.abs_diff(self.at) > MAX_DRIFT { began } else { self.at };
+
+        let (cause, remedy) = match self.kernel_lines.as_slice() {
+            [] => ("it crashed, was killed or lost power".to_owned(), "check its power, memory and cooling"),
+            lines => (format!("its kernel crashed: {}", lines.join(" | ")), "test its memory, and upgrade it"),
         };
-        self.crashes.iter().filter_map(finding).collect()
+        let text = format!("this node booted at {} without a shutdown: {cause}", date(at));
+        let remedy = format!("if that happens again, {remedy}");
+        (now.abs_diff(at) <= LISTED_TIME).then(|| Finding::event(Kind::Crash, &self.next_boot, text, remedy))
     }
 }
 
 /// The last lines that name a cause, or else the very last ones, without their levels and times.
 fn last_lines(log: &str) -> Vec<String> {
-    let messages = log.lines().filter_map(|line| Some(line.strip_prefix('<')?.split_once('>')?.1));
-    let messages =
-        messages.map(|line| line.strip_prefix('[').and_then(|it| it.split_once(']')).map_or(line, |it| it.1));
-    let mut lines: Vec<&str> = messages.map(str::trim).filter(|line| !line.is_empty()).collect();
+    let mut lines: Vec<&str> = log
+        .lines()
+        .filter_map(|line| Some(line.strip_prefix('<')?.split_once('>')?.1))
+        .map(|line| line.strip_prefix('[').and_then(|it| it.split_once(']')).map_or(line, |it| it.1))
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
 
     let names_cause = |line: &&str| CAUSES.iter().any(|cause| line.contains(cause));
     if lines.iter().any(names_cause) {

@@ -25,7 +25,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// The findings of a node that is alone, or lacks tunnels. It is unhealthy only if it reaches nobody.
+    /// The findings of a node that is alone, or lacks tunnels. It is unhealthy only if it reaches no peer.
     pub fn findings(&self) -> Vec<Finding> {
         [self.without_tunnels(), self.alone(), self.without_paths()].into_iter().flatten().collect()
     }
@@ -47,16 +47,18 @@ impl Connection {
     }
 
     fn alone(&self) -> Option<Finding> {
-        (self.alive.is_empty() && !self.is_bootstrap && !self.asking.is_empty()).then(|| {
-            let message = match &self.reason {
-                Some(reason) => format!("no verified peer is alive: {reason}"),
-                None => format!(
-                    "no verified peer is alive, and {} does not answer; 'node-agent peers' says why one stays out",
-                    self.asking.join(", ")
-                ),
-            };
-            Finding::from_message(Severity::Error, Kind::Mesh, "alone", message).with_peers(self.missing.clone())
-        })
+        if !self.alive.is_empty() || self.is_bootstrap || self.asking.is_empty() {
+            return None;
+        }
+
+        let message = match &self.reason {
+            Some(reason) => format!("no verified peer is alive: {reason}"),
+            None => format!(
+                "no verified peer is alive, and {} does not answer; 'node-agent peers' says why one stays out",
+                self.asking.join(", ")
+            ),
+        };
+        Some(Finding::from_message(Severity::Error, Kind::Mesh, "alone", message).with_peers(self.missing.clone()))
     }
 
     fn without_paths(&self) -> Option<Finding> {

@@ -251,7 +251,8 @@ mod tests {
     #[test]
     fn a_long_text_leaves_the_remedy_whole() {
         let finding = Finding::error(Kind::Unit, "web", "🚀; \n".repeat(999), "see its log").sanitized();
-        assert!(finding.text.len() < MAX_MESSAGE_BYTES && finding.to_string().ends_with("...; see its log"));
+        assert!(finding.text.len() < MAX_MESSAGE_BYTES, "{}", finding.text.len());
+        assert!(finding.to_string().ends_with("...; see its log"), "{finding}");
         assert_eq!(finding.clone().sanitized(), finding);
     }
 

@@ -34,6 +34,7 @@ mod tests {
         assert_ne!(key("/data1 is gone"), key("/data2 is gone"));
 
         let [one, other] = ["a", "b"].map(|end| key(&("x".repeat(300) + end)));
-        assert!(one != other && one.len() == MAX_KEY_CHARS);
+        assert_ne!(one, other);
+        assert_eq!(one.len(), MAX_KEY_CHARS);
     }
 }

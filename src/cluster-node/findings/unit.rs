@@ -49,11 +49,13 @@ pub struct FailedJobs(BTreeMap<String, Option<String>>);
 impl FailedJobs {
     /// Takes over the results of the runs that have ended, and forgets the jobs that the table lacks.
     pub fn update(&mut self, units: &[UnitStatus]) {
-        let entry = |unit: &UnitStatus| {
-            let why = failed_run(unit).map(|end| &end.why).or_else(|| self.earlier_failure(unit))?;
-            Some((unit.name.clone(), why.clone()))
-        };
-        self.0 = units.iter().filter(|unit| unit.schedule.is_some()).filter_map(entry).collect();
+        let mut failures = BTreeMap::new();
+        for unit in units.iter().filter(|unit| unit.schedule.is_some()) {
+            if let Some(why) = failed_run(unit).map(|end| &end.why).or_else(|| self.earlier_failure(unit)) {
+                failures.insert(unit.name.clone(), why.clone());
+            }
+        }
+        self.0 = failures;
     }
 
     /// The fault of a job that has failed in an earlier boot, and has not succeeded since.
@@ -63,7 +65,7 @@ impl FailedJobs {
     }
 
     fn earlier_failure(&self, unit: &UnitStatus) -> Option<&Option<String>> {
-        self.0.get(&unit.name).filter(|_| unit.schedule.is_some() && unit.last_success.is_none())
+        if unit.schedule.is_some() && unit.last_success.is_none() { self.0.get(&unit.name) } else { None }
     }
 }
 

@@ -145,10 +145,10 @@ mod tests {
     #[test]
     fn a_subnet_knows_its_hosts() {
         let subnet = Subnet::DEFAULT;
-        assert!(
-            subnet.contains("10.42.255.255".parse().unwrap()) && subnet.contains("::ffff:10.42.0.1".parse().unwrap())
-        );
-        assert!(!subnet.contains("10.43.0.1".parse().unwrap()) && !subnet.contains("fd00::1".parse().unwrap()));
+        assert!(subnet.contains("10.42.255.255".parse().unwrap()));
+        assert!(subnet.contains("::ffff:10.42.0.1".parse().unwrap()));
+        assert!(!subnet.contains("10.43.0.1".parse().unwrap()));
+        assert!(!subnet.contains("fd00::1".parse().unwrap()));
         assert!(subnet.is_host_address("10.42.0.1".parse().unwrap()));
         for text in ["10.42.0.0", "10.42.255.255", "10.41.0.1"] {
             assert!(!subnet.is_host_address(text.parse().unwrap()), "{text}");
@@ -177,7 +177,9 @@ mod tests {
         let second = (1, address(id, small, 1));
         assert_eq!(next(id, small, 0, &[].into()), Some(second));
         let (attempt, third) = next(id, small, 0, &[second.1].into()).unwrap();
-        assert!(attempt > 1 && third == address(id, small, attempt) && third != second.1);
+        assert!(attempt > 1, "{attempt}");
+        assert_eq!(third, address(id, small, attempt));
+        assert_ne!(third, second.1);
         let all = (1..7).map(|host| [10, 9, 8, host].into()).collect();
         assert_eq!(next(id, small, 0, &all), None);
     }

@@ -33,10 +33,14 @@ impl AddressTracker {
     /// are the host's addresses, and `found` is the one at which they could reach it now. Returns a new address
     /// once; never while the host still has `seen_at`.
     pub fn update(&mut self, seen_at: IpAddr, own: &[IpAddr], found: Option<IpAddr>, now: Time) -> Option<IpAddr> {
-        let Some(found) = found.filter(|_| !own.contains(&seen_at)) else {
-            *self = AddressTracker::default();
-            return None;
+        let found = match found {
+            Some(found) if !own.contains(&seen_at) => found,
+            _ => {
+                *self = AddressTracker::default();
+                return None;
+            }
         };
+
         let (address, since) = *self.candidate.get_or_insert((found, now));
         if address != found {
             self.candidate = Some((found, now));

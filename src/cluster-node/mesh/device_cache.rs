@@ -93,12 +93,13 @@ pub fn needs_fresh_read(observed: &Observed, operations: &[Operation], now: Unix
 /// on again. Peers without a keepalive are left out.
 pub fn force_keepalives(observed: &Observed, wanted: impl Fn(&ObservedPeer) -> bool) -> Vec<Operation> {
     let peers = || observed.peers.iter().filter(|peer| peer.keepalive != 0 && wanted(peer));
-    let set = |peer: &ObservedPeer, keepalive: u16| {
-        let key = peer.key;
-        let keepalive = Some(keepalive);
-        Operation::Update { key, endpoint: None, allowed: None, keepalive, psk: None }
-    };
-    peers().map(|peer| set(peer, 0)).chain(peers().map(|peer| set(peer, peer.keepalive))).collect()
+    let off = peers().map(|peer| set_keepalive(peer.key, 0));
+    let on = peers().map(|peer| set_keepalive(peer.key, peer.keepalive));
+    off.chain(on).collect()
+}
+
+fn set_keepalive(key: WgKey, keepalive: u16) -> Operation {
+    Operation::Update { key, endpoint: None, allowed: None, keepalive: Some(keepalive), psk: None }
 }
 
 /// Keeps the last handshake of peers whose session has ended: a device in user space forgets it with the session.
@@ -111,22 +112,22 @@ pub fn carry_over_handshakes(before: &Observed, observed: &mut Observed) {
 }
 
 /// Operations that revert endpoints which another local program changed between two reads. If the peer's rx counter or
-/// handshake time changed too, the peer has roamed, and its endpoint stays. This is exact for kernel WireGuard;
-/// userspace implementations do not count keepalives.
+/// handshake time changed too, the peer has roamed, and its endpoint stays.
 ///
 /// This is exact for the kernel, which counts every received packet. Implementations in user space do not count packets
 /// without data.
 pub fn restore_endpoints(before: &Observed, after: &Observed) -> Vec<Operation> {
     let known: BTreeMap<WgKey, &ObservedPeer> = before.peers.iter().map(|peer| (peer.key, peer)).collect();
-    let back = |peer: &ObservedPeer| {
-        let old = known.get(&peer.key)?;
-        let silent = (old.rx, old.handshake) == (peer.rx, peer.handshake);
-        let endpoint = old.endpoint.filter(|endpoint| silent && peer.endpoint != Some(*endpoint))?;
-        let key = peer.key;
-        let endpoint = Some(endpoint);
-        Some(Operation::Update { key, endpoint, allowed: None, keepalive: None, psk: None })
-    };
-    after.peers.iter().filter_map(back).collect()
+    after.peers.iter().filter_map(|peer| restore_endpoint(known.get(&peer.key)?, peer)).collect()
+}
+
+/// The operation that reverts the endpoint of one peer; `None` if the endpoint is unchanged, or the peer has roamed.
+fn restore_endpoint(before: &ObservedPeer, after: &ObservedPeer) -> Option<Operation> {
+    let is_silent = (before.rx, before.handshake) == (after.rx, after.handshake);
+    if !is_silent || before.endpoint.is_none() || before.endpoint == after.endpoint {
+        return None;
+    }
+    Some(Operation::Update { key: after.key, endpoint: before.endpoint, allowed: None, keepalive: None, psk: None })
 }
 
 #[cfg(test)]

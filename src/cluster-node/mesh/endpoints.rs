@@ -106,7 +106,9 @@ impl EndpointSelector {
 
     /// Writes back the state that [`EndpointSelector::subset`] returned for these keys.
     pub fn merge_subset(&mut self, keys: &BTreeSet<WgKey>, part: EndpointSelector) {
-        keys.iter().for_each(|key| drop(self.0.remove(key)));
+        for key in keys {
+            self.0.remove(key);
+        }
         self.0.extend(part.0);
     }
 
@@ -122,10 +124,14 @@ impl EndpointSelector {
     /// The silent peers that have several endpoints and are to be probed now, with these endpoints. Each is returned
     /// once per attempt.
     pub fn take_due_probes(&mut self) -> Vec<(WgKey, Vec<SocketAddr>)> {
-        let endpoints = |(key, state): (&WgKey, &mut PeerState)| {
-            std::mem::take(&mut state.probe_due).then(|| (*key, state.announced.endpoints(state.last_source)))
-        };
-        self.0.iter_mut().filter_map(endpoints).collect()
+        let mut due = Vec::new();
+        for (key, state) in &mut self.0 {
+            if state.probe_due {
+                state.probe_due = false;
+                due.push((*key, state.announced.endpoints(state.last_source)));
+            }
+        }
+        due
     }
 
     /// Leaves the endpoints of these peers to the caller. Those with `true` are removed and added again.
@@ -263,7 +269,7 @@ impl EndpointSelector {
 }
 
 impl PeerState {
-    /// Replaces the announced endpoints, and notes whether the endpoint of the session is no longer among them.
+    /// Replaces the announced endpoints, and records whether the endpoint of the session is no longer among them.
     fn announce(self, announced: Announced) -> PeerState {
         let before = self.announced.endpoints(None);
         let now = announced.endpoints(None);

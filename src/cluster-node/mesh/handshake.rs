@@ -115,13 +115,15 @@ fn digest(parts: &[&[u8]]) -> Hash {
 
 /// HMAC-BLAKE2s. Its blocks have 64 bytes.
 fn hmac(key: &[u8; 32], parts: [&[u8]; 2]) -> Hash {
-    let padded = |with: u8| {
-        let mut block = Zeroizing::new([with; 64]);
-        block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
-        block
-    };
     let [first, second] = parts;
-    digest(&[&*padded(0x5c), &*digest(&[&*padded(0x36), first, second])])
+    digest(&[&*padded(key, 0x5c), &*digest(&[&*padded(key, 0x36), first, second])])
+}
+
+/// One block of the byte `pad`, XORed with `key`.
+fn padded(key: &[u8; 32], pad: u8) -> Zeroizing<[u8; 64]> {
+    let mut block = Zeroizing::new([pad; 64]);
+    block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
+    block
 }
 
 /// Derives several keys from the chaining key and `input`. The first one is the next chaining key.

@@ -93,11 +93,12 @@ fn block(file: &[u8]) -> Option<(usize, usize)> {
 /// Whether `name` is a host name (RFC 1123) in lower case: labels of 1 to 63 letters, digits and hyphens, without a
 /// hyphen at either end, and 253 characters in all.
 pub fn is_hostname(name: &str) -> bool {
+    name.len() <= 253 && name.split('.').all(is_label)
+}
+
+fn is_label(label: &str) -> bool {
     let fits = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
-    let label = |label: &str| {
-        (1..=63).contains(&label.len()) && label.chars().all(fits) && !label.starts_with('-') && !label.ends_with('-')
-    };
-    name.len() <= 253 && name.split('.').all(label)
+    (1..=63).contains(&label.len()) && label.chars().all(fits) && !label.starts_with('-') && !label.ends_with('-')
 }
 
 #[cfg(test)]
@@ -161,20 +162,15 @@ mod tests {
         let first = with_block(OTHER, &one).unwrap();
         assert_eq!(first, joined(&[OTHER, BLOCK.as_bytes()]));
         assert_eq!(with_block(&first, &one), None);
-        assert!(
-            block_contains(&first, &one)
-                && !block_contains(&first, "10.42.0.1\tnode2.mesh\n")
-                && !block_contains(OTHER, &one)
-        );
+        assert!(block_contains(&first, &one));
+        assert!(!block_contains(&first, "10.42.0.1\tnode2.mesh\n"));
+        assert!(!block_contains(OTHER, &one));
 
         let later = joined(&[&first, b"10.0.0.9 appended by another, no end of line"]);
         let two = with_block(&later, &block(&["node1", "node2"])).unwrap();
-        assert!(
-            two.starts_with(OTHER)
-                && two.ends_with(
-                    b"10.42.0.2\tnode2.mesh\n# end of the mesh\n10.0.0.9 appended by another, no end of line"
-                )
-        );
+        assert!(two.starts_with(OTHER), "{}", two.escape_ascii());
+        let end = b"10.42.0.2\tnode2.mesh\n# end of the mesh\n10.0.0.9 appended by another, no end of line";
+        assert!(two.ends_with(end), "{}", two.escape_ascii());
 
         assert_eq!(with_block(&two, "").unwrap(), joined(&[OTHER, b"10.0.0.9 appended by another, no end of line"]));
         assert_eq!(with_block(OTHER, ""), None);

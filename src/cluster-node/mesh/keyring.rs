@@ -184,7 +184,11 @@ impl FromStr for Fingerprint {
 
     fn from_str(text: &str) -> Result<Fingerprint, NotAFingerprint> {
         let is_hex = text.len() == 8 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        let number = u32::from_str_radix(text, 16).ok().filter(|_| is_hex).ok_or(NotAFingerprint)?;
+        if !is_hex {
+            return Err(NotAFingerprint);
+        }
+
+        let number = u32::from_str_radix(text, 16).map_err(|_| NotAFingerprint)?;
         Ok(Fingerprint(number.to_be_bytes()))
     }
 }
@@ -256,11 +260,14 @@ mod tests {
         let old = ring(&[1]);
         let both = ring(&[2, 1]);
         let new = ring(&[2]);
-        assert!(both.verify_tag(message, &old.tag(message)) && both.verify_tag(message, &new.tag(message)));
-        assert!(new.verify_tag(message, &both.tag(message)) && !old.verify_tag(message, &both.tag(message)));
+        assert!(both.verify_tag(message, &old.tag(message)));
+        assert!(both.verify_tag(message, &new.tag(message)));
+        assert!(new.verify_tag(message, &both.tag(message)));
+        assert!(!old.verify_tag(message, &both.tag(message)));
         assert!(!both.verify_tag(b"massage", &old.tag(message)));
         let none = Keyring::default();
-        assert!(!none.verify_tag(message, &none.tag(message)) && !both.verify_tag(message, &none.tag(message)));
+        assert!(!none.verify_tag(message, &none.tag(message)));
+        assert!(!both.verify_tag(message, &none.tag(message)));
     }
 
     #[test]
@@ -313,7 +320,9 @@ mod tests {
             keyring.preshared_key(&two, &three),
         ];
         assert!(psks.iter().all(|psk| psk.as_ref().is_some_and(Psk::is_some)));
-        assert!(psks[0] != psks[1] && psks[1] != psks[2] && psks[0] != psks[2]);
+        assert_ne!(psks[0], psks[1]);
+        assert_ne!(psks[1], psks[2]);
+        assert_ne!(psks[0], psks[2]);
     }
 
     #[test]

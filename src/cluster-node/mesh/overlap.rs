@@ -167,8 +167,10 @@ mod tests {
         let bears = |host_network: HostNetwork| {
             can_continue(Subnet::DEFAULT, &[route("0.0.0.0/0", Some("eth0")), host_network])
         };
-        assert!(bears(route("10.42.126.0/24", Some("eth0"))) && bears(address("10.42.7.5/24", "eth1")));
-        assert!(!bears(route("10.42.0.0/16", Some("eth0"))) && !bears(address("10.42.7.5/16", "eth1")));
+        assert!(bears(route("10.42.126.0/24", Some("eth0"))));
+        assert!(bears(address("10.42.7.5/24", "eth1")));
+        assert!(!bears(route("10.42.0.0/16", Some("eth0"))));
+        assert!(!bears(address("10.42.7.5/16", "eth1")));
         assert!(!bears(address("10.42.7.5/8", "eth1")));
     }
 

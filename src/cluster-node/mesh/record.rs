@@ -97,7 +97,10 @@ impl Record {
     /// the disk. `all` says whether every node with this identity announces its first generation. Otherwise all nodes
     /// compare the current generations, as version 0.1.0a does.
     pub fn origin(&self, all: bool) -> u64 {
-        self.first.filter(|_| all).unwrap_or(self.generation)
+        match self.first {
+            Some(first) if all => first,
+            _ => self.generation,
+        }
     }
 
     /// Encodes the record as tags, signed by `identity` and bound to the cluster by the primary key of `keyring`. With
@@ -253,9 +256,10 @@ fn parse_hex(text: &str) -> Option<u32> {
 
 /// Parses a series of fingerprints with eight digits each; `None` unless there are 1 to [`keyring::MAX_KEYS`].
 pub fn keys(text: &str) -> Option<Vec<Fingerprint>> {
-    let all = text.as_bytes().chunks(8).map(|chunk| std::str::from_utf8(chunk).ok()?.parse().ok());
-    let fits = !text.is_empty() && text.len() <= 8 * keyring::MAX_KEYS;
-    fits.then(|| all.collect()).flatten()
+    if text.is_empty() || text.len() > 8 * keyring::MAX_KEYS {
+        return None;
+    }
+    text.as_bytes().chunks(8).map(|chunk| std::str::from_utf8(chunk).ok()?.parse().ok()).collect()
 }
 
 /// Parses socket addresses that are separated by commas; `None` unless there are 1 to [`MAX_ENDPOINTS`]. A scope is
@@ -266,11 +270,15 @@ fn endpoints(text: &str) -> Option<Vec<SocketAddr>> {
         return None;
     }
     let all: Option<Vec<SocketAddr>> = text.split(',').map(|one| one.parse().ok()).collect();
-    let plain = |endpoint: &SocketAddr| match endpoint {
+    all.filter(|all| all.len() <= MAX_ENDPOINTS && all.iter().all(is_plain))
+}
+
+/// Whether the endpoint has a port, and neither a scope nor a flow label.
+fn is_plain(endpoint: &SocketAddr) -> bool {
+    match endpoint {
         SocketAddr::V4(_) => endpoint.port() != 0,
         SocketAddr::V6(v6) => endpoint.port() != 0 && v6.scope_id() == 0 && v6.flowinfo() == 0,
-    };
-    all.filter(|all| all.len() <= MAX_ENDPOINTS && all.iter().all(plain))
+    }
 }
 
 /// Why tags are not a valid record.
@@ -418,7 +426,8 @@ mod tests {
         assert_eq!(Record::decode(&longest.name, &tags, &keyring(1)).as_ref(), Ok(&longest));
         tags.insert("k3s".to_owned(), "server".to_owned());
         assert_eq!(encoded_size(&tags), 508);
-        assert!(fits(&tags, "x", "") && !fits(&tags, "x", "001c0ffee"));
+        assert!(fits(&tags, "x", ""));
+        assert!(!fits(&tags, "x", "001c0ffee"));
 
         // A server that has voted for another.
         tags.insert("k3s".to_owned(), "3".to_owned() + &identity.node_id().as_str()[..8]);

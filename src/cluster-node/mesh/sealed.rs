@@ -98,7 +98,8 @@ mod tests {
         assert_eq!(sealed.len(), 32 + 32 + 6 + 16);
         let (by, text) = open(&to, &sealed).expect("opened");
         assert_eq!((by, text.as_slice()), (from.wireguard_key(), &b"secret"[..]));
-        assert!(open(&other, &sealed).is_none() && open(&from, &sealed).is_none());
+        assert!(open(&other, &sealed).is_none());
+        assert!(open(&from, &sealed).is_none());
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;

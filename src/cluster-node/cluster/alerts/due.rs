@@ -8,30 +8,33 @@ use findings::Kind;
 
 /// What the owner has to be told, the faults first.
 pub(super) fn items(journal: &Journal, after: Duration) -> Vec<Item> {
-    let select = |news_of: &dyn Fn(&Subject, &Entry) -> Option<News>| -> Vec<Item> {
-        let item = |(subject, entry): (&Subject, &Entry)| {
-            let news = news_of(subject, entry)?;
-            let Entry { node, text, posts, .. } = entry.clone();
-            Some(Item { news, subject: subject.clone(), node, text, lasted: None, posts })
-        };
-        journal.unsettled().filter_map(item).collect()
-    };
-
     // After a power cut the machines come back one by one, and each has had no shutdown.
     let awaits_member = journal.faults().any(|(it, entry)| is_outage(&it.kind) && entry.is_present && !entry.is_open());
-    let due = select(&|it, entry| entry.news(it, after).filter(|_| it.kind != Kind::Crash || !awaits_member));
+    let is_deferred = |subject: &Subject| subject.kind == Kind::Crash && awaits_member;
+    let due = select(journal, |subject, entry| if is_deferred(subject) { None } else { entry.news(subject, after) });
     if due.is_empty() {
         let is_due = journal.is_reminder_due();
-        return select(&|_, entry| (is_due && entry.is_open() && entry.is_present).then_some(News::Reminder));
+        return select(journal, |_, entry| (is_due && entry.is_open() && entry.is_present).then_some(News::Reminder));
     }
 
-    let mut items = select(&|subject, entry| {
+    let mut items = select(journal, |subject, entry| {
         // Effects begin and end later than their cause, so they need not have lasted as long.
         let early =
             |item: &Item| entry.news(subject, min_duration(item, subject, after)?).filter(|it| *it == item.news);
         entry.news(subject, after).or_else(|| due.iter().find_map(early))
     });
     items.sort_by_key(|item| item.news);
+    items
+}
+
+/// An item for each unsettled entry for which `news_of` returns news.
+fn select(journal: &Journal, news_of: impl Fn(&Subject, &Entry) -> Option<News>) -> Vec<Item> {
+    let mut items = Vec::new();
+    for (subject, entry) in journal.unsettled() {
+        let Some(news) = news_of(subject, entry) else { continue };
+        let Entry { node, text, posts, .. } = entry.clone();
+        items.push(Item { news, subject: subject.clone(), node, text, lasted: None, posts });
+    }
     items
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::summary::Summary;
 use findings::{Finding, Findings, Kind, Severity};
 
-/// The limit of the findings of one node. Workloads come last, so they give way.
+/// The limit of the findings of one node. Workloads come last, so they are dropped first.
 pub(super) const MAX_FINDINGS: usize = 200;
 /// A sender of 0.2.0 posts this much of a problem.
 const MAX_PROBLEM_CHARS: usize = 250;
@@ -36,10 +36,12 @@ impl Health {
     pub fn new(all: &Findings, mut inspected: Option<Vec<Kind>>) -> Health {
         let problem = all.problem().map(|problem| problem.chars().take(MAX_PROBLEM_CHARS).collect());
 
-        // A finding that gives way has not ended.
+        // A finding that is dropped for the limit has not ended.
         let mut is_partial = all.is_partial();
         for Finding { kind, .. } in all.iter().filter(|it| it.severity > Severity::Note).skip(MAX_FINDINGS) {
-            inspected.iter_mut().for_each(|kinds| kinds.retain(|it| it != kind));
+            if let Some(kinds) = &mut inspected {
+                kinds.retain(|it| it != kind);
+            }
             is_partial |= !kind.is_of_kubernetes();
         }
         Health { problem, findings: posted(all), total: None, is_partial, inspected }
@@ -73,9 +75,10 @@ impl Health {
 
     /// Its findings, with one for the problem of an older node.
     pub(super) fn all(&self) -> impl Iterator<Item = Finding> {
-        let problem = self.problem.iter().filter(|_| !self.findings.iter().any(Finding::is_error));
+        let has_error = self.findings.iter().any(Finding::is_error);
+        let problem = if has_error { None } else { self.problem.as_ref() };
         let legacy = |problem| Finding::error(Kind::Unhealthy, "", problem, "run 'node-agent status' there");
-        problem.map(legacy).chain(self.findings.iter().cloned()).map(Finding::sanitized)
+        problem.map(legacy).into_iter().chain(self.findings.iter().cloned()).map(Finding::sanitized)
     }
 }
 
@@ -86,7 +89,7 @@ fn posted(all: &[Finding]) -> Vec<Finding> {
 impl From<Summary> for Health {
     fn from(summary: Summary) -> Health {
         let Summary { healthy, problem, findings, .. } = summary.sanitized();
-        let problem = problem.filter(|_| healthy != Some(true));
+        let problem = if healthy == Some(true) { None } else { problem };
         Health { problem, findings: posted(&findings), is_partial: true, ..Health::default() }
     }
 }

@@ -21,11 +21,11 @@ const FORMAT: u32 = 1;
 pub const MAX_ENTRIES: usize = 1024;
 /// What the start of a fault adds to [`Entry::flaps`]. A planned one adds half of it.
 pub(super) const FLAP_WEIGHT: u8 = 2;
-/// From this sum on a fault is reported although it never lasts.
+/// A fault whose [`Entry::flaps`] reach this sum is reported as flapping, however short each occurrence is.
 const FLAPPING_WEIGHT: u8 = 4 * FLAP_WEIGHT;
-/// In multiples of `after`: how long a fault has to be absent until its returns are forgotten, and until one that has
-/// returned counts as ended.
+/// How long a fault must be absent until its flaps are forgotten, in multiples of `after`.
 const CALM_FACTOR: u32 = 3;
+/// How long a fault that has returned must be absent until it counts as ended, in multiples of `after`.
 const RELAPSE_FACTOR: u32 = 6;
 /// Nodes of 0.2.0 cut the text of an entry here. A longer one would make the journals differ for ever.
 const MAX_TEXT_CHARS: usize = 300;
@@ -150,14 +150,14 @@ impl Entry {
         !self.is_event && self.posts % 2 == 1
     }
 
-    /// Whether nothing follows from it any more.
+    /// Whether the entry can cause no further post.
     pub(super) fn is_settled(&self) -> bool {
         if self.is_event { self.posts > 0 } else { !self.is_open() && !self.is_present && self.text.is_empty() }
     }
 
     /// The fault is there. `weight` counts if it has just begun.
     pub(super) fn see(&mut self, node: &str, text: &str, weight: u8, elapsed: Duration, after: Duration) {
-        if std::mem::replace(&mut self.is_present, true) {
+        if self.is_present {
             self.lasted = self.lasted.saturating_add(elapsed);
             // A fault that has become permanent no longer flaps.
             if self.lasted >= after.saturating_mul(RELAPSE_FACTOR) {
@@ -167,9 +167,11 @@ impl Entry {
                 self.lasted = self.lasted.min(after);
             }
         } else {
+            self.is_present = true;
             self.lasted = Duration::ZERO;
             self.flaps = self.flaps.saturating_add(weight);
         }
+
         node.clone_into(&mut self.node);
         if !self.is_open() {
             self.text = short(text, MAX_TEXT_CHARS);
@@ -189,8 +191,9 @@ impl Entry {
         }
     }
 
-    /// No node was able to look for the fault. One that is untold loses that time, so that no stale one is posted.
-    pub(super) fn doubt(&mut self, elapsed: Duration, after: Duration) {
+    /// No node was able to check for the fault. An unreported fault loses `elapsed` of its duration, so that no stale
+    /// fault is posted.
+    pub(super) fn mark_unchecked(&mut self, elapsed: Duration, after: Duration) {
         if self.is_open() {
             return;
         }
@@ -212,7 +215,7 @@ impl Entry {
         *self = Entry { posts, version: self.version, ..Entry::default() };
     }
 
-    /// Whether the change from `old` is worth a write. Of the times only that of an untold fault is.
+    /// Whether the change from `old` must be stored. A change of `lasted` alone is stored only for an unreported fault.
     fn must_be_stored(&self, old: Option<&Entry>) -> bool {
         self.is_present && !self.is_open()
             || old.is_none_or(|old| *self != Entry { version: self.version, lasted: self.lasted, ..old.clone() })
@@ -257,7 +260,8 @@ pub(super) struct Journal {
     unsettled: BTreeSet<Subject>,
     /// The sum of the digests of the entries.
     digest: u32,
-    /// The time that the reminder's entry lacks. Each change of that costs a datagram to every node with a URL.
+    /// The time that is not yet added to the reminder's entry. Each change of that entry costs a datagram to every node
+    /// with a URL.
     unentered: Duration,
     pub(super) is_unsaved: bool,
 }
@@ -321,7 +325,7 @@ impl Journal {
         }
     }
 
-    /// Takes the entries of another node that are ahead.
+    /// Merges the entries of another node that are newer than this node's.
     pub(super) fn merge(&mut self, mut offered: Vec<(Subject, Entry)>) {
         offered.retain(|(subject, entry)| self.entries.get(subject) != Some(entry));
         for (Subject { kind, node, key }, entry) in offered {

@@ -69,7 +69,7 @@ pub enum Action {
 #[derive(Debug)]
 struct Witness {
     name: String,
-    /// Whether it was the sender. Of nodes that all lose their tunnels, one still posts.
+    /// Whether it was the sender. If all nodes lose their tunnels, this flag ensures that one of them still posts.
     was_sender: bool,
 }
 
@@ -81,7 +81,7 @@ struct Election {
     term: u64,
     /// What another sender has last said about itself.
     delivery: Delivery,
-    /// Another node with a URL, by what this one has last heard. It reports this one if that loses touch.
+    /// The last other node with a URL that this node has heard from. It reports this node if the two lose contact.
     witness: Option<Witness>,
 }
 
@@ -171,12 +171,14 @@ impl Alerts {
         let mute = self.view.iter().flat_map(|view| view.names(Presence::Mute));
         let open =
             self.journal.faults().filter(|(_, entry)| self.settings.has_url && (entry.is_present || entry.is_open()));
+        let older = if self.is_sender() { mute.chain(&self.rounds.older).cloned().collect() } else { Vec::new() };
+
         Status {
             sender: self.election.sender.clone(),
             is_failing: !self.is_sender() && matches!(self.election.delivery, Delivery::Failing | Delivery::Paused(_)),
             post_failure: self.posts.failure.as_ref().map(|failure| failure.cause.clone()),
             heartbeat_failure: self.heartbeats.failure.clone(),
-            older: mute.chain(&self.rounds.older).filter(|_| self.is_sender()).cloned().collect(),
+            older,
             open: open.map(|(subject, entry)| (subject.id_for(&entry.text), entry.text.clone())).collect(),
             muted: self.journal.mutes().map(|mute| mute.key.clone()).collect(),
         }
@@ -185,7 +187,9 @@ impl Alerts {
     pub fn handle(&mut self, now: Time, event: Event) {
         self.posts.forget_old_failure(now, self.settings.interval());
         // A node without a URL has no deadline at which it would notice that the polls have ended.
-        self.election.sender.take_if(|_| !self.settings.has_url && now > self.rounds.due);
+        if !self.settings.has_url && now > self.rounds.due {
+            self.election.sender = None;
+        }
 
         match event {
             Event::Wake => {}
@@ -195,7 +199,9 @@ impl Alerts {
             Event::Inspected(health) => self.answer(now, &health),
             Event::Summary(from, summary) if self.is_sender() && !self.rounds.answers.contains_key(&from) => {
                 // Every version that answers polls has `config`, so such a node is only slow.
-                self.rounds.older.extend(summary.config.is_none().then(|| from.clone()));
+                if summary.config.is_none() {
+                    self.rounds.older.insert(from.clone());
+                }
                 self.rounds.answers.insert(from, Health::from(*summary));
             }
             Event::Summary(..) => {}
@@ -234,7 +240,9 @@ impl Alerts {
         let count = |view: &Option<View>| view.as_ref().map(|view| view.members.len());
         // A cluster that this node has just joined may have a sender.
         let has_joined = count(&self.view) == Some(1) && count(&view) > Some(1);
-        let had_view = std::mem::replace(&mut self.view, view).is_some_and(|old| !old.is_blind || self.is_blind());
+        let old_view = std::mem::replace(&mut self.view, view);
+        let had_view = old_view.is_some_and(|old| !old.is_blind || self.is_blind());
+
         let presence = |name: &String| Some(self.view.as_ref()?.members.get(name)?.presence);
         if has_joined || self.view.is_none() {
             self.listen(now, None);
@@ -471,13 +479,13 @@ impl Alerts {
             }
 
             // When the network of a node returns, its post gets through before its gossip has found the others.
-            let is_doubtful = is_cut_off
+            let may_be_own_fault = is_cut_off
                 && self.posts.failure.is_some()
                 && self.posts.reunion_at.is_none()
                 && due.iter().any(|item| {
                     item.subject.kind == Kind::Missing && matches!(item.news, News::Fault | News::Flapping)
                 });
-            let post = if is_doubtful { Post::cut_off(&self.own, lost) } else { Post::new(&self.own, due) };
+            let post = if may_be_own_fault { Post::cut_off(&self.own, lost) } else { Post::new(&self.own, due) };
             self.posts.running = Some(Running { since: now, items: post.items.clone() });
             self.actions.push_back(Action::Post(post));
         }
@@ -485,7 +493,11 @@ impl Alerts {
 
     fn replicate(&mut self) {
         let changes = self.journal.take_changes();
-        for name in self.rounds.standbys.keys().filter(|_| !changes.is_empty()) {
+        if changes.is_empty() {
+            return;
+        }
+
+        for name in self.rounds.standbys.keys() {
             self.actions.push_back(Action::Send(name.clone(), Message::Entries(changes.clone())));
         }
     }
@@ -507,16 +519,23 @@ impl Alerts {
             Outcome::Limited(seconds) => {
                 self.posts.failure = outcome.cause().map(|cause| Failure { cause, at: now, count });
                 self.posts.paused_until = now + requests::pause(seconds.max(1));
-                let poll = self.own_poll(now);
-                let names = self.rounds.standbys.keys().filter(|_| self.election.sender.as_ref() == Some(&self.own));
-                self.actions.extend(names.map(|name| Action::Send(name.clone(), poll.clone())));
+                if self.is_sender() {
+                    let poll = self.own_poll(now);
+                    for name in self.rounds.standbys.keys() {
+                        self.actions.push_back(Action::Send(name.clone(), poll.clone()));
+                    }
+                }
             }
         }
     }
 
     /// Asks the node whose posts have not failed for the longest time. This node stays the sender until that one polls.
     fn hand_over(&mut self) {
-        let ready = self.rounds.standbys.iter().filter(|(_, standby)| standby.is_ready && self.is_sender());
+        if !self.is_sender() {
+            return;
+        }
+
+        let ready = self.rounds.standbys.iter().filter(|(_, standby)| standby.is_ready);
         if let Some((name, _)) = ready.max_by_key(|(_, standby)| standby.failed_ms_ago.unwrap_or(u64::MAX)) {
             self.actions.push_back(Action::Send(name.clone(), Message::Handover(self.election.term)));
         }

@@ -92,7 +92,10 @@ impl Message {
     /// The message in a datagram; `None` unless it was made for these addresses with a key of `keyring`.
     pub fn parse(keyring: &Keyring, from: Ipv4Addr, to: Ipv4Addr, datagram: &[u8]) -> Option<Message> {
         let (tag, body) = datagram.strip_prefix(&PREFIX)?.split_first_chunk()?;
-        keyring.verify_tag(&authenticated(from, to, body), tag).then(|| serde_json::from_slice(body).ok())?
+        if !keyring.verify_tag(&authenticated(from, to, body), tag) {
+            return None;
+        }
+        serde_json::from_slice(body).ok()
     }
 }
 

@@ -72,13 +72,13 @@ impl Round<'_> {
         self.view.names(Presence::Alive).count() > 2 && self.answers.keys().all(|name| name == self.own)
     }
 
-    /// Handles a fault that was not seen. One that was told has ended only if a node has looked for it.
+    /// Handles a fault that was not seen. A reported fault has ended only if a node has checked for it.
     fn miss(&self, subject: &Subject, entry: &mut Entry) {
         if subject.kind.is_of_kubernetes() {
             if self.has_inspected(&subject.kind) {
                 entry.miss(self.elapsed, self.after);
             } else {
-                entry.doubt(self.elapsed, self.after);
+                entry.mark_unchecked(self.elapsed, self.after);
             }
             return;
         }
@@ -108,11 +108,11 @@ impl Round<'_> {
         if has_ended || matches!(member.presence, Presence::Left | Presence::Lost) && !entry.is_open() {
             entry.miss(self.elapsed, self.after);
         } else {
-            entry.doubt(self.elapsed, self.after);
+            entry.mark_unchecked(self.elapsed, self.after);
         }
     }
 
-    /// Whether a node has looked for this kind in Kubernetes, or no member has k3s any more.
+    /// Whether a node has checked for this kind in Kubernetes, or no member has k3s any more.
     fn has_inspected(&self, kind: &Kind) -> bool {
         let whole = |name| self.answers.get(name).filter(|health| !health.is_partial);
         let mut inspected = self.answers.keys().filter_map(whole).flat_map(|health| health.inspected.iter().flatten());
@@ -128,7 +128,7 @@ impl Round<'_> {
 
         let mut seen = BTreeMap::new();
         for (node, member) in self.view.members.iter().filter(|(_, member)| !member.is_ephemeral) {
-            let answer = self.answers.get(node).filter(|_| member.presence == Presence::Alive);
+            let answer = if member.presence == Presence::Alive { self.answers.get(node) } else { None };
             for finding in
                 self.outage(node, member.presence).into_iter().chain(answer.into_iter().flat_map(Health::all))
             {
@@ -167,7 +167,7 @@ impl Round<'_> {
             Presence::Lost => missing("missing", "check its power and its network"),
             Presence::Alive if self.is_deaf() => {
                 let remedy = "check that its UDP port for WireGuard is open, and run 'node-agent nodes' there";
-                unhealthy("gets no answer from any other member", remedy).filter(|_| node == self.own)
+                if node == self.own { unhealthy("gets no answer from any other member", remedy) } else { None }
             }
             Presence::Alive if self.answers.contains_key(node) => None,
             Presence::Alive if self.unreachable_from(self.own).any(|peers| peers.iter().any(|peer| peer == node)) => {
@@ -184,16 +184,20 @@ impl Round<'_> {
         findings.filter(|finding| finding.kind == Kind::Tunnel).map(|finding| &finding.peers)
     }
 
-    /// Whether each peer of `finding` is gone or silent, or has lost more tunnels than the finding's node.
+    /// Whether `finding` names peers, and each of them is to blame for it.
     fn is_explained(&self, finding: &Finding) -> bool {
-        let is_to_blame = |peer: &String| match self.view.members.get(peer).map(|member| member.presence) {
+        !finding.peers.is_empty() && finding.peers.iter().all(|peer| self.is_to_blame(peer, finding))
+    }
+
+    /// Whether `peer` is gone or silent, or has lost more tunnels than the node with `finding`.
+    fn is_to_blame(&self, peer: &str, finding: &Finding) -> bool {
+        match self.view.members.get(peer).map(|member| member.presence) {
             Some(Presence::Left | Presence::Lost) => true,
             Some(Presence::Alive) => {
                 !self.answers.contains_key(peer) || self.unreachable_from(peer).any(|it| it.len() > finding.peers.len())
             }
             Some(Presence::Mute | Presence::Unknown) | None => false,
-        };
-        !finding.peers.is_empty() && finding.peers.iter().all(is_to_blame)
+        }
     }
 
     /// Adds an event for each member and guest. Those that were there before alerts began count as told.
@@ -201,16 +205,20 @@ impl Round<'_> {
         let members = self.view.members.iter().filter(|(_, member)| !member.is_ephemeral);
         let knows_members =
             journal.entries().keys().any(|known| known.kind == Kind::NewMember && !known.key.is_empty());
-        // A node that was alone and now has several peers has joined them, and not they it.
+        // A node that was alone and now has several peers has joined an existing cluster. Its members are not new.
         let is_baseline =
             !journal.entries().contains_key(&first_round()) || !knows_members && members.clone().count() > 2;
         let told = |entry: &mut Entry| (entry.is_event, entry.posts) = (true, 1);
         journal.update(&first_round(), told);
 
+        let mut arrivals: Vec<(Kind, &String, &String)> = Vec::new();
         // A node that is alone leaves its own arrival to the cluster that it may join.
-        let members =
-            members.filter(|_| self.view.members.len() > 1).map(|(name, member)| (Kind::NewMember, &member.id, name));
-        for (kind, key, node) in members.chain(self.view.guests.iter().map(|(key, name)| (Kind::NewGuest, key, name))) {
+        if self.view.members.len() > 1 {
+            arrivals.extend(members.map(|(name, member)| (Kind::NewMember, &member.id, name)));
+        }
+        arrivals.extend(self.view.guests.iter().map(|(key, name)| (Kind::NewGuest, key, name)));
+
+        for (kind, key, node) in arrivals {
             let subject = Subject { kind: kind.clone(), node: String::new(), key: key.clone() };
             if is_baseline || !knows_members && kind == Kind::NewMember && node == self.own {
                 journal.update(&subject, told);

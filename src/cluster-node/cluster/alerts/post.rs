@@ -207,7 +207,8 @@ mod tests {
             serde_json::from_str::<Value>(&body).unwrap()
         };
         let slack = parsed("https://Hooks.Slack.com/services/T/B/X");
-        assert!(!slack.to_string().contains(['<', '>']) && slack["text"].as_str().unwrap().contains(" &amp; "));
+        assert!(!slack.to_string().contains(['<', '>']), "{slack}");
+        assert!(slack["text"].as_str().unwrap().contains(" &amp; "), "{slack}");
         assert_eq!((&slack["mrkdwn"], &slack["blocks"][0]["text"]["type"]), (&json!(false), &json!("plain_text")));
         let content = "```\n_here_: <!channel> ''' [x](http:/ /e) & @everyone\n(sent by a)\n```";
         let discord = json!({"content": content, "allowed_mentions": {"parse": []}, "flags": 4});
@@ -235,7 +236,8 @@ mod tests {
             let name = "n".repeat(999);
             let due = [News::Flapping, News::Event, News::Recovery].map(|news| vec![item(news, &name, &text); 300]);
             let post = Post::new(&name, due.concat());
-            assert!(post.text.len() <= MAX_TEXT_BYTES && post.text.contains(" more; "), "{}", post.text);
+            assert!(post.text.len() <= MAX_TEXT_BYTES, "{}", post.text);
+            assert!(post.text.contains(" more; "), "{}", post.text);
             assert_eq!(post.items.iter().filter(|item| item.news != News::Event).count(), 600);
             assert!(post.items.len() < 602);
         }

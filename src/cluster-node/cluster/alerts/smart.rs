@@ -74,32 +74,34 @@ impl FailingDisks {
 
     /// A fault for each failing or warm disk, and a note for each without a verdict.
     pub fn findings(&self) -> Vec<Finding> {
-        let failing = |(device, label): (&String, &String)| {
-            let text = format!(
-                "the disk {device} ({label}) fails its SMART check; save its data and replace it; 'smartctl -a {device}' \
-                 has the details"
-            );
-            Finding::from_message(Severity::Warning, Kind::Smart, label, text)
-        };
-
-        let warm = |(device, (label, degrees)): (&String, &(String, Option<i64>))| {
-            let (state, remedy) = match degrees {
-                Some(..=0) => ("cold", "move it to a warmer place"),
-                _ => ("warm", "check the fans, or give it a heat sink"),
-            };
-            let degrees = degrees.map(|degrees| format!(": {degrees} C")).unwrap_or_default();
-            let text = format!("the disk {device} ({label}) is too {state}{degrees}");
-            Finding::warning(Kind::WarmDisk, label, text, remedy)
-        };
-
-        let unchecked = |device: &String| {
-            let text = format!("the disk {device} gives no SMART verdict; 'smartctl -H {device}' says why");
-            Finding::from_message(Severity::Note, Kind::Smart, device, text)
-        };
-
-        let faults = self.disks.iter().map(failing).chain(self.warm.iter().map(warm));
-        faults.chain(self.unchecked.iter().map(unchecked)).collect()
+        let failing = self.disks.iter().map(|(device, label)| failing_disk(device, label));
+        let warm = self.warm.iter().map(|(device, (label, degrees))| warm_disk(device, label, *degrees));
+        let unchecked = self.unchecked.iter().map(|device| unchecked_disk(device));
+        failing.chain(warm).chain(unchecked).collect()
     }
+}
+
+fn failing_disk(device: &str, label: &str) -> Finding {
+    let text = format!(
+        "the disk {device} ({label}) fails its SMART check; save its data and replace it; 'smartctl -a {device}' \
+         has the details"
+    );
+    Finding::from_message(Severity::Warning, Kind::Smart, label, text)
+}
+
+fn warm_disk(device: &str, label: &str, degrees: Option<i64>) -> Finding {
+    let (state, remedy) = match degrees {
+        Some(..=0) => ("cold", "move it to a warmer place"),
+        _ => ("warm", "check the fans, or give it a heat sink"),
+    };
+    let degrees = degrees.map(|degrees| format!(": {degrees} C")).unwrap_or_default();
+    let text = format!("the disk {device} ({label}) is too {state}{degrees}");
+    Finding::warning(Kind::WarmDisk, label, text, remedy)
+}
+
+fn unchecked_disk(device: &str) -> Finding {
+    let text = format!("the disk {device} gives no SMART verdict; 'smartctl -H {device}' says why");
+    Finding::from_message(Severity::Note, Kind::Smart, device, text)
 }
 
 /// Only a message such as `Device is in STANDBY mode` tells this from a device that does not open.

@@ -17,7 +17,7 @@ struct Span {
 pub(super) struct Spans(BTreeMap<Subject, Span>);
 
 impl Spans {
-    /// Notes the faults that have begun or ended in `journal`.
+    /// Records the faults that have begun or ended in `journal`.
     pub fn follow(&mut self, now: Time, journal: &Journal) {
         let is_known =
             |subject: &Subject| journal.entries().get(subject).is_some_and(|it| it.is_open() || it.is_present);

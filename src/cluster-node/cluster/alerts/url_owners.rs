@@ -35,12 +35,15 @@ impl UrlOwners {
 
     /// Records the configured URLs. Those of a node that has never had a peer are its own, and move with it.
     pub fn record<'a>(&mut self, urls: impl IntoIterator<Item = &'a String>, present: &Owner) {
-        let entry = |url: &String| {
+        let mut owners = BTreeMap::new();
+        for url in urls {
             let is_shared = present.members.len() > 1 && !self.is_foreign(url, present);
-            let owner = if is_shared { present } else { self.0.get(&digest(url))? };
-            Some((digest(url), owner.clone()))
-        };
-        self.0 = urls.into_iter().filter_map(entry).collect();
+            let owner = if is_shared { Some(present) } else { self.0.get(&digest(url)) };
+            if let Some(owner) = owner {
+                owners.insert(digest(url), owner.clone());
+            }
+        }
+        self.0 = owners;
     }
 }
 

@@ -82,13 +82,13 @@ impl View {
             return None;
         }
 
-        let listed = reconciler.members().filter(|_| reconciler.history().silent_since.is_none());
+        let listed = if reconciler.history().silent_since.is_some() { None } else { reconciler.members() };
         let tags: BTreeMap<&str, _> = listed.into_iter().flatten().map(|it| (it.name.as_str(), &it.tags)).collect();
         let member =
             |id, presence| Member { id: ToString::to_string(id), presence, is_ephemeral: membership.is_ephemeral(id) };
 
         let mut members = BTreeMap::new();
-        // Of several identities with one name, the later loops have the one that counts.
+        // If several identities have one name, each loop overrides the loops before it.
         for join in membership.ledger().members() {
             members.insert(join.name.clone(), member(&join.node, Presence::Lost));
         }
@@ -111,14 +111,19 @@ impl View {
         members.insert(own.name.clone(), member(&own.node_id, Presence::Alive));
 
         // A member that was renamed still has its former name in the ledger.
-        let living = members.values().filter(|member| matches!(member.presence, Presence::Alive | Presence::Mute));
-        let living: Vec<String> = living.map(|member| member.id.clone()).collect();
+        let living: Vec<String> = members
+            .values()
+            .filter(|member| matches!(member.presence, Presence::Alive | Presence::Mute))
+            .map(|member| member.id.clone())
+            .collect();
         members.retain(|_, member| {
             matches!(member.presence, Presence::Alive | Presence::Mute) || !living.contains(&member.id)
         });
 
-        for (_, member) in members.iter_mut().filter(|(name, _)| listed.is_none() && **name != own.name) {
-            member.presence = Presence::Unknown;
+        if listed.is_none() {
+            for (_, member) in members.iter_mut().filter(|(name, _)| **name != own.name) {
+                member.presence = Presence::Unknown;
+            }
         }
 
         let guests = membership.guests().into_iter().map(|guest| (guest.key.to_string(), guest.name.clone()));

@@ -51,21 +51,18 @@ impl Membership {
         let founders = &self.stored.founders;
         let previous = &self.stored.previous_addresses;
         let has_moved = !founders.contains(self.own_id()) && founders.iter().any(|node| !previous.contains_key(node));
-        previous
-            .values()
-            .filter(|at| has_moved && !self.stored.addresses.values().any(|used| used == *at))
-            .copied()
-            .collect()
+        if !has_moved {
+            return BTreeSet::new();
+        }
+
+        previous.values().filter(|at| !self.stored.addresses.values().any(|used| used == *at)).copied().collect()
     }
 
     /// Whether the cluster still has founders, and no barrier among `statements` names one of them.
     pub(super) fn names_no_founder(&self, statements: &[Statement]) -> bool {
-        let is_named = |node: &NodeId| {
-            let mut bodies = statements.iter().map(|one| &one.body);
-            bodies.any(|body| matches!(body, Body::Barrier(one) if one.knows.contains(node) || one.expels(node)))
-        };
         let founders = &self.stored.founders;
-        founders.iter().any(|node| self.ledger.is_member(node)) && !founders.iter().any(is_named)
+        founders.iter().any(|node| self.ledger.is_member(node))
+            && !founders.iter().any(|node| is_named(node, statements))
     }
 
     /// For how long this node has had its ledger. Unlike a time, it compares across wrong clocks.
@@ -167,4 +164,10 @@ impl Membership {
         let met = self.first_join(|join| join.node == member.node)?;
         self.has_waited_for(member).then_some(met <= first + FIRST_CONTACT_WINDOW)
     }
+}
+
+/// Whether a barrier among `statements` lists or expels `node`.
+fn is_named(node: &NodeId, statements: &[Statement]) -> bool {
+    let mut bodies = statements.iter().map(|one| &one.body);
+    bodies.any(|body| matches!(body, Body::Barrier(one) if one.knows.contains(node) || one.expels(node)))
 }

@@ -22,11 +22,9 @@ impl Membership {
             return Ok(());
         }
 
-        let direct = self.live_peers().filter(|(.., seen)| seen.direct);
-        let direct = direct.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard));
         let mut unasked = BTreeSet::new();
         let mut silent = BTreeSet::new();
-        for peer in direct {
+        for peer in self.direct_peer_keys() {
             let last = self.contacts.peers.get(&peer).and_then(|contact| contact.last_attempt);
             match last.filter(|(at, _)| self.now.boot() < *at + MAX_ATTEMPT_AGE) {
                 Some((_, true)) => {}
@@ -43,7 +41,9 @@ impl Membership {
         if self.majority_without(expels, &(&silent | &unasked)).is_empty() {
             return Ok(());
         }
-        unasked.into_iter().for_each(|peer| self.push_to(peer));
+        for peer in unasked {
+            self.push_to(peer);
+        }
         Err(Refused::NotYet)
     }
 
@@ -64,21 +64,28 @@ impl Membership {
         let listed = self.by_node();
         let has_peers = self.live_peers().next().is_some();
         let status = |join: &Join| listed.get(&join.node).map(|seen| seen.status);
-        // A node that has met nobody since its start knows nothing of its time off, so the named members count too. And a
-        // member that has left may be back, which a node without peers would not notice.
-        let is_expected = |join: &&Join| {
-            !(self.is_ephemeral(&join.node)
-                || self.contacts.has_met_any && expels.iter().any(|one| one.node_id == join.node)
-                || has_peers && status(join) == Some(Status::Left))
-        };
-        let is_alive = |join: &&Join| {
-            join.node == *self.own_id() || status(join) == Some(Status::Alive) && !silent.contains(&join.wireguard)
-        };
-        let (alive, absent): (Vec<&Join>, Vec<&Join>) = self.ledger.members().filter(is_expected).partition(is_alive);
+
+        let mut alive: BTreeSet<&String> = BTreeSet::new();
+        let mut absent: BTreeSet<&String> = BTreeSet::new();
+        for join in self.ledger.members() {
+            // A node that has met no peer since its start knows nothing of its time off, so it also expects the members
+            // in `expels`.
+            let is_leaving = self.contacts.has_met_any && expels.iter().any(|one| one.node_id == join.node);
+            // A member that has left may be back, which a node without peers would not notice.
+            let has_left = has_peers && status(join) == Some(Status::Left);
+            if self.is_ephemeral(&join.node) || is_leaving || has_left {
+                continue;
+            }
+
+            if join.node == *self.own_id() || status(join) == Some(Status::Alive) && !silent.contains(&join.wireguard) {
+                alive.insert(&join.name);
+            } else {
+                absent.insert(&join.name);
+            }
+        }
 
         // A reinstalled machine is a member twice, under one name.
-        let alive = BTreeSet::from_iter(alive.iter().map(|join| &join.name));
-        let absent = BTreeSet::from_iter(absent.iter().map(|join| &join.name).filter(|name| !alive.contains(name)));
+        absent.retain(|name| !alive.contains(name));
         if absent.len() < alive.len() { Vec::new() } else { absent.into_iter().cloned().collect() }
     }
 }

@@ -31,17 +31,30 @@ impl Membership {
     /// A barrier that comes after all valid ones.
     pub(super) fn next_barrier(&self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> Barrier {
         let is_expelled = |node: &NodeId| expels.iter().any(|one| one.node_id == *node);
-        let accepts = self.ledger.statements().filter(|(_, one)| one.body.signers().into_iter().any(is_expelled));
-        let accepts = accepts.map(|(digest, _)| digest).chain(self.guests_by(is_expelled)).collect();
-        let knows =
-            self.ledger.identities().filter(|_| reason != Reason::Import).map(|join| join.node.clone()).collect();
+        let accepts = self
+            .ledger
+            .statements()
+            .filter(|(_, one)| one.body.signers().into_iter().any(is_expelled))
+            .map(|(digest, _)| digest)
+            .chain(self.guests_by(is_expelled))
+            .collect();
+        let knows = if reason == Reason::Import {
+            BTreeSet::new()
+        } else {
+            self.ledger.identities().map(|join| join.node.clone()).collect()
+        };
+        let exposes = if matches!(reason, Reason::Expulsion { .. }) {
+            self.ring().iter().map(|key| key.id().clone()).collect()
+        } else {
+            BTreeSet::new()
+        };
+
         let author = self.own_id().clone();
         let at_ms = self.now.unix().millis();
         let after = self.ledger.latest().into_iter().chain(self.ledger.omitting(&author)).collect();
-        let ring = self.ring().iter().filter(|_| matches!(reason, Reason::Expulsion { .. }));
         let origin = self.origin();
-        let exposes = ring.map(|key| key.id().clone()).collect();
-        let (upholds, lacks) = Default::default();
+        let upholds = Vec::new();
+        let lacks = BTreeSet::new();
         Barrier { author, origin, orderer, at_ms, reason, expels, accepts, exposes, knows, after, upholds, lacks }
     }
 
@@ -137,13 +150,15 @@ impl Membership {
 
         // A cluster's early barriers list none of its later members either, but those joined with later keys. A trial
         // merge tells the two cases apart.
-        let is_member_with = |statements: Vec<Statement>| {
-            let mut trial = self.ledger.clone();
-            trial.merge(statements, anchors, self.now.unix());
-            trial.join_of(self.own_id()).is_some()
-        };
-        !is_member_with(statements.to_vec())
-            && is_member_with(statements.iter().filter(|one| !is_suspect(one)).cloned().collect())
+        !self.has_join_after_merge(statements.to_vec(), anchors)
+            && self.has_join_after_merge(statements.iter().filter(|one| !is_suspect(one)).cloned().collect(), anchors)
+    }
+
+    /// Whether this node would still have a valid join after merging `statements`.
+    fn has_join_after_merge(&self, statements: Vec<Statement>, anchors: Option<&Anchors>) -> bool {
+        let mut trial = self.ledger.clone();
+        trial.merge(statements, anchors, self.now.unix());
+        trial.join_of(self.own_id()).is_some()
     }
 
     /// Signs an invalidated expulsion again if this node had accepted it before its author was excluded.
@@ -153,16 +168,7 @@ impl Membership {
     /// time at which it accepted a statement.
     fn uphold(&mut self, digest: &Digest) {
         let (Some(entry), Some(invalidated)) = (self.ledger.entry(digest), self.ledger.barrier(digest)) else { return };
-        let signers = |witnessed_ms: u64| -> Vec<(NodeId, u64)> {
-            let signers = invalidated.authorities().map(|node| (node.clone(), witnessed_ms));
-            invalidated.upholds.iter().cloned().chain(signers).collect()
-        };
-        let is_timely = |one: &Expulsion| {
-            let signers = signers(entry.witnessed_ms(&one.node_id));
-            self.is_member()
-                && !self.stored.damaged
-                && !signers.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms))
-        };
+        let is_timely = |one: &Expulsion| self.may_uphold(invalidated, entry.witnessed_ms(&one.node_id));
 
         let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
         let (timely, late): (Vec<_>, Vec<_>) = invalidated.expels.iter().filter(is_open).cloned().partition(is_timely);
@@ -170,7 +176,7 @@ impl Membership {
             timely.iter().map(|one| (entry.witnessed_ms(&one.node_id), one.name.clone())).max()
         {
             let reason = if invalidated.is_summary() { Reason::Expulsion { name } } else { invalidated.reason.clone() };
-            let upholds = signers(witnessed_ms);
+            let upholds = timed_signers(invalidated, witnessed_ms);
             let lacks = self.missing_barriers();
             self.sign(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, timely, None) }));
         }
@@ -178,6 +184,12 @@ impl Membership {
         for Expulsion { by, name, .. } in late {
             self.log(Level::Warn, format!("the expulsion of {name} does not count: {by} was shut out itself by then"));
         }
+    }
+
+    /// Whether this node may sign an expulsion of `invalidated` again, which it had accepted at `witnessed_ms`.
+    fn may_uphold(&self, invalidated: &Barrier, witnessed_ms: u64) -> bool {
+        let signers = timed_signers(invalidated, witnessed_ms);
+        self.is_member() && !self.stored.damaged && !signers.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms))
     }
 
     /// Whether an expulsion had excluded `node` at or before `at_ms`. An expulsion that only omits the node does not
@@ -202,4 +214,10 @@ impl Membership {
         let join = self.ledger.join_of(node).or_else(|| self.ledger.omitted().find(|join| join.node == *node));
         join.map_or_else(|| node.to_string(), |join| join.name.clone())
     }
+}
+
+/// The earlier and the present signers of `barrier`, each with the time at which a witness accepted its statement.
+fn timed_signers(barrier: &Barrier, witnessed_ms: u64) -> Vec<(NodeId, u64)> {
+    let signers = barrier.authorities().map(|node| (node.clone(), witnessed_ms));
+    barrier.upholds.iter().cloned().chain(signers).collect()
 }

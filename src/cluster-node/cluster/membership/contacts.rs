@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::event::{NoResponse, Ticket};
 use super::message::{Probe, Report};
 use super::observation::Observation;
-use super::statement::{Bytes, Join};
+use super::statement::Bytes;
 use super::status::Dispute;
 use super::{Action, Membership};
 use crate::Status;
@@ -178,11 +178,12 @@ impl Membership {
 
     /// The last gossip address of a member, or else the addresses with which it joined.
     pub(crate) fn addresses_of(&self, node: &mesh::NodeId) -> Vec<SocketAddr> {
-        let joined = || {
-            let record = self.ledger.statement_of(node).and_then(|statement| statement.record());
-            record.iter().flat_map(|record| &record.endpoints).map(|at| SocketAddr::new(at.ip(), self.port)).collect()
-        };
-        self.stored.addresses.get(node).map_or_else(joined, |address| vec![*address])
+        if let Some(address) = self.stored.addresses.get(node) {
+            return vec![*address];
+        }
+
+        let record = self.ledger.statement_of(node).and_then(|statement| statement.record());
+        record.iter().flat_map(|record| &record.endpoints).map(|at| SocketAddr::new(at.ip(), self.port)).collect()
     }
 
     /// Schedules an exchange with a member that may be at `address`. No other node can read the request.
@@ -241,7 +242,8 @@ impl Membership {
     pub(super) fn drop_outdated_reports(&mut self) {
         let members: BTreeSet<WgKey> = self.ledger.members().map(|join| join.wireguard).collect();
         for (wireguard, contact) in &mut self.contacts.peers {
-            if contact.report.take_if(|_| !members.contains(wireguard)).is_some() {
+            if contact.report.is_some() && !members.contains(wireguard) {
+                contact.report = None;
                 contact.outcome = None;
             }
         }
@@ -283,8 +285,7 @@ impl Membership {
         if self.contacts.sync_due.is_none_or(|due| !self.reached(due)) {
             return;
         }
-        let direct = self.live_peers().filter(|(.., seen)| seen.direct);
-        let keys: Vec<WgKey> = direct.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
+        let keys = self.direct_peer_keys();
         // Each node starts at another offset, which spreads the load.
         let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
         let pause = if self.contacts.synced || keys.is_empty() { IDLE_SYNC_INTERVAL } else { BUSY_SYNC_INTERVAL };
@@ -302,13 +303,17 @@ impl Membership {
         let listed = self.by_node();
         let target = self.target_key();
         let busy: BTreeSet<WgKey> = self.contacts.requests.values().filter_map(Request::receiver).collect();
-        let live: BTreeSet<SocketAddr> = self.live_peers().map(|(.., seen)| seen.address).collect();
+        let live: BTreeSet<SocketAddr> = self.live_peers().map(|peer| peer.seen.address).collect();
         let own = self.observed.get(&self.name).map(|seen| seen.address);
         // Until the first key change all nodes have the same key, and gossip reconnects to failed members by itself.
         let polls = self.ledger.is_rekeyed() || self.ledger.target().is_some() || self.is_alone();
 
+        let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);
+        let sought = others.filter(|join| !self.stored.dormant.contains(&join.node));
+
         let new = Contact::default();
-        let classify = |join: &Join| {
+        let mut wanted = Vec::new();
+        for join in sought.filter(|join| !busy.contains(&join.wireguard)) {
             let contact = self.contacts.peers.get(&join.wireguard).unwrap_or(&new);
             let seen = listed.get(&join.node);
             let alive = seen.filter(|seen| seen.is_alive());
@@ -323,17 +328,30 @@ impl Membership {
                 if self.now.unix() > UnixTime::from_secs(expelled.at) + DAY && contact.dispute.is_none() {
                     max_backoff = HOUR;
                 }
-                (!notified && !replaced).then_some(if contact.push { Rank::PushToAbsent } else { Rank::Absent })?
+                if notified || replaced {
+                    continue;
+                }
+                if contact.push { Rank::PushToAbsent } else { Rank::Absent }
             } else if let Some(seen) = alive {
                 let lacks_key = target.is_some_and(|key| !seen.uses(key));
                 let behind = seen.direct && (lacks_key || self.lacks_guests(join.wireguard));
                 // The owner may have resolved the dispute, which only an exchange can detect.
-                if contact.push { Rank::Push } else { (behind || contact.dispute.is_some()).then_some(Rank::Behind)? }
+                if contact.push {
+                    Rank::Push
+                } else if behind || contact.dispute.is_some() {
+                    Rank::Behind
+                } else {
+                    continue;
+                }
             } else if contact.push && (!replaced || contact.probed.is_some()) {
                 Rank::PushToAbsent
             } else {
                 let has_left = seen.is_some_and(|seen| seen.status == Status::Left);
-                (!replaced && !has_left && (polls || contact.attempts == 0)).then_some(Rank::Absent)?
+                let is_polled = polls || contact.attempts == 0;
+                if replaced || has_left || !is_polled {
+                    continue;
+                }
+                Rank::Absent
             };
 
             let holds = contact.report.as_ref().is_some_and(|report| report.holding) && !self.is_settled();
@@ -342,12 +360,10 @@ impl Membership {
                 _ if holds => contact.due.min(contact.reported_at + divided(HOLD_LIFETIME, 3)),
                 Rank::Behind | Rank::Absent => contact.due,
             };
-            Some(Wanted { rank, due, wireguard: join.wireguard, max_backoff })
-        };
+            wanted.push(Wanted { rank, due, wireguard: join.wireguard, max_backoff });
+        }
 
-        let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);
-        let sought = others.filter(|join| !self.stored.dormant.contains(&join.node));
-        sought.filter(|join| !busy.contains(&join.wireguard)).filter_map(classify).collect()
+        wanted
     }
 
     /// The address at which to try a node. After a failure the next one is tried: an expelled node can forge a member's
@@ -363,7 +379,7 @@ impl Membership {
         // The latest join and the stored address may belong to a clone of the node that no longer runs.
         let is_live = |seen: &&Observation| seen.is_alive() && seen.node.as_ref() == Some(&join.node);
         let is_gone = listed.is_none_or(|seen| !seen.is_alive());
-        let renamed = self.observed.values().filter(|_| is_gone).find(is_live);
+        let renamed = if is_gone { self.observed.values().find(is_live) } else { None };
         let [renamed, listed] = [renamed, listed].map(|seen| seen.map(|seen| seen.address));
         all.extend([contact.probed, reported, renamed, stored, listed].into_iter().flatten());
 
@@ -382,7 +398,8 @@ impl Membership {
     /// probes, because its peers may all have the same superseded key.
     fn probe_targets(&mut self) {
         let is_alone = self.is_alone();
-        if std::mem::replace(&mut self.contacts.was_alone, is_alone) != is_alone {
+        if self.contacts.was_alone != is_alone {
+            self.contacts.was_alone = is_alone;
             self.contacts.probes = None;
             self.contacts.superseded = None;
         }

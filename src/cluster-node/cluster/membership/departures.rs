@@ -66,28 +66,33 @@ impl Membership {
     fn count_absences(&mut self) {
         let listed = self.by_node();
         let now = self.now;
-        let passed = now.boot().since(self.absences.counted_at);
-        let length = |node: &NodeId| {
-            let stored = || self.stored.absent_since.get(node).map_or(Duration::ZERO, |since| now.unix().since(*since));
-            self.absences.lengths.get(node).map_or_else(stored, |length| length.saturating_add(passed))
-        };
 
         let others = || self.ledger.members().map(|join| &join.node).filter(|node| *node != self.own_id());
         let absent = others().filter(|node| !listed.get(node).is_some_and(|seen| seen.is_alive()));
-        let lengths: BTreeMap<NodeId, Duration> = absent.map(|node| (node.clone(), length(node))).collect();
+        let lengths: BTreeMap<NodeId, Duration> =
+            absent.map(|node| (node.clone(), self.absence_length(node))).collect();
 
-        let has_ephemeral = others().any(|node| self.is_ephemeral(node));
-        let times = lengths.iter().filter(|_| has_ephemeral).map(|(node, length)| {
-            let since = now.unix() - *length;
-            let stored = self.stored.absent_since.get(node).filter(|at| at.abs_diff(since) <= CLOCK_SLACK);
-            (node.clone(), stored.copied().unwrap_or(since))
-        });
-        let times: BTreeMap<NodeId, UnixTime> = times.collect();
+        let mut times: BTreeMap<NodeId, UnixTime> = BTreeMap::new();
+        if others().any(|node| self.is_ephemeral(node)) {
+            for (node, length) in &lengths {
+                let since = now.unix() - *length;
+                let stored = self.stored.absent_since.get(node).filter(|at| at.abs_diff(since) <= CLOCK_SLACK);
+                times.insert(node.clone(), stored.copied().unwrap_or(since));
+            }
+        }
 
         self.storage.outdated |= times != self.stored.absent_since;
         self.stored.absent_since = times;
         self.absences.lengths = lengths;
         self.absences.counted_at = now.boot();
+    }
+
+    /// For how long the absent member `node` has been absent by now.
+    fn absence_length(&self, node: &NodeId) -> Duration {
+        match self.absences.lengths.get(node) {
+            Some(length) => length.saturating_add(self.now.boot().since(self.absences.counted_at)),
+            None => self.stored.absent_since.get(node).map_or(Duration::ZERO, |since| self.now.unix().since(*since)),
+        }
     }
 
     /// The permanent members that have not left.
@@ -137,7 +142,11 @@ impl Membership {
         }
         joins.sort_by(|a, b| a.name.cmp(&b.name));
         let expels: Vec<Expulsion> = joins.iter().map(|join| self.expulsion(join, &joins)).collect();
-        let Some(name) = joins.first().map(|join| join.name.clone()).filter(|_| !dry_run) else { return Ok(expels) };
+        if dry_run {
+            return Ok(expels);
+        }
+
+        let Some(name) = joins.first().map(|join| join.name.clone()) else { return Ok(expels) };
         self.check_attendance(&expels, force)?;
         let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
         if signed { Ok(expels) } else { Err(Refused::Full) }

@@ -19,15 +19,16 @@ impl Membership {
 
     /// Ends the dormancy of the members that are back in gossip, no longer ephemeral, or expelled.
     pub(super) fn wake_dormant(&mut self) {
-        let is_awake = |node: &&NodeId| {
-            let is_alive = self.observed.values().any(|seen| seen.is_alive() && seen.node.as_ref() == Some(*node));
-            is_alive || !self.is_ephemeral(node) || !self.ledger.is_member(node) || self.has_older_member()
-        };
-        let awake: Vec<NodeId> = self.stored.dormant.iter().filter(is_awake).cloned().collect();
+        let awake: Vec<NodeId> = self.stored.dormant.iter().filter(|node| self.is_awake(node)).cloned().collect();
         if !awake.is_empty() {
             self.stored.dormant.retain(|node| !awake.contains(node));
             self.dormant_changed();
         }
+    }
+
+    fn is_awake(&self, node: &NodeId) -> bool {
+        let is_alive = self.observed.values().any(|seen| seen.is_alive() && seen.node.as_ref() == Some(node));
+        is_alive || !self.is_ephemeral(node) || !self.ledger.is_member(node) || self.has_older_member()
     }
 
     /// Passes the stored set on to the ledger.

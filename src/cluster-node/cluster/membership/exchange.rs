@@ -47,7 +47,10 @@ impl Membership {
         if bytes.first() == Some(&PROBE) {
             let probe = Probe::decode(bytes, self.ledger.keys())?;
             let in_use = self.ring().iter().chain(self.target_key()).any(|key| *key.id() == probe.key);
-            return (!in_use && self.is_member() && !self.stored.damaged).then(|| probe.answer(self.wireguard));
+            if in_use || !self.is_member() || self.stored.damaged {
+                return None;
+            }
+            return Some(probe.answer(self.wireguard));
         }
 
         let (from, request) =
@@ -98,7 +101,9 @@ impl Membership {
             }
             Some(Request::Probe { target, address, probe }) => {
                 let answerer = response.ok().and_then(|bytes| probe.answerer(&bytes));
-                if let Some(wireguard) = answerer.filter(|_| probe.key == *self.primary().id()) {
+                if let Some(wireguard) = answerer
+                    && probe.key == *self.primary().id()
+                {
                     // Any former holder of the key can answer a probe. So only a node that is alone concludes that its
                     // key is superseded; other nodes wait for signed statements.
                     if self.is_alone() {
@@ -123,7 +128,7 @@ impl Membership {
         self.merge_message(from, statements, report);
 
         if !theirs.is_empty() {
-            self.note_statements_of(from, intact_key);
+            self.record_statements_of(from, intact_key);
         }
 
         let member = self.ledger.member_with(from).map(|join| join.node.clone());
@@ -168,7 +173,9 @@ impl Membership {
         self.sign_bridges(from, &replaced);
         self.follow_target();
 
-        if let Some(report) = report.as_mut().filter(|_| self.ledger.member_with(from).is_some()) {
+        if let Some(report) = &mut report
+            && self.ledger.member_with(from).is_some()
+        {
             self.merge_guest_report(from, report.guests.take());
             self.merge_marks(report);
             self.merge_seen_generation(report);
@@ -189,14 +196,17 @@ impl Membership {
         let is_member = self.ledger.member_with(from).is_some();
         // A peer that has moved shows the barriers of its new cluster: they have another origin, or predate it.
         let has_moved = refused.iter().any(|one| one.omits(&join.node) || !self.ledger.keys().contains(&one.origin));
-        let dispute =
-            refused.iter().filter(|_| !has_moved).find_map(|theirs| self.dispute(theirs, &join.name, is_member));
+        let dispute = if has_moved {
+            None
+        } else {
+            refused.iter().find_map(|theirs| self.dispute(theirs, &join.name, is_member))
+        };
 
         let now = self.now.boot();
         let contact = self.contacts.peers.entry(from).or_default();
         contact.reported_at = now;
         contact.needs_bridge &= report.is_none();
-        contact.report = report.filter(|_| is_member).map(|report| Report { target: None, ..report });
+        contact.report = if is_member { report.map(|report| Report { target: None, ..report }) } else { None };
         contact.dispute.take_if(|(known, _)| {
             dispute.is_none()
                 && known.member
@@ -210,7 +220,8 @@ impl Membership {
         }
         // Only a dispute with a current member sets `contested`; an expelled node must not be able to set it.
         if is_member && self.contacts.peers.get(&from).is_some_and(|contact| contact.dispute.is_some()) {
-            self.storage.outdated |= !std::mem::replace(&mut self.stored.contested, true);
+            self.storage.outdated |= !self.stored.contested;
+            self.stored.contested = true;
         }
 
         joins
@@ -218,13 +229,8 @@ impl Membership {
 
     /// Returns a `Dispute` if the peer's rejected barrier and a valid local one each exclude a signer of the other.
     fn dispute(&self, theirs: &Barrier, peer: &str, member: bool) -> Option<Dispute> {
-        // Omitting a signer counts as excluding it only if the peer is a member, since an expelled node can omit any
-        // identity. Otherwise each barrier must explicitly expel a signer of the other.
-        let excludes = |one: &Barrier, other: &Barrier| {
-            let mut signers = other.authorities().chain(other.upholds.iter().map(|(node, _)| node));
-            signers.any(|node| one.expels(node) || member && one.omits(node))
-        };
-        let (_, ours) = self.ledger.barriers().find(|(_, ours)| excludes(ours, theirs) && excludes(theirs, ours))?;
+        let is_mutual = |ours: &Barrier| excludes_signer(ours, theirs, member) && excludes_signer(theirs, ours, member);
+        let (_, ours) = self.ledger.barriers().find(|(_, ours)| is_mutual(ours))?;
         let [ours, theirs] = [ours, theirs].map(|one| self.name_of(one.orderer.as_ref().unwrap_or(&one.author)));
         Some(Dispute { ours, theirs, peer: peer.to_owned(), member })
     }
@@ -232,11 +238,14 @@ impl Membership {
     /// The report for the node with the key `to`; `None` unless both nodes are members. `theirs` has the digests
     /// from its last message.
     fn report_for(&self, to: WgKey, theirs: Option<&BTreeSet<Digest>>) -> Option<Report> {
-        self.ledger.member_with(to).filter(|_| self.is_member())?;
+        if self.ledger.member_with(to).is_none() || !self.is_member() {
+            return None;
+        }
+
         let shares_history = theirs.is_none_or(|theirs| self.ledger.barriers().any(|(one, _)| theirs.contains(&one)));
         Some(Report {
             address: self.observed.get(&self.name).map(|own| own.address),
-            target: self.target_key().filter(|_| !self.stored.damaged).cloned(),
+            target: if self.stored.damaged { None } else { self.target_key().cloned() },
             uses: self.primary().id().clone(),
             direct: self.direct,
             holding: self.is_holding(),
@@ -265,11 +274,14 @@ impl Membership {
             return Vec::new();
         }
         let keys = self.ledger.keys();
-        let offered = joins.iter().filter_map(|one| match &one.body {
-            Body::Join(join) if keys.contains(&join.key) && one.is_authentic() => Some(join),
-            Body::Join(_) | Body::Barrier(_) | Body::Key(_) => None,
-        });
-        let offered: Vec<_> = offered.collect();
+        let offered: Vec<_> = joins
+            .iter()
+            .filter_map(|one| match &one.body {
+                Body::Join(join) if keys.contains(&join.key) && one.is_authentic() => Some(join),
+                Body::Join(_) | Body::Barrier(_) | Body::Key(_) => None,
+            })
+            .collect();
+
         let held = offered.iter().map(|join| &join.key).collect();
         let mut joins = self.ledger.identities().filter(|join| join.wireguard == to).chain(offered);
         let barrier = joins.find_map(|join| self.ledger.excluding(&join.node, &join.key));
@@ -292,4 +304,11 @@ impl Membership {
             self.actions.push_back(Action::Send(ticket, address, bytes));
         }
     }
+}
+
+/// Whether `barrier` excludes a signer of `other`. Omitting a signer counts only if the peer in the dispute is a member,
+/// since an expelled node can omit any identity.
+fn excludes_signer(barrier: &Barrier, other: &Barrier, peer_is_member: bool) -> bool {
+    let mut signers = other.authorities().chain(other.upholds.iter().map(|(node, _)| node));
+    signers.any(|node| barrier.expels(node) || peer_is_member && barrier.omits(node))
 }

@@ -55,7 +55,7 @@ impl Membership {
         if self.stored.damaged {
             return Err(Refused::Damaged);
         }
-        let has_peers = self.live_peers().any(|(.., seen)| seen.direct);
+        let has_peers = self.live_peers().any(|peer| peer.seen.direct);
         let is_new = self.contacts.met_at.is_none_or(|met_at| self.now.boot() < met_at + FIRST_SYNC_TIMEOUT);
         let is_synced = self.contacts.synced || !has_peers || !is_new;
         let primary = self.primary().id();
@@ -102,7 +102,9 @@ impl Membership {
         }
 
         let mut expels: Vec<Expulsion> = new.iter().map(|join| self.expulsion(join, &joins)).collect();
-        expels.extend(earlier.into_iter().filter(|_| !is_covered));
+        if !is_covered {
+            expels.extend(earlier);
+        }
         self.check_attendance(&expels, force)?;
         if dry_run {
             return Ok(expels);
@@ -177,7 +179,7 @@ impl Membership {
         }
     }
 
-    /// The strangers that the owner is told of. An expelled node is none, even after a summary has dropped its join.
+    /// The strangers to report to the owner. Expelled nodes are left out, even after a summary has dropped their joins.
     fn unexpelled_strangers(&self) -> impl Iterator<Item = &String> {
         let claimed = |name: &String| self.observed.get(name)?.node.as_ref();
         self.strangers().filter(move |name| !claimed(name).is_some_and(|node| self.ledger.is_expelled(node)))
@@ -203,8 +205,12 @@ impl Membership {
         let (present, away): (Vec<_>, Vec<_>) =
             self.observed.iter().filter(is_legacy).partition(|(_, seen)| seen.is_alive());
         // Gossip forgets a failed member when it restarts. A node that was reinstalled under its name does not return.
-        let unlisted = self.ledger.members().filter(|join| !self.observed.contains_key(&join.name));
-        let unlisted = unlisted.filter(|join| self.stored.legacy.is_legacy(&join.node)).map(|join| &join.name);
+        let unlisted = self
+            .ledger
+            .members()
+            .filter(|join| !self.observed.contains_key(&join.name))
+            .filter(|join| self.stored.legacy.is_legacy(&join.node))
+            .map(|join| &join.name);
         let away: BTreeSet<&String> = away.into_iter().map(|(name, _)| name).chain(unlisted).collect();
 
         if !away.is_empty() {
@@ -246,13 +252,43 @@ impl Membership {
             matches!(contact.outcome, Some(Err(_))) || contact.report.as_ref().is_some_and(has_stored)
         };
 
-        let switched = self.live_peers().filter(|(.., seen)| seen.direct && seen.uses(key));
-        let switched = switched.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard));
-        switched.filter(|wireguard| !self.contacts.peers.get(wireguard).is_some_and(is_done)).collect()
+        self.live_peers()
+            .filter(|peer| peer.seen.direct && peer.seen.uses(key))
+            .filter_map(|peer| Some(self.ledger.join_of(peer.node)?.wireguard))
+            .filter(|wireguard| !self.contacts.peers.get(wireguard).is_some_and(is_done))
+            .collect()
     }
 
     fn ask_for_storage(&mut self) {
-        self.unconfirmed().into_iter().for_each(|wireguard| self.push_to(wireguard));
+        for wireguard in self.unconfirmed() {
+            self.push_to(wireguard);
+        }
+    }
+
+    /// The progress of one member towards the key `target`. `seen` is its entry in gossip.
+    fn node_progress(&self, join: &Join, seen: Option<&Observation>, target: Option<&super::Secret>) -> NodeProgress {
+        let contact = self.contacts.peers.get(&join.wireguard);
+        let report = contact.and_then(|contact| contact.report.as_ref());
+        let is_alive = seen.is_some_and(|seen| seen.is_alive());
+        let is_own = join.node == *self.own_id();
+        let reach = match contact.and_then(|contact| contact.outcome) {
+            _ if is_own && self.is_settled() => Reach::Current,
+            _ if is_own => Reach::Behind,
+            _ if is_alive && seen.zip(target).is_some_and(|(seen, key)| seen.uses(key)) => Reach::Current,
+            _ if report.zip(target).is_some_and(|(report, key)| report.uses == *key.id()) => Reach::Switched,
+            Some(Err(NoResponse::NoAgent)) if seen.is_some_and(|seen| seen.direct) => Reach::NoAgent,
+            Some(Err(NoResponse::Unreachable)) if seen.is_some_and(|seen| seen.direct) => Reach::Away,
+            _ if is_alive || report.is_some() => Reach::Behind,
+            _ => Reach::Away,
+        };
+
+        let unsaved = if is_own {
+            self.unsaved_cause().map(str::to_owned)
+        } else {
+            report.and_then(|report| report.unsaved.clone())
+        };
+        let older = seen.map_or_else(|| self.stored.legacy.is_legacy(&join.node), |seen| !seen.direct);
+        NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
     }
 
     /// The progress of the key change on all members.
@@ -262,35 +298,11 @@ impl Membership {
         let target = if self.is_settled() { Some(self.primary()) } else { self.target_key() };
         let unconfirmed = self.unconfirmed();
 
-        let node = |join: &Join| {
-            let seen = listed.get(&join.node);
-            let contact = self.contacts.peers.get(&join.wireguard);
-            let report = contact.and_then(|contact| contact.report.as_ref());
-            let is_alive = seen.is_some_and(|seen| seen.is_alive());
-            let is_own = join.node == *self.own_id();
-            let reach = match contact.and_then(|contact| contact.outcome) {
-                _ if is_own => {
-                    if self.is_settled() {
-                        Reach::Current
-                    } else {
-                        Reach::Behind
-                    }
-                }
-                _ if is_alive && seen.zip(target).is_some_and(|(seen, key)| seen.uses(key)) => Reach::Current,
-                _ if report.zip(target).is_some_and(|(report, key)| report.uses == *key.id()) => Reach::Switched,
-                Some(Err(NoResponse::NoAgent)) if seen.is_some_and(|seen| seen.direct) => Reach::NoAgent,
-                Some(Err(NoResponse::Unreachable)) if seen.is_some_and(|seen| seen.direct) => Reach::Away,
-                _ if is_alive || report.is_some() => Reach::Behind,
-                _ => Reach::Away,
-            };
-
-            let unsaved =
-                if is_own { status.unsaved.clone() } else { report.and_then(|report| report.unsaved.clone()) };
-            let older = seen.map_or_else(|| self.stored.legacy.is_legacy(&join.node), |seen| !seen.direct);
-            NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
-        };
-
-        let mut nodes: Vec<NodeProgress> = self.ledger.members().map(node).collect();
+        let mut nodes: Vec<NodeProgress> = self
+            .ledger
+            .members()
+            .map(|join| self.node_progress(join, listed.get(&join.node).copied(), target))
+            .collect();
         nodes.sort_by(|a, b| (&a.name, a.reach).cmp(&(&b.name, b.reach)));
         let is_excluded = |node: &NodeId| self.ledger.is_expelled(node) || self.barred.contains_key(node);
         let outsiders =

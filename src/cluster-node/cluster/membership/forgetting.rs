@@ -57,9 +57,8 @@ impl Membership {
         // A name that has left may be restarting, and gossip can lose a pruned live member permanently.
         let failed = listed().filter(|(_, seen)| seen.status == Status::Failed);
         // A leave makes all nodes forget it, and close their tunnels. But without its tag, gossip would list it for a day.
-        self.actions.extend(failed.map(|(name, seen)| match seen.has_ephemeral_tag() {
-            true => Action::MarkLeft(name.clone()),
-            false => Action::Forget(name.clone()),
+        self.actions.extend(failed.map(|(name, seen)| {
+            if seen.has_ephemeral_tag() { Action::MarkLeft(name.clone()) } else { Action::Forget(name.clone()) }
         }));
         self.log(Level::Info, format!("the ephemeral node {} is forgotten", self.name_of(node)));
 
@@ -125,10 +124,11 @@ impl Membership {
             self.storage.outdated = true;
         }
         if self.stored.marks.contains_key(&own) {
-            let live = self.live_peers().filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard));
+            let live = self.live_peers().filter_map(|peer| Some(self.ledger.join_of(peer.node)?.wireguard));
             for wireguard in live.collect::<Vec<_>>() {
                 let contact = self.contacts.peers.entry(wireguard).or_default();
-                contact.push |= !std::mem::replace(&mut contact.was_sent_mark, true);
+                contact.push |= !contact.was_sent_mark;
+                contact.was_sent_mark = true;
             }
         }
     }
@@ -159,17 +159,13 @@ impl Membership {
         let of_guests = report.and_then(|report| report.guests.as_ref()).into_iter().flat_map(|one| one.authors());
         let signers: BTreeSet<NodeId> =
             statements.iter().flat_map(|one| one.body.signers()).chain(of_guests).cloned().collect();
-        let is_revoked = |node: &NodeId| {
-            let marks = report.and_then(|report| report.marks.get(node)).zip(self.stored.marks.get(node));
-            marks.is_some_and(|(new, old)| !new.ephemeral && new.number > old.number && new.is_signed_by(node))
-        };
 
         let mut marks = self.dormant_marks();
         statements.retain(|one| match &one.body {
             Body::Join(join)
                 if self.stored.forgotten.contains(&join.node)
                     && !signers.contains(&join.node)
-                    && !is_revoked(&join.node) =>
+                    && !self.is_mark_revoked(&join.node, report) =>
             {
                 marks.extend(self.stored.marks.get(&join.node).map(|mark| (join.node.clone(), *mark)));
                 false
@@ -177,6 +173,12 @@ impl Membership {
             Body::Join(_) | Body::Barrier(_) | Body::Key(_) => true,
         });
         marks
+    }
+
+    /// Whether `report` has a newer mark of `node`, by which that node is no longer ephemeral.
+    fn is_mark_revoked(&self, node: &NodeId, report: Option<&Report>) -> bool {
+        let marks = report.and_then(|report| report.marks.get(node)).zip(self.stored.marks.get(node));
+        marks.is_some_and(|(new, old)| !new.ephemeral && new.number > old.number && new.is_signed_by(node))
     }
 
     /// Drops what this node knows of identities that are no longer in the ledger.

@@ -56,7 +56,8 @@ impl Membership {
         let Some(omitted) = protected.iter().find(|it| trial.join_of(it).is_none() && !trial.is_expelled(it)) else {
             return false;
         };
-        if !std::mem::replace(&mut self.contacts.has_met_former_cluster, true) {
+        if !self.contacts.has_met_former_cluster {
+            self.contacts.has_met_former_cluster = true;
             let name = self.name_of(omitted);
             self.log(
                 Level::Info,

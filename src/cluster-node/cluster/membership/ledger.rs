@@ -103,9 +103,12 @@ impl Ledger {
         let expelled = (!offered.is_empty()).then(|| self.refused.clone());
         let mut anchors = anchors.cloned();
 
-        // A new barrier may invalidate one that was in force, and so make further statements valid.
+        // A new barrier may invalidate one that was valid, and so make further statements valid.
         while !offered.is_empty() {
-            anchors.iter_mut().for_each(|anchors| anchors.keys.extend(self.lineage().cloned()));
+            if let Some(anchors) = &mut anchors {
+                anchors.keys.extend(self.lineage().cloned());
+            }
+
             let mut bodies = self.bodies();
             bodies.extend(offered.iter().map(|(digest, one)| (*digest, &one.body)));
             let mut admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
@@ -233,11 +236,13 @@ impl Ledger {
         }
 
         // A summary fits into a full ledger if it frees enough.
-        let replaced = statements.iter().flat_map(|(_, one)| match &one.body {
-            Body::Barrier(summary) if summary.is_summary() => self.replaced_by(summary),
-            Body::Barrier(_) | Body::Join(_) | Body::Key(_) => Vec::new(),
-        });
-        let replaced: BTreeSet<Digest> = replaced.collect();
+        let replaced: BTreeSet<Digest> = statements
+            .iter()
+            .flat_map(|(_, one)| match &one.body {
+                Body::Barrier(summary) if summary.is_summary() => self.replaced_by(summary),
+                Body::Barrier(_) | Body::Join(_) | Body::Key(_) => Vec::new(),
+            })
+            .collect();
         let freed: usize = replaced.iter().filter_map(|digest| Some(self.entry(digest)?.statement.size())).sum();
 
         let before = self.entries.len();
@@ -504,8 +509,10 @@ impl Ledger {
     /// The member that has this WireGuard key; `None` if an expelled node has the same key, since that node could
     /// impersonate the member.
     pub fn member_with(&self, wireguard: WgKey) -> Option<&Join> {
-        let refused = self.expelled.iter().any(|one| one.key == wireguard);
-        self.identities().find(|join| join.wireguard == wireguard && self.is_member(&join.node)).filter(|_| !refused)
+        if self.expelled.iter().any(|one| one.key == wireguard) {
+            return None;
+        }
+        self.identities().find(|join| join.wireguard == wireguard && self.is_member(&join.node))
     }
 
     /// The joins of the identities that have no valid one, because a barrier omits them.
@@ -519,17 +526,20 @@ impl Ledger {
     /// The barrier that excludes `node`, which holds `key`: the first that expels it, or else the first that omits it.
     pub fn excluding(&self, node: &NodeId, key: &KeyId) -> Option<&Barrier> {
         let expelling = self.barriers().map(|(_, barrier)| barrier).filter(|barrier| barrier.expels(node));
-        let omitting = || self.superseding(key).into_iter().filter(|barrier| barrier.omits(node));
-        let first_omitting = || {
-            // The statement of `key` may be invalid here, but valid for `node`. There, a barrier that precedes the key
-            // does not exclude `node`, so any other barrier is preferred.
-            let bodies = self.bodies();
-            let named = bodies.values().filter_map(|body| if let Body::Key(new) = body { Some(new) } else { None });
-            let before = verdict::known_to(&bodies, named.filter(|new| new.key == *key));
-            let is_before = |barrier| before.iter().any(|digest| self.barrier(digest) == Some(barrier));
-            omitting().min_by_key(|barrier| (is_before(barrier), barrier.at_ms))
-        };
-        expelling.min_by_key(|barrier| barrier.at_ms).or_else(first_omitting)
+        expelling.min_by_key(|barrier| barrier.at_ms).or_else(|| self.first_omitting(node, key))
+    }
+
+    /// The first barrier that supersedes `key` and omits `node`.
+    fn first_omitting(&self, node: &NodeId, key: &KeyId) -> Option<&Barrier> {
+        // The statement of `key` may be invalid here, but valid for `node`. There, a barrier that precedes the key does
+        // not exclude `node`, so any other barrier is preferred.
+        let bodies = self.bodies();
+        let named = bodies.values().filter_map(|body| if let Body::Key(new) = body { Some(new) } else { None });
+        let before = verdict::known_to(&bodies, named.filter(|new| new.key == *key));
+        let is_before = |barrier: &Barrier| before.iter().any(|digest| self.barrier(digest) == Some(barrier));
+
+        let omitting = self.superseding(key).into_iter().filter(|barrier| barrier.omits(node));
+        omitting.min_by_key(|barrier| (is_before(barrier), barrier.at_ms))
     }
 
     /// `barrier` and the statements that its validity depends on. They prove to a node that it is excluded, and reveal

@@ -80,21 +80,26 @@ impl LegacyState {
         self.retry_at = Time::ZERO;
         self.cutover_at = None;
         self.orders.retain(|_, delivery| delivery.sending.is_some());
-        self.orders.values_mut().for_each(|delivery| (delivery.done, delivery.failure) = (None, None));
+        for delivery in self.orders.values_mut() {
+            delivery.done = None;
+            delivery.failure = None;
+        }
     }
 }
 
 impl Membership {
+    /// Whether the member `node` accepts direct requests. `seen` is its entry in gossip.
+    fn accepts_direct_requests(&self, node: &NodeId, seen: &Observation) -> bool {
+        // An expelled node can remove the tag in gossip, so the authenticated report takes precedence.
+        let contact = self.ledger.join_of(node).and_then(|join| self.contacts.peers.get(&join.wireguard));
+        contact.and_then(|contact| contact.report.as_ref()).map_or(seen.direct, |report| report.direct)
+    }
+
     /// The live legacy members that have not switched to `key`, this node included.
     fn lagging(&self, key: &Secret) -> Vec<(&String, &Observation)> {
-        let is_direct = |node: &NodeId, seen: &Observation| {
-            // An expelled node can remove the tag in gossip, so the authenticated report takes precedence.
-            let contact = self.ledger.join_of(node).and_then(|join| self.contacts.peers.get(&join.wireguard));
-            contact.and_then(|contact| contact.report.as_ref()).map_or(seen.direct, |report| report.direct)
-        };
-        let others = self.live_peers().filter(|(_, node, seen)| !is_direct(node, seen));
-        let own = self.observed.get_key_value(&self.name).filter(|_| !self.direct);
-        let all = others.map(|(name, _, seen)| (name, seen)).chain(own);
+        let others = self.live_peers().filter(|peer| !self.accepts_direct_requests(peer.node, peer.seen));
+        let own = if self.direct { None } else { self.observed.get_key_value(&self.name) };
+        let all = others.map(|peer| (peer.name, peer.seen)).chain(own);
         all.filter(|(_, seen)| seen.keys != [key.fingerprint()]).collect()
     }
 
@@ -109,7 +114,11 @@ impl Membership {
     /// Whether this node keeps the old key for legacy nodes.
     pub(super) fn is_holding(&self) -> bool {
         let generated = self.ledger.target().is_some_and(|(_, new)| !new.adopted);
-        let Some(key) = self.target_key().filter(|_| generated && !self.is_settled()) else { return false };
+        if !generated || self.is_settled() {
+            return false;
+        }
+
+        let Some(key) = self.target_key() else { return false };
         !self.lagging(key).is_empty() || self.exposure().is_empty() && !self.serf_agents().is_empty()
     }
 
@@ -138,7 +147,7 @@ impl Membership {
     fn eavesdroppers(&self) -> Vec<String> {
         let named = self.serf_agents();
         // A member whose primary key this node has dropped would rebroadcast the new key encrypted with that old one.
-        let stale = self.live_peers().filter(|(.., seen)| !seen.uses_any(self.ring())).map(|(name, ..)| name);
+        let stale = self.live_peers().filter(|peer| !peer.seen.uses_any(self.ring())).map(|peer| peer.name);
         self.strangers().filter(|name| !named.contains(name)).chain(stale).cloned().collect()
     }
 
@@ -194,8 +203,12 @@ impl Membership {
     /// node could make it list the new one.
     fn order(&mut self, key: &Secret) -> bool {
         let wireguard = |seen: &Observation| Some(self.ledger.join_of(seen.node.as_ref()?)?.wireguard);
-        let lagging = self.lagging(key).into_iter().filter_map(|(name, seen)| Some((name.clone(), wireguard(seen)?)));
-        let lagging: Vec<(String, WgKey)> = lagging.filter(|(_, to)| self.ledger.member_with(*to).is_some()).collect();
+        let lagging: Vec<(String, WgKey)> = self
+            .lagging(key)
+            .into_iter()
+            .filter_map(|(name, seen)| Some((name.clone(), wireguard(seen)?)))
+            .filter(|(_, to)| self.ledger.member_with(*to).is_some())
+            .collect();
 
         let done = |name: &String| self.legacy.orders.get(name).and_then(|delivery| delivery.done);
         let all_accept = self.legacy.cutover_at.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
@@ -244,7 +257,11 @@ impl Membership {
 
     /// What this node waits for because of legacy nodes; `None` if they delay nothing.
     pub(super) fn legacy_wait(&self) -> Option<Wait> {
-        let key = self.target_key().filter(|_| self.is_holding())?;
+        if !self.is_holding() {
+            return None;
+        }
+
+        let key = self.target_key()?;
         let nodes: Vec<String> = self.lagging(key).into_iter().map(|(name, _)| name.clone()).collect();
         if self.exposure().is_empty() {
             let strangers = self.eavesdroppers();
@@ -302,7 +319,7 @@ impl Membership {
 
     /// Imports the list of expelled identities of the legacy member `name`.
     pub(super) fn read_list(&mut self, name: &str, listed: Expelled) {
-        let source = self.live_peers().find(|(other, ..)| *other == name).map(|(_, node, _)| node.clone());
+        let source = self.live_peers().find(|peer| peer.name == name).map(|peer| peer.node.clone());
         if source.is_some() {
             self.queue_imports(listed, source);
         }

@@ -74,8 +74,8 @@ mod tests {
         let longest = Expulsion { node_id, key, at: 1_798_000_000, by: "b".repeat(63), name: "n".repeat(63) };
         for step in OrderStep::ALL {
             for expelled in [None, Some(longest.clone())] {
-                let order =
-                    Order { step, key: Secret::new(&[7; 32]).filter(|_| step != OrderStep::Farewell), expelled };
+                let key = if step == OrderStep::Farewell { None } else { Secret::new(&[7; 32]) };
+                let order = Order { step, key, expelled };
                 assert!(order.text().len() < 400);
                 assert_eq!(Order::parse(order.text().as_bytes()), Some(order));
             }

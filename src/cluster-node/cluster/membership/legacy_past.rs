@@ -59,7 +59,9 @@ impl LegacyPast {
     /// Adds the facts of another member, and drops those on nodes that are not members. Returns whether any changed.
     pub fn merge(&mut self, other: LegacyPast, is_member: impl Fn(&NodeId) -> bool) -> bool {
         let before = self.clone();
-        other.keys.into_iter().for_each(|key| self.add_key(key));
+        for key in other.keys {
+            self.add_key(key);
+        }
         for (node, theirs) in other.nodes {
             self.nodes.entry(node).and_modify(|ours| *ours = theirs.max(*ours)).or_insert(theirs);
         }

@@ -351,8 +351,12 @@ impl Membership {
             expelled.add(import.expulsion.clone());
         }
         // The statements of these expulsions may be lost.
-        for listed in self.legacy.file.iter().filter(|_| self.stored.damaged).flat_map(Expelled::iter) {
-            expelled.add(listed.clone());
+        if self.stored.damaged
+            && let Some(file) = &self.legacy.file
+        {
+            for listed in file.iter() {
+                expelled.add(listed.clone());
+            }
         }
         expelled
     }

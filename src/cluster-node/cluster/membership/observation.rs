@@ -12,7 +12,7 @@ use crate::member::claimed_id;
 use crate::{Member, Status};
 use mesh::keyring::Fingerprint;
 use mesh::record::{self, Tags};
-use mesh::{NodeId, Record};
+use mesh::{NodeId, Record, WgKey};
 
 /// An excluded member is pruned from gossip only after the target has been stable for this long. A node that was
 /// offline may briefly apply an invalid expulsion, and gossip can lose a pruned live member permanently.
@@ -39,6 +39,14 @@ pub(super) struct Observation {
     checked: bool,
     /// Whether it was pruned from gossip.
     pruned: bool,
+}
+
+/// Another member of the ledger that is alive in gossip.
+pub(super) struct LivePeer<'a> {
+    /// Its name in gossip.
+    pub name: &'a String,
+    pub node: &'a NodeId,
+    pub seen: &'a Observation,
 }
 
 impl Observation {
@@ -129,11 +137,7 @@ impl Membership {
 
             let mut joins = Vec::new();
             let mut holders = BTreeMap::new();
-            let is_original = |(name, seen): (&String, &Observation)| {
-                let join = self.ledger.join_of(seen.node.as_ref().filter(|_| seen.is_alive())?)?;
-                (join.name == *name && self.ledger.is_member(&join.node)).then(|| join.node.clone())
-            };
-            let present: BTreeSet<NodeId> = self.observed.iter().filter_map(is_original).collect();
+            let present = self.live_originals();
 
             for (name, seen) in &mut self.observed {
                 let may_join = |node: &&NodeId| is_name(name) && (seen.is_alive() || !self.stored.is_forgotten(node));
@@ -153,7 +157,9 @@ impl Membership {
                 }
                 if !known && let Some((record, key)) = seen.proof(name, &ring) {
                     let is_new = !seen.checked && own_keys.contains(key.id());
-                    joins.extend(is_new.then(|| Statement::join(key, &record, &seen.tags)));
+                    if is_new {
+                        joins.push(Statement::join(key, &record, &seen.tags));
+                    }
                     holders.insert(record.node_id, record.key);
                 }
                 seen.checked = true;
@@ -190,6 +196,21 @@ impl Membership {
         }
     }
 
+    /// The members that are alive in gossip under the name in their latest join.
+    fn live_originals(&self) -> BTreeSet<NodeId> {
+        let mut originals = BTreeSet::new();
+        for (name, seen) in self.observed.iter().filter(|(_, seen)| seen.is_alive()) {
+            if let Some(node) = &seen.node
+                && let Some(join) = self.ledger.join_of(node)
+                && join.name == *name
+                && self.ledger.is_member(&join.node)
+            {
+                originals.insert(join.node.clone());
+            }
+        }
+        originals
+    }
+
     /// Prunes from gossip each failed member that is excluded. Gossip would otherwise list it for a day.
     pub(super) fn prune_excluded(&mut self) {
         if !self.is_member() || !self.reached(self.rollout.since + PRUNE_DELAY) {
@@ -205,23 +226,29 @@ impl Membership {
         }
     }
 
-    /// The other members of the ledger that are alive in gossip, with their names in gossip.
-    pub(super) fn live_peers(&self) -> impl Iterator<Item = (&String, &NodeId, &Observation)> {
+    /// The other members of the ledger that are alive in gossip.
+    pub(super) fn live_peers(&self) -> impl Iterator<Item = LivePeer<'_>> {
         let alive = self.observed.iter().filter(|(_, seen)| seen.is_alive());
-        let claimed = alive.filter_map(|(name, seen)| Some((name, seen.node.as_ref()?, seen)));
-        claimed.filter(|(_, node, _)| *node != self.own_id() && self.ledger.is_member(node))
+        let claimed = alive.filter_map(|(name, seen)| Some(LivePeer { name, node: seen.node.as_ref()?, seen }));
+        claimed.filter(|peer| peer.node != self.own_id() && self.ledger.is_member(peer.node))
+    }
+
+    /// The WireGuard keys of the live peers that accept direct requests.
+    pub(super) fn direct_peer_keys(&self) -> Vec<WgKey> {
+        let direct = self.live_peers().filter(|peer| peer.seen.direct);
+        direct.filter_map(|peer| Some(self.ledger.join_of(peer.node)?.wireguard)).collect()
     }
 
     /// The mesh addresses of the absent members that this node has never met. They had them before this node came.
     pub(crate) fn reserved_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let listed = self.by_node();
-        let is_unmet = |node: &&NodeId| {
-            *node != self.own_id()
-                && !self.stored.addresses.contains_key(node)
-                && !listed.get(node).is_some_and(|seen| seen.is_alive())
-        };
-        let unmet = self.ledger.members().map(|join| &join.node).filter(is_unmet);
-        unmet.filter_map(|node| self.ledger.statement_of(node)?.address()).collect()
+        self.ledger
+            .members()
+            .map(|join| &join.node)
+            .filter(|node| *node != self.own_id() && !self.stored.addresses.contains_key(node))
+            .filter(|node| !listed.get(node).is_some_and(|seen| seen.is_alive()))
+            .filter_map(|node| self.ledger.statement_of(node)?.address())
+            .collect()
     }
 
     /// The observation of each identity. A live member takes precedence over a failed one with the same identity.

@@ -37,7 +37,7 @@ pub(super) struct Recovery {
 
 impl Membership {
     /// Records that the member `from` has sent all its statements. `intact_key` is its key, unless it is recovering, too.
-    pub(super) fn note_statements_of(&mut self, from: WgKey, intact_key: Option<KeyId>) {
+    pub(super) fn record_statements_of(&mut self, from: WgKey, intact_key: Option<KeyId>) {
         if self.stored.damaged && self.ledger.member_with(from).is_some() {
             self.recovery.answered.insert(from);
             self.recovery.intact_keys.extend(intact_key);
@@ -89,9 +89,13 @@ impl Membership {
             self.recovery.round_due = self.now.boot() + ROUND_INTERVAL;
             self.reached(self.recovery.round_due);
             // The peers come from gossip, because their joins may be among the lost statements.
-            let live = self.observed.iter().filter(|(_, seen)| seen.is_alive() && seen.direct);
-            let peers = live.filter_map(|(name, seen)| Some((seen.signed_record(name)?.key, seen.address)));
-            let peers: Vec<(WgKey, SocketAddr)> = peers.filter(|(key, _)| *key != self.wireguard).collect();
+            let peers: Vec<(WgKey, SocketAddr)> = self
+                .observed
+                .iter()
+                .filter(|(_, seen)| seen.is_alive() && seen.direct)
+                .filter_map(|(name, seen)| Some((seen.signed_record(name)?.key, seen.address)))
+                .filter(|(key, _)| *key != self.wireguard)
+                .collect();
             for (key, address) in peers {
                 self.request(key, address, None);
             }

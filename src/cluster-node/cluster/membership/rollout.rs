@@ -196,7 +196,7 @@ impl Membership {
     pub(super) fn is_turn(&mut self, since: Time) -> bool {
         // An ephemeral node comes last, because its join stays in the ledger once it has signed.
         let place = |node| (self.is_ephemeral(node), node);
-        let before = self.live_peers().filter(|(_, node, seen)| seen.direct && place(*node) < place(self.own_id()));
+        let before = self.live_peers().filter(|peer| peer.seen.direct && place(peer.node) < place(self.own_id()));
         let rank = before.take(LAST_RANK).count() as u64;
         self.has_started() && self.reached(since + FIRST_TURN_DELAY + times(TURN_INTERVAL, rank))
     }
@@ -226,11 +226,16 @@ impl Membership {
             if is_ordered && *self.primary() != key {
                 if self.is_turn(self.rollout.ring_changed_at) {
                     let orderer = self.legacy.ordered.take().map(|(_, orderer)| orderer);
-                    let _ = self.expel_again(orderer) && self.sign_key(self.primary().clone(), true);
+                    if self.expel_again(orderer) {
+                        self.sign_key(self.primary().clone(), true);
+                    }
                 }
             } else if self.live_peers().next().is_some() && self.is_turn(leaked_at + LEGACY_EXPULSION_WAIT) {
                 // An isolated node may have a stale ledger, and its barrier would omit the newer members.
-                let _ = self.expel_again(None) && self.sign_new_key();
+                let has_expelled = self.expel_again(None);
+                if has_expelled {
+                    self.sign_new_key();
+                }
             }
         } else if self.rollout.unsaved.is_some() || !self.exposure().is_empty() {
             self.set_key(KeyUse::Switch, &key);
@@ -302,7 +307,9 @@ impl Membership {
             }
             (_, unsaved) => {
                 let cause = if let KeySet::Unsaved(cause) = unsaved { Some(cause) } else { None };
-                if let Some(cause) = cause.as_ref().filter(|_| self.rollout.unsaved.is_none()) {
+                if let Some(cause) = &cause
+                    && self.rollout.unsaved.is_none()
+                {
                     self.log(Level::Warn, format!("{cause}; the key counts until gossip restarts, and is tried again"));
                 }
                 self.rollout.unsaved = Some(key);

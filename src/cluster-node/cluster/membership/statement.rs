@@ -263,9 +263,11 @@ impl Statement {
         let node = record.node_id.clone();
         let name = record.name.clone();
         let body = Body::Join(Join { key: key.id().clone(), node, wireguard: record.key, name });
-        let record =
-            tags.iter().filter(|(tag, value)| TAGS.contains(&tag.as_str()) || *tag == TAG && *value == TAG_VALUE);
-        let record = record.map(|(tag, value)| (tag.clone(), value.clone())).collect();
+        let record = tags
+            .iter()
+            .filter(|(tag, value)| TAGS.contains(&tag.as_str()) || *tag == TAG && *value == TAG_VALUE)
+            .map(|(tag, value)| (tag.clone(), value.clone()))
+            .collect();
         Statement { signature: Bytes(key.sign(&body.signed_bytes())), body, record }
     }
 

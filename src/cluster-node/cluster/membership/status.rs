@@ -203,7 +203,7 @@ impl Status {
             add(&key, &dispute.to_string());
         }
 
-        if let (false, Standing::Member) = (self.exposed_to.is_empty(), &self.standing) {
+        if !self.exposed_to.is_empty() && self.standing == Standing::Member {
             let names = self.exposed_to.join(", ");
             let wait = self.waiting.as_ref().unwrap_or(&Wait::Key);
             let alone = if self.waiting.is_none() { "; without another member, expel that node again" } else { "" };
@@ -227,12 +227,11 @@ impl Status {
     /// What the owner should know, although this node is healthy.
     pub fn notes(&self) -> Vec<String> {
         let mut all: Vec<String> = self.disputes.iter().filter(|one| !one.member).map(ToString::to_string).collect();
-        all.extend(
-            self.waiting
-                .iter()
-                .filter(|_| self.exposed_to.is_empty())
-                .map(|wait| format!("the key is being changed: waiting for {wait}")),
-        );
+        if let Some(wait) = &self.waiting
+            && self.exposed_to.is_empty()
+        {
+            all.push(format!("the key is being changed: waiting for {wait}"));
+        }
 
         all.extend(self.void_expulsions.iter().map(|(name, by)| {
             format!("{by} was shut out before it expelled {name}, so {name} is a member; if it is not to be: node-agent expel {name}")
@@ -253,29 +252,35 @@ impl Membership {
     /// The state of this node's membership and key.
     pub fn status(&self) -> Status {
         let is_fresh = |at: &Time| self.now.boot() < *at + PEER_INFO_TTL;
-        let disputes = self.contacts.peers.values().filter_map(|contact| contact.dispute.as_ref());
-        let mut disputes: Vec<Dispute> = disputes.filter(|(_, at)| is_fresh(at)).map(|(one, _)| one.clone()).collect();
+        let mut disputes: Vec<Dispute> = self
+            .contacts
+            .peers
+            .values()
+            .filter_map(|contact| contact.dispute.as_ref())
+            .filter(|(_, at)| is_fresh(at))
+            .map(|(one, _)| one.clone())
+            .collect();
         disputes
             .sort_by(|a, b| (&a.ours, &a.theirs, !a.member, &a.peer).cmp(&(&b.ours, &b.theirs, !b.member, &b.peer)));
         // The owner has set up a new node under the name of the expelled one.
-        disputes.retain(|dispute| dispute.member || !self.live_peers().any(|(name, ..)| *name == dispute.peer));
+        disputes.retain(|dispute| dispute.member || !self.live_peers().any(|peer| *peer.name == dispute.peer));
         disputes.dedup_by(|a, b| (&a.ours, &a.theirs) == (&b.ours, &b.theirs));
 
         let recent =
             self.ledger.entries().filter(|(_, entry)| self.now.unix() < entry.accepted() + INVALID_EXPULSION_TTL);
         let invalid = recent
             .filter(|(digest, _)| !self.ledger.is_valid(digest))
-            .filter_map(|(digest, _)| self.ledger.barrier(digest));
-        let invalid = invalid.flat_map(|barrier| &barrier.expels).filter(|one| self.ledger.is_member(&one.node_id));
+            .filter_map(|(digest, _)| self.ledger.barrier(digest))
+            .flat_map(|barrier| &barrier.expels)
+            .filter(|one| self.ledger.is_member(&one.node_id));
 
         let superseded = self.contacts.superseded.as_ref().filter(|(_, at)| is_fresh(at) && self.is_settled());
         let own = self.own_id();
         let standing = if let Some(expulsion) = self.expelled().of(own) {
             Standing::Expelled { by: expulsion.by.clone() }
-        } else if let Some(barrier) = self
-            .ledger
-            .excluding(own, self.primary().id())
-            .filter(|_| self.barred.contains_key(own) && !self.stored.damaged)
+        } else if let Some(barrier) = self.ledger.excluding(own, self.primary().id())
+            && self.barred.contains_key(own)
+            && !self.stored.damaged
         {
             Standing::Superseded { says: self.name_of(&barrier.author) }
         } else {
@@ -283,7 +288,7 @@ impl Membership {
         };
 
         let needs_bridge = |key| self.contacts.peers.get(&key).is_some_and(|contact| contact.needs_bridge);
-        let is_live = |node| self.live_peers().any(|(_, live, _)| live == node);
+        let is_live = |node| self.live_peers().any(|peer| peer.node == node);
         let stranded = self.ledger.members().filter(|join| needs_bridge(join.wireguard) && !is_live(&join.node));
         Status {
             key: Some(self.primary().fingerprint()),
@@ -313,9 +318,11 @@ impl Membership {
             return Some(Wait::Key);
         }
         let is_held = self.contacts.held_until().is_some_and(|until| self.now.boot() < until);
-        let cause = self
-            .connected_since
-            .map_or_else(|| Some("it does not answer".to_owned()), |_| self.rollout.failure.clone());
+        let cause = if self.connected_since.is_some() {
+            self.rollout.failure.clone()
+        } else {
+            Some("it does not answer".to_owned())
+        };
         let own = if is_held && cause.is_none() { Wait::Older { nodes: Vec::new() } } else { Wait::Gossip { cause } };
         Some(self.legacy_wait().unwrap_or(own))
     }

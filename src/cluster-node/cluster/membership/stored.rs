@@ -217,15 +217,17 @@ impl Stored {
     /// Parses the file, and verifies every signature. For a damaged file it returns the intact parts, and the cause.
     /// `primary` is the key of the keyring.
     pub fn load(bytes: &[u8], primary: &Secret) -> (Stored, Option<String>) {
-        let is_authentic = |stored: &Stored| {
-            stored.statements.iter().all(|entry| entry.statement.is_authentic()) && stored.guests.is_authentic()
-        };
         let cause = match Stored::parse(bytes) {
-            Ok(stored) if is_authentic(&stored) => return (stored, None),
+            Ok(stored) if stored.is_authentic() => return (stored, None),
             Ok(_) => "a statement does not match its signature".to_owned(),
             Err(cause) => cause.to_string(),
         };
         (Stored::salvage(bytes, primary), Some(cause))
+    }
+
+    /// Whether every statement matches its signature.
+    fn is_authentic(&self) -> bool {
+        self.statements.iter().all(|entry| entry.statement.is_authentic()) && self.guests.is_authentic()
     }
 
     /// Collects the intact parts of a damaged file. Each part is parsed by itself, since the whole need not be JSON.

@@ -60,8 +60,8 @@ impl Membership {
             return None;
         }
 
-        let expels = own.iter().flat_map(|(_, barrier)| &barrier.expels);
-        let expels: BTreeMap<&NodeId, &Expulsion> = expels.map(|one| (&one.node_id, one)).collect();
+        let expels: BTreeMap<&NodeId, &Expulsion> =
+            own.iter().flat_map(|(_, barrier)| &barrier.expels).map(|one| (&one.node_id, one)).collect();
         let reason = Reason::Rotation { serf_agents: Vec::new() };
         let mut summary = self.next_barrier(reason, expels.values().copied().cloned().collect(), None);
         summary.knows.retain(|node| !expels.contains_key(node) || self.has_signed(node));
@@ -88,28 +88,41 @@ impl Membership {
         let joined = summary.knows.iter().filter_map(|node| Some(&self.ledger.join_of(node)?.key));
         let keys: BTreeSet<&KeyId> = joined.chain(self.stored.guests.joined_keys()).chain([in_use]).collect();
 
-        let remains = |digest: &&Digest| {
-            let entry = self.ledger.entry(digest).filter(|_| self.ledger.is_valid(digest));
-            entry.is_some_and(|entry| !summary.replaces(digest, &entry.statement.body))
-        };
+        keys.into_iter()
+            .filter(|key| self.ledger.new_keys().any(|(_, new)| new.key == **key))
+            .map(|key| self.restated_key(key, summary, id))
+            .collect()
+    }
 
-        let restate = |key: &KeyId| {
-            let known = self.ledger.before_key(key);
-            let earlier = known.iter().filter_map(|digest| self.ledger.barrier(digest)).flat_map(|one| &one.after);
-            NewKey {
-                author: summary.author.clone(),
-                origin: summary.origin.clone(),
-                key: key.clone(),
-                number: 0,
-                // No ledger has this basis, so the statement never selects the target key.
-                basis: id,
-                after: known.iter().filter(remains).copied().chain((key == in_use).then_some(id)).collect(),
-                lacks: earlier.filter(|digest| !known.contains(digest)).copied().collect(),
-                adopted: false,
-            }
-        };
+    /// The statement that restates `key` for `summary`, whose digest is `id`.
+    fn restated_key(&self, key: &KeyId, summary: &Barrier, id: Digest) -> NewKey {
+        let known = self.ledger.before_key(key);
+        let mut after: BTreeSet<Digest> =
+            known.iter().filter(|digest| self.outlasts(digest, summary)).copied().collect();
+        if key == self.stored.key.id() {
+            after.insert(id);
+        }
 
-        keys.into_iter().filter(|key| self.ledger.new_keys().any(|(_, new)| new.key == **key)).map(restate).collect()
+        let earlier = known.iter().filter_map(|digest| self.ledger.barrier(digest)).flat_map(|one| &one.after);
+        let lacks = earlier.filter(|digest| !known.contains(digest)).copied().collect();
+
+        NewKey {
+            author: summary.author.clone(),
+            origin: summary.origin.clone(),
+            key: key.clone(),
+            number: 0,
+            // No ledger has this basis, so the statement never selects the target key.
+            basis: id,
+            after,
+            lacks,
+            adopted: false,
+        }
+    }
+
+    /// Whether the statement `digest` is valid, and `summary` does not replace it.
+    fn outlasts(&self, digest: &Digest, summary: &Barrier) -> bool {
+        self.ledger.is_valid(digest)
+            && self.ledger.entry(digest).is_some_and(|entry| !summary.replaces(digest, &entry.statement.body))
     }
 
     /// Restates a key of this node's choice, because a guest is to depend on the join with it. Another node may be
@@ -138,7 +151,7 @@ impl Membership {
 
     /// Stores which live members take summaries, since gossip forgets the tags of a node that is offline.
     pub(super) fn record_versions(&mut self) {
-        let seen = self.live_peers().map(|(_, node, seen)| (node, seen.takes_summaries));
+        let seen = self.live_peers().map(|peer| (peer.node, peer.seen.takes_summaries));
         // A copy of a node may run another version.
         let (current, older): (Vec<_>, Vec<_>) = seen.partition(|(_, takes)| *takes);
         let mut seen: BTreeMap<&NodeId, bool> = current.into_iter().chain(older).collect();

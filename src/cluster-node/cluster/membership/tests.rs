@@ -131,10 +131,12 @@ fn only_a_member_receives_the_key() {
     let fresh = Node::new(5, &[3]);
     assert_eq!(one.expel("node3"), Ok(1));
     let target = one.0.target_key().cloned();
-    assert!(target.is_some() && one.response_to(&two).report.unwrap().target == target);
+    assert!(target.is_some());
+    assert_eq!(one.response_to(&two).report.unwrap().target, target);
     for mut outsider in [three, fresh] {
         let response = one.response_to(&outsider);
-        assert!(response.report.is_none() && response.have.is_empty());
+        assert!(response.report.is_none(), "{response:?}");
+        assert!(response.have.is_empty(), "{response:?}");
         assert!(!response.statements.iter().any(|one| matches!(one.body, Body::Key(_))));
         outsider.0.merge(response.statements, None);
         outsider.drain();
@@ -152,7 +154,8 @@ fn a_stranger_cannot_join_by_a_key_of_its_own() {
     stranger.meet(&[9], &key(9));
     stranger.rotate();
     let response = one.response_to(&stranger);
-    assert!(response.report.is_none() && response.statements.is_empty());
+    assert!(response.report.is_none(), "{response:?}");
+    assert!(response.statements.is_empty(), "{response:?}");
     assert_eq!((one.members(), one.0.ledger.entries().count()), (vec!["node1", "node2"], 2));
 }
 
@@ -295,7 +298,9 @@ fn an_expulsion_exposes_a_key_that_was_only_installed_or_came_through_gossip() {
     let [mut one, ..] = four();
     one.0.saved_ring.push(key(8));
     one.expel("node3").unwrap();
-    assert!(one.0.ledger.keys().contains(key(8).id()) && one.0.ledger.exposed_to(key(8).id()).contains("node3"));
+    assert!(one.0.ledger.keys().contains(key(8).id()), "{:?}", one.0.ledger.keys());
+    let exposed_to = one.0.ledger.exposed_to(key(8).id());
+    assert!(exposed_to.contains("node3"), "{exposed_to:?}");
     // The expelled node has rotated by Serf's steps, and this agent has restarted since.
     one.0.saved_ring = vec![key(9)];
     assert_eq!(one.0.status().exposed_to, ["node3"]);
@@ -381,7 +386,8 @@ fn a_message_is_for_one_node_and_one_purpose() {
     let to = identity(2);
     let message = Message { nonce: Bytes([1; 32]), have: BTreeSet::new(), statements: Vec::new(), report: None };
     let mut sealed = message.seal(REQUEST, &from, to.wireguard_key(), &[2; 32]).unwrap();
-    assert!(Message::open(REQUEST, &to, &sealed).is_some() && Message::open(REQUEST, &identity(3), &sealed).is_none());
+    assert!(Message::open(REQUEST, &to, &sealed).is_some());
+    assert!(Message::open(REQUEST, &identity(3), &sealed).is_none());
     sealed[0] = RESPONSE;
     assert!(Message::open(RESPONSE, &to, &sealed).is_none());
 
@@ -413,13 +419,13 @@ fn the_stored_format_stays_readable() {
     let text = stored.unwrap().text();
     kit::golden::assert_golden("membership.json", &text);
     let read = Stored::parse(text.as_bytes()).unwrap();
-    assert!(
-        read.ledger().valid() == one.0.ledger.valid() && read.statements.iter().all(|one| one.statement.is_authentic())
-    );
+    assert_eq!(read.ledger().valid(), one.0.ledger.valid());
+    assert!(read.statements.iter().all(|one| one.statement.is_authentic()));
     let (released, _) = text.split_once(",\"checksum\"").unwrap();
     assert_eq!(Stored::load(format!("{released}}}").as_bytes(), &key(7)), (read.clone(), None));
     let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err().to_string();
-    assert!(damaged.starts_with("line 1, column ") && !damaged.contains("wcH"), "{damaged}");
+    assert!(damaged.starts_with("line 1, column "), "{damaged}");
+    assert!(!damaged.contains("wcH"), "{damaged}");
 
     // The key 7 is the cluster's first one.
     let alone = Stored::new(key(8));

@@ -54,15 +54,15 @@ pub(super) fn valid(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
     }
 }
 
-/// The statements that would be valid if exactly the barriers in `in_force` were. With `anchors`, a statement outside
-/// `in_force` must also chain to an anchor.
+/// The statements that would be valid if exactly the barriers in `assumed_valid` were. With `anchors`, a statement
+/// outside `assumed_valid` must also chain to an anchor.
 pub(super) fn supported(
     bodies: &Bodies<'_>,
-    in_force: &BTreeSet<Digest>,
+    assumed_valid: &BTreeSet<Digest>,
     anchors: Option<&Anchors>,
 ) -> BTreeSet<Digest> {
     let mut support = Support { anchors: anchors.cloned(), ..Support::empty(bodies) };
-    for (digest, barrier) in in_force.iter().filter_map(|digest| Some((*digest, barrier(bodies, digest)?))) {
+    for (digest, barrier) in assumed_valid.iter().filter_map(|digest| Some((*digest, barrier(bodies, digest)?))) {
         support.barriers.push((digest, barrier));
         for one in &barrier.expels {
             support.expelling.entry(&one.node_id).or_default().push((digest, barrier));
@@ -74,8 +74,10 @@ pub(super) fn supported(
     loop {
         let before = open.len();
         open.retain(|(digest, body)| {
-            let holds = support.admit(digest, body, in_force.contains(digest));
-            supported.extend(holds.then_some(**digest));
+            let holds = support.admit(digest, body, assumed_valid.contains(digest));
+            if holds {
+                supported.insert(**digest);
+            }
             !holds
         });
         if open.len() == before {
@@ -88,15 +90,21 @@ pub(super) fn supported(
 /// that has moved to another cluster with the same first key has signed them there.
 pub(super) fn admitted_after(bodies: &Bodies<'_>, refused: &BTreeSet<Digest>) -> BTreeSet<Digest> {
     let refused: Vec<_> = refused.iter().filter_map(|digest| Some((digest, barrier(bodies, digest)?))).collect();
-    let is_foreign = |body: &Body| {
-        let (Body::Barrier(Barrier { author, after, .. }) | Body::Key(NewKey { author, after, .. })) = body else {
-            return false;
+    let mut foreign = BTreeSet::new();
+    for (digest, body) in bodies {
+        let (Body::Barrier(Barrier { author, after, .. }) | Body::Key(NewKey { author, after, .. })) = *body else {
+            continue;
         };
-        let omitting = refused.iter().filter(|(_, one)| one.omits(author) || one.author == *author);
-        let omitting: BTreeSet<Digest> = omitting.map(|(digest, _)| **digest).collect();
-        !omitting.is_empty() && !history(bodies, after).is_disjoint(&omitting)
-    };
-    bodies.iter().filter(|(_, body)| is_foreign(body)).map(|(digest, _)| *digest).collect()
+        let omitting: BTreeSet<Digest> = refused
+            .iter()
+            .filter(|(_, one)| one.omits(author) || one.author == *author)
+            .map(|(digest, _)| **digest)
+            .collect();
+        if !omitting.is_empty() && !history(bodies, after).is_disjoint(&omitting) {
+            foreign.insert(*digest);
+        }
+    }
+    foreign
 }
 
 /// The barriers in `latest`, and all their predecessors.
@@ -113,7 +121,10 @@ fn history_without(bodies: &Bodies<'_>, latest: &BTreeSet<Digest>, lacks: &BTree
     let mut all = BTreeSet::new();
     let mut open = Vec::from_iter(latest);
     while let Some(digest) = open.pop() {
-        if let Some(barrier) = barrier(bodies, digest).filter(|_| !lacks.contains(digest) && all.insert(*digest)) {
+        if let Some(barrier) = barrier(bodies, digest)
+            && !lacks.contains(digest)
+            && all.insert(*digest)
+        {
             open.extend(&barrier.after);
         }
     }
@@ -145,8 +156,8 @@ impl<'a> Support<'a> {
     }
 
     /// Whether the statement is supported. If so, its facts are recorded for the next statements.
-    fn admit(&mut self, digest: &Digest, body: &'a Body, in_force: bool) -> bool {
-        if !in_force && !self.is_anchored(body) {
+    fn admit(&mut self, digest: &Digest, body: &'a Body, is_assumed_valid: bool) -> bool {
+        if !is_assumed_valid && !self.is_anchored(body) {
             return false;
         }
 
@@ -165,9 +176,11 @@ impl<'a> Support<'a> {
             }
             Body::Key(new) if self.may_sign(&new.author, digest) => {
                 self.chosen.entry(&new.key).or_default().push(new);
-                if let (Some(anchors), false) = (&mut self.anchors, in_force) {
+                if !is_assumed_valid && let Some(anchors) = &mut self.anchors {
                     anchors.keys.extend([new.key.clone(), new.origin.clone()]);
-                    anchors.open.iter_mut().for_each(|open| open.extend([new.key.clone()]));
+                    if let Some(open) = &mut anchors.open {
+                        open.insert(new.key.clone());
+                    }
                 }
             }
             Body::Join(_) | Body::Barrier(_) | Body::Key(_) => return false,
@@ -200,21 +213,11 @@ impl<'a> Support<'a> {
 
     /// Whether `signed` comes after every barrier that omits its author.
     fn follows_admission(&self, digest: &Digest, signed: &Barrier) -> bool {
-        let omitting = || self.barriers.iter().filter(|(_, other)| other.omits(&signed.author));
-        if omitting().next().is_none() {
+        if !self.barriers.iter().any(|(_, other)| other.omits(&signed.author)) {
             return true;
         }
 
-        // Summaries leave gaps in the history, so an author's last barrier stands for its earlier ones.
-        let covers = |before: &BTreeSet<Digest>| {
-            let mut last: BTreeMap<&NodeId, u64> = BTreeMap::new();
-            for one in before.iter().filter_map(|one| barrier(self.bodies, one)).filter(|one| one.omits(&signed.author))
-            {
-                last.entry(&one.author).and_modify(|at_ms| *at_ms = one.at_ms.max(*at_ms)).or_insert(one.at_ms);
-            }
-            omitting().all(|(_, other)| last.get(&other.author).is_some_and(|at_ms| other.at_ms <= *at_ms))
-        };
-
+        let covers = |before: &BTreeSet<Digest>| self.covers_omissions(before, &signed.author);
         // A barrier stays valid once a member has chosen a key after both. That bridges the gaps behind a barrier of
         // version 0.1.0, and keeps the verdict equal to that of such nodes, which do not know this rule.
         let is_confirmed = |new: &&NewKey| {
@@ -225,6 +228,18 @@ impl<'a> Support<'a> {
         covers(&signed.after)
             || covers(&history(self.bodies, &signed.after))
             || self.chosen.values().flatten().any(is_confirmed)
+    }
+
+    /// Whether the history `before` has every barrier that omits `node`. Summaries leave gaps in a history, so an
+    /// author's last barrier stands for its earlier ones.
+    fn covers_omissions(&self, before: &BTreeSet<Digest>, node: &NodeId) -> bool {
+        let mut last: BTreeMap<&NodeId, u64> = BTreeMap::new();
+        for one in before.iter().filter_map(|one| barrier(self.bodies, one)).filter(|one| one.omits(node)) {
+            last.entry(&one.author).and_modify(|at_ms| *at_ms = one.at_ms.max(*at_ms)).or_insert(one.at_ms);
+        }
+
+        let mut omitting = self.barriers.iter().filter(|(_, other)| other.omits(node));
+        omitting.all(|(_, other)| last.get(&other.author).is_some_and(|at_ms| other.at_ms <= *at_ms))
     }
 
     /// Whether `barrier` upholds an expulsion whose signer was already excluded. Only barriers unknown to its author

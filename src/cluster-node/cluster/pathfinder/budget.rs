@@ -1,6 +1,6 @@
-//! Limits the messages that a node sends of its own accord, however many paths are down. Each brings at most one answer,
-//! so the probes of a home cannot keep its uplink full, and thus cause the failures that they probe. The next ping on a
-//! path that has answered is free: its interval grows with the cluster already.
+//! Limits the rate of the messages that a node initiates, however many paths are down. Each brings at most one answer.
+//! So the probes of a home cannot saturate its uplink, which would cause the failures that they probe for. The next ping
+//! on a path that has answered is exempt: its interval already grows with the cluster.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -28,7 +28,10 @@ impl Pathfinder {
     pub(super) fn watch_relay(&mut self, now: Time, relay: Ipv4Addr) {
         let standbys = self.standbys(now, relay);
         if standbys.is_empty() {
-            return self.links.get_mut(&relay).into_iter().for_each(|link| link.flow.answered());
+            if let Some(link) = self.links.get_mut(&relay) {
+                link.flow.answered();
+            }
+            return;
         }
 
         self.poll_device(now, MIN_POLL_INTERVAL.max(times(POLL_INTERVAL_PER_PEER, self.links.len() as u64)));
@@ -52,7 +55,9 @@ impl Pathfinder {
         let forwarded = self.links.iter().filter(|(_, link)| link.route.via == Some(relay) && link.is_alive());
         let carriers = standbys.chunks(CARRIERS_PER_ATTEMPT).cycle().nth(attempts as usize).unwrap_or_default();
         for peer in forwarded.map(|(peer, _)| *peer).collect::<Vec<_>>() {
-            carriers.iter().for_each(|carrier| self.send_note(*carrier, peer, true));
+            for carrier in carriers {
+                self.send_note(*carrier, peer, true);
+            }
         }
 
         self.reached(now, now + ATTEMPT_INTERVAL);

@@ -50,7 +50,7 @@ pub(super) struct Link {
     pub relay_delay: Duration,
     pub flow: Flow,
     /// The test of the direct tunnel that a note of the peer has caused; `None` after a pong.
-    pub doubt: Option<Doubt>,
+    pub recheck: Option<Recheck>,
     /// When the route was last changed.
     pub routed_at: Time,
     /// Whether this node sends through this peer to others.
@@ -64,7 +64,7 @@ pub(super) struct Link {
     /// When the peer gave up the endpoint of its tunnel; `None` once it is heard again, or the wait for that is over.
     pub moved_at: Option<Time>,
     /// Common peers that did not forward, and until when they are avoided.
-    pub shunned: Vec<(Ipv4Addr, Time)>,
+    pub avoided: Vec<(Ipv4Addr, Time)>,
     pub punch: Punch,
     /// When gossip is next asked to join the peer, if it needs that.
     pub rejoin_at: Time,
@@ -72,7 +72,7 @@ pub(super) struct Link {
 
 /// The test of a direct tunnel that seems to work, although the peer says that it does not.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Doubt {
+pub(super) struct Recheck {
     /// When the next ping is due, and how many were due so far.
     pub due: Time,
     pub pings: u32,
@@ -149,14 +149,14 @@ impl Link {
             delay: Duration::ZERO,
             relay_delay: Duration::ZERO,
             flow: Flow::default(),
-            doubt: None,
+            recheck: None,
             routed_at: now,
             is_relay: false,
             relay_is_broken: false,
             search: None,
             scan: None,
             moved_at: None,
-            shunned: Vec::new(),
+            avoided: Vec::new(),
             punch: Punch::default(),
             rejoin_at: Time::ZERO,
         }
@@ -262,8 +262,8 @@ impl Link {
     }
 
     /// Whether the present relay has passed notes but no pings.
-    pub fn is_relay_shunned(&self) -> bool {
-        self.shunned.iter().any(|(relay, _)| Some(*relay) == self.route.via)
+    pub fn is_relay_avoided(&self) -> bool {
+        self.avoided.iter().any(|(relay, _)| Some(*relay) == self.route.via)
     }
 
     /// Whether another path is wanted.

@@ -145,7 +145,9 @@ impl Pathfinder {
         let keys: HashMap<Ipv4Addr, WgKey> =
             roster.verified().map(|peer| (peer.record().address, peer.record().key)).collect();
         for (_, gone) in self.links.extract_if(.., |address, link| keys.get(address) != Some(&link.key())) {
-            self.outputs.extend(gone.route.via.map(|_| Output::Redirect(gone.key(), None)));
+            if !gone.is_direct() {
+                self.outputs.push_back(Output::Redirect(gone.key(), None));
+            }
         }
 
         let members: HashMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
@@ -158,8 +160,10 @@ impl Pathfinder {
 
             let known = link.endpoints();
             let announcements = link.session_announcements();
+            let has_rebooted = link.peer.boot_id() != peer.boot_id();
+            link.peer = peer.clone();
             // The pings that a peer has missed while it rebooted say nothing about its new tunnel.
-            if std::mem::replace(&mut link.peer, peer.clone()).boot_id() != peer.boot_id() && !link.is_watched() {
+            if has_rebooted && !link.is_watched() {
                 link.pings = 0;
                 link.search = None;
             }
@@ -178,7 +182,7 @@ impl Pathfinder {
             if link.is_direct() && link.answers_pings && link.session_announcements() < announcements {
                 link.moved_at = Some(now.boot());
                 link.pings = 0;
-                link.doubt = None;
+                link.recheck = None;
             }
         }
 
@@ -200,10 +204,14 @@ impl Pathfinder {
             let (rx, tx) = counters.get(&link.key()).copied().unwrap_or_default();
             link.flow.count(rx, tx);
             let session = sessions.get(&link.key()).map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));
-            if std::mem::replace(&mut link.session, session).is_none() && session.is_some() {
+            let is_new = link.session.is_none() && session.is_some();
+            link.session = session;
+            if is_new {
                 link.punch.due = now.boot();
                 has_new_session = true;
-                self.outputs.extend(link.search.map(|_| Output::Report));
+                if link.search.is_some() {
+                    self.outputs.push_back(Output::Report);
+                }
             }
             link.last_endpoint = session.or(link.last_endpoint);
         }
@@ -294,20 +302,35 @@ impl Pathfinder {
 
     /// The paths that are not plain direct tunnels, by the name of the peer.
     pub fn paths(&self) -> BTreeMap<String, Path> {
-        let path = |link: &Link| {
-            let outage = if link.is_relay_shunned() { Outage::NotForwarded } else { Outage::NoCommonPeer };
-            // An older version answers no ping, so its session is all that is known of the path.
-            let is_mute = link.is_direct() && link.session.is_some() && link.heartbeat.is_none() && !link.answers_pings;
-            let path = Path {
-                via: link.route.via.and_then(|via| Some(self.links.get(&via)?.name().to_owned())),
-                answers: !link.is_direct() && link.heard_at.is_some() && !link.is_broken(),
-                nat: link.translated().is_some(),
-                other_address: link.is_direct() && link.diverted() != link.translated(),
-                outage: link.search.filter(|search| search.is_overdue && !is_mute).map(|_| outage),
-            };
-            (path != Path::default()).then(|| (link.name().to_owned(), path))
+        let mut paths = BTreeMap::new();
+        for link in self.links.values() {
+            let path = self.path_of(link);
+            if path != Path::default() {
+                paths.insert(link.name().to_owned(), path);
+            }
+        }
+        paths
+    }
+
+    fn path_of(&self, link: &Link) -> Path {
+        // An older version answers no ping, so its session is all that is known of the path.
+        let is_mute = link.is_direct() && link.session.is_some() && link.heartbeat.is_none() && !link.answers_pings;
+        let is_overdue = link.search.is_some_and(|search| search.is_overdue);
+        let outage = if !is_overdue || is_mute {
+            None
+        } else if link.is_relay_avoided() {
+            Some(Outage::NotForwarded)
+        } else {
+            Some(Outage::NoCommonPeer)
         };
-        self.links.values().filter_map(path).collect()
+
+        Path {
+            via: link.route.via.and_then(|via| Some(self.links.get(&via)?.name().to_owned())),
+            answers: !link.is_direct() && link.heard_at.is_some() && !link.is_broken(),
+            nat: link.translated().is_some(),
+            other_address: link.is_direct() && link.diverted() != link.translated(),
+            outage,
+        }
     }
 
     /// The address from which peers get this node's packets, unless it announces that address or its host has
@@ -324,8 +347,12 @@ impl Pathfinder {
         let sees_nat = living().any(|link| link.is_direct() && (link.is_outside() || link.translated().is_some()));
         let is_inside = |link: &Link| link.announced().all(|endpoint| is_private(endpoint.ip()));
         let is_closed = !sees_nat && living().any(|link| !link.is_direct() && is_inside(link));
-        let peers = living().filter(|link| !link.can_carry(now)).map(Link::key);
-        peers.chain(is_closed.then(|| self.identity.wireguard_key())).collect()
+
+        let mut unreached: BTreeSet<WgKey> = living().filter(|link| !link.can_carry(now)).map(Link::key).collect();
+        if is_closed {
+            unreached.insert(self.identity.wireguard_key());
+        }
+        unreached
     }
 
     /// Whether there are living peers, and the search for a path is overdue for each.

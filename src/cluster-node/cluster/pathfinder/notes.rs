@@ -24,9 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A path that is down for this long is reported.
 const OUTAGE_DELAY: Duration = Duration::from_secs(20);
 /// A relay that does not forward is avoided for this long.
-const SHUN_DURATION: Duration = Duration::from_secs(120);
+const AVOID_DURATION: Duration = Duration::from_secs(120);
 /// It is tried again all the same if this many attempts have found no other.
-const PATIENT_ATTEMPTS: u32 = 4;
+const ATTEMPTS_BEFORE_FALLBACK: u32 = 4;
 /// The endpoint in a carried note is at most this old.
 const MAX_ENDPOINT_AGE: Duration = Duration::from_millis(250);
 /// Maximum number of notes that wait for a read of the device.
@@ -154,7 +154,9 @@ impl Pathfinder {
         let direct = |address| self.links.get(address).filter(|link| link.is_direct());
         let (Some(from), Some(_)) = (direct(&author), direct(&note.peer)) else { return };
         let carried = Note { peer: author, seen_at: from.session, ..note };
-        self.outputs.extend((note.route.via == Some(self.own)).then_some(Output::Forward));
+        if note.route.via == Some(self.own) {
+            self.outputs.push_back(Output::Forward);
+        }
         self.outputs.push_back(Output::Send(note.peer, Message::Carried(carried)));
     }
 
@@ -162,9 +164,12 @@ impl Pathfinder {
     pub(super) fn take_note(&mut self, now: Time, carrier: Ipv4Addr, note: Note) {
         let peer = note.peer;
         let can_relay = |relay| relay != peer && self.links.get(&relay).is_some_and(Link::is_direct);
-        let carrier_can_relay = can_relay(carrier);
+        if !can_relay(carrier) {
+            return;
+        }
+
         let is_usable = note.route.via.is_none_or(can_relay);
-        let Some(link) = self.links.get_mut(&peer).filter(|_| carrier_can_relay) else { return };
+        let Some(link) = self.links.get_mut(&peer) else { return };
         if !link.pair_key(&self.identity).verify(&note.authenticated(peer), &note.tag) {
             return;
         }
@@ -191,20 +196,20 @@ impl Pathfinder {
         let relay = self.links.get(&peer).and_then(|link| link.route.via).filter(|via| *via != carrier);
         let is_stalled = relay.and_then(|via| self.links.get(&via)).is_some_and(|relay| relay.flow.is_stalled());
         let Some(link) = self.links.get_mut(&peer) else { return };
-        link.shunned.retain(|(_, until)| now < *until);
+        link.avoided.retain(|(_, until)| now < *until);
         // A relay that has failed before is still better than none, or than one that does not even carry notes.
         let is_last_resort =
-            !link.is_relay_shunned() && link.search.is_some_and(|search| search.attempts > PATIENT_ATTEMPTS);
-        let is_shunned = link.shunned.iter().any(|(relay, _)| *relay == carrier) && !is_last_resort;
+            !link.is_relay_avoided() && link.search.is_some_and(|search| search.attempts > ATTEMPTS_BEFORE_FALLBACK);
+        let is_avoided = link.avoided.iter().any(|(relay, _)| *relay == carrier) && !is_last_resort;
         // The end of the tunnel to a relay ends all routes through it, so a few lost pings do not suffice.
-        let is_overdue = link.search.is_some_and(|search| !link.is_relay || search.attempts > PATIENT_ATTEMPTS);
+        let is_overdue = link.search.is_some_and(|search| !link.is_relay || search.attempts > ATTEMPTS_BEFORE_FALLBACK);
         let is_sought = !note.asks && (is_stalled || is_overdue && link.is_down(now));
 
         if !link.is_direct() && note.route == link.route && note.has_session && link.session.is_some() {
             self.propose(now, peer, None);
-        } else if is_sought && !is_shunned && link.route.via == Some(carrier) {
-            link.shunned.push((carrier, now + SHUN_DURATION));
-        } else if is_sought && !is_shunned {
+        } else if is_sought && !is_avoided && link.route.via == Some(carrier) {
+            link.avoided.push((carrier, now + AVOID_DURATION));
+        } else if is_sought && !is_avoided {
             self.propose(now, peer, Some(carrier));
         }
 
@@ -215,7 +220,7 @@ impl Pathfinder {
         }
     }
 
-    /// Changes the route of this node's own accord. The caller sees to it that the peer is told.
+    /// Starts a change of the route on this node. The caller must notify the peer.
     pub(super) fn propose(&mut self, now: Time, peer: Ipv4Addr, via: Option<Ipv4Addr>) {
         if let Some(link) = self.links.get(&peer) {
             self.set_route(now, peer, Route { epoch: link.route.epoch.saturating_add(1), via });
@@ -236,7 +241,7 @@ impl Pathfinder {
         link.heard_at = None;
         link.pings = 0;
         link.relay_is_broken = false;
-        link.doubt = None;
+        link.recheck = None;
         link.moved_at = None;
         if let Some(search) = &mut link.search {
             search.due = now;

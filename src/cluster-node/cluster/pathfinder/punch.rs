@@ -52,15 +52,17 @@ impl Pathfinder {
     pub(super) fn punch(&mut self, now: Time, address: Ipv4Addr, pace: Pace) {
         let Some(link) = self.links.get(&address).filter(|link| !link.is_direct()) else { return };
         let until = link.punch.until;
-        let due = link.punch.due;
         let has_session = link.session.is_some();
         let is_alive = link.is_alive();
 
         // A peer without NAT may be the only relay to a node that has no path, and a relay needs a direct tunnel.
         let is_public =
             link.punch.seen_at.is_some_and(|at| !is_private(at.ip()) && link.announced().any(|one| one == at));
-        let urgent = link.punch.ended_at.filter(|_| until.is_none() && pace.is_searching && is_public);
-        let due = urgent.map_or(due, |ended_at| due.min(ended_at + MIN_PAUSE));
+        let is_urgent = until.is_none() && pace.is_searching && is_public;
+        let due = match link.punch.ended_at {
+            Some(ended_at) if is_urgent => link.punch.due.min(ended_at + MIN_PAUSE),
+            _ => link.punch.due,
+        };
 
         if has_session && link.is_broken() {
             // Nothing is lost by a tunnel on which the peer has not agreed. It may run an older version now.

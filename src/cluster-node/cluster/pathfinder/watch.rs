@@ -1,10 +1,10 @@
 //! Tests the paths with pings, and has gossip rejoin peers that it cannot find by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use super::link::{Doubt, Link};
+use super::link::{Link, Recheck};
 use super::message::{Heartbeat, Message};
 use super::{Output, Pathfinder, backoff};
 use crate::span::{divided, times};
@@ -20,9 +20,10 @@ const MAX_INTERVAL: Duration = Duration::from_secs(20);
 const FORWARDED_FACTOR: u64 = 6;
 /// The shortest interval on a plain tunnel. It has no longest one, because no router has to be kept open.
 const MIN_PLAIN_INTERVAL: Duration = Duration::from_secs(10);
-/// A doubt is confirmed after this many unanswered pings, and for this long, which covers the pauses of a search.
-const DOUBT_PINGS: u32 = 3;
-const DOUBT_LIFETIME: Duration = Duration::from_secs(40);
+/// A recheck confirms the failure of a tunnel after this many unanswered pings.
+const RECHECK_PINGS: u32 = 3;
+/// Its result stays valid for this long, which covers the pauses of a search.
+const RECHECK_LIFETIME: Duration = Duration::from_secs(40);
 /// An unanswered ping is repeated after the delay of its path, within these limits.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
@@ -62,7 +63,7 @@ impl Pathfinder {
         }
     }
 
-    /// Notes for each link whether it is a relay, and how its own relay fares.
+    /// Records for each link whether it is a relay, and the state of the path to its own relay.
     pub(super) fn mark_relays(&mut self) {
         let relays: BTreeSet<Ipv4Addr> = self.links.values().filter_map(|link| link.route.via).collect();
         let is_broken = |relay: &&Ipv4Addr| self.links.get(relay).is_none_or(Link::is_broken);
@@ -109,22 +110,22 @@ impl Pathfinder {
     /// Whether this node has seen for itself that the direct tunnel does not work. If not, it tests the tunnel.
     pub(super) fn confirms_failure(&mut self, now: Time, address: Ipv4Addr) -> bool {
         let Some(link) = self.links.get_mut(&address).filter(|link| link.moved_at.is_none()) else { return false };
-        link.doubt.take_if(|doubt| now >= doubt.due + DOUBT_LIFETIME);
-        link.is_down(now) || link.doubt.get_or_insert(Doubt { due: now, pings: 0 }).pings > DOUBT_PINGS
+        link.recheck.take_if(|recheck| now >= recheck.due + RECHECK_LIFETIME);
+        link.is_down(now) || link.recheck.get_or_insert(Recheck { due: now, pings: 0 }).pings > RECHECK_PINGS
     }
 
     /// Continues that test. Only a pong ends it, because the peer's pings may pass a tunnel that works one way.
     pub(super) fn verify(&mut self, now: Time, address: Ipv4Addr) {
         let Some(link) = self.links.get(&address) else { return };
-        let Some(Doubt { due, pings }) = link.doubt else { return };
+        let Some(Recheck { due, pings }) = link.recheck else { return };
         let retry_delay = retry_delay(link);
-        if pings > DOUBT_PINGS || !self.reached(now, due) || !self.may_ping(now, address) {
+        if pings > RECHECK_PINGS || !self.reached(now, due) || !self.may_ping(now, address) {
             return;
         }
-        let doubt = Doubt { due: now + retry_delay, pings: pings + 1 };
-        self.links.entry(address).and_modify(|link| link.doubt = Some(doubt));
+        let recheck = Recheck { due: now + retry_delay, pings: pings + 1 };
+        self.links.entry(address).and_modify(|link| link.recheck = Some(recheck));
         self.send_ping(now, address);
-        self.reached(now, doubt.due);
+        self.reached(now, recheck.due);
     }
 
     /// Handles a ping or a pong.
@@ -144,7 +145,7 @@ impl Pathfinder {
         // While only the peer pings, nothing measures the delay, and a queue that is gone must not count for ever.
         link.delay = if is_ping { divided(link.delay, 2) } else { now.since(link.asked_at).min(MAX_RETRY_DELAY) };
         if !is_ping {
-            link.doubt = None;
+            link.recheck = None;
             // The pong may be that of the first of several pings.
             if let Some(repeats) = link.pings.checked_sub(1) {
                 link.round_trip = now.since(link.pinged_at).saturating_add(MIN_RETRY_DELAY.saturating_mul(repeats));
@@ -177,7 +178,7 @@ impl Pathfinder {
 
     fn send_heartbeat(&mut self, to: Ipv4Addr, kind: fn(Heartbeat) -> Message) {
         let Some(link) = self.links.get(&to) else { return };
-        let seen_at = link.translated().filter(|_| link.is_direct());
+        let seen_at = if link.is_direct() { link.translated() } else { None };
         let watches = link.needs_watching();
         let misses = link.is_broken();
         let heartbeat = Heartbeat { watches, takes_gossip: self.takes_gossip, misses, seen_at };
@@ -188,18 +189,26 @@ impl Pathfinder {
     /// after a reboot it knows no member, and cannot call a node behind NAT.
     fn rejoin(&mut self, now: Time, address: Ipv4Addr, pace: Pace) {
         let Some(link) = self.links.get_mut(&address).filter(|link| link.heartbeat.is_some()) else { return };
-        let is_hidden = link.is_outside();
-        let host = match link.is_broken() {
-            true => link.last_endpoint.filter(|_| link.is_direct() && is_hidden).map(|endpoint| endpoint.ip()),
-            false => (link.needs_detour() && !link.is_alive() && link.pings == 0).then_some(address.into()),
-        };
-        if let Some(host) = host.filter(|_| now >= link.rejoin_at.max(self.rejoin_at)) {
+        if let Some(host) = rejoin_host(link, address)
+            && now >= link.rejoin_at.max(self.rejoin_at)
+        {
             // Peers behind NAT rarely accept the connection, and must not take the turns of the others.
             let is_futile = link.is_broken() && link.translated().is_some();
             self.rejoin_at = now + if is_futile { Duration::ZERO } else { pace.interval.max(ANY_REJOIN_INTERVAL) };
             link.rejoin_at = now + REJOIN_INTERVAL;
             self.outputs.push_back(Output::Rejoin(SocketAddr::new(host, link.gossip_port)));
         }
+    }
+}
+
+/// The host at which gossip is to join the peer with the mesh address `address`; `None` if no join is needed.
+fn rejoin_host(link: &Link, address: Ipv4Addr) -> Option<IpAddr> {
+    if link.is_broken() && link.is_direct() && link.is_outside() {
+        link.last_endpoint.map(|endpoint| endpoint.ip())
+    } else if link.needs_detour() && !link.is_alive() && link.pings == 0 {
+        Some(address.into())
+    } else {
+        None
     }
 }
 
@@ -223,8 +232,10 @@ fn ping_due(link: &Link, pace: Pace, yields: bool) -> Time {
     }
     let factor = if link.is_direct() || link.relay_is_broken { 1 } else { FORWARDED_FACTOR };
     let interval = if link.is_watched() { times(pace.interval, factor) } else { pace.plain_interval };
-    match link.heard_at.filter(|_| link.heartbeat.is_some()) {
-        Some(heard_at) => heard_at + interval + if yields { MIN_RETRY_DELAY } else { Duration::ZERO },
-        None => link.routed_at + SETTLE_DELAY,
+    match link.heard_at {
+        Some(heard_at) if link.heartbeat.is_some() => {
+            heard_at + interval + if yields { MIN_RETRY_DELAY } else { Duration::ZERO }
+        }
+        _ => link.routed_at + SETTLE_DELAY,
     }
 }

@@ -54,7 +54,8 @@ impl Reconciler {
     /// Queues a check of the device, if one is due or the device is closed.
     pub(super) fn check_device(&mut self) {
         let now = self.now.boot();
-        if !std::mem::take(&mut self.guests.check_wanted) && now < self.device.schedule.due && self.device.is_open {
+        let is_wanted_for_guests = std::mem::take(&mut self.guests.check_wanted);
+        if !is_wanted_for_guests && now < self.device.schedule.due && self.device.is_open {
             return;
         }
         self.turn.check_started = Some(now);
@@ -68,7 +69,7 @@ impl Reconciler {
 
     pub(super) fn device_checked(&mut self, observed: Observed, userspace: bool) {
         self.pathfinder.observe(self.now, &observed);
-        self.history.note_device(&self.roster, &observed, self.now);
+        self.history.record_device(&self.roster, &observed, self.now);
         self.device.is_open = true;
         self.device.userspace = userspace;
         self.device.revive_at = None;
@@ -109,8 +110,12 @@ impl Reconciler {
     /// list as members. It is empty until a barrier has closed the cluster.
     fn leftovers(&self, known: &Observed) -> BTreeSet<WgKey> {
         let ledger = self.membership.ledger();
+        if !ledger.is_rekeyed() {
+            return BTreeSet::new();
+        }
+
         let keys = known.peers.iter().map(|peer| peer.key);
-        let mut awaited: BTreeSet<WgKey> = keys.filter(|key| ledger.is_rekeyed() && self.roster.awaits(key)).collect();
+        let mut awaited: BTreeSet<WgKey> = keys.filter(|key| self.roster.awaits(key)).collect();
         if !awaited.is_empty() {
             for join in ledger.members() {
                 awaited.remove(&join.wireguard);
@@ -149,10 +154,12 @@ impl Reconciler {
         let Device { schedule, peering, revive_at, .. } = &mut self.device;
         match self.turn.check_started {
             Some(started) => {
-                let max_interval = match self.turn.device_failed {
-                    true => MAX_RETRY_INTERVAL,
-                    false if peering.has_pending_attempts() => MAX_ATTEMPT_INTERVAL,
-                    false => MAX_INTERVAL,
+                let max_interval = if self.turn.device_failed {
+                    MAX_RETRY_INTERVAL
+                } else if peering.has_pending_attempts() {
+                    MAX_ATTEMPT_INTERVAL
+                } else {
+                    MAX_INTERVAL
                 };
                 schedule.after_check(started, self.now.boot(), max_interval);
             }
@@ -179,11 +186,14 @@ impl Reconciler {
 /// The names of the peers that `operations` remove and add again. Forwarded peers are left out: that is routine
 /// for their tunnels.
 fn recreated(operations: &[Operation], roster: &Roster, peering: &Peering) -> Vec<String> {
-    let removed = operations.iter().filter_map(|operation| match operation {
-        Operation::Remove(key) => Some(*key),
-        Operation::Add(_) | Operation::Update { .. } => None,
-    });
-    let removed: BTreeSet<WgKey> = removed.filter(|key| !peering.is_redirected(key)).collect();
+    let removed: BTreeSet<WgKey> = operations
+        .iter()
+        .filter_map(|operation| match operation {
+            Operation::Remove(key) => Some(*key),
+            Operation::Add(_) | Operation::Update { .. } => None,
+        })
+        .filter(|key| !peering.is_redirected(key))
+        .collect();
     if removed.is_empty() {
         return Vec::new();
     }

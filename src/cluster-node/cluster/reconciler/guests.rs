@@ -1,5 +1,5 @@
 //! The step of a turn that gives the device its guests. It keeps them apart from the peers of members, whose comparison
-//! never sees them. A guest is on the device only while its rules are in force.
+//! never sees them. A guest is on the device only while its rules are loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -28,7 +28,7 @@ pub(super) struct GuestPeers {
     requested: Option<GuestFilter>,
     /// Whether the kernel may have rules for guests.
     has_rules: bool,
-    /// Why the last rules are not in force.
+    /// Why the last rules could not be loaded.
     pub(super) failure: Option<String>,
 }
 
@@ -53,13 +53,19 @@ impl Reconciler {
     fn joined_endpoints(&self, observed: &Observed) -> BTreeMap<WgKey, SocketAddr> {
         let literal = self.discovery.join.iter().filter_map(|target| Some(socket(target, 0)?.ip()));
         let joined: BTreeSet<IpAddr> = literal.chain(self.pathfinder.join_addresses().iter().copied()).collect();
-        let endpoint = |peer: &ObservedPeer| {
-            let at = peer.endpoint.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));
-            let at = at.filter(|at| peer.handshake.is_some() && joined.contains(&at.ip()))?;
-            let record = self.roster.verified().map(|peer| peer.record()).find(|record| record.key == peer.key)?;
-            (at.port() == record.port && !record.endpoints.contains(&at)).then_some((peer.key, at))
-        };
-        observed.peers.iter().filter_map(endpoint).collect()
+
+        let mut endpoints = BTreeMap::new();
+        for peer in observed.peers.iter().filter(|peer| peer.handshake.is_some()) {
+            let Some(at) = peer.endpoint.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port())) else { continue };
+            if joined.contains(&at.ip())
+                && let Some(record) = self.roster.verified().map(|it| it.record()).find(|it| it.key == peer.key)
+                && at.port() == record.port
+                && !record.endpoints.contains(&at)
+            {
+                endpoints.insert(peer.key, at);
+            }
+        }
+        endpoints
     }
 
     /// Has the next turn update the guests, and read their handshakes.
@@ -85,16 +91,15 @@ impl Reconciler {
             agent_ports: clocks::PORT..=LAST_AGENT_PORT,
         };
 
-        let admitted = guests.iter().filter(|_| self.guests.failure.is_none());
-        let wanted: BTreeMap<WgKey, Ipv4Addr> = admitted.map(|guest| (guest.key, guest.address)).collect();
-        let peers = &self.guests.known.peers;
-        let is_right = |peer: &ObservedPeer| {
-            wanted
-                .get(&peer.key)
-                .is_some_and(|address| peer.allowed == [((*address).into(), 32)] && !peer.psk.is_some())
+        let wanted: BTreeMap<WgKey, Ipv4Addr> = if self.guests.failure.is_some() {
+            BTreeMap::new()
+        } else {
+            guests.iter().map(|guest| (guest.key, guest.address)).collect()
         };
+        let peers = &self.guests.known.peers;
+
         let mut operations: Vec<Operation> =
-            peers.iter().filter(|peer| !is_right(peer)).map(|peer| Operation::Remove(peer.key)).collect();
+            peers.iter().filter(|peer| !is_as_wanted(peer, &wanted)).map(|peer| Operation::Remove(peer.key)).collect();
 
         if operations.is_empty() && self.guests.requested.as_ref() != Some(&filter) {
             self.guests.requested = Some(filter.clone());
@@ -143,6 +148,11 @@ impl Reconciler {
         }
         (placed, displaced)
     }
+}
+
+/// Whether `peer` is one of the `wanted` guests, with exactly that guest's address and no preshared key.
+fn is_as_wanted(peer: &ObservedPeer, wanted: &BTreeMap<WgKey, Ipv4Addr>) -> bool {
+    wanted.get(&peer.key).is_some_and(|address| peer.allowed == [((*address).into(), 32)] && !peer.psk.is_some())
 }
 
 /// The peer of a guest. It has no keepalive, because a node must not keep calling a laptop that has gone.

@@ -39,7 +39,7 @@ pub struct Lost {
 
 impl History {
     /// Records a membership, with which `roster` has been updated.
-    pub(super) fn note_members(&mut self, roster: &Roster, alone: bool, now: Now) {
+    pub(super) fn record_members(&mut self, roster: &Roster, alone: bool, now: Now) {
         let since =
             |name: &String| (name.clone(), self.peer_since.get(name).copied().unwrap_or(now.whole_seconds().unix()));
         self.peer_since = roster.verified().map(|peer| since(&peer.record().name)).collect();
@@ -52,15 +52,17 @@ impl History {
     }
 
     /// Records the state of the tunnels to the members that gossip has lost since the last check of the device.
-    pub(super) fn note_device(&mut self, roster: &Roster, device: &Observed, now: Now) {
+    pub(super) fn record_device(&mut self, roster: &Roster, device: &Observed, now: Now) {
         // Gossip removes a failed member after some time; its status is then unknown.
-        let failed = roster.verified().filter(|peer| match peer.status() {
-            Status::Failed => true,
-            Status::Unknown => self.lost.contains_key(&peer.record().name),
-            Status::Alive | Status::Leaving | Status::Left => false,
-        });
-        let failed: BTreeMap<WgKey, &str> =
-            failed.map(|peer| (peer.record().key, peer.record().name.as_str())).collect();
+        let failed: BTreeMap<WgKey, &str> = roster
+            .verified()
+            .filter(|peer| match peer.status() {
+                Status::Failed => true,
+                Status::Unknown => self.lost.contains_key(&peer.record().name),
+                Status::Alive | Status::Leaving | Status::Left => false,
+            })
+            .map(|peer| (peer.record().key, peer.record().name.as_str()))
+            .collect();
         let lost = device.peers.iter().filter_map(|peer| {
             let name = (*failed.get(&peer.key)?).to_owned();
             let lost = self.lost.get(&name).copied().unwrap_or(Lost { at: now.whole_seconds().unix(), rx: peer.rx });

@@ -77,8 +77,12 @@ impl Joins {
             .map(|(name, _)| name)
             .collect();
 
-        let marked = roster.verified().map(|peer| peer.record()).filter(|it| membership.is_ephemeral(&it.node_id));
-        let marked: BTreeSet<&String> = marked.map(|record| &record.name).collect();
+        let marked: BTreeSet<&String> = roster
+            .verified()
+            .map(|peer| peer.record())
+            .filter(|it| membership.is_ephemeral(&it.node_id))
+            .map(|record| &record.name)
+            .collect();
         let is_unfit = |member: &&Member| {
             expelled.contains(member.name.as_str())
                 || marked.contains(&member.name)
@@ -138,15 +142,15 @@ impl Joins {
 
         out.extend(self.search.next(own, &lost, alive().count(), now.whole_seconds().boot()).map(Action::Seek));
         out.extend(self.lookups.next(own, &names, alive().count(), now.whole_seconds().boot()).map(Action::LookUp));
-        let all_due = (alone && !self.targets.is_empty()).then(|| self.join_all(was_alone, now, out)).flatten();
+        let all_due = if alone && !self.targets.is_empty() { self.join_all(was_alone, now, out) } else { None };
         let due = [self.search.due(), self.lookups.due()].into_iter().flatten();
         self.due = due.chain(all_due).min();
     }
 
     /// Takes the present addresses of a name, and seeks those without a living member.
     pub(super) fn looked_up(&mut self, name: String, found: &[SocketAddr], now: Now, out: &mut VecDeque<Action>) {
-        let absent = found.iter().filter(|at| self.is_absent(**at)).take(MAX_SEEDS);
-        let absent: Vec<String> = absent.map(ToString::to_string).collect();
+        let absent: Vec<String> =
+            found.iter().filter(|at| self.is_absent(**at)).take(MAX_SEEDS).map(ToString::to_string).collect();
         out.extend(
             absent.iter().filter(|at| self.search.may_try(at, now.whole_seconds().boot())).cloned().map(Action::Seek),
         );
@@ -170,7 +174,8 @@ impl Joins {
     fn sought(&self, port: u16) -> (Vec<String>, Vec<String>) {
         let missing = self.sightings.missing();
         let last = missing.iter().flat_map(|member| &member.addresses).map(ToString::to_string);
-        let joined = self.joined.iter().filter(|_| !missing.is_empty());
+        let joined: &[String] = if missing.is_empty() { &[] } else { &self.joined };
+
         let mut lost = Vec::new();
         let mut names = Vec::new();
         let mut known = BTreeSet::new();
@@ -192,7 +197,9 @@ impl Joins {
         if self.joined_at.is_none_or(|last| now.boot() >= last + ALONE_INTERVAL) {
             self.joined_at = Some(now.boot());
             let targets = self.search.alone(&self.targets, now.whole_seconds().boot());
-            out.extend((!targets.is_empty()).then_some(Action::Join(targets)));
+            if !targets.is_empty() {
+                out.push_back(Action::Join(targets));
+            }
         }
         self.joined_at.map(|last| last + ALONE_INTERVAL)
     }

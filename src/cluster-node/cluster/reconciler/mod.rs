@@ -224,8 +224,12 @@ impl Reconciler {
             Event::PathMessage(from, message) => self.pathfinder.receive(now, from, message),
             Event::JoinAddresses(addresses) => self.pathfinder.set_join_addresses(addresses),
             Event::Keys { keyring, expelled } => {
-                keyring.inspect(|keyring| self.membership.set_keyring(now, keyring));
-                expelled.into_iter().for_each(|expelled| self.membership.set_expelled_file(now, expelled));
+                if let Some(keyring) = keyring {
+                    self.membership.set_keyring(now, &keyring);
+                }
+                if let Some(expelled) = expelled {
+                    self.membership.set_expelled_file(now, expelled);
+                }
             }
             Event::Host(host) => self.set_host(host),
             Event::Seeds(seeds) => {
@@ -233,7 +237,9 @@ impl Reconciler {
                 self.membership.set_targets(&self.joins.targets);
             }
             Event::K3sTag(tag) => {
-                if std::mem::replace(&mut self.k3s_tag, tag) != self.k3s_tag {
+                let has_changed = self.k3s_tag != tag;
+                self.k3s_tag = tag;
+                if has_changed {
                     self.announce();
                 }
             }
@@ -316,7 +322,7 @@ impl Reconciler {
 
     /// When the caller passes [`Event::Wake`] at the latest.
     pub fn deadline(&self) -> Time {
-        let join_due = self.joins.due.filter(|_| self.gossip_connected);
+        let join_due = if self.gossip_connected { self.joins.due } else { None };
         join_due.into_iter().chain(self.membership.deadline()).fold(self.device.schedule.due, Time::min)
     }
 
@@ -367,7 +373,7 @@ impl Reconciler {
 
     /// The last known state of the device; `None` while it is closed.
     pub fn observed(&self) -> Option<&Observed> {
-        self.last_observed().filter(|_| self.device.is_open)
+        if self.device.is_open { self.last_observed() } else { None }
     }
 
     /// The last known state of the device, even if the device has failed since.
@@ -385,16 +391,25 @@ impl Reconciler {
         let Pending { members, files, keys, .. } = self.pending;
         self.pending = Pending { keys, ..Pending::default() };
         self.turn = Turn { new_members: members, ..Turn::default() };
-        self.actions.extend(files.then_some(Action::ReadK3sTag));
+
+        if files {
+            self.actions.push_back(Action::ReadK3sTag);
+        }
         // The keys come before the members: other nodes may have changed theirs, and this node's gossip its own.
         self.actions.extend([Action::ReadKeys, Action::InspectHost]);
-        self.actions.extend(members.then_some(Action::ReadSeeds));
+        if members {
+            self.actions.push_back(Action::ReadSeeds);
+        }
         Step::Roster
     }
 
-    /// Notes the missing members, and queues the joins that are due because of them, a new membership or a timer.
+    /// Records the missing members, and queues the joins that are due because of them, a new membership or a timer.
     fn join(&mut self) {
-        let Some(members) = self.members.as_ref().filter(|_| self.gossip_connected) else { return };
+        if !self.gossip_connected {
+            return;
+        }
+        let Some(members) = &self.members else { return };
+
         let own = self.own.identity.node_id();
         let sightings = &mut self.joins.sightings;
         let missing = sightings.missing().len();

@@ -21,7 +21,7 @@ impl Reconciler {
 
     /// When the caller passes [`super::Event::PathTimer`] at the latest.
     pub fn path_deadline(&self) -> Option<Time> {
-        self.pathfinder.deadline().filter(|_| self.device.is_open)
+        if self.device.is_open { self.pathfinder.deadline() } else { None }
     }
 
     pub(super) fn set_host(&mut self, host: Host) {
@@ -44,17 +44,25 @@ impl Reconciler {
 
     /// The addresses of this host that its record lacks. A node that is bound to one address announces no other.
     pub(super) fn other_addresses(&self) -> Vec<IpAddr> {
-        let is_other = |address: &IpAddr| {
-            !self.own.subnet.contains(*address) && !self.own.endpoints.contains(&(*address, self.own.port).into())
-        };
-        self.host.lans.iter().copied().filter(|address| !self.discovery.is_bound && is_other(address)).collect()
+        if self.discovery.is_bound {
+            return Vec::new();
+        }
+
+        self.host
+            .lans
+            .iter()
+            .copied()
+            .filter(|address| !self.own.subnet.contains(*address))
+            .filter(|address| !self.own.endpoints.contains(&(*address, self.own.port).into()))
+            .collect()
     }
 
     /// Applies an output of the pathfinder, or queues the action for it.
     pub(super) fn follow_pathfinder(&mut self, output: Output) {
         match output {
             Output::Send(to, message) => self.actions.push_back(Action::SendPathMessage(to, message)),
-            Output::ReadDevice => self.actions.extend(self.device.is_open.then_some(Action::ReadDevice)),
+            Output::ReadDevice if self.device.is_open => self.actions.push_back(Action::ReadDevice),
+            Output::ReadDevice => {}
             Output::Redirect(key, relay) => {
                 self.device.peering.redirect(key, relay);
                 self.pending.turn = true;
@@ -75,12 +83,15 @@ impl Reconciler {
                     detours.into_iter().map(|(name, (_, address))| (name, address)).collect();
                 self.actions.push_back(Action::Detour(by_name));
             }
-            Output::Rejoin(address) => {
-                self.actions.extend(self.gossip_connected.then(|| Action::Seek(address.to_string())));
+            Output::Rejoin(address) if self.gossip_connected => {
+                self.actions.push_back(Action::Seek(address.to_string()));
             }
+            Output::Rejoin(_) => {}
             Output::ResolveJoinTargets => {
                 let targets = [&self.discovery.join[..], &self.joins.joined].concat();
-                self.actions.extend((!targets.is_empty()).then_some(Action::ResolveJoinTargets(targets)));
+                if !targets.is_empty() {
+                    self.actions.push_back(Action::ResolveJoinTargets(targets));
+                }
             }
             Output::Changed(peer, via) => self.log(Notice::Path { peer, via }),
             Output::Report => {

@@ -17,7 +17,8 @@ impl Reconciler {
         // A turn that is still reading its inputs will update the roster and report anyway.
         let needs_turn = self.step != Step::Roster;
         let status = self.membership.status();
-        self.pending.turn |= std::mem::replace(&mut self.reported, status) != self.reported && needs_turn;
+        self.pending.turn |= needs_turn && status != self.reported;
+        self.reported = status;
 
         if self.membership.take_guest_check() {
             self.guests_changed();
@@ -72,7 +73,10 @@ impl Reconciler {
         let new_keys = std::mem::take(&mut self.pending.keys);
         let new_members = self.turn.new_members;
         let Some(members) = self.members.take() else { return Step::Record };
-        if let (None, true, Some(known)) = (self.history.last_reply, self.device.is_open, &self.device.known) {
+        if self.history.last_reply.is_none()
+            && self.device.is_open
+            && let Some(known) = &self.device.known
+        {
             self.roster.inherit(known);
         }
 
@@ -88,13 +92,13 @@ impl Reconciler {
         if new_members {
             self.supersede_copy(&members);
             self.fetch_expelled(&members);
-            self.history.note_members(&self.roster, is_alone(&self.own.name, &members), self.now);
+            self.history.record_members(&self.roster, is_alone(&self.own.name, &members), self.now);
         }
         self.members = Some(members);
 
-        let action = match self.roster.lost().filter(|_| new_members) {
-            Some(taken) => self.move_from(&taken).or(Some(Action::SubnetFull)),
-            None => self.yield_address(),
+        let action = match self.roster.lost() {
+            Some(taken) if new_members => self.move_from(&taken).or(Some(Action::SubnetFull)),
+            _ => self.yield_address(),
         };
         let Some(action) = action else { return Step::Record };
         self.actions.push_back(action);
@@ -113,7 +117,10 @@ impl Reconciler {
         }
 
         let mut taken = self.membership.reserved_addresses();
-        taken.get(&self.local.record.address)?;
+        if !taken.contains(&self.local.record.address) {
+            return None;
+        }
+
         taken.extend(self.roster.verified().map(|peer| peer.record().address));
         self.move_from(&taken)
     }

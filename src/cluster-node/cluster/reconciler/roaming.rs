@@ -49,7 +49,9 @@ impl Roaming {
         let own: Vec<IpAddr> = host.addresses.iter().copied().filter(usable).collect();
         if setup.is_pinned {
             let has = own.contains(&shown);
-            return (std::mem::replace(&mut self.had_pinned, has) && !has).then_some(AddressChange::PinnedLost);
+            let is_lost = self.had_pinned && !has;
+            self.had_pinned = has;
+            return is_lost.then_some(AddressChange::PinnedLost);
         }
         if let Some(better) = host.better {
             return self.tracker.update(shown, &[better], Some(better), now).map(AddressChange::To);

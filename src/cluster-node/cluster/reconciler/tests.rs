@@ -228,7 +228,8 @@ fn a_node_settles_after_an_undisputed_time_and_stores_that_before_it_announces_i
     fake.pass(SETTLE_TIME.as_secs());
     let stored = fake.position(|action| matches!(action, Action::StoreRecord(own) if own.settled));
     let announced = fake.position(|action| matches!(action, Action::Announce(tags) if tags.contains_key("st")));
-    assert!(stored.is_some() && stored < announced, "{:?}", fake.done);
+    assert!(stored.is_some(), "{:?}", fake.done);
+    assert!(stored < announced, "{:?}", fake.done);
 }
 
 #[test]
@@ -251,7 +252,9 @@ fn a_node_that_loses_its_address_moves_and_does_nothing_more() {
     fake.handle(Event::Members(vec![node(1), signed(4, &holder)]));
     fake.handle(Event::LinkChanged);
     let Some((_, Action::Move(moved))) = fake.done.last() else { panic!("{:?}", fake.done) };
-    assert!(moved.address() != address && moved.generation > 10 && !moved.settled);
+    assert_ne!(moved.address(), address);
+    assert!(moved.generation > 10, "{}", moved.generation);
+    assert!(!moved.settled);
 }
 
 #[test]
@@ -335,7 +338,9 @@ fn a_missing_record_counts_as_damaged_only_if_the_node_had_peers_with_its_key() 
     };
     let mut alone = FakeHost::start(&[], Observed::default());
     alone.handle(Event::Members(vec![node(1)]));
-    assert!(is_lost(FakeHost::with_peers(), 7) && !is_lost(FakeHost::with_peers(), 8) && !is_lost(alone, 7));
+    assert!(is_lost(FakeHost::with_peers(), 7));
+    assert!(!is_lost(FakeHost::with_peers(), 8));
+    assert!(!is_lost(alone, 7));
 }
 
 #[test]

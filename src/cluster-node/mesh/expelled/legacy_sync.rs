@@ -55,7 +55,8 @@ mod tests {
                 loop {
                     let page = other.page(&last, 400);
                     let (got, wrong) = Expelled::parse(&page);
-                    assert!(page.len() <= 400 && wrong.is_none());
+                    assert!(page.len() <= 400, "{page}");
+                    assert_eq!(wrong, None);
                     let Some(end) = got.0.last() else { break };
                     last = end.node_id.to_string();
                     asked += 1;

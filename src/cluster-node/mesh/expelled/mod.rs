@@ -165,8 +165,10 @@ mod tests {
     #[test]
     fn an_identity_is_known_by_its_id_and_by_its_key() {
         let mut all = Expelled::default();
-        assert!(all.add(one(3)) && !all.add(one(3)));
-        assert!(all.has(&one(3).node_id, one(4).key) && all.has(&one(4).node_id, one(3).key));
+        assert!(all.add(one(3)));
+        assert!(!all.add(one(3)));
+        assert!(all.has(&one(3).node_id, one(4).key));
+        assert!(all.has(&one(4).node_id, one(3).key));
         assert!(!all.has(&one(4).node_id, one(4).key));
     }
 

@@ -38,10 +38,12 @@ impl GuestFilter {
         for (address, services) in &self.guests {
             let from = Match::From(Interface::Named(interface.to_owned()));
             let source = Match::Source((*address).into());
-            let to_services = |services: Subnet| {
-                rule([from.clone(), source.clone(), Match::Destination(services.into())], Verdict::Accept)
-            };
-            prerouting.extend(services.filter(|services| !self.overlaps_mesh(*services)).map(to_services));
+            if let Some(services) = *services
+                && !self.overlaps_mesh(services)
+            {
+                let destination = Match::Destination(services.into());
+                prerouting.push(rule([from.clone(), source.clone(), destination], Verdict::Accept));
+            }
             prerouting.push(rule([from, source.clone()], Verdict::Goto(ChainName::Guest)));
             postrouting.push(rule([source], Verdict::Masquerade));
             guest.push(rule([Match::Destination((*address).into())], Verdict::Drop));

@@ -114,8 +114,12 @@ fn address_rules(host: &Host, inner: &[Interface]) -> Vec<Rule> {
 /// The outer networks within the ranges of pods and services, on a host without k3s. Such a host may be their router or
 /// their bridge.
 fn routed_lans(host: &Host, inner: &[Interface]) -> Vec<Network> {
+    if host.k3s {
+        return Vec::new();
+    }
+
     let mut lans = Vec::new();
-    for host_network in host.host_networks.iter().filter(|_| !host.k3s) {
+    for host_network in &host.host_networks {
         let (HostNetwork::Address(address, length, name) | HostNetwork::Route(address, length, Some(name))) =
             host_network
         else {
@@ -147,14 +151,19 @@ fn hidden_addresses(host: &Host) -> Vec<Ipv4Addr> {
 }
 
 fn inner_interfaces(policy: &Policy, host: &Host) -> Vec<Interface> {
-    let other_pods = OTHER_POD_INTERFACES.into_iter().filter(|_| host.k3s);
-    let fixed = ["lo"].into_iter().chain(POD_INTERFACES).chain(other_pods).chain(CONTAINER_INTERFACES);
+    let mut fixed = vec!["lo"];
+    fixed.extend(POD_INTERFACES);
+    if host.k3s {
+        fixed.extend(OTHER_POD_INTERFACES);
+    }
+    fixed.extend(CONTAINER_INTERFACES);
+
     let bridges = host.host_networks.iter().filter_map(|host_network| match host_network {
         HostNetwork::Address(_, _, name) if is_docker_bridge(name) => Some(Interface::Named(name.clone())),
         HostNetwork::Address(..) | HostNetwork::Route(..) => None,
     });
     let mut inner = vec![Interface::Named(host.interface.clone())];
-    inner.extend(fixed.map(Interface::pattern).chain(bridges).chain(policy.trust.iter().cloned()));
+    inner.extend(fixed.into_iter().map(Interface::pattern).chain(bridges).chain(policy.trust.iter().cloned()));
     inner
 }
 

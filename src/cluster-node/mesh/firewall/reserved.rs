@@ -8,7 +8,7 @@
 //! [`super::unblocking`] deals with the rejection there.
 
 use super::ports::Protocol;
-use super::rule::{Chain, ChainName, Match, Rule, Verdict};
+use super::rule::{Chain, ChainName, Match, Network, Rule, Verdict};
 use super::{Host, rule};
 
 pub const SSH_PORT: u16 = 22;
@@ -17,11 +17,8 @@ pub const SSH_PORT: u16 = 22;
 /// a Service with another address may use every port. The ports include that of SSH.
 pub fn untracked(host: &Host) -> [Chain; 2] {
     // With IPVS the addresses of Services are local, too.
-    let except = |side: fn(_) -> Match| -> Vec<_> {
-        host.ranges.iter().map(|range| rule([side((*range).into())], Verdict::Accept)).collect()
-    };
-    let mut inbound = except(Match::Destination);
-    let mut outbound = except(Match::Source);
+    let mut inbound = accept_ranges(host, Match::Destination);
+    let mut outbound = accept_ranges(host, Match::Source);
     for (protocol, port) in cluster_ports(host).into_iter().chain([(Protocol::Tcp, SSH_PORT)]) {
         inbound.push(rule([Match::Protocol(protocol), Match::Port(port..=port), Match::ToHost], Verdict::Untrack));
         outbound.push(rule([Match::Protocol(protocol), Match::SourcePort(port)], Verdict::Untrack));
@@ -38,6 +35,11 @@ pub fn inbound(host: &Host) -> Chain {
 /// Services. These connections stay tracked, because a firewall admits their replies only by conntrack.
 pub fn outbound(host: &Host) -> Chain {
     unredirected(host, ChainName::OutputNat, &[])
+}
+
+/// The rules that accept packets whose source or destination, as `side` selects, is in one of the host's ranges.
+fn accept_ranges(host: &Host, side: fn(Network) -> Match) -> Vec<Rule> {
+    host.ranges.iter().map(|range| rule([side((*range).into())], Verdict::Accept)).collect()
 }
 
 fn unredirected(host: &Host, name: ChainName, conditions: &[Match]) -> Chain {

@@ -48,7 +48,8 @@ impl Membership {
         let address = self.guest_address(key, mesh, earlier.map(|one| one.address)).ok_or(GuestRefusal::NoAddress)?;
         let services = services.or(earlier.and_then(|one| one.services));
 
-        let kept = earlier.filter(|_| via.is_none() && endpoint.is_none()).and_then(|one| self.kept_entries(one));
+        let kept =
+            if via.is_none() && endpoint.is_none() { earlier.and_then(|one| self.kept_entries(one)) } else { None };
         let (nodes, endpoint) = match kept {
             Some(kept) => kept,
             None => (self.choose_entries(via.as_deref(), endpoint.is_some())?, endpoint),
@@ -88,13 +89,13 @@ impl Membership {
     }
 
     fn removals(&self, name: &str) -> BTreeMap<Digest, Signed> {
-        let named = self.stored.guests.additions().filter(|(_, guest)| guest.name == name);
-        let removal = |(digest, guest): (&Digest, &Guest)| Change::Remove {
-            author: self.own_id().clone(),
-            addition: *digest,
-            key: guest.key,
-        };
-        named.map(removal).map(|change| change.sign(&self.identity)).collect()
+        self.stored
+            .guests
+            .additions()
+            .filter(|(_, guest)| guest.name == name)
+            .map(|(digest, guest)| Change::Remove { author: self.own_id().clone(), addition: *digest, key: guest.key })
+            .map(|change| change.sign(&self.identity))
+            .collect()
     }
 
     fn publish_guests(&mut self, statements: BTreeMap<Digest, Signed>) {

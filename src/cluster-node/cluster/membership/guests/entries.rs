@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use super::ledger::{Guest, MAX_ENTRIES};
 use super::request::GuestRefusal;
 use crate::membership::Membership;
+use crate::membership::observation::Observation;
 use base::text::printable;
 use mesh::peers::NAT_KEEPALIVE_SECS;
 use mesh::{NodeId, Subnet, WgKey};
@@ -81,34 +82,44 @@ impl EntryNode {
 }
 
 impl Membership {
+    /// The live node `name` as a peer of a guest; `None` unless it is a member that admits guests and has an endpoint.
+    fn entry_node(&self, name: &str, seen: &Observation) -> Option<EntryNode> {
+        let record = seen.signed_record(name)?;
+        if self.ledger.member_with(record.key)?.node != record.node_id {
+            return None;
+        }
+
+        let peer = self.guests.peers.get(&record.key);
+        let admits = if record.key == self.wireguard {
+            self.guests.device.failure.is_none()
+        } else {
+            seen.direct && peer.is_some_and(|peer| peer.has_guests == Some(true) && peer.failure.is_none())
+        };
+        if !admits {
+            return None;
+        }
+
+        let witnesses = self.guests.peers.iter().filter(|(key, _)| self.ledger.member_with(**key).is_some());
+        let joined =
+            [&self.guests.joined_endpoints].into_iter().chain(witnesses.map(|(_, peer)| &peer.joined_endpoints));
+        let all = record.endpoints.iter().chain(joined.filter_map(|endpoints| endpoints.get(&record.key)));
+        let endpoint = all.copied().min_by_key(Scope::of)?;
+
+        Some(EntryNode {
+            name: name.to_owned(),
+            node_id: record.node_id,
+            key: record.key,
+            address: record.address,
+            endpoint,
+        })
+    }
+
     /// The peers of a new guest, the gateway first. That is the node `via`, or else the one with the widest scope, and
     /// among those this one. An ephemeral node and one whose port seems closed come last. `has_endpoint`: the guest
     /// reaches the gateway at another address, and so not its LAN.
     pub(super) fn choose_entries(&self, via: Option<&str>, has_endpoint: bool) -> Result<Vec<EntryNode>, GuestRefusal> {
         let live = self.observed.iter().filter(|(_, seen)| seen.is_alive());
-        let candidates = live.filter_map(|(name, seen)| {
-            let record = seen.signed_record(name)?;
-            self.ledger.member_with(record.key).filter(|join| join.node == record.node_id)?;
-            let peer = self.guests.peers.get(&record.key);
-            let admits = if record.key == self.wireguard {
-                self.guests.device.failure.is_none()
-            } else {
-                seen.direct && peer.is_some_and(|peer| peer.has_guests == Some(true) && peer.failure.is_none())
-            };
-
-            let witnesses = self.guests.peers.iter().filter(|(key, _)| self.ledger.member_with(**key).is_some());
-            let joined =
-                [&self.guests.joined_endpoints].into_iter().chain(witnesses.map(|(_, peer)| &peer.joined_endpoints));
-            let all = record.endpoints.iter().chain(joined.filter_map(|endpoints| endpoints.get(&record.key)));
-            let endpoint = all.copied().min_by_key(Scope::of).filter(|_| admits)?;
-
-            let node_id = record.node_id;
-            let key = record.key;
-            let address = record.address;
-            Some(EntryNode { name: name.clone(), node_id, key, address, endpoint })
-        });
-
-        let mut nodes: Vec<EntryNode> = candidates.collect();
+        let mut nodes: Vec<EntryNode> = live.filter_map(|(name, seen)| self.entry_node(name, seen)).collect();
         let is_closed = |node: &EntryNode| self.guests.unreached.contains(&node.key);
         let is_ephemeral = |node: &EntryNode| self.is_ephemeral(&node.node_id);
         nodes.sort_by_key(|node| {
@@ -121,8 +132,11 @@ impl Membership {
             )
         });
 
-        let gateway = nodes.first().filter(|first| via.is_none_or(|via| first.name == via)).cloned();
-        let gateway = gateway.ok_or_else(|| GuestRefusal::NoGateway(via.unwrap_or(&self.name).to_owned()))?;
+        let gateway = nodes
+            .first()
+            .filter(|first| via.is_none_or(|via| first.name == via))
+            .cloned()
+            .ok_or_else(|| GuestRefusal::NoGateway(via.unwrap_or(&self.name).to_owned()))?;
 
         // A public node can connect two sites with the same private subnet, so an equal /24 then proves no common LAN.
         let is_one_lan = !has_endpoint && nodes.iter().all(EntryNode::is_private);

@@ -245,11 +245,15 @@ impl GuestLedger {
 
     /// The digests of the additions that have a valid removal.
     fn removed(&self, ledger: &Ledger) -> BTreeSet<Digest> {
-        let removals = self
-            .statements
-            .iter()
-            .filter_map(|(digest, one)| one.change.removes().filter(|_| one.change.is_valid(digest, ledger)));
-        removals.copied().collect()
+        let mut removed = BTreeSet::new();
+        for (digest, one) in &self.statements {
+            if let Some(addition) = one.change.removes()
+                && one.change.is_valid(digest, ledger)
+            {
+                removed.insert(*addition);
+            }
+        }
+        removed
     }
 }
 
@@ -289,6 +293,11 @@ mod tests {
         assert_eq!(guests.merge([(digest, removal.clone())].into(), &ledger), []);
         let copy = |number: usize| -> (Digest, Signed) { (Digest::of([&number.to_be_bytes()[..]]), removal.clone()) };
         guests.statements = (0..MAX_STATEMENTS).map(copy).collect();
-        assert!(guests.is_full() && guests.settle(&ledger).is_empty() && !guests.is_full());
+        assert!(guests.is_full());
+
+        let valid = guests.settle(&ledger);
+
+        assert!(valid.is_empty(), "{valid:?}");
+        assert!(!guests.is_full());
     }
 }

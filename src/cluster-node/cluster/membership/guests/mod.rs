@@ -64,15 +64,19 @@ pub struct GuestDevice {
     pub displaced: BTreeSet<WgKey>,
     /// The subnet of the mesh; `None` until the device was read.
     pub mesh: Option<Subnet>,
-    /// Why the rules for guests are not in force, so that none is admitted.
+    /// Why the firewall rules for guests could not be applied. No guest is admitted then.
     pub failure: Option<String>,
 }
 
 impl Membership {
     /// The guests that this node admits, the earliest first. An excluded node would miss removals, and admits none.
     pub fn guests(&self) -> Vec<&Guest> {
+        if !self.is_member() {
+            return Vec::new();
+        }
+
         let valid = self.stored.guests.additions().filter(|(digest, _)| self.guests.valid.contains(digest));
-        let mut all: Vec<&Guest> = valid.map(|(_, guest)| guest).filter(|_| self.is_member()).collect();
+        let mut all: Vec<&Guest> = valid.map(|(_, guest)| guest).collect();
         all.retain(|guest| !self.is_node_key(guest.key));
         all.sort_by_key(|guest| guest.at_ms);
         all
@@ -124,7 +128,9 @@ impl Membership {
         self.guests.valid = self.stored.guests.settle(&self.ledger);
         let guests = &self.stored.guests;
         let state = ledger::state_of(guests.shared(&self.guests.valid).map(|(digest, _)| digest));
-        let changed = std::mem::replace(&mut self.guests.state, state) != state;
+        let changed = self.guests.state != state;
+        self.guests.state = state;
+
         self.guests.check_wanted |= changed || state.is_some();
         if changed {
             self.guests.checked_at = None;

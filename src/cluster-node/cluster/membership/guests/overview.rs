@@ -170,19 +170,24 @@ impl Display for Review {
 impl Membership {
     /// The guests that the owner should review, by name.
     pub(in crate::membership) fn guest_reviews(&self) -> Vec<Review> {
-        let review = |(digest, guest): (&Digest, &Guest)| {
-            let concern = self.concern(digest, guest)?;
-            Some(Review { guest: guest.name.clone(), renewal: self.renewal(guest, &concern), concern })
-        };
-        let mut all: Vec<Review> =
-            self.listed_guests().filter(|_| self.is_member() && !self.stored.damaged).filter_map(review).collect();
+        if !self.is_member() || self.stored.damaged {
+            return Vec::new();
+        }
+
+        let mut all = Vec::new();
+        for (digest, guest) in self.listed_guests() {
+            if let Some(concern) = self.concern(digest, guest) {
+                all.push(Review { guest: guest.name.clone(), renewal: self.renewal(guest, &concern), concern });
+            }
+        }
         all.sort_by(|a, b| a.guest.cmp(&b.guest));
         all
     }
 
     /// Why this node admits no guest, if it is a peer in a guest's file.
     pub(in crate::membership) fn entry_failure(&self) -> Option<String> {
-        self.guests.device.failure.clone().filter(|_| self.is_entry(self.wireguard))
+        let failure = self.guests.device.failure.as_ref()?;
+        if self.is_entry(self.wireguard) { Some(failure.clone()) } else { None }
     }
 
     /// The additions, except an invalid one with the name of a valid one: `guest remove` would remove both.
@@ -198,7 +203,7 @@ impl Membership {
     fn is_without_guests(&self, node: &NodeId) -> bool {
         let peer = self.ledger.join_of(node).and_then(|join| self.guests.peers.get(&join.wireguard));
         let has_none = peer.is_some_and(|peer| peer.has_guests == Some(false));
-        node != self.own_id() && self.live_peers().any(|(_, id, seen)| id == node && (has_none || !seen.direct))
+        node != self.own_id() && self.live_peers().any(|live| live.node == node && (has_none || !live.seen.direct))
     }
 
     /// Whether a live member with another identity has the name of this node.
@@ -212,16 +217,21 @@ impl Membership {
         self.by_node().get(node).map_or(has_waited, |seen| !seen.is_alive())
     }
 
+    /// Whether `node` can stay the gateway of a guest that is renewed.
+    fn is_eligible_gateway(&self, node: &NodeId) -> bool {
+        self.ledger.is_member(node)
+            && !self.is_without_guests(node)
+            && (self.is_reinstalled(node) || !self.is_down(node))
+    }
+
+    /// The options that renew `guest`; `None` if it needs another key.
     fn renewal(&self, guest: &Guest, concern: &Concern) -> Option<Renewal> {
-        let is_eligible = |node: &&NodeId| {
-            self.ledger.is_member(node)
-                && !self.is_without_guests(node)
-                && (self.is_reinstalled(node) || !self.is_down(node))
-        };
-        let gateway = guest.entries.first().filter(is_eligible);
-        let needs_key =
-            matches!(concern, Concern::Void(_) | Concern::KeyKnown(_) | Concern::AddedBy(_) | Concern::Displaced);
-        (!needs_key).then(|| Renewal {
+        if matches!(concern, Concern::Void(_) | Concern::KeyKnown(_) | Concern::AddedBy(_) | Concern::Displaced) {
+            return None;
+        }
+
+        let gateway = guest.entries.first().filter(|node| self.is_eligible_gateway(node));
+        Some(Renewal {
             key: guest.key,
             services: guest.services.is_some(),
             via: gateway.map(|node| self.name_of(node)),
@@ -229,35 +239,51 @@ impl Membership {
         })
     }
 
+    /// The most severe reason to review `guest`, whose addition has this digest.
     fn concern(&self, digest: &Digest, guest: &Guest) -> Option<Concern> {
         if !self.guests.valid.contains(digest) {
             return Some(Concern::Void(self.name_of(&guest.author)));
         }
 
-        let expelled = |node: &NodeId| self.ledger.is_expelled(node).then(|| self.name_of(node));
-        let older = |node: &NodeId| self.is_without_guests(node).then(|| self.name_of(node));
-        let reinstalled = |node: &NodeId| self.is_reinstalled(node).then(|| self.name_of(node));
-        let gone =
-            |node: &NodeId| (!self.ledger.is_member(node) || self.is_forgotten(node)).then(|| self.name_of(node));
-        let down = |node: &NodeId| self.is_down(node).then(|| self.name_of(node));
-        let is_renumbered = || self.guests.device.mesh.is_some_and(|mesh| !mesh.is_host_address(guest.address));
-        let is_displaced = || self.guests.device.displaced.contains(&guest.key) || self.is_node_key(guest.key);
+        if let Some(node) = &guest.key_made_by
+            && self.ledger.is_expelled(node)
+        {
+            return Some(Concern::KeyKnown(self.name_of(node)));
+        }
+        if self.ledger.is_expelled(&guest.author) {
+            return Some(Concern::AddedBy(self.name_of(&guest.author)));
+        }
+        if let Some(node) = self.stored.guests.remover(digest) {
+            return Some(Concern::RemovedBy(self.name_of(node)));
+        }
 
-        (guest.key_made_by.as_ref().and_then(expelled).map(Concern::KeyKnown))
-            .or_else(|| expelled(&guest.author).map(Concern::AddedBy))
-            .or_else(|| self.stored.guests.remover(digest).map(|node| Concern::RemovedBy(self.name_of(node))))
-            .or_else(|| guest.entries.iter().find_map(expelled).map(Concern::Entry))
-            .or_else(|| guest.entries.iter().find_map(older).map(Concern::OlderEntry))
-            .or_else(|| is_renumbered().then_some(Concern::Renumbered))
-            .or_else(|| is_displaced().then_some(Concern::Displaced))
-            .or_else(|| guest.entries.iter().find_map(reinstalled).map(Concern::Reinstalled))
-            .or_else(|| guest.entries.iter().find_map(gone).map(Concern::Gone))
-            .or_else(|| guest.entries.first().and_then(down).map(Concern::GatewayDown))
+        if let Some(node) = guest.entries.iter().find(|node| self.ledger.is_expelled(node)) {
+            return Some(Concern::Entry(self.name_of(node)));
+        }
+        if let Some(node) = guest.entries.iter().find(|node| self.is_without_guests(node)) {
+            return Some(Concern::OlderEntry(self.name_of(node)));
+        }
+
+        if self.guests.device.mesh.is_some_and(|mesh| !mesh.is_host_address(guest.address)) {
+            return Some(Concern::Renumbered);
+        }
+        if self.guests.device.displaced.contains(&guest.key) || self.is_node_key(guest.key) {
+            return Some(Concern::Displaced);
+        }
+
+        if let Some(node) = guest.entries.iter().find(|node| self.is_reinstalled(node)) {
+            return Some(Concern::Reinstalled(self.name_of(node)));
+        }
+        if let Some(node) = guest.entries.iter().find(|node| !self.ledger.is_member(node) || self.is_forgotten(node)) {
+            return Some(Concern::Gone(self.name_of(node)));
+        }
+
+        let gateway = guest.entries.first()?;
+        if self.is_down(gateway) { Some(Concern::GatewayDown(self.name_of(gateway))) } else { None }
     }
 
-    /// All guests, and the members that differ from this node.
-    pub(in crate::membership) fn guest_overview(&self) -> Overview {
-        let line = |(digest, guest): (&Digest, &Guest)| GuestLine {
+    fn guest_line(&self, digest: &Digest, guest: &Guest) -> GuestLine {
+        GuestLine {
             name: guest.name.clone(),
             key: guest.key,
             address: guest.address,
@@ -268,9 +294,13 @@ impl Membership {
             handshake: self.stored.guests.handshakes.get(&guest.key).copied(),
             review: self.concern(digest, guest),
             renewal: self.concern(digest, guest).and_then(|concern| self.renewal(guest, &concern)),
-        };
+        }
+    }
 
-        let mut all = Overview { guests: self.listed_guests().map(line).collect(), ..Overview::default() };
+    /// All guests, and the members that differ from this node.
+    pub(in crate::membership) fn guest_overview(&self) -> Overview {
+        let guests = self.listed_guests().map(|(digest, guest)| self.guest_line(digest, guest)).collect();
+        let mut all = Overview { guests, ..Overview::default() };
         all.guests.sort_by(|a, b| (&a.name, a.added).cmp(&(&b.name, b.added)));
 
         let listed = self.by_node();
@@ -282,7 +312,9 @@ impl Membership {
             if join.node == *self.own_id() {
                 let is_checked = self.guests.checked_at.is_some_and(|at| at >= self.guests.surveyed_at);
                 all.failed.extend(self.guest_failure().map(|cause| (name.clone(), cause)));
-                all.waiting.extend((!is_checked && !self.stored.guests.is_empty()).then_some(name));
+                if !is_checked && !self.stored.guests.is_empty() {
+                    all.waiting.push(name);
+                }
                 continue;
             }
 

@@ -108,7 +108,8 @@ impl Membership {
         peer.is_surveyed &= !is_done;
 
         // An agent checks its device right after the first request, so the second one need not wait for the backoff.
-        if peer.is_surveyed && !std::mem::replace(&mut peer.is_asked_again, true) {
+        if peer.is_surveyed && !peer.is_asked_again {
+            peer.is_asked_again = true;
             self.push_to(from);
         }
     }
@@ -131,7 +132,9 @@ impl Membership {
                     names.get(&addition).map(|name| format!("{} removes the guest {name}", self.name_of(&author)))
                 }
             };
-            text.into_iter().for_each(|text| self.log(Level::Info, text));
+            if let Some(text) = text {
+                self.log(Level::Info, text);
+            }
         }
 
         self.evaluate_guests();
@@ -162,9 +165,7 @@ impl Membership {
 
     /// Asks this node's device and every live member for the current state of the guests.
     pub(in crate::membership) fn survey_guests(&mut self) {
-        let live = self.live_peers().filter(|(.., seen)| seen.direct);
-        let keys: Vec<WgKey> = live.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
-        for key in keys {
+        for key in self.direct_peer_keys() {
             let peer = self.guests.peers.entry(key).or_default();
             peer.is_surveyed = true;
             peer.is_asked_again = false;

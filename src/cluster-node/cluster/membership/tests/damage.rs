@@ -18,8 +18,12 @@ fn a_changed_bit_is_noticed_and_costs_at_most_one_statement() {
         let mut bytes = text.as_bytes().to_vec();
         bytes[at] ^= 1 << (at % 8);
         let (read, cause) = Stored::load(&bytes, &key(7));
-        assert!(read == whole || read.damaged && cause.is_some(), "{at}");
-        assert!(read.key == whole.key && read.statements.len() + 1 >= whole.statements.len(), "{at}");
+        if read != whole {
+            assert!(read.damaged, "{at}: {cause:?}");
+            assert!(cause.is_some(), "{at}");
+        }
+        assert_eq!(read.key, whole.key, "{at}");
+        assert!(read.statements.len() + 1 >= whole.statements.len(), "{at}");
         let is_original = |body| whole.statements.iter().any(|entry| entry.statement.body == body);
         assert!(read.statements.into_iter().map(|entry| entry.statement.body).all(is_original), "{at}");
     }
@@ -32,7 +36,9 @@ fn damage_is_noticed_in_a_file_without_a_checksum() {
     let text = serde_json::to_string(&stored(&mut one)).unwrap();
     for (right, wrong) in [("node2", "node0"), ("\"at_ms\":1", "\"at_ms\":3"), ("\"key\":\"Bw", "\"key\":\"Cw")] {
         let (read, _) = Stored::load(text.replace(right, wrong).as_bytes(), &key(7));
-        assert!(read.damaged && read.key == key(7) && !read.text().contains(wrong), "{wrong}");
+        assert!(read.damaged, "{wrong}");
+        assert_eq!(read.key, key(7), "{wrong}");
+        assert!(!read.text().contains(wrong), "{wrong}");
     }
 }
 

@@ -431,7 +431,8 @@ fn an_invited_node_brings_nothing_into_a_cluster_that_still_uses_the_common_firs
     network.pass(3);
     for at in [2, 3] {
         let own = &network.node(at).0;
-        assert!(own.status().standing == Standing::Member && own.expelled().is_empty());
+        assert_eq!(own.status().standing, Standing::Member);
+        assert!(own.expelled().is_empty(), "{:?}", own.expelled());
     }
 }
 
@@ -544,7 +545,8 @@ fn a_ledger_that_keeps_replaced_barriers_gets_the_same_key_and_members() {
     let bytes = own.0.ledger.bytes();
     assert_eq!((&theirs.target().unwrap().1.key, theirs.members().count()), (own.0.primary().id(), 3));
     own.response_to(&away);
-    assert!(own.0.ledger.bytes() == bytes && own.0.is_settled());
+    assert_eq!(own.0.ledger.bytes(), bytes);
+    assert!(own.0.is_settled(), "{:?}", own.0.status());
 }
 
 #[test]
@@ -685,7 +687,8 @@ fn a_member_is_not_forgotten_on_the_word_of_another() {
     network.hosts.truncate(2);
     network.pass(1);
     let own = &mut network.node(0).0;
-    assert!(own.is_ephemeral(&signer) && !own.forget(&other));
+    assert!(own.is_ephemeral(&signer));
+    assert!(!own.forget(&other));
 }
 
 /// Two nodes that have forgotten a third, after that one has expelled a fourth.
@@ -724,7 +727,8 @@ fn a_rotation_shuts_out_a_forgotten_signer_and_keeps_its_expulsion() {
     network.assert_members(&[0, 1]);
     assert_ne!(network.hosts[2].node.0.primary(), network.hosts[0].node.0.primary());
     let own = &network.node(1).0;
-    assert!(own.ledger.is_expelled(&signer) && own.stored.dormant.is_empty());
+    assert!(own.ledger.is_expelled(&signer), "{:?}", own.ledger.expelled());
+    assert!(own.stored.dormant.is_empty(), "{:?}", own.stored.dormant);
     assert_eq!(own.ledger.refused().len(), 2);
 }
 

@@ -65,7 +65,7 @@ fn run(nodes: &mut [Node], secs: u64, passes: impl Fn(usize, usize) -> bool) -> 
             while let Some(action) = actions.pop() {
                 let Action::Send(ticket, SocketAddr::V4(address), bytes) = action else { continue };
                 let to = usize::from(address.ip().octets()[3]);
-                let receiver = nodes.get_mut(to - 1).filter(|_| passes(from + 1, to));
+                let receiver = if to <= nodes.len() && passes(from + 1, to) { nodes.get_mut(to - 1) } else { None };
                 let response = receiver.and_then(|node| node.0.serve(&bytes)).ok_or(NoResponse::Unreachable);
                 let now = nodes[from].0.now;
                 nodes[from].0.handle(now, Event::Response(ticket, response));
@@ -204,7 +204,8 @@ fn the_advice_for_an_expelled_peer_is_a_renewal_with_the_options_that_still_hold
         one.expel(expelled).unwrap();
         let advice = one.advice();
         let command = format!("'node-agent guest add laptop --public-key {key} --services{rest}'");
-        assert!(advice.contains(&command) && !advice.contains("remove"), "{advice}");
+        assert!(advice.contains(&command), "{advice}");
+        assert!(!advice.contains("remove"), "{advice}");
     }
 }
 
@@ -294,7 +295,9 @@ fn a_guest_gets_no_answer_and_adds_no_guest() {
     let request = Message { nonce: Bytes([1; 32]), have: [].into(), statements: Vec::new(), report: None };
     let response = one.0.serve(&request.seal(REQUEST, &guest.0.identity, one.0.wireguard, &[2; 32]).unwrap()).unwrap();
     let (_, response) = Message::open(super::RESPONSE, &guest.0.identity, &response).unwrap();
-    assert!(response.report.is_none() && response.statements.is_empty() && response.have.is_empty());
+    assert!(response.report.is_none(), "{response:?}");
+    assert!(response.statements.is_empty(), "{response:?}");
+    assert!(response.have.is_empty(), "{response:?}");
 }
 
 #[test]
@@ -380,7 +383,8 @@ fn the_file_sends_the_mesh_to_the_gateway() {
     );
     assert_eq!(*profile.text(Some("KEY"), None), expected);
     let own = profile.text(None, Some("home.example:4000"));
-    assert!(own.contains("\n# PrivateKey =\n") && own.contains("\nEndpoint = home.example:4000\n"), "{}", *own);
+    assert!(own.contains("\n# PrivateKey =\n"), "{}", *own);
+    assert!(own.contains("\nEndpoint = home.example:4000\n"), "{}", *own);
 
     let mut renamed = profile.clone();
     renamed.nodes[0].name = "a\r\n[Interface]\nPostUp = id".to_owned();
