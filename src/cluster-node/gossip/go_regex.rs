@@ -193,13 +193,18 @@ mod tests {
         let mut next = 0;
         for (length, kind) in runs() {
             let kind = CATEGORIES[kind];
-            for letter in (next..next + length).filter_map(char::from_u32).filter(|_| !kind.is_empty()) {
+            let run = next..next + length;
+            next += length;
+            if kind.is_empty() {
+                continue;
+            }
+
+            for letter in run.filter_map(char::from_u32) {
                 assert_eq!(letter.is_numeric(), kind.starts_with('N'), "{letter:?} {kind}");
                 assert_eq!(letter.is_control(), kind == "Cc", "{letter:?} {kind}");
                 assert!(letter.is_alphabetic() || !kind.starts_with('L'), "{letter:?} {kind}");
                 assert!(letter.is_uppercase() || kind != "Lu", "{letter:?} {kind}");
             }
-            next += length;
         }
         assert_eq!(next, 0x11_0000);
     }

@@ -61,6 +61,7 @@ mod tests {
         assert_eq!(Level::parse("warn"), Some(Level::Warn));
         assert_eq!(Level::parse("ERR"), Some(Level::Err));
         assert_eq!(Level::parse("error"), None);
-        assert!(Level::Trace < Level::Debug && Level::Warn < Level::Err);
+        assert!(Level::Trace < Level::Debug);
+        assert!(Level::Warn < Level::Err);
     }
 }

@@ -16,9 +16,12 @@ impl Node {
     pub fn client(&mut self, now: Time) -> Option<ConnectionId> {
         if self.sessions.len() >= MAX_CLIENTS || self.ended {
             let unauthenticated = self.sessions.iter().find(|(_, session)| session.is_unauthenticated());
-            let Some(conn_id) = unauthenticated.map(|(conn_id, _)| *conn_id).filter(|_| !self.ended) else {
-                self.refuse(now, "Too many clients", None, "one more is turned away");
-                return None;
+            let conn_id = match unauthenticated {
+                Some((conn_id, _)) if !self.ended => *conn_id,
+                _ => {
+                    self.refuse(now, "Too many clients", None, "one more is turned away");
+                    return None;
+                }
             };
             self.refuse(now, "Too many clients", None, "the oldest stranger is turned away");
             self.client_gone(conn_id);

@@ -223,9 +223,12 @@ mod tests {
         let network =
             |own: &str, length| Network { own: own.parse().unwrap(), length, all: "192.0.2.255:1".parse().unwrap() };
         let has = |own, length, ip: &str| network(own, length).contains(ip.parse().unwrap());
-        assert!(has("192.0.2.1", 24, "192.0.2.200") && !has("192.0.2.1", 24, "192.0.3.1"));
-        assert!(has("192.0.2.1", 32, "192.0.2.1") && has("192.0.2.1", 0, "10.0.0.1"));
-        assert!(has("fd00::1", 64, "fd00::2") && !has("fd00::1", 64, "fd00:0:0:1::2"));
+        assert!(has("192.0.2.1", 24, "192.0.2.200"));
+        assert!(!has("192.0.2.1", 24, "192.0.3.1"));
+        assert!(has("192.0.2.1", 32, "192.0.2.1"));
+        assert!(has("192.0.2.1", 0, "10.0.0.1"));
+        assert!(has("fd00::1", 64, "fd00::2"));
+        assert!(!has("fd00::1", 64, "fd00:0:0:1::2"));
         assert!(!has("fd00::1", 0, "10.0.0.1"));
     }
 }

@@ -180,12 +180,17 @@ impl Joins {
 
     /// Removes a finished join, and returns its result; `None` if it is still in progress.
     pub fn outcome(&mut self, id: JoinId) -> Option<Outcome> {
-        let over = |join: &&Join| join.lookups == 0 && join.running == 0 && join.waiting.is_empty();
-        self.joins.get(&id).filter(over)?;
+        let join = self.joins.get(&id)?;
+        if join.lookups != 0 || join.running != 0 || !join.waiting.is_empty() {
+            return None;
+        }
+
         let mut join = self.joins.remove(&id)?;
+        if join.joined != 0 {
+            join.errors.clear();
+        }
         join.errors.sort_by_key(|(at, ..)| *at);
-        let errors = join.errors.into_iter().filter(|_| join.joined == 0);
-        let (texts, failures): (Vec<_>, _) = errors.map(|(_, text, failure)| (text, failure)).unzip();
+        let (texts, failures): (Vec<_>, _) = join.errors.into_iter().map(|(_, text, failure)| (text, failure)).unzip();
         let error = multierror(&texts);
         Some(Outcome { origin: join.origin, joined: join.joined, error, failures, mismatch: join.mismatch })
     }
@@ -248,6 +253,7 @@ mod tests {
         ] {
             assert_eq!(at(target).as_deref(), Some(found));
         }
+
         for target in ["", ":1", "a:b", "a b", "a:70000", "a:b:1"] {
             assert_eq!(at(target), None, "{target}");
         }

@@ -154,7 +154,7 @@ impl Node {
             swim::Config { profile, encrypted, tombstone, validate_names: setup.validate_names, ..Default::default() };
         let swim = Swim::new(config, local, now, rng, &mut serf);
 
-        let searched = setup.seeds.iter().find_map(|target| discovery_port(target)).filter(|_| encrypted);
+        let searched = if encrypted { setup.seeds.iter().find_map(|target| discovery_port(target)) } else { None };
         let seeds = setup.seeds.into_iter().filter(|target| discovery_port(target).is_none()).collect();
 
         let mut node = Node {
@@ -339,7 +339,9 @@ impl Node {
     ) {
         if let Some(line) = self.refusals.count(now, what, from, why) {
             self.log(Level::Warn, line);
-            problem.into_iter().for_each(|problem| self.report(now, problem));
+            if let Some(problem) = problem {
+                self.report(now, problem);
+            }
         }
     }
 
@@ -459,7 +461,8 @@ impl Node {
 
     /// Requests the exit of the program. Only the first call has an effect.
     fn exit(&mut self, success: bool) {
-        if !std::mem::replace(&mut self.ended, true) {
+        if !self.ended {
+            self.ended = true;
             self.actions.push_back(Action::Exit { success });
         }
     }

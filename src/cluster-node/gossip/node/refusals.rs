@@ -69,6 +69,7 @@ mod tests {
         let at = |millis| Time::ZERO + Duration::from_millis(millis);
         let lines: Vec<_> =
             (0..130_000).filter_map(|millis| refusals.count(at(millis), "packet", from, "no key opens it")).collect();
+
         assert_eq!(
             lines,
             [

@@ -33,9 +33,11 @@ mod tests {
             (mixed ^ (mixed >> 61)).to_be_bytes()
         };
         let few = 100;
+
         assert!((0..few).all(|number| filter.is_new(&seal(number))));
         let again = (0..few).rev().filter(|number| !filter.is_new(&seal(*number))).count();
         assert!(again > 90, "{again}: few share a slot");
+
         assert!((few..100_000).all(|number| filter.is_new(&seal(number))));
         assert_eq!(filter.0.len(), FILTER_SLOTS);
     }

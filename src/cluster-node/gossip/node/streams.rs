@@ -252,7 +252,9 @@ impl Node {
                 if let Err(error) = result {
                     self.log(Level::Err, format!("memberlist: Push/Pull with {name} failed: {error}"));
                     let problem = error.dialing.map(|to| Problem::NoTcp(name, to)).or(error.mismatch);
-                    problem.into_iter().for_each(|problem| self.report(now, problem));
+                    if let Some(problem) = problem {
+                        self.report(now, problem);
+                    }
                 }
             }
             Purpose::Ping(probe, _) => {

@@ -23,10 +23,11 @@ pub struct UnknownNode {
 impl Node {
     /// Stores the sender of a ping if it is not a known member, and if no other one is stored.
     pub(super) fn note_unknown_sender(&mut self, now: Time, ping: &Ping) {
-        let Some(source) = ping.source.as_ref().filter(|_| self.unknown_node.is_none() && ping.node == self.name)
-        else {
+        if self.unknown_node.is_some() || ping.node != self.name {
             return;
-        };
+        }
+        let Some(source) = &ping.source else { return };
+
         let unknown = !source.node.is_empty() && self.serf.member(&source.node).is_none();
         if let Some(at) = source.addr.socket(source.port).filter(|at| unknown && at.port() != 0) {
             self.unknown_node = Some(UnknownNode { until: now + UNKNOWN_NODE_DELAY, node: source.node.clone(), at });

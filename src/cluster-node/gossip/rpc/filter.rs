@@ -153,13 +153,15 @@ mod tests {
         assert!(filter(&names.join("|"), "", &[]).is_some());
         assert!(filter("a{100}{100}", "", &[]).is_none());
         let tags: Vec<_> = names.iter().map(|name| (name.as_str(), "x")).collect();
-        assert!(filter("", "", &tags[..64]).is_some() && filter("", "", &tags[..65]).is_none());
+        assert!(filter("", "", &tags[..64]).is_some());
+        assert!(filter("", "", &tags[..65]).is_none());
     }
 
     #[test]
     fn events_are_chosen_by_kind_and_name() {
         let list = |text: &str| EventFilter::list(text.as_bytes());
         assert_eq!(list(""), Some(vec![EventFilter::Any]));
+
         assert_eq!(
             list("member-join, user:deploy,query"),
             Some(vec![
@@ -171,9 +173,15 @@ mod tests {
         for wrong in ["member-join,bogus", "member-join:x", ",", "user,"] {
             assert_eq!(list(wrong), None, "{wrong}");
         }
+
         let event = Event::User { ltime: 1, name: "deploy".into(), payload: Vec::new(), coalesce: true };
         let matches = |text: &str| list(text).unwrap().iter().any(|filter| filter.matches(&event));
-        assert!(matches("user") && matches("*") && matches("user:deploy") && matches("query,user:deploy"));
-        assert!(!matches("user:other") && !matches("query:deploy") && !matches("member-join"));
+        assert!(matches("user"));
+        assert!(matches("*"));
+        assert!(matches("user:deploy"));
+        assert!(matches("query,user:deploy"));
+        assert!(!matches("user:other"));
+        assert!(!matches("query:deploy"));
+        assert!(!matches("member-join"));
     }
 }

@@ -93,13 +93,20 @@ mod tests {
     #[test]
     fn a_slow_client_misses_records() {
         let mut outbox = Outbox::default();
-        let taken = (0..MAX_PENDING_RECORDS + 3).filter(|_| outbox.record(|| vec![1, 2])).count();
+        let mut taken = 0;
+        for _ in 0..MAX_PENDING_RECORDS + 3 {
+            if outbox.record(|| vec![1, 2]) {
+                taken += 1;
+            }
+        }
         assert_eq!(taken, MAX_PENDING_RECORDS);
+
         outbox.answer(vec![3]);
         outbox.wrote(1);
         assert_eq!(outbox.front(), [2]);
         outbox.wrote(9);
         assert!(outbox.record(|| vec![4]));
+
         let mut bytes: Vec<u8> = Vec::new();
         while !outbox.is_empty() {
             bytes.extend(outbox.front());
@@ -107,6 +114,7 @@ mod tests {
         }
         assert_eq!(bytes.len(), 2 * (MAX_PENDING_RECORDS - 1) + 2);
         assert_eq!(bytes[bytes.len() - 2..], [3, 4]);
+
         outbox.wrote(1);
         assert!(outbox.front().is_empty());
     }

@@ -178,9 +178,10 @@ impl Session {
             Command::Handshake(version) => {
                 let error = if version != RPC_VERSION {
                     "Unsupported IPC version"
-                } else if std::mem::replace(&mut self.handshake_done, true) {
+                } else if self.handshake_done {
                     "Handshake already performed"
                 } else {
+                    self.handshake_done = true;
                     ""
                 };
                 return self.send_header(seq, error);
@@ -328,7 +329,11 @@ impl Session {
     /// Reports a direct request, in the form of a query. False if the client has not subscribed to them, or is behind
     /// with reading.
     pub fn direct(&mut self, now: Time, query: &Event) -> bool {
-        let Some(seq) = self.direct.filter(|_| !self.outbox.is_full()) else { return false };
+        let Some(seq) = self.direct else { return false };
+        if self.outbox.is_full() {
+            return false;
+        }
+
         self.outbox.answer(record::event(seq, self.last_query_id + 1, query));
         self.offer(now, query);
         true
@@ -418,7 +423,9 @@ mod tests {
 
     fn request(command: &str, seq: u64, body: Option<&dyn Pack>) -> Vec<u8> {
         let mut bytes = written(Flavour::Rpc, &Fields([("Command", &command), ("Seq", &seq)]));
-        body.iter().for_each(|body| bytes.extend(written(Flavour::Rpc, *body)));
+        if let Some(body) = body {
+            bytes.extend(written(Flavour::Rpc, body));
+        }
         bytes
     }
 
@@ -448,14 +455,17 @@ mod tests {
         let secret = Secret::new(Zeroizing::new(b"open sesame".to_vec()));
         let mut session = Session::new(secret);
         session.receive(&request("handshake", 1, Some(&Fields([("Version", &RPC_VERSION)]))));
+
         for (word, expected_error) in [("open", "Invalid"), ("open sesam", "Invalid"), ("open sesame", "")] {
             session.receive(&request("stats", 2, None));
             assert!(session.next(Time::ZERO).is_none(), "{word}");
             assert!(take_output(&mut session).contains("Authentication required"));
+
             session.receive(&request("auth", 3, Some(&Fields([("AuthKey", &word)]))));
             assert!(session.next(Time::ZERO).is_none());
             assert_eq!(take_output(&mut session).contains("Invalid"), expected_error == "Invalid", "{word}");
         }
+
         session.receive(&request("stats", 4, None));
         assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Stats)));
     }
@@ -467,15 +477,20 @@ mod tests {
         let hello = request("handshake", 1, Some(&version));
         let endless =
             [request("auth", 2, None), vec![0x81, 0xa7], b"AuthKey".to_vec(), vec![0xda, 0xff, 0xff]].concat();
+
         for (first, then) in [(&[][..], request("stats", 2, None)), (&endless, vec![b'x'])] {
             let mut session = Session::new(secret.clone());
             session.receive(&[&hello, first].concat());
+
             for _ in 0..1000 {
                 session.receive(&then.repeat(100));
                 assert!(session.next(Time::ZERO).is_none());
-                assert!(session.outbox.bytes() < 8 << 10 && session.input.shrink() < 8 << 10);
+                assert!(session.outbox.bytes() < 8 << 10, "{} bytes", session.outbox.bytes());
+                assert!(session.input.shrink() < 8 << 10);
             }
-            assert!(session.closing && !session.wants_input());
+
+            assert!(session.closing);
+            assert!(!session.wants_input());
         }
     }
 
@@ -484,12 +499,16 @@ mod tests {
         let mut session = handshake_done();
         let join = Fields([("Existing", &vec!["a".to_owned()] as &dyn Pack), ("Replay", &false)]);
         session.receive(&[request("join", 2, Some(&join)), request("leave", 3, None)].concat());
+
         assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Join { .. })));
-        assert!(session.next(Time::ZERO).is_none() && !session.wants_input());
+        assert!(session.next(Time::ZERO).is_none());
+        assert!(!session.wants_input());
+
         session.answer(NodeResponse::Joined(1, String::new(), Vec::new()));
         assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Leave)));
         session.answer(NodeResponse::Done);
-        assert!(session.wants_input() && !session.is_finished());
+        assert!(session.wants_input());
+        assert!(!session.is_finished());
     }
 
     #[test]
@@ -500,11 +519,13 @@ mod tests {
             session.receive(&request("stream", 2, Some(&Fields([("Type", &"query")]))));
             session.receive(&request("stream", 3, Some(&Fields([("Type", &"*")]))));
             assert!(session.next(Time::ZERO).is_none());
+
             session.event(Time::ZERO, &query(until));
             let respond = Fields([("ID", &1_u64 as &dyn Pack), ("Payload", &b"yes".to_vec())]);
             session.receive(&[request("respond", 4, Some(&respond)), request("respond", 5, Some(&respond))].concat());
             let pending = session.next(now);
             assert_eq!(matches!(pending, Some(NodeRequest::Respond { key: 40, .. })), taken);
+
             session.answer(NodeResponse::Done);
             assert!(session.next(now).is_none());
             assert_eq!(take_output(&mut session).matches("No pending queries").count(), if taken { 1 } else { 2 });
@@ -516,15 +537,21 @@ mod tests {
         let mut session = handshake_done();
         session.receive(&request("monitor", 2, Some(&Fields([("LogLevel", &"Warn")]))));
         assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Lines)));
+
         let line = |level: Level| Line { level, text: format!("[{level}] something").into() };
         session.answer(NodeResponse::Lines(vec![line(Level::Info), line(Level::Warn)]));
         session.line(&line(Level::Err));
         session.line(&line(Level::Debug));
         let text = take_output(&mut session);
-        assert!(text.contains("[WARN]") && text.contains("[ERR]") && !text.contains("INFO") && !text.contains("DEBUG"));
+        assert!(text.contains("[WARN]"), "{text}");
+        assert!(text.contains("[ERR]"), "{text}");
+        assert!(!text.contains("INFO"), "{text}");
+        assert!(!text.contains("DEBUG"), "{text}");
+
         session.receive(&request("monitor", 3, Some(&Fields([("LogLevel", &"err")]))));
         assert!(session.next(Time::ZERO).is_none());
         assert!(take_output(&mut session).contains("Monitor already exists"));
+
         session.receive(&request("stop", 4, Some(&Fields([("Stop", &2_u64)]))));
         assert!(session.next(Time::ZERO).is_none());
         drop(take_output(&mut session));

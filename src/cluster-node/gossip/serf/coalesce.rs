@@ -211,16 +211,19 @@ mod tests {
             kinds.iter().for_each(|kind| assert_eq!(coalescer.take(at(0), member("a", *kind)), None));
             reported(&coalescer.due(at(5000)))
         };
+
         assert_eq!(run(&[MemberEventKind::Join]), ["member-join a"]);
         assert_eq!(run(&[MemberEventKind::Failed, MemberEventKind::Join]), [""; 0]);
         assert_eq!(run(&[MemberEventKind::Update]), ["member-update a"]);
         assert_eq!(run(&[MemberEventKind::Update]), ["member-update a"]);
+
         for gone in [MemberEventKind::Failed, MemberEventKind::Leave] {
             assert_eq!(run(&[gone]), [format!("{} a", gone.as_str())]);
             // The member has returned, and then changed its tags.
             assert_eq!(run(&[MemberEventKind::Join, MemberEventKind::Update]), ["member-join a"]);
             assert_eq!(run(&[MemberEventKind::Update]), ["member-update a"]);
         }
+
         assert_eq!(run(&[MemberEventKind::Reap]), ["member-reap a"]);
         assert_eq!(run(&[MemberEventKind::Join]), ["member-join a"]);
     }

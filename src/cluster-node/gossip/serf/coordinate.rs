@@ -244,9 +244,11 @@ mod tests {
         let mut rng = SplitMix64(1);
         let node = Name::from("a");
         let mut other = Coordinate::default();
+
         assert!(!vivaldi.learn(&node, &other, Duration::from_millis(10_001), &mut rng));
         assert!(vivaldi.learn(&node, &other, Duration::from_secs(10), &mut rng));
         assert!(vivaldi.learn(&node, &other, Duration::ZERO, &mut rng));
+
         let before = *vivaldi.coordinate();
         other.vec[3] = f64::NAN;
         assert!(!vivaldi.learn(&node, &other, Duration::from_millis(1), &mut rng));

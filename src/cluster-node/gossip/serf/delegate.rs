@@ -134,12 +134,14 @@ mod tests {
         let mut one = serf(&["a"]);
         let mut other = serf(&["a"]);
         let trip = Duration::from_millis(20);
+
         for _ in 0..200 {
             let payload = other.ack_payload();
             one.ping_complete(at(0), &"a".into(), trip, &payload);
             let payload = one.ack_payload();
             other.ping_complete(at(0), &"a".into(), trip, &payload);
         }
+
         let here = one.coordinate(&"me".into());
         let there = one.coordinate(&"a".into());
         let distance = here.zip(there).map_or(0.0, |(here, there)| here.distance(&there));
@@ -153,11 +155,13 @@ mod tests {
         let short = Payload { vec: vec![0.0; 7], ..Payload::from(&Coordinate::default()) }.encode();
         let wild = Payload { error: f64::INFINITY, ..Payload::from(&Coordinate::default()) }.encode();
         let good = Payload::from(&Coordinate::default()).encode();
+
         for payload in [&[][..], &[2, 0x80], &[1, 0xc1], &short, &wild] {
             serf.ping_complete(at(0), &"a".into(), Duration::from_millis(1), payload);
         }
         serf.ping_complete(at(0), &"a".into(), Duration::from_secs(11), &good);
         serf.ping_complete(at(0), &"stranger".into(), Duration::from_millis(1), &good);
+
         assert_eq!((serf.coordinate(&"a".into()), serf.coordinate(&"stranger".into())), (None, None));
         assert_eq!(lines(&mut serf), ["serf: Rejected coordinate from node a after 1 ms"]);
     }
@@ -167,7 +171,12 @@ mod tests {
         let names: Vec<String> = (0..9).map(|n| format!("n{n}")).collect();
         let mut serf = serf(&names.iter().map(String::as_str).collect::<Vec<_>>());
         receive(&mut serf, at(0), SerfMessage::Event(UserEvent { ltime: 1, ..UserEvent::default() }));
-        let sends = (0..20).filter(|_| !serf.broadcasts(3, 1400).is_empty()).count();
+        let mut sends = 0;
+        for _ in 0..20 {
+            if !serf.broadcasts(3, 1400).is_empty() {
+                sends += 1;
+            }
+        }
         assert_eq!((sends, serf.pending()), (12, false));
     }
 

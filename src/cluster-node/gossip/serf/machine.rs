@@ -421,12 +421,15 @@ pub(super) mod tests {
         let mut serf = serf(&[]);
         let value = "x".repeat(512 - 1 - 1 - 5 - 3);
         let fits = tags(&[("role", &value)]);
+
         assert_eq!(serf.set_tags(fits.clone()), Ok(()));
         let [Output::Meta(meta)] = &drain(&mut serf)[..] else { panic!("no meta") };
         assert_eq!((meta.len(), tags::decode(meta), serf.tags()), (512, fits.clone(), &fits));
+
         assert_eq!(serf.set_tags(tags(&[("role", &format!("{value}x"))])), Err(Refusal::Tags(512)));
         assert_eq!(drain(&mut serf), []);
         assert_eq!((serf.tags(), serf.meta().len()), (&fits, 512));
+
         let config = Config { tags: tags(&[("role", &"x".repeat(600))]), ..config() };
         assert_eq!(
             Serf::new(config, SnapshotState::default(), at(0), &mut SplitMix64(1)).err(),

@@ -118,6 +118,7 @@ mod tests {
         receive(&mut serf, at(0), SerfMessage::Leave(LeaveIntent { ltime: 6, node: "b".into(), prune: false }));
         serf.notice(at(0), &Notice::Left(known("b", 3)));
         serf.user_event(at(0), "deploy".into(), b"x".to_vec(), true).expect("an event");
+
         let expected = UserState {
             ltime: 7,
             status_ltimes: [("me", 0), ("a", 4), ("b", 6)].map(|(name, time)| (name.into(), time)).into(),
@@ -165,11 +166,13 @@ mod tests {
         receive(&mut serf, at(0), SerfMessage::Join(JoinIntent { ltime: 5, node: "a".into() }));
         let status_ltimes = ["a", "b"].map(|name| (name.into(), 50)).into();
         let state = UserState { ltime: 51, status_ltimes, left: vec!["a".into(), "b".into()], ..UserState::default() };
+
         serf.merge_state(at(0), &SerfMessage::State(state).encode(), false);
         // A member that joins after the merge is alive, too.
         serf.notice(at(0), &Notice::Joined(known("b", 3)));
         let status = |serf: &Serf| ["a", "b"].map(|name| serf.member(&name.into()).map(|member| member.status));
         assert_eq!(status(&serf), [Some(Status::Alive); 2]);
+
         ["a", "b"].iter().for_each(|name| serf.notice(at(1), &Notice::Left(known(name, 3))));
         assert_eq!(status(&serf), [Some(Status::Failed); 2], "a crash is not a leave");
     }
@@ -191,13 +194,16 @@ mod tests {
         let state = UserState { event_ltime: 6, events: Ring(vec![slot(5, &["old"])]), ..UserState::default() };
         let state = SerfMessage::State(state).encode();
         let mut one = serf(&["a"]);
+
         one.ignore_old(true);
         one.merge_state(at(0), &state, true);
         assert_eq!(events(&mut one), [""; 0]);
+
         let late = UserState { event_ltime: 7, events: Ring(vec![slot(6, &["new"])]), ..UserState::default() };
         one.ignore_old(false);
         one.merge_state(at(0), &SerfMessage::State(late).encode(), true);
         assert_eq!(events(&mut one), ["user new 6"]);
+
         // A push/pull without a join reports old events.
         let mut other = serf(&["a"]);
         other.ignore_old(true);

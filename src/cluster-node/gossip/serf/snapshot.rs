@@ -157,9 +157,11 @@ impl SnapshotWriter {
 
     /// Records a graceful leave of this node. Afterwards only the member clock is recorded.
     pub fn leave(&mut self) {
-        if std::mem::replace(&mut self.left, true) {
+        if self.left {
             return;
         }
+
+        self.left = true;
         if !self.rejoin {
             self.state.alive.clear();
         }
@@ -255,14 +257,17 @@ mod tests {
     fn members_and_clocks_are_recorded_in_the_snapshot() {
         let mut snapshot = SnapshotWriter::new(SnapshotState::default(), false);
         let address = "127.0.0.1:17946".parse().expect("an address");
+
         snapshot.alive(&"s1".into(), address, 2);
         snapshot.event(1);
         snapshot.event(1);
         snapshot.query(1);
         snapshot.alive(&"pyv0".into(), address, 8);
         snapshot.not_alive(&"pyv0".into(), 9);
+
         let expected = "alive: s1 127.0.0.1:17946\nclock: 1\nevent-clock: 1\nquery-clock: 1\nalive: pyv0 127.0.0.1:17946\nclock: 7\nnot-alive: pyv0\nclock: 8\n";
         assert_eq!(text(&snapshot.take()), expected);
+
         snapshot.leave();
         snapshot.leave();
         snapshot.event(7);
@@ -276,9 +281,11 @@ mod tests {
         let mut snapshot = SnapshotWriter::new(SnapshotState::default(), false);
         snapshot.clock_advanced(at(0), 1);
         assert_eq!(snapshot.deadline(), None);
+
         snapshot.clock_advanced(at(0), 2);
         snapshot.clock_advanced(at(400), 9);
         assert_eq!(snapshot.deadline(), Some(at(500)));
+
         snapshot.due(at(499), 9);
         assert_eq!(snapshot.take(), []);
         snapshot.due(at(500), 9);
@@ -290,8 +297,10 @@ mod tests {
         let mut snapshot =
             SnapshotWriter::new(SnapshotState { length: MIN_COMPACTION_BYTES - 40, ..SnapshotState::default() }, false);
         let address = "10.0.0.1:7946".parse().expect("an address");
+
         snapshot.event(3);
         snapshot.alive(&"a".into(), address, 6);
+
         let records = snapshot.take();
         let [SnapshotWrite::Rewrite(whole), rest @ ..] = records.as_slice() else { panic!("{records:?}") };
         let whole = [whole.clone(), text(rest).into_bytes()].concat();

@@ -88,13 +88,16 @@ mod tests {
         let mut serf = serf(&["a"]);
         assert_eq!(serf.user_event(at(0), "deploy".into(), b"v1".to_vec(), true), Ok(()));
         assert_eq!(serf.user_event(at(0), "deploy".into(), b"v1".to_vec(), true), Ok(()));
+
         let own = |ltime| {
             Output::Event(Event::User { ltime, name: "deploy".into(), payload: b"v1".to_vec(), coalesce: true })
         };
         assert_eq!(drain(&mut serf), [own(1), own(2)]);
+
         let sent = queued(&mut serf);
         assert_eq!(sent, [SerfMessage::Event(event(2, "deploy")), SerfMessage::Event(event(1, "deploy"))]);
         assert_eq!(serf.stats().event_time, 3);
+
         // Copies of the event from other members are ignored.
         sent.into_iter().for_each(|message| receive(&mut serf, at(0), message));
         assert_eq!((events(&mut serf).len(), queued(&mut serf).len()), (0, 0));
@@ -129,10 +132,12 @@ mod tests {
                 receive(&mut serf, at(0), SerfMessage::Event(event(ltime, "storm")));
             });
         }
+
         let state = UserState { event_ltime: u64::MAX, query_ltime: u64::MAX, ltime: u64::MAX, ..UserState::default() };
         serf.ignore_old(true);
         serf.merge_state(at(0), &SerfMessage::State(state).encode(), true);
         assert_eq!((events(&mut serf).len(), queued(&mut serf).len()), (0, 0));
+
         let numbers = serf.stats();
         assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (1, 1, 1));
         receive(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));

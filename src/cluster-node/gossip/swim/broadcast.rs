@@ -208,7 +208,8 @@ mod tests {
         let ticket = queue.push(None, b"a".to_vec());
         assert!(!queue.was_sent(ticket, 1));
         queue.take(2, 100, 3);
-        assert!(queue.was_sent(ticket, 1) && !queue.was_sent(ticket, 2));
+        assert!(queue.was_sent(ticket, 1));
+        assert!(!queue.was_sent(ticket, 2));
         queue.prune(0);
         assert!(queue.was_sent(ticket, 9));
     }
@@ -221,7 +222,8 @@ mod tests {
             assert!(queue.holds(ticket));
             assert_eq!(text(queue.take(2, 100, 3)), ["a"]);
         }
-        assert!(!queue.holds(ticket) && queue.is_empty());
+        assert!(!queue.holds(ticket));
+        assert!(queue.is_empty());
         assert!(queue.take(2, 100, 3).is_empty());
     }
 
@@ -271,10 +273,14 @@ mod tests {
         queue.take(2, 20, 9);
         queue.take(2, 100, 9);
         let new = ["x", "y"].map(|name| queue.push(Some(name.into()), b"new".to_vec()));
+
         queue.prune_sent(3);
-        assert!(queue.holds(once) && !queue.holds(twice));
+        assert!(queue.holds(once));
+        assert!(!queue.holds(twice));
+
         queue.prune_sent(1);
-        assert!(!queue.holds(once) && new.iter().all(|ticket| queue.holds(*ticket)));
+        assert!(!queue.holds(once));
+        assert!(new.iter().all(|ticket| queue.holds(*ticket)));
     }
 
     #[test]

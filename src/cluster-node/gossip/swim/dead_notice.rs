@@ -239,11 +239,13 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("b", 1, "x"));
         fixture.reset();
+
         let actions = fixture.pass(Duration::from_secs(1));
         let ping = actions.iter().find_map(|(_, action)| match action {
             Action::Send { to, parts, .. } if *to == address_of("c") => Some(parts.clone()),
             _ => None,
         });
+
         let [ping, dead_notice] = &ping.expect("a ping")[..] else { panic!("two parts") };
         assert!(matches!(Message::decode(ping), Ok(Message::Ping(Ping { .. }))));
         assert_eq!(Message::decode(dead_notice), Ok(dead("b", 1, "me")));
@@ -290,10 +292,12 @@ mod tests {
             let source = Some(PingSource { addr: addr.clone(), port: 0, node: node.into() });
             Message::Ping(Ping { seq: 1, node: "me".into(), source })
         };
+
         fixture.receive_from(elsewhere, ping("b"));
         let answer = fixture.sent();
         assert!(matches!(&answer[..], [(to, ack), (there, notice)] if *to == elsewhere && *there == elsewhere
             && matches!(ack[..], [Message::Ack(_)]) && notice[..] == [dead("b", 1, "me")]));
+
         for other in ["c", "x"] {
             fixture.receive_from(elsewhere, ping(other));
             assert_eq!(fixture.sent().len(), 1, "the answer alone");
@@ -307,10 +311,12 @@ mod tests {
         fixture.pass(Duration::from_secs(600));
         fixture.receive(Message::Alive(alive("b", 1)));
         assert_eq!(fixture.state("b"), Some((State::Left, 3)), "what is old of it shuts it out nowhere");
+
         fixture.reset();
         let source = Some(PingSource { addr: alive("b", 1).addr, port: 0, node: "b".into() });
         fixture.receive_from(address_of("b"), Message::Ping(Ping { seq: 1, node: "me".into(), source }));
         assert!(fixture.sent().contains(&(address_of("b"), vec![dead("b", 3, "me")])));
+
         fixture.receive(Message::Alive(alive("b", 4)));
         assert_eq!(fixture.state("b"), Some((State::Alive, 4)));
     }
@@ -324,6 +330,7 @@ mod tests {
             (0..1000).for_each(|_| fixture.receive_from(address_of("c"), suspect("b", 1, "c")));
             fixture.sent().len()
         };
+
         assert_eq!(flood(&mut fixture), MAX_CORRECTIONS_PER_INTERVAL as usize);
         fixture.now += LAN.probe_interval;
         assert_eq!(flood(&mut fixture), MAX_CORRECTIONS_PER_INTERVAL as usize);

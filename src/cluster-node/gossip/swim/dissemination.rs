@@ -153,6 +153,7 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c", "d", "e"]);
         fixture.receive(Message::Alive(alive("f", 1)));
         let mut times = 0;
+
         loop {
             let sent = gossip(&mut fixture);
             if sent.is_empty() {
@@ -161,6 +162,7 @@ mod tests {
             assert!(sent.len() <= LAN.gossip_nodes);
             times += sent.len();
         }
+
         assert_eq!(times, 12, "4 x 3");
         // Afterwards only probes are due.
         assert!(fixture.deadline().is_some_and(|at| at >= fixture.swim.probe_at));
@@ -222,13 +224,12 @@ mod tests {
                 let meta = vec![0; 300];
                 fixture.receive(Message::Alive(Alive { meta, ..alive(&name.to_string(), 1) }));
             }
+
             // The delegate gets the remaining bytes.
             fixture.delegate.broadcasts = vec![vec![7; 30]; 1000];
             let sizes = sizes(&gossip(&mut fixture));
-            assert!(
-                sizes.len() == 3 && sizes.iter().all(|size| (max_bytes - 33..=max_bytes).contains(size)),
-                "{sizes:?}"
-            );
+            assert_eq!(sizes.len(), 3, "{sizes:?}");
+            assert!(sizes.iter().all(|size| (max_bytes - 33..=max_bytes).contains(size)), "{sizes:?}");
         }
     }
 

@@ -88,6 +88,7 @@ mod tests {
                 fixture.receive(Message::Ping(Ping { seq, node: "me".into(), source: None }));
                 fixture.now += Duration::from_secs(1);
             }
+
             let incarnation = fixture.swim.me().expect("this node").incarnation;
             fixture.receive(dead("me", incarnation, "c"));
             assert_eq!(

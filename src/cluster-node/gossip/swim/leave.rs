@@ -115,11 +115,13 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         fixture.handle(Event::Leave { within: Duration::from_millis(1) });
         assert_eq!(departed(&fixture.actions()), [false; 0]);
+
         fixture.now += Duration::from_millis(1);
         fixture.swim.gossip_at = fixture.now + TIMEOUT;
         fixture.swim.probe_at = fixture.now + TIMEOUT;
         fixture.handle(Event::Tick);
         assert_eq!(departed(&fixture.actions()), [false]);
+
         // A second leave does nothing.
         fixture.handle(Event::Leave { within: TIMEOUT });
         assert_eq!(departed(&fixture.actions()), [false; 0]);

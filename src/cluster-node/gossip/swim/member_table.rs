@@ -256,13 +256,15 @@ mod tests {
         let mut rng = SplitMix64(1);
         let gone = table.find(&"7".into()).expect("it is there");
         table.change(gone, |member| member.state = State::Left);
+
         // Each round ends before the next one begins.
         for round in 0..5 {
             let now = Time::ZERO + Duration::from_secs(round);
             let probed: BTreeSet<_> =
                 (0..19).map(|_| table.next_to_probe(now, RETENTION, &mut rng).expect("a member is there")).collect();
             assert_eq!(probed.len(), 19, "round {round}");
-            assert!(!probed.contains(&ME) && !probed.contains(&gone));
+            assert!(!probed.contains(&ME));
+            assert!(!probed.contains(&gone));
         }
     }
 
@@ -319,15 +321,18 @@ mod tests {
             let table = table(others, 1000);
             let mut rng = SplitMix64(1);
             let mut times = vec![0; others + 1];
+
             for _ in 0..others * 100 {
                 let picked = table.pick_alive(3, &mut rng, None);
                 let different: BTreeSet<_> = picked.iter().collect();
                 assert_eq!(different.len(), 3);
                 picked.iter().for_each(|slot| times[slot.0 as usize] += 1);
             }
+
             assert_eq!(times[0], 0);
             assert!(times[1..].iter().all(|times| (200..400).contains(times)), "{times:?}");
         }
+
         assert_eq!(table(2, 10).pick_alive(3, &mut SplitMix64(1), None).len(), 2);
     }
 }

@@ -126,8 +126,10 @@ mod tests {
         fixture.receive(suspect("b", 1, "x"));
         fixture.receive(dead("c", 1, "x"));
         fixture.receive(dead("d", 2, "d"));
+
         let mut state = fixture.swim.local_state(true, &mut fixture.delegate);
         state.nodes.sort_by(|one, other| one.name.cmp(&other.name));
+
         let nodes =
             [("b", 1, push_pull::State::Suspect), ("c", 1, push_pull::State::Dead), ("d", 2, push_pull::State::Left)];
         assert_eq!(state.nodes[..3], nodes.map(|(name, incarnation, state)| node(name, incarnation, state)));
@@ -166,12 +168,15 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         let with = |name, state, vsn: [u8; 6]| NodeState { vsn: vsn.to_vec(), ..node(name, 1, state) };
         let future = with("f", push_pull::State::Alive, [3, 7, 5, 2, 5, 5]);
+
         let refused = merge(&mut fixture, vec![node("c", 1, push_pull::State::Alive), future]);
         assert_eq!(refused, Err("Node 'c' protocol version (2) is incompatible: [3, 5]".into()));
         assert_eq!((fixture.state("c"), fixture.delegate.merged.len(), fixture.warnings().len()), (None, 0, 1));
+
         // Dead members do not restrict the versions, but the versions that they use must be supported.
         let dead = with("f", push_pull::State::Dead, [3, 7, 2, 2, 5, 5]);
         assert_eq!(merge(&mut fixture, vec![node("c", 1, push_pull::State::Alive), dead]), Ok(()));
+
         let dead = with("f", push_pull::State::Dead, [1, 5, 2, 2, 5, 6]);
         assert!(merge(&mut fixture, vec![dead]).is_err());
     }
@@ -192,6 +197,7 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("c", 1, "c"));
         fixture.swim.probe_at = fixture.now + Duration::from_secs(1000);
+
         let all = fixture.pass(Duration::from_secs(200));
         let exchanges: Vec<_> = all
             .iter()
@@ -199,6 +205,7 @@ mod tests {
                 |(at, action)| if let Action::PushPull { to, node } = action { Some((*at, *to, node)) } else { None },
             )
             .collect();
+
         assert!(exchanges.len() >= 4);
         assert!(exchanges.iter().all(|(_, to, node)| *to == address_of("b") && **node == "b".into()));
         assert!(exchanges.windows(2).all(|pair| pair[1].0.since(pair[0].0) == LAN.push_pull_interval));

@@ -190,10 +190,12 @@ mod tests {
         fixture.reset();
         fixture.receive(mine(1, HERE));
         assert_eq!((fixture.notices(), at(&fixture)), (vec![], (THERE.to_vec(), 2)));
+
         fixture.receive(mine(5, HERE));
         assert_eq!((fixture.notices(), at(&fixture)), (vec![], (THERE.to_vec(), 6)));
         fixture.receive(mine(5, [10, 0, 9, 9]));
         assert_eq!(fixture.notices(), [("conflict", "me".into())]);
+
         // It may return to a former address.
         relocate(&mut fixture, HERE);
         fixture.pass(TIMEOUT);
@@ -205,17 +207,20 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         relocate(&mut fixture, THERE);
         fixture.pass(TIMEOUT);
+
         for (stale, current) in [(1, 2), (5, 6)] {
             fixture.reset();
             fixture.receive(mine(stale, HERE));
             assert_eq!(fixture.queued(), [mine(current, THERE), dead("me", stale, "me")]);
         }
+
         // In that order, the second transmission moves the member, and the third changes nothing.
         let mut other = Fixture::among(&["b"]);
         for _ in 0..3 {
             other.receive(alive_of_b(2, THERE));
             other.receive(dead("b", 1, "b"));
         }
+
         assert_eq!(other.state("b"), Some((State::Alive, 2)));
         assert_eq!(other.swim.member(&"b".into()).map(|b| b.addr.0.clone()), Some(THERE.to_vec()));
     }

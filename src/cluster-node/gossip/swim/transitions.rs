@@ -345,7 +345,7 @@ impl Swim {
             me.record = Arc::new(Record { meta, ..(*me.record).clone() });
         });
         self.announce();
-        if let Some(me) = self.me().filter(|_| changed) {
+        if changed && let Some(me) = self.me() {
             cx.delegate.notice(cx.now, &Notice::Updated(me.clone()));
         }
     }
@@ -471,15 +471,18 @@ mod tests {
         let elsewhere = |incarnation| Message::Alive(Alive { port: 1, ..alive("b", incarnation) });
         fixture.receive(elsewhere(9));
         assert_eq!(fixture.notices(), [("conflict", "b".into())]);
+
         // A dead member keeps its name until it is forgotten.
         fixture.receive(dead("b", 1, "c"));
         fixture.receive(elsewhere(9));
         assert_eq!(fixture.notices(), [("failed", "b".into()), ("conflict", "b".into())]);
+
         // A member that has left loses its name, even to a lower incarnation.
         fixture.receive(dead("c", 5, "c"));
         fixture.receive(Message::Alive(Alive { port: 1, ..alive("c", 1) }));
         assert_eq!(fixture.notices(), [("left", "c".into()), ("joined", "c".into())]);
         assert_eq!(fixture.swim.member(&"c".into()).map(|member| member.port), Some(1));
+
         // No other node can take this node's name.
         fixture.receive(Message::Alive(Alive { port: 1, ..mine(9, b"mine") }));
         assert_eq!(fixture.notices(), [("conflict", "me".into())]);
@@ -494,10 +497,12 @@ mod tests {
         fixture.receive(dead("b", 4, "c"));
         fixture.reset();
         let elsewhere = Message::Alive(Alive { port: 1, ..alive("b", 1) });
+
         fixture.now += secs(5);
         fixture.receive(elsewhere.clone());
         fixture.now += secs(1);
         fixture.receive(elsewhere);
+
         assert_eq!(fixture.notices(), [("conflict", "b".into()), ("joined", "b".into())]);
         assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
     }
@@ -508,10 +513,12 @@ mod tests {
         fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("c", 1) }));
         assert_eq!(fixture.state("c"), None);
         assert!(matches!(fixture.warnings()[..], [Warning::Unusable { .. }]));
+
         // The versions of a known member stay.
         fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("b", 2) }));
         let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
         assert_eq!((forwarded.incarnation, forwarded.vsn), (2, VSN.to_vec()));
+
         for vsn in [vec![1], vec![0, 5, 2, 2, 5, 5], vec![3, 2, 2, 2, 5, 5]] {
             fixture.receive(Message::Alive(Alive { vsn, ..alive("b", 3) }));
         }
@@ -523,6 +530,7 @@ mod tests {
         let mut fixture = Fixture::among(&[]);
         let long = Name::from(&[b'x'; MAX_NAME_BYTES + 1][..]);
         let zero = Addr(vec![0; 4]);
+
         for bad in [
             Alive { node: Name::default(), ..alive("b", 1) },
             Alive { node: long.clone(), ..alive("b", 1) },
@@ -535,6 +543,7 @@ mod tests {
             fixture.receive(Message::Alive(bad.clone()));
             assert_eq!(fixture.warnings().len(), 1, "{bad:?}");
         }
+
         assert_eq!((fixture.swim.table.len(), fixture.swim.queue.len()), (1, 0));
     }
 
@@ -577,6 +586,7 @@ mod tests {
             let mut fixture = Fixture::among(&["b"]);
             fixture.receive(message.clone());
             assert_eq!(fixture.state("me"), Some((State::Alive, incarnation.unwrap_or(1))), "{message:?}");
+
             let refutations: Vec<_> =
                 incarnation.map(|incarnation| Message::Alive(mine(incarnation, b"mine"))).into_iter().collect();
             assert_eq!(
@@ -634,14 +644,17 @@ mod tests {
         fixture.receive(suspect("b", 0, "c"));
         fixture.receive(suspect("x", 1, "c"));
         assert_eq!(fixture.queued(), []);
+
         fixture.receive(suspect("b", 2, "c"));
         assert_eq!(fixture.state("b"), Some((State::Suspect, 2)));
         assert_eq!(fixture.queued(), [suspect("b", 2, "c")]);
+
         // Four nodes: two can confirm, so the suspicion lasts 24 s.
         let before = fixture.now + (secs(24) - Duration::from_millis(1));
         fixture.now = before;
         fixture.handle(Event::Tick);
         assert_eq!(fixture.state("b"), Some((State::Suspect, 2)));
+
         fixture.now = before + Duration::from_millis(1);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.state("b"), Some((State::Dead, 2)));

@@ -321,8 +321,10 @@ mod tests {
                     let mut flipped = sealed.clone();
                     flipped[bit / 8] ^= 1 << (bit % 8);
                     // The version byte is not authenticated. Flipping it changes only whether the padding is removed.
-                    let other = opened(&ring, b"a", &flipped);
-                    assert!(other.is_none() || bit == 0 && other != Some(bytes.clone()));
+                    if let Some(other) = opened(&ring, b"a", &flipped) {
+                        assert_eq!(bit, 0);
+                        assert_ne!(other, bytes);
+                    }
                 }
             }
         }

@@ -228,6 +228,7 @@ mod tests {
                 let pmax = (bits & 4 != 0).then_some(5);
                 let packets = encode(&nacks(count), pmax, &layers, &mut SplitMix64(bits));
                 assert_eq!(packets.len(), 1);
+
                 let packet = decode(&packets[0], &layers).unwrap();
                 assert_eq!((seqs(&packet), packet.broken), ((0..count).collect(), 0));
                 let sum = bits & 5 == 4;
@@ -261,14 +262,17 @@ mod tests {
         let nack = nacks(1).remove(0);
         let packet = decode(b"\x07\x01\0\0", &PLAIN).unwrap();
         assert_eq!(packet, Packet { broken: 1, reason: Some(Malformed("no byte at all")), ..Packet::default() });
+
         let packet = decode(&compound(&[b"", &nack, b"\x08", b"\x63", b"\x03\xc1", &nack]), &PLAIN).unwrap();
         assert_eq!((seqs(&packet), packet.broken), (vec![0, 0], 4));
         let parts = vec![nack.as_slice(); 255];
         assert_eq!(seqs(&decode(&compound(&parts), &PLAIN).unwrap()).len(), 255);
+
         let mut cut = compound(&[&nack, &nack, &nack]);
         cut.pop();
         let packet = decode(&cut, &PLAIN).unwrap();
         assert_eq!((seqs(&packet), packet.broken), (vec![0, 0], 1));
+
         for bytes in [&b"\x07"[..], b"\x07\xff\0\x01", b"\x07\x01\0"] {
             assert_eq!(decode(bytes, &PLAIN).unwrap().broken, 1);
         }
@@ -307,14 +311,17 @@ mod tests {
         let nack = nacks(1);
         let keyed = Layers { keyring: Some(&ours), ..PLAIN };
         let foreign = Layers { keyring: Some(&theirs), ..PLAIN };
+
         assert_eq!(decode(&sent(&nack, &PLAIN), &keyed), Err(Refusal::Plain));
         assert_eq!(decode(&sent(&nack, &foreign), &keyed), Err(Refusal::Key));
         assert_eq!(decode(&[b"\xf4\x04blue", &sent(&nack, &keyed)[..]].concat(), &keyed), Err(Refusal::Label));
         assert!(decode(&sent(&nack, &keyed), &PLAIN).is_ok_and(|packet| packet.messages.is_empty()));
+
         let mut checked = encode(&nack, Some(5), &PLAIN, &mut SplitMix64(1)).remove(0);
         checked[7] ^= 1;
         assert_eq!(decode(&checked, &PLAIN), Err(Refusal::Checksum));
         assert_eq!(decode(&checked[..4], &PLAIN), Err(Refusal::Malformed(Malformed("half a checksum"))));
+
         // A checksum is allowed only around the whole datagram.
         let inner = encode(&nack, Some(5), &PLAIN, &mut SplitMix64(1)).remove(0);
         assert_eq!(decode(&compound(&[&inner]), &PLAIN).unwrap().broken, 1);

@@ -189,10 +189,13 @@ mod tests {
         lost(&mut serf, 61_000, "b");
         drain(&mut serf);
         queued(&mut serf);
+
         serf.tick(at(DAY + 1000));
         assert_eq!(serf.stats().members, 3);
+
         serf.tick(at(DAY + 16_000));
         assert_eq!(lines(&mut serf).last().map(String::as_str), Some("serf: EventMemberReap: a"));
+
         serf.tick(at(DAY + 76_000));
         assert_eq!(events(&mut serf), ["member-reap b"]);
         assert_eq!((serf.stats().members, serf.deadline()), (1, None));
@@ -271,14 +274,17 @@ mod tests {
         let mut serf = serf(&["a", "b", "c"]);
         ["a", "b", "c"].iter().for_each(|name| lost(&mut serf, 0, name));
         assert!(serf.deadline().is_some_and(|due| due <= at(15_000)));
+
         let mut tried = BTreeMap::<String, usize>::new();
         for output in run(&mut serf, 30_000 * 300) {
             if let Output::Join { node, .. } = output {
                 *tried.entry(node.to_string()).or_default() += 1;
             }
         }
+
         assert_eq!(tried.values().sum::<usize>(), 300);
-        assert!(tried.len() == 3 && tried.values().all(|count| *count > 70), "{tried:?}");
+        assert_eq!(tried.len(), 3, "{tried:?}");
+        assert!(tried.values().all(|count| *count > 70), "{tried:?}");
     }
 
     #[test]
@@ -288,6 +294,7 @@ mod tests {
         (0..128).for_each(|_| assert!(push(&mut serf.queues.queries, vec![0]).is_some()));
         (0..4097).for_each(|_| assert!(push(&mut serf.queues.events, vec![0]).is_some()));
         assert_eq!(serf.deadline(), Some(at(30_000)));
+
         serf.tick(at(30_000));
         let expected = [
             "serf: Event queue depth: 4097",

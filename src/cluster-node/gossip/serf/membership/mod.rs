@@ -310,11 +310,13 @@ mod tests {
         let mut serf = serf(&["a", "b"]);
         receive(&mut serf, at(0), leave("a", 1, false));
         assert_eq!(status(&serf, "a"), Some(Status::Leaving));
+
         lost(&mut serf, 0, "a");
         lost(&mut serf, 0, "b");
         lost(&mut serf, 0, "stranger");
         assert_eq!((status(&serf, "a"), status(&serf, "b")), (Some(Status::Left), Some(Status::Failed)));
         assert_eq!(events(&mut serf), ["member-leave a", "member-failed b"]);
+
         lost(&mut serf, 0, "a");
         assert_eq!(lines(&mut serf), ["serf: Bad state when leaving: 3"]);
         let numbers = serf.stats();
@@ -393,15 +395,18 @@ mod tests {
     fn a_pruned_member_is_forgotten() {
         let mut serf = serf(&["a", "b", "c"]);
         ["a", "b"].iter().for_each(|name| lost(&mut serf, 0, name));
+
         receive(&mut serf, at(0), leave("a", 1, true));
         receive(&mut serf, at(0), leave("b", 1, false));
         receive(&mut serf, at(0), leave("b", 2, true));
         let expected = ["member-failed a", "member-failed b", "member-leave a", "member-reap a", "member-leave b"];
         assert_eq!(events(&mut serf), [&expected[..], &["member-reap b"]].concat());
         assert_eq!((status(&serf, "a"), status(&serf, "b"), serf.stats().members), (None, None, 2));
+
         // A member that is alive has the broadcast timeout and the propagation delay to leave: 6 s.
         receive(&mut serf, at(0), leave("c", 1, true));
         assert_eq!((status(&serf, "c"), serf.deadline()), (Some(Status::Leaving), Some(at(6000))));
+
         serf.tick(at(5999));
         assert_eq!(serf.stats().members, 2);
         serf.tick(at(6000));
@@ -415,8 +420,10 @@ mod tests {
         serf.notice(at(1), &Notice::Joined(known("a", 2)));
         serf.tick(at(7000));
         assert_eq!(status(&serf, "a"), Some(Status::Alive));
+
         receive(&mut serf, at(7000), leave("me", 9, true));
         assert!(status(&serf, "me").is_some());
+
         // A member that announces a new join is not pruned either.
         receive(&mut serf, at(7000), leave("a", 11, true));
         receive(&mut serf, at(7000), join("a", 12));

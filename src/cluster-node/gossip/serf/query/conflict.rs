@@ -125,10 +125,20 @@ mod tests {
     #[test]
     fn a_majority_is_more_than_half_of_the_responses() {
         let majority = |matching, responses| Votes { responses, matching, ..Votes::default() }.majority();
-        assert!(!majority(0, 0) && !majority(1, 2) && !majority(1, 3) && !majority(2, 4));
-        assert!(majority(1, 1) && majority(2, 2) && majority(2, 3) && majority(3, 4));
+        assert!(!majority(0, 0));
+        assert!(!majority(1, 2));
+        assert!(!majority(1, 3));
+        assert!(!majority(2, 4));
+        assert!(majority(1, 1));
+        assert!(majority(2, 2));
+        assert!(majority(2, 3));
+        assert!(majority(3, 4));
+
         let minority = |against, responses| Votes { responses, against, ..Votes::default() }.minority();
-        assert!(!minority(0, 0) && !minority(1, 2) && minority(1, 1) && minority(2, 3));
+        assert!(!minority(0, 0));
+        assert!(!minority(1, 2));
+        assert!(minority(1, 1));
+        assert!(minority(2, 3));
     }
 
     #[test]
@@ -186,12 +196,14 @@ mod tests {
         conflict(&mut serf, "me");
         let sent = queued(&mut serf);
         let [SerfMessage::Query(query)] = &sent[..] else { panic!("{sent:?}") };
+
         for (from, payload) in [("x", vec![]), ("y", vec![6, 0xc1]), ("z", vec![1, 0x80])] {
             let response = QueryResponse { ltime: query.ltime, id: query.id, from: from.into(), flags: 0, payload };
             receive(&mut serf, at(0), SerfMessage::Response(response));
         }
         vote(&mut serf, query, "a", Some(1));
         serf.tick(at(3200));
+
         assert!(lines(&mut serf).contains(&"serf: majority in name conflict resolution [1 / 1]".to_owned()));
     }
 }

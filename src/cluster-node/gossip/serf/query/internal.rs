@@ -297,9 +297,11 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         };
+
         let two = list(2);
         assert_eq!((two.result, two.keys.map(|keys| keys.len()), two.message), (true, Some(2), "".into()));
         assert_eq!(two.primary, "0000000000000000000000000000000000000000000=".into());
+
         let many = list(60);
         let shown = many.keys.map_or(0, |keys| keys.len());
         let message = format!("truncated key list response, showing first {shown} of 60 keys");

@@ -201,14 +201,17 @@ mod tests {
         serf.notice(at(0), &Notice::Left(known("b", 3)));
         drain(&mut serf);
         assert_eq!(serf.keys(at(0), KeyOperation::Install(KEY.to_vec().into())), Ok(1));
+
         let query = asked(&mut serf);
         assert_eq!((query.name.clone(), query.flags), ("_serf_install-key".into(), 0));
         let request = KeyRequest { key: b"testkey16bytes!!".to_vec().into() };
         assert_eq!(query.payload, SerfMessage::KeyRequest(request).encode());
+
         let change = KeyChange::Install(b"testkey16bytes!!".to_vec().into());
         assert_eq!(drain(&mut serf), [Output::Ring { key: 1, change }]);
         serf.key_changed(at(0), 1, KeyOutcome::Done);
         assert_eq!(drain(&mut serf), []);
+
         answer(&mut serf, &query, "a", payload_of(KeyResponse { result: true, ..KeyResponse::default() }));
         assert_eq!(report(&mut serf), KeyReport { nodes: 2, responses: 2, ..KeyReport::default() });
     }
@@ -219,8 +222,10 @@ mod tests {
         serf.keys(at(0), KeyOperation::Remove(KEY.to_vec().into())).expect("a query");
         let query = asked(&mut serf);
         let message: Name = "Removing the primary key is not allowed".into();
+
         answer(&mut serf, &query, "a", payload_of(KeyResponse { message: message.clone(), ..KeyResponse::default() }));
         answer(&mut serf, &query, "b", vec![6, 0xc0]);
+
         let report = report(&mut serf);
         assert_eq!((report.error.as_str(), report.keys), ("3/3 nodes reported failure", None));
         assert_eq!(report.messages.get(&"a".into()), Some(&message));
@@ -246,12 +251,14 @@ mod tests {
         let query = asked(&mut serf);
         assert_eq!(query.payload, [7, 0x81, 0xa3, b'K', b'e', b'y', 0xa0]);
         assert_eq!(drain(&mut serf), [Output::Ring { key: 1, change: KeyChange::List }]);
+
         let key = |text: &str| Name::from(text);
         serf.key_changed(at(0), 1, KeyOutcome::Keys(vec![key("one"), key("two")]));
         let keys = Some(vec![key("one")]);
         let message = key("truncated key list response, showing first 1 of 2 keys");
         let list = KeyResponse { result: true, keys, message: message.clone(), primary: key("one") };
         answer(&mut serf, &query, "a", payload_of(list));
+
         let report = report(&mut serf);
         let counts = report.keys.expect("keys");
         assert_eq!((counts.get(&key("one")), counts.get(&key("two"))), (Some(&2), Some(&1)));

@@ -305,10 +305,12 @@ mod tests {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         assert_eq!(serf(&names[..8]).query_timeout(), Duration::from_millis(3200));
         assert_eq!(serf(&names).query_timeout(), Duration::from_millis(6400));
+
         // Only members that are alive count.
         let mut serf = serf(&names);
         serf.notice(at(0), &Notice::Left(known("n0", 2)));
         assert_eq!(serf.query_timeout(), Duration::from_millis(3200));
+
         let mut serf = self::serf(&["a"]);
         let request = QueryParams { timeout: Duration::from_secs(60), ..load() };
         serf.query(at(0), request).expect("a query");

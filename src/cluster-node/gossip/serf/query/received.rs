@@ -214,7 +214,10 @@ impl Serf {
         let mut chosen = Vec::new();
         let able = self.members.iter().filter_map(|(name, entry)| {
             let alive = entry.member.status == Status::Alive && entry.member.protocol_max() >= MIN_RELAY_VERSION;
-            let address = entry.member.socket().filter(|_| alive && *name != self.config.name)?;
+            if !alive || *name == self.config.name {
+                return None;
+            }
+            let address = entry.member.socket()?;
             Some(self.detours.route(name, address))
         });
         for (seen, socket) in able.enumerate() {

@@ -132,8 +132,10 @@ fn a_leave_makes_the_same_bytes() {
     let mut serf = node("a3", "", &[("a1", 17947)]);
     serf.clock.witness(2);
     serf.leave(at(0));
+
     let ours: Vec<Vec<u8>> = queued(&mut serf).iter().map(SerfMessage::encode).collect();
     assert_eq!(ours, users("udp-leave-intent"));
+
     // Another node decodes it.
     let mut other = node("a1", "", &[("a3", 17948)]);
     ours.iter().for_each(|message| other.user_message(at(0), message));
@@ -147,6 +149,7 @@ fn keys_of_a_real_agent() {
     let mut serf = node("b1", "", &[("b2", 17947)]);
     users("udp-enc-install-key").iter().for_each(|message| serf.user_message(at(0), message));
     let outputs = drain(&mut serf);
+
     let [
         Output::Ring { key: install, change: KeyChange::Install(key) },
         Output::Ring { key: list, change: KeyChange::List },
@@ -154,9 +157,11 @@ fn keys_of_a_real_agent() {
     else {
         panic!("{outputs:?}")
     };
+
     assert_eq!(key.as_slice(), b"testkey16bytes!!");
     serf.key_changed(at(0), *install, KeyOutcome::Done);
     assert_eq!(sent(&mut serf).len(), 1);
+
     let keys = vec!["Vk/hxhubMAAPFe+bEcR5FGmiRas2bpzCs5FfX1eQpTM=".into()];
     serf.key_changed(at(0), *list, KeyOutcome::Keys(keys));
     assert_eq!(sent(&mut serf), users("udp-enc-key-response"));

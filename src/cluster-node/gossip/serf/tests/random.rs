@@ -233,7 +233,8 @@ impl Any {
                 let max_bytes = self.below(2000);
                 let taken = serf.broadcasts(overhead, max_bytes);
                 let length: usize = taken.iter().map(|bytes| bytes.len() + overhead).sum();
-                assert!(length <= max_bytes && taken.iter().all(|bytes| !bytes.is_empty()));
+                assert!(length <= max_bytes, "{length} bytes, and at most {max_bytes}");
+                assert!(taken.iter().all(|bytes| !bytes.is_empty()), "{taken:?}");
             }
             20 => drop(serf.local_state(false)),
             21 => serf.join_intent(now),
@@ -286,11 +287,15 @@ impl Any {
 
 /// Checks that every collection of the node is within its limit.
 fn assert_bounded(serf: &Serf) {
-    assert!(serf.members.len() <= MAX_MEMBERS && serf.intents.len() <= MAX_MEMBERS);
-    assert!(serf.prunes.len() <= MAX_MEMBERS && serf.vivaldi.known() <= MAX_MEMBERS);
-    assert!(serf.events.weight() <= MAX_RECENT_EVENT_BYTES && serf.queries.weight() <= MAX_RECENT_QUERIES);
-    assert!(serf.sent_queries.len() <= MAX_PENDING_QUERIES && serf.received_queries.len() <= MAX_PENDING_QUERIES);
-    assert!(serf.queues.len() <= 3 * 8192);
+    assert!(serf.members.len() <= MAX_MEMBERS, "{} members", serf.members.len());
+    assert!(serf.intents.len() <= MAX_MEMBERS, "{} intents", serf.intents.len());
+    assert!(serf.prunes.len() <= MAX_MEMBERS, "{} prunes", serf.prunes.len());
+    assert!(serf.vivaldi.known() <= MAX_MEMBERS, "{} coordinates", serf.vivaldi.known());
+    assert!(serf.events.weight() <= MAX_RECENT_EVENT_BYTES, "{} bytes of events", serf.events.weight());
+    assert!(serf.queries.weight() <= MAX_RECENT_QUERIES, "{} queries", serf.queries.weight());
+    assert!(serf.sent_queries.len() <= MAX_PENDING_QUERIES, "{} sent queries", serf.sent_queries.len());
+    assert!(serf.received_queries.len() <= MAX_PENDING_QUERIES, "{} received queries", serf.received_queries.len());
+    assert!(serf.queues.len() <= 3 * 8192, "{} broadcasts", serf.queues.len());
     let statuses = [Status::None, Status::Alive, Status::Leaving, Status::Left, Status::Failed];
     for status in statuses {
         let counted = serf.members().filter(|member| member.status == status).count();
@@ -325,7 +330,8 @@ fn run_random_steps(seed: u64, steps: usize) {
         while let Some(output) = serf.next() {
             outputs += 1;
             if let Output::Send { to, bytes } = output {
-                assert!(to.port() != 0 && !bytes.is_empty());
+                assert_ne!(to.port(), 0, "{to}");
+                assert!(!bytes.is_empty(), "an empty packet to {to}");
             }
         }
         assert!(outputs < 5000, "{outputs} things to do at once");

@@ -75,7 +75,7 @@ impl Cluster {
         match output {
             Output::Send { to: SocketAddr::V4(to), bytes } => {
                 let arrives = !self.lost();
-                if let Some(other) = self.nodes.get_mut(usize::from(to.ip().octets()[3])).filter(|_| arrives) {
+                if arrives && let Some(other) = self.nodes.get_mut(usize::from(to.ip().octets()[3])) {
                     other.user_message(self.now, &bytes);
                 }
             }
@@ -151,10 +151,8 @@ fn every_event_reaches_every_node_once() {
 
         cluster.rounds(600);
         for events_seen in &cluster.events_seen {
-            assert!(
-                events_seen.len() == 60 && events_seen.values().all(|times| *times == 1),
-                "seed {seed}: {events_seen:?}"
-            );
+            assert_eq!(events_seen.len(), 60, "seed {seed}: {events_seen:?}");
+            assert!(events_seen.values().all(|times| *times == 1), "seed {seed}: {events_seen:?}");
         }
         assert!(cluster.nodes.iter().all(|node| node.stats().event_queue == 0));
     }
@@ -185,11 +183,13 @@ fn relays_raise_the_response_rate_under_loss() {
         };
         (0..40).map(of).sum::<usize>()
     };
+
     let without = answers(0);
     let with = answers(3);
     // 40 of the 320 responses are the node's own, and always arrive. Of the other responses, two thirds arrive without
     // relays, and all but 1/3 x (5/9)^3 with three relays.
-    assert!((190..230).contains(&without) && with > 265, "{without} without a relay, {with} with three");
+    assert!((190..230).contains(&without), "{without} without a relay");
+    assert!(with > 265, "{with} with three relays");
 }
 
 #[test]

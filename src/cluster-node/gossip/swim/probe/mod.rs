@@ -223,7 +223,11 @@ impl Swim {
         let Some(Probe { seq, node, stage: Stage::Indirect { stream, .. }, until, .. }) = &mut self.probe else {
             return;
         };
-        let Some(slot) = self.table.find(node).filter(|_| *seq == id.0) else { return };
+        if *seq != id.0 {
+            return;
+        }
+        let Some(slot) = self.table.find(node) else { return };
+
         match outcome {
             Outcome::Answered => self.refusals.forget(slot),
             Outcome::Refused if self.refusals.is_trusted(slot) => {
@@ -293,16 +297,19 @@ mod tests {
     fn every_member_is_pinged_in_turn_one_an_interval() {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         let mut pinged = Vec::new();
+
         for _ in 0..3 {
             let (to, seq) = until_ping(&mut fixture);
             fixture.now += millis(3);
             ack(&mut fixture, seq);
             pinged.push((fixture.now, to));
         }
+
         assert_eq!(pinged[2].0.since(pinged[0].0), millis(2000));
         let mut targets: Vec<_> = pinged.iter().map(|(_, to)| *to).collect();
         targets.sort();
         assert_eq!(targets, [address_of("b"), address_of("c"), address_of("d")]);
+
         let (_, trip, payload) = &fixture.delegate.trips[0];
         assert_eq!((fixture.delegate.trips.len(), *trip, payload.as_slice()), (3, millis(3), &b"there"[..]));
     }
@@ -323,14 +330,19 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c", "d", "e", "f"]);
         let (to, seq) = until_ping(&mut fixture);
         let start = fixture.now;
+
         let (asked, stream) = indirect(&mut fixture);
         assert_eq!(asked.len(), 3);
         for (peer, ping) in &asked {
-            assert!(*peer != to && ping.seq == seq && ping.nack);
+            assert_ne!(*peer, to);
+            assert_eq!(ping.seq, seq);
+            assert!(ping.nack);
             assert_eq!(ping.target.socket(ping.port), Some(to));
         }
+
         let (_, ping, deadline) = stream.expect("a stream is asked for");
         assert_eq!((ping.seq, deadline), (seq, start + millis(1000)));
+
         // An ack through another member counts as well.
         ack(&mut fixture, seq);
         fixture.now += millis(500);
@@ -345,14 +357,17 @@ mod tests {
         let (to, seq) = until_ping(&mut fixture);
         let (asked, _) = indirect(&mut fixture);
         assert_eq!(asked.len(), 2);
+
         fixture.receive(Message::Nack(Nack { seq }));
         fixture.receive(Message::Nack(Nack { seq: seq.wrapping_add(1) }));
         fixture.now += millis(500);
         fixture.handle(Event::Tick);
+
         let target = ["b", "c", "d"].into_iter().find(|name| address_of(name) == to).expect("one of them");
         assert_eq!(fixture.state(target), Some((State::Suspect, 1)));
         assert!(fixture.sent().iter().any(|(_, messages)| messages.contains(&suspect(target, 1, "me"))));
         assert_eq!(fixture.swim.health_score(), 1, "one of two nacks did not come (2.3)");
+
         // A later ack changes nothing.
         ack(&mut fixture, seq);
         assert_eq!(fixture.state(target), Some((State::Suspect, 1)));
@@ -364,14 +379,17 @@ mod tests {
         until_ping(&mut fixture);
         let (asked, _) = indirect(&mut fixture);
         assert_eq!(asked, []);
+
         fixture.now += millis(500);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.swim.health_score(), 1);
+
         // From now on, the timeouts of this node are longer.
         let (_, seq) = until_ping(&mut fixture);
         let start = fixture.now;
         let (_, stream) = indirect(&mut fixture);
         assert_eq!(stream.map(|(_, _, deadline)| deadline), Some(start + millis(2000)));
+
         ack(&mut fixture, seq);
         assert_eq!(fixture.swim.health_score(), 0);
     }
@@ -382,10 +400,12 @@ mod tests {
         for name in ["b", "c"] {
             fixture.receive(Message::Alive(Alive { vsn: vec![1, 2, 2, 2, 5, 5], ..alive(name, 1) }));
         }
+
         until_ping(&mut fixture);
         let (asked, stream) = indirect(&mut fixture);
         assert!(matches!(&asked[..], [(_, ping)] if !ping.nack));
         assert_eq!(stream, None);
+
         fixture.now += millis(500);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.swim.health_score(), 1);
@@ -419,13 +439,16 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         let (to, _) = until_ping(&mut fixture);
         let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
+
         streamed(&mut fixture, probe, Outcome::Refused);
         // The other members get a fifth of the probe timeout.
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(100)));
+
         fixture.now += millis(100);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.state(member_at(to)), Some((State::Suspect, 1)));
         assert_eq!(fixture.swim.health_score(), 0, "a refusal is a sign of health, whatever nacks are missing");
+
         // The next probe starts at its usual time.
         until_ping(&mut fixture);
         let before = fixture.now;

@@ -166,6 +166,7 @@ mod tests {
     fn a_ping_is_answered_to_its_source() {
         let mut fixture = Fixture::among(&["b"]);
         let there: SocketAddr = "192.0.2.7:77".parse().expect("an address");
+
         for (node, source, to) in [
             ("me", None, there),
             ("", None, there),
@@ -176,6 +177,7 @@ mod tests {
             fixture.receive_from(there, Message::Ping(Ping { seq: 7, node: node.into(), source }));
             assert_eq!(fixture.sent(), [(to, vec![Message::Ack(Ack { seq: 7, payload: b"coordinate".to_vec() })])]);
         }
+
         fixture.receive_from(there, Message::Ping(Ping { seq: 7, node: "you".into(), source: None }));
         assert_eq!(fixture.warnings(), [Warning::Misdirected { from: there, node: "you".into() }]);
     }
@@ -186,12 +188,14 @@ mod tests {
         fixture.receive(Message::Alive(alive("d", 1)));
         fixture.receive(Message::Ping(Ping { seq: 1, node: "me".into(), source: source("b") }));
         assert!(matches!(&fixture.sent()[0].1[..], [Message::Ack(_), Message::Alive(_)]));
+
         // An unknown sender, and one that claims to be b.
         let elsewhere = PingSource { port: 1, ..source("b").expect("some") };
         for source in [None, source("x"), Some(elsewhere)] {
             fixture.receive(Message::Ping(Ping { seq: 1, node: "me".into(), source }));
             assert!(matches!(&fixture.sent()[0].1[..], [Message::Ack(_)]));
         }
+
         assert_eq!(fixture.swim.queue.len(), 1);
     }
 
@@ -200,10 +204,12 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(indirect(7));
         let sent = fixture.sent();
+
         let [(to, messages)] = &sent[..] else { panic!("{sent:?}") };
         let [Message::Ping(ping)] = &messages[..] else { panic!("{messages:?}") };
         assert_eq!((*to, &ping.node), (address_of("c"), &"c".into()));
         assert_eq!(ping.source.as_ref().map(|source| source.node.clone()), Some("me".into()));
+
         for _ in 0..2 {
             fixture.receive_from(address_of("c"), Message::Ack(Ack { seq: ping.seq, payload: b"coordinate".to_vec() }));
         }
@@ -219,9 +225,11 @@ mod tests {
             let Message::IndirectPing(ping) = indirect(7) else { unreachable!() };
             fixture.receive(Message::IndirectPing(IndirectPing { nack, ..ping }));
             fixture.sent();
+
             fixture.now += Duration::from_millis(500);
             fixture.swim.probe_at = fixture.now + Duration::from_secs(1);
             fixture.handle(Event::Tick);
+
             let nacks = if nack { vec![(address_of("b"), vec![Message::Nack(Nack { seq: 7 })])] } else { Vec::new() };
             assert_eq!(fixture.sent(), nacks);
         }

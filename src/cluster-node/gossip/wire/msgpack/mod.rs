@@ -277,6 +277,7 @@ mod tests {
         round(256_u64, "cd0100");
         round(65_536_u32, "ce00010000");
         round(1_u64 << 32, "cf0000000100000000");
+
         round(5_i64, "05");
         round(-1_i64, "ff");
         round(-32_i64, "e0");
@@ -284,6 +285,7 @@ mod tests {
         round(-129_i64, "d1ff7f");
         round(-32_769_i64, "d2ffff7fff");
         round(i64::MIN, "d38000000000000000");
+
         round(true, "c3");
         round(1.5, "cb3ff8000000000000");
         round(Duration::from_secs(2), "ce77359400");

@@ -157,9 +157,11 @@ mod tests {
             let events = Ring(slots.iter().map(|ltime| slot(*ltime)).collect());
             SerfMessage::State(UserState { ltime: 3, events, left: vec![Name::from("l")], ..UserState::default() })
         };
+
         assert_eq!(state(&[]).encode().iter().filter(|byte| **byte == 0xc0).count(), 512);
         assert_eq!(back(&state(&[511, 512, 700])), state(&[512, 700, 511]));
         assert_eq!(back(&state(&[1, 513])), state(&[513]));
+
         // Nodes whose rings have another size, or are empty.
         let SerfMessage::State(read) = SerfMessage::decode(b"\x02\x81\xa6Events\x93\xc0\x80\xc0").unwrap() else {
             panic!()
@@ -178,6 +180,7 @@ mod tests {
             Filter::Other(Vec::new()),
         ]);
         let query = SerfMessage::Query(Query { filters, timeout: Duration::from_secs(2), ..Query::default() });
+
         assert_eq!(back(&query), query);
         let negative = SerfMessage::decode(b"\x04\x81\xa7Timeout\xff").unwrap();
         assert_eq!(negative, SerfMessage::Query(Query::default()));
@@ -191,10 +194,12 @@ mod tests {
             keys: Some(vec![Name::from("secret")]),
             ..KeyResponse::default()
         };
+
         assert!(!format!("{request:?} {response:?}").contains("secret"));
         for message in [SerfMessage::KeyRequest(request), SerfMessage::KeyResponse(response)] {
             assert_eq!(back(&message), message);
         }
+
         assert_eq!(SerfMessage::KeyRequest(KeyRequest::default()).encode(), b"\x07\x81\xa3Key\xa0");
         assert_eq!(SerfMessage::decode(b"\x07\x81\xa3Key\xc0"), Ok(SerfMessage::KeyRequest(KeyRequest::default())));
         assert_eq!(SerfMessage::decode(b"\x06\xc0"), Ok(SerfMessage::Conflict(None)));
@@ -210,10 +215,13 @@ mod tests {
             node: Name::from("a"),
             message: vec![5, 0x80],
         };
+
         let message = SerfMessage::Relay(relay.clone());
         assert_eq!(back(&message), message);
+
         let empty = SerfMessage::Relay(Relay { message: Vec::new(), ..relay });
         assert!(SerfMessage::decode(&empty.encode()).is_err());
-        assert!(SerfMessage::decode(b"\x0a\x80").is_err() && SerfMessage::decode(b"").is_err());
+        assert!(SerfMessage::decode(b"\x0a\x80").is_err());
+        assert!(SerfMessage::decode(b"").is_err());
     }
 }

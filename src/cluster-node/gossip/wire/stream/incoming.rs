@@ -266,6 +266,7 @@ mod tests {
                 for size in [1, 2, 3, 7, 1000, stream.len()] {
                     assert_eq!(fed(&stream, size, &layers), Ok(Some(request.clone())), "{bits} {size}");
                 }
+
                 let cuts = (0..stream.len()).step_by(1 + stream.len() / 500);
                 cuts.for_each(|cut| assert_eq!(fed(&stream[..cut], 64, &layers), Ok(None), "{cut}"));
                 let longer = [stream.as_slice(), b"more"].concat();
@@ -292,11 +293,13 @@ mod tests {
         let wrong = Err(Refusal::Malformed(Malformed("a type of message that does not belong here")));
         let ack = Reply::Ack(Ack::default()).encode(&PLAIN, &mut SplitMix64(1));
         assert_eq!(Incoming::<Request>::new().feed(&ack, &PLAIN), wrong);
+
         for kind in 0..=255 {
             if ![0, 6, 8, 9, 10, 244].contains(&kind) {
                 assert_eq!(Incoming::<Request>::new().feed(&[kind], &PLAIN), wrong);
             }
         }
+
         // A compressed message cannot contain another one.
         let twice = lzw::compressed(&lzw::compressed(&ack).unwrap()).unwrap();
         assert!(matches!(Incoming::<Reply>::new().feed(&twice, &PLAIN), Err(Refusal::Malformed(_))));
@@ -357,9 +360,11 @@ mod tests {
             lzw::compressed(&[b"\x08\x81\xaaUserMsgLen\xce\0\xff\xff\xff".to_vec(), vec![0; 0xff_ffff]].concat());
         let bomb = bomb.unwrap();
         assert!(bomb.len() < 16_000);
+
         let mut incoming = Incoming::<Request>::new();
         assert!(incoming.feed(&bomb, &PLAIN).is_err());
         assert!(incoming.buffered_bytes() < 3 << 20, "{}", incoming.buffered_bytes());
+
         // Nodes of one byte each.
         let nodes = [b"\x06\x81\xa5Nodes\xcd\x40\0".to_vec(), vec![0x80; 16_384]].concat();
         let Ok(Some(Request::PushPull(state))) = fed(&nodes, 100_000, &PLAIN) else { panic!() };
