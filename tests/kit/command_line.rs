@@ -20,8 +20,9 @@ pub fn words(line: &str) -> Vec<OsString> {
 pub fn meanings<T: Debug>(table: &str, parse: impl Fn(&str) -> Result<T, String>) -> String {
     let is_default = |field: &&str| [": false,", ": None,", ": [],"].iter().any(|value| field.ends_with(value));
     let row = |row: &str| {
-        let Some((line, _)) = row.split_once("=>").filter(|_| !row.starts_with('#')) else {
-            return format!("{row}\n");
+        let line = match row.split_once("=>") {
+            Some((line, _)) if !row.starts_with('#') => line,
+            _ => return format!("{row}\n"),
         };
         let meaning = match parse(line) {
             Ok(parsed) => {
@@ -42,10 +43,12 @@ pub fn check(program: &Command) {
     let all = built(program.clone());
     for command in all.get_subcommands().chain([&all]) {
         let text = page(program.clone(), command.get_name(), "");
-        assert!(text.lines().all(|line| line.chars().count() <= PAGE_COLUMNS) && !text.contains('…'), "{text}");
+        assert!(text.lines().all(|line| line.chars().count() <= PAGE_COLUMNS), "{text}");
+        assert!(!text.contains('…'), "{text}");
         // The doc comment of a struct of arguments would replace the description of the command.
         let declared = program.find_subcommand(command.get_name()).unwrap_or(program);
-        assert!(declared.get_about().is_some() && declared.get_about() == command.get_about(), "{text}");
+        assert!(declared.get_about().is_some(), "{text}");
+        assert_eq!(declared.get_about(), command.get_about(), "{text}");
         assert!(command.get_arguments().all(|argument| argument.get_help().is_some()), "{text}");
     }
 }

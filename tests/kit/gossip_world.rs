@@ -285,7 +285,10 @@ impl World {
                         host.keyring = Some(ring);
                         host.news = true;
                     }
-                    let Some(node) = host.node.as_mut().filter(|_| !host.has_crashed) else { return self.kill(at) };
+                    if host.has_crashed {
+                        return self.kill(at);
+                    }
+                    let Some(node) = host.node.as_mut() else { return self.kill(at) };
                     let why = (!is_written).then(|| "no space left on device".to_owned());
                     node.handle(self.now, Event::KeysSaved { key, why }, &mut host.rng);
                 }
@@ -312,9 +315,10 @@ impl World {
     fn arm(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         let due = host.node.as_ref().and_then(Node::deadline);
-        if let Some(before) = std::mem::replace(&mut host.due, due) {
+        if let Some(before) = host.due {
             self.ticks.remove(&(before, at));
         }
+        host.due = due;
         self.ticks.extend(due.map(|due| (due, at)));
     }
 

@@ -99,7 +99,9 @@ fn connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
     let mut acceptor = Acceptor::default();
     acceptor.read_tls(&mut &hello[..])?;
     let accepted = acceptor.accept().ok().flatten().ok_or(io::ErrorKind::InvalidData)?;
-    if let Some(port) = env::var("API_REAL_PORT").ok().filter(|_| accepted.client_hello().alpn().is_some()) {
+    if let Ok(port) = env::var("API_REAL_PORT")
+        && accepted.client_hello().alpn().is_some()
+    {
         return pass_on(&stream, &hello, port.parse().expect("a port"));
     }
 

@@ -62,11 +62,14 @@ fn below(path: &str, root: &str) -> bool {
 
 /// Finds I/O in pure code. In a pure crate the manifest keeps out all but `std`.
 fn io_in_pure_code(source: &Source) -> Vec<Finding> {
-    let libraries: &[&str] = match PURE_DIRECTORIES.iter().any(|directory| source.path.starts_with(directory)) {
-        true => &["sys", "nix", "env_logger"],
-        false if PURE.contains(&source.crate_name()) => &[],
-        false => return Vec::new(),
+    let libraries: &[&str] = if PURE_DIRECTORIES.iter().any(|directory| source.path.starts_with(directory)) {
+        &["sys", "nix", "env_logger"]
+    } else if PURE.contains(&source.crate_name()) {
+        &[]
+    } else {
+        return Vec::new();
     };
+
     // The conversions of `OsStr` make no system call.
     let is_io = |path: &str| {
         IO_IN_STD.iter().chain(libraries).any(|root| below(path, root)) && !below(path, "std::os::unix::ffi")
@@ -141,6 +144,7 @@ fn planted_breaches_are_found() {
     ] {
         assert_eq!(io_in_pure_code(&Source::planted(path, text)).len(), count, "{path}: {text}");
     }
+
     let manifest =
         "[dependencies]\nsys.workspace = true\nlog.workspace = true\n\nnix = \"1\"\n[dev-dependencies]\ntokio = \"1\"";
     for (name, count) in [("mesh", 2), ("node", 0), ("parlour", 1)] {

@@ -127,7 +127,7 @@ fn tests_without_job(jobs: &[Job], source: &Source) -> Vec<Finding> {
 
     for (index, line) in lines.iter().enumerate() {
         let mut report = |what: &str| found.push(finding(source, index + 1, what));
-        let of_test = line.strip_prefix("/// Tags: ").filter(|_| lines.get(index + 1) == Some(&"#[test]"));
+        let of_test = if lines.get(index + 1) == Some(&"#[test]") { line.strip_prefix("/// Tags: ") } else { None };
         if let Some(tags) = of_test.or(line.strip_prefix("//! Tags: ")) {
             for tag in tags.split(", ").filter(|tag| !jobs.iter().any(|job| job.runs_tag(suite, tag))) {
                 report(&format!(
@@ -323,6 +323,7 @@ fn the_workflow_has_the_subject_of_each_job_of_ci() {
 fn planted_scripts_without_a_job_are_found() {
     let jobs = jobs("a ci 1 1 - tests/a/run.sh\nb weekly 1 1 - X=1 tests/a/run.sh slow\n");
     let runner = "# tests/a/told.sh\n. \"$here/part.sh\"\n\"$repo/tests/b/called.sh\"\n";
+
     for (path, count) in [
         ("tests/a/part.sh", 0),
         ("tests/b/called.sh", 0),

@@ -52,7 +52,8 @@ pub fn cargo_tree(options: &[&str]) -> String {
         .output()
         .expect("cargo runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success() && text.contains("nix v"), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(text.contains("nix v"), "{}", String::from_utf8_lossy(&output.stderr));
     text
 }
 

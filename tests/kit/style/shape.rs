@@ -35,7 +35,8 @@ fn files_say_what_they_own() {
 #[test]
 fn the_licence_is_apache_2() {
     let text = files("LICENSE").remove(0).text;
-    assert!(text.contains("Apache License") && text.contains("Version 2.0, January 2004"));
+    assert!(text.contains("Apache License"), "{text}");
+    assert!(text.contains("Version 2.0, January 2004"), "{text}");
     assert!(files("Cargo.toml").remove(0).text.contains("\nlicense = \"Apache-2.0\"\n"));
 }
 

@@ -269,11 +269,16 @@ fn comments_and_literals_are_blanked() {
     let source =
         Source::planted("src/x/y.rs", "let a = \"un\\\"safe\"; // unsafe\nlet b = 'x'; r#\"pa\"nic\"# 'a: loop {}");
     let code = source.code();
-    assert!(!code.contains("safe") && !code.contains("nic") && code.contains("'a: loop"), "{code}");
+
+    assert!(!code.contains("safe"), "{code}");
+    assert!(!code.contains("nic"), "{code}");
+    assert!(code.contains("'a: loop"), "{code}");
     assert_eq!(code.lines().count(), 2);
+
     let tested = Source::planted("src/x.rs", "//!\n#[cfg(test)]\nmod c;\nfn a() {}\n#[cfg(test)]\nmod tests { b() }\n");
     assert!(tested.product().contains("a()"));
-    assert!(tested.code().contains("b()") && !tested.product().contains("b()"));
+    assert!(tested.code().contains("b()"));
+    assert!(!tested.product().contains("b()"));
 }
 
 #[test]

@@ -27,7 +27,7 @@ enum ProcessAction {
     Reload,
     Reloaded,
     Exit(u8),
-    Crash(u8),
+    Crash(Signal),
     /// The kernel kills it because memory has run out.
     OomKill,
     /// Exits and leaves a child, which PID 1 adopts.
@@ -72,7 +72,7 @@ pub struct Process {
 impl Process {
     /// Whether SIGKILL has been sent to it.
     pub fn dying(&self) -> bool {
-        self.actions.iter().any(|(_, action)| *action == ProcessAction::Die(Signal(9)))
+        self.actions.iter().any(|(_, action)| *action == ProcessAction::Die(Signal::KILL))
     }
 }
 
@@ -186,14 +186,14 @@ impl FakeKernel {
                 at += Duration::from_millis(self.random.below(max));
                 let action = match self.random.below(12) {
                     0..3 => ProcessAction::Exit(self.random.pick(&[0, 1, 3, 78])),
-                    3 => ProcessAction::Crash(self.random.pick(&[11, 15, 1])),
+                    3 => ProcessAction::Crash(self.random.pick(&[Signal(libc::SIGSEGV), Signal::TERM, Signal::HUP])),
                     4 => ProcessAction::Orphan,
                     5 => ProcessAction::SendStatus,
                     6 => ProcessAction::OomKill,
                     7 => ProcessAction::Trigger,
                     8 => ProcessAction::HandOver,
                     9 => ProcessAction::Reload,
-                    _ => ProcessAction::Crash(9),
+                    _ => ProcessAction::Crash(Signal::KILL),
                 };
                 process.actions.push((at, action));
             } else if !restart_always && self.random.chance(20) {
@@ -276,9 +276,12 @@ impl FakeKernel {
         let in_group = self.group_has_members(group);
 
         if scope == SignalScope::None {
-            let new_main = members.first().copied().filter(|_| self.random.chance(70));
-            let new_main = new_main
-                .map(|pid| NewMainProcess { pid: Pid(pid), group: Pid(self.processes[&pid].group.unwrap_or(pid)) });
+            let new_main = match members.first() {
+                Some(&pid) if self.random.chance(70) => {
+                    Some(NewMainProcess { pid: Pid(pid), group: Pid(self.processes[&pid].group.unwrap_or(pid)) })
+                }
+                _ => None,
+            };
             return (unit.waits_for(in_group, !members.is_empty()), new_main);
         }
 
@@ -332,9 +335,9 @@ impl FakeKernel {
     fn deliver(&mut self, now: Time, pid: i32, signal: Signal) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
 
-        let passed = signal == Signal(18) || HARMLESS_SIGNALS.contains(&signal);
+        let passed = signal == Signal::CONT || HARMLESS_SIGNALS.contains(&signal);
         let own = process.unit.is_some_and(|unit| self.table.units[unit.index()].last) || process.role != Role::Main;
-        if signal == Signal(9) && !process.asked && !own && process.zombie.is_none() && !process.dying() {
+        if signal == Signal::KILL && !process.asked && !own && process.zombie.is_none() && !process.dying() {
             self.killed_unasked.get_or_insert(pid);
         }
 
@@ -344,8 +347,8 @@ impl FakeKernel {
         }
 
         let last = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
-        let after = match (signal.0, process.term_delay) {
-            (9, _) => Some(Duration::from_micros(10)),
+        let after = match (signal, process.term_delay) {
+            (Signal::KILL, _) => Some(Duration::from_micros(10)),
             // Before `exec`, signals have their default actions.
             (_, _) if process.actions.iter().any(|(_, action)| *action == ProcessAction::Exec) => {
                 Some(Duration::from_micros(5))
@@ -365,7 +368,7 @@ impl FakeKernel {
         let inside = |process: &Process| process.cgroup == Some(unit);
         let pids: Vec<i32> = self.processes.iter().filter(|(_, p)| inside(p)).map(|(pid, _)| *pid).collect();
         for pid in pids {
-            self.deliver(now, pid, Signal(9));
+            self.deliver(now, pid, Signal::KILL);
         }
     }
 
@@ -487,14 +490,14 @@ impl FakeKernel {
                     }
                     ProcessAction::Exit(code) => Some(ExitReason::Code(code)),
                     ProcessAction::Crash(signal) => {
-                        Some(ExitReason::Signal { signal: Signal(signal.into()), core: signal == 11 })
+                        Some(ExitReason::Signal { signal, core: signal == Signal(libc::SIGSEGV) })
                     }
                     ProcessAction::OomKill => Some(ExitReason::OutOfMemory),
                     ProcessAction::Die(signal) => {
                         // The main process is a shell, and its child survives it.
                         let shell = process.unit.is_some() && process.role == Role::Main;
                         // A process whose exec has failed cannot have been a shell.
-                        if signal != Signal(9) && shell && self.random.chance(20) && !process.not_execed {
+                        if signal != Signal::KILL && shell && self.random.chance(20) && !process.not_execed {
                             // The child has received the same signal.
                             orphans.push((process.cgroup, pid, Some(signal), true));
                         }
@@ -521,7 +524,7 @@ impl FakeKernel {
                 if let Some(process) = self.processes.get_mut(&new_main) {
                     process.group = Some(group).filter(|group| *group != new_main);
                 }
-                let group = Some(Pid(group)).filter(|_| self.random.chance(90));
+                let group = if self.random.chance(90) { Some(Pid(group)) } else { None };
                 let notices = vec![Notice::MainPid { pid: Pid(new_main), group }];
                 events.push(Event::Notify { unit, pid: Pid(pid), kin: false, notices });
             }
@@ -588,7 +591,7 @@ impl FakeKernel {
         for process in self.processes.values_mut() {
             if process.stuck {
                 process.stuck = false;
-                process.actions = vec![(now + Duration::from_millis(1), ProcessAction::Die(Signal(9)))];
+                process.actions = vec![(now + Duration::from_millis(1), ProcessAction::Die(Signal::KILL))];
             }
 
             process.term_delay = Some(Duration::from_millis(10));

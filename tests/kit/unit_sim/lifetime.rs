@@ -270,7 +270,7 @@ impl Lifetime {
                 self.event(Event::Request(Request { unit, wish }))?;
                 let max = if random.chance(40) { 300 } else { 40_000 };
                 next_request = self.now + Duration::from_millis(random.below(max));
-                self.event(Event::Forwarded(Signal(28)))?;
+                self.event(Event::Forwarded(Signal(libc::SIGWINCH)))?;
                 if !self.kernel.calm && random.chance(8) || (self.shutdowns > 0 && random.chance(30)) {
                     self.event(Event::Shutdown(random.pick(&[Goal::Exit, Goal::PowerOff, Goal::Reboot])))?;
                     next_request = self.now + Duration::from_millis(random.below(3_000));
@@ -301,8 +301,8 @@ impl Lifetime {
         let retry = self.expected_retry(&event);
         let reaped = match &event {
             Event::Exited { pid, how } => {
-                self.note_probe(*pid, *how);
-                self.note_exit(*pid, *how);
+                self.record_probe(*pid, *how);
+                self.record_exit(*pid, *how);
                 if let Some(process) = self.kernel.processes.get_mut(&pid.0) {
                     process.exit_delivered = true;
                 }
@@ -315,19 +315,19 @@ impl Lifetime {
                 None
             }
             Event::Execed { pid } => {
-                self.note_ready(*pid, &Ready::Exec);
+                self.record_ready(*pid, &Ready::Exec);
                 if let Some(process) = self.kernel.processes.get_mut(&pid.0) {
                     process.execed = true;
                 }
                 None
             }
             Event::Newline { pid } => {
-                self.note_ready(*pid, &Ready::Fd(3));
+                self.record_ready(*pid, &Ready::Fd(3));
                 None
             }
             Event::Notify { pid, notices, .. } => {
                 if notices.contains(&Notice::Ready) {
-                    self.note_ready(*pid, &Ready::Notify);
+                    self.record_ready(*pid, &Ready::Notify);
                 }
                 if notices.contains(&Notice::Watchdog)
                     && let Some(process) = self.kernel.processes.get_mut(&pid.0)
@@ -338,7 +338,7 @@ impl Lifetime {
             }
             Event::Shutdown(_) if self.shutdowns > 0 && self.has_supervisor() => None,
             Event::Shutdown(_) => {
-                self.note_shutdown();
+                self.record_shutdown();
                 None
             }
             _ => None,
@@ -365,13 +365,15 @@ impl Lifetime {
             self.kernel.hand_over(self.now, unit, old, new);
         }
         if let Some(asked) = &asked {
-            self.note_request(asked);
+            self.record_request(asked);
         }
 
-        self.note_give_up()?;
+        self.record_give_up()?;
         self.drain(ended)?;
         self.check_worked()?;
-        if let Some(asked) = asked.filter(|_| self.shutdowns == 0) {
+        if self.shutdowns == 0
+            && let Some(asked) = asked
+        {
             self.check_request(&asked)?;
         }
 
@@ -409,7 +411,7 @@ impl Lifetime {
     }
 
     /// Records a request for a shutdown.
-    fn note_shutdown(&mut self) {
+    fn record_shutdown(&mut self) {
         if self.shutdowns == 0 {
             let units = self.kernel.table.units.iter();
             self.was_stopping = units.map(|unit| self.state(&unit.name) == "stopping").collect();
@@ -419,7 +421,7 @@ impl Lifetime {
     }
 
     /// Records a shutdown without a request. It is correct only if a unit has given up.
-    fn note_give_up(&mut self) -> Result<(), String> {
+    fn record_give_up(&mut self) -> Result<(), String> {
         if self.shutdowns > 0 || self.machine.goal().is_none() {
             return Ok(());
         }
@@ -431,40 +433,41 @@ impl Lifetime {
             return Err(format!("it shuts down without a request: {views:?}"));
         };
         self.cause = Some(view.last_exit);
-        self.note_shutdown();
+        self.record_shutdown();
         Ok(())
     }
 
     /// Records that a unit is ready, if its `ready` setting is `by`.
-    fn note_ready(&mut self, pid: Pid, by: &Ready) {
+    fn record_ready(&mut self, pid: Pid, by: &Ready) {
         let Some(process) = self.kernel.processes.get(&pid.0) else { return };
-        let Some(id) = process.unit.filter(|_| process.role == Role::Main) else { return };
+        let (Some(id), Role::Main) = (process.unit, process.role) else { return };
+
         let unit = &self.kernel.table.units[id.index()];
         if unit.kind == Kind::Service && unit.ready == *by {
             let was_up = std::mem::replace(&mut self.up[id.index()], true);
-            if let Some(process) = self.kernel.processes.get_mut(&pid.0).filter(|_| !was_up) {
+            if !was_up && let Some(process) = self.kernel.processes.get_mut(&pid.0) {
                 process.fed = Some(self.now);
             }
         }
     }
 
     /// Records that a unit is ready after a successful probe.
-    fn note_probe(&mut self, pid: Pid, how: ExitReason) {
+    fn record_probe(&mut self, pid: Pid, how: ExitReason) {
         let probe = self.kernel.processes.get(&pid.0).filter(|process| process.role == Role::Probe);
         // A probe that PID 1 has killed does not count, even if it exited with 0 first.
         let unit = probe.filter(|process| !process.asked && how == ExitReason::Code(0)).and_then(|probe| probe.unit);
         if let Some(Pid(main)) = unit.and_then(|unit| self.kernel.process_of(unit, Role::Main)) {
             let by = unit.map(|unit| self.kernel.table.units[unit.index()].ready.clone());
             if let Some(by @ Ready::Probe(_)) = by {
-                self.note_ready(Pid(main), &by);
+                self.record_ready(Pid(main), &by);
             }
         }
     }
 
     /// Records the end of a process, and the expected reaction of the state machine.
-    fn note_exit(&mut self, pid: Pid, how: ExitReason) {
+    fn record_exit(&mut self, pid: Pid, how: ExitReason) {
         let Some(process) = self.kernel.processes.get(&pid.0) else { return };
-        let Some(id) = process.unit.filter(|_| process.role == Role::Main) else { return };
+        let (Some(id), Role::Main) = (process.unit, process.role) else { return };
 
         self.ended[id.index()] = !process.not_execed;
         self.finish_due[id.index()] = self.started(id).is_some_and(|unit| unit.finish.is_some()) && !process.not_execed;
@@ -473,7 +476,12 @@ impl Lifetime {
         let success = match (&unit.success_exit, how) {
             (_, ExitReason::Code(0)) => true,
             (Some(_), how) => how == ExitReason::Code(3),
-            (None, ExitReason::Signal { signal: Signal(1 | 2 | 13 | 15), .. }) => unit.kind == Kind::Service,
+            (
+                None,
+                ExitReason::Signal {
+                    signal: Signal(libc::SIGHUP | libc::SIGINT | libc::SIGPIPE | libc::SIGTERM), ..
+                },
+            ) => unit.kind == Kind::Service,
             (None, _) => false,
         };
         let executed = unit.ready == Ready::Exec && matches!(how, ExitReason::Code(_));
@@ -504,10 +512,10 @@ impl Lifetime {
 
         self.up[id.index()] = stays;
         let main = unit.main;
-        self.note_end(id, stays, ran);
+        self.record_end(id, stays, ran);
         if main {
             self.main_ended = Some(how);
-            self.note_shutdown();
+            self.record_shutdown();
         }
     }
 
@@ -521,7 +529,7 @@ impl Lifetime {
             let Some(action) = non_log.or_else(|| self.machine.next(self.now)) else { break };
             self.resumer.see(self.now, &action);
             self.resumer.maybe_resume(&mut self.machine)?;
-            self.note_give_up()?;
+            self.record_give_up()?;
 
             actions += 1;
             if actions > 2_000 {
@@ -534,11 +542,15 @@ impl Lifetime {
                 eprintln!("{:>14}   -> {action:?}", self.now.nanos());
             }
 
-            self.note_action(&action);
+            self.record_action(&action);
             let kills_group = self.is_kill_of_group(&action);
             self.perform(action)?;
             let forced = self.shutdowns >= 3 || self.over_budget();
-            if let Some(pid) = self.kernel.killed_unasked.take().filter(|_| !forced && !kills_group) {
+            let killed = self.kernel.killed_unasked.take();
+            if let Some(pid) = killed
+                && !forced
+                && !kills_group
+            {
                 return Err(format!("pid {pid} is killed, and was not asked to end before"));
             }
         }
@@ -560,7 +572,7 @@ impl Lifetime {
                 self.check_spawn(unit, role)?;
                 self.finish_due[unit.index()] &= role != Role::Finish;
                 self.ended[unit.index()] &= !matches!(role, Role::Main | Role::Finish);
-                self.note_spawn(unit, role)?;
+                self.record_spawn(unit, role)?;
                 let outcome = self.kernel.spawn(self.now, unit, role);
                 self.machine.handle(self.now, Event::Spawned { unit, role, outcome });
             }
@@ -585,10 +597,10 @@ impl Lifetime {
                     && self.machine.main_process(unit) == Some(new)
                 {
                     self.kernel.hand_over(self.now, unit, old, new);
-                    self.note_background(unit);
+                    self.record_background(unit);
                 }
             }
-            Action::KillLeftovers { group, .. } => self.kernel.signal_rest(self.now, group, Signal(9)),
+            Action::KillLeftovers { group, .. } => self.kernel.signal_rest(self.now, group, Signal::KILL),
             Action::KillCgroup { unit } => {
                 self.check_kill(unit)?;
                 self.kernel.kill_cgroup(self.now, unit);
@@ -619,7 +631,7 @@ impl Lifetime {
                     Some(ExitReason::Code(code)) => code,
                     Some(ExitReason::Signal { signal, .. }) => 128 + signal.0 as u8,
                     Some(ExitReason::Lost) => 70,
-                    Some(ExitReason::OutOfMemory) => 137,
+                    Some(ExitReason::OutOfMemory) => 128 + libc::SIGKILL as u8,
                     None => verdict.status,
                 };
                 let not_execed = self.main_ended == Some(ExitReason::Code(127)) && matches!(verdict.status, 126 | 127);
@@ -632,7 +644,7 @@ impl Lifetime {
     }
 
     /// Records that another process has become the main process of the unit.
-    fn note_background(&mut self, id: UnitId) {
+    fn record_background(&mut self, id: UnitId) {
         self.finish_due[id.index()] = false;
         self.ended[id.index()] = false;
         self.up[id.index()] = self.state(&self.kernel.table.units[id.index()].name.clone()) == "up";
@@ -679,7 +691,8 @@ impl Lifetime {
         let name = |id: UnitId| self.kernel.table.units[id.index()].name.as_str();
         let runs = |other: UnitId, role| {
             let pid = self.kernel.process_of(other, role)?;
-            self.kernel.processes.get(&pid.0).filter(|_| self.state(name(other)) != "stuck")
+            let process = self.kernel.processes.get(&pid.0)?;
+            if self.state(name(other)) == "stuck" { None } else { Some(process) }
         };
         // Zombies do not count: after a suspend their exit may not have been handled yet.
         let command = |role| runs(id, role).filter(|process| process.zombie.is_none());
@@ -719,7 +732,7 @@ impl Lifetime {
         };
 
         let unit = &self.kernel.table.units[id.index()];
-        if signal == Signal(6) {
+        if signal == Signal::ABRT {
             let silent = process.fed.is_none_or(|fed| self.now.since(fed) >= process.watchdog.unwrap_or(Duration::MAX));
             return if silent || process.triggered {
                 Ok(())
@@ -742,10 +755,11 @@ impl Lifetime {
                     || other.binds.contains(&id)
                     || other.wants.contains(&id)
                     || at > id.index() && is_in_another_stop_group(unit, other);
-                let Some(Pid(running)) = self.kernel.process_of(UnitId(at as u16), Role::Main).filter(|_| refers)
-                else {
+                if !refers {
                     continue;
-                };
+                }
+
+                let Some(Pid(running)) = self.kernel.process_of(UnitId(at as u16), Role::Main) else { continue };
                 let process = &self.kernel.processes[&running];
                 if process.zombie.is_none() && !process.stuck && !self.was_stopping[id.index()] {
                     return Err(format!("{} is stopped before {}", unit.name, other.name));
@@ -782,14 +796,16 @@ impl Lifetime {
     /// Checks that after the end of a unit no process remains in its cgroup, unless `kill` allows that.
     pub fn check_leftovers(&mut self) -> Result<(), String> {
         let mut states = None;
-        let ran = |process: &Process| process.unit.filter(|_| process.role == Role::Main && process.execed);
-        let ran: Vec<UnitId> = self.kernel.processes.values().filter_map(ran).collect();
+        let has_run = |process: &&Process| process.role == Role::Main && process.execed;
+        let ran: Vec<UnitId> =
+            self.kernel.processes.values().filter(has_run).filter_map(|process| process.unit).collect();
 
         for (pid, process) in &mut self.kernel.processes {
             let orphan = process.unit.is_none() && process.zombie.is_none();
-            let Some(id) = process.cgroup.filter(|_| orphan && !process.stuck && !process.dying()) else {
+            if !orphan || process.stuck || process.dying() {
                 continue;
-            };
+            }
+            let Some(id) = process.cgroup else { continue };
 
             let unit = &self.kernel.table.units[id.index()];
             let states = states.get_or_insert_with(|| self.machine.views(self.now));

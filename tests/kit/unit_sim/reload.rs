@@ -61,7 +61,7 @@ impl Lifetime {
 
         self.renumber(&reloaded.moves)?;
         let state = |name: &str| before.iter().find(|seen| seen.name == name).map(|seen| seen.state);
-        self.note_reload(&reloaded.differences, (&table, &skips), state);
+        self.record_reload(&reloaded.differences, (&table, &skips), state);
         self.names_now = table.units.iter().map(|unit| unit.name.clone()).collect();
         self.signalled.clear();
         self.drain(false)?;
@@ -154,7 +154,7 @@ impl Lifetime {
     }
 
     /// Records which processes receive a signal.
-    pub fn note_action(&mut self, action: &Action) {
+    pub fn record_action(&mut self, action: &Action) {
         if let Action::Signal { target, .. } = action {
             self.signalled.push(target.pid().0);
         }

@@ -10,10 +10,11 @@ use units::unit::{
 use crate::random_source::RandomSource;
 
 /// Signals that do not end a unit, for `forward`, `rewrite` and `reload-signal`.
-pub const HARMLESS_SIGNALS: [Signal; 4] = [Signal(1), Signal(12), Signal(23), Signal(28)];
+pub const HARMLESS_SIGNALS: [Signal; 4] =
+    [Signal::HUP, Signal(libc::SIGUSR2), Signal(libc::SIGURG), Signal(libc::SIGWINCH)];
 
 /// Signals that ask a unit to stop.
-pub const STOP_SIGNALS: [Signal; 3] = [Signal(15), Signal(2), Signal(3)];
+pub const STOP_SIGNALS: [Signal; 3] = [Signal::TERM, Signal(libc::SIGINT), Signal(libc::SIGQUIT)];
 
 /// A table of up to eight units, sometimes with a `logd`.
 pub fn table(random: &mut RandomSource) -> Table {
@@ -86,7 +87,7 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
     }
     unit.kill = random.pick(&[Kill::Cgroup, Kill::Cgroup, Kill::Group, Kill::Main]);
     if random.chance(20) {
-        unit.permanent_exit = vec![ExitRule::Code(78), ExitRule::Signal(Signal(11))];
+        unit.permanent_exit = vec![ExitRule::Code(78), ExitRule::Signal(Signal(libc::SIGSEGV))];
     }
 
     if random.chance(20) {
@@ -111,11 +112,12 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
 
     unit.notify_from = random.pick(&[NotifyFrom::Main, NotifyFrom::Main, NotifyFrom::Cgroup]);
     if random.chance(30) {
-        unit.reload_signal = Some(Signal(1));
+        unit.reload_signal = Some(Signal::HUP);
     }
-    unit.forward = vec![Signal(28), Signal(23)];
+    unit.forward = vec![Signal(libc::SIGWINCH), Signal(libc::SIGURG)];
     if random.chance(30) {
-        unit.rewrite = vec![Rewrite { from: Signal(28), to: random.pick(&[None, Some(Signal(12))]) }];
+        unit.rewrite =
+            vec![Rewrite { from: Signal(libc::SIGWINCH), to: random.pick(&[None, Some(Signal(libc::SIGUSR2))]) }];
     }
 
     if random.chance(15) && unit.kind == Kind::Service {

@@ -73,7 +73,7 @@ impl Lifetime {
 
     /// Whether `action` is the SIGKILL of `kill-group`, which also reaches processes that got no stop signal.
     pub fn is_kill_of_group(&self, action: &Action) -> bool {
-        let Action::Signal { target, signal: Signal(9) } = action else { return false };
+        let Action::Signal { target, signal: Signal::KILL } = action else { return false };
         let main = self.kernel.processes.get(&target.pid().0).filter(|main| main.asked);
         main.and_then(|main| self.unit(main.unit?).supervisor.as_ref()).is_some_and(|rules| rules.kills_group)
     }
@@ -153,7 +153,7 @@ impl Lifetime {
     }
 
     /// Records an accepted request.
-    pub fn note_request(&mut self, asked: &PendingRequest) {
+    pub fn record_request(&mut self, asked: &PendingRequest) {
         let PendingRequest { request: Request { unit, wish }, taken, state, restarts, runs_again } = *asked;
         if wish == Operation::Reload || self.before_request(asked.request).is_none_or(|now| now.taken == taken) {
             return;
@@ -193,7 +193,7 @@ impl Lifetime {
     }
 
     /// Records the end of the main process. `stays`: it was successful, and the unit does not restart.
-    pub fn note_end(&mut self, id: UnitId, stays: bool, ran: bool) {
+    pub fn record_end(&mut self, id: UnitId, stays: bool, ran: bool) {
         let unit = self.unit(id);
         let ready = if unit.kind == Kind::Oneshot { "starting" } else { "up" };
         let done = stays && self.state(&unit.name) == ready;
@@ -212,7 +212,7 @@ impl Lifetime {
     }
 
     /// Records the start of a process, and checks that it is allowed.
-    pub fn note_spawn(&mut self, id: UnitId, role: Role) -> Result<(), String> {
+    pub fn record_spawn(&mut self, id: UnitId, role: Role) -> Result<(), String> {
         let unit = self.unit(id);
         let name = unit.name.clone();
         let started = unit.clone();
@@ -269,7 +269,7 @@ impl Lifetime {
 
     /// Records a reload with the new `table`. `skips`: the failed `when` conditions. `before` returns the previous
     /// state of a unit.
-    pub fn note_reload(
+    pub fn record_reload(
         &mut self,
         found: &[Difference],
         (table, skips): (&Table, &[Option<String>]),
@@ -318,9 +318,9 @@ impl Lifetime {
     pub fn check_undone(&self) -> Result<(), String> {
         let left = |unit: &&Unit| self.model.get(&unit.name).is_some_and(|model| model.stop_command_due);
         let forced = self.shutdowns >= 3 || self.over_budget();
-        match self.kernel.table.units.iter().find(left).filter(|_| !forced) {
-            Some(unit) => Err(format!("the node ends, and the stop command of {} did not run", unit.name)),
-            None => Ok(()),
+        match self.kernel.table.units.iter().find(left) {
+            Some(unit) if !forced => Err(format!("the node ends, and the stop command of {} did not run", unit.name)),
+            _ => Ok(()),
         }
     }
 

@@ -48,7 +48,8 @@ fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
     let agent = world.client(0);
     request(&mut world, agent, "direct", &mut []);
     let conn_id = call(&mut world, &direct(b"question"));
-    assert!(has(world.client_received(0, agent), b"question") && !has(world.client_received(0, watcher), b"question"));
+    assert!(has(world.client_received(0, agent), b"question"));
+    assert!(!has(world.client_received(0, watcher), b"question"));
     request(&mut world, agent, "respond", &mut [("ID", &1_u64), ("Payload", &"answer")]);
     assert_eq!(world.hosts[0].node.as_ref().expect("it runs").output(conn_id), direct(b"answer"));
 
@@ -74,17 +75,21 @@ fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
             setup.serf.encrypted = true;
             setup.seeds = vec!["10.0.0.0".to_owned()];
         };
+
         for _ in 0..2 {
             world.start(|setup| encrypt(setup, 7));
         }
         world.until("they meet", Duration::from_secs(10), |world| world.all_see(0..2, Status::Alive));
+
         // The other node has already switched its key, while the query is still queued on the first node.
         world.kill(1);
         world.restart(1, |setup| encrypt(setup, 8));
         let thief = world.client(0);
         let agent = world.client(0);
+
         request(&mut world, thief, "install-key", &mut [("Key", &key(9))]);
         request(&mut world, agent, "own-key", &mut [("Key", &key(8)), ("Step", &step)]);
+
         world.run(Duration::from_secs(3));
         assert_eq!(world.hosts[1].keyring.is_some(), is_sent_on, "{step}");
     }

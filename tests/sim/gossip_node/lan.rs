@@ -50,6 +50,7 @@ fn nodes_of_another_key_are_not_joined() {
     for at in 0..6 {
         world.start(searching(at % 2));
     }
+
     world.run(10 * MINUTE);
     for at in 0..6 {
         for other in 0..6 {
@@ -66,11 +67,14 @@ fn groups_that_began_apart_meet() {
         world.start(searching(7));
         world.side(at, at / 3);
     }
+
     world.run(10 * MINUTE);
     assert!((0..6).all(|at| (0..6).all(|other| world.status(at, other).is_some() == (at / 3 == other / 3))));
+
     (0..6).for_each(|at| world.side(at, 0));
     let took = world.until("the groups are one", 10 * MINUTE, |world| world.all_see(0..6, Status::Alive));
     assert!(took < 6 * MINUTE, "{took:?}");
+
     // In the steady state only one of the nodes sends discovery pings.
     let asked = |world: &World| {
         let lines = world.hosts.iter().flat_map(|host| &host.log);

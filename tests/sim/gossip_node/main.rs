@@ -68,12 +68,15 @@ fn a_node_that_gossip_alone_found_goes_on_trying_its_seeds() {
     world.start(|_| {});
     world.kill(0);
     world.start(|setup| setup.seeds = vec!["10.0.0.0".to_owned()]);
+
     let vsn = VSN.to_vec();
     let news = Alive { incarnation: 1, node: name(9), addr: address(9).ip().into(), port: 7946, meta: Vec::new(), vsn };
+
     world.handle(1, Event::Datagram { from: address(9), bytes: &Message::Alive(news).encode() });
     assert_eq!(world.status(1, 9), Some(Status::Alive));
     world.run(Duration::from_secs(4));
     assert_eq!(world.status(1, 9), Some(Status::Alive));
+
     // The attempts are made at once, and then after 0.25 s, 0.5 s, 1 s and so on.
     let tries = world.hosts[1].log.iter().filter(|line| line.contains("memberlist: Failed to join 10.0.0.0")).count();
     assert_eq!(tries, 5);
@@ -111,14 +114,17 @@ fn a_lost_seed_ends_no_node() {
         setup.retry_max = 2;
         setup.serf.reconnect_timeout = 10 * MINUTE;
     });
+
     world.kill(0);
     world.run(30 * MINUTE);
     assert_eq!((world.status(1, 0), world.status(1, 2)), (None, Some(Status::Alive)));
+
     // A node with members does not try its seeds every few seconds.
     let asked = |world: &World| world.hosts[1].log.iter().filter(|line| line.contains("agent: joining: ")).count();
     let before = asked(&world);
     world.run(60 * MINUTE);
     assert!(asked(&world) - before <= 13, "{}", asked(&world) - before);
+
     // A node that has lost all other members does not end. It tries its seeds again soon.
     world.kill(2);
     world.until("it is alone", MINUTE, |world| world.status(1, 2) == Some(Status::Failed));
@@ -138,6 +144,7 @@ fn seeds_that_were_joined_are_not_asked_again() {
         });
         let asked = |world: &World| world.hosts[1].log.iter().filter(|line| line.contains("agent: joining: ")).count();
         let before = asked(&world);
+
         // The node loses the seed, and then all other members, and forgets them.
         world.kill(0);
         world.run(30 * MINUTE);
@@ -157,10 +164,12 @@ fn an_event_that_gossip_lost_comes_with_the_seeds() {
         setup.profile.push_pull_interval = 1000 * MINUTE;
     });
     world.run(MINUTE);
+
     world.side(1, 1);
     let client = world.client(0);
     world.client_send(0, client, b"\x82\xa7Command\xa5event\xa3Seq\x02\x82\xa4Name\xa6deploy\xa7Payload\xc0");
     world.run(Duration::from_secs(2));
+
     world.side(1, 0);
     let has_event = |world: &World| world.hosts[1].log.iter().any(|line| line.contains("user-event: deploy"));
     world.until("it is heard", 10 * MINUTE, has_event);
@@ -172,12 +181,15 @@ fn a_seed_that_comes_late_and_one_that_is_lost_are_found() {
     world.start(|_| {});
     world.kill(0);
     world.start(|setup| setup.seeds = vec!["10.0.0.0".to_owned()]);
+
     world.run(10 * MINUTE);
     // There are twenty attempts in this time. Their failure is logged once a minute.
     let log_count = world.hosts[1].log.iter().filter(|line| line.contains("[WARN] agent: error joining")).count();
     assert!((8..=11).contains(&log_count), "{log_count}");
+
     world.restart(0, |_| {});
     world.until("it is joined", Duration::from_secs(31), |world| world.all_see(0..2, Status::Alive));
+
     // The seed restarts without its state, and has no members.
     world.kill(0);
     world.until("it failed", MINUTE, |world| world.status(1, 0) == Some(Status::Failed));
@@ -190,21 +202,26 @@ fn a_seed_that_comes_late_and_one_that_is_lost_are_found() {
 fn two_nodes_that_started_cut_off_find_the_others() {
     let mut world = World::new(7);
     cluster(&mut world, 3, |_| {});
+
     for at in [3, 4] {
         world.start(|_| {});
         world.kill(at);
         world.side(at, 1);
     }
+
     for at in [3, 4] {
         world.restart(at, |setup| setup.seeds = [0, 3, 4].map(|seed| format!("10.0.0.{seed}")).to_vec());
     }
+
     let met =
         |world: &World| [(3, 4), (4, 3)].iter().all(|(at, other)| world.status(*at, *other) == Some(Status::Alive));
     world.until("they have each other", MINUTE, met);
     world.run(20 * MINUTE);
     assert_eq!(world.status(3, 0), None);
+
     (3..5).for_each(|at| world.side(at, 0));
     world.until("all have all", 5 * MINUTE, |world| world.all_see(0..5, Status::Alive));
+
     // After that they make no further joins.
     world.run(10 * MINUTE);
     let log_count = world.hosts[3].log.iter().filter(|line| line.contains("[INFO] agent: Join completed")).count();
@@ -230,14 +247,17 @@ fn a_flood_of_garbage_changes_nothing_and_is_answered_by_nothing() {
             setup.serf.encrypted = encrypted;
         });
         world.run(MINUTE);
+
         let sent = world.hosts[0].sent;
         let lines = world.hosts[0].log.len();
         let mut rng = SplitMix64(8);
+
         for _ in 0..20_000 {
             let mut bytes = vec![0; rng.below(1500)];
             rng.fill(&mut bytes);
             world.handle(0, Event::Datagram { from: address(99), bytes: &bytes });
         }
+
         let log_count = world.hosts[0].log.len() - lines;
         assert!(log_count <= 8, "{log_count}: {:?}", &world.hosts[0].log[lines..]);
         if encrypted {
@@ -249,6 +269,7 @@ fn a_flood_of_garbage_changes_nothing_and_is_answered_by_nothing() {
                 &world.hosts[0].log[lines..]
             );
         }
+
         world.run(MINUTE);
         assert!(world.all_see(0..3, Status::Alive));
     }
@@ -292,7 +313,8 @@ fn replayed_messages_are_dropped_and_logged_with_their_sender() {
         answers(node, Event::Received { conn_id, bytes: &stream });
         node.output(conn_id).len()
     });
-    assert!(replies[0] > 0 && replies[1] == 0, "{replies:?}");
+    assert!(replies[0] > 0, "{replies:?}");
+    assert_eq!(replies[1], 0, "{replies:?}");
     let expected = [
         "memberlist: Packet heard before refused: it came before from=10.0.0.99:7946",
         "memberlist: Stream refused: it came before from=10.0.0.97:7946",
@@ -322,13 +344,15 @@ fn silent_connections_lock_no_node_out() {
     let slow = node.accept(now, address(6)).expect("below the connection limit");
     let silent: Vec<_> =
         (1..MAX_INBOUND_STREAMS).map(|_| node.accept(now, address(5)).expect("below the connection limit")).collect();
+
     // At the connection limit, the node closes the oldest connection of the host that has the most.
     world.start(|setup| setup.seeds = vec!["10.0.0.0".to_owned()]);
     world.until("it is joined", Duration::from_secs(1), |world| world.all_see(0..2, Status::Alive));
     let node = world.hosts[0].node.as_mut().expect("it runs");
-    assert!(
-        !node.is_finished(slow) && node.is_finished(silent[0]) && !node.is_finished(silent[MAX_INBOUND_STREAMS - 2])
-    );
+    assert!(!node.is_finished(slow));
+    assert!(node.is_finished(silent[0]));
+    assert!(!node.is_finished(silent[MAX_INBOUND_STREAMS - 2]));
+
     // Connections that have sent a request are answered, and not evicted for a new one.
     let ping =
         Request::Ping(Ping { seq: 7, node: name(0), source: None }).encode(&Layers::default(), &mut SplitMix64(1));
@@ -337,11 +361,14 @@ fn silent_connections_lock_no_node_out() {
         world.handle(0, Event::Received { conn_id, bytes: &ping });
         answered += 1;
     }
+
     // A host with few connections also keeps one that has not sent its request yet.
     let now = world.now;
     let node = world.hosts[0].node.as_mut().expect("it runs");
-    assert!((100..MAX_INBOUND_STREAMS).contains(&answered) && !node.is_finished(slow));
-    assert!(node.accept(now + Duration::from_secs(2), address(8)).is_some() && node.is_finished(slow));
+    assert!((100..MAX_INBOUND_STREAMS).contains(&answered), "{answered} answered");
+    assert!(!node.is_finished(slow));
+    assert!(node.accept(now + Duration::from_secs(2), address(8)).is_some());
+    assert!(node.is_finished(slow));
 }
 
 #[test]
@@ -351,15 +378,18 @@ fn unauthenticated_streams_share_a_memory_limit() {
         setup.keyring = Some(keyring(7));
         setup.serf.encrypted = true;
     });
+
     let now = world.now;
     let node = world.hosts[0].node.as_mut().expect("it runs");
     let conn_ids: Vec<_> = (0..MAX_INBOUND_STREAMS).filter_map(|at| node.accept(now, address(at))).collect();
+
     // Each stream announces 20 MB, and sends 2 MB of them.
     let chunk = vec![7; 64 << 10];
     for conn_id in &conn_ids {
         world.handle(0, Event::Received { conn_id: *conn_id, bytes: b"\x0a\x01\x31\x2d\x00" });
         (0..32).for_each(|_| world.handle(0, Event::Received { conn_id: *conn_id, bytes: &chunk }));
     }
+
     let node = world.hosts[0].node.as_ref().expect("it runs");
     let open = conn_ids.iter().filter(|conn_id| !node.is_finished(**conn_id)).count();
     assert!((1..=9).contains(&open), "{open} of 2 MB");
@@ -373,17 +403,21 @@ fn clients_without_the_secret_lock_no_other_client_out() {
     world.start(|setup| setup.secret = Secret::new(Zeroizing::new(b"sesame".to_vec())));
     let auth = b"\x82\xa7Command\xa4auth\xa3Seq\x02\x81\xa7AuthKey\xa6sesame";
     let stats = b"\x82\xa7Command\xa5stats\xa3Seq\x03";
+
     let first = world.client(0);
     world.client_send(0, first, auth);
     let silent: Vec<_> = (0..300).map(|_| world.client(0)).collect();
     let last = world.client(0);
     world.client_send(0, last, auth);
+
     for client in [first, last] {
         world.client_send(0, client, stats);
         assert!(world.client_received(0, client).windows(12).any(|window| window == b"health_score"));
     }
+
     let node = world.hosts[0].node.as_ref().expect("it runs");
     assert_eq!(silent.iter().filter(|client| !node.is_finished(**client)).count(), 254);
+
     // An authenticated client is not disconnected for a new one.
     for client in silent {
         world.client_send(0, client, auth);
@@ -397,13 +431,16 @@ fn a_client_that_asks_all_at_once_is_answered_in_order() {
     let mut world = World::new(10);
     world.start(|_| {});
     let client = world.client(0);
+
     let mut bytes = Vec::new();
     for _ in 0..20_000 {
         bytes.extend(b"\x82\xa7Command\xa4join\xa3Seq\x02\x82\xa8Existing\x91\xa1:\xa6Replay\xc2");
     }
     bytes.extend(b"\x82\xa7Command\xa5stats\xa3Seq\x03");
+
     world.client_send(0, client, &bytes);
     world.run(MINUTE);
+
     let received = world.client_received(0, client);
     assert!(received.windows(4).filter(|window| window == b"\xa3Num").count() == 20_000);
     assert!(received.windows(12).any(|window| window == b"health_score"));

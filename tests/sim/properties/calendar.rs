@@ -89,6 +89,7 @@ proptest! {
                 return Ok(());
             }
         };
+
         let Schedule::At(times) = &schedule else { unreachable!("{text}") };
         let next = schedule.next(after, &offset);
         match slow_next(times, after, &offset) {

@@ -33,6 +33,7 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
     let only = std::env::var("SWIM_SCENES").unwrap_or_default();
     let sizes = given.as_deref().unwrap_or("1000 100 10").split_whitespace();
     let sizes: Vec<usize> = sizes.map(|size| size.parse().expect("SWIM_NODES is a list of numbers")).collect();
+
     let mut scenes: Vec<(usize, usize, &Scene)> = Vec::new();
     for (order, nodes) in sizes.iter().copied().enumerate() {
         let all = !only.is_empty() || nodes <= if given.is_some() { MAX_FULL_RUN_NODES } else { MAX_DEFAULT_NODES };
@@ -40,11 +41,13 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
         let chosen = chosen.filter(|scene| only.split(',').any(|part| scene.name.contains(part)));
         scenes.extend(chosen.map(|scene| (order, nodes, scene)));
     }
+
     let next = AtomicUsize::new(0);
     let rows = Mutex::new(Vec::new());
     let figures = Mutex::new(load_figures());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = if sizes.iter().any(|nodes| *nodes > MAX_FULL_RUN_NODES) { 1 } else { threads };
+
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
@@ -53,6 +56,7 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
                     let SceneResult { text, figures: new } = (scene.play)(seed, *nodes);
                     let row =
                         format!("{nodes:>6}  {:<26} {text:<46} {:>5.1} s", scene.name, began.elapsed().as_secs_f64());
+
                     if given.is_some() {
                         eprintln!("{row}");
                     }
@@ -64,6 +68,7 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
             });
         }
     });
+
     let mut rows = rows.into_inner().expect("no scene failed");
     let position = |name: &str| SCENES.iter().position(|scene| scene.name == name);
     rows.sort_by_key(|(order, name, _)| (std::cmp::Reverse(*order), position(name)));

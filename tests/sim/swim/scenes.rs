@@ -168,7 +168,8 @@ pub fn come_back(seed: u64, nodes: usize, after: Duration) -> Duration {
     }
     let took = world.now.since(began);
     world.pass(2 * MINUTE);
-    assert!(world.is_settled() && world.is_consistent());
+    assert!(world.is_settled());
+    assert!(world.is_consistent());
     took
 }
 
@@ -189,7 +190,8 @@ pub fn reboot(seed: u64, nodes: usize) -> Duration {
     let took = world.until(Duration::from_secs(10), World::is_settled).expect("every node has it again");
     world.log.clear();
     world.pass(2 * MINUTE);
-    assert!(world.log.is_empty() && world.is_consistent());
+    assert!(world.log.is_empty());
+    assert!(world.is_consistent());
     took
 }
 

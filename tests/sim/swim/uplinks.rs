@@ -28,8 +28,12 @@ impl Uplinks {
     pub fn send(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Option<Duration> {
         let Some(home) = home(from).filter(|own| home(to) != Some(*own)) else { return Some(Duration::ZERO) };
         let queue = self.empty_at[home].since(now);
+        if queue >= MAX_QUEUE {
+            return None;
+        }
+
         let bytes = bytes + OVERHEAD_BYTES;
-        let delay = (queue < MAX_QUEUE).then(|| queue + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND))?;
+        let delay = queue + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
         self.empty_at[home] = now + delay;
         self.sent_bytes += bytes;
         Some(delay)

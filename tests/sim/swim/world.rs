@@ -535,12 +535,17 @@ impl World {
         self.traffic.datagrams += 1;
         let size: usize = parts.iter().map(|part| part.len() + 2).sum();
         let size = if parts.len() == 1 { size - 2 } else { size + 2 };
-        assert!(!parts.is_empty() && parts.iter().all(|part| !part.is_empty()));
+        assert!(!parts.is_empty());
+        assert!(parts.iter().all(|part| !part.is_empty()));
         assert!(size <= 1400, "{size} bytes");
         self.traffic.bytes += size as u64;
         let lost = self.lost();
         let trip = self.trip();
-        let Some(other) = node_at(to).filter(|_| !lost) else { return };
+        if lost {
+            return;
+        }
+
+        let Some(other) = node_at(to) else { return };
         let Some(queued) = self.enqueue(node, other, size) else { return };
         if self.reaches(node, other) {
             self.at(self.now + trip + queued, other, SimEvent::Datagram { from: address_of(node), parts });

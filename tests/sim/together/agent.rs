@@ -261,7 +261,7 @@ impl Cluster {
     fn drain(&mut self, at: usize) {
         while self.runs(at) {
             let action = self.agents[at].reconciler.next();
-            self.note_statements(at);
+            self.record_statements(at);
             let Some(action) = action else { return };
             self.perform(at, action);
         }
@@ -269,7 +269,8 @@ impl Cluster {
 
     /// Whether the agent `at` runs. A crash at a write ends both the agent and gossip.
     pub(super) fn runs(&mut self, at: usize) -> bool {
-        if std::mem::take(&mut self.world.hosts[at].has_crashed) {
+        if self.world.hosts[at].has_crashed {
+            self.world.hosts[at].has_crashed = false;
             self.kill(at);
         }
         self.agents[at].is_running
@@ -333,7 +334,7 @@ impl Cluster {
         agent.reconciler = agent.disk.load(clocks(self.world.now), &mut self.rng);
         agent.is_running = true;
         agent.noted = None;
-        self.note_statements(at);
+        self.record_statements(at);
     }
 
     /// Connects the agent `at` to its gossip, which then shows the agent's record and sends it the membership.

@@ -18,7 +18,7 @@ use clusteros_init::unit::Time;
 
 use super::agent::{Agent, Disk, START_UNIX_SECS, TURN_INTERVAL, clocks, ring_of};
 use super::direct::InFlight;
-use super::journal::Note;
+use super::journal::JournalEntry;
 use super::member_cache::MemberCache;
 use super::regression::Regression;
 use kit::gossip_world::{Host, World, address, keyring, name};
@@ -65,7 +65,7 @@ pub struct Cluster {
     /// The direct requests and responses that are under way.
     pub(super) in_flight: Vec<InFlight>,
     /// The events since the oracles' last check; `None` without oracles.
-    pub(super) journal: Option<Vec<Note>>,
+    pub(super) journal: Option<Vec<JournalEntry>>,
     /// The bug to inject into the agents.
     pub(super) regression: Option<Regression>,
     profile: Profile,
@@ -366,7 +366,8 @@ impl Cluster {
             let before = self.keyrings();
             assert_eq!(self.rotate(operator), Ok(()), "all are there");
             self.pass(MINUTE);
-            assert!(self.keyrings().len() == 1 && self.keyrings() != before, "all have the new key");
+            assert_eq!(self.keyrings().len(), 1, "all have the new key");
+            assert_ne!(self.keyrings(), before, "all have the new key");
             self.rest(Duration::from_secs(3600 * (24 - hours.min(23)) as u64));
             assert_eq!(self.first_error(), None, "and so it stays");
         }
@@ -556,10 +557,12 @@ impl Cluster {
             (true, true) | (false, false) => {}
         }
         self.collect_answers(at);
-        if std::mem::take(&mut self.agents[at].files_changed) {
+        if self.agents[at].files_changed {
+            self.agents[at].files_changed = false;
             self.handle(at, reconciler::Event::FilesChanged);
         }
-        if self.agents[at].is_connected && (std::mem::take(&mut self.world.hosts[at].news) || reads) {
+        if self.agents[at].is_connected && (self.world.hosts[at].news || reads) {
+            self.world.hosts[at].news = false;
             self.send_members(at);
         } else if self.agents[at].reconciler.deadline() <= clocks(self.world.now).boot() {
             self.handle(at, reconciler::Event::Wake);

@@ -10,7 +10,7 @@ use clusteros_init::rng::Rng;
 use clusteros_init::unit::Time;
 
 use super::cluster::Cluster;
-use super::journal::{Note, expelled_by, open};
+use super::journal::{JournalEntry, expelled_by, open};
 use kit::gossip_world::address;
 
 /// The timeouts of the program for a connection, and for the response.
@@ -41,7 +41,7 @@ impl Cluster {
     pub(super) fn send(&mut self, from: usize, ticket: Ticket, to: SocketAddr, bytes: Vec<u8>) {
         let due = self.world.now + MAX_DELAY.mul_f64(self.rng.fraction());
         let run = self.agents[from].run;
-        self.note(|| Note::Direct(bytes.clone()));
+        self.add_to_journal(|| JournalEntry::Direct(bytes.clone()));
         self.in_flight.push(InFlight { due, from, run, ticket, leg: Leg::Request(to, bytes) });
     }
 
@@ -79,7 +79,9 @@ impl Cluster {
         let bytes = self.receive(from, at, bytes);
         self.handle(at, reconciler::Event::Membership(Event::Request(0, bytes)));
         let response = self.agents[at].response.take();
-        response.iter().for_each(|bytes| self.note(|| Note::Direct(bytes.clone())));
+        if let Some(bytes) = &response {
+            self.add_to_journal(|| JournalEntry::Direct(bytes.clone()));
+        }
         let leg = response.map_or(Leg::Timeout(NoResponse::NoAgent), |bytes| Leg::Response(at, bytes));
         (MAX_DELAY.mul_f64(self.rng.fraction()), leg)
     }

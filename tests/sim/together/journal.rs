@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::cluster::Cluster;
 
 /// An entry of the journal. The number is that of the machine.
-pub enum Note {
+pub enum JournalEntry {
     /// The set of statements in the agent's memory has changed.
     Holds(usize, Held),
     /// The agent has written `membership.json`.
@@ -56,7 +56,7 @@ impl Held {
             } else {
                 let body = serde_json::to_value(&entry.statement.body).expect("JSON");
                 // A summary restates old keys with the number 0. Its author has not chosen them.
-                let chosen = body["key"]["key"].as_str().filter(|_| body["key"]["number"] != 0);
+                let chosen = if body["key"]["number"] == 0 { None } else { body["key"]["key"].as_str() };
                 held.keys.extend(chosen.map(|key| (digest.to_string(), key.to_owned())));
                 held.joined.extend(body["join"]["node"].as_str().map(str::to_owned));
             }
@@ -89,20 +89,20 @@ pub fn expelled_by(statement: &Value) -> impl Iterator<Item = &str> {
 }
 
 impl Cluster {
-    /// Adds a note to the journal, if one is kept.
-    pub(super) fn note(&mut self, note: impl FnOnce() -> Note) {
+    /// Adds an entry to the journal, if one is kept.
+    pub(super) fn add_to_journal(&mut self, entry: impl FnOnce() -> JournalEntry) {
         if let Some(journal) = &mut self.journal {
-            journal.push(note());
+            journal.push(entry());
         }
     }
 
-    /// Notes the statements of the agent `at`, if their number has changed.
-    pub(super) fn note_statements(&mut self, at: usize) {
+    /// Records the statements of the agent `at`, if their number has changed.
+    pub(super) fn record_statements(&mut self, at: usize) {
         let (Some(journal), agent) = (&mut self.journal, &mut self.agents[at]) else { return };
         let ledger = agent.reconciler.membership().ledger();
         let count = ledger.entries().size_hint().0;
         if agent.noted.replace(count) != Some(count) {
-            journal.push(Note::Holds(at, Held::of(ledger)));
+            journal.push(JournalEntry::Holds(at, Held::of(ledger)));
         }
     }
 }

@@ -94,9 +94,11 @@ fn many_nodes_forged_to_one_address_converge() {
     for round in 0..5 {
         let mut cluster = Cluster::new(seed.wrapping_add(round), 24);
         cluster.forge(3);
+
         let cost = cluster.meet();
         assert!(cost.took <= Duration::from_secs(2), "{:?} after they met", cost.took);
         assert_eq!(cluster.moved(), 2, "one of three stays");
+
         let held = cluster.addresses();
         cluster.restart_all();
         assert_eq!(cluster.addresses(), held, "and it stays so");
@@ -120,11 +122,13 @@ fn a_first_node_that_lost_its_disk_is_found_again() {
     }
     world.until("all see all", MINUTE, |world| world.all_see(0..3, Status::Alive));
     world.run(20 * MINUTE);
+
     world.handle(0, Event::Leave);
     world.until("it has left", MINUTE, |world| world.hosts[0].exit == Some(true));
     world.kill(0);
     world.run(MINUTE);
     assert!(world.all_see(0..1, Status::Left));
+
     // The node has no join targets: the other nodes must find it through their seeds.
     world.restart(0, |_| {});
     world.until("all see all again", 6 * MINUTE, |world| world.all_see(0..3, Status::Alive));
@@ -139,9 +143,11 @@ fn the_nodes_of_a_cluster_that_stops_at_once_do_not_wait() {
             world.start(|setup| setup.seeds = vec!["10.0.0.0".to_owned()]);
         }
         world.until("all see all", MINUTE, |world| world.all_see(0..5, Status::Alive));
+
         (0..5).for_each(|at| world.handle(at, Event::Leave));
         let gone = |world: &World| world.hosts.iter().all(|host| host.exit == Some(true));
         world.until("all have left", Duration::from_secs(4), gone);
+
         let unable = world.hosts.iter().flat_map(|host| &host.log).find(|line| line.contains("unable"));
         assert_eq!(unable, None, "round {round}");
     }

@@ -6,7 +6,7 @@ use clusteros_init::cluster::reconciler::{self, socket};
 use super::agent::GOSSIP_PORT;
 use super::client::Purpose;
 use super::cluster::Cluster;
-use super::journal::Note;
+use super::journal::JournalEntry;
 
 impl Cluster {
     /// Performs an action of the agent `at`. Returns its answer if that is due at once.
@@ -19,13 +19,13 @@ impl Cluster {
         match action {
             Action::Store(_) if agent.disk.is_older => return Some(Event::Stored(Ok(()))),
             _ if agent.disk.is_older => {}
-            Action::Log(_, text) => self.note(|| Note::Log(at, text)),
+            Action::Log(_, text) => self.add_to_journal(|| JournalEntry::Log(at, text)),
             Action::Store(stored) => {
                 if !host.writes() {
                     return Some(Event::Stored(Err("no space left on device".into())));
                 }
                 agent.disk.stored = Some((*stored).clone());
-                self.note(|| Note::Wrote(at, stored));
+                self.add_to_journal(|| JournalEntry::Wrote(at, stored));
                 return Some(Event::Stored(Ok(())));
             }
             Action::StoreExpelled(all) => {

@@ -29,15 +29,16 @@ impl Cluster {
         if self.regression == Some(Regression::ForgetsLeft) && missing.iter().all(|member| member.left) {
             return;
         }
-        match server.is_some_and(|server| key(server) != key(at)) {
-            true => self.agents[at].reconciler.handle(clocks(self.world.now), Event::JoinRefused(target)),
-            false => self.join(at, target),
+        if server.is_some_and(|server| key(server) != key(at)) {
+            self.agents[at].reconciler.handle(clocks(self.world.now), Event::JoinRefused(target));
+        } else {
+            self.join(at, target);
         }
     }
 
     /// Performs `Action::LookUp`.
     pub(super) fn look_up(&mut self, at: usize, name: String) {
-        let host = self.world.dns.get(&name).filter(|_| self.regression != Some(Regression::IgnoresNames));
+        let host = if self.regression == Some(Regression::IgnoresNames) { None } else { self.world.dns.get(&name) };
         let found = Vec::from_iter(host.copied().map(address));
         self.agents[at].reconciler.handle(clocks(self.world.now), Event::LookedUp(name, found));
     }
@@ -111,10 +112,12 @@ fn play(cluster: &mut Cluster, absence: &Absence) {
     if absence.rotates {
         assert_eq!(cluster.rotate(HOME[0]), Ok(()));
     }
-    for at in HOME.into_iter().filter(|_| absence.home_reboots) {
-        cluster.leave(at);
-        cluster.start(at, None);
-        cluster.rest(MINUTE);
+    if absence.home_reboots {
+        for at in HOME {
+            cluster.leave(at);
+            cluster.start(at, None);
+            cluster.rest(MINUTE);
+        }
     }
     cluster.rest(absence.minutes * MINUTE);
     for agent in cluster.agents.iter().filter(|agent| agent.is_running && cluster.regression.is_none()) {

@@ -154,7 +154,7 @@ impl World {
 
             match action {
                 Action::Exit => return,
-                // Its looks at rest find nothing to do.
+                // Skips the polls of an idle keeper, which would find nothing to do.
                 Action::Wait(pause) if pause.as_secs() == MINUTE && unit.problem.is_none() => break DAY,
                 Action::Wait(pause) => break pause.as_secs(),
                 Action::Drain | Action::Fetch(Origin::Source) => {
@@ -194,7 +194,8 @@ impl World {
             self.log(NAMES[at], format!("k3s-binary: {action:?}").split('(').next().unwrap_or_default());
         }
 
-        let trial = self.machines[at].system().binary.keeper.trial().filter(|_| action == Action::RepeatChecks);
+        let trial =
+            if action == Action::RepeatChecks { self.machines[at].system().binary.keeper.trial() } else { None };
         let results = self.run_checks(at, trial.map(|trial| &trial.before));
         let (disk, system) = self.machines[at].running();
         let store = &mut disk.k3s;

@@ -354,7 +354,8 @@ impl Calendar {
         time
     }
 
-    /// It needs a calm time: a trial cannot tell it from a broken image. Only a third machine shows whose port it is.
+    /// Blocks a port at a time without other events, because a trial cannot distinguish it from a broken image. It
+    /// takes a third machine to show whose port is blocked.
     fn add_blocked_port(&mut self, time: u64) {
         if self.size < MACHINES {
             return;

@@ -47,7 +47,10 @@ impl World {
 
         for (position, item) in items.iter().enumerate() {
             let is_last = items[position + 1..].iter().all(|later| later.subject != item.subject);
-            let Some(command) = command_in(item).filter(|_| is_last && item.news != News::Recovery) else { continue };
+            if !is_last || item.news == News::Recovery {
+                continue;
+            }
+            let Some(command) = command_in(item) else { continue };
 
             if command == GIVE_UP {
                 self.log(&item.node, format_args!("the owner types: {command}"));
@@ -71,7 +74,7 @@ impl World {
         })
     }
 
-    /// Runs `command` for an owner who insists. It must work.
+    /// Runs `command` and answers yes to its questions. It must succeed.
     pub fn type_command(&mut self, command: &str) {
         self.try_command(command, Answer::Yes).unwrap_or_else(|cause| panic!("the command ends: {cause}"));
     }
@@ -136,9 +139,10 @@ impl World {
         self.record_turn(&attempt);
         self.share_with_all(at);
 
-        let plan = match to == at {
-            true => Plan { own: Some(target), ..Plan::default() },
-            false => Plan { others: vec![target], ..Plan::default() },
+        let plan = if to == at {
+            Plan { own: Some(target), ..Plan::default() }
+        } else {
+            Plan { others: vec![target], ..Plan::default() }
         };
         let turn = Turn { attempt, plan, files: files.to_vec(), excused: excused.to_vec(), witnesses: Vec::new() };
         self.has_turn_failed = false;

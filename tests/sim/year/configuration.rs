@@ -148,7 +148,9 @@ impl World {
                     let chain = self.reaches(at, to).then(|| self.offered_chain(to).clone());
                     let script = &mut self.machines[to].script;
                     script.forged_fetches += usize::from(chain.is_some() && chain == script.forged);
-                    chain.iter().for_each(|chain| self.audit_arrival(at, &chain.file));
+                    if let Some(chain) = &chain {
+                        self.audit_arrival(at, &chain.file);
+                    }
                     self.machines[at].parts().2.follower.fetched(facts.now, &name, chain);
                 }
                 Step::TakeLease(reason) => {

@@ -26,7 +26,7 @@ use crate::machine::NAMES;
 use crate::release::Flaw;
 use crate::world::World;
 
-/// A service that crashes runs for this long, and is restarted at once. So it is up at every look.
+/// A service that crashes runs for this long, and is restarted at once. So it is up at every poll.
 pub const RUN_SECS: u64 = 3;
 /// After an event the facts change by themselves for at most this long, and otherwise only at a full hour.
 const SETTLING_SECS: u64 = 5 * MINUTE;
@@ -70,7 +70,7 @@ impl World {
         all.into_iter().collect()
     }
 
-    /// The findings that can fail [`Check::NoErrorBut`]. The whole list would be too slow for each look of a trial.
+    /// The findings that can fail [`Check::NoErrorBut`]. The whole list would be too slow for each poll of a trial.
     fn errors(&self, at: usize) -> Findings {
         let left_out = self.shows(at, Flaw::DroppedUnits);
         let left_out = left_out.then(|| Finding::error(Kind::Config, "units.d", "units.d is left out", "correct it"));

@@ -16,7 +16,7 @@ use crate::machine::{NAMES, Rollout, index};
 use crate::world::{Timer, World};
 
 impl World {
-    /// The agent's task for upgrades. It looks each minute; here it skips the looks that would find nothing to do.
+    /// The agent's task for upgrades. It polls each minute; here it skips the polls that would find nothing to do.
     pub fn follow_channel(&mut self, at: usize) {
         if self.machines[at].disk.has_untold_rollback {
             self.machines[at].disk.has_untold_rollback = self.share_with_all(at).len() == 1;
@@ -30,7 +30,11 @@ impl World {
             let now = self.unix_time();
             let (disk, _, agent) = self.machines[at].parts();
             agent.answer = None;
-            let Some(settings) = agent.channel.clone().filter(|_| agent.rollout.is_none()) else { return };
+            if agent.rollout.is_some() {
+                return;
+            }
+            let Some(settings) = agent.channel.clone() else { return };
+
             match disk.scheduler.step(now, &settings, &disk.ledger) {
                 Step::Poll => self.poll_channel(at, &settings),
                 Step::Survey => self.survey(at, &settings),
@@ -54,7 +58,11 @@ impl World {
 
     /// Has `to` merge the ledger of `from`.
     fn share(&mut self, from: usize, to: usize) -> Option<Report> {
-        let offered = self.reaches(from, to).then(|| self.machines[from].disk.ledger.clone())?;
+        if !self.reaches(from, to) {
+            return None;
+        }
+
+        let offered = self.machines[from].disk.ledger.clone();
         let is_busy = self.is_changing(to);
         let (disk, system, agent) = self.machines[to].parts();
         let before = disk.ledger.clone();

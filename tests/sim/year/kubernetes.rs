@@ -137,7 +137,7 @@ impl World {
 
     pub fn observe_pods(&self, at: usize) -> Observation {
         let pods = Pods { has_probe: !self.shows(at, Flaw::Pods), ..Pods::default() };
-        Observation {
+        Observation::Enabled {
             servers: self.calendar.servers.iter().filter(|server| self.sees(at, **server)).count(),
             pods: if self.is_ready(at) { Ok(pods) } else { Err("no answer".into()) },
         }
@@ -176,7 +176,10 @@ impl World {
 
     pub fn renew_certificates(&mut self, at: usize) {
         self.after(at, Timer::Renewal, HOUR..HOUR + 1);
-        let Some(role) = self.role(at).filter(|_| self.machines[at].system().k3s == Process::Up) else { return };
+        let Some(role) = self.role(at) else { return };
+        if self.machines[at].system().k3s != Process::Up {
+            return;
+        }
         self.release_lease(at, Reason::Certificates);
 
         let now = self.now;

@@ -48,9 +48,11 @@ impl Members for Reach<'_> {
 
 impl World {
     pub fn take_lease(&mut self, at: usize, reason: Reason, urgency: Urgency) -> Result<(), Obstacle> {
-        let attempt =
-            self.machines[at].disk.ledger.running_attempt(self.unix_time()).filter(|_| reason != Reason::Image);
-        if let Some(away) = attempt.map(|it| it.node.clone()).filter(|node| !self.sees(at, index(node))) {
+        if reason != Reason::Image
+            && let Some(attempt) = self.machines[at].disk.ledger.running_attempt(self.unix_time())
+            && !self.sees(at, index(&attempt.node))
+        {
+            let away = attempt.node.clone();
             self.release_lease(at, reason);
             return Err(Obstacle::Busy(away));
         }

@@ -75,10 +75,8 @@ impl World {
     pub fn unproven(&self, at: usize) -> Option<&Expectation> {
         let baseline = self.machines[at].disk.baseline.as_ref()?;
         let system = self.machines[at].system();
-        baseline
-            .kubernetes
-            .as_ref()
-            .filter(|_| system.trial.is_none() && baseline.version == system.version.to_string())
+        let expectation = baseline.kubernetes.as_ref()?;
+        if system.trial.is_none() && baseline.version == system.version.to_string() { Some(expectation) } else { None }
     }
 
     pub fn gather_evidence(&mut self, at: usize) {
@@ -142,7 +140,9 @@ impl World {
         }
         let lacks_baseline = !had_pods && self.role(at).is_some();
         let objection = self.machines[at].disk.ledger.objection(lacks_baseline, self.is_needed_by_etcd(at));
-        if let Some(cause) = objection.filter(|_| !self.is_attended) {
+        if !self.is_attended
+            && let Some(cause) = objection
+        {
             return self.refuse(at, cause);
         }
 

@@ -270,7 +270,8 @@ impl World {
         for (at, name) in self.all().zip(NAMES) {
             let is_cut = self.outages.iter().any(|it| matches!(it, Outage::Power(machines) if machines >> at & 1 == 1));
             let has_power = !is_cut && !self.machines[at].disk.is_dead;
-            if std::mem::replace(&mut self.machines[at].has_power, has_power) != has_power {
+            if self.machines[at].has_power != has_power {
+                self.machines[at].has_power = has_power;
                 self.log(name, if has_power { "on" } else { "off" });
                 self.halt(at, false);
             }
@@ -322,14 +323,16 @@ impl World {
     }
 
     fn gossip(&mut self, at: usize) {
-        let members =
-            std::array::from_fn(|other| match self.machines.get(other).filter(|_| self.is_linked(at, other)) {
-                Some(Machine { system: Some(_), .. }) => Presence::Alive,
-                Some(Machine { has_left: true, .. }) => Presence::Left,
-                _ => Presence::Lost,
-            });
+        let members = std::array::from_fn(|other| match self.machines.get(other) {
+            Some(_) if !self.is_linked(at, other) => Presence::Lost,
+            Some(Machine { system: Some(_), .. }) => Presence::Alive,
+            Some(Machine { has_left: true, .. }) => Presence::Left,
+            _ => Presence::Lost,
+        });
         let Machine { system: Some(system), agent, .. } = &mut self.machines[at] else { return };
-        if std::mem::replace(&mut system.members, members) != members && agent.is_some() {
+        let has_changed = system.members != members;
+        system.members = members;
+        if has_changed && agent.is_some() {
             self.audit_faults();
             self.show_members(at);
             self.after(at, Timer::Follower, 0..2);

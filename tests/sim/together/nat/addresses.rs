@@ -46,10 +46,14 @@ fn a_node_that_joins_the_lan_of_a_peer_is_direct_within_half_a_minute() {
         let (mut sites, [server, one, other]) = two_homes(Nat::RandomPorts);
         sites.run(wait_ms);
         assert_eq!(sites.next_hop(one, other), Some(server));
-        match keeps_uplink {
-            true => [one, other].into_iter().for_each(|node| sites.add_card(node, 1, false)),
-            false => sites.move_beside(other, one, 66),
+
+        if keeps_uplink {
+            sites.add_card(one, 1, false);
+            sites.add_card(other, 1, false);
+        } else {
+            sites.move_beside(other, one, 66);
         }
+
         sites.run(15_000);
         let hops = [sites.next_hop(one, other), sites.next_hop(other, one)];
         assert_eq!((hops, sites.unreachable()), ([Some(other), Some(one)], vec![]), "{wait_ms}, {keeps_uplink}");
@@ -62,11 +66,14 @@ fn a_node_that_moves_keeps_its_tunnel_although_the_first_packets_are_lost() {
     sites.server(10);
     let [one, moved] = sites.home(1, Nat::KeepsPorts);
     sites.run(22_000);
+
     sites.network.blocked.push([one, moved]);
     sites.move_beside(moved, one, 66);
+
     // The node announces its new address after two seconds.
     sites.run(5_500);
     assert_eq!(sites.next_hop(one, moved), Some(moved));
+
     sites.network.blocked.clear();
     sites.run(500);
     assert_eq!((sites.next_hop(one, moved), sites.reaches(one, moved)), (Some(moved), true));
@@ -80,8 +87,10 @@ fn a_late_tunnel_to_the_server_connects_the_other_home_at_once() {
         let server = sites.server(10);
         let [late, _] = sites.home(1, Nat::KeepsPorts);
         let [other] = sites.home(2, Nat::RandomPorts);
+
         sites.network.blocked.push([late, server]);
         sites.run(blocked_ms);
+
         sites.network.blocked.clear();
         let is_direct = (0..60).any(|_| {
             sites.run(500);

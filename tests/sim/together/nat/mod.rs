@@ -30,13 +30,16 @@ fn a_cluster_without_nat_only_pings_now_and_then() {
     let mut sites = Sites::new(SCENE_SEED);
     let nodes = [10, 11, 12, 13].map(|number| sites.server(number));
     sites.run(200_000);
+
     sites.power_off(nodes[3]);
     sites.run(300_000);
     sites.reboot(nodes[3]);
     sites.restart_agent(nodes[1]);
     sites.run(60_000);
+
     assert_eq!(sites.unreachable(), []);
     assert!(sites.network.hosts.iter().all(|host| !host.forwards));
+
     sites.messages = 0;
     sites.run(60_000);
     assert!(sites.messages <= 6 * 2 * 6, "more than a ping and a pong per pair in ten seconds: {}", sites.messages);
@@ -48,12 +51,15 @@ fn a_blocked_tunnel_is_forwarded_within_half_a_minute() {
         let mut sites = Sites::new(SCENE_SEED);
         let nodes: Vec<usize> = (0..count).map(|number| sites.server(10 + number)).collect();
         sites.run(22_000);
+
         match way {
             None => sites.network.blocked.push([nodes[0], nodes[1]]),
             Some(from) => sites.network.blocked_one_way.push([nodes[from], nodes[1 - from]]),
         }
+
         let lost_ms = sites.lost_ms(nodes[0], nodes[1], 35_000);
-        assert!(lost_ms <= limit_ms && sites.path(nodes[0], nodes[1]).answers, "{count}, {way:?}: {lost_ms} ms");
+        assert!(lost_ms <= limit_ms, "{count}, {way:?}: {lost_ms} ms");
+        assert!(sites.path(nodes[0], nodes[1]).answers, "{count}, {way:?}: {lost_ms} ms");
     }
 }
 
@@ -65,6 +71,7 @@ fn a_blocked_tunnel_without_a_relay_is_reported_and_a_released_node_is_not() {
     sites.roll_back(released);
     sites.run(60_000);
     assert_eq!(sites.path(one, released), Path::default());
+
     for blocked in [vec![[one, other], [other, one]], vec![[one, other]], vec![[other, one]]] {
         sites.network.blocked_one_way = blocked;
         sites.run(34_000);
@@ -95,16 +102,20 @@ fn all_pairs_have_a_path_at_once_and_a_direct_one_where_the_routers_allow_it() {
             let [server] = if is_cloud { sites.home(10, Nat::OneToOne) } else { [sites.server(10)] };
             let [one, neighbour] = sites.home(1, first);
             let [other, _] = sites.home(2, second);
+
             sites.run(4_000);
             assert_eq!(sites.unreachable(), [], "{case}");
             assert_eq!(sites.lost_ms(one, other, 30_000), 0, "{case}");
+
             // The routers would forget an idle mapping several times over.
             sites.run(200_000);
             assert_eq!(sites.unreachable(), [], "{case}");
             assert_eq!(sites.next_hop(one, neighbour), Some(neighbour), "{case}");
+
             let is_direct = (first, second) == (Nat::KeepsPorts, Nat::KeepsPorts);
             assert_eq!(sites.next_hop(one, other), Some(if is_direct { other } else { server }), "{case}");
             assert_eq!(sites.path(one, other).via, (!is_direct).then(|| name(server).to_string()), "{case}");
+
             let has_detour = |to: usize| sites.nodes[one].detours.contains(&name(to).to_string());
             assert_eq!([server, neighbour, other].map(has_detour), [is_cloud, false, true], "{case}");
         }
@@ -118,10 +129,12 @@ fn the_move_to_a_direct_path_loses_less_than_a_second() {
     sites.network.blocked.push([one, other]);
     sites.run(15_000);
     assert_eq!((sites.next_hop(one, other), sites.unreachable()), (Some(server), vec![]));
+
     sites.run(20_000);
     sites.network.blocked.clear();
     assert!(sites.lost_ms(one, other, 60_000) <= 200);
     assert_eq!(sites.next_hop(one, other), Some(other));
+
     let messages = sites.messages;
     sites.run(60_000);
     assert!(sites.messages - messages <= 3 * 2 * 6, "a plain tunnel is not watched");
@@ -135,6 +148,7 @@ fn another_relay_takes_over() {
         let second = sites.server(11);
         sites.run(20_000);
         assert_eq!((sites.lost_ms(one, other, 1_000 + phase_ms), sites.next_hop(one, other)), (0, Some(server)));
+
         end(&mut sites, server);
         let lost_ms = sites.lost_ms(one, other, 30_000);
         assert!(lost_ms <= 1_000, "{lost_ms} ms");
@@ -221,13 +235,17 @@ fn a_second_address_is_no_nat_and_gossip_does_not_depend_on_its_tunnel() {
     let mut sites = Sites::new(SCENE_SEED);
     let one = sites.server(10);
     let other = sites.server_with_two_addresses([11, 12]);
+
     sites.run(20_000);
     assert_eq!((sites.nodes[one].detours.len(), sites.public_address(other)), (1, None));
+
     sites.network.blocked.push([one, other]);
     sites.run(3_000);
     assert_eq!(sites.nodes[one].detours.len(), 0);
+
     sites.run(25_000);
     assert_eq!(sites.path(one, other).outage, Some(Outage::NoCommonPeer));
+
     sites.network.blocked.clear();
     sites.run(20_000);
     assert_eq!((sites.nodes[one].detours.len(), sites.path(one, other).outage), (1, None));
@@ -279,9 +297,11 @@ fn released_nodes_keep_their_direct_tunnels() {
     let (mut sites, [server, one, _]) = two_homes(Nat::RandomPorts);
     let public = sites.server(11);
     let [inner] = sites.home(3, Nat::KeepsPorts);
+
     sites.nodes[public].is_released = true;
     sites.nodes[inner].is_released = true;
     sites.run(10_000);
+
     // Such a node does not know that it is behind NAT, and only its own packets keep its router open.
     sites.reaches(server, inner);
     assert_eq!((sites.lost_ms(server, inner, 100_000), sites.lost_ms(one, public, 100_000)), (0, 0));

@@ -153,7 +153,9 @@ impl Network {
         if relay.mesh == to {
             return Some(next);
         }
-        (relay.forwards && !relay.drops_forwarded).then_some(())?;
+        if !relay.forwards || relay.drops_forwarded {
+            return None;
+        }
         self.hop(next, source, to, bytes).filter(|last| self.hosts[*last].mesh == to)
     }
 
@@ -207,7 +209,10 @@ impl Network {
         tunnel.lost_ms.get_or_insert(now_ms);
         self.peer(from, key)?.tx += 1;
         let (to, source) = self.datagram(from, WIREGUARD_PORT, endpoint, DATA_BYTES + bytes.next_multiple_of(16))?;
-        (self.hosts[to].tunnels.get(&own)?.session == Some(session)).then_some(())?;
+        if self.hosts[to].tunnels.get(&own)?.session != Some(session) {
+            return None;
+        }
+
         let peer = self.peer(to, own)?;
         peer.endpoint = Some(source);
         peer.rx += 1;
@@ -231,7 +236,10 @@ impl Network {
     /// Sends an initiation, and the response to it. The responder takes the source as the peer's endpoint.
     fn exchange(&mut self, from: usize, port: u16, key: WgKey, endpoint: SocketAddr) -> Option<usize> {
         let (to, source) = self.datagram(from, port, endpoint, HANDSHAKE_BYTES)?;
-        (self.hosts[to].device.public_key == Some(key)).then_some(())?;
+        if self.hosts[to].device.public_key != Some(key) {
+            return None;
+        }
+
         self.peer(to, self.hosts[from].device.public_key?)?.endpoint = Some(source);
         self.datagram(to, WIREGUARD_PORT, source, HANDSHAKE_BYTES).map(|_| to)
     }

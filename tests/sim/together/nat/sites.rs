@@ -206,11 +206,14 @@ impl Sites {
 
     /// Lets time pass while two nodes send to each other. Returns for how long packets were lost.
     pub fn lost_ms(&mut self, one: usize, other: usize, duration_ms: u64) -> u64 {
-        let steps = (0..duration_ms / STEP_MS).filter(|_| {
+        let mut lost_ms = 0;
+        for _ in 0..duration_ms / STEP_MS {
             self.step();
-            !self.reaches(one, other)
-        });
-        steps.count() as u64 * STEP_MS
+            if !self.reaches(one, other) {
+                lost_ms += STEP_MS;
+            }
+        }
+        lost_ms
     }
 
     /// Whether packets pass in both directions.
@@ -365,11 +368,13 @@ impl Sites {
 
     fn handle(&mut self, at: usize, event: Event) {
         let is_ignored = self.nodes[at].is_released && matches!(event, Event::PathMessage(..));
-        let mut event = Some(event).filter(|_| !is_ignored);
+        let mut event = if is_ignored { None } else { Some(event) };
         while self.network.hosts[at].is_on {
             let now = self.now();
             let reconciler = &mut self.nodes[at].agent.reconciler;
-            event.into_iter().for_each(|event| reconciler.handle(now, event));
+            if let Some(event) = event {
+                reconciler.handle(now, event);
+            }
             let Some(action) = reconciler.next() else { return };
             event = self.perform(at, action);
         }
@@ -420,13 +425,20 @@ impl Sites {
                 let is_ping = matches!(message, Message::Ping(_));
                 let receiver =
                     receiver.filter(|to| self.lost_ping.take_if(|lost| is_ping && *lost == (at, *to)).is_none());
-                self.carried
-                    .extend(receiver.filter(|_| matches!(message, Message::Carried(_))).map(|to| (at, to, message)));
+                if let Some(to) = receiver
+                    && matches!(message, Message::Carried(_))
+                {
+                    self.carried.push((at, to, message));
+                }
+
                 let event = Event::PathMessage(from, Message::decode(&bytes).expect("a message"));
-                match (receiver.filter(|_| self.rng.fraction() >= self.loss), self.network.delay_ms) {
-                    (Some(to), 0) => self.queue.push_back((to, event)),
-                    (Some(to), delay_ms) => self.delayed.push((self.network.now_ms + delay_ms, to, event)),
-                    (None, _) => {}
+                if let Some(to) = receiver
+                    && self.rng.fraction() >= self.loss
+                {
+                    match self.network.delay_ms {
+                        0 => self.queue.push_back((to, event)),
+                        delay_ms => self.delayed.push((self.network.now_ms + delay_ms, to, event)),
+                    }
                 }
             }
             Action::Forward => host.forwards = true,

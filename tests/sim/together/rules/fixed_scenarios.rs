@@ -38,20 +38,24 @@ fn a_change_survives_a_crash_before_and_after_every_write() {
                 scenario.record_step(format!("n{victim} will crash after {points} crash points"));
                 scenario.cluster.world.hosts[victim].crash_in = Some(*points);
                 let is_recorded = if expels { scenario.expel(0, 3)? } else { scenario.rotate(0)? };
+
                 scenario.pass(3 * SECOND)?;
                 let has_crashed = !scenario.is_up(victim);
                 scenario.repair();
+
                 if is_recorded {
                     // The owner does not repeat a command that was acknowledged.
                     let is_old = |scenario: &Scenario| (0..3).any(|at| scenario.key(at) == scenario.used[0]);
                     scenario
                         .within(3, MINUTE, |scenario| is_old(scenario).then(|| "the old key is in use".to_owned()))?;
                 }
+
                 scenario.await_one_key(&[0, 1, 2])?;
                 scenario.conclude().map(|()| has_crashed)
             };
             Scenario::run(seed, 4, script).unwrap()
         };
+
         // Every node writes the statements, gossip's keyring and the settled key, and for an expulsion also its list.
         assert!((0..).take_while(crashes).count() >= 2 * (3 + usize::from(expels)));
     }
@@ -63,8 +67,12 @@ fn thirty_nodes_share_one_key_within_a_minute_of_concurrent_commands_and_a_power
         scenario.steal(29, true);
         scenario.steal(28, false);
         scenario.partition(&Vec::from_iter(10..20), 1);
-        assert!(scenario.expel(0, 29)? && scenario.expel(10, 28)? && scenario.rotate(1)?);
+
+        assert!(scenario.expel(0, 29)?);
+        assert!(scenario.expel(10, 28)?);
+        assert!(scenario.rotate(1)?);
         scenario.pass(SECOND / 5)?;
+
         [0, 10, 20].into_iter().for_each(|at| scenario.power_off(at));
         scenario.pass(20 * SECOND)?;
         scenario.conclude()
@@ -77,12 +85,14 @@ fn a_node_returns_after_many_changes_without_the_identities_that_it_has_met() {
         scenario.steal(4, true);
         scenario.partition(&[3], 1);
         assert!(scenario.expel(0, 4)?);
+
         let fresh = scenario.take_fresh_identity(3);
         for at in [1, 2, 0, 1, 2] {
             scenario.pass(10 * SECOND)?;
             assert!(scenario.rotate(at)?);
         }
         assert!(has_tunnel(scenario, 3, fresh), "the absent node has met the fresh identity");
+
         scenario.conclude()?;
         (0..8).try_for_each(|_| scenario.configure_older(3))?;
         scenario.conclude()
@@ -109,15 +119,19 @@ fn a_node_that_gossip_has_forgotten_can_be_expelled() {
         scenario.steal(3, false);
         scenario.power_off(3);
         scenario.pass(MINUTE)?;
+
         scenario.cluster.forget(0, "n3");
         scenario.pass(10 * SECOND)?;
+
         (0..3).for_each(|at| scenario.power_off(at));
         scenario.repair();
         scenario.pass(20 * SECOND)?;
+
         assert!(
             scenario.cluster.world.hosts[0].node.as_ref().is_some_and(|node| node.serf().member(&name(3)).is_none())
         );
         assert!(scenario.expel(0, 3)?);
+
         scenario.boot(3);
         scenario.conclude()
     });
@@ -128,9 +142,11 @@ fn nodes_whose_writes_fail_take_the_new_key_and_say_that_it_is_not_saved() {
     run_scenario(4, |scenario| {
         scenario.steal(3, false);
         (0..2).for_each(|at| scenario.cluster.world.hosts[at].disk_full = true);
+
         assert!(scenario.expel(0, 3)?);
         scenario.await_one_key(&[0, 1, 2])?;
         assert!((0..2).all(|at| scenario.status(at).unsaved.is_some()));
+
         scenario.cluster.stop_gossip(0);
         scenario.power_off(1);
         scenario.pass(SECOND)?;
@@ -144,9 +160,12 @@ fn nodes_whose_writes_fail_take_the_new_key_and_say_that_it_is_not_saved() {
 fn both_sides_show_a_mutual_expulsion_and_the_key_of_one_side_ends_it() {
     run_scenario(5, |scenario| {
         scenario.partition(&[3, 4], 1);
-        assert!(scenario.expel(0, 4)? && scenario.expel(4, 0)?);
+
+        assert!(scenario.expel(0, 4)?);
+        assert!(scenario.expel(4, 0)?);
         scenario.pass(20 * SECOND)?;
         scenario.repair();
+
         let names_remedy = |scenario: &Scenario, at: usize| {
             let status = scenario.status(at);
             status
@@ -155,13 +174,16 @@ fn both_sides_show_a_mutual_expulsion_and_the_key_of_one_side_ends_it() {
                 .map(ToString::to_string)
                 .any(|line| line.contains("expelled each other") && line.contains("invite"))
         };
+
         let silent = |scenario: &mut Scenario| (0..5).find(|at| !names_remedy(scenario, *at));
         scenario
             .within(5, MINUTE, |scenario| silent(scenario).map(|at| format!("n{at} has {:?}", scenario.status(at))))?;
         scenario.pass(3 * MINUTE)?;
         assert_eq!(silent(scenario), None, "the dispute is shown for as long as it lasts");
+
         let key = scenario.key(0);
         assert_eq!(scenario.configure(3, &key), Configured::New);
+
         // The expelled node loses its files, and so gets a new identity.
         scenario.power_off(4);
         scenario.keepers.retain(|at| *at != 4);
@@ -202,14 +224,19 @@ fn a_node_that_was_expelled_in_vain_takes_no_older_key_that_it_has_missed() {
     run_scenario(4, |scenario| {
         scenario.steal(3, true);
         scenario.partition(&[1], 1);
+
         assert!(scenario.rotate(0)?);
         scenario.pass(5 * SECOND)?;
         let missed = scenario.key(0);
         assert!(scenario.rotate(0)?);
+
         scenario.repair();
         scenario.await_one_key(&[0, 1, 2, 3])?;
+
         scenario.partition(&[1, 3], 1);
-        assert!(scenario.expel(0, 3)? && scenario.expel(3, 1)?);
+        assert!(scenario.expel(0, 3)?);
+        assert!(scenario.expel(3, 1)?);
+
         await_notice(scenario, 1, MINUTE)?;
         scenario.conclude()?;
         assert_eq!(scenario.configure(1, &missed), Configured::Older);
@@ -253,8 +280,10 @@ fn a_node_with_a_superseded_key_says_so_although_it_is_not_alone() {
         scenario.partition(&[2, first], 1);
         scenario.approach(first, 2);
         let second = scenario.cluster.add(&old, first, false);
+
         assert!(scenario.rotate(0)?);
         scenario.pass(20 * SECOND)?;
+
         scenario.power_off(2);
         scenario.partition(&[first, second], 0);
         scenario.pass(MINUTE)?;
@@ -271,9 +300,12 @@ fn an_identity_under_a_key_of_the_thief_gets_no_grace_period() {
         scenario.pass(2 * SECOND)?;
         scenario.serf_step(2, KeyStep::Use, &planted);
         scenario.pass(SECOND)?;
+
         let fresh = scenario.take_fresh_identity(0);
         scenario.pass(2 * SECOND)?;
-        assert!(has_tunnel(scenario, 0, fresh) && scenario.expel(0, 2)?);
+
+        assert!(has_tunnel(scenario, 0, fresh));
+        assert!(scenario.expel(0, 2)?);
         scenario.conclude()
     });
 }
@@ -284,11 +316,14 @@ fn a_tunnel_from_before_a_restart_gets_no_grace_period_unless_it_is_to_a_member(
         scenario.steal(2, false);
         scenario.partition(&[1], 1);
         scenario.cluster.world.hosts[1].disk_full = true;
+
         let fresh = scenario.take_fresh_identity(1);
         scenario.pass(5 * SECOND)?;
         scenario.power_off(fresh);
         scenario.cluster.kill(1);
-        assert!(has_tunnel(scenario, 1, fresh) && scenario.expel(0, 2)?);
+
+        assert!(has_tunnel(scenario, 1, fresh));
+        assert!(scenario.expel(0, 2)?);
         scenario.conclude()
     });
 }
@@ -299,11 +334,15 @@ fn a_thief_cannot_have_an_absent_node_uphold_its_expulsions() {
         scenario.steal(3, true);
         scenario.partition(&[2], 1);
         scenario.partition(&[3], 2);
-        assert!(scenario.expel(0, 3)? && scenario.rotate(3)?);
+
+        assert!(scenario.expel(0, 3)?);
+        assert!(scenario.rotate(3)?);
+
         let fresh = scenario.take_fresh_identity(2);
         scenario.pass(10 * SECOND)?;
         assert!(scenario.expel(fresh, 1)?);
         scenario.pass(5 * SECOND)?;
+
         // The rotation invalidates the new identity's statement, and the absent node signs it again.
         scenario.approach(3, 2);
         scenario.pass(MINUTE)?;
@@ -319,12 +358,15 @@ fn an_expulsion_by_a_node_that_joined_after_an_earlier_one_is_upheld_too() {
         scenario.power_off(3);
         scenario.keepers.retain(|at| *at != 3);
         assert!(scenario.expel(0, 3)?);
+
         scenario.pass(5 * SECOND)?;
         let key = scenario.key(0);
         let author = scenario.cluster.add(&key, 0, false);
         scenario.pass(10 * SECOND)?;
+
         scenario.partition(&[4], 1);
         assert!(scenario.expel(author, 1)?);
+
         scenario.pass(10 * SECOND)?;
         assert!(scenario.expel(4, author)?);
         scenario.keepers.retain(|at| *at != 1);
@@ -351,15 +393,20 @@ fn a_thief_gains_no_identity_by_passing_on_only_the_later_of_two_expulsions() {
         scenario.steal(3, true);
         let planted = scenario.take_fresh_identity(0);
         scenario.pass(10 * SECOND)?;
+
         scenario.partition(&[2], 1);
-        assert!(scenario.expel(0, 3)? && scenario.expel(0, planted)?);
+        assert!(scenario.expel(0, 3)?);
+        assert!(scenario.expel(0, planted)?);
         scenario.pass(SECOND)?;
+
         scenario.partition(&[3, planted], 1);
         scenario.power_off(3);
         scenario.boot(3);
+
         let is_old = |scenario: &Scenario| scenario.key(2) == scenario.used[0] || scenario.key(2) != scenario.key(3);
         scenario
             .within(3, 6 * MINUTE, |scenario| is_old(scenario).then(|| "the absent node has no new key".to_owned()))?;
+
         let fresh = scenario.take_fresh_identity(2);
         scenario.pass(10 * SECOND)?;
         assert!(has_tunnel(scenario, 2, fresh));
@@ -373,11 +420,15 @@ fn a_node_that_joined_by_a_void_key_is_shown_the_expulsion_that_voids_it() {
         scenario.steal(3, true);
         assert!(scenario.rotate(0)?);
         scenario.pass(5 * SECOND)?;
+
         scenario.partition(&[2, 3], 1);
-        assert!(scenario.expel(0, 3)? && scenario.rotate(3)?);
+        assert!(scenario.expel(0, 3)?);
+        assert!(scenario.rotate(3)?);
         scenario.pass(5 * SECOND)?;
+
         let newcomer = scenario.invite(2);
         scenario.pass(10 * SECOND)?;
+
         scenario.partition(&[3, newcomer], 2);
         scenario.partition(&[2], 0);
         scenario.await_one_key(&[0, 1, 2])?;
@@ -391,6 +442,7 @@ fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
         let first = scenario.key(0);
         let older = scenario.cluster.add(&first, 0, true);
         scenario.pass(20 * SECOND)?;
+
         for at in [0, 1] {
             let before = scenario.key(0);
             assert!(scenario.rotate(at)?);
@@ -403,6 +455,7 @@ fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
             })?;
             scenario.pass(10 * SECOND)?;
         }
+
         scenario.keepers.push(older);
         scenario.conclude()
     });

@@ -63,10 +63,13 @@ fn taking_the_word_of_an_expelled_node_breaks_rule_5() {
     assert_found(Regression::TakesRelayedExpulsion, 5, |scenario| {
         scenario.steal(4, true);
         scenario.partition(&[3, 4], 1);
+
         assert!(scenario.expel(0, 4)?);
         scenario.pass(CHANGE_TIME)?;
+
         assert!(scenario.expel(4, 1)?);
         scenario.pass(CHANGE_TIME)?;
+
         scenario.repair();
         scenario.pass(3 * CHANGE_TIME)?;
         scenario.conclude()

@@ -11,7 +11,7 @@ use clusteros_init::mesh::keyring::Fingerprint;
 use clusteros_init::unit::Time;
 
 use super::scenario::{Outcome, Scenario, Violation};
-use crate::journal::{Barrier, Held, Note};
+use crate::journal::{Barrier, Held, JournalEntry};
 
 /// An agent gets this long to close a tunnel.
 const REACTION_TIME: Duration = Duration::from_secs(1);
@@ -64,16 +64,18 @@ impl Oracle {
 impl Scenario {
     /// Reads what has happened since the last call, and checks the rules.
     pub(super) fn observe(&mut self) -> Outcome {
-        for note in self.cluster.journal.replace(Vec::new()).unwrap_or_default() {
-            match note {
-                Note::Holds(at, held) => self.note_held(at, held),
-                Note::Wrote(at, stored) => {
+        for entry in self.cluster.journal.replace(Vec::new()).unwrap_or_default() {
+            match entry {
+                JournalEntry::Holds(at, held) => self.record_held(at, held),
+                JournalEntry::Wrote(at, stored) => {
                     for thief in self.thieves.iter_mut().filter(|thief| thief.machines.contains(&at)) {
                         thief.read_json(&serde_json::from_str(&stored.text()).expect("JSON"), "membership.json");
                     }
                 }
-                Note::Log(at, text) => self.log(at, &text),
-                Note::Direct(bytes) => self.thieves.iter_mut().for_each(|one| one.read_direct(&self.cluster, &bytes)),
+                JournalEntry::Log(at, text) => self.log(at, &text),
+                JournalEntry::Direct(bytes) => {
+                    self.thieves.iter_mut().for_each(|one| one.read_direct(&self.cluster, &bytes))
+                }
             }
         }
         let datagrams = self.cluster.world.tap.replace(Vec::new()).unwrap_or_default();
@@ -88,16 +90,22 @@ impl Scenario {
     }
 
     /// Records the statements of a machine. The first machine to hold a statement is its author.
-    fn note_held(&mut self, at: usize, held: Held) {
+    fn record_held(&mut self, at: usize, held: Held) {
         for barrier in &held.barriers {
             if self.oracle.barriers.insert(barrier.digest.clone(), barrier.clone()).is_some() {
                 continue;
             }
+
             let earlier = self.oracle.final_expulsions().cloned().collect();
             self.oracle.signed_after.insert(barrier.digest.clone(), earlier);
+
             // A keeper signs the expulsion of another keeper only as the witness of a thief's statement.
             let is_command = self.keepers.iter().all(|keeper| !barrier.expels.contains(self.id(*keeper)));
-            for (index, thief) in self.thieves.iter().enumerate().filter(|_| is_command && self.keepers.contains(&at)) {
+            if !is_command || !self.keepers.contains(&at) {
+                continue;
+            }
+
+            for (index, thief) in self.thieves.iter().enumerate() {
                 let is_out = |node: &NodeId| !barrier.knows.contains(node) || self.is_expelled_in(&held, node);
                 if thief.machines.iter().all(|at| is_out(self.id(*at))) {
                     let nodes = thief.machines.iter().map(|at| self.id(*at).clone());
@@ -106,6 +114,7 @@ impl Scenario {
                 }
             }
         }
+
         for (digest, key) in &held.keys {
             if !self.oracle.key_statements.insert(digest.clone()) {
                 continue;
@@ -185,10 +194,14 @@ impl Scenario {
                 thief.machines.iter().filter(|other| agents[at].device.peer(&agents[**other].key).is_some());
             peers.find(|other| self.oracle.has_cut(held, index) || self.is_expelled_in(held, self.id(**other)))
         });
-        let Some(other) = open.copied().filter(|_| self.is_up(at)) else {
-            self.oracle.open_since.remove(&at);
-            return Ok(());
+        let other = match open {
+            Some(other) if self.is_up(at) => *other,
+            _ => {
+                self.oracle.open_since.remove(&at);
+                return Ok(());
+            }
         };
+
         let now = self.cluster.world.now;
         if now.since(*self.oracle.open_since.entry(at).or_insert(now)) > REACTION_TIME {
             return Err(Violation::of(4, format!("n{at} knows that n{other} is out, and keeps its tunnel")));

@@ -24,6 +24,7 @@ fn the_rules_hold_in_random_stories() {
     let first = seed();
     let runs = number("RULES_RUNS", SAMPLE_RUNS);
     let mut failed = Vec::new();
+
     for seed in (0..runs as u64).map(|run| first.wrapping_add(run)) {
         // Each seed has its own size, so that it can be replayed alone. One of twenty clusters is large.
         let mut rng = SplitMix64(seed);
@@ -33,6 +34,7 @@ fn the_rules_hold_in_random_stories() {
             failed.push(seed);
         }
     }
+
     assert!(failed.is_empty(), "{} of {runs} stories break a rule: {failed:?}", failed.len());
 }
 
@@ -182,7 +184,13 @@ impl<'a> RandomScenario<'a> {
         match rng.below(14) {
             0 | 1 => scenario.partition(&[at], 1 + rng.below(2)),
             2 => {
-                scenario.partition(&Vec::from_iter((0..scenario.cluster.agents.len()).filter(|_| rng.below(2) == 0)), 1)
+                let mut half = Vec::new();
+                for machine in 0..scenario.cluster.agents.len() {
+                    if rng.below(2) == 0 {
+                        half.push(machine);
+                    }
+                }
+                scenario.partition(&half, 1);
             }
             3 => scenario.partition(&Vec::from_iter(0..scenario.cluster.agents.len()), 0),
             4 => scenario.power_off(at),
@@ -208,7 +216,13 @@ impl<'a> RandomScenario<'a> {
                 scenario.cluster.world.loss = 10 * rng.below(3);
                 scenario.record_step(format!("{} % of the messages are lost", scenario.cluster.world.loss));
             }
-            _ => owned.into_iter().filter(|_| rng.below(3) > 0).for_each(|at| scenario.boot(at)),
+            _ => {
+                for at in owned {
+                    if rng.below(3) > 0 {
+                        scenario.boot(at);
+                    }
+                }
+            }
         }
         scenario.observe()
     }

@@ -68,7 +68,7 @@ impl Scenario {
         cluster.start_all(nodes);
         cluster.journal = Some(Vec::new());
         cluster.world.tap = Some(Vec::new());
-        (0..nodes).for_each(|at| cluster.note_statements(at));
+        (0..nodes).for_each(|at| cluster.record_statements(at));
         let mut scenario = Scenario {
             seed,
             used: vec![primary(&cluster.agents[0].disk.ring)],
@@ -222,7 +222,8 @@ impl Scenario {
             let is_superseded =
                 |scenario: &Scenario| matches!(scenario.status(at).standing, Standing::Superseded { .. });
             self.within(4, 2 * MINUTE, |scenario| {
-                obstacle(scenario).filter(|_| can_detect(scenario) && !is_superseded(scenario))
+                let cause = obstacle(scenario)?;
+                if can_detect(scenario) && !is_superseded(scenario) { Some(cause) } else { None }
             })?;
             if obstacle(self).is_some() {
                 let key = self.key(keeper);

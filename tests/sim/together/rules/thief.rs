@@ -50,7 +50,11 @@ impl Thief {
     /// Keeps every string in a document that is a key in base64, whatever its field is called.
     pub fn read_json(&mut self, value: &Value, source: &'static str) {
         match value {
-            Value::String(text) => Key::from_base64(text).iter().for_each(|key| self.keep(key.bytes(), source)),
+            Value::String(text) => {
+                if let Ok(key) = Key::from_base64(text) {
+                    self.keep(key.bytes(), source);
+                }
+            }
             Value::Array(items) => items.iter().for_each(|item| self.read_json(item, source)),
             Value::Object(fields) => {
                 // Skips the WireGuard keys in statements, which look like cluster keys. Digests and nonces cannot be
@@ -105,7 +109,8 @@ impl Thief {
             let keys = cluster.world.hosts[at].keyring.iter().flat_map(Keyring::keys);
             keys.for_each(|key| self.keep(key.bytes(), "its keyring"));
         }
-        while std::mem::take(&mut self.has_new_key) {
+        while self.has_new_key {
+            self.has_new_key = false;
             for bytes in std::mem::take(&mut self.recorded) {
                 self.read_datagram(&bytes);
             }

@@ -147,7 +147,8 @@ impl<'a> Story<'a> {
         self.scenario.partition(&[far], 1);
         let [kept, left_out] = [near, far].map(|inviter| self.scenario.cluster.add(&key, inviter, false));
         self.scenario.pass(SEEK_TIME)?;
-        assert!(self.scenario.rotate(left_out)? && self.scenario.rotate(near)?);
+        assert!(self.scenario.rotate(left_out)?);
+        assert!(self.scenario.rotate(near)?);
         self.scenario.pass(SEEK_TIME)?;
         self.scenario.repair();
         self.homes[home].members.push(kept);

@@ -189,7 +189,8 @@ impl World {
             // A machine that is unable to switch to a k3s holds up the others for only an hour.
             let has_yielded =
                 matches!(bad, Bad::Binary(_)) && first.is_interrupted && !first.running.is_since(now - HOUR);
-            assert!(is_edit && (is_hidden || has_yielded), "{bad:?} spreads from {} to {name}", NAMES[other]);
+            assert!(is_edit, "{bad:?} spreads from {} to {name}", NAMES[other]);
+            assert!(is_hidden || has_yielded, "{bad:?} spreads from {} to {name}", NAMES[other]);
         }
     }
 
@@ -234,8 +235,10 @@ impl World {
         let is_owed = is_near(at) && (0..MACHINES).any(has_newer) && !network.has_changed;
         assert!(changes.arrival[at].age(is_owed, self.now) <= MAX_DELAY_SECS, "the new keys do not reach {name}");
 
-        let arrived = changes.arrived[at].filter(|_| changes.editing != Some(at));
-        let Some((system, arrived)) = self.machines[at].system.as_ref().zip(arrived) else { return };
+        if changes.editing == Some(at) {
+            return;
+        }
+        let Some((system, arrived)) = self.machines[at].system.as_ref().zip(changes.arrived[at]) else { return };
         let active = &system.active;
         let keys = &self.edits[arrived].keys;
         assert!(active.values.ports.is_empty() || active.values.ports.contains(&22), "{name} has closed port 22");
@@ -276,9 +279,10 @@ impl World {
         let minor = |of: usize| self.machines[of].disk.k3s.last.minor;
         let old = minor(at);
         let new = self.build(at).minor;
-        let is_supported = match self.machines[at].is_server {
-            true => new == old || new == old + 1,
-            false => new <= old || self.servers().all(|server| !self.serves(server, at) || minor(server) >= new),
+        let is_supported = if self.machines[at].is_server {
+            new == old || new == old + 1
+        } else {
+            new <= old || self.servers().all(|server| !self.serves(server, at) || minor(server) >= new)
         };
         assert!(is_supported, "{} goes from k3s 1.{old} to 1.{new}", NAMES[at]);
     }

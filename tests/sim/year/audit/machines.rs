@@ -113,7 +113,8 @@ impl Record {
     }
 
     pub fn agent_started(&mut self, booted: u64) {
-        if std::mem::take(&mut self.has_crashed) {
+        if self.has_crashed {
+            self.has_crashed = false;
             self.crashes.push(Crash { next_boot: booted, is_told: false, post: Debt::default() });
         }
     }
@@ -150,7 +151,7 @@ impl World {
         let truth = Truth {
             is_present: witnesses.is_some(),
             is_absent: network.ready != 0,
-            witnesses: witnesses.filter(|_| !network.has_changed).unwrap_or(0),
+            witnesses: if network.has_changed { 0 } else { witnesses.unwrap_or(0) },
             end_witnesses: network.reaching_api,
             is_excusable: true,
             max_recovery_delay_secs: HOUR,
@@ -251,7 +252,7 @@ impl World {
         let apart = select(self.all(), |other| !self.reaches(sender, other));
         let recently = now - if matter == Matter::Workload { MAX_DELAY_SECS } else { MAX_AGE_SECS };
 
-        // A sender that cannot look says what it has seen last.
+        // A sender that cannot poll reports the last state that it saw.
         let record = &mut self.audit.machines[at];
         let is_shared = matter == Matter::NotReady && item.subject.node.is_empty();
         let is_unseen = match matter {

@@ -154,7 +154,8 @@ fn a_machine_that_dies_in_its_trial_holds_an_edit_for_the_time_of_its_lease() {
     world.pass(HOUR);
     world.end_outages();
     world.pass(HOUR);
-    assert!(world.victims() == 2 && world.all().all(|at| world.is_ready(at)));
+    assert_eq!(world.victims(), 2);
+    assert!(world.all().all(|at| world.is_ready(at)));
 }
 
 #[test]

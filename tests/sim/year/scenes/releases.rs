@@ -280,7 +280,8 @@ fn servers_without_a_spare_wait_for_30_days_each_time() {
     let mut world = cluster((4, 3));
     world.cut_power(1 << 2);
     world.release(Quality::Good);
-    assert!(world.versions() == [0, 0, 0, 1] && world.notices(&Kind::Upgrade).contains(&"blocked"));
+    assert_eq!(world.versions(), [0, 0, 0, 1]);
+    assert!(world.notices(&Kind::Upgrade).contains(&"blocked"));
 
     world.pass(31 * DAY);
     assert_eq!(world.versions(), [1, 1, 0, 1]);
@@ -373,7 +374,8 @@ fn two_servers_that_cannot_count_etcd_are_left_out() {
     let mut world = cluster((3, 2));
     world.machines.iter_mut().for_each(|machine| machine.script.cannot_count_etcd = true);
     world.release(Quality::Good);
-    assert!(world.versions() == [0, 0, 1] && world.machines[..2].iter().all(|machine| machine.disk.soak.is_none()));
+    assert_eq!(world.versions(), [0, 0, 1]);
+    assert!(world.machines[..2].iter().all(|machine| machine.disk.soak.is_none()));
 }
 
 #[test]

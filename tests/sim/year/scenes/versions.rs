@@ -73,7 +73,8 @@ fn absent_and_new_machines_get_the_newest_version_and_then_rest() {
     world.publish(1, b'B', b"BD", "");
     world.heal();
     world.reinstall(1, node_yaml(b"B"));
-    assert!(world.logins() == ["BD"; 3] && world.agrees());
+    assert_eq!(world.logins(), ["BD"; 3]);
+    assert!(world.agrees());
 
     world.config_polls = 0;
     world.pass(HOUR);
@@ -94,7 +95,8 @@ fn concurrent_versions_are_reported_until_the_next_one() {
 
     assert!(world.apply(3, b'C', &login(b"ABC")).unwrap_err().contains("has removed"));
     world.publish(3, b'C', b"BC", "# both");
-    assert!(world.logins() == ["BC"; 4] && world.agrees());
+    assert_eq!(world.logins(), ["BC"; 4]);
+    assert!(world.agrees());
 }
 
 #[test]
@@ -105,10 +107,12 @@ fn the_first_version_of_a_new_machine_does_not_replace_that_of_the_cluster() {
     assert!(world.machines[2].system().config_view.distrust().is_some());
 
     world.publish(2, b'B', b"B", "");
-    assert!(world.logins() == ["AB", "AB", "B"] && world.machines[0].system().config_view.conflict().is_some());
+    assert_eq!(world.logins(), ["AB", "AB", "B"]);
+    assert!(world.machines[0].system().config_view.conflict().is_some());
 
     world.publish(0, b'B', b"AB", FIREWALL);
-    assert!(world.logins() == ["AB"; 3] && world.agrees());
+    assert_eq!(world.logins(), ["AB"; 3]);
+    assert!(world.agrees());
 }
 
 #[test]
@@ -138,10 +142,12 @@ fn a_repair_stick_replaces_lost_keys() {
     world.publish(0, b'A', b"A", FIREWALL);
     world.boot_with(0, node_yaml(b"N"));
     world.boot_with(1, node_yaml(b"AN"));
-    assert!(world.logins() == ["N", "AN", "A"] && world.machines[0].system().active.values.ports == [22]);
+    assert_eq!(world.logins(), ["N", "AN", "A"]);
+    assert_eq!(world.machines[0].system().active.values.ports, [22]);
 
     world.publish(0, b'N', b"NM", "");
-    assert!(world.logins() == ["NM", "NM", "A"] && world.machines[2].system().config_view.distrust().is_some());
+    assert_eq!(world.logins(), ["NM", "NM", "A"]);
+    assert!(world.machines[2].system().config_view.distrust().is_some());
 }
 
 #[test]
@@ -156,7 +162,8 @@ fn a_repair_brings_back_a_key_that_a_thief_has_removed_on_each_machine() {
 
     world.heal();
     world.publish(0, b'B', b"BC", "");
-    assert!(world.logins() == ["BC"; 2] && world.agrees());
+    assert_eq!(world.logins(), ["BC"; 2]);
+    assert!(world.agrees());
 }
 
 /// The owner has removed Z. A thief has Z and a machine, which the new one reaches before any other.
@@ -185,7 +192,8 @@ fn a_stuck_peer_holds_up_settings_only_for_a_while_and_never_a_login() {
     let mut world = cluster(3);
     world.machines[0].script.seems_busy = true;
     world.publish(1, b'A', b"AB", FIREWALL);
-    assert!(world.logins() == ["AB"; 3] && world.machines[2].system().active.values.ports.is_empty());
+    assert_eq!(world.logins(), ["AB"; 3]);
+    assert!(world.machines[2].system().active.values.ports.is_empty());
 
     world.pass(20 * MINUTE);
     assert_eq!(world.machines[2].system().active.values.ports, [22]);

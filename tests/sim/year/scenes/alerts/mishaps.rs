@@ -26,14 +26,17 @@ fn a_sender_that_has_restarted_still_hands_over() {
         house.on(at);
         house.play(20 * MINUTE);
     }
+
     let sender = house.sender();
     let faulty = house.other();
+
     // Just after a poll, the sender resumes before another node takes over.
     let messages = house.inbox.messages;
     house.pass_until(|house| house.inbox.messages > messages);
     house.on(sender);
     house.play(10 * MINUTE);
     assert_eq!(house.sender(), sender);
+
     house.machines[sender].script.outcome = Some(failed());
     house.health(faulty).findings = vec![full_disk()];
     house.play(10 * MINUTE);
@@ -79,14 +82,17 @@ fn a_node_whose_network_returns_before_its_gossip_accuses_nobody() {
         let mut house = World::house(4, 0);
         house.part(1 << 3);
         house.machines[3].script.outcome = Some(failed());
+
         house.play(30 * MINUTE + seconds);
         house.machines[3].script.outcome = Some(Outcome::Delivered);
         house.play(90);
         house.end_outages();
         house.play(60 * MINUTE);
+
         assert_eq!(house.news(), [News::Fault, News::Recovery].map(|news| (news, Kind::Missing, 3)), "{seconds}");
         notices += house.inbox.posts - 2;
     }
+
     assert!((1..12).contains(&notices), "{notices}");
 }
 
@@ -110,8 +116,10 @@ fn the_heartbeat_ends_with_the_only_node_that_has_a_url() {
     house.configure(1, Settings { has_url: false, ..SETTINGS });
     house.off(0, Presence::Lost);
     house.inbox.heartbeats.clear();
+
     house.play(30 * MINUTE);
     assert_eq!(house.inbox.heartbeats.len(), 0);
+
     house.configure(0, NO_URLS);
     house.on(0);
     house.play(30 * MINUTE);
@@ -122,6 +130,7 @@ fn the_heartbeat_ends_with_the_only_node_that_has_a_url() {
 fn the_heartbeat_ends_while_a_flapping_fault_cannot_be_posted() {
     let mut house = World::house(3, 0);
     house.inbox.is_revoked = true;
+
     for turn in 0..30 {
         if turn == 10 {
             house.inbox.heartbeats.clear();
@@ -132,6 +141,7 @@ fn the_heartbeat_ends_while_a_flapping_fault_cannot_be_posted() {
         house.play(2 * MINUTE);
     }
     assert_eq!(house.inbox.heartbeats.len(), 0);
+
     house.play(20 * MINUTE);
     assert!(!house.inbox.heartbeats.is_empty());
 }
@@ -142,12 +152,14 @@ fn a_rollback_to_a_version_without_findings_ends_no_fault() {
         let mut house = World::house(3, 0);
         house.health(2).findings = vec![full_disk()];
         house.play(10 * MINUTE);
+
         house.configure(2, NO_URLS);
         house.health(2).findings.clear();
         house.machines[2].script.ignores_polls = true;
         house.machines[2].script.is_mute = is_mute;
         house.play(60 * MINUTE);
         assert_eq!(house.news(), [(News::Fault, Kind::DiskFull, 2)]);
+
         house.machines[2].script.ignores_polls = false;
         house.machines[2].script.is_mute = false;
         house.play(10 * MINUTE);
@@ -162,12 +174,15 @@ fn a_node_that_has_died_after_a_reboot_hides_no_flapping_of_another() {
     house.play(2 * MINUTE);
     house.on(3);
     house.play(2 * MINUTE);
+
     house.off(3, Presence::Lost);
     house.play(60 * MINUTE);
+
     for problem in [Some("ill"), None].repeat(5) {
         house.health(1).problem = problem.map(str::to_owned);
         house.play(2 * MINUTE);
     }
+
     assert_eq!(house.news(), [(News::Fault, Kind::Missing, 3), (News::Flapping, Kind::Unhealthy, 1)]);
 }
 

@@ -103,6 +103,7 @@ fn one_reminder_a_day_lists_what_is_open_whichever_node_sends() {
     for count in [1, 3] {
         let mut house = World::house(count, 0);
         house.health(0).findings = vec![full_disk(), Finding::warning(Kind::Unit, "web", "web", "")];
+
         for _ in 0..10 {
             house.play(DAY / 3);
             let sender = house.sender();
@@ -110,6 +111,7 @@ fn one_reminder_a_day_lists_what_is_open_whichever_node_sends() {
             house.play(MINUTE);
             house.on(sender);
         }
+
         let reminders = house.news().into_iter().filter(|(news, ..)| *news == News::Reminder).count();
         assert_eq!((reminders, house.inbox.posts), (3 * 2, 1 + 3), "{count}");
     }

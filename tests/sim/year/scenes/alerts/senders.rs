@@ -1,4 +1,4 @@
-//! Which node sends, and that each fault is told once.
+//! Which node sends, and that each fault is reported once.
 
 use clusteros_init::cluster::alerts::journal::MAX_ENTRIES;
 use clusteros_init::rng::Rng;
@@ -53,12 +53,14 @@ fn the_only_node_with_a_url_may_reboot_during_a_fault() {
     for seconds in (0..400).step_by(10) {
         let mut house = World::house(3, 0);
         [1, 2].into_iter().for_each(|at| house.configure(at, Settings { has_url: false, ..SETTINGS }));
+
         house.off(2, Presence::Left);
         house.play(seconds);
         house.off(0, Presence::Left);
         house.play(MINUTE);
         house.on(0);
         house.play(9 * MINUTE - seconds);
+
         assert_eq!(house.news(), [(News::Fault, Kind::Missing, 2)], "{seconds}");
     }
 }
@@ -68,6 +70,7 @@ fn rollouts_and_power_cuts_send_nothing() {
     for seed in 0..10 {
         let mut house = World::house(8, seed);
         house.loss_percent = 5;
+
         for at in 0..8 {
             house.off(at, Presence::Left);
             let span = house.rng.below(200) as u64;
@@ -78,12 +81,14 @@ fn rollouts_and_power_cuts_send_nothing() {
             house.all().for_each(|node| house.health(node).problem = None);
             house.play(2 * MINUTE);
         }
+
         (0..8).for_each(|at| house.off(at, Presence::Lost));
         house.play(600 * MINUTE);
         for at in 0..8 {
             house.on((at + seed as usize) % 8);
             house.play(50);
         }
+
         house.play(60 * MINUTE);
         assert_eq!((house.news(), house.senders().len()), (vec![], 1), "{seed}");
     }
@@ -119,6 +124,7 @@ fn a_flapping_node_causes_one_message() {
         let mut house = World::house(4, seed);
         let at = seed as usize % 4;
         let longest_minutes = if seed % 2 == 0 { 2 } else { 8 };
+
         for _ in 0..30 {
             house.off(at, Presence::Lost);
             let spans = [longest_minutes, 3].map(|limit| (1 + house.rng.below(limit) as u64) * MINUTE);
@@ -126,8 +132,10 @@ fn a_flapping_node_causes_one_message() {
             house.on(at);
             house.play(spans[1]);
         }
+
         let news = house.news();
         assert!(matches!(news[..], [(News::Fault | News::Flapping, Kind::Missing, _)]), "{seed}: {news:?}");
+
         house.play(40 * MINUTE);
         assert_eq!(house.news(), [(News::Recovery, Kind::Missing, at)], "{seed}");
     }
@@ -141,9 +149,11 @@ fn both_halves_of_a_partition_send_and_every_fault_gets_its_recovery() {
         (2..4).for_each(|at| house.machines[at].script.outcome = (!is_online).then(failed));
         house.play(10 * MINUTE);
         assert!(house.inbox.told.iter().all(|told| (index(&told.item.node) < 2) != (told.sender < 2)));
+
         let mut faults = house.news();
         faults.sort();
         assert_eq!((faults.len(), house.inbox.posts), if is_online { (4, 2) } else { (2, 1) });
+
         house.end_outages();
         house.play(MINUTE);
         house.set_outcome(&Outcome::Delivered);
@@ -162,6 +172,7 @@ fn the_one_node_that_is_able_to_post_takes_over() {
         house.inbox.heartbeats.clear();
         house.play(12 * MINUTE);
         assert!(!house.inbox.heartbeats.is_empty());
+
         house.off(9, Presence::Lost);
         house.play(10 * MINUTE);
         assert_eq!((house.news(), house.sender()), (vec![(News::Fault, Kind::Missing, 9)], able));
@@ -176,16 +187,19 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     house.health(1).findings = vec![Finding::event(Kind::Upgrade, "2", "done", "")];
     house.play(2 * MINUTE);
     house.health(1).findings.clear();
+
     let asked = |house: &World| house.all().map(|at| house.alerts(at).status()).collect::<Vec<_>>();
     house.play(120 * MINUTE);
     assert!((30..=3 * 40).contains(&house.inbox.attempts.len()), "{}", house.inbox.attempts.len());
     assert!(asked(&house).iter().all(|status| status.findings()[0].text.contains("fail: no route")));
     // A heartbeat would have failed like the posts.
     assert!(asked(&house).iter().all(|status| status.heartbeat_failure.is_none()));
+
     house.set_outcome(&Outcome::Delivered);
     house.inbox.heartbeats.clear();
     house.play(6 * MINUTE);
     assert_eq!((house.news(), house.inbox.heartbeats.is_empty()), (vec![(News::Event, Kind::Upgrade, 1)], false));
+
     house.play(61 * MINUTE);
     assert!(asked(&house).iter().all(|status| status.findings().is_empty()));
 }
@@ -196,9 +210,11 @@ fn the_next_sender_keeps_the_pause_that_the_service_has_asked_for() {
     house.set_outcome(&Outcome::Limited(1800));
     house.guests.insert("new".to_owned(), "pc98".to_owned());
     house.play(90);
+
     house.set_outcome(&Outcome::Delivered);
     house.off(house.sender(), Presence::Lost);
     house.play(40 * MINUTE);
+
     assert!(
         matches!(house.inbox.attempts[..], [first, second] if second >= first + 30 * MINUTE),
         "{:?}",
@@ -215,15 +231,18 @@ fn only_later_members_are_new_and_the_journal_stays_bounded() {
     house.machines[3].script.is_removed = false;
     house.play(10 * MINUTE);
     assert_eq!(house.news(), [(News::Event, Kind::NewMember, 3)]);
+
     let lasting = Finding::event(Kind::Rollback, "for ever", "x", "");
     for batch in 0..25 {
         let events = (0..50).map(|key| Finding::event(Kind::Upgrade, format!("{batch} {key}"), "x", ""));
         house.health(1).findings = events.chain([lasting.clone()]).collect();
         house.play(MINUTE);
     }
+
     house.off(house.sender(), Presence::Left);
     house.play(4 * MINUTE);
     assert_eq!(house.news().len(), 25 * 50 + 1);
+
     let stored = serde_json::to_value(&house.machines[2].disk.journal).unwrap();
     assert_eq!(stored["entries"].as_array().unwrap().len(), MAX_ENTRIES);
 }
