@@ -76,5 +76,6 @@ fn a_stick_that_cannot_be_written_erases_nothing() {
     let mut machine = Machine::new([(STICK, stick), (DISK, windows(7))].into(), 2);
     machine.fault = Fault::FailAll(|action| matches!(action, Action::UseUpErase(_)));
 
-    assert!(!self_install(&mut machine) && machine.media[DISK] == windows(7));
+    assert!(!self_install(&mut machine));
+    assert!(machine.media[DISK] == windows(7), "the disk has changed");
 }

@@ -68,11 +68,19 @@ impl Machine {
     pub fn boot_as(&mut self, disk: &'static str, is_trial: bool) -> Option<Outcome> {
         self.flush(|_| true);
         let probed = self.media.get(disk)?.probe(disk);
-        let mut esp = probed.partition(ESP).filter(|_| probed.is_bootable)?.guid;
+        if !probed.is_bootable {
+            return None;
+        }
+
+        let mut esp = probed.partition(ESP)?.guid;
         if self.has_bios {
-            esp = self.media[disk].esp_for_grub().filter(|_| self.media[disk].starts_grub() == Ok(true))?;
+            if self.media[disk].starts_grub() != Ok(true) {
+                return None;
+            }
+            esp = self.media[disk].esp_for_grub()?;
         }
         assert_eq!(self.media[disk].image, IMAGE_PARTS.into(), "the firmware boots a part of an image");
+
         self.mounted = None;
         self.identity = None;
         self.media.clone().into_keys().for_each(|disk| self.read_partitions(disk));

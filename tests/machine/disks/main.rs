@@ -93,13 +93,16 @@ fn growing_and_repairing_the_table_survive_every_power_cut() {
     let (stick, _) = used_stick(1);
     let mut grown = stick.clone();
     grown.bytes *= 2;
+
     let mut deleted = stick.clone();
     let mut table = stick.probe(STICK).table().expect("a table").clone();
     table.partitions.remove(&DATA);
     deleted.set_table(&table);
+
     let mut damaged = stick;
     damaged.apply(&Write::Sector(2, vec![0x55; 512]));
     assert_eq!(damaged.probe(STICK).gpt.map(|(_, copy)| copy), Some(Copy::Backup));
+
     for medium in [grown, deleted, damaged] {
         assert!(survives_two_cuts([(STICK, medium)].into(), &Fault::None).expect("no fault") > 1);
     }
@@ -118,10 +121,13 @@ fn the_data_leaves_a_partition_of_the_owner_alone() {
         attributes: 4,
         name: "é".into(),
     };
+
     table.partitions.insert(7, own.clone());
     stick.set_table(&table);
+
     let mut machine = Machine::new(media, 1);
     assert_eq!(machine.boot(STICK), Some(Outcome::OnDisk));
+
     let disk = machine.media[STICK].probe(STICK);
     assert_eq!((disk.partition(7), disk.partition(DATA).map(|data| data.end)), (Some(&own), Some(own.start)));
 }
@@ -133,16 +139,19 @@ fn unusable_data_is_never_formatted_and_ends_a_trial_boot() {
     let mut damaged: Media = [(STICK, damaged)].into();
     damaged.entry(STICK).and_modify(|medium| medium.superblock = None);
     let twins: Media = [(STICK, stick.clone()), (DISK, stick)].into();
+
     for (media, cause) in
         [(damaged, "the data on /dev/sda3 is damaged: "), (twins, "/dev/nvme0n1 and /dev/sda are copies")]
     {
         let mut machine = Machine::new(media.clone(), 2);
+
         assert!(matches!(machine.boot(STICK), Some(Outcome::InMemory(text)) if text.starts_with(cause)), "{cause}");
         assert!(
             matches!(machine.boot_as(STICK, true), Some(Outcome::Reboot(text)) if text.starts_with(cause)),
             "{cause}"
         );
-        assert!(machine.media == media && machine.identity.is_none(), "{cause}");
+        assert!(machine.media == media, "{cause}");
+        assert!(machine.identity.is_none(), "{cause}");
     }
 }
 
@@ -245,10 +254,12 @@ fn no_failed_action_of_an_install_loses_the_node() {
         let mut machine = Machine::new([(STICK, stick.clone()), (DISK, Medium::empty(3000 * MIB))].into(), 2);
         machine.fault = Fault::Fail(index);
         let is_running = |machine: &Machine| machine.identity.as_ref().is_none_or(|found| *found == identity);
+
         if machine.boot(STICK) == Some(Outcome::OnDisk) && machine.install(DISK, false).is_ok() {
             machine.boot(STICK);
         }
         assert!(is_running(&machine), "action {index}");
+
         if machine.actions <= index {
             return assert!(index > 30, "only {index} actions");
         }
@@ -266,12 +277,14 @@ fn a_unit_does_not_install_again_after_a_failed_move() {
     let (stick, identity) = used_stick(1);
     let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
     machine.fault = Fault::FailAll(|action| matches!(action, Action::Format(_)));
+
     assert!(install(&mut machine, true).is_err());
     assert_eq!(machine.problems, ["unable to move this node to /dev/nvme0n1: I/O error; it stays on the stick"]);
     assert_eq!(
         (machine.install(DISK, true), &machine.identity),
         (Err(Refusal::FailedBefore(DISK.into())), &Some(identity))
     );
+
     // The owner follows the advice.
     machine.media.entry(STICK).and_modify(|stick| stick.apply(&Write::Delete("install-failed".to_owned())));
     assert_eq!(install(&mut Machine::new(machine.media, 3), true), Ok(()));

@@ -137,7 +137,9 @@ impl Medium {
 
     pub fn read(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
         let mut bytes = self.read_sectors(offset, length);
-        if let Some(size) = self.superblock.filter(|_| offset == DATA_OFFSET) {
+        if offset == DATA_OFFSET
+            && let Some(size) = self.superblock
+        {
             bytes[1024 + 0x4..][..4].copy_from_slice(&u32::try_from(size / 4096).expect("a small disk").to_le_bytes());
             bytes[1024 + 0x18] = 2;
             bytes[1024 + 0x38..][..2].copy_from_slice(&0xef53_u16.to_le_bytes());

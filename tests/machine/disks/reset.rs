@@ -67,10 +67,12 @@ fn no_failed_action_leaves_half_a_reset_or_drops_it_silently() {
         let mut machine = Machine::new(media.clone(), 2);
         machine.boot(STICK);
         assert_eq!(machine.reset("new"), Ok(()));
+
         machine.actions = 0;
         machine.fault = Fault::Fail(index);
         machine.boot(STICK);
         assert!(machine.identity.as_ref().is_none_or(|found| found.starts_with("key ")), "action {index}");
+
         let is_cancelled = machine.problems.iter().any(|text| text.starts_with("unable to reset"));
         assert_eq!(is_reset(&machine.media, &old), Ok(!is_cancelled), "action {index}");
         if machine.actions <= index {

@@ -13,12 +13,14 @@ fn any_file_is_checked_and_needs_a_key() {
     };
     assert_eq!(check(&format!("cluster:\n  auth_key: {KEY}\n")), (Some(0), "/other.yaml: no mistakes\n".to_owned()));
     let (code, text) = check(&format!("cluster:\n  auth_key: {KEY}\nroles: {{k3s: true, enabled: [server, agent]}}"));
-    assert!(code == Some(0) && text.starts_with("/other.yaml: the node starts with it, but k3s does not\n"), "{text}");
+    assert_eq!(code, Some(0), "{text}");
+    assert!(text.starts_with("/other.yaml: the node starts with it, but k3s does not\n"), "{text}");
     let tab = "node-agent: error: unable to use /other.yaml: line 2: cluster: the line is indented with a tab; write \
                spaces in its place\n";
     assert_eq!(check(&format!("cluster:\n\tauth_key: {KEY}\n")), (Some(78), tab.to_owned()));
     let (code, text) = check("cluster:\n  auth_key:\n");
-    assert!(code == Some(78) && text.contains("line 2: cluster.auth_key: there is no auth_key"), "{text}");
+    assert_eq!(code, Some(78), "{text}");
+    assert!(text.contains("line 2: cluster.auth_key: there is no auth_key"), "{text}");
     assert_eq!(node.run(&["config", "/no/such.yaml"], &[]).code, Some(78));
 
     node.write(YAML, "cluster:\n  auth_key:\n");
@@ -33,6 +35,7 @@ fn what_has_no_effect_causes_a_warning() {
     let text = "networking:\n  wifi: {key: secret}\nlogging:\nroles:\n  enabled: [Worker, sever]\n  capabilities:\n    \
                 k3s_binray: {source: k3s}\nk3s:\n  ignore: [dns, kmgs]\n";
     node.write(YAML, &format!("{text}cluster: {{auth_key: {KEY}}}\n"));
+
     let expected = "\
 /etc/cluster-os/node.yaml: the node starts with it, but k3s does not
 warning: line 2: networking.wifi: ignored, because a node cannot connect to Wi-Fi by itself; remove it
@@ -40,6 +43,7 @@ warning: line 5: roles.enabled: sever is ignored, because it is no role of k3s; 
 warning: line 7: roles.capabilities.k3s_binray: ignored, because only k3s_binary, k3s_version, ephemeral, alerts, upgrade, backup, time_zone and virtual_ip have an effect here; write k3s_binary if that is meant
 warning: line 9: k3s.ignore: k3s will not start, because kmgs is not a requirement; did you mean kmsg?
 ";
+
     for result in [node.run(&["config"], &[]), node.run(&["config", &node.path(YAML).to_string_lossy()], &[])] {
         assert_eq!((result.code, result.out.as_str()), (Some(0), expected));
     }
@@ -53,6 +57,7 @@ fn the_options_print_the_valid_values_of_a_file_with_mistakes() {
         YAML,
         &format!("discovery: {{node_name: kitchen}}\nroles: {{k3s: true}}\nlogin: {{password_hash: {hash}}}\nk3s: ["),
     );
+
     for (option, variable, printed) in [
         ("--name", "a b", "kitchen\n"),
         ("--name", "cellar", "cellar\n"),
@@ -79,21 +84,25 @@ fn a_key_of_a_later_version_stops_only_the_check_and_is_not_lost() {
     let text = format!("cluster: {{auth_key: {KEY}}}\ntelemetry: true\n");
     node.write(YAML, &text);
     let started = node.init(&[]);
-    assert!(started.code == Some(0) && started.err.contains("line 2: telemetry: unknown key"), "{}", started.err);
+    assert_eq!(started.code, Some(0), "{}", started.err);
+    assert!(started.err.contains("line 2: telemetry: unknown key"), "{}", started.err);
     assert_eq!((node.run(&["config"], &[]).code, node.text(YAML)), (Some(78), text));
 }
 
 #[test]
 fn a_purge_of_the_package_deletes_only_the_lines_of_the_mesh() {
     use clusteros_init::mesh::hosts;
+
     let node = Node::new("config-purge");
     let script = include_str!("../../../images/debian/clusteros-node.postrm");
     let script = format!("rm() {{ :; }}; rmdir() {{ :; }}\n{}", script.replace("/etc/hosts", "etc/hosts"));
+
     let first = "10.0.0.9\tmine.mesh\n";
     let own = "192.168.1.5 nas\n";
     let lines = hosts::lines([("pc-1", [10, 42, 0, 1].into())]);
     let with_block = |file: &str| String::from_utf8(hosts::with_block(file.as_bytes(), &lines).unwrap()).unwrap();
     let unended = with_block(first).replace("# end of the mesh\n", own);
+
     for file in [with_block(first) + own, with_block(&unended), unended] {
         node.write("etc/hosts", &file);
         let purge =
@@ -117,7 +126,8 @@ fn what_k3s_will_refuse_causes_a_warning() {
 #[test]
 fn only_a_machine_can_be_reset() {
     let result = Node::new("config-reset").run(&["reset", "--yes"], &[]);
-    assert!(result.code == Some(1) && result.err.contains("delete a container with its volumes"), "{}", result.err);
+    assert_eq!(result.code, Some(1), "{}", result.err);
+    assert!(result.err.contains("delete a container with its volumes"), "{}", result.err);
 }
 
 #[test]

@@ -36,17 +36,20 @@ fn without_gossip_the_stored_addresses_are_named() {
         node.init(&[("NODE_JOIN", "node2 10.0.0.3:7000 fd00::4 lan"), ("NODE_BOOTSTRAP", "true")]).code,
         Some(0)
     );
+
     let expected = format!(
         "CLUSTER_AUTH_KEY={KEY}\nNODE_JOIN=10.0.0.1:7946,node2:7946,10.0.0.3:7000,[fd00::4]:7946,lan\n\
          NODE_SUBNET=10.42.0.0/16\nSERF_BIND_PORT=7946\nWIREGUARD_PORT=51820\n"
     );
     assert_eq!(invited(&node), (expected.clone(), String::new()));
+
     node.write("variables", &expected);
     for script in ["env -i $(cat variables) /usr/bin/env", "set -a; . ./variables; /usr/bin/env"] {
         let output = Command::new("sh").args(["-c", script]).current_dir(node.path("")).output().expect("a shell");
         let seen = String::from_utf8_lossy(&output.stdout);
         assert!(expected.lines().all(|line| seen.lines().any(|set| set == line)), "{script}: {seen}");
     }
+
     node.write(SEEDS, &(5..10).map(|host| format!("10.0.0.{host}:7946\n")).collect::<String>());
     assert_eq!(value(&invited(&node).0, "NODE_JOIN"), "10.0.0.1:7946,10.0.0.5:7946,10.0.0.6:7946,10.0.0.7:7946,lan");
 }
@@ -55,12 +58,16 @@ fn without_gossip_the_stored_addresses_are_named() {
 fn a_join_key_gives_the_key_in_use_and_is_passed_on() {
     let (node, key) = rotated("invite-rotated");
     let new = Node::new("invite-new");
+
     let yaml = node.run(&["invite"], &[]).out;
     assert!(yaml.contains(&format!("\n  auth_key: {key}\n")), "{yaml}");
+
     new.write(YAML, &yaml);
     assert_eq!(new.run(&["config"], &[]).code, Some(0));
+
     let result = new.run(&["init"], &[("NODE_NAME", "node2"), ("NODE_ADVERTISE", "10.0.0.2")]);
-    assert!(result.code == Some(0) && !result.err.contains(&key), "{}", result.err);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(!result.err.contains(&key), "{}", result.err);
     assert_eq!(serde_json::from_str::<Vec<String>>(&new.text(KEYRING)).expect("JSON"), [ROTATED]);
     assert_eq!(value(&invited(&new).0, "CLUSTER_AUTH_KEY"), key);
 }
@@ -72,9 +79,11 @@ fn a_damaged_join_key_is_refused_and_not_shown() {
     let cut = &key[..80];
     let cause = "the join key is cut off or mistyped; copy the whole word again from 'node-agent invite' on a node of the \
                  cluster; correct it and start the node again\n";
+
     let result = new.init(&[("CLUSTER_AUTH_KEY", cut)]);
     let expected = format!("node-agent: error: unable to use the environment: CLUSTER_AUTH_KEY: {cause}");
     assert_eq!((result.code, result.err), (Some(78), expected));
+
     new.write(YAML, &format!("cluster:\n  auth_key: {cut}\n"));
     let result = new.run(&["config"], &[]);
     let expected = format!("node-agent: error: unable to use /{YAML}: line 2: cluster.auth_key: {cause}");
@@ -105,7 +114,8 @@ fn a_token_that_k3s_has_rotated_alone_is_noticed() {
     node.write("var/token", "rotated\n");
     node.write(YAML, &(node.text(YAML) + "k3s: {token_file: /var/token}\n"));
     let (variables, err) = invited(&node);
-    assert!(err.is_empty() && value(&variables, "CLUSTER_AUTH_KEY").starts_with("clusteros1."), "{err}");
+    assert!(err.is_empty(), "{err}");
+    assert!(value(&variables, "CLUSTER_AUTH_KEY").starts_with("clusteros1."), "{err}");
 }
 
 #[test]
@@ -116,12 +126,15 @@ fn no_invitation_is_printed_that_would_not_join() {
         assert!(result.err.contains(cause), "{}", result.err);
         assert_eq!((result.code, result.out.as_str()), (Some(code), ""));
     };
+
     refused(78, "keyring: no such file; run 'node-agent init' first");
     node.write(YAML, &format!("discovery: {{encrypt_key: {KEY}}}\n"));
     assert_eq!(node.init(&[("CLUSTER_AUTH_KEY", ""), ("NODE_K3S_ENABLED", "true")]).code, Some(0));
     refused(1, "the cluster runs k3s, and this node does not have its token");
+
     node.write(KEYRING, "[]");
     refused(78, "keyring: not a list of keys in base64; run the command on another node");
+
     let report = r#"{"version": 1, "gossip": {}, "asking": [], "peers": [], "expelled_by": "node2",
         "self": {"name": "node1", "node_id": "x", "address": "10.42.0.1", "key": "", "interface": "wg0", "mode": "kernel"}}"#;
     node.write("run/cluster-os/peers.json", report);

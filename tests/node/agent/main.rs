@@ -103,8 +103,10 @@ fn a_second_init_changes_nothing() {
     for (path, mode) in [(IDENTITY, 0o600), (YAML, 0o600), (SERF, 0o600), ("var/lib/cluster-os", 0o700)] {
         assert_eq!(node.mode(path), mode, "{path}");
     }
+
     let before = [IDENTITY, YAML, SERF, ADDRESS].map(|path| node.text(path));
     let written = [IDENTITY, YAML, ADDRESS].map(|path| fs::metadata(node.path(path)).unwrap().modified().unwrap());
+
     let second = node.init(&[("NODE_JOIN", "10.0.0.2,node3:7946")]);
     assert_eq!(second.code, Some(0));
     assert_eq!([IDENTITY, YAML, SERF, ADDRESS].map(|path| node.text(path)), before);
@@ -114,6 +116,7 @@ fn a_second_init_changes_nothing() {
     );
     assert!(!second.err.contains("made"), "{}", second.err);
     assert!(before[2].contains("\"10.0.0.2\",\n    \"node3:7946\""));
+
     // Without the environment, the stored configuration is used.
     let third = node.run(&["init"], &[]);
     assert_eq!((third.code, node.text(SERF) == before[2]), (Some(0), true), "{}", third.err);
@@ -127,6 +130,7 @@ fn the_environment_wins_and_that_is_said() {
         serde_json::from_str::<serde_json::Value>(&node.text(ADDRESS)).unwrap()["generation"].as_u64().unwrap()
     };
     let before = generation(&node);
+
     let result = node.init(&[("WIREGUARD_PORT", "51999")]);
     assert!(
         result
@@ -135,7 +139,8 @@ fn the_environment_wins_and_that_is_said() {
     );
     assert!(node.text(YAML).contains("listen_port: 51999"));
     assert!(generation(&node) > before);
-    assert!(!result.err.contains(KEY) && !result.out.contains(KEY));
+    assert!(!result.err.contains(KEY), "{}", result.err);
+    assert!(!result.out.contains(KEY), "{}", result.out);
 }
 
 #[test]
@@ -175,9 +180,11 @@ fn a_node_with_an_unwritable_disk_keeps_its_identity() {
     let node = Node::new("unwritable");
     assert_eq!(node.init(&[]).code, Some(0));
     let before = node.run(&["info"], &[]).out;
+
     // A directory in place of the file makes every write fail.
     fs::remove_file(node.path(ADDRESS)).unwrap();
     node.write(&format!("{ADDRESS}/file"), "");
+
     let result = node.init(&[("WIREGUARD_PORT", "51999")]);
     assert_eq!((result.code, node.run(&["info"], &[]).out), (Some(0), before), "{}", result.err);
     assert!(
@@ -193,6 +200,7 @@ fn a_damaged_identity_is_never_replaced() {
     assert_eq!(node.init(&[]).code, Some(0));
     let half = node.text(IDENTITY)[..40].to_owned();
     node.write(IDENTITY, &half);
+
     for command in ["init", "info", "start", "wg0"] {
         let result = node.run(&[command], &[("CLUSTER_AUTH_KEY", KEY), ("NODE_NAME", "node1")]);
         let expected = "node-agent: error: unable to read /var/lib/cluster-os/identity.json: line 2, column 38: EOF \
@@ -208,6 +216,7 @@ fn an_identity_that_others_could_read_is_closed() {
     let node = Node::new("open");
     node.init(&[]);
     fs::set_permissions(node.path(IDENTITY), fs::Permissions::from_mode(0o644)).unwrap();
+
     let result = node.init(&[]);
     assert!(
         result.err.contains(
@@ -226,11 +235,13 @@ fn a_key_in_the_configuration_that_others_could_read_is_closed() {
     let key = format!("cluster:\n  auth_key: {KEY}\n");
     node.write(YAML, &(node.text(YAML) + &key));
     fs::set_permissions(node.path(YAML), fs::Permissions::from_mode(0o644)).unwrap();
+
     let result = node.run(&["init"], &[]);
     assert_eq!(result.code, Some(0), "{}", result.err);
     let line = "warning: /etc/cluster-os/node.yaml holds the cluster's key, and other users could read it; its mode is 0600 now\n";
     assert!(result.err.contains(line), "{}", result.err);
     assert_eq!((node.mode(YAML), node.text(YAML).ends_with(&key)), (0o600, true));
+
     assert!(!node.run(&["init"], &[]).err.contains("could be read"));
 }
 
@@ -239,6 +250,7 @@ fn info_prints_the_identity_and_no_secret() {
     let node = Node::new("info");
     node.write(IDENTITY, &clusteros_init::mesh::Identity::from_seed(&[0; 32]).text());
     assert_eq!(node.init(&[]).code, Some(0));
+
     let result = node.run(&["info"], &[]);
     let expected = format!(
         "node          node1\n\
@@ -251,6 +263,7 @@ fn info_prints_the_identity_and_no_secret() {
         env!("CARGO_PKG_VERSION")
     );
     assert_eq!((result.code, result.out), (Some(0), expected));
+
     let result = node.run(&["info", "--json"], &[]);
     let expected = serde_json::json!({
         "version": 1,
@@ -280,9 +293,9 @@ fn the_keyring_is_made_once_and_counts_from_then_on() {
     );
     assert_eq!((node.text(KEYRING), node.mode(KEYRING)), (format!("[\n  \"{KEY}\"\n]"), 0o600));
     let serf = node.text(SERF);
-    assert!(
-        !serf.contains(KEY) && serf.contains("\"keyring_file\": ") && serf.contains("var/lib/cluster-os/keyring\"")
-    );
+    assert!(!serf.contains(KEY), "{serf}");
+    assert!(serf.contains("\"keyring_file\": "), "{serf}");
+    assert!(serf.contains("var/lib/cluster-os/keyring\""), "{serf}");
 
     // The keyring after `serf keys -install` and `-use`.
     let new = "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=";
@@ -318,9 +331,11 @@ fn a_node_that_starts_over_is_not_settled_unless_it_has_an_etcd() {
         assert_eq!(node.init(&[("CLUSTER_AUTH_KEY", key)]).code, Some(0));
         state()["settled"] == true
     };
+
     node.init(&[]);
     assert!(stays_settled(KEY));
     assert!(!stays_settled("Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA="));
+
     node.write("var/lib/rancher/k3s/server/db/etcd/member/wal/0.wal", "");
     assert!(stays_settled("Ix4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA="));
 }
@@ -340,7 +355,8 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
         result.err
     );
     assert_eq!(node.text(KEYRING), format!("[\n  \"{new}\"\n]"));
-    assert!(!result.err.contains(new) && !result.err.contains(KEY));
+    assert!(!result.err.contains(new), "{}", result.err);
+    assert!(!result.err.contains(KEY), "{}", result.err);
 
     // A newly configured key also replaces a keyring that gossip has changed. This locks out anyone who has stolen the
     // old key.
@@ -408,12 +424,14 @@ fn the_command_line_is_read_strictly() {
         let result = node.run(arguments, &[]);
         assert_eq!((result.code, result.err), (Some(64), format!("node-agent: error: {error}\n")));
     }
+
     for command in ["peers", "status"] {
         let result = node.run(&[command], &[]);
         let expected = "node-agent: error: unable to read /run/cluster-os/peers.json: no such file; the node is \
                         not up: 'initctl status' says why\n";
         assert_eq!((result.code, result.err.as_str()), (Some(1), expected));
     }
+
     assert_eq!(node.run(&["--version"], &[]).out, format!("node-agent {} (static)\n", env!("CARGO_PKG_VERSION")));
     assert_eq!(node.run(&["help"], &[]).code, Some(0));
 }

@@ -87,6 +87,7 @@ fn the_page_has_every_variable() {
 fn the_page_has_the_defaults_of_the_parser() {
     let defaults = serde_json::to_value(Config::default()).expect("JSON");
     let mut compared = 0;
+
     for row in key_rows() {
         let default = match defaults.pointer(&format!("/{}", key(&row).replace('.', "/"))) {
             None => continue,
@@ -94,9 +95,11 @@ fn the_page_has_the_defaults_of_the_parser() {
             Some(Value::String(text)) => format!("`{text}`"),
             Some(other) => format!("`{other}`"),
         };
+
         assert_eq!(row[2], default, "{}", row[0]);
         compared += 1;
     }
+
     assert!(compared > 0);
 }
 

@@ -11,7 +11,8 @@ pub fn rows<'a>(page: &'a str, title: &str, optional: &str) -> Vec<Vec<&'a str>>
         let titles = cells(table.lines().next().expect("a line"));
         for row in table.lines().skip(2).map(cells) {
             let is_filled = titles.iter().zip(&row).all(|(title, cell)| *title == optional || !cell.is_empty());
-            assert!(row.len() == titles.len() && is_filled, "a cell is missing: {row:?}");
+            assert_eq!(row.len(), titles.len(), "a cell is missing: {row:?}");
+            assert!(is_filled, "a cell is missing: {row:?}");
             assert!(rows.iter().all(|earlier| earlier[0] != row[0]), "{} has two rows", row[0]);
             rows.push(row);
         }

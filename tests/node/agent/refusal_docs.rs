@@ -62,7 +62,8 @@ fn the_docs_have_every_refusal() {
         .map(|row| row.trim_matches('|').split(" | ").map(|cell| cell.trim().trim_matches('`')).collect())
         .collect();
     for row in &cells {
-        assert!(row.len() == 3 && row.iter().all(|cell| !cell.is_empty()), "{row:?}");
+        assert_eq!(row.len(), 3, "{row:?}");
+        assert!(row.iter().all(|cell| !cell.is_empty()), "{row:?}");
     }
     for (name, refusal) in all() {
         let result = refusal.to_string();

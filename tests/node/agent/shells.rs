@@ -19,7 +19,8 @@ fn answer(test: &str, shell: &[&str], text: &str) -> Option<String> {
     }
     let output = Command::new(shell[0]).args(&shell[1..]).arg(text).stdin(Stdio::null()).output().expect("a shell");
     let err = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success() && err.is_empty(), "{}: {err}", output.status);
+    assert!(output.status.success(), "{}: {err}", output.status);
+    assert!(err.is_empty(), "{}: {err}", output.status);
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -41,6 +42,7 @@ try --root /nowhere peers --j
 try completions z
 try help ke
 ";
+
     let Some(result) = answer("shells::bash_completes", &["bash", "-c"], &(script("bash") + text)) else { return };
     let expected = "\
 start status
@@ -65,11 +67,14 @@ _arguments() { if [[ -z $state ]]; then state=node-agent line=(keys); else print
 _node-agent_commands
 _node-agent
 ";
+
     let result =
         answer("shells::zsh_completes", &["zsh", "-f", "-c"], &format!("compdef() {{ :; }}\n{}{text}", script("zsh")));
     let Some(result) = result else { return };
     let (commands, options) = result.split_once('\n').expect("two lines");
-    assert!(commands.starts_with("init:Create ") && commands.contains(" keys:Manage the keys "), "{commands}");
+
+    assert!(commands.starts_with("init:Create "), "{commands}");
+    assert!(commands.contains(" keys:Manage the keys "), "{commands}");
     assert!(options.contains("--file=[Read the KEY from FILE]:FILE:_files "), "{options}");
     assert!(options.contains(":(list install use remove rotate)"), "{options}");
 }
@@ -83,8 +88,10 @@ complete -C 'node-agent keys list --js'
 complete -C 'node-agent completions z'
 complete -C 'node-agent --root /r keys ro'
 ";
+
     let result = answer("shells::fish_completes", &["fish", "--no-config", "-c"], &(script("fish") + text));
     let Some(result) = result else { return };
+
     let candidates: Vec<&str> = result.lines().filter_map(|line| line.split('\t').next()).collect();
     assert_eq!(candidates, ["start", "status", "rotate", "--json", "zsh", "rotate"]);
 }

@@ -147,7 +147,8 @@ fn every_kind_of_key_signs_upgrades_and_versions_until_it_is_removed() {
 
         let removed = keys.after(&both, 'a', "a").expect(kind);
         let back = keys.next(&removed, 'b', "ab", false);
-        assert!(keys.taken(&removed, back.clone()).is_none() && keys.taken(&both, back).is_none(), "{kind}");
+        assert!(keys.taken(&removed, back.clone()).is_none(), "{kind}");
+        assert!(keys.taken(&both, back).is_none(), "{kind}");
     }
 }
 

@@ -120,13 +120,17 @@ fn proxy() -> (String, mpsc::Receiver<String>) {
 
 fn assert_refused(node: &Node, url: &str, cause: &str) -> String {
     let CommandResult { code, out, err } = node.run(&["upgrade", url], &[]);
-    assert!(code == Some(1) && err.contains(cause) && !(out + &err).contains("cret"), "{url}: {err}");
+    assert_eq!(code, Some(1), "{url}: {err}");
+    assert!(err.contains(cause), "{url}: {err}");
+    assert!(!(out + &err).contains("cret"), "{url}: {err}");
     err
 }
 
 fn assert_installed(node: &Node, url: &str, variables: &[(&str, &str)]) -> String {
     let CommandResult { code, out, err } = node.run(&["upgrade", url], variables);
-    assert!(code == Some(0) && out.starts_with("2 is installed: ") && out.ends_with("back to 1.\n"), "{url}: {err}");
+    assert_eq!(code, Some(0), "{url}: {err}");
+    assert!(out.starts_with("2 is installed: "), "{url}: {err}");
+    assert!(out.ends_with("back to 1.\n"), "{url}: {err}");
     assert_eq!(node.text("esp/EFI/clusteros/2.efi"), "new");
     err
 }
@@ -168,6 +172,7 @@ fn the_owner_chooses_the_keys_and_signs_with_ssh_keygen() {
     if Command::new("ssh-keygen").arg("-?").output().is_err() {
         return kit::skip::skip("the_owner_chooses_the_keys", "ssh-keygen is not installed");
     }
+
     let node = machine("owner");
     let shell =
         |line: &str| assert!(Command::new("sh").args(["-ec", line]).current_dir(&node.0).status().unwrap().success());
@@ -184,6 +189,7 @@ fn the_owner_chooses_the_keys_and_signs_with_ssh_keygen() {
         sed 's/^version 2/version 3/' unsigned.own >changed",
     );
     let path = |name: &str| node.path(name).to_string_lossy().into_owned();
+
     // The root directory is also the partition config.
     let own = node.text("own.pub");
     assert_refused(&node, &path("unsigned.own"), "its key is not in upgrade.pub");
@@ -191,8 +197,10 @@ fn the_owner_chooses_the_keys_and_signs_with_ssh_keygen() {
     for file in ["release", "release.other", "unsigned.own"] {
         assert_installed(&node, &path(file), &[]);
     }
+
     node.write("upgrade.pub", &format!("\u{feff}only\r\n{own}"));
     assert_installed(&node, &path("release.own"), &[]);
+
     for (file, cause) in [
         ("release", "its signature is not of this system's key"),
         ("unsigned", "it is not signed"),
@@ -201,10 +209,12 @@ fn the_owner_chooses_the_keys_and_signs_with_ssh_keygen() {
     ] {
         assert_refused(&node, &path(file), cause);
     }
+
     for (keys, cause) in [("only", "'only' and no key"), (&format!("onyl\n{own}"), "line 1 is no public")] {
         node.write("upgrade.pub", keys);
         assert_refused(&node, &path("release"), cause);
     }
+
     shell("mv upgrade.pub upgrade.pub.txt");
     assert_refused(&node, &path("release"), "has upgrade.pub.txt, and no upgrade.pub");
 
@@ -226,15 +236,18 @@ fn the_arguments_of_a_download_have_no_password() {
     let node = machine("arguments");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
+
     let mut command = Command::new(env!("CARGO_BIN_EXE_node-agent"));
     command.arg("--root").arg(&node.0).args(["upgrade", &format!("http://me:secret@{address}/file")]);
     let mut child = command.env_clear().stderr(Stdio::null()).spawn().unwrap();
+
     let (sender, accepted) = mpsc::channel();
     thread::spawn(move || sender.send(listener.accept()));
     let connection = accepted.recv_timeout(kit::EVENTUALLY).expect("a request");
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", child.id())).unwrap();
     drop(connection);
     child.wait().unwrap();
+
     assert!(arguments.ends_with(&format!("\0upgrade\0http://me@{address}/file\0")), "{arguments}");
 }
 
@@ -243,20 +256,24 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
     if Command::new("openssl").arg("version").output().is_err() {
         return kit::skip::skip("https_checks_the_certificate", "openssl is not installed");
     }
+
     let node = machine("https");
     let openssl = |line: &str| {
         let output = Command::new("openssl").args(line.split(' ')).current_dir(&node.0).output().unwrap();
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     };
+
     node.write("index", "");
     node.write(
         "ca.conf",
         "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nnew_certs_dir=.\nserial=serial\nrand_serial=yes\ndefault_md=sha256\n\
          unique_subject=no\ncopy_extensions=copy\npolicy=any\n[any]\ncommonName=supplied\n",
     );
+
     let new_key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     openssl(&format!("req -x509 {new_key} -keyout ca.key -out ca.pem -subj /CN=ca"));
     openssl(&format!("req {new_key} -keyout web.key -out request -subj /CN=web -addext subjectAltName=IP:127.0.0.1"));
+
     let server = |certificate: &str, key: &str| {
         #[expect(deprecated, reason = "the program has only this provider")]
         let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
@@ -265,6 +282,7 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
         let config = builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(node.path(key)).unwrap()).unwrap();
         format!("https://me:s%2Fcret@127.0.0.1:{}", serve(Some(config)))
     };
+
     let valid = |from: u32, until: u32| {
         let dates = format!("-startdate {from}0601000000Z -enddate {until}0601000000Z");
         openssl(&format!(
@@ -272,6 +290,7 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
         ));
         server("web.pem", "web.key")
     };
+
     let good = valid(2000, 2999);
     assert_refused(
         &node,
@@ -280,13 +299,16 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
     );
     assert_refused(&node, &server("ca.pem", "ca.key"), "the server's certificate is self-signed");
     assert_installed(&node, &format!("{good}/private"), &[("SSL_CERT_FILE", node.path("ca.pem").to_str().unwrap())]);
+
     node.write("etc/ssl/certs/ca-certificates.crt", &node.text("ca.pem"));
     assert_installed(&node, &format!("{good}/private"), &[]);
     fs::remove_file(node.path("etc/ssl/certs/ca-certificates.crt")).unwrap();
     node.write("var/lib/cluster-os/upgrade-ca.pem", "no certificate");
     assert_refused(&node, &good, "upgrade-ca.pem: it has no certificate");
+
     node.write("var/lib/cluster-os/upgrade-ca.pem", &node.text("ca.pem"));
     assert_installed(&node, &format!("{good}/to?/private"), &[]);
+
     // Each redirect gets the proxy of its own scheme.
     let (proxy, methods) = proxy();
     let redirected = format!("http://127.0.0.1:{}/to?{}/file", serve(None), good.replace("me:s%2Fcret@", ""));
@@ -294,6 +316,7 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
         assert_installed(&node, &redirected, &[(variable, &proxy)]);
         assert_eq!(methods.try_iter().collect::<Vec<_>>().join(" "), expected);
     }
+
     for (url, cause) in [
         (good.replace("127.0.0.1", "localhost"), "not valid for name \"localhost\""),
         (valid(2998, 2999), "is valid only from 2998-"),
@@ -302,6 +325,7 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
     ] {
         assert_refused(&node, &url, cause);
     }
+
     node.write(super::YAML, &format!("network: {{proxy: '{}'}}", proxy.replace("%2F", "e")));
     assert_refused(&node, &good, "another user or password");
 }

@@ -258,11 +258,8 @@ impl Query {
             ["' dispatched", "Ack from", "Response from"].map(|text| output.matches(text).count())
         };
         let is_exact = || counts() == [1, acks, responses];
-        assert!(
-            within(EVENTUALLY, is_exact) && !within(QUIET_TIME, || !is_exact()),
-            "not {acks} acks and {responses} responses: {}",
-            output()
-        );
+        assert!(within(EVENTUALLY, is_exact), "not {acks} acks and {responses} responses: {}", output());
+        assert!(!within(QUIET_TIME, || !is_exact()), "not {acks} acks and {responses} responses: {}", output());
         output()
     }
 }

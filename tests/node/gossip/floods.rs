@@ -52,9 +52,11 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
         configuration["encrypt_key"] = KEY.into();
         configuration["log_level"] = "info".into();
     });
+
     let names: Vec<_> = agents.iter().map(|agent| agent.name.clone()).collect();
     let mut rng = SplitMix64(1);
     let genuine: Vec<_> = names.iter().map(|name| sealed(KEY, &rumours(name), &mut rng)).collect();
+
     // If one of the forged datagrams were accepted, there would be a fourth member.
     let node = "stranger".into();
     let addr = Addr(vec![127, 0, 0, 9]);
@@ -63,13 +65,16 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
     let mut foreign: Vec<_> = names.iter().map(|name| sealed(OTHER_KEY, &rumours(name), &mut rng)).collect();
     foreign.push(sealed(OTHER_KEY, &stranger, &mut rng));
     let plain: Vec<_> = names.iter().flat_map(|name| rumours(name)).chain(stranger).map(|one| one.encode()).collect();
+
     let victim = &agents[0];
     let outsider = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     outsider.connect(&victim.gossip).expect("an address");
+
     // Memory use and log lines are not part of the protocol, so they are checked only for `gossipd`.
     let ours = std::env::var_os("UNDER_TEST").is_none();
     let start = Instant::now();
     let mut peak = 0;
+
     for kind in ["garbage", "plain", "another key", "changed", "cut", "replayed"] {
         // The datagrams are built in advance, so that they can be sent at full speed.
         let made: Vec<Vec<u8>> = (0..DATAGRAMS_PER_KIND / 10)
@@ -98,6 +103,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
                 }
             })
             .collect();
+
         let began = Instant::now();
         // Datagrams that do not fit into the socket's buffer are lost, as on a network.
         let send = || {
@@ -108,6 +114,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
         };
         thread::scope(|scope| (0..SENDER_THREADS).for_each(|_| drop(scope.spawn(send))));
         let rate = DATAGRAMS_PER_KIND as f64 / began.elapsed().as_secs_f64();
+
         // By now the agent has handled all datagrams that it received.
         for agent in &agents {
             names.iter().for_each(|name| agent.wait_for_status(name, "alive"));
@@ -115,17 +122,20 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
         }
         let memory = victim.memory();
         eprintln!("{kind}: {rate:.0} datagrams a second, then {memory} kB");
+
         // The first kinds of datagrams fill buffers that then stay allocated.
         assert!(peak == 0 || memory <= peak + 512 || !ours, "{kind}: {memory} kB after {peak} kB");
         peak = peak.max(memory);
     }
+
     let minutes = usize::try_from(start.elapsed().as_secs() / 60).expect("a number");
     if ours {
         assert_logged(victim, &outsider.local_addr().expect("an address").to_string(), minutes);
     }
+
     // New messages of the agent still spread: a new tag reaches the other agents.
     agents[0].change(|configuration| configuration["tags"] = serde_json::json!({"after": "all"}));
-    agents[0].signal(1);
+    agents[0].signal(libc::SIGHUP);
     wait_until("a tag gets around", EVENTUALLY, || agents[2].tags(&names[0]).contains_key("after"));
 }
 

@@ -14,6 +14,7 @@ const LONG_KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 fn keys_are_rotated_from_either_side() {
     need!("keys_are_rotated_from_either_side", no_serf());
     use Program::{Ours, Serf};
+
     let dir = directory("keys");
     let agents = cluster(&dir, &[Ours, Serf, Ours], |configuration| {
         let file = dir.join(format!("keyring-{}", configuration["node_name"].as_str().expect("a name")));
@@ -21,29 +22,39 @@ fn keys_are_rotated_from_either_side() {
         configuration["keyring_file"] = file.display().to_string().into();
     });
     let mut old = OLD_KEY;
+
     for (asked, new) in [(0, SHORT_KEY), (1, LONG_KEY)] {
         let agent = &agents[asked];
         let output = agent.serf(&["keys", "-install", new]);
         assert!(output.contains("Successfully installed key"), "{output}");
+
         let output = agent.serf(&["keys", "-use", new]);
         assert!(output.contains("Successfully changed primary key"), "{output}");
+
         let (success, output) = agent.try_serf(&["keys", "-remove", new]);
-        assert!(!success && output.contains("Removing the primary key is not allowed"), "{output}");
+        assert!(!success, "{output}");
+        assert!(output.contains("Removing the primary key is not allowed"), "{output}");
         assert!(output.contains("3/3 nodes reported failure"), "{output}");
+
         let output = agent.serf(&["keys", "-remove", old]);
         assert!(output.contains("Successfully removed key"), "{output}");
+
         for agent in &agents {
             let listed = agent.serf(&["keys", "-list"]);
-            assert!(listed.contains(&format!("{new}  [3/3]")) && !listed.contains(old), "{listed}");
+            assert!(listed.contains(&format!("{new}  [3/3]")), "{listed}");
+            assert!(!listed.contains(old), "{listed}");
             let file = dir.join(format!("keyring-{}", agent.name));
             wait_until("the keyring is kept", EVENTUALLY, || {
                 fs::read_to_string(&file).is_ok_and(|text| text == format!("[\n  \"{new}\"\n]"))
             });
         }
+
         let (success, output) = agent.try_serf(&["keys", "-use", old]);
-        assert!(!success && output.contains("Requested key is not in the keyring"), "{output}");
+        assert!(!success, "{output}");
+        assert!(output.contains("Requested key is not in the keyring"), "{output}");
         old = new;
     }
+
     for agent in &agents {
         agents.iter().for_each(|other| agent.wait_for_status(&other.name, "alive"));
     }
@@ -53,6 +64,7 @@ fn keys_are_rotated_from_either_side() {
 fn a_failed_write_of_the_keyring_is_reported() {
     need!("a_failed_write_of_the_keyring_is_reported", no_serf());
     use Program::{Ours, Serf};
+
     let root = directory("unkept");
     let dir = |name: &str| root.join(format!("of-{name}"));
     let agents = cluster(&root, &[Ours, Serf], |configuration| {
@@ -62,14 +74,18 @@ fn a_failed_write_of_the_keyring_is_reported() {
         fs::write(&file, format!("[\"{OLD_KEY}\"]")).expect("a keyring");
         configuration["keyring_file"] = file.display().to_string().into();
     });
+
     for (victim, new) in [(0, SHORT_KEY), (1, LONG_KEY)] {
         let dir = dir(&agents[victim].name);
         fs::remove_dir_all(&dir).expect("its directory is removed");
+
         for asked in &agents {
             let (success, output) = asked.try_serf(&["keys", "-install", new]);
-            assert!(!success && output.contains("1/2 nodes reported failure"), "{output}");
+            assert!(!success, "{output}");
+            assert!(output.contains("1/2 nodes reported failure"), "{output}");
             assert!(output.contains("Failed to write keyring file"), "{output}");
         }
+
         fs::create_dir(&dir).expect("a directory");
         let output = agents[victim].serf(&["keys", "-install", new]);
         assert!(output.contains("Successfully installed key"), "{output}");
@@ -81,13 +97,16 @@ fn a_failed_write_of_the_keyring_is_reported() {
 fn nodes_without_the_key_cannot_join() {
     need!("nodes_without_the_key_cannot_join", no_serf());
     use Program::{Ours, Serf};
+
     let dir = directory("stranger");
     let agents = cluster(&dir, &[Ours, Serf], |configuration| configuration["encrypt_key"] = OLD_KEY.into());
+
     for (name, key) in [("plain", ""), ("other", LONG_KEY)] {
         for program in [Ours, Serf] {
             let stranger = crate::cluster::Agent::start(&dir, program, name, |configuration| {
                 configuration["encrypt_key"] = key.into();
             });
+
             for agent in &agents {
                 assert!(!stranger.try_serf(&["join", &agent.gossip]).0);
                 assert!(!agent.try_serf(&["join", &stranger.gossip]).0);
@@ -95,14 +114,17 @@ fn nodes_without_the_key_cannot_join() {
             assert_eq!(stranger.statuses().len(), 1);
         }
     }
+
     for agent in &agents {
         assert_eq!(agent.statuses().len(), 2);
         agents.iter().for_each(|other| agent.wait_for_status(&other.name, "alive"));
     }
+
     if std::env::var_os("UNDER_TEST").is_none() {
         // Twelve refusals of two kinds: each kind is logged once, with the sender.
         let log = agents[0].log();
         let output = log.lines().filter(|line| line.contains("Stream refused")).count();
-        assert!((1..=2).contains(&output) && log.contains("from=127.0.0.1:"), "{output}: {log}");
+        assert!((1..=2).contains(&output), "{output}: {log}");
+        assert!(log.contains("from=127.0.0.1:"), "{output}: {log}");
     }
 }

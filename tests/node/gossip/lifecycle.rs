@@ -72,12 +72,15 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
             assert!(output.contains(&format!("Response from '{name}': {name}:how")), "{output}");
         }
         let output = agent.query(&["-node", &names[1], "-no-ack", "-relay-factor=1", "load", "you"]).expect(0, 1);
-        assert!(output.contains(&format!("Response from '{}'", names[1])) && !output.contains(&names[0]), "{output}");
+        assert!(output.contains(&format!("Response from '{}'", names[1])), "{output}");
+        assert!(!output.contains(&names[0]), "{output}");
         assert!(agent.serf(&["info"]).contains(&format!("members = {}", names.len())));
         let (success, output) = agent.try_serf(&["query", "_serf_foo"]);
-        assert!(!success && output.contains("Queries cannot contain the '_serf_' prefix"), "{output}");
+        assert!(!success, "{output}");
+        assert!(output.contains("Queries cannot contain the '_serf_' prefix"), "{output}");
         let (success, output) = agent.try_serf(&["join", "127.0.0.1:1"]);
-        assert!(!success && output.contains("connection refused"), "{output}");
+        assert!(!success, "{output}");
+        assert!(output.contains("connection refused"), "{output}");
         let other = if agent.name == names[0] { &names[1] } else { &names[0] };
         wait_until("a round-trip time", EVENTUALLY, || agent.try_serf(&["rtt", other]).1.contains("rtt:"));
     }
@@ -143,6 +146,7 @@ fn a_cluster_with_a_short_key() {
 fn members_gone_for_long_are_forgotten() {
     need!("members_gone_for_long_are_forgotten", no_serf());
     use Program::{Ours, Serf};
+
     let dir = directory("reap");
     let mut agents = cluster(&dir, &[Ours, Serf, Ours, Serf, Ours], |configuration| {
         configuration["reconnect_timeout"] = "5s".into();
@@ -150,12 +154,14 @@ fn members_gone_for_long_are_forgotten() {
         let file = dir.join(format!("events-{}", configuration["node_name"].as_str().expect("a name")));
         configuration["event_handlers"] = json!([format!("member-reap=cat >> {}", file.display())]);
     });
+
     // An agent of each program leaves, and another one of each fails.
     let mut gone: Vec<_> = agents.drain(1..).collect();
     gone[0].serf(&["leave"]);
     gone[1].serf(&["leave"]);
     gone[2].kill();
     gone[3].kill();
+
     for other in &gone {
         wait_until(&format!("{} is forgotten", other.name), EVENTUALLY, || {
             let events = fs::read_to_string(dir.join("events-ours0")).unwrap_or_default();
@@ -167,6 +173,7 @@ fn members_gone_for_long_are_forgotten() {
 #[test]
 fn a_monitor_shows_lines_as_they_come() {
     need!("a_monitor_shows_lines_as_they_come", no_serf());
+
     let dir = directory("monitor");
     let ours = Agent::start(&dir, Program::Ours, "ours", |_| {});
     let shown = dir.join("shown");
@@ -176,10 +183,12 @@ fn a_monitor_shows_lines_as_they_come() {
         .spawn()
         .expect("serf runs");
     let shows = |text: &str| fs::read_to_string(&shown).is_ok_and(|output| output.contains(text));
+
     // Lines from before the monitor started, and new ones.
     wait_until("what was said is shown", EVENTUALLY, || shows("agent: Serf agent starting"));
     ours.serf(&["event", "-coalesce=false", "deploy", "now"]);
     wait_until("what happens is shown", EVENTUALLY, || shows("deploy"));
+
     monitor.kill().expect("a process of our own");
     monitor.wait().expect("a process of our own");
     // A client that disconnects abruptly does not stop the agent.
@@ -189,19 +198,23 @@ fn a_monitor_shows_lines_as_they_come() {
 #[test]
 fn an_agent_rejoins_through_its_snapshot() {
     need!("an_agent_rejoins_through_its_snapshot", no_serf());
+
     let dir = directory("snapshot");
     let stays = Agent::start(&dir, Program::Serf, "stays", |_| {});
     let path = dir.join("snapshot");
     let mut back = Agent::start(&dir, Program::Ours, "back", |configuration| {
         configuration["snapshot_path"] = path.display().to_string().into();
     });
+
     back.serf(&["join", &stays.gossip]);
     back.serf(&["event", "once"]);
     stays.wait_for_status("back", "alive");
+
     // Serf flushes its snapshot when it exits.
-    back.signal(15);
+    back.signal(libc::SIGTERM);
     back.end();
     stays.wait_for_status("back", "failed");
+
     // The configuration names no address to join, so the agent takes it from the snapshot.
     back.restart();
     back.wait();

@@ -155,16 +155,19 @@ fn is_long_run() -> bool {
 #[test]
 fn loss_delay_and_reordering_split_no_cluster() {
     need!("lossy::loss_delay_and_reordering", no_netem());
+
     let clusters = clusters("loss", 1, false);
     let began = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.start_faults());
     pass(Duration::from_secs(60 * minutes()), &clusters);
+
     let mut counts = Vec::new();
     for cluster in &clusters {
         let agreed = within(MAX_FALSE_FAILURE, || cluster.views.agree(CLUSTER_SIZE));
         let false_failures = cluster.views.false_failures(began);
         let longest = false_failures.iter().map(|failure| failure.lasted).max().unwrap_or_default();
         let (sent, lost) = cluster.lan.lost();
+
         eprintln!(
             "loss: {}: {} s, {lost} of {sent} packets lost, {} times a member seen as failed, {:.1} s at the longest; \
              the longest time between looks {:.1} s; {:.1} s of the processor for each agent",
@@ -179,12 +182,16 @@ fn loss_delay_and_reordering_split_no_cluster() {
             let at = (failure.since - began).as_secs_f64();
             eprintln!("  {at:.1} s: {} by {}, {:.1} s", failure.of, failure.by, failure.lasted.as_secs_f64());
         }
-        assert!(lost * 100 > sent * 15 && lost * 100 < sent * 25, "{lost} of {sent}");
+
+        assert!(lost * 100 > sent * 15, "{lost} of {sent}");
+        assert!(lost * 100 < sent * 25, "{lost} of {sent}");
+
         // A cluster with only `serf agent`s may fail here: that says nothing about `gossipd`.
         let success = agreed && longest < MAX_FALSE_FAILURE || !cluster.ours();
         assert!(success, "{}: not the same everywhere\n{}", cluster.title, cluster.log());
         counts.push(false_failures.len());
     }
+
     for (cluster, count) in clusters.iter().zip(&counts) {
         let limit = 2 * counts[SERF_CLUSTER_INDEX] + AGENT_PAIRS;
         assert!(*count <= limit, "{}: {count} times failed, of which {limit} are serf's own", cluster.title);
@@ -194,9 +201,11 @@ fn loss_delay_and_reordering_split_no_cluster() {
 #[test]
 fn a_split_network_becomes_one_cluster_again() {
     need!("lossy::a_split_network", no_networks());
+
     let clusters = clusters("split", 11, is_long_run());
     let began = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.set_partitioned(true));
+
     let mut parted = Vec::new();
     for cluster in &clusters {
         let wanted = |by: &str, of: &str| if cluster.side(by) == cluster.side(of) { "alive" } else { "failed" };
@@ -204,9 +213,11 @@ fn a_split_network_becomes_one_cluster_again() {
         assert!(apart, "{}: the halves still see each other\n{}", cluster.title, cluster.log());
         parted.push(began.elapsed());
     }
+
     if is_long_run() {
         pass(Duration::from_secs(180), &clusters);
     }
+
     let healed = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.set_partitioned(false));
     for (cluster, parted) in clusters.iter().zip(parted) {
@@ -217,6 +228,7 @@ fn a_split_network_becomes_one_cluster_again() {
             cluster.title,
             cluster.log()
         );
+
         let last = cluster.views.false_failures(began).iter().map(|failure| failure.since + failure.lasted).max();
         eprintln!(
             "split: {}: apart after {:.1} s, whole {:.1} s after {} s of it",

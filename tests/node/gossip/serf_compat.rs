@@ -16,10 +16,6 @@ use kit::port::address;
 use kit::{EVENTUALLY, directory, kill, wait_until, within};
 
 const BOTH: [Program; 2] = [Serf, Ours];
-const HUP: i32 = 1;
-const TERM: i32 = 15;
-const USR1: i32 = 10;
-const USR2: i32 = 12;
 
 /// Starts the program with these arguments. Its stdout and stderr go to the files `out` and `err` in `dir`.
 #[track_caller]
@@ -36,25 +32,30 @@ fn run(dir: &std::path::Path, program: Program, arguments: &[String]) -> Running
 #[test]
 fn a_seed_that_was_joined_is_not_asked_again() {
     need!("a_seed_that_was_joined_is_not_asked_again", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("joined-{program:?}"));
         let mut seed = Agent::start(&dir, Serf, "seed", |_| {});
         let node = Agent::start(&dir, program, "node", |configuration| {
             configuration["retry_join"] = json!([seed.gossip]);
         });
+
         node.wait_for_status("seed", "alive");
         wait_until("the join is over", EVENTUALLY, || node.log().contains("Join completed"));
+
         // The seed sends its state before it merges that of the node.
         seed.wait_for_status("node", "alive");
         seed.serf(&["leave"]);
         seed.end();
         node.wait_for_status("seed", "left");
+
         // The seed now belongs to another cluster, at the same address.
         seed.restart();
         seed.wait();
         let other = Agent::start(&dir, Serf, "other", |_| {});
         other.serf(&["join", &seed.gossip]);
         other.wait_for_status("seed", "alive");
+
         // A retry would take one interval, 1 s.
         let met = || node.statuses().contains_key("other") || other.statuses().contains_key("node");
         assert!(!within(Duration::from_secs(4), met), "{program:?}: two clusters became one");
@@ -64,16 +65,19 @@ fn a_seed_that_was_joined_is_not_asked_again() {
 #[test]
 fn a_target_without_a_port_has_that_of_the_node() {
     need!("a_target_without_a_port_has_that_of_the_node", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("port-{program:?}"));
         let seed = Agent::start(&dir, Serf, "seed", |_| {});
         let (_, port) = seed.gossip.split_once(':').expect("a port");
+
         // The port in `bind` is the default for other addresses. The advertised port has no influence.
         let node = Agent::start(&dir, program, "node", |configuration| {
             configuration["bind"] = format!("127.0.0.2:{port}").into();
             configuration["advertise"] = "127.0.0.2".into();
             configuration["start_join"] = json!(["127.0.0.1"]);
         });
+
         node.wait_for_status("seed", "alive");
         let shown = node.serf(&["members"]);
         assert!(shown.contains("127.0.0.2:7946"), "{program:?}: {shown}");
@@ -83,6 +87,7 @@ fn a_target_without_a_port_has_that_of_the_node() {
 #[test]
 fn empty_and_zero_stand_for_the_default() {
     need!("empty_and_zero_stand_for_the_default", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("empty-{program:?}"));
         let mut agents = cluster(&dir, &[program, Serf], |configuration| {
@@ -100,6 +105,7 @@ fn empty_and_zero_stand_for_the_default() {
                 "tags_file",
                 "retry_interval",
             ];
+
             texts.iter().for_each(|key| configuration[*key] = "".into());
             for key in ["reconnect_interval", "reconnect_timeout", "tombstone_timeout", "broadcast_timeout"] {
                 configuration[key] = "0s".into();
@@ -108,10 +114,12 @@ fn empty_and_zero_stand_for_the_default() {
                 configuration[key] = 0.into();
             }
         });
+
         agents[0].serf(&["event", "deploy", "now"]);
         let mut lost = agents.remove(1);
         lost.kill();
         agents[0].wait_for_status(&lost.name, "failed");
+
         // An agent tries to reach a failed member every 30 s. Each of these requests takes several milliseconds.
         (0..100).for_each(|_| drop(agents[0].serf(&["info"])));
         let tries = agents[0].log().matches("attempting reconnect").count();
@@ -123,12 +131,14 @@ fn empty_and_zero_stand_for_the_default() {
 #[test]
 fn a_host_may_be_named_and_either_option_takes_a_directory() {
     need!("a_host_may_be_named_and_either_option_takes_a_directory", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("named-{program:?}"));
         let [gossip, rpc] = [address(), address()].map(|address| address.replace("127.0.0.1", "localhost"));
         fs::create_dir_all(dir.join("of")).expect("a directory");
         fs::write(dir.join("of/a.json"), json!({"tags": {"a": "1"}}).to_string()).expect("a file");
         fs::write(dir.join("b.json"), json!({"tags": {"b": "2"}}).to_string()).expect("a file");
+
         let arguments = [
             format!("-config-file={}", dir.join("of").display()),
             format!("-config-dir={}", dir.join("b.json").display()),
@@ -138,8 +148,10 @@ fn a_host_may_be_named_and_either_option_takes_a_directory() {
             "-node=named".to_owned(),
             "-log-level=".to_owned(),
         ];
+
         let _child = run(&dir, program, &arguments);
         let rpc = rpc.replace("localhost", "127.0.0.1");
+
         wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
         let shown = Command::new("serf").args(["members", &format!("-rpc-addr={rpc}")]).output().expect("serf runs");
         let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
@@ -150,23 +162,28 @@ fn a_host_may_be_named_and_either_option_takes_a_directory() {
 #[test]
 fn the_log_is_output_and_usr1_prints_counters() {
     need!("the_log_is_output_and_usr1_prints_counters", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("counters-{program:?}"));
         let rpc = address();
         let arguments = ["-node=counts".to_owned(), format!("-bind={}", address()), format!("-rpc-addr={rpc}")];
         let mut child = run(&dir, program, &arguments);
+
         wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
         let read = |name: &str| fs::read_to_string(dir.join(name)).expect("a file");
         wait_until("the log is there", EVENTUALLY, || read("out").contains("[INFO] agent: Serf agent starting"));
         assert_eq!(read("err"), "", "{program:?}");
+
         let pid = child.0.id().try_into().expect("a pid");
-        kill(pid, USR2);
+        kill(pid, libc::SIGUSR2);
+
         // Serf has no counters in its first 10 s.
         wait_until("the counters are there", EVENTUALLY, || {
-            kill(pid, USR1);
+            kill(pid, libc::SIGUSR1);
             read("err").contains("[G] 'serf-agent.")
         });
-        kill(pid, TERM);
+
+        kill(pid, libc::SIGTERM);
         assert_eq!(child.0.wait().expect("a process of our own").code(), Some(1), "{program:?}");
     }
 }
@@ -174,17 +191,20 @@ fn the_log_is_output_and_usr1_prints_counters() {
 #[test]
 fn a_hangup_changes_what_signals_do() {
     need!("a_hangup_changes_what_signals_do", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("leaves-{program:?}"));
         let mut agents = cluster(&dir, &[program, Serf], |_| {});
+
         agents[0].change(|configuration| {
             configuration["leave_on_terminate"] = true.into();
             configuration["tags"] = json!({"v": "2"});
         });
-        agents[0].signal(HUP);
+        agents[0].signal(libc::SIGHUP);
         let name = agents[0].name.clone();
         wait_until("it was read", EVENTUALLY, || agents[1].tags(&name).contains_key("v"));
-        agents[0].signal(TERM);
+
+        agents[0].signal(libc::SIGTERM);
         assert_eq!(agents[0].end().code(), Some(0), "{program:?}");
         agents[1].wait_for_status(&name, "left");
     }
@@ -205,8 +225,10 @@ fn a_script_that_fails_gives_no_answer() {
 #[test]
 fn filters_have_go_syntax() {
     need!("filters_have_go_syntax", no_serf());
+
     let dir = directory("filters");
     let agents = cluster(&dir, &BOTH, |configuration| configuration["tags"] = json!({"v": "1.2", "at": "Köln"}));
+
     for agent in &agents {
         for (tag, count) in [
             (r"v=\Q1.2\E", 2),
@@ -228,6 +250,7 @@ fn filters_have_go_syntax() {
 #[test]
 fn a_line_that_a_crash_cut_off_is_not_read() {
     need!("a_line_that_a_crash_cut_off_is_not_read", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("cut-{program:?}"));
         let path = dir.join("snapshot");
@@ -235,6 +258,7 @@ fn a_line_that_a_crash_cut_off_is_not_read() {
         let node = Agent::start(&dir, program, "node", |configuration| {
             configuration["snapshot_path"] = path.display().to_string().into();
         });
+
         let output = node.serf(&["info"]);
         assert!(output.contains("event_time = 5\n"), "{program:?}: {output}");
     }
@@ -243,14 +267,18 @@ fn a_line_that_a_crash_cut_off_is_not_read() {
 #[test]
 fn tags_that_cannot_be_saved_are_not_set() {
     need!("tags_that_cannot_be_saved_are_not_set", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("tags-{program:?}"));
         let node = Agent::start(&dir, program, "node", |configuration| {
             configuration["tags_file"] = dir.join("none/tags").display().to_string().into();
         });
+
         let (success, output) = node.try_serf(&["tags", "-set", "a=1"]);
-        assert!(!success && output.contains("Failed to write tags file"), "{program:?}: {output}");
+        assert!(!success, "{program:?}: {output}");
+        assert!(output.contains("Failed to write tags file"), "{program:?}: {output}");
         assert!(node.tags("node").is_empty(), "{program:?}");
+
         fs::create_dir(dir.join("none")).expect("a directory");
         node.serf(&["tags", "-set", "a=1"]);
         wait_until("the tag is set", EVENTUALLY, || node.tags("node").contains_key("a"));
@@ -262,27 +290,32 @@ fn tags_that_cannot_be_saved_are_not_set() {
 #[test]
 fn a_key_may_have_line_breaks_and_unused_bits() {
     need!("a_key_may_have_line_breaks_and_unused_bits", no_serf());
+
     let dir = directory("base64");
     // The last base64 character has two padding bits, which are not part of the key.
     let agents = cluster(&dir, &BOTH, |configuration| {
         configuration["encrypt_key"] = "Vk/hxhubMAAPFe+bEcR5FGmi\nRas2bpzCs5FfX1eQpTN=\n".into();
     });
+
     for agent in &agents {
         let output = agent.serf(&["keys", "-install", "dGVzdGtleTE2Ynl0ZXMhIR=="]);
         assert!(output.contains("Successfully installed key"), "{output}");
         let output = agent.serf(&["keys", "-list"]);
-        assert!(output.contains("dGVzdGtleTE2Ynl0ZXMhIQ== ") && output.matches("[2/2]").count() == 2, "{output}");
+        assert!(output.contains("dGVzdGtleTE2Ynl0ZXMhIQ== "), "{output}");
+        assert_eq!(output.matches("[2/2]").count(), 2, "{output}");
     }
 }
 
 #[test]
 fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
     need!("a_response_that_is_too_long_may_be_followed_by_a_shorter_one", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("long-{program:?}"));
         let node = Agent::start(&dir, program, "node", |_| {});
         let mut stream = std::net::TcpStream::connect(&node.rpc).expect("a client");
         stream.set_read_timeout(Some(EVENTUALLY)).expect("a limit");
+
         let mut ask = |request: &[u8], end: &[u8]| {
             stream.write_all(request).expect("sent");
             let mut output = Vec::new();
@@ -294,12 +327,15 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
             }
             String::from_utf8_lossy(&output).into_owned()
         };
+
         ask(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01", b"\xa3Seq\x01");
         ask(b"\x82\xa7Command\xa6stream\xa3Seq\x02\x81\xa4Type\xa5query", b"\xa3Seq\x02");
+
         // Serf subscribes after its answer, but before it reads the next request.
         ask(b"\x82\xa7Command\xa7members\xa3Seq\x09", b"\xa3Seq\x09");
         let query = node.query(&["load"]);
         ask(b"", b"\xa5query");
+
         // The first query of a client has the id 1. The response below would not arrive with a wrong id.
         let id = 1;
         let mut respond = |seq: u8, payload: &[u8]| {
@@ -307,10 +343,14 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
             let head = [b"\x82\xa7Command\xa7respond\xa3Seq", &[seq][..], b"\x82\xa2ID", &[id], b"\xa7Payload\xda"];
             ask(&[&head.concat()[..], &length, payload].concat(), &[&b"\xa3Seq"[..], &[seq]].concat())
         };
+
         let output = respond(3, &[b'x'; 2000]);
         assert!(output.contains("response exceeds limit of 1024 bytes"), "{program:?}: {output}");
+
         let output = respond(4, b"shorter");
-        assert!(!output.contains("exceeds") && !output.contains("No pending"), "{program:?}: {output}");
+        assert!(!output.contains("exceeds"), "{program:?}: {output}");
+        assert!(!output.contains("No pending"), "{program:?}: {output}");
+
         let output = query.expect(1, 1);
         assert!(output.contains("Response from 'node': shorter"), "{program:?}: {output}");
     }
@@ -319,10 +359,12 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
 #[test]
 fn events_from_before_a_join_are_no_cause_for_a_warning() {
     need!("events_from_before_a_join_are_no_cause_for_a_warning", no_serf());
+
     for program in BOTH {
         let dir = directory(&format!("old-{program:?}"));
         let seed = Agent::start(&dir, Serf, "seed", |_| {});
         (0..3).for_each(|_| drop(seed.serf(&["event", "-coalesce=false", "before"])));
+
         // A queued broadcast could overtake the push/pull that tells the node which events are old. The seed empties
         // its queue only if it has a member to send to.
         let earlier = Agent::start(&dir, Serf, "earlier", |_| {});
@@ -330,15 +372,18 @@ fn events_from_before_a_join_are_no_cause_for_a_warning() {
         wait_until("no event is queued", EVENTUALLY, || {
             [&seed, &earlier].iter().all(|agent| agent.serf(&["info"]).contains("event_queue = 0\n"))
         });
+
         let node = Agent::start(&dir, program, "node", |configuration| {
             configuration["start_join"] = json!([seed.gossip]);
         });
         node.wait_for_status("seed", "alive");
         seed.wait_for_status("node", "alive");
+
         seed.serf(&["event", "-coalesce=false", "after"]);
         wait_until("the event is there", EVENTUALLY, || node.log().contains("user-event: after"));
         let log = node.log();
-        assert!(!log.contains("received old event") && !log.contains("user-event: before"), "{program:?}: {log}");
+        assert!(!log.contains("received old event"), "{program:?}: {log}");
+        assert!(!log.contains("user-event: before"), "{program:?}: {log}");
     }
 }
 
@@ -348,6 +393,7 @@ fn events_from_before_a_join_are_no_cause_for_a_warning() {
 #[test]
 fn a_member_that_is_back_joins() {
     need!("a_member_that_is_back_joins", no_serf());
+
     let dir = directory("back");
     let events = dir.join("events");
     let node = Agent::start(&dir, Ours, "node", |configuration| {
@@ -356,6 +402,7 @@ fn a_member_that_is_back_joins() {
     });
     let mut back = Agent::prepare(&dir, Serf, "back", |_| {});
     let has_event = |text: &str| fs::read_to_string(&events).is_ok_and(|events| events.contains(text));
+
     // In each round there is a 50 % chance that the tags change before the join is reported.
     for round in 0..5 {
         back.restart();
@@ -364,6 +411,7 @@ fn a_member_that_is_back_joins() {
         back.serf(&["tags", "-set", "a=1"]);
         wait_until("it has its tag", EVENTUALLY, || has_event("a=1"));
         assert!(has_event("member-join\nback"), "{round}: {:?}", fs::read_to_string(&events));
+
         back.serf(&["leave"]);
         back.end();
         wait_until("it left", EVENTUALLY, || has_event("member-leave\nback"));
@@ -378,6 +426,7 @@ fn names_can_be_restricted() {
         let file = dir.join("names.json");
         fs::write(&file, json!({"validate_node_names": true, "mdns": {"disable_ipv6": true}}).to_string())
             .expect("a file");
+
         let rpc = address();
         let arguments = [
             format!("-config-file={}", file.display()),
@@ -388,16 +437,20 @@ fn names_can_be_restricted() {
             "-mdns-disable-ipv4".to_owned(),
         ];
         let mut child = run(&dir, Ours, &arguments);
+
         if code.is_some() {
             assert_eq!(child.0.wait().expect("a process of our own").code(), code);
             continue;
         }
+
         wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
         need!("names_can_be_restricted", no_serf());
+
         for (other, taken) in [("good", true), ("not_good", false)] {
             let other = Agent::start(&dir, Ours, other, |_| {});
             let to = crate::client::members(&rpc).expect("members");
             assert!(to.contains_key("a.b-1"));
+
             let joined = Command::new("serf").args(["join", &format!("-rpc-addr={rpc}"), &other.gossip]).output();
             joined.expect("serf runs");
             let seen = || crate::client::members(&rpc).expect("members").contains_key(&other.name);
@@ -437,6 +490,7 @@ fn a_host_advertises_its_private_address_and_binds_any_of_an_interface() {
         "a_host_advertises_its_private_address_and_binds_any_of_an_interface",
         no_network().or(no_serf().map(str::to_owned))
     );
+
     for program in [&["serf", "agent"][..], &[env!("CARGO_BIN_EXE_gossipd")]] {
         for (arguments, shown) in [
             (&[][..], "10.3.0.2:7946"),
@@ -445,6 +499,7 @@ fn a_host_advertises_its_private_address_and_binds_any_of_an_interface() {
         ] {
             let mut command = Command::new("sh");
             command.args(["-c", HOST_SCRIPT, "sh"]).args(program).args(arguments);
+
             let output = Namespace::new().enter(|| command.output()).expect("sh runs");
             let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
             assert!(out.contains(shown), "{program:?} {arguments:?}:\n{out}{err}");

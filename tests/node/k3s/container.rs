@@ -51,6 +51,7 @@ fn pid(sandbox: &Sandbox, file: &str) -> i32 {
 #[test]
 fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     need!("container::it_is_up_when_it_says_so", no_cgroup2());
+
     let name = "ends";
     let shell = Sandbox::new("ends-files", &[]);
     let at = |file: &str| shell.path(file).display().to_string();
@@ -62,6 +63,7 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     ];
     let (sandbox, table) = sandbox(name, &variables, &[]);
     let tree = Tree::new(name);
+
     // k3s runs, but the unit is not up until it sends READY=1.
     let mut node = sandbox.holding(|| {
         let node = node(&sandbox, &tree, name, &table, "");
@@ -71,6 +73,7 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
         node
     });
     node.wait_state("k3s", "up");
+
     let main = node.unit_pid("k3s").expect("its pid");
     let pods = tree.procs("kubepods/pod");
     let own = |of: i32| -> Vec<i32> {
@@ -88,23 +91,27 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     std::fs::remove_file(&files[2]).expect("taken away");
     let second = wait_restarted(&node, "k3s", main);
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a restart killed pods");
+
     // When k3s is killed, its containerd dies with it. All other processes survive.
     let containerd = own(second);
-    kill(second, 9);
+    kill(second, libc::SIGKILL);
     let third = wait_restarted(&node, "k3s", second);
     assert_eq!(containerd.len(), 1, "{containerd:?}");
     wait_until("its containerd has ended", SOON, || !lives(containerd[0]));
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a crash killed pods");
+
     // The same holds for a requested restart.
     ask(&node, 0, Operation::Restart);
     wait_restarted(&node, "k3s", third);
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a restart killed pods");
+
     // A stop leaves the pods running, as under systemd.
     ask(&node, 0, Operation::Stop);
     node.wait_state("k3s", "off");
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a stop killed pods");
+
     // The shutdown of the node ends the pods.
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.end();
     assert!(!pods.iter().chain(&shims).any(|pid| lives(*pid)), "{}", node.read("out"));
     for below in [".", "k3s.service", "kubepods/pod", "init.scope"] {
@@ -115,16 +122,19 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
 #[test]
 fn a_slow_end_is_waited_for() {
     need!("container::a_slow_end_is_waited_for", no_cgroup2());
+
     let (sandbox, table) = sandbox("slow", &[("STAND_IN_END", "1500")], &[]);
     let tree = Tree::new("slow");
     let mut node = node(&sandbox, &tree, "slow", &table, "");
     node.wait_state("k3s", "up");
     let main = node.unit_pid("k3s").expect("its pid");
+
     sandbox.holding(|| {
-        node.signal(15);
+        node.signal(libc::SIGTERM);
         node.wait_state("k3s", "stopping");
         assert!(lives(main));
     });
+
     node.end();
     assert!(!node.read("out").contains("killing"), "{}", node.read("out"));
 }
@@ -139,7 +149,7 @@ fn a_node_that_runs_no_k3s_says_so_and_stays() {
     node.wait_state("k3s", "up");
     assert!(node.unit("k3s").contains("skipped: NODE_K3S_ENABLED is false"), "{}", node.unit("k3s"));
     assert!(node.read("out").contains("info: K3S: skipped: NODE_K3S_ENABLED is false"), "{}", node.read("out"));
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -147,13 +157,16 @@ fn a_node_that_runs_no_k3s_says_so_and_stays() {
 #[test]
 fn down_takes_away_what_pods_leave() {
     need!("container::down_takes_away", no_cgroup2());
+
     let mut sandbox = Sandbox::new("down", &[("NODE_BOOTSTRAP", "true")]);
     let tree = Tree::new("down");
     let root = sandbox.root.display().to_string();
     std::fs::create_dir_all(tree.path.join("kubepods/burstable/pod")).expect("cgroups");
+
     // One pod handles TERM, the other does not. Each enters the cgroup itself before it starts other processes, so that
     // all are inside.
     let procs = tree.path.join("kubepods/burstable/pod/cgroup.procs");
+
     let pod = |script: &str| {
         let script = format!("trap '' TERM; echo 0 >{}; {script}", procs.display());
         let mut child = Command::new("sh").args(["-c", &script]).stdout(Stdio::null()).spawn().expect("a pod");
@@ -164,8 +177,10 @@ fn down_takes_away_what_pods_leave() {
         // The pod must be reaped when it ends: a zombie would count as running.
         std::thread::spawn(move || child.wait());
     };
+
     pod("trap - TERM; exec sleep 1000000");
     pod("while :; do sleep 1000; done");
+
     let shim = format!("{root}/var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2");
     sandbox.write("inner", &format!(
         "umount -l /sys/fs/cgroup; mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 98\n\
@@ -179,20 +194,25 @@ fn down_takes_away_what_pods_leave() {
     ));
     sandbox.before = format!("echo 0 >{}/cgroup.procs || exit 98\n", tree.path.display());
     sandbox.wrapper = format!("/usr/bin/unshare --cgroup sh {}", sandbox.path("inner").display());
+
     let result = sandbox.run(&["k3s", "--down"]);
     assert!(result.out.contains("ended: 0\n"), "{}{}", result.out, result.err);
     for line in ["unmounted 3 mounts of pods", "deleted the links cni0", "killed 1 shims of pods", "processes of pods"]
     {
         assert!(result.err.contains(line), "{line}: {}", result.err);
     }
-    assert!(result.out.contains("/var/lib/kubelet/mine ") && !result.out.contains("/run/k3s"), "{}", result.out);
-    assert!(result.out.contains(" wg0@") && !result.out.contains(" cni0"), "{}", result.out);
-    assert!(
-        result.out.contains("\nmine\n") && !result.out.contains("cni-1") && !result.out.contains("the shim lives"),
-        "{}",
-        result.out
-    );
+
+    assert!(result.out.contains("/var/lib/kubelet/mine "), "{}", result.out);
+    assert!(!result.out.contains("/run/k3s"), "{}", result.out);
+    assert!(result.out.contains(" wg0@"), "{}", result.out);
+    assert!(!result.out.contains(" cni0"), "{}", result.out);
+    assert!(result.out.contains("\nmine\n"), "{}", result.out);
+    assert!(!result.out.contains("cni-1"), "{}", result.out);
+    assert!(!result.out.contains("the shim lives"), "{}", result.out);
+
     // The leases of other networks stay.
     let lease = |name: &str| sandbox.path("var/lib/cni/networks").join(name).exists();
-    assert!(!tree.has("kubepods") && !lease("cbr0") && lease("mine"));
+    assert!(!tree.has("kubepods"));
+    assert!(!lease("cbr0"));
+    assert!(lease("mine"));
 }

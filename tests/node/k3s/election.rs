@@ -108,7 +108,8 @@ impl World {
                 }
                 Step::Vote(mark) => {
                     let vote = (0..self.nodes.len()).find(|other| id(*other).starts_with(&mark));
-                    assert!(vote.is_some() && self.nodes[at].stored.is_none(), "one vote each, for a server");
+                    assert!(vote.is_some(), "a vote is for a server");
+                    assert!(self.nodes[at].stored.is_none(), "each node has one vote");
                     if !matches!(event, Event::EvaluateAndLoseVote) {
                         self.nodes[at].stored = vote;
                     }
@@ -163,10 +164,12 @@ impl World {
 fn three_servers_begin_one_cluster_whatever_happens() {
     let mut known = BTreeSet::from([World::new(3, 3)]);
     let mut open: Vec<World> = known.iter().cloned().collect();
+
     while let Some(world) = open.pop() {
         let mut healed = world.clone();
         healed.heal();
         assert_eq!(healed.began.len(), 1, "none begins: {world:?}");
+
         for at in 0..3 {
             for event in world.events(at) {
                 let mut next = world.clone();
@@ -177,6 +180,7 @@ fn three_servers_begin_one_cluster_whatever_happens() {
             }
         }
     }
+
     eprintln!("{} states", known.len());
     assert!(known.len() > 1000);
 }
@@ -189,6 +193,7 @@ fn three_to_seven_servers_begin_one_cluster_in_any_life() {
         for seed in 0..200 {
             let mut world = World::new(expect, count);
             let mut rng = SplitMix64(seed);
+
             // The number of disconnections and power failures differs from seed to seed.
             let calm = rng.below(400);
             for _ in 0..60 * count * count {
@@ -201,10 +206,12 @@ fn three_to_seven_servers_begin_one_cluster_in_any_life() {
                     world.apply(at, event);
                 }
             }
+
             began += world.began.len();
             world.heal();
             assert!(world.began.len() == 1 || usize::from(expect) < count, "none begins, seed {seed}: {world:?}");
         }
+
         eprintln!("{count} servers, {expect} expected: {began} of 200 lives began a cluster before all were there");
         assert!(began > 20, "too few lives get so far");
     }
@@ -230,23 +237,28 @@ fn peers(k3s_tag: &str) -> String {
 #[test]
 fn a_server_votes_once_and_begins_with_the_votes_of_all() {
     need!("election::a_server_votes_once", kit::no_namespaces());
+
     let sandbox = Sandbox::new("expect", &[("NODE_EXPECT", "3")]);
     let vote = "var/lib/cluster-os/k3s-vote";
     let tag = "var/lib/cluster-os/k3s-tag";
     let mut child = sandbox.start(&["k3s"]);
     let waits = |text: &str| kit::wait_until(text, kit::SOON, || sandbox.text("err").contains(text));
+
     waits("gossip has not shown the other nodes yet");
     assert_eq!(sandbox.text(tag), "3\n");
+
     sandbox.write("run/cluster-os/peers.json", &peers("3"));
     waits("node1 has 1 of 3 votes; missing: node2, node3");
     let mark = sandbox.text(vote).trim().to_owned();
     assert!(sandbox.text("var/lib/cluster-os/identity.json").contains(&format!("\"{mark}")), "{mark}");
     assert_eq!(sandbox.text(tag), format!("3{mark}\n"));
+
     // After a restart the server keeps its vote.
     kit::kill(child.id().try_into().expect("a pid"), libc::SIGKILL);
     child.wait().expect("it ends");
     let mut child = sandbox.start(&["k3s"]);
     waits("node1 has 1 of 3 votes");
+
     sandbox.write("run/cluster-os/peers.json", &peers(&format!("3{mark}")));
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
     assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true"));

@@ -79,16 +79,19 @@ fn not_permitted() {
 #[test]
 fn denied_without_the_right_to_mount() {
     need!("kmsg::denied_without_the_right_to_mount", kit::no_namespaces());
+
     let mut sandbox = sandbox("eacces-bare", dev("mode=755,nodev", "mknod /dev/kmsg c 1 11"));
     sandbox.wrapper = "setpriv --bounding-set=-sys_admin".to_owned();
     sandbox.set("NODE_K3S_IGNORE", IGNORED_FINDINGS);
     sandbox.set("container", "test");
+
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(78), "{}", result.err);
     let line = "node-agent: error: unable to start k3s: kmsg: /dev/kmsg does not open: permission denied; to bind /dev/null over \
                 /dev/kmsg needs CAP_SYS_ADMIN; start the container with --device /dev/kmsg --cap-add SYSLOG, or with --privileged\n";
     assert!(result.err.contains(line), "{}", result.err);
     assert!(!sandbox.path("report").exists());
+
     // If the operator overrides the failed preflight check, k3s is started anyway.
     sandbox.set("NODE_K3S_IGNORE", &format!("{IGNORED_FINDINGS},kmsg"));
     let result = sandbox.run(&["k3s"]);

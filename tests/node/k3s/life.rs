@@ -74,12 +74,15 @@ fn up(node: &Node, tree: &Tree) -> Vec<i32> {
 /// Checks that wg0 was stopped last, and that nothing of k3s or its pods was left by then.
 fn nothing_left(sandbox: &Sandbox, node: &Node, tree: &Tree) {
     let last = node.read("last");
-    assert!(last.starts_with("reason shutdown\n") && last.contains(" wg0@"), "{last}{}", node.read("out"));
+    assert!(last.starts_with("reason shutdown\n"), "{last}{}", node.read("out"));
+    assert!(last.contains(" wg0@"), "{last}{}", node.read("out"));
     for left in [" cni0", " flannel.1", "pods rw", "kubepods", "containerd", "sleep\n", "\nk3s-"] {
         assert!(!last.contains(left), "{left} is left: {last}\n{}", node.read("out"));
     }
-    assert!(!sandbox.path("run/netns/cni-1").exists() && !sandbox.path("var/lib/cni/networks/cbr0").exists());
-    assert!(!tree.has("kubepods") && !tree.has("k3s"));
+    assert!(!sandbox.path("run/netns/cni-1").exists());
+    assert!(!sandbox.path("var/lib/cni/networks/cbr0").exists());
+    assert!(!tree.has("kubepods"));
+    assert!(!tree.has("k3s"));
 }
 
 #[test]
@@ -95,11 +98,13 @@ pub fn of_a_server(name: &str, budget: u64) {
     let mut node = start_with(&sandbox, &tree, name, budget);
     up(&node, &tree);
     let variables = sandbox.reported("variables");
-    assert!(!variables.contains("INVOCATION_ID") && variables.contains("NOTIFY_SOCKET"), "{variables}");
-    assert!(!variables.contains("CLUSTER_AUTH_KEY") && !variables.contains("CLUSTEROS_STOP"), "{variables}");
+    assert!(!variables.contains("INVOCATION_ID"), "{variables}");
+    assert!(variables.contains("NOTIFY_SOCKET"), "{variables}");
+    assert!(!variables.contains("CLUSTER_AUTH_KEY"), "{variables}");
+    assert!(!variables.contains("CLUSTEROS_STOP"), "{variables}");
 
     let began = Instant::now();
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0, "{}", node.read("out"));
     assert!(began.elapsed() < Duration::from_secs(budget), "{}", node.read("out"));
     nothing_left(&sandbox, &node, &tree);
@@ -115,19 +120,23 @@ pub fn of_a_server(name: &str, budget: u64) {
 #[test]
 fn a_drain_that_hangs_is_bounded() {
     need!("life::a_drain_that_hangs_is_bounded", no_cgroup2());
+
     let sandbox = sandbox("hangs", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1000")]);
     sandbox.write("api.sh", "case $2 in /api/v1/nodes?limit=*) exit 99 ;; esac");
     let tree = Tree::new("hangs");
     let mut node = start_with(&sandbox, &tree, "hangs", 12);
     up(&node, &tree);
+
     let began = Instant::now();
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.end();
     let took = began.elapsed();
     let out = node.read("out");
+
     assert!(took < Duration::from_secs(12), "{took:?}: {out}");
     let line = "unable to move all pods of node1 to other nodes: the API at 127.0.0.1:6443 has not answered in time; ";
     assert!(out.contains(line), "{out}");
+
     // k3s had a second to exit, and was not killed.
     assert!(!out.contains("killing it"), "{out}");
     nothing_left(&sandbox, &node, &tree);
@@ -137,19 +146,23 @@ fn a_drain_that_hangs_is_bounded() {
 #[test]
 fn pods_that_k3s_left_end_with_the_node() {
     need!("life::pods_that_k3s_left_end_with_the_node", no_cgroup2());
+
     let sandbox = sandbox("left", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_MISLED", "1")]);
     let tree = Tree::new("left");
     let mut node = start(&sandbox, &tree, "left");
     let pods = up(&node, &tree);
     let main = node.unit_pid("k3s").expect("its pid");
+
     // k3s has moved itself from the cgroup of its unit into `/k3s`.
     assert!(tree.procs("k3s").contains(&main));
     ask(&node, K3S, Operation::Stop);
     node.wait_state("k3s", "off");
     assert!(pods.iter().all(|pid| lives(*pid)), "a stop ended pods: {}", node.read("out"));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.end();
     nothing_left(&sandbox, &node, &tree);
+
     // Without k3s Kubernetes does not answer, so the pods cannot be moved.
     let line = "unable to move all pods of node1 to other nodes: unable to reach the API at 127.0.0.1:6443: ";
     assert!(node.read("out").contains(line), "{}", node.read("out"));
@@ -160,20 +173,24 @@ fn pods_that_k3s_left_end_with_the_node() {
 #[test]
 fn a_second_term_is_a_failure_of_its_own() {
     need!("life::a_second_term_is_a_failure_of_its_own", no_cgroup2());
+
     let sandbox = sandbox("twice", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1500")]);
     let tree = Tree::new("twice");
     let node = start(&sandbox, &tree, "twice");
     up(&node, &tree);
     let first = node.unit_pid("k3s").expect("its pid");
+
     sandbox.holding(|| {
-        kill(first, 15);
+        kill(first, libc::SIGTERM);
         // The kernel merges two pending signals, and two threads that handle one each could both take theirs for the first.
         node.wait_for("out", kit::K3S_STOPS);
-        kill(first, 15);
+        kill(first, libc::SIGTERM);
         wait_until("it ended", SOON, || !lives(first));
     });
+
     let second = wait_restarted(&node, "k3s", first);
     node.wait_for("out", "k3s: it exited with status 1");
+
     ask(&node, K3S, Operation::Stop);
     wait_until("it ended", SOON, || !lives(second));
     node.wait_state("k3s", "off");

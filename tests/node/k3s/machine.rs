@@ -12,12 +12,15 @@ use kit::need;
 #[test]
 fn kubelets_gates_are_open() {
     need!("machine::kubelets_gates_are_open", no_controllers());
+
     let (sandbox, table) = sandbox("gates", &[("STAND_IN_PREFLIGHT", "1")], &[]);
     let tree = Tree::new("gates");
     // As in a container that is allowed to mount but was started without --privileged.
     let read_only = "mount --bind /proc/sys /proc/sys && mount -o remount,bind,ro /proc/sys || exit 1\n";
+
     let node = node(&sandbox, &tree, "gates", &table, read_only);
     node.wait_state("k3s", "up");
+
     let log = node.read("out");
     let gates: Vec<&str> = log.lines().filter(|line| line.contains("preflight ")).collect();
     assert_eq!(gates.len(), 7, "{log}");
@@ -26,6 +29,7 @@ fn kubelets_gates_are_open() {
     assert!(tree.procs("k3s.service").contains(&node.unit_pid("k3s").expect("its pid")));
     assert_eq!(tree.procs("."), EMPTY);
     assert!(!tree.has("k3s"), "k3s moved itself out of its unit's cgroup");
+
     let out = node.read("out");
     assert!(out.contains("info: /proc/sys: read-only -> writable"), "{out}");
     assert!(
@@ -38,15 +42,19 @@ fn kubelets_gates_are_open() {
 #[test]
 fn a_refusal_is_final_and_says_what_to_do() {
     need!("machine::a_refusal_is_final", no_controllers());
+
     // The container sees the host's cgroup tree, as when /sys/fs/cgroup of the host is mounted into it.
     let (sandbox, table) = sandbox("host-tree", &[], &[]);
     let tree = Tree::new("host-tree");
     let node = tree.start("host-tree", &table, "--net", &before(&sandbox, ""));
+
     node.wait_state("k3s", "failed");
     let out = node.read("out");
     assert!(out.contains("unable to start k3s: cgroup-namespace: PID 1 is in /"), "{out}");
     assert!(out.contains("start it with --cgroupns=private and without -v /sys/fs/cgroup"), "{out}");
-    assert!(!sandbox.path("report").exists() && !out.contains(" -> "), "{out}");
+    assert!(!sandbox.path("report").exists(), "{out}");
+    assert!(!out.contains(" -> "), "{out}");
+
     // The same container with --cgroupns=private and without the host's mount.
     drop(node);
     tree.disable_controllers();
@@ -56,22 +64,27 @@ fn a_refusal_is_final_and_says_what_to_do() {
 #[test]
 fn values_that_cannot_be_set_are_set_on_the_host() {
     need!("machine::values_that_cannot_be_set", no_controllers());
+
     let file = "/proc/sys/vm/overcommit_memory";
     let before = std::fs::read_to_string(file).expect("read");
     std::fs::write(file, "0").expect("written");
+
     let (sandbox, table) = sandbox("values", &[], &["setpriv", "--bounding-set=-sys_admin"]);
     let tree = Tree::new("values");
     let read_only = "mount --bind /proc/sys /proc/sys && mount -o remount,bind,ro /proc/sys || exit 1\n";
     let node = node(&sandbox, &tree, "values", &table, read_only);
+
     node.wait_state("k3s", "failed");
     let out = node.read("out");
     let line = out.lines().find(|line| line.contains("unable to start k3s: kernel-sysctls: ")).expect("a line");
     assert!(line.contains("to remount /proc/sys for writing needs CAP_SYS_ADMIN; on the host: sysctl -w "), "{line}");
+
     // Runs the command that the error suggests.
     let values = line.split("sysctl -w ").nth(1).and_then(|rest| rest.split(';').next()).expect("values");
     for (key, value) in values.split(' ').filter_map(|pair| pair.split_once('=')) {
         std::fs::write(format!("/proc/sys/{}", key.replace('.', "/")), value).expect("set");
     }
+
     ask(&node, 0, Operation::Start);
     node.wait_state("k3s", "up");
     std::fs::write(file, before.trim()).expect("written");
@@ -81,15 +94,18 @@ fn values_that_cannot_be_set_are_set_on_the_host() {
 #[test]
 fn a_root_cgroup_with_processes_is_refused() {
     need!("machine::a_root_cgroup_with_processes", no_controllers());
+
     let (mut sandbox, _) = sandbox("crowded", &[], &[]);
     let tree = Tree::new("crowded");
     sandbox.variables.retain(|(name, _)| name != "STAND_IN_STAYS");
+
     let inner =
         format!("mount -t proc proc /proc && mount -t cgroup2 cgroup2 /sys/fs/cgroup && {}exec \"$@\"", sandbox.link());
     sandbox.wg0 = false;
     sandbox.before = format!("echo 0 >{}/cgroup.procs || exit 98\numount -l /sys/fs/cgroup\n", tree.path.display());
     sandbox.write("inner", &inner);
     sandbox.wrapper = format!("unshare --cgroup --pid --fork --mount --net sh {}", sandbox.path("inner").display());
+
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(78), "{}", result.err);
     assert!(result.err.contains("unable to start k3s: evacuated: "), "{}", result.err);
@@ -117,19 +133,23 @@ fn a_clock_before_its_time_is_set() {
         "machine::a_clock_before_its_time",
         std::env::var_os("OWN_MACHINE").is_none().then_some("the clock is not ours")
     );
+
     let set = |seconds: u64| {
         let status = std::process::Command::new("date").args(["-u", "-s", &format!("@{seconds}")]).status();
         assert!(status.is_ok_and(|status| status.success()), "the clock could not be set");
     };
+
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs();
     let (sandbox, table) = sandbox("clock", &[], &[]);
     let tree = Tree::new("clock");
+
     set(1_000);
     let node = node(&sandbox, &tree, "clock", &table, "");
     node.wait_state("k3s", "backoff");
     let line = "unable to start k3s: clock: it is before 1980, and k3s does not start then; set the clock of the host: date -s, or \
                 an NTP client";
     assert!(node.read("out").contains(line), "{}", node.read("out"));
+
     // PID 1 retries without a request.
     set(now);
     node.wait_state("k3s", "up");
@@ -139,6 +159,7 @@ fn a_clock_before_its_time_is_set() {
 #[test]
 fn a_controller_that_is_not_there_is_named() {
     need!("machine::a_controller_that_is_not_there", no_controllers());
+
     let (sandbox, table) = sandbox("few", &[], &[]);
     let host = Tree::new("few");
     std::fs::write(host.path.join("cgroup.subtree_control"), "+cpu +memory +pids").expect("handed on");
@@ -147,6 +168,7 @@ fn a_controller_that_is_not_there_is_named() {
         std::fs::create_dir(&path).expect("a cgroup");
         Tree { path }
     };
+
     let first = container("first");
     let refused = node(&sandbox, &first, "few", &table, "");
     refused.wait_state("k3s", "failed");
@@ -154,11 +176,13 @@ fn a_controller_that_is_not_there_is_named() {
     let line = "unable to start k3s: controllers: /sys/fs/cgroup lacks cpuset; start the container with --cgroupns=private \
                 --privileged, on a host whose own cgroup has them";
     assert!(out.contains(line), "{out}");
+
     // A container on a host that delegates the controller.
     std::fs::write(host.path.join("cgroup.subtree_control"), "+cpuset").expect("handed on");
     let second = container("second");
     let taken = node(&sandbox, &second, "few-2", &table, "");
     taken.wait_state("k3s", "up");
+
     drop((refused, taken));
     drop((first, second));
 }

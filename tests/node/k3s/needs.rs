@@ -35,10 +35,12 @@ fn starts(sandbox: &Sandbox) {
 #[test]
 fn wg0_that_is_down_or_has_another_address() {
     need!("needs::wg0", kit::no_namespaces());
+
     let mut sandbox = sandbox("wg0");
     let link = sandbox.link();
     let address = link.split(' ').find_map(|word| word.strip_suffix("/16")).expect("an address").to_owned();
     let remedy = "start the unit wg0 first ('node-agent wg0'), and look at 'initctl logs wg0'";
+
     for (before, seen) in [
         ("ip link set wg0 down\n", "wg0 is down".to_owned()),
         ("ip address flush dev wg0; ip address add 10.42.255.9/16 dev wg0\n", format!("wg0 does not have {address}")),
@@ -46,6 +48,7 @@ fn wg0_that_is_down_or_has_another_address() {
         sandbox.before = before.to_owned();
         refused(&sandbox, &format!("wg0: {seen}; {remedy}"));
     }
+
     sandbox.before = String::new();
     starts(&sandbox);
 }
@@ -54,6 +57,7 @@ fn wg0_that_is_down_or_has_another_address() {
 #[test]
 fn a_network_without_a_default_route() {
     need!("needs::default_route", kit::no_namespaces());
+
     let mut sandbox = sandbox("route");
     let result = sandbox.run(&["k3s"]);
     let seen = "default-route: there is no route to services, 10.43.0.0/16, so processes of the host network do not reach them";
@@ -61,6 +65,7 @@ fn a_network_without_a_default_route() {
         "ip route add default via GATEWAY; or, in a network without a gateway, ip route add default dev DEVICE";
     assert_eq!(result.code, Some(0), "{}", result.err);
     assert!(result.err.contains(&format!("warning: {seen}; {remedy}\n")), "{}", result.err);
+
     sandbox.before = "ip route add default dev wg0 || exit 98\n".to_owned();
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
@@ -71,6 +76,7 @@ fn a_network_without_a_default_route() {
 #[test]
 fn a_data_directory_that_nothing_runs_from() {
     need!("needs::data_dir", kit::no_namespaces());
+
     let mut sandbox = sandbox("data");
     let at = |options: &str| {
         format!(
@@ -80,11 +86,14 @@ fn a_data_directory_that_nothing_runs_from() {
     };
     let volumes =
         "start the container with a volume each at /var/lib/rancher/k3s, /var/lib/kubelet, /var/lib/cni and /var/log";
+
     sandbox.before = at("noexec");
     let seen = "/var/lib/rancher/k3s is mounted noexec, and k3s runs its programs from there";
     refused(&sandbox, &format!("data-dir: {seen}; mount it without noexec: {volumes}"));
+
     sandbox.before = at("ro");
     refused(&sandbox, &format!("data-dir: /var/lib/rancher/k3s is read-only; {volumes}"));
+
     sandbox.before = at("rw");
     starts(&sandbox);
 }
@@ -121,10 +130,12 @@ fn a_password_that_was_lost() {
 #[test]
 fn a_password_that_a_power_cut_has_emptied() {
     need!("needs::a_password_that_a_power_cut_has_emptied", kit::no_namespaces());
+
     let sandbox = sandbox("empty-password");
     let path = "etc/rancher/node/password";
     starts(&sandbox);
     assert_eq!((sandbox.text(path).len(), sandbox.mode(path)), (33, 0o600));
+
     for empty in ["", "\0\0"] {
         sandbox.write(path, empty);
         assert!(sandbox.run(&["k3s", "--check"]).out.contains("write a new node password"));
@@ -148,6 +159,7 @@ fn a_password_that_was_kept_with_the_data() {
 #[test]
 fn a_disk_that_is_full_is_tried_again() {
     need!("needs::a_disk_that_is_full", kit::no_namespaces());
+
     let mut sandbox = sandbox("full");
     for (directory, line) in [
         (
@@ -166,6 +178,7 @@ fn a_disk_that_is_full_is_tried_again() {
         assert_eq!(result.code, Some(70), "{}", result.err);
         assert!(result.err.ends_with(&format!("node-agent: error: {line}\n")), "{}", result.err);
     }
+
     sandbox.before.clear();
     starts(&sandbox);
 }
@@ -174,20 +187,24 @@ fn a_disk_that_is_full_is_tried_again() {
 #[test]
 fn cgroups_of_version_1() {
     need!("needs::cgroup_v2", kit::no_namespaces());
+
     let mut sandbox = sandbox("cgroups");
     sandbox.before = "mount -t tmpfs tmpfs /sys/fs/cgroup || exit 98\n".to_owned();
     sandbox.set("NODE_K3S_IGNORE", "kernel-sysctls inotify modules pids");
+
     refused(
         &sandbox,
         "cgroup-v2: the host has cgroup v1, or both, and kubelet 1.35 refuses it; start the host with \
          systemd.unified_cgroup_hierarchy=1 or cgroup_no_v1=all on its kernel's command line; or have kubelet take it with \
          NODE_K3S_IGNORE=cgroup-v2, as long as kubelet still can",
     );
+
     // With the override, kubelet is configured to accept cgroup v1. An older k3s needs no such setting.
     let kubelet = "var/lib/rancher/k3s/agent/etc/kubelet.conf.d/50-clusteros.conf";
     sandbox.set("NODE_K3S_IGNORE", "kernel-sysctls inotify modules pids cgroup-v2");
     starts(&sandbox);
     assert!(sandbox.text(kubelet).ends_with("\nkind: KubeletConfiguration\nfailCgroupV1: false\n"));
+
     std::fs::remove_file(sandbox.path(kubelet)).expect("taken away");
     sandbox.set("NODE_K3S_IGNORE", "kernel-sysctls inotify modules pids");
     sandbox.set("STAND_IN_VERSION", "v1.34.3+k3s1");
@@ -199,12 +216,15 @@ fn cgroups_of_version_1() {
 #[test]
 fn a_host_that_gives_no_oom_scores() {
     need!("needs::oom_score", kit::no_namespaces());
+
     let mut sandbox = sandbox("oom");
     sandbox.wrapper = "setpriv --bounding-set=-sys_resource".to_owned();
+
     starts(&sandbox);
     let directory = "var/lib/rancher/k3s/agent/etc/containerd";
     let settings = sandbox.text(&format!("{directory}/config-v3.toml.d/50-clusteros.toml"));
     assert!(settings.contains("\n[plugins.'io.containerd.cri.v1.runtime']\n  restrict_oom_score_adj = true\n"));
+
     // The containerd of this k3s version does not support such files.
     std::fs::remove_file(sandbox.path("report")).expect("taken away");
     sandbox.set("STAND_IN_VERSION", "v1.21.3+k3s1");
@@ -215,6 +235,7 @@ fn a_host_that_gives_no_oom_scores() {
          restrict_oom_score_adj = true for the CRI plugin into \
          /var/lib/rancher/k3s/agent/etc/containerd/config.toml.tmpl",
     );
+
     let template = "[plugins.cri]\n  restrict_oom_score_adj = true\n";
     sandbox.write(&format!("{directory}/config.toml.tmpl"), template);
     starts(&sandbox);
@@ -228,11 +249,14 @@ const FLAGS: &str = "start the container with --device /dev/kmsg --cap-add SYSLO
 #[test]
 fn kmsg_by_the_flags_of_docker_run() {
     need!("needs::kmsg", kit::no_namespaces());
+
     let restricted = std::fs::read_to_string("/proc/sys/kernel/dmesg_restrict").unwrap_or_default();
     need!("needs::kmsg", (restricted.trim() != "1").then_some("kernel.dmesg_restrict is not 1"));
+
     let mut sandbox = sandbox("kmsg");
     let node = "mknod /dev/kmsg c 1 11";
     let bind = "to bind /dev/null over /dev/kmsg needs CAP_SYS_ADMIN";
+
     for (options, kmsg, without, seen) in [
         ("mode=755,nodev", node, "-sys_admin", format!("permission denied; {bind}")),
         ("mode=755", node, "-sys_admin,-syslog", format!("operation not permitted; {bind}")),
@@ -240,12 +264,16 @@ fn kmsg_by_the_flags_of_docker_run() {
     ] {
         sandbox.before = dev(options, kmsg);
         sandbox.wrapper = format!("setpriv --bounding-set={without}");
+
         let result = sandbox.run(&["k3s"]);
         assert_eq!(result.code, Some(78), "{}", result.err);
         let errors: Vec<&str> = result.err.lines().filter(|line| line.contains(" error: ")).collect();
         let line = format!("unable to start k3s: kmsg: /dev/kmsg does not open: {seen}");
-        assert!(errors.len() == 1 && errors[0].contains(&line) && errors[0].ends_with(FLAGS), "{errors:#?}");
+        assert_eq!(errors.len(), 1, "{errors:#?}");
+        assert!(errors[0].contains(&line), "{errors:#?}");
+        assert!(errors[0].ends_with(FLAGS), "{errors:#?}");
     }
+
     // Simulates the effect of the suggested flags.
     sandbox.before = dev("mode=755", node);
     sandbox.wrapper = "setpriv --bounding-set=-sys_admin".to_owned();

@@ -79,6 +79,7 @@ fn living(sandbox: &Sandbox) -> Vec<i32> {
 #[test]
 fn pods_end_with_every_tree_of_version_1() {
     need!("pods::pods_end_with_every_tree_of_version_1", kit::no_namespaces().or_else(no_trees));
+
     // One process exits on SIGTERM, and one does not. A third has left the pod's cgroups, and can be found only through
     // its shim.
     let shim = "var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2";
@@ -93,15 +94,13 @@ fn pods_end_with_every_tree_of_version_1() {
              iptables -t nat -N KUBE-SERVICES && iptables -t nat -A PREROUTING -j KUBE-SERVICES && iptables -t nat -N MINE || exit 95"
         ),
     );
+
     let result = sandbox.run(&["k3s", "--down"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
     assert!(living(&sandbox).is_empty(), "{}", result.err);
     assert_eq!(result.out, "cpu:\nmemory:\n:MINE - [0:0]\n", "{}", result.err);
-    assert!(
-        result.err.contains("killed 1 shims of pods") && result.err.contains("processes of pods"),
-        "{}",
-        result.err
-    );
+    assert!(result.err.contains("killed 1 shims of pods"), "{}", result.err);
+    assert!(result.err.contains("processes of pods"), "{}", result.err);
 }
 
 /// Leftovers of a crash are not removed while a pod runs, also if its shim was killed.
@@ -112,7 +111,7 @@ fn a_pod_without_its_shim_is_seen() {
         sandbox("seen", "setsid sh -c '. ./enter; exec sleep 1000000' >/dev/null 2>&1 &\nentered 1");
     let result = sandbox.run(&["k3s", "--clear"]);
     let alive = living(&sandbox);
-    alive.iter().for_each(|pid| kit::kill(*pid, 9));
+    alive.iter().for_each(|pid| kit::kill(*pid, libc::SIGKILL));
     assert_eq!((result.code, alive.len()), (Some(0), 1), "{}", result.err);
     assert!(result.err.contains("info: pods run here: nothing of theirs is removed\n"), "{}", result.err);
 }

@@ -35,22 +35,28 @@ fn without_the_mesh_nothing_is_changed() {
 #[test]
 fn a_server_whose_etcd_knows_another_address() {
     need!("refusals::a_server_whose_etcd_knows_another_address", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("moved", &[("NODE_BOOTSTRAP", "true")]);
     assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
     let address = sandbox.text("var/lib/cluster-os/k3s-address");
     assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains(&format!("node-ip: \"{}\"", address.trim())));
+
     sandbox.write("var/lib/cluster-os/k3s-address", "10.42.0.9\n");
     sandbox.write("var/lib/rancher/k3s/server/db/etcd/member/wal/0.wal", "");
+
     let result = refused(&sandbox);
     let line = format!(
         "unable to start k3s: node-ip: this node's mesh address is {}, and its etcd knows it by 10.42.0.9; where ",
         address.trim()
     );
-    assert!(result.len() == 1 && result[0].starts_with(&line), "{result:?}");
+    assert_eq!(result.len(), 1, "{result:?}");
+    assert!(result[0].starts_with(&line), "{result:?}");
+
     // Tests both remedies that the error names.
     sandbox.set("NODE_K3S_IGNORE", &format!("{IGNORED_FINDINGS} node-ip"));
     assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
     assert_eq!(sandbox.text("var/lib/cluster-os/k3s-address"), address);
+
     sandbox.write("var/lib/cluster-os/k3s-address", "10.42.0.9\n");
     sandbox.set("NODE_K3S_IGNORE", IGNORED_FINDINGS);
     std::fs::remove_dir_all(sandbox.path("var/lib/rancher/k3s/server/db")).expect("away");
@@ -74,12 +80,14 @@ fn a_name_that_overrides_nothing() {
 #[test]
 fn a_misspelt_key_in_node_yaml() {
     need!("refusals::a_misspelt_key_in_node_yaml", kit::no_namespaces());
+
     let sandbox = Sandbox::new("key", &[("NODE_BOOTSTRAP", "true")]);
     let yaml = sandbox.text("etc/cluster-os/node.yaml");
     sandbox.write(
         "etc/cluster-os/node.yaml",
         &format!("{yaml}k3s:\n  server:\n    disabel: [traefik]\n    cluster-cidr: 10.42.0.0/17\n  ignore: [kmgs]\n"),
     );
+
     assert_eq!(
         refused(&sandbox),
         [
@@ -119,12 +127,14 @@ fn a_foreign_configuration_is_left_alone() {
 #[test]
 fn no_k3s_is_said_and_is_no_failure() {
     need!("refusals::no_k3s_is_said_and_is_no_failure", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("off", &[("NODE_K3S_ENABLED", "no")]);
     for arguments in [&["k3s"][..], &["k3s", "--check"]] {
         let result = sandbox.run(arguments);
         assert_eq!(result.code, Some(0), "{}", result.err);
         assert!(format!("{}{}", result.out, result.err).contains("NODE_K3S_ENABLED is false\n"));
     }
+
     sandbox.set("NODE_K3S_ENABLED", "true");
     std::fs::remove_file(sandbox.path("bin/k3s")).expect("taken away");
     let result = sandbox.run(&["k3s"]);
@@ -137,16 +147,20 @@ fn no_k3s_is_said_and_is_no_failure() {
 #[test]
 fn to_check_changes_nothing() {
     need!("refusals::to_check_changes_nothing", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("check", &[("NODE_BOOTSTRAP", "true")]);
     let before = files(&sandbox.root);
+
     let result = sandbox.run(&["k3s", "--check"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
     assert!(result.out.contains("\nwg0               must    fine     wg0 is up with 10.42."), "{}", result.out);
+
     let result = sandbox.run(&["k3s", "--check", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&result.out).expect("JSON");
     let findings = json["findings"].as_array().expect("findings");
     assert_eq!((findings.len(), json["role"].as_str()), (33, Some("server")));
     assert!(files(&sandbox.root) == before, "something was changed");
+
     sandbox.wg0 = false;
     let result = sandbox.run(&["k3s", "--check"]);
     assert_eq!(result.code, Some(1), "{}", result.err);
@@ -170,18 +184,23 @@ fn values_that_cannot_work() {
 #[test]
 fn a_node_that_kubernetes_knows_by_another_name() {
     need!("refusals::a_node_that_kubernetes_knows_by_another_name", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("renamed", &[("NODE_BOOTSTRAP", "true")]);
     let certificate = "var/lib/rancher/k3s/agent/client-kubelet.crt";
     sandbox.write(certificate, include_str!("client-kubelet.crt"));
     sandbox.write("etc/rancher/node/password", "secret");
     assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
+
     sandbox.write("etc/cluster-os/node.yaml", "k3s: {server: {with-node-id: true}}");
     assert!(refused(&sandbox).concat().contains("remove with-node-id"));
+
     sandbox.write("etc/cluster-os/node.yaml", "k3s: {server: {with-node-id: false}}");
     sandbox.set("NODE_NAME", "kitchen");
     assert_eq!(sandbox.run(&["init"]).code, Some(0));
     let error = refused(&sandbox).concat();
-    assert!(error.contains("knows this node as node1") && error.contains(&format!("rm /{certificate}")), "{error}");
+    assert!(error.contains("knows this node as node1"), "{error}");
+    assert!(error.contains(&format!("rm /{certificate}")), "{error}");
+
     std::fs::remove_file(sandbox.path(certificate)).expect("removed");
     assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
 
@@ -198,20 +217,25 @@ fn a_node_that_kubernetes_knows_by_another_name() {
 #[test]
 fn the_ranges_of_a_cluster_do_not_move() {
     need!("refusals::the_ranges_of_a_cluster_do_not_move", kit::no_namespaces());
+
     let config = "etc/rancher/k3s/config.yaml";
     // A machine loses the first file at each boot, and an older version has not written the second.
     for (name, lost) in [("ranges", config), ("older-ranges", "var/lib/rancher/k3s/clusteros-ranges")] {
         let mut sandbox = Sandbox::new(name, &[("NODE_BOOTSTRAP", "true")]);
         assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
+
         sandbox.write("var/lib/rancher/k3s/server/db/etcd/member/wal/0.wal", "");
         std::fs::remove_file(sandbox.path(lost)).expect("removed");
         sandbox.set("NODE_SUBNET", "10.77.0.0/16");
         sandbox.set("NODE_K3S_IGNORE", &format!("{IGNORED_FINDINGS} node-ip"));
+
         assert_eq!([sandbox.run(&["init"]).code, sandbox.run(&["k3s"]).code], [Some(0); 2]);
         assert!(sandbox.text(config).contains("cluster-cidr: \"10.44.0.0/16\""), "{}", sandbox.text(config));
         assert!(sandbox.run(&["invite"]).out.contains("10.44.0.0/16"));
+
         sandbox.write("etc/cluster-os/node.yaml", "k3s: {server: {service-cidr: 10.50.0.0/16}}");
         assert!(refused(&sandbox)[0].contains("service-cidr: this cluster has 10.43.0.0/16"));
+
         // A restored snapshot may really have other ranges.
         sandbox.set("NODE_K3S_IGNORE", &format!("{IGNORED_FINDINGS} node-ip ranges"));
         assert_eq!(sandbox.run(&["k3s"]).code, Some(0));

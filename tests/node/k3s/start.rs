@@ -16,6 +16,7 @@ const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b
 #[test]
 fn the_first_server() {
     need!("start::the_first_server", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("server", &[("NODE_BOOTSTRAP", "true")]);
     let theirs = [
         ("INVOCATION_ID", "x"),
@@ -25,9 +26,11 @@ fn the_first_server() {
         ("KEPT", ""),
     ];
     theirs.iter().for_each(|(name, value)| sandbox.set(name, value));
+
     let mut child = sandbox.start(&["k3s"]);
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
     assert_eq!(sandbox.reported("words"), "server");
+
     // unshare, sh and node-agent each replaced themselves by exec, so the pid is still the first one.
     assert_eq!(sandbox.reported("pid"), child.id().to_string());
     let variables = sandbox.reported("variables");
@@ -40,6 +43,7 @@ fn the_first_server() {
     }
     assert_eq!(sandbox.reported("home"), "/root");
     assert!(sandbox.reported("path").ends_with("/usr/local/sbin:/usr/local/bin"));
+
     let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     for line in [
         "cluster-cidr: \"10.44.0.0/16\"",
@@ -51,11 +55,14 @@ fn the_first_server() {
         assert!(yaml.lines().any(|found| found == line), "{line} is not in {yaml}");
     }
     assert_eq!(sandbox.text("run/cluster-os/k3s-token"), TOKEN);
-    assert!(!yaml.contains(TOKEN) && !yaml.contains(KEY));
+    assert!(!yaml.contains(TOKEN), "{yaml}");
+    assert!(!yaml.contains(KEY), "{yaml}");
     assert_eq!((sandbox.mode("etc/rancher/k3s/config.yaml"), sandbox.mode("run/cluster-os/k3s-token")), (0o600, 0o600));
+
     let result = sandbox.text("err");
     let line = "info: K3S: condition: enabled, every need met or overridden; server node1 begins the cluster; binary ";
     assert!(result.contains(line), "{result}");
+
     // The node password is kept with the data directory.
     let link = std::fs::read_link(sandbox.path("etc/rancher/node")).expect("a link");
     assert_eq!(link.as_os_str(), "../../var/lib/rancher/k3s/node");
@@ -88,18 +95,21 @@ fn waiting(name: &str) -> (Sandbox, Child) {
 #[test]
 fn an_agent_waits_for_a_server_and_keeps_it() {
     need!("start::an_agent_waits_for_a_server_and_keeps_it", kit::no_namespaces());
+
     let (sandbox, mut child) = waiting("agent");
     // Gossip first shows a member that is not a server, and then a server.
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7").replace("\"k3s\":\"server\",", ""));
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
     assert_eq!(sandbox.reported("words"), "agent");
+
     let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     assert!(yaml.contains("server: \"https://10.42.0.7:6443\"\n"), "{yaml}");
     for key in ["cluster-cidr", "tls-san", "flannel-backend", "cluster-init", "write-kubeconfig-mode"] {
         assert!(!yaml.contains(key), "an agent with {key} does not start: {yaml}");
     }
     assert_eq!(sandbox.text("var/lib/cluster-os/k3s-server"), "10.42.0.7\n");
+
     // At the next boot gossip shows no member yet.
     std::fs::remove_file(sandbox.path("run/cluster-os/peers.json")).expect("taken away");
     sandbox.write("etc/rancher/node/password", "");
@@ -127,13 +137,16 @@ fn an_address_that_was_given_up_is_not_told_to_k3s() {
 #[test]
 fn only_a_server_that_is_in_a_cluster_can_be_joined() {
     need!("start::only_a_server_that_is_in_a_cluster", kit::no_namespaces());
+
     let sandbox = Sandbox::new("further", &[("NODE_ROLES", "server"), ("NODE_K3S_ENABLED", "true")]);
     let shows = || sandbox.text("run/cluster-os/serf.json").contains("\"k3s\": \"server\"");
     assert!(!shows());
+
     // k3s creates this directory before it has joined.
     std::fs::create_dir_all(sandbox.path("var/lib/rancher/k3s/server/db/etcd")).expect("a directory");
     assert_eq!(sandbox.run(&["init"]).code, Some(0));
     assert!(!shows());
+
     std::fs::create_dir_all(sandbox.path(&ETCD_WAL_DIR[1..])).expect("a directory");
     assert_eq!(sandbox.run(&["init"]).code, Some(0));
     assert!(shows());
@@ -142,32 +155,34 @@ fn only_a_server_that_is_in_a_cluster_can_be_joined() {
 #[test]
 fn a_first_server_that_lost_its_disk_joins_the_others() {
     need!("start::a_first_server_that_lost_its_disk_joins_the_others", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("lost", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.serve_api();
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+
     let result = sandbox.run(&["k3s"]);
     assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
     // The other servers still have the old node with this name in their database.
     let advice = "k3s is refused ('duplicate node name found' or 'joining etcd cluster: etcdserver: unhealthy cluster') until that \
                   node is removed: 'node-agent status' names the command\n";
     assert!(result.err.contains(advice), "{}", result.err);
+
     // A failed join leaves a directory. The node must not mistake that for its own cluster and create another one.
     std::fs::create_dir_all(sandbox.path("var/lib/rancher/k3s/server/db")).expect("a directory");
     let result = sandbox.run(&["k3s"]);
     assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
     let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
-    assert!(yaml.contains("server: \"https://10.42.0.7:6443\"\n") && !yaml.contains("cluster-init"), "{yaml}");
+    assert!(yaml.contains("server: \"https://10.42.0.7:6443\"\n"), "{yaml}");
+    assert!(!yaml.contains("cluster-init"), "{yaml}");
+
     // If there is no other server, this one continues alone.
     std::fs::create_dir_all(sandbox.path(&ETCD_WAL_DIR[1..])).expect("a directory");
     for file in ["run/cluster-os/peers.json", "var/lib/cluster-os/k3s-server"] {
         std::fs::remove_file(sandbox.path(file)).expect("taken away");
     }
     let result = sandbox.run(&["k3s"]);
-    assert!(
-        result.err.contains("server node1 goes on with its cluster; ") && !result.err.contains(advice),
-        "{}",
-        result.err
-    );
+    assert!(result.err.contains("server node1 goes on with its cluster; "), "{}", result.err);
+    assert!(!result.err.contains(advice), "{}", result.err);
     assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
 }
 
@@ -176,29 +191,38 @@ fn a_first_server_that_lost_its_disk_joins_the_others() {
 #[test]
 fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
     need!("start::a_server_that_is_gone_for_good", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("gone", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.serve_api();
     let dead = peers("10.42.0.7").replace("\"alive\"", "\"failed\"");
     sandbox.write("run/cluster-os/peers.json", &dead);
     let kept = sandbox.path("var/lib/cluster-os/k3s-server");
+
     let joins = |sandbox: &Sandbox| {
         let result = sandbox.run(&["k3s"]);
         let line = "if it is gone for good, remove /var/lib/cluster-os/k3s-server and run 'initctl restart k3s'\n";
-        assert!(result.err.contains("server node1 joins 10.42.0.7; ") && result.err.contains(line), "{}", result.err);
+        assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
+        assert!(result.err.contains(line), "{}", result.err);
     };
+
     let begins = |sandbox: &Sandbox| {
         let result = sandbox.run(&["k3s"]);
         assert!(result.err.contains("server node1 begins the cluster; "), "{}", result.err);
-        assert!(!kept.exists() && sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
+        assert!(!kept.exists());
+        assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
     };
+
     joins(&sandbox);
     joins(&sandbox);
+
     std::fs::remove_file(&kept).expect("taken away");
     begins(&sandbox);
     begins(&sandbox);
+
     // If the server returns and then fails again, the operator has to confirm again.
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     assert!(sandbox.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
+
     std::fs::remove_file(&kept).expect("taken away");
     sandbox.write("run/cluster-os/peers.json", &dead);
     joins(&sandbox);
@@ -235,7 +259,8 @@ fn what_an_end_without_order_left_is_taken_away() {
     assert_eq!(result.code, Some(0), "{}", result.err);
     assert!(result.err.contains("info: unmounted 1 mounts of pods\n"), "{}", result.err);
     // The directory itself stays, since it may be a volume.
-    assert!(!sandbox.path("var/lib/cni/networks/cbr0").exists() && sandbox.path("var/lib/cni").exists());
+    assert!(!sandbox.path("var/lib/cni/networks/cbr0").exists());
+    assert!(sandbox.path("var/lib/cni").exists());
 }
 
 /// ClusterOS documents the log file's name (`tail -100 /var/log/cluster-os/k3s-server.log`) and the prefix `K3S:`, so
@@ -243,13 +268,16 @@ fn what_an_end_without_order_left_is_taken_away() {
 #[test]
 fn its_lines_have_the_names_that_they_had() {
     need!("start::its_lines_have_the_names", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("lines", &[("NODE_BOOTSTRAP", "true")]);
     let [server, agent] = ["server", "agent"].map(|role| sandbox.path(&format!("var/log/cluster-os/k3s-{role}.log")));
     sandbox.write("var/log/cluster-os/k3s.log", "a line of k3s\n");
+
     let mut child = sandbox.start(&["k3s"]);
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
     assert_eq!(std::fs::read_to_string(&server).expect("a log"), "a line of k3s\n");
     assert!(!agent.exists());
+
     let result = sandbox.text("err");
     let line = result.lines().find(|line| line.contains("K3S:")).expect("a line");
     let binary = sandbox.path("bin/k3s").display().to_string();
@@ -257,31 +285,33 @@ fn its_lines_have_the_names_that_they_had() {
     for part in ["condition: enabled", &format!("binary {binary}"), "address 10.42.", &format!("pid {pid}")] {
         assert!(line.contains(part), "{part}: {line}");
     }
+
     // The node is an agent now. A log file that an operator has created is not replaced.
     sandbox.set("NODE_BOOTSTRAP", "false");
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     sandbox.write("var/log/cluster-os/k3s-agent.log", "mine\n");
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
-    assert!(!server.exists() && std::fs::read_to_string(&agent).expect("a log") == "mine\n");
+    assert!(!server.exists());
+    assert_eq!(std::fs::read_to_string(&agent).expect("a log"), "mine\n");
 }
 
 /// A joining server exits at once if its target is not ready, and the initial servers all start at the same time.
 #[test]
 fn a_server_waits_until_the_other_one_has_started() {
     need!("start::a_server_waits_until_the_other_one", kit::no_namespaces());
+
     let mut sandbox = Sandbox::new("early", &[("NODE_ROLES", "server")]);
     sandbox.serve_api();
     sandbox.write("api.sh", "exit 1");
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+
     let mut child = sandbox.start(&["k3s"]);
     let line = "info: waiting until k3s on 10.42.0.7 has started\n";
     kit::wait_until("it asks again", kit::EVENTUALLY, || sandbox.text("api").lines().count() > 1);
-    assert!(
-        sandbox.text("err").matches(line).count() == 1 && !sandbox.path("report").exists(),
-        "{}",
-        sandbox.text("err")
-    );
+    assert_eq!(sandbox.text("err").matches(line).count(), 1, "{}", sandbox.text("err"));
+    assert!(!sandbox.path("report").exists(), "{}", sandbox.text("err"));
+
     std::fs::remove_file(sandbox.path("api.sh")).expect("taken away");
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
     assert_eq!(sandbox.reported("words"), "server");
@@ -292,29 +322,36 @@ fn a_server_waits_until_the_other_one_has_started() {
 #[test]
 fn a_further_server_joins_the_server_that_gossip_shows() {
     need!("start::a_further_server_joins", kit::no_namespaces());
+
     let yaml = |sandbox: &Sandbox| sandbox.text("etc/rancher/k3s/config.yaml");
     let first = Sandbox::new("first", &[("NODE_BOOTSTRAP", "true"), ("NODE_ROLES", "server,storage")]);
     assert_eq!(first.run(&["k3s"]).code, Some(0));
+
     let mut second = Sandbox::new("second", &[("NODE_ROLES", "Server")]);
     second.serve_api();
     second.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     let result = second.run(&["k3s"]);
     assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
     assert_eq!(second.reported("words"), "server");
+
     let of_first = yaml(&first);
     let of_second = yaml(&second);
-    assert!(of_first.contains("cluster-init: true\n") && !of_second.contains("cluster-init"), "{of_second}");
+    assert!(of_first.contains("cluster-init: true\n"), "{of_second}");
+    assert!(!of_second.contains("cluster-init"), "{of_second}");
     assert!(of_second.contains("server: \"https://10.42.0.7:6443\"\n"), "{of_second}");
+
     // The cluster-wide settings are equal on both servers. So is the token, although it was never copied.
     for key in ["cluster-cidr", "service-cidr", "flannel-backend", "flannel-iface", "disable"] {
         let line = |text: &str| text.lines().find(|line| line.starts_with(&format!("{key}:"))).map(str::to_owned);
         assert_eq!(line(&of_first), line(&of_second), "{key}");
     }
     assert_eq!(second.text("run/cluster-os/k3s-token"), first.text("run/cluster-os/k3s-token"));
+
     // While gossip shows no member, the node keeps the server that it has joined. If a different server is the only one
     // alive, the node switches to it.
     std::fs::remove_file(second.path("run/cluster-os/peers.json")).expect("taken away");
     assert!(second.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
+
     let other = peers("10.42.0.9");
     let failed = peers("10.42.0.7").replace("\"alive\"", "\"failed\"");
     let entry = failed.split("\"peers\":[").nth(1).and_then(|rest| rest.strip_suffix("]}")).expect("a peer");
@@ -322,6 +359,7 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
     second.write("run/cluster-os/peers.json", &both);
     assert!(second.run(&["k3s"]).err.contains("server node1 joins 10.42.0.9; "));
     assert_eq!(second.text("var/lib/cluster-os/k3s-server"), "10.42.0.9\n");
+
     // A server with its own database continues even if there is no other server.
     let alone = Sandbox::new("alone", &[("NODE_ROLES", "server")]);
     std::fs::create_dir_all(alone.path(&ETCD_WAL_DIR[1..])).expect("a directory");
@@ -331,15 +369,18 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
 #[test]
 fn a_server_says_so_in_gossip() {
     need!("start::a_server_says_so_in_gossip", kit::no_namespaces());
+
     let variables = [("NODE_BOOTSTRAP", "true"), ("NODE_K3S_ENABLED", "true")];
     let mut sandbox = Sandbox::new("tag", &variables);
     let tag = |sandbox: &Sandbox| {
         let json: serde_json::Value = serde_json::from_str(&sandbox.text("run/cluster-os/serf.json")).expect("JSON");
         json["tags"]["k3s"].as_str().map(str::to_owned)
     };
+
     // `init` alone also sets the tag, since the stand-in is already in /bin.
     let result = sandbox.run(&["init"]);
     assert_eq!((result.code, tag(&sandbox).as_deref()), (Some(0), Some("server")), "{}", result.err);
+
     sandbox.set("NODE_K3S_ENABLED", "false");
     let result = sandbox.run(&["init"]);
     assert_eq!((result.code, tag(&sandbox)), (Some(0), None), "{}", result.err);
@@ -357,19 +398,23 @@ fn no_user_namespaces() -> Option<&'static str> {
 #[test]
 fn in_a_user_namespace_kubelet_is_told_so() {
     need!("start::in_a_user_namespace", no_user_namespaces());
+
     let mut sandbox = Sandbox::new("userns", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.before = "echo 0 >/proc/sys/net/ipv4/conf/all/forwarding\n".to_owned();
     sandbox.wrapper = "unshare --user --map-root-user --mount --propagation private".to_owned();
+
     let result = sandbox.run(&["k3s", "--check"]);
     assert!(
         result.out.contains("kernel-sysctls    must    -        kubelet does not need them in a user namespace\n"),
         "{}",
         result.out
     );
+
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
     let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     assert!(yaml.contains("kubelet-arg:\n  - \"feature-gates=KubeletInUserNamespace=true\"\n"), "{yaml}");
+
     let line = "warning: forwarding: net.ipv4.conf.all.forwarding is 0, not 1";
     let lines: Vec<&str> = result.err.lines().filter(|found| found.contains(line)).collect();
     assert_eq!(lines.len(), 1, "{}", result.err);
@@ -380,8 +425,10 @@ fn in_a_user_namespace_kubelet_is_told_so() {
 #[test]
 fn on_overlayfs_another_snapshotter_is_chosen() {
     need!("start::on_overlayfs", kit::no_namespaces());
+
     let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     need!("start::on_overlayfs", (!filesystems.contains("\toverlay\n")).then_some("no overlayfs"));
+
     let mut sandbox = Sandbox::new("overlay", &[("NODE_BOOTSTRAP", "true")]);
     let at = sandbox.path("disk").display().to_string();
     let data = sandbox.path("var/lib/rancher").display().to_string();
@@ -389,6 +436,7 @@ fn on_overlayfs_another_snapshotter_is_chosen() {
         "mkdir -p {at} {data} && mount -t tmpfs tmpfs {at} && mkdir {at}/lower {at}/upper {at}/inner \
          && mount -t overlay overlay -o lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/inner {data} || exit 98\n"
     );
+
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
     let yaml = sandbox.text("etc/rancher/k3s/config.yaml");

@@ -30,19 +30,22 @@ fn server(name: &str, token_file: &str) -> Sandbox {
 fn started(sandbox: &Sandbox) -> String {
     let result = sandbox.run(&["k3s"]);
     let token = sandbox.text(RUNTIME_TOKEN_FILE);
-    assert!(result.code == Some(0) && !result.err.contains(&token), "{}", result.err);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(!result.err.contains(&token), "{}", result.err);
     token
 }
 
 #[test]
 fn the_token_file_counts_as_editors_and_k3s_write_it() {
     need!("token::the_token_file_counts_as_editors_and_k3s_write_it", kit::no_namespaces());
+
     let sandbox = server("token-file", &format!("/{TOKEN_FILE}"));
     let full = format!("K10{}::server:s3cret-3\n", "ab".repeat(32));
     for (text, token) in [("s3cret-1", "s3cret-1"), ("\u{feff}s3cret-2\r\n", "s3cret-2"), (&full, "s3cret-3")] {
         sandbox.write(TOKEN_FILE, text);
         assert_eq!(started(&sandbox), token);
     }
+
     fs::remove_file(sandbox.path(TOKEN_FILE)).expect("removed");
     sandbox.write("var/lib/cluster-os/mounted", "s3cret-4\n");
     symlink("mounted", sandbox.path(TOKEN_FILE)).expect("a link");
@@ -52,12 +55,14 @@ fn the_token_file_counts_as_editors_and_k3s_write_it() {
 #[test]
 fn a_token_file_that_cannot_be_used_stops_only_k3s() {
     need!("token::a_token_file_that_cannot_be_used_stops_only_k3s", kit::no_namespaces());
+
     let copy = "no such file; copy /var/lib/rancher/k3s/server/token from a server to it";
     let write = "write only the token into it, as /var/lib/rancher/k3s/server/token on a server has it";
     let below = "and on a machine that boots from a disk name a file below /var, since nothing else survives a reboot";
     let sandbox = server("token-wrong", "");
     sandbox.write("var/empty", "\r\n");
     sandbox.write("var/two", "s3cret\ns3cret\n");
+
     for (named, message) in [
         ("/var/none", format!("read /var/none (k3s.token_file): {copy}")),
         ("/etc/none", format!("read /etc/none (k3s.token_file): {copy}, {below}")),
@@ -76,7 +81,9 @@ fn a_token_file_that_cannot_be_used_stops_only_k3s() {
         }
         assert_eq!(sandbox.run(&["init"]).code, Some(0));
     }
-    assert!(!sandbox.path(RUNTIME_TOKEN_FILE).exists() && !sandbox.path("report").exists());
+
+    assert!(!sandbox.path(RUNTIME_TOKEN_FILE).exists());
+    assert!(!sandbox.path("report").exists());
 }
 
 #[test]
@@ -109,9 +116,11 @@ fn an_expulsion_is_assessed_only_on_a_cluster_with_k3s() {
     let agent = Tags::new();
     let server = Tags::from([("k3s".to_owned(), "server".to_owned())]);
     let first = "discovery: {bootstrap: true}\n";
+
     assert_eq!(assess(first, &agent), None);
     assert_eq!(assess(first, &server), Some((ApiPort::Unused, Vec::new())));
     assert_eq!(assess(&format!("{first}roles: {{k3s: true}}"), &agent), Some((ApiPort::Open, Vec::new())));
+
     fs::create_dir_all(root.join("run/cluster-os")).expect("a directory");
     fs::write(paths.peers_json(), peers("10.42.0.7")).expect("a report");
     assert_eq!(assess("", &agent), Some((ApiPort::Unused, vec!["node2".to_owned()])));

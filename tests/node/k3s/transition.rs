@@ -45,10 +45,12 @@ fn refusal(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<Strin
 /// Checks that both the start and `config` refuse a change.
 fn is_refused(sandbox: &mut Sandbox, version: &str, settings: &str, remedy: &str) {
     let said = refusal(sandbox, version, settings).expect("a refusal");
-    assert!(said.starts_with("78 ") && said.contains(remedy), "{said}");
+    assert!(said.starts_with("78 "), "{said}");
+    assert!(said.contains(remedy), "{said}");
 
     let checked = sandbox.run(&["config"]);
-    assert!(checked.code == Some(78) && checked.err.contains(remedy), "{}{}", checked.out, checked.err);
+    assert_eq!(checked.code, Some(78), "{}{}", checked.out, checked.err);
+    assert!(checked.err.contains(remedy), "{}{}", checked.out, checked.err);
 }
 
 #[test]
@@ -90,7 +92,8 @@ fn harmful_options_start_only_on_data_without_a_record() {
     assert_eq!(refusal(&mut server, "1.37.0", both), None);
     server.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     let status = server.run(&["status", "--json"]).out;
-    assert!(status.contains("had no record") && status.contains("flannel-external-ip sends"), "{status}");
+    assert!(status.contains("had no record"), "{status}");
+    assert!(status.contains("flannel-external-ip sends"), "{status}");
 
     assert_eq!(refusal(&mut server, "1.37.0", both), None);
     assert!(server.run(&["config"]).out.contains("flannel-external-ip: it sends"));
@@ -109,7 +112,8 @@ fn an_agent_starts_a_new_minor_version_only_after_its_server() {
     assert_eq!(refusal(&mut agent, "1.34.9", ""), None);
 
     let said = refusal(&mut agent, "1.35.5", "").expect("a refusal");
-    assert!(said.starts_with("70 ") && said.contains("too new for a server that runs 1.34.3"), "{said}");
+    assert!(said.starts_with("70 "), "{said}");
+    assert!(said.contains("too new for a server that runs 1.34.3"), "{said}");
 
     agent.set("SERVERS", "1.35.0");
     assert_eq!(refusal(&mut agent, "1.35.5", ""), None);

@@ -30,16 +30,20 @@ fn drop_input(node: &RunningNode, rule: &str) {
 #[test]
 fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
     need!("a_host_firewall_is_named", no_nat());
+
     let mut cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     all_reach_each_other(&cluster.nodes());
     let server = &cluster.server;
     let pc = &cluster.inner[0];
+
     pc.cli(&["nodes"]);
     assert!(!status(server).contains("a firewall of this host"), "{}", status(server));
+
     // As with ufw, pings pass.
     for rule in ["INPUT -p udp --dport 7125", "INPUT -p tcp --dport 7125", "FORWARD ! -p icmp"] {
         server.node.namespace.run(&format!("iptables -A {rule} -j DROP"));
     }
+
     eventually("nodes names it", &[pc], || pc.cli(&["nodes"]).1.contains("only pings pass: a firewall there drops"));
     fails_check(pc, "ufw route allow in on ");
     let mut text = String::new();
@@ -47,6 +51,7 @@ fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
         text = status(server);
         text.contains("\nwarning    a firewall of this host drops input and forwarding on ")
     });
+
     let advice = text.split("with iptables: '").nth(1).and_then(|rest| rest.split('\'').next()).expect("commands");
     assert!(server.node.namespace.enter(|| Command::new("sh").args(["-c", advice]).status()).expect("sh").success());
     // An agent at rest reads the counters only once a minute.
@@ -67,7 +72,8 @@ fn the_routing_table_of_a_vpn_is_named() {
     }
     cluster.shows(2, "a rule for table 52 routes the mesh over vpn0, which hides ");
     let text = status(&cluster[2]);
-    assert!(!text.contains("\nwrong ") && !text.to_lowercase().contains("udp open"), "{text}");
+    assert!(!text.contains("\nwrong "), "{text}");
+    assert!(!text.to_lowercase().contains("udp open"), "{text}");
     fails_check(&cluster[2], "vpn0");
 
     cluster[2].node.namespace.run("ip rule add to 10.42.0.0/16 lookup main pref 100");
@@ -89,18 +95,22 @@ fn the_advice_about_udp_ends_when_udp_passes() {
 #[test]
 fn a_node_that_its_peer_keeps_declaring_failed_fails_the_check() {
     need!("a_node_that_its_peer_keeps_declaring_failed", no_nat());
+
     let mut cluster = Cluster::new(2);
     cluster[2].agent.end();
     drop_input(&cluster[2], "meta l4proto { tcp, udp } th dport 7946");
+
     // Node 2 gets no refutation by UDP, so one late ack would make it lose its peer too, which is only a warning. With
     // the profile `wan` its suspicion lasts until the next join.
     let path = cluster[2].node.root.join("run/cluster-os/serf.json");
     let mut settings: serde_json::Value = serde_json::from_slice(&fs::read(&path).expect("serf.json")).expect("JSON");
     settings["profile"] = "wan".into();
     fs::write(&path, settings.to_string()).expect("serf.json");
+
     cluster[2].restart_gossip();
     cluster.join(2, 1);
     cluster[2].restart_agent();
+
     let target = crate::router::Router::address(1).to_string();
     eventually("the check fails", &[&cluster[1], &cluster[2]], || {
         // The join only spares the wait for the next push/pull.
@@ -128,6 +138,7 @@ fn a_node_that_refuses_all_members_fails_the_check() {
 #[test]
 fn two_homes_with_the_same_name_and_address_are_told_so() {
     need!("two_homes_with_the_same_name", no_nat());
+
     let internet = Internet::new();
     let homes = [1, 2].map(|number| internet.home(number, Nat::KeepsPorts));
     let server = internet.server(Node::new(), 10);
@@ -136,6 +147,7 @@ fn two_homes_with_the_same_name_and_address_are_told_so() {
         node.name = Some("debian");
         home.start(node, 10, SERVER)
     });
+
     eventually("the name is the cause", &[&server, &pcs[0], &pcs[1]], || {
         std::thread::sleep(std::time::Duration::from_secs(1));
         pcs.iter().map(status).any(|text| text.contains("has the same name as this one") && !text.contains("for UDP"))
@@ -145,17 +157,21 @@ fn two_homes_with_the_same_name_and_address_are_told_so() {
 #[test]
 fn the_status_says_why_the_node_has_not_come_up() {
     need!("the_status_says_why", no_wireguard());
+
     let node = Node::new();
     let names = |command: &str, cause: &str| {
         assert!(!node.run(&[command]).status.success());
         let text = String::from_utf8(node.run(&["status"]).stderr).expect("text");
         assert!(text.contains(cause), "{text}");
     };
+
     let taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51820")).expect("the port");
     names("wg0", "UDP port 51820 is taken");
+
     drop((taken, node.run(&["wg0", "--down"])));
     node.namespace.run(&format!("ip link add {} type veth peer name lan", node.interface));
     names("wg0", "choose another name with networking.interface");
+
     node.namespace.run("ip address add 10.42.0.57/24 dev lan");
     fs::remove_file(node.root.join("etc/cluster-os/node.yaml")).expect("its configuration");
     names(

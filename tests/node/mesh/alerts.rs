@@ -31,13 +31,16 @@ impl Receiver {
 #[test]
 fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     need!("a_sender_that_loses_its_power", no_wireguard());
+
     let mut cluster = Cluster::new(3);
     let receiver = Receiver::start(cluster.router.namespace());
     let names = [1, 2, 3].map(|number| cluster.name(number).to_owned());
+
     receiver.configure(&mut cluster[1], 1, true, "15s");
     let follows =
         |cluster: &Cluster, number| cluster.run(number, &["alerts"]).starts_with(&format!("{} sends", names[0]));
     assert!(within(EVENTUALLY, || follows(&cluster, 1)), "{}", cluster[1].log());
+
     receiver.configure(&mut cluster[2], 2, false, "15s");
     receiver.configure(&mut cluster[3], 3, true, "15s");
     let has_journal = |number| cluster.path(number, "alerts.json").exists();
@@ -61,13 +64,15 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
         let (_, archive, _) = cluster[number].cli(&["support", "-"]);
         assert!(archive.contains("\"heartbeat\": \"[redacted]\""));
         let shown = [archive, cluster[number].log(), cluster[number].cli(&["config"]).1].concat();
-        assert!(!shown.contains(TOPIC) && !shown.contains(PULSE));
+        assert!(!shown.contains(TOPIC), "{shown}");
+        assert!(!shown.contains(PULSE), "{shown}");
     }
 }
 
 #[test]
 fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
     need!("the_only_sender_says_that_its_posts_fail", no_wireguard());
+
     let mut cluster = Cluster::new(1);
     let receiver = Receiver::start(cluster.router.namespace());
     let root = cluster[1].node.root.clone();
@@ -80,6 +85,7 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
     fs::write(root.join("bin/smartctl"), script).expect("a script");
     fs::set_permissions(root.join("bin/smartctl"), std::os::unix::fs::PermissionsExt::from_mode(0o755))
         .expect("a mode");
+
     receiver.configure(&mut cluster[1], 1, false, "10s");
     let fails = || cluster[1].cli(&["status"]).1.contains("\nwarning    posts of alerts from this node fail: ");
     assert!(within(EVENTUALLY, fails), "{}", cluster[1].log());
@@ -97,6 +103,7 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
 #[test]
 fn alerts_test_posts_and_names_each_failure_without_the_url() {
     need!("alerts_test_posts", no_network());
+
     let node = Node::new();
     let receiver = Receiver::start(&node.namespace);
     let server = format!("127.0.0.1:{}", receiver.port);
@@ -109,17 +116,18 @@ fn alerts_test_posts_and_names_each_failure_without_the_url() {
         let output = node.namespace.enter(|| command.output()).expect("node-agent");
         (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
     };
+
     assert_eq!(test(&format!("http://me:word@{server}/{TOPIC}"), ""), (Some(0), "sent a test alert\n".to_owned()));
     let (head, body) = receiver.requests().remove(0);
-    assert!(
-        head.starts_with(&format!("POST /{TOPIC} "))
-            && head.contains("text/plain")
-            && head.contains("Basic bWU6d29yZA==")
-    );
+    assert!(head.starts_with(&format!("POST /{TOPIC} ")), "{head}");
+    assert!(head.contains("text/plain"), "{head}");
+    assert!(head.contains("Basic bWU6d29yZA=="), "{head}");
     assert_eq!(body, format!("This is a test: alerts arrive here.\n(sent by {})", node.interface));
+
     assert_eq!(test("http://receiver.invalid/a", &server).0, Some(0));
     let (head, proxied) = receiver.requests().remove(1);
-    assert!(head.starts_with("POST http://receiver.invalid/a ") && proxied == body, "{head}");
+    assert!(head.starts_with("POST http://receiver.invalid/a "), "{head}");
+    assert_eq!(proxied, body, "{head}");
 
     for (url, cause) in [
         (format!("http://{server}/{TOPIC}/404"), "HTTP 404"),
@@ -131,6 +139,8 @@ fn alerts_test_posts_and_names_each_failure_without_the_url() {
         (String::new(), "this node has no URL"),
     ] {
         let (code, text) = test(&url, "");
-        assert!(code == Some(1) && text.contains(cause) && !text.contains(TOPIC), "{text}");
+        assert_eq!(code, Some(1), "{text}");
+        assert!(text.contains(cause), "{text}");
+        assert!(!text.contains(TOPIC), "{text}");
     }
 }

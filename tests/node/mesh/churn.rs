@@ -353,6 +353,7 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
             traffic.extend(running_nodes[..at].iter().map(|to| Traffic::begin(from, to)));
         }
     });
+
     let mut sessions = Sessions::default();
     let mut took = Duration::ZERO;
     let mut pings_took = Duration::ZERO;
@@ -383,6 +384,7 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
             break;
         }
     }
+
     let (sent, lost) = traffic.into_iter().map(Traffic::end).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     eprintln!(
         "{nodes} nodes, {} s: {:?}; all had tunnels to all at most {took:.1?} after the end; {} pings not answered; \
@@ -391,6 +393,7 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
         fleet.counts,
         silent.len()
     );
+
     let running_nodes = fleet.running_nodes();
     let describe = |(from, to): &(usize, usize)| {
         format!("{from} does not reach {to}: {}", between(running_nodes[*from], running_nodes[*to]))

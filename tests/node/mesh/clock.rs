@@ -118,7 +118,8 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     let log = node.up().0.log();
     assert!(now() >= ahead, "{} {ahead}", now());
     let message = "node-agent: info: the clock was behind: it is set forward from ";
-    assert!(log.starts_with(message) && log.contains(", when this node was up last\n"), "{log}");
+    assert!(log.starts_with(message), "{log}");
+    assert!(log.contains(", when this node was up last\n"), "{log}");
 }
 
 /// The clock of a running node is set back so far that the saved time is behind, too.
@@ -128,18 +129,22 @@ fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_second
         "a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_seconds",
         no_kernel_wireguard().or_else(no_machine)
     );
+
     let clock = Clock::new();
     clock.set(DAY);
     let (one, two) = pair();
+
     initiate_session(&two.node, &one.node);
     clock.set(0);
     fs::remove_file(clock_file(&two.node)).expect("the time that was kept");
+
     // The same as `initctl restart wg0`.
     assert!(two.node.run(&["wg0", "--down"]).status.success());
     let _agent = two.node.up();
     let began = Instant::now();
     wait_until("its peer is back", EVENTUALLY, || !two.node.dump().peers.is_empty());
     assert!(two.node.reaches(&one.node), "{:?} {:?}", two.node.dump(), one.node.dump());
+
     eprintln!("connected {:?} after it was up", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
     assert_eq!(two.log().matches("info: the clock was set back").count(), 1, "{}", two.log());
@@ -154,7 +159,8 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
     node.boot_id = Some("0badcafe-0000-4000-8000-000000000000\n");
     let two = RunningNode::start(node, "192.0.2.2");
     wait_until("it knows its peer", EVENTUALLY, || !two.node.dump().peers.is_empty());
-    assert!(two.node.reaches(&one.node) && one.node.reaches(&two.node), "{}", one.log());
+    assert!(two.node.reaches(&one.node), "{}", one.log());
+    assert!(one.node.reaches(&two.node), "{}", one.log());
     assert!(one.log().matches("is recreated: ").count() <= 1, "{}", one.log());
 }
 
@@ -162,11 +168,13 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
 #[test]
 fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
     need!("a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts", no_wireguard());
+
     let log_for_clock_file = |text: &str| {
         let node = Node::new();
         fs::write(clock_file(&node), text).expect("the time");
         let before = now();
         let (agent, _) = node.up_with(&[("container", "test")]);
+
         assert!(now() - before < 3600, "the clock was set");
         assert!(node.run(&["wg0", "--down"]).status.success());
         let log = agent.log();
@@ -175,19 +183,23 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
             log.lines().find(|line| line.contains("warning: unable to ")).map(|line| line.replace(&path, "FILE"));
         warning.unwrap_or_default()
     };
+
     let unable = "node-agent: warning: unable to use the time in FILE: ";
     let left = "; it is ignored, and written again";
     assert_eq!(
         log_for_clock_file("soon\n"),
         format!("{unable}it is damaged: not a number of seconds since 1970{left}")
     );
+
     let far = "4294967295 seconds since 1970 are more than ten years after this program was built";
     assert_eq!(log_for_clock_file("4294967295\n"), format!("{unable}{far}{left}"));
+
     let behind = log_for_clock_file(&format!("{}\n", now() + DAY));
     assert!(behind.starts_with("node-agent: warning: unable to set the clock forward from "), "{behind}");
     let suffix = ", when this node was up last: this is a container, and the clock is its host's; set it on the host, or other nodes may not \
                hear this one at once";
     assert!(behind.ends_with(suffix), "{behind}");
+
     assert_eq!(log_for_clock_file(&format!("{}\n", now() - DAY)), "");
 }
 
@@ -237,6 +249,7 @@ fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
     // Now the peer is silent, like one of an older version.
     for running in [&one, &two] {
         let (code, status, _) = running.cli(&["status"]);
-        assert!(code == Some(0) && !status.contains("the clock of"), "{status}");
+        assert_eq!(code, Some(0), "{status}");
+        assert!(!status.contains("the clock of"), "{status}");
     }
 }

@@ -226,7 +226,13 @@ fn moves_under_traffic(smaller_first: bool) {
     for (path, traffic) in paths.into_iter().zip(by_id.into_iter().chain([late])) {
         let (sent, lost) = traffic.end();
         assert!(
-            sent > 0 && lost == 0,
+            sent > 0,
+            "{path}: {lost} of {sent} packets by the address of the id; the first moved: {moved}; {}",
+            logs()
+        );
+        assert_eq!(
+            lost,
+            0,
             "{path}: {lost} of {sent} packets by the address of the id; the first moved: {moved}; {}",
             logs()
         );
@@ -265,6 +271,7 @@ fn a_new_node_leaves_its_address_to_a_member_that_is_shut_down() {
 #[test]
 fn a_cloned_identity_is_named_on_every_node() {
     need!("a_cloned_identity_is_named_on_every_node", no_wireguard());
+
     let router = Router::new();
     let cloned = Identity::from_seed(&[0x44; 32]);
     let nodes = [Node::of(&cloned), Node::new(), Node::of(&cloned)];
@@ -273,8 +280,10 @@ fn a_cloned_identity_is_named_on_every_node() {
         router.plug(&node.namespace, number);
         running_nodes.push(RunningNode::start(node, &Router::address(number).to_string()));
     }
+
     join(&running_nodes[1], 1);
     join(&running_nodes[2], 1);
+
     let name = |number: usize| running_nodes[number].node.interface.as_str();
     let reason_contains = |on: usize, of: usize, text: &str| {
         peer(&running_nodes[on], name(of))["reason"].as_str().is_some_and(|reason| reason.contains(text))

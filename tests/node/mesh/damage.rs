@@ -40,7 +40,8 @@ fn a_node_with_a_damaged_file_decides_nothing_until_a_peer_has_supplied_the_rest
     cluster.shows(2, "wrong      membership.json was damaged");
     cluster[2].restart_agent();
     cluster.shows(2, "wrong      membership.json was damaged");
-    assert!(cluster.refused(2, &["invite"]).contains("was damaged") && cluster.path(2, "membership.damaged").exists());
+    assert!(cluster.refused(2, &["invite"]).contains("was damaged"));
+    assert!(cluster.path(2, "membership.damaged").exists());
 
     cluster.cut(&[]);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), key);
@@ -68,15 +69,18 @@ fn an_expulsion_holds_if_its_statement_is_damaged_on_all_nodes() {
 fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
     let no_strace = || Command::new("strace").arg("-V").output().is_err().then(|| "no strace".to_owned());
     need!("a_new_key_comes_from_the_kernel_when_it_is_needed", no_wireguard().or_else(no_strace));
+
     let cluster = Cluster::new(1);
     let pid = cluster[1].agent.0.id().to_string();
     let trace = cluster[1].node.root.join("trace");
+
     let mut strace = Command::new("strace");
     // A statically linked program reads /dev/urandom.
     strace.args(["-qq", "-xx", "-e", "trace=getrandom,read,accept4", "-p", &pid, "-o"]).arg(&trace);
     let _strace = Process(strace.spawn().expect("strace"));
     let has = |text: &str| kit::read(&trace).is_ok_and(|calls| calls.contains(text));
     wait_until("strace is attached", EVENTUALLY, || cluster[1].cli(&["invite"]).0.is_some() && has("accept4"));
+
     cluster.run(1, &["keys", "rotate"]);
     let key = STANDARD.decode(&cluster.keyring(1)[0]).expect("a key");
     let key: String = key.iter().map(|byte| format!("\\x{byte:02x}")).collect();

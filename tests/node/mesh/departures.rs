@@ -39,14 +39,17 @@ fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
 #[test]
 fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
     need!("an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again", no_wireguard());
+
     let mut worker = Node::new();
     worker.ephemeral = "true";
     let mut cluster = Cluster::of([Node::new(), Node::new(), worker].map(|node| (node, Gossip::Ours)));
+
     assert!(cluster.run(1, &["invite", "--env", "--ephemeral"]).contains("\nNODE_EPHEMERAL=true\n"));
     let stores = |cluster: &Cluster, number, text: &str| {
         kit::read(cluster.path(number, "membership.json")).is_ok_and(|file| file.contains(text))
     };
     wait_until("both know its setting", CONVERGENCE, || [1, 2].iter().all(|at| stores(&cluster, *at, "ephemeral")));
+
     let worker = cluster.shut_down(3);
     for number in [1, 2] {
         wait_until("it is forgotten", CONVERGENCE, || {
@@ -56,19 +59,23 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
                 && !stores(&cluster, number, &format!("{:?}", worker.interface))
         });
     }
+
     assert!(!cluster.run(1, &["keys", "list"]).contains("has left"));
     cluster.power_on(3, worker);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), OLD.1);
+
     // A node that has signed a statement is forgotten, too.
     cluster.run(3, &["keys", "rotate"]);
     cluster.converge(&[1, 2, 3], &[]);
     let worker = cluster.shut_down(3);
+
     for number in [1, 2] {
         wait_until("the signer is forgotten", CONVERGENCE, || {
             let (code, nodes, _) = cluster[number].cli(&["nodes"]);
             code == Some(0) && !nodes.contains(&worker.interface) && stores(&cluster, number, "dormant")
         });
     }
+
     cluster.run(1, &["keys", "rotate"]);
     cluster.power_on(3, worker);
     cluster.converge(&[1, 2], &[3]);
@@ -88,7 +95,8 @@ fn a_killed_ephemeral_node_is_no_fault_and_only_its_expulsion_changes_the_key() 
 
     let names = [2, 3].map(|number| cluster.power_off(number).interface.clone());
     wait_until("they have failed", EVENTUALLY, || names.iter().all(|it| peer(&cluster[1], it)["status"] == "failed"));
-    assert!(report(&cluster[1])["missing"].is_null() && !cluster.run(1, &["status"]).contains("node-agent remove"));
+    assert!(report(&cluster[1])["missing"].is_null());
+    assert!(!cluster.run(1, &["status"]).contains("node-agent remove"));
     assert_eq!(cluster.run(1, &["nodes"]).lines().count(), 2);
 
     assert!(cluster.run(1, &["remove", &names[0]]).contains("keeps its key"));

@@ -25,12 +25,14 @@ fn await_reason(running: &RunningNode, name: &str, text: &str) {
 #[test]
 fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
     need!("a_copied_disk_is_named_on_every_node", no_wireguard());
+
     let router = Router::new();
     let identity = Identity::from_seed(&[0x45; 32]);
     let running_nodes = three(&router, Node::of(&identity));
     let [victim, others @ ..] = &running_nodes;
     let name = victim.node.interface.clone();
     let own = Record::decode(&name, &tags(victim), &keyring()).expect("its own record");
+
     let mut insider = Insider::new(&router, 4);
     let all = [1, 2, 3].map(Router::address);
     let key = STANDARD.encode(KEY);
@@ -38,6 +40,7 @@ fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
         let peers = running.node.dump().peers;
         peers.into_iter().find(|peer| peer.key == identity.wireguard_key()).and_then(|peer| peer.endpoint)
     };
+
     let before = [&others[0], &others[1]].map(endpoint_of);
     assert!(before.iter().all(|at| at.is_some_and(|at| at.ip() == Router::address(1))), "{before:?}");
     let traffic = [Traffic::begin(&others[0], victim), Traffic::begin(&others[1], victim)];
@@ -83,14 +86,17 @@ fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
 #[test]
 fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
     need!("a_copied_disk_has_no_tunnels", no_wireguard());
+
     let router = Router::new();
     let identity = Identity::from_seed(&[0x46; 32]);
     let running_nodes = three(&router, Node::of(&identity));
     let traffic = Traffic::begin(&running_nodes[1], &running_nodes[0]);
     let copy = Node::of(&identity);
+
     router.plug(&copy.namespace, 4);
     let copy = RunningNode::start(copy, &Router::address(4).to_string());
     assert_eq!(copy.cli(&["join", &Router::address(2).to_string()]).0, Some(0));
+
     let original = &running_nodes[0].node.interface;
     let wrong = format!("this node has the identity of {original}, which is up at {}", Router::address(1));
     wait_until("the copy knows what it is", EVENTUALLY, || {
@@ -100,6 +106,7 @@ fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
             && stderr.contains("identity.json.copied && initctl restart identity")
     });
     assert!(copy.node.dump().peers.is_empty());
+
     for running in &running_nodes[1..] {
         await_reason(
             running,
@@ -107,6 +114,7 @@ fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
             &format!("its node id is held by member {original} (a copied disk?)"),
         );
     }
+
     let (sent, lost) = traffic.end();
     assert_eq!(lost, 0, "of {sent} packets");
     connected(&running_nodes.iter().collect::<Vec<_>>());

@@ -54,7 +54,8 @@ fn a_handshake_to_all_endpoints_finds_the_peer() {
     let started = Instant::now();
     wait_until("a session", EVENTUALLY, || one.dump().peers[0].handshake.is_some());
     assert!(started.elapsed() < HANDSHAKE_RETRY, "the first handshake was refused: {:?}", started.elapsed());
-    assert!(one.reaches(&two) && two.reaches(&one));
+    assert!(one.reaches(&two));
+    assert!(two.reaches(&one));
 }
 
 /// The firewall rules of a router in front of the second node: only packets to its public
@@ -77,8 +78,10 @@ fn no_dnat() -> Option<String> {
 #[test]
 fn a_node_behind_port_forwarding_is_found_before_its_last_endpoint_is_tried() {
     need!("behind_a_box_that_passes_on_a_node_is_found", no_wireguard().or_else(no_dnat));
+
     let router = Router::new();
     router.rule(&dnat_rules()).expect("rules");
+
     // Neither the node's own address nor its first endpoint can be reached.
     let others = "  endpoints: [\"203.0.113.8:51820\", \"203.0.113.7:51820\"]\n";
     let mut running_nodes = Vec::new();
@@ -92,15 +95,16 @@ fn a_node_behind_port_forwarding_is_found_before_its_last_endpoint_is_tried() {
             networking,
         ));
     }
+
     let started = Instant::now();
     join(&running_nodes[1], 1);
     let name = running_nodes[1].node.interface.clone();
     wait_until("a tunnel", EVENTUALLY, || peer(&running_nodes[0], &name)["connected"] == true);
+
     let took = started.elapsed();
     eprintln!("found at the third of its endpoints after {took:.1?}");
     assert!(took < Duration::from_secs(2 * ATTEMPT_SECS), "{took:?}: {}", running_nodes[0].log());
     assert_eq!(peer(&running_nodes[0], &name)["endpoint"], "203.0.113.7:51820");
-    assert!(
-        running_nodes[0].node.reaches(&running_nodes[1].node) && running_nodes[1].node.reaches(&running_nodes[0].node)
-    );
+    assert!(running_nodes[0].node.reaches(&running_nodes[1].node));
+    assert!(running_nodes[1].node.reaches(&running_nodes[0].node));
 }

@@ -112,5 +112,6 @@ fn a_thousand_ephemeral_nodes_leave_nothing_behind() {
         eprintln!("| {title} | {before:.0} | {after:.0} | {:.2} |", after / before);
     }
     let [sent, _memory, written] = [0, 1, 2].map(|at| after[at] / before[at]);
-    assert!(sent <= MAX_RATIO && written <= MAX_RATIO);
+    assert!(sent <= MAX_RATIO, "the ratio of sent bytes is {sent}");
+    assert!(written <= MAX_RATIO, "the ratio of written bytes is {written}");
 }

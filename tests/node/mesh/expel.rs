@@ -71,10 +71,8 @@ fn a_stolen_node_is_out_for_good() {
         [(&names[0], "it is this node; "), (&"absent".to_owned(), "no member has had that name or node id; ")]
     {
         let (code, _, err) = expelled(&running_nodes[0], name);
-        assert!(
-            code == Some(1) && err.starts_with(&format!("node-agent: error: unable to expel {name}: {why}")),
-            "{err}"
-        );
+        assert_eq!(code, Some(1), "{err}");
+        assert!(err.starts_with(&format!("node-agent: error: unable to expel {name}: {why}")), "{err}");
     }
     assert_eq!(state_file(&running_nodes[0], "keyring"), old);
 
@@ -88,6 +86,7 @@ fn a_stolen_node_is_out_for_good() {
     );
     assert_eq!((&done["expelled"], done["nodes"].as_array().map(Vec::len)), (&names[2].clone().into(), Some(2)));
     let key = done["key"].as_str().expect("a key");
+
     // The remaining nodes have only the new key. The stolen node has only the old one, and reports that it was
     // expelled.
     let new = state_file(&running_nodes[0], "keyring");
@@ -99,16 +98,20 @@ fn a_stolen_node_is_out_for_good() {
     wait_until("its tunnels are closed", SETTLE_TIMEOUT, || {
         running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)
     });
+
     // The command has waited only for the gossip of its own node to show the new records.
     let list = || running_nodes[1].cli(&["keys", "list"]).1;
     let is_new = |list: String| list.contains(&format!("\n{key}  2 of 2          2\n")) && list.lines().count() == 2;
     assert!(within(SETTLE_TIMEOUT, || is_new(list())), "{}", list());
+
     let message = format!("{} has expelled this node: ", names[0]);
     wait_until("its status says so", SETTLE_TIMEOUT, || running_nodes[2].cli(&["status"]).1.contains(&message));
     assert!(running_nodes[2].cli(&["status", "--check"]).2.contains(&message));
     assert_ne!(running_nodes[2].cli(&["join", &Router::address(1).to_string()]).0, Some(0));
+
     let (sent, lost) = traffic.end();
-    assert!(sent > 10 && lost == 0, "{lost} of {sent}");
+    assert!(sent > 10, "{lost} of {sent}");
+    assert_eq!(lost, 0, "{lost} of {sent}");
 
     // Even with the new key the stolen node is refused: by nodes that have restarted, and by one that has lost
     // its list of expelled nodes and its statements. A running agent would write those files again.
@@ -149,11 +152,14 @@ fn a_stolen_node_is_out_for_good() {
 #[test]
 fn the_address_of_a_node_that_was_expelled_is_not_asked_any_more() {
     need!("the_address_of_a_node_that_was_expelled", no_wireguard());
+
     let (one, two) = pair();
     let seed = "192.0.2.2:7946\n";
     wait_until("its address is kept", SETTLE_TIMEOUT, || state_file(&one, "seeds") == seed);
+
     let (code, _, err) = expelled(&one, &two.node.interface);
     assert_eq!(code, Some(0), "{err}");
+
     // No other node is left. The last known addresses are kept, except that of the expelled node.
     wait_until("its address is gone", SETTLE_TIMEOUT, || state_file(&one, "seeds").is_empty());
     wait_until("it is not asked", SETTLE_TIMEOUT, || {

@@ -58,16 +58,19 @@ fn skip_reason() -> Option<String> {
 #[test]
 fn ours_beside_wg_and_wg_quick() {
     need!("ours_beside_wg_and_wg_quick", skip_reason());
+
     let rounds = env_or("BENCH_ROUNDS", "1");
     let mut rounds =
         rounds.split_whitespace().map(|count| count.parse::<usize>().expect("BENCH_ROUNDS is a list of numbers"));
     let mut count = 1;
+
     // The test harness may have left its line unfinished.
     eprintln!();
     for size in env_or("BENCH_PEERS", "8").split_whitespace() {
         let peers = many(size.parse().expect("BENCH_PEERS is a list of numbers"));
         let mut outcomes: BTreeMap<&str, Vec<[Duration; 7]>> = BTreeMap::new();
         count = rounds.next().unwrap_or(count);
+
         for round in 0..count {
             for turn in 0..TOOLS.len() {
                 let (name, trial) = TOOLS[(round + turn) % TOOLS.len()];
@@ -77,6 +80,7 @@ fn ours_beside_wg_and_wg_quick() {
                 outcomes.entry(name).or_default().push(trial(&Node::new(), &peers));
             }
         }
+
         for (row, what) in ROWS.iter().enumerate() {
             for (name, outcomes) in &outcomes {
                 let samples: Vec<f64> = outcomes.iter().map(|outcome| outcome[row].as_secs_f64() * 1e3).collect();
@@ -89,6 +93,7 @@ fn ours_beside_wg_and_wg_quick() {
             }
         }
     }
+
     let one = many(1).remove(0);
     let operations = [Operation::Add(one.clone()), moved(&one), Operation::Remove(one.key)];
     let sizes = operations.map(|operation| wg::weight(&[operation]));
@@ -97,6 +102,7 @@ fn ours_beside_wg_and_wg_quick() {
         sizes[0], sizes[1], sizes[2]
     );
     eprintln!("| an empty system call (getppid), ns | {} | | |", empty_syscall_nanos());
+
     assert!(sizes.iter().all(|bytes| *bytes < 300), "{sizes:?}");
 }
 

@@ -202,13 +202,18 @@ fn firewall_status(running: &RunningNode) -> Value {
 #[test]
 fn a_neighbour_cannot_reach_the_mesh_addresses() {
     need!("a_neighbour_cannot_reach_the_mesh_addresses", no_firewall());
+
     let site = Site::with("");
     let address = site.node.address;
     let ula = site.node.ula;
+
     // This interface is created after the rules were loaded.
     let second = lan(site.host(), "lan1", "198.51.100");
-    assert!(site.accepts(NODE, 8080) && site.accepts(NODE_V6, 8080), "the default closes no other port");
-    assert!(arrives(site.host(), at(address, 9), site.host()) && arrives(site.host(), at(ula, 9), site.host()));
+    assert!(site.accepts(NODE, 8080), "the default closes no other port");
+    assert!(site.accepts(NODE_V6, 8080), "the default closes no other port");
+    assert!(arrives(site.host(), at(address, 9), site.host()));
+    assert!(arrives(site.host(), at(ula, 9), site.host()));
+
     site.closes(&[
         ("UDP", &|| site.receives(address, 9)),
         ("TCP", &|| site.accepts(&address.to_string(), 6443)),
@@ -234,6 +239,7 @@ fn a_neighbour_cannot_send_through_a_node_into_the_mesh() {
 #[test]
 fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
     need!("a_neighbour_cannot_resolve_the_mesh_address_by_arp", no_firewall());
+
     let mut site = Site::new();
     let _pod = bridged(site.host(), "cni0", "10.44.0");
     site.up("");
@@ -242,6 +248,7 @@ fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
         site.receives(&address, 9);
         sh(&site.neighbour, &format!("ip neighbour show {address}")).contains("lladdr")
     };
+
     assert!(resolves(NODE.to_owned()));
     site.closes(&[("wg0", &|| resolves(site.node.address.to_string())), ("cni0", &|| resolves("10.44.0.1".into()))]);
 }
@@ -250,13 +257,16 @@ fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
 #[test]
 fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
     need!("a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod", no_firewall());
+
     let site = Site::with("");
     let _pod = bridged(site.host(), "cni0", "10.44.0");
     let member = Ipv4Addr::from_bits(site.node.address.to_bits() ^ 0x100).to_string();
     let ula = std::net::Ipv6Addr::from_bits(site.node.ula.to_bits() ^ 1).to_string();
+
     sh(&site.neighbour, &format!("for own in {member} {POD} '{ula} nodad'; do ip address add $own dev lo; done"));
     let forges = |source: &str, target| arrives_from(&site.neighbour, source, at(target, 9), site.host(), 9);
     assert!(forges(NEIGHBOUR, NODE));
+
     site.closes(&[
         ("a member", &|| forges(&member, NODE)),
         ("a member by IPv6", &|| forges(&ula, NODE_V6)),
@@ -268,14 +278,17 @@ fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
 #[test]
 fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
     need!("a_neighbour_cannot_reach_pods_services_or_vxlan", no_firewall());
+
     let site = Site::with("");
     let host = site.host();
     let neighbour = &site.neighbour;
     let pod = bridged(host, "cni0", "10.44.0");
     dnat(host, "ip daddr 10.43.0.10 udp dport 53", &format!("{POD}:5353"));
     dnat(host, "fib daddr type local tcp dport 30080", &format!("{POD}:80"));
+
     assert!(connects(neighbour, at(NODE, 30080), &pod, 80), "a NodePort answers on the LAN");
     assert!(connects(&pod, at(site.node.address, 6443), host, 6443), "a pod reaches the API");
+
     site.closes(&[
         ("a pod", &|| arrives(neighbour, at(POD, 9), &pod)),
         ("the bridge of the pods", &|| site.receives("10.44.0.1", 9)),
@@ -289,13 +302,16 @@ fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
 #[test]
 fn a_neighbour_cannot_reach_configured_ranges() {
     need!("a_neighbour_cannot_reach_configured_ranges", no_firewall());
+
     let site = Site::with("  subnet: 172.20.0.0/14\nk3s:\n  server: {service-cidr: 10.96.0.0/12}\n");
     let info: Value = serde_json::from_slice(&site.node.run(&["info", "--json"]).stdout).expect("JSON");
     let host = site.host();
     let neighbour = &site.neighbour;
+
     // node.yaml of a k3s agent may omit `cluster-cidr`: pods behind cni0 must be protected anyway.
     let pod = bridged(host, "cni0", "10.200.0");
     dnat(host, "ip daddr 10.111.0.10 udp dport 53", "10.200.0.2:5353");
+
     site.closes(&[
         ("the mesh", &|| site.receives(info["address"].as_str().expect("an address"), 9)),
         ("the mesh by IPv6", &|| site.receives(info["ula"].as_str().expect("an address"), 9)),
@@ -308,10 +324,12 @@ fn a_neighbour_cannot_reach_configured_ranges() {
 #[test]
 fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
     need!("a_neighbour_cannot_reach_a_port_that_is_not_allowed", no_firewall());
+
     let site = Site::with("firewall: {allow: [22, 53/udp, 80, 8000-8999, 30000-30099]}\n");
     let host = site.host();
     let neighbour = &site.neighbour;
     let pod = bridged(host, "cni0", "10.44.0");
+
     for (port, target) in [(30099, format!("{POD}:81")), (30100, format!("{POD}:80"))] {
         dnat(host, &format!("tcp dport {port}"), &target);
     }
@@ -319,9 +337,15 @@ fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
     for (port, target) in [(30000, 81), (30101, 80)] {
         dnat(host, &format!("tcp dport {port}"), &format!("{}:{target}", site.node.address));
     }
-    assert!(site.accepts(NODE, 22) && site.accepts(NODE_V6, 22) && site.accepts(NODE, 8999) && site.receives(NODE, 53));
-    assert!(connects(neighbour, at(NODE, 30099), &pod, 81) && connects(neighbour, at(NODE, 30000), host, 81));
+
+    assert!(site.accepts(NODE, 22));
+    assert!(site.accepts(NODE_V6, 22));
+    assert!(site.accepts(NODE, 8999));
+    assert!(site.receives(NODE, 53));
+    assert!(connects(neighbour, at(NODE, 30099), &pod, 81));
+    assert!(connects(neighbour, at(NODE, 30000), host, 81));
     assert!(connects(&pod, at(NODE, 10250), host, 10250), "the list does not apply to pods");
+
     site.closes(&[
         ("the API", &|| site.accepts(NODE, 6443)),
         ("the kubelet by IPv6", &|| site.accepts(NODE_V6, 10250)),
@@ -339,20 +363,23 @@ fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
 #[test]
 fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
     need!("an_empty_list_passes_dhcp_icmp_discovery_and_replies", no_firewall());
+
     let site = Site::with("firewall: {allow: []}\n");
     let host = site.host();
     let neighbour = &site.neighbour;
+
     for namespace in [host, neighbour] {
         sh(namespace, "ip neighbour flush all");
     }
+
     sh(neighbour, &format!("ping -c 1 -W 5 {NODE}; ping -c 1 -W 5 {NODE_V6}"));
     for (address, port) in [("255.255.255.255", 68), (NODE, 68), (NODE_V6, 546), ("192.0.2.255", 7946)] {
         assert!(site.receives(address, port), "{address} {port}");
     }
     assert!(site.accepts(NODE, 7946));
-    assert!(
-        connects(host, at(NEIGHBOUR, 443), neighbour, 443) && connects(host, at("2001:db8::2", 443), neighbour, 443)
-    );
+    assert!(connects(host, at(NEIGHBOUR, 443), neighbour, 443));
+    assert!(connects(host, at("2001:db8::2", 443), neighbour, 443));
+
     site.closes(&[("SSH", &|| site.accepts(NODE, 22))]);
 }
 
@@ -360,6 +387,7 @@ fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
 #[test]
 fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
     need!("nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open", no_firewall());
+
     let one = Node::new();
     let two = Node::new();
     one.namespace.wire(&two.namespace);
@@ -367,11 +395,15 @@ fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
         let yaml = format!("  listen_port: {port}\nfirewall: {{allow: []}}\n");
         RunningNode::start_with(node, address, Gossip::Ours, &yaml)
     };
+
     let one = start(one, NODE, 4500);
     let two = start(two, NEIGHBOUR, 4501);
+
     wait_until("the join", EVENTUALLY, || two.cli(&["join", NODE]).0 == Some(0));
     connected(&[&one, &two]);
-    assert!(one.node.reaches(&two.node) && two.node.reaches_by_ipv6(&one.node));
+    assert!(one.node.reaches(&two.node));
+    assert!(two.node.reaches_by_ipv6(&one.node));
+
     let from = &two.node.namespace;
     let to = &one.node.namespace;
     wait_until("VXLAN in the mesh", SOON, || arrives(from, at(one.node.address, 8472), to));
@@ -382,9 +414,11 @@ fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
 #[test]
 fn containers_and_trusted_interfaces_keep_working() {
     need!("containers_and_trusted_interfaces_keep_working", no_firewall());
+
     let (running, neighbour) = start_node("firewall: {allow: 8080, trust: virbr*}\n");
     let host = &running.node.namespace;
     let mesh = at(running.node.address, 9);
+
     for (name, network) in [("docker0", "172.17.0"), ("br-0123456789ab", "172.18.0"), ("virbr0", "172.19.0")] {
         let container = bridged(host, name, network);
         wait_until(name, SOON, || arrives(&container, mesh, host));
@@ -393,16 +427,19 @@ fn containers_and_trusted_interfaces_keep_working() {
         dnat(host, "tcp dport 8080", &format!("{network}.2:80"));
         assert!(connects(&neighbour, at(NODE, 8080), &container, 80), "{name} publishes a port");
     }
+
     assert!(!arrives(&bridged(host, "br-lan", "172.20.0"), mesh, host));
 }
 
 #[test]
 fn a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out() {
     need!("a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out", no_firewall());
+
     let site = Site::with("roles: {k3s: true}\nfirewall: {allow: [22]}\n");
     let host = site.host();
     let pod = bridged(host, "cni0", "10.44.0");
     dnat(host, "ip daddr 10.43.7.10 udp dport 22", POD);
+
     // These addresses are added after the rules were loaded, and no `node-agent start` runs to update the rules.
     let owners = [("lan1", "10.43.7"), ("lan2", "10.44.7")].map(|(name, network)| {
         let owner = lan(host, name, network);
@@ -410,9 +447,11 @@ fn a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out() {
         assert!(arrives(&owner, at(format!("{network}.255"), 7946), host), "discovery in {network}");
         owner
     });
+
     sh(&site.neighbour, "ip address add 10.43.200.1 dev lo");
     assert!(arrives_from(&site.neighbour, "10.43.200.1", at(NODE, 22), host, 22), "an owner behind the router");
     sh(&owners[0], "ip route add 10.43.7.10 via 10.43.7.1");
+
     site.closes(&[
         ("a service within the LAN", &|| arrives(&owners[0], at("10.43.7.10", 22), &pod)),
         ("a pod", &|| arrives(&owners[1], at(POD, 9), &pod)),
@@ -434,7 +473,8 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
     let (mut running, neighbour) = start_node("firewall: {allow: [22, 30000-32767]}\n");
     let host = &running.node.namespace;
     let whole = tables(host);
-    assert!(whole.contains("udp dport 8472 drop") && whole.contains("table arp clusteros"), "{whole}");
+    assert!(whole.contains("udp dport 8472 drop"), "{whole}");
+    assert!(whole.contains("table arp clusteros"), "{whole}");
     let flood = "for n in $(seq 3000); do echo \"add rule ip other c tcp dport $n accept\"; done";
     for change in [
         "nft flush ruleset",
@@ -472,7 +512,8 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
 
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
     wait_until("the agent sees no interface", SETTLE_TIMEOUT, || running.log().contains("there is no WireGuard link"));
-    assert!(tables(host).is_empty() && firewall_status(&running).is_null());
+    assert!(tables(host).is_empty());
+    assert!(firewall_status(&running).is_null());
     assert_eq!(sh(host, "nft list tables"), "table ip other\n");
 
     let _link = running.node.up();
@@ -486,6 +527,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
 #[test]
 fn a_neighbour_cannot_slip_through_a_restart() {
     need!("a_neighbour_cannot_slip_through_a_restart", no_firewall());
+
     let (mut running, neighbour) = start_node("firewall: {allow: [22]}\n");
     let sink = running.node.namespace.bind(|| UdpSocket::bind(at("0.0.0.0", 9)));
     sink.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
@@ -494,6 +536,7 @@ fn a_neighbour_cannot_slip_through_a_restart() {
     let send = || targets.iter().for_each(|target| drop(source.send_to(b"hello", target)));
     let done = AtomicBool::new(false);
     let mut links = Vec::new();
+
     thread::scope(|scope| {
         scope.spawn(|| {
             within(EVENTUALLY, || {
@@ -501,6 +544,7 @@ fn a_neighbour_cannot_slip_through_a_restart() {
                 done.load(Ordering::Relaxed)
             })
         });
+
         for _ in 0..2 {
             running.restart_agent();
             wait_until("a report", EVENTUALLY, || running.node.root.join("run/cluster-os/peers.json").exists());
@@ -512,6 +556,7 @@ fn a_neighbour_cannot_slip_through_a_restart() {
         }
         done.store(true, Ordering::Relaxed);
     });
+
     assert!(receive(|| sink.recv(&mut [0; 8])).is_err(), "a datagram has arrived");
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
     wait_until("a datagram without the firewall", EVENTUALLY, || {
@@ -528,22 +573,30 @@ fn false_removes_the_tables() {
     running.reconfigure(NODE, "firewall: false\n");
     let host = &running.node.namespace;
     wait_until("the status", EVENTUALLY, || running.cli(&["status"]).1.contains("\nfirewall   off in node.yaml: "));
-    assert!(tables(host).is_empty() && arrives(&neighbour, at(running.node.address, 9), host));
+    assert!(tables(host).is_empty());
+    assert!(arrives(&neighbour, at(running.node.address, 9), host));
     assert_eq!(running.cli(&["status", "--check"]).0, Some(0));
 }
 
 #[test]
 fn a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh() {
     need!("a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh", no_firewall());
+
     let (running, neighbour) = start_node("firewall:\n  allow: [80, 22/tpc]\n");
     let host = &running.node.namespace;
     let accepts = |port| connects(&neighbour, at(NODE, port), host, port);
-    assert!(accepts(22) && accepts(80) && !accepts(6443) && !arrives(&neighbour, at(running.node.address, 80), host));
+
+    assert!(accepts(22));
+    assert!(accepts(80));
+    assert!(!accepts(6443));
+    assert!(!arrives(&neighbour, at(running.node.address, 80), host));
+
     let text = kit::read(running.node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
     let line = text.lines().position(|line| line.contains("22/tpc")).expect("the entry") + 1;
     let message = format!("line {line}: firewall.allow: 22/tpc has an unknown protocol; write /tcp, ");
     let (code, _, error) = running.cli(&["config"]);
-    assert!(code == Some(78) && error.contains(&message), "{error}");
+    assert_eq!(code, Some(78), "{error}");
+    assert!(error.contains(&message), "{error}");
     assert!(running.cli(&["status"]).1.contains(&format!("\nmistake    node.yaml, {message}")));
     assert_eq!(firewall_status(&running)["allow"], json!(["80", "22/tcp"]));
 }
@@ -553,7 +606,8 @@ fn a_long_list_is_loaded() {
     need!("a_long_list_is_loaded", no_firewall());
     let ports: Vec<String> = (0..500).map(|index| (10_000 + 2 * index).to_string()).collect();
     let site = Site::with(&format!("firewall: {{allow: [{}]}}\n", ports.join(", ")));
-    assert!(site.accepts(NODE, 10_998) && !site.accepts(NODE, 10_997));
+    assert!(site.accepts(NODE, 10_998));
+    assert!(!site.accepts(NODE, 10_997));
 }
 
 #[test]
@@ -575,7 +629,8 @@ fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
     assert!(running.cli(&["status"]).1.contains(&format!("\nfirewall   {open}: {cause}")));
     assert_eq!(firewall_status(&running)["mesh"], "open");
     let (code, line, _) = running.cli(&["status", "--check"]);
-    assert!(code == Some(0) && line.contains(open), "a default fails no health check: {line}");
+    assert_eq!(code, Some(0), "a default fails no health check: {line}");
+    assert!(line.contains(open), "a default fails no health check: {line}");
 
     running.reconfigure(NODE, "firewall: {allow: [22]}\n");
     let error = format!("unable to apply firewall.allow: {open}, and so is every port: {cause}");
@@ -591,6 +646,7 @@ fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
 #[test]
 fn no_service_takes_a_port_of_the_node() {
     need!("no_service_takes_a_port_of_the_node", no_firewall());
+
     for firewall in ["false", "{allow: [22]}"] {
         let mut site = Site::new();
         // The status document makes the node a machine, which has SSH.
@@ -600,6 +656,7 @@ fn no_service_takes_a_port_of_the_node() {
         let host = site.host();
         let neighbour = &site.neighbour;
         let pod = bridged(host, "cni0", "10.44.0");
+
         // kube-proxy redirects the port of a Service, or rejects it while the Service has no pod.
         let ports = "meta l4proto { tcp, udp } th dport { 22, 7946 }";
         let redirect = format!("priority -100; {ports} dnat ip to {POD}; {ports} dnat ip6 to 2001:db8::9;");
@@ -611,14 +668,17 @@ fn no_service_takes_a_port_of_the_node() {
              chain in {{ type filter hook input priority 0; ct state new {ports} reject; }}; }}'"
             ),
         );
+
         for (own, other) in [(NODE, NEIGHBOUR), (NODE_V6, "2001:db8::2")] {
             wait_until("SSH", SOON, || site.accepts(own, 22));
             wait_until("gossip to the node", SOON, || site.accepts(own, 7946) && site.receives(own, 7946));
             wait_until("gossip from the node", SOON, || connects(host, at(other, 7946), neighbour, 7946));
         }
+
         wait_until("a Service with its own address", SOON, || connects(neighbour, at("198.51.100.9", 22), &pod, 22));
         sh(host, "nft delete table inet clusteros-ports");
-        assert!(!site.accepts(NODE, 22) && !site.receives(NODE_V6, 7946));
+        assert!(!site.accepts(NODE, 22));
+        assert!(!site.receives(NODE_V6, 7946));
         assert!(!connects(host, at(NEIGHBOUR, 7946), neighbour, 7946));
     }
 }
@@ -627,18 +687,21 @@ fn no_service_takes_a_port_of_the_node() {
 #[test]
 fn reserved_ports_pass_a_stateful_firewall() {
     need!("reserved_ports_pass_a_stateful_firewall", no_firewall());
+
     for firewall in ["false", "{allow: [7946]}"] {
         let mut site = Site::new();
         site.up(&format!("roles: {{k3s: true}}\nfirewall: {firewall}\n"));
         let host = site.host();
         let neighbour = &site.neighbour;
         let pod = bridged(host, "cni0", "10.44.0");
+
         let ports = "meta l4proto { tcp, udp } th dport 7946";
         let redirect = format!("priority -100; {ports} dnat ip to {POD}; {ports} dnat ip6 to 2001:db8::9;");
         // The host's firewall admits no untracked packet, in either direction.
         let filter = format!(
             "priority 0; ct state established accept; ct state new {ports} accept; meta l4proto {{ tcp, udp }} drop;"
         );
+
         sh(
             host,
             &format!(
@@ -647,10 +710,12 @@ fn reserved_ports_pass_a_stateful_firewall() {
                  chain in {{ type filter hook input {filter} }}; chain sent {{ type filter hook output {filter} }}; }}'"
             ),
         );
+
         for (own, other) in [(NODE, NEIGHBOUR), (NODE_V6, "2001:db8::2")] {
             wait_until("gossip to the node", SOON, || site.accepts(own, 7946) && site.receives(own, 7946));
             wait_until("gossip from the node", SOON, || connects(host, at(other, 7946), neighbour, 7946));
         }
+
         wait_until("a Service's own address", SOON, || connects(neighbour, at("198.51.100.9", 7946), &pod, 7946));
         sh(host, "nft delete table inet clusteros-ports");
         assert!(!site.accepts(NODE, 7946));

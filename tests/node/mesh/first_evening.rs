@@ -40,7 +40,8 @@ fn the_first_cluster_yaml_takes_over_what_the_machines_have_in_common() {
     }
 
     let (code, _, err) = site.share("a", &[&first.address], &file.replace("Tokyo", "Tokio"));
-    assert!(code == Some(78) && err.contains("no zone Asia/Tokio"), "{err}");
+    assert_eq!(code, Some(78), "{err}");
+    assert!(err.contains("no zone Asia/Tokio"), "{err}");
     succeeded(
         "a change",
         site.share("a", &[&first.address], &file.replace("Tokyo", "Dubai").replace("/alert", "/moved")),
@@ -72,7 +73,8 @@ fn the_forwarded_agent_signs_a_local_upgrade_file_and_no_download() {
         upgrade("http://me:secret@203.0.113.100:8080/c/new.upgrade"),
         site.ssh("a", &machines[0], "node-agent upgrade --all /shared/new.upgrade"),
     ] {
-        assert!(code == Some(1) && err.contains("it is not signed"), "{err}");
+        assert_eq!(code, Some(1), "{err}");
+        assert!(err.contains("it is not signed"), "{err}");
     }
 
     let (_, out, err) = upgrade("/shared/new.upgrade");

@@ -43,14 +43,16 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     need!("a_guest_reaches_the_nodes_and_nothing_of_their_own", no_laptop().or_else(no_firewall));
     let mut cluster = Cluster::new(1);
     let file = cluster.run(1, &["guest", "add", "laptop"]);
-    assert!(!file.contains(&cluster.keyring(1)[0]) && !file.contains("PresharedKey"), "{file}");
+    assert!(!file.contains(&cluster.keyring(1)[0]), "{file}");
+    assert!(!file.contains("PresharedKey"), "{file}");
     // The guest asks for more than its file gives it.
     let laptop = laptop(&cluster, &file.replace("10.42.0.0/16", "10.42.0.0/15, 198.51.100.10/32"));
     cluster.add(Node::new(), Gossip::Ours);
     cluster.join(2, 1);
     let gateway = &cluster[1].node;
     let later = &cluster[2].node;
-    assert!(laptop.reaches(gateway) && laptop.reaches(later));
+    assert!(laptop.reaches(gateway));
+    assert!(laptop.reaches(later));
 
     // This rule stands in for kube-proxy.
     let service = format!(
@@ -62,10 +64,12 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     wait_until("the rules are restored", CONVERGENCE, || laptop.delivers((later.address, 9), &later.namespace));
     assert!(sh(&gateway.namespace, "nft list ruleset").contains(" masquerade"));
     for node in [gateway, later] {
-        assert!(!laptop.connects((node.address, 7946)) && !laptop.connects((node.address, 7373)));
+        assert!(!laptop.connects((node.address, 7946)));
+        assert!(!laptop.connects((node.address, 7373)));
         assert!(!laptop.delivers((node.address, 8472), &node.namespace));
     }
-    assert!(!laptop.delivers(SERVICE, &later.namespace) && !laptop.delivers((Router::address(2), 9), &later.namespace));
+    assert!(!laptop.delivers(SERVICE, &later.namespace));
+    assert!(!laptop.delivers((Router::address(2), 9), &later.namespace));
 
     wait_until("another node shows the handshake", CONVERGENCE, || {
         list(&cluster, 2)["guests"][0]["handshake"].is_u64()

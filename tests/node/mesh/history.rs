@@ -37,6 +37,7 @@ pub fn compact(cluster: &Cluster, number: u8) {
 #[test]
 fn the_rotations_of_a_cluster_with_the_same_first_key_do_not_follow_its_nodes() {
     need!("the_rotations_of_a_cluster_with_the_same_first_key_do_not_follow_its_nodes", no_wireguard());
+
     let mut cluster = Cluster::new(1);
     let [first, second, last] = [(); 3].map(|()| cluster.add(Node::new(), Gossip::Ours));
     cluster.join(second, first);
@@ -45,9 +46,11 @@ fn the_rotations_of_a_cluster_with_the_same_first_key_do_not_follow_its_nodes() 
     cluster.run(first, &["keys", "rotate"]);
     cluster.run(1, &["keys", "rotate"]);
     let key = cluster.keyring(1).remove(0);
+
     move_to(&mut cluster, first, 1);
     move_to(&mut cluster, second, 1);
     cluster.converge(&[1, first, second], &[]);
+
     // The command sends all statements of the former cluster to the nodes that have moved.
     cluster[last].cli(&["keys", "rotate", "--force"]);
     move_to(&mut cluster, last, 1);
@@ -82,21 +85,26 @@ fn expulsions_follow_a_cluster_to_a_new_configured_key() {
 #[test]
 fn a_compacted_record_serves_a_node_that_was_off_a_new_node_and_an_expelled_one() {
     need!("a_compacted_record_serves_a_node_that_was_off_a_new_node_and_an_expelled_one", no_wireguard());
+
     let mut cluster = Cluster::new(4);
     let name = cluster.name(3).to_owned();
     cluster.run(1, &["keys", "rotate"]);
     let file = cluster.path(4, "membership.json");
     let [away, lost, emptied] = [2, 3, 4].map(|number| cluster.power_off(number));
     fs::write(file, "").expect("the record");
+
     cluster.run(1, &["expel", &name, "--force"]);
     compact(&cluster, 1);
+
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);
     cluster.power_on(4, emptied);
     cluster.converge(&[1, 4, new], &[]);
+
     cluster.power_on(2, away);
     cluster.power_on(3, lost);
     cluster.shows(3, "has expelled this node");
+
     cluster.run(new, &["keys", "rotate"]);
     cluster.converge(&[1, 2, 4, new], &[3]);
 }
@@ -104,17 +112,22 @@ fn a_compacted_record_serves_a_node_that_was_off_a_new_node_and_an_expelled_one(
 #[test]
 fn a_cluster_that_still_uses_the_common_first_key_survives_its_invited_nodes_and_says_what_to_do() {
     need!("a_cluster_that_still_uses_the_common_first_key_survives_its_invited_nodes", no_wireguard());
+
     let mut cluster = Cluster::new(2);
     let inviter = cluster.add(Node::new(), Gossip::Ours);
+
     cluster.expel(1, 2);
     cluster.shows(2, "has expelled this node");
+
     move_to(&mut cluster, 2, inviter);
     cluster.refused(1, &["join", &Router::address(inviter).to_string()]);
     cluster.shows(inviter, "'node-agent keys rotate' in the inviting cluster");
+
     // The command cannot end, because node 2 takes no key before its new invitation.
     let _command = cluster.spawn(inviter, &["keys", "rotate", "--force"]);
     let has_rotated = || cluster[inviter].cli(&["invite"]).1.contains("clusteros1.");
     wait_until("the inviter has a key of its own", CONVERGENCE, has_rotated);
+
     move_to(&mut cluster, 2, inviter);
     move_to(&mut cluster, 1, inviter);
     cluster.converge(&[1, 2, inviter], &[]);

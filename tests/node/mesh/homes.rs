@@ -152,18 +152,22 @@ fn guest_file(node: &RunningNode, nodes: &[&RunningNode]) -> String {
 #[test]
 fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
     need!("a_server_and_two_homes_reach_each_other", no_nat().or_else(no_laptop));
+
     let cluster = TwoHomes::start([Nat::KeepsPorts; 2], 2);
     let started = Instant::now();
     let nodes = cluster.nodes();
     all_reach_each_other(&nodes);
     eprintln!("all pairs reach each other {:?} after the last start", started.elapsed());
+
     let [one, neighbour, other, _] = &cluster.inner[..] else { unreachable!() };
     takes_path(one, neighbour, None);
     has_endpoint(one, neighbour, "192.168.1.11:51820");
+
     // These two have the same private address.
     takes_path(one, other, None);
     has_endpoint(one, other, "203.0.113.2:51820");
     is_healthy(&nodes);
+
     // The address comes with a peer's heartbeat, which may be later than the tunnel.
     let mut status = String::new();
     eventually("the public address is shown", &[one], || {
@@ -226,10 +230,12 @@ fn a_relay_carries_key_changes_and_is_replaced_when_it_fails() {
 #[test]
 fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_packets() {
     need!("a_server_behind_one_to_one_nat", no_nat());
+
     let internet = Internet::new();
     let cloud = internet.home(10, Nat::OneToOne);
     let homes = [1, 2].map(|number| internet.home(number, Nat::RandomPorts));
     let server = cloud.start(Node::new(), 10, "");
+
     // Docker sets this policy.
     nft(
         &server.node.namespace,
@@ -237,13 +243,16 @@ fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_pac
     );
     let [one, other] = homes.each_ref().map(|home| home.start(Node::new(), 10, SERVER));
     all_reach_each_other(&[&server, &one]);
+
     let nodes = [&server, &one, &other];
     let advice = format!("no path to {}: {} does not forward", other.node.interface, server.node.interface);
     eventually("the advice", &nodes, || !entry(&one, &other)["outage"].is_null());
     eventually("the health check warns", &nodes, || one.cli(&["status", "--check"]).1.contains(&advice));
+
     nft(&server.node.namespace, "delete table ip docker");
     takes_path(&one, &other, Some(&server));
     is_healthy(&nodes);
+
     guest_file(&server, &nodes);
     eventually("invitations have the public address", &nodes, || {
         nodes.iter().all(|node| node.cli(&["invite", "--env"]).1.contains(&format!("NODE_JOIN={SERVER}:7946,")))
@@ -258,15 +267,18 @@ fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_pac
 #[test]
 fn a_closed_port_of_wireguard_is_named_on_both_sides_of_the_router() {
     need!("a_closed_port_of_wireguard_is_named", no_nat());
+
     let internet = Internet::new();
     let home = internet.home(1, Nat::KeepsPorts);
     let server = internet.server(Node::new(), 10);
+
     block(&server, "udp dport 51820");
     let inner = home.start(Node::new(), 10, SERVER);
     eventually("the advice", &[&server, &inner], || {
         inner.cli(&["status"]).1.contains("does not answer at 203.0.113.10:51820: open that port for UDP\n")
             && server.cli(&["status"]).1.contains("open the port 51820 of this node for UDP\n")
     });
+
     nft(&server.node.namespace, "delete table ip provider");
     all_reach_each_other(&[&server, &inner]);
 }

@@ -213,16 +213,19 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
 #[test]
 fn without_the_clusters_key_nothing_gets_in() {
     need!("without_the_clusters_key_nothing_gets_in", no_wireguard());
+
     let router = Router::new();
     let running_nodes = three(&router, Node::new());
     let [victim, other, _] = &running_nodes;
     let traffic = Traffic::begin(other, victim);
     let mut insider = Insider::new(&router, 4);
+
     insider.join("stranger", &tags(victim), &STANDARD.encode([9; 32]), &[Router::address(1)]);
     let gossip = || kit::read(victim.node.root.join("gossip.log")).expect("a log");
     wait_until("gossip says that it refused a packet", EVENTUALLY, || {
         gossip().contains(&Router::address(4).to_string())
     });
+
     for running in &running_nodes {
         let report = report(running);
         assert_eq!(report["peers"].as_array().map(Vec::len), Some(2), "{report}");

@@ -115,7 +115,8 @@ fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
 
     first.run(&["keys", "rotate"]);
     let yaml = first.run(&["invite"]);
-    assert!(yaml.contains("clusteros1.") && !yaml.contains(KEY), "{yaml}");
+    assert!(yaml.contains("clusteros1."), "{yaml}");
+    assert!(!yaml.contains(KEY), "{yaml}");
     let mut third = Guest::start(&router, 3, &yaml, "");
     third.connects(&first);
     third.connects(&second);

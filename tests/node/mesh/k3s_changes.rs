@@ -225,7 +225,8 @@ fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first(
         site.share("a", &[&agent.address], &format!("{}k3s_version: {minor}\n", site.laptop.login(&["a"])))
     };
     let (code, _, err) = edit("1.36");
-    assert!(code == Some(78) && err.contains("lists no k3s 1.36"), "{err}");
+    assert_eq!(code, Some(78), "{err}");
+    assert!(err.contains("lists no k3s 1.36"), "{err}");
     succeeded("the next minor version", edit("1.35"));
     awaits(&server, "1.35.1");
     awaits(&agent, "1.35.1");
@@ -290,7 +291,8 @@ fn the_server_goes_first_and_skips_no_minor_version() {
     let encrypted = site.laptop.login(&["a"]) + "k3s: {server: {secrets-encryption: true}}\n";
     for (file, remedy) in [(linked, "the newest k3s 1.35"), (encrypted, "k3s secrets-encrypt enable")] {
         let (code, _, err) = site.share("a", &[&server.address], &file);
-        assert!(code == Some(78) && err.contains(remedy), "{err}");
+        assert_eq!(code, Some(78), "{err}");
+        assert!(err.contains(remedy), "{err}");
     }
 
     share(&site, &agent, "1.36.1");
@@ -335,7 +337,8 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
 
     awaits(first, FIRST);
     let yaml = first.run("cat /etc/rancher/k3s/config.yaml");
-    assert!(yaml.contains("server: \"https://") && !yaml.contains("cluster-init"), "{yaml}");
+    assert!(yaml.contains("server: \"https://"), "{yaml}");
+    assert!(!yaml.contains("cluster-init"), "{yaml}");
 }
 
 #[test]

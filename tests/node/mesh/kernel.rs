@@ -20,16 +20,20 @@ use kit::{EVENTUALLY, wait_until};
 #[test]
 fn running_it_again_changes_nothing() {
     need!("running_it_again_changes_nothing", no_kernel_wireguard());
+
     let one = Node::new();
     let two = Node::new();
     one.namespace.wire(&two.namespace);
+
     for node in [&one, &two] {
         let (mut agent, _) = node.up();
         assert!(agent.ended().success(), "{}", agent.log());
     }
+
     one.reconcile(&[two.peer("192.0.2.2:51820")]);
     two.reconcile(&[one.peer("192.0.2.1:51820")]);
     assert!(one.reaches(&two));
+
     let before = one.dump();
     let index = one.index();
     let again = one.run(&["wg0"]);
@@ -37,6 +41,7 @@ fn running_it_again_changes_nothing() {
     assert_eq!(one.index(), index);
     assert!(one.reaches(&two));
     assert_eq!(one.dump().peers[0].handshake, before.peers[0].handshake, "a new session");
+
     for node in [&one, &two] {
         assert!(node.run(&["wg0", "--down"]).status.success());
         assert_eq!(node.index(), None);
@@ -46,15 +51,18 @@ fn running_it_again_changes_nothing() {
 #[test]
 fn a_foreign_link_is_left_alone() {
     need!("a_foreign_link_is_left_alone", no_kernel_wireguard());
+
     let node = Node::new();
     assert!(node.up_as(&node.stranger()).is_ok());
     let theirs = node.dump();
+
     for arguments in [["wg0"].as_slice(), &["wg0", "--down"]] {
         let output = node.run(arguments);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(78), "{text}");
         assert!(text.contains("is there already and is not ours (wireguard, alias clusteros:a stranger)"), "{text}");
     }
+
     assert_eq!(node.dump(), theirs);
 }
 
@@ -62,22 +70,28 @@ fn a_foreign_link_is_left_alone() {
 #[test]
 fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
     need!("the_own_key_as_the_kernel_keeps_it_is_no_new_one", no_kernel_wireguard());
+
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two));
+
     let handshake = || one.dump().peers[0].handshake.expect("a handshake").secs();
     let before = handshake();
+
     let text = kit::read(one.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let mut key: Zeroizing<[u8; 32]> = Identity::parse(&text).expect("an identity").wireguard_secret();
     key[0] &= 0b1111_1000;
     key[31] = key[31] & 0b0111_1111 | 0b0100_0000;
     wait_until("a later second", EVENTUALLY, || now() > before);
+
     let send = |key: &Zeroizing<[u8; 32]>| {
         one.with_device(async |device| device.configure(Some(key), None).await.expect("taken"));
         assert_eq!(one.dump().public_key, Some(one.key));
         assert!(one.reaches(&two));
     };
+
     send(&key);
     assert_eq!(handshake(), before, "a new session");
+
     key[0] |= 0b0000_0111;
     send(&key);
     assert!(handshake() > before, "the session is the old one: is there anything to clamp for?");
@@ -99,16 +113,19 @@ fn a_port_that_another_has_leaves_the_one_that_was() {
 fn taking_a_link_down_costs_less_than_deleting_it() {
     need!("taking_a_link_down_costs_less_than_deleting_it", no_kernel_wireguard());
     const DELETED_PEERS: u32 = 100;
+
     let took = |peers: u32, end: &dyn Fn(&Node)| {
         let node = Node::new();
         let (_agent, _) = node.up();
         assert_eq!(node.reconcile(&many(peers)).len(), peers as usize);
+
         let started = Instant::now();
         end(&node);
         let took = started.elapsed();
         assert_eq!(node.index(), None);
         took
     };
+
     let deleted = took(DELETED_PEERS, &|node| {
         node.namespace.enter(|| {
             block_on(async {
@@ -120,18 +137,21 @@ fn taking_a_link_down_costs_less_than_deleting_it() {
             });
         });
     });
+
     let down = |peers| {
         took(peers, &|node| {
             let down = node.run(&["wg0", "--down"]);
             assert!(down.status.success(), "{}", String::from_utf8_lossy(&down.stderr));
         })
     };
+
     // A debug build starts slowly: in an emulated machine it takes seconds.
     let start = down(0);
     let whole = down(1000);
     eprintln!(
         "{DELETED_PEERS} peers deleted with their link: {deleted:?}; 1000 cleared before it: {whole:?}, {start:?} of it without any"
     );
+
     let limit = deleted * (1000 / DELETED_PEERS) / 6;
     assert!(
         whole.saturating_sub(start) < limit.max(Duration::from_secs(1)),
@@ -171,16 +191,20 @@ fn a_kernel_that_learns_wireguard_takes_over_when_the_unit_restarts() {
         "a_kernel_that_learns_wireguard_takes_over_when_the_unit_restarts",
         no_kernel_wireguard().or_else(no_machine)
     );
+
     let module = Module::remove();
     let (one, two) = repair::pair();
     let status_contains = |text: &str| one.cli(&["status"]).1.contains(text);
+
     assert!(
         status_contains("in USERSPACE: this kernel has no WireGuard, so it is slower"),
         "{}",
         one.cli(&["status"]).1
     );
+
     drop(module);
     assert!(status_contains("in USERSPACE"));
+
     // The same as `initctl restart wg0`.
     assert!(one.node.run(&["wg0", "--down"]).status.success());
     let (_agent, notification) = one.node.up();

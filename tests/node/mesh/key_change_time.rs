@@ -17,10 +17,12 @@ fn number(name: &str, default: u8) -> u8 {
 #[test]
 fn a_change_of_the_key() {
     need!("a_change_of_the_key", no_wireguard());
+
     let nodes = number("BENCH_NODES", 2);
     let rounds = number("BENCH_ROUNDS", 1);
     let cluster = Cluster::new(nodes + rounds);
     let mut times: [Vec<Duration>; 2] = Default::default();
+
     for last in (nodes + 1..=nodes + rounds).rev() {
         let commands = [(vec!["keys", "rotate"], last), (vec!["expel", cluster.name(last)], last - 1)];
         for ((command, remaining), times) in commands.iter().zip(&mut times) {
@@ -28,11 +30,14 @@ fn a_change_of_the_key() {
             let started = Instant::now();
             cluster.run(1 + last % nodes, command);
             times.push(started.elapsed());
+
             // The command has ended, so every node has the new key on its disk.
             let key = cluster.keyring(1);
-            assert!(key != before && (1..=*remaining).all(|number| cluster.keyring(number) == key));
+            assert_ne!(key, before);
+            assert!((1..=*remaining).all(|number| cluster.keyring(number) == key));
         }
     }
+
     eprintln!("\n| {nodes} nodes, s | median | least | most |\n|---|---|---|---|");
     for (name, mut times) in ["`keys rotate`", "`expel`"].into_iter().zip(times) {
         times.sort_unstable();

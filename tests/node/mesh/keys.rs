@@ -193,8 +193,11 @@ fn the_key_changes(second: Gossip) {
     assert_eq!(back, sent, "packets were lost");
     let after = peer(one);
     assert_eq!(after.handshake, before.handshake, "there was another handshake");
-    assert!(after.rx > before.rx && after.tx > before.tx, "the peer was recreated: {before:?} {after:?}");
-    assert!(first != new && new != last && first != last);
+    assert!(after.rx > before.rx, "the peer was recreated: {before:?} {after:?}");
+    assert!(after.tx > before.tx, "the peer was recreated: {before:?} {after:?}");
+    assert_ne!(first, new);
+    assert_ne!(new, last);
+    assert_ne!(first, last);
 
     // A new session uses the newest key.
     let again = PeerSpec { psk: last.clone(), ..two.node.peer("192.0.2.2:51820") };
@@ -287,7 +290,8 @@ fn a_key_that_a_node_could_not_keep_is_not_used() {
         (code, (out + &err).replace(&two.node.interface, "node2"))
     };
     let (code, text) = run_keys(&["install", NEW.1]);
-    assert!(code == Some(1) && text.contains("(node2: Failed to write keyring file: "), "{text}");
+    assert_eq!(code, Some(1), "{text}");
+    assert!(text.contains("(node2: Failed to write keyring file: "), "{text}");
     assert_eq!(listed(one), [row(OLD.0, 2, 2), row(NEW.0, 1, 0)]);
     for arguments in [["use", NEW.0], ["use", NEW.1]] {
         let refused = "node-agent: error: unable to use key 45e4cf33: node2 does not hold it; 'node-agent keys install 45e4cf33' \
@@ -325,7 +329,8 @@ fn an_unknown_member_gets_no_key() {
     for arguments in [&["keys", "rotate"][..], &["keys", "install", NEW.1], &["keys", "use", OLD.0]] {
         let (code, out, err) = one.cli(arguments);
         assert_eq!((code, out.as_str()), (Some(1), ""), "{err}");
-        assert!(err.contains(": printer has no valid record") && err.contains("nothing was changed"), "{err}");
+        assert!(err.contains(": printer has no valid record"), "{err}");
+        assert!(err.contains("nothing was changed"), "{err}");
     }
     let (code, out, err) = one.cli(&["keys", "rotate", "--serf-agent", "printer"]);
     assert_eq!((code, out.matches(" 3 of 3 nodes\n").count()), (Some(0), 3), "{out}{err}");
@@ -334,10 +339,12 @@ fn an_unknown_member_gets_no_key() {
 #[test]
 fn a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing() {
     need!("a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing", no_wireguard());
+
     let [one, two] = &cluster(Gossip::Ours);
     let keyring =
         |running: &RunningNode| kit::read(running.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
     let before = peer(one);
+
     let ((), sent, back) = with_traffic(&one.node, &two.node, || {
         two.gossip.signal(libc::SIGSTOP);
         let mut command = one.node.command(&["keys", "rotate", "--force"]);
@@ -351,6 +358,7 @@ fn a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing() {
             keyring(one) == keyring(two) && peer(one).psk == peer(two).psk && peer(one).psk != before.psk
         });
     });
+
     assert!(sent > 40, "{sent} packets");
     assert_eq!(back, sent, "packets were lost");
     assert_eq!(peer(one).handshake, before.handshake, "there was another handshake");

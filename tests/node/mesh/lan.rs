@@ -66,15 +66,20 @@ fn start_node(switch: &Switch, number: u8, join: &'static str) -> RunningNode {
 #[test]
 fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
     need!("the_first_node_of_a_network_says_that_it_searches", no_wireguard());
+
     let switch = Switch::new(ROUTER);
     let first = start_node(&switch, 1, "lan");
+
     let searches = "\nalone      searching the networks of this host for nodes with the same cluster key, for ";
     let status = first.cli(&["status"]);
     assert!(status.1.contains(searches), "{status:?}");
     let (code, out, err) = first.cli(&["status", "--check"]);
-    assert!(code == Some(0) && out.contains("; searching for other nodes for "), "{out}{err}");
+    assert_eq!(code, Some(0), "{out}{err}");
+    assert!(out.contains("; searching for other nodes for "), "{out}{err}");
+
     let second = start_node(&switch, 2, "lan");
     connected(&[&first, &second]);
+
     for running in [&first, &second] {
         let status = running.cli(&["status"]).1;
         assert!(!status.contains("\nalone "), "{status}");
@@ -88,10 +93,13 @@ fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
 fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
     let switch = Switch::new(ROUTER);
     let running_nodes = [1, 2, 3].map(|number| start_node(&switch, number, join));
-    for running in running_nodes.iter().filter(|_| join.is_empty()).skip(1) {
-        assert_eq!(running.cli(&["join", "198.51.100.11"]).0, Some(0));
+    if join.is_empty() {
+        for running in &running_nodes[1..] {
+            assert_eq!(running.cli(&["join", "198.51.100.11"]).0, Some(0));
+        }
     }
     connected(&running_nodes.iter().collect::<Vec<_>>());
+
     let router = Ipv4Addr::new(203, 0, 113, 1);
     switch.0.run(&format!("ip address add {router}/24 dev switch"));
     for (running, number) in running_nodes.iter().zip(101..) {
@@ -124,11 +132,14 @@ fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
 #[test]
 fn nodes_whose_addresses_all_change_at_once_say_what_to_type() {
     need!("nodes_whose_addresses_all_change_at_once_say_what_to_type", no_wireguard());
+
     let (_switch, running_nodes) = renumbered("");
     let advice = "; if they have other addresses now: 'node-agent join ADDRESS', or NODE_JOIN=lan on one network\n";
+
     for running in &running_nodes {
         wait_until("it says what to type", EVENTUALLY, || running.cli(&["status"]).1.contains(advice));
     }
+
     for running in &running_nodes[1..] {
         let result = running.cli(&["join", "203.0.113.101"]);
         assert_eq!(result.0, Some(0), "{result:?}");

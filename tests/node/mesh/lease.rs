@@ -132,12 +132,15 @@ fn no_server_restarts_while_one_of_three_is_off() {
     machines[..2].iter().for_each(|machine| says(machine, "etcd would lose its quorum without this server"));
     let edit = "(cat /config/node.yaml; echo 'k3s: {server: {v: 1}}') | node-agent config apply -";
     let (code, _, error) = machines[0].shell(edit);
-    assert!(code == Some(1) && error.contains("etcd would lose its quorum") && error.contains("--force"), "{error}");
+    assert_eq!(code, Some(1), "{error}");
+    assert!(error.contains("etcd would lose its quorum"), "{error}");
+    assert!(error.contains("--force"), "{error}");
     assert_eq!(starts(&site, "native"), [""; 0]);
 
     let network = "(cat /config/node.yaml; echo 'network: {mtu: 1400}') | node-agent config apply -";
     let (code, _, error) = machines[0].shell(network);
-    assert!(code == Some(1) && error.contains("etcd would lose its quorum"), "{error}");
+    assert_eq!(code, Some(1), "{error}");
+    assert!(error.contains("etcd would lose its quorum"), "{error}");
     machines[0].run(&format!("{network} --force && node-agent config apply /config/node.yaml"));
 
     machines[2].power_on();

@@ -31,7 +31,8 @@ fn share(site: &Site, signer: &str, machine: &Machine, keys: &[&str], more: &str
 }
 
 fn refused((code, out, error): Outcome, cause: &str) {
-    assert!(code != Some(0) && error.contains(cause), "{code:?}: {out}{error}");
+    assert_ne!(code, Some(0), "{code:?}: {out}{error}");
+    assert!(error.contains(cause), "{code:?}: {out}{error}");
 }
 
 #[track_caller]
@@ -220,7 +221,8 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
     assert!(first.run("node-agent config confirm --force && node-agent config export").contains("8080"));
 
     let (code, _, error) = second.shell("node-agent config confirm");
-    assert!(code == Some(0) && error.contains("since this change, "), "{error}");
+    assert_eq!(code, Some(0), "{error}");
+    assert!(error.contains("since this change, "), "{error}");
 }
 
 /// Tags: released
@@ -263,7 +265,8 @@ fn a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs_and_keeps_new_ke
 
     succeeded("removing a", share(&site, "b", new, &["b"], "virtual_ip: 203.0.113.2\n"));
     has_only_b(&site, old);
-    assert!(old.version() == "2" && !old.is_settled());
+    assert_eq!(old.version(), "2");
+    assert!(!old.is_settled());
     new.power_off();
     while old.version() == "2" {
         boots_with_only_b(&site, old);

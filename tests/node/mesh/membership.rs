@@ -28,18 +28,22 @@ pub fn restart_with(cluster: &mut Cluster, number: u8, key: &str) {
 #[test]
 fn an_expulsion_outlives_its_command_and_its_node() {
     need!("an_expulsion_outlives_its_command_and_its_node", no_wireguard());
+
     let mut cluster = Cluster::new(4);
     // Only node 2 learns of the expulsion before node 1 loses power.
     cluster.cut(&[1, 2]);
+
     let mut command = cluster.spawn(1, &["expel", cluster.name(3)]);
     wait_until("the second node knows", SETTLE_TIMEOUT, || cluster.path(2, "expelled").exists());
     command.end();
     let first = cluster.power_off(1);
     assert_eq!(cluster.keyring(4), [OLD.1]);
+
     cluster.cut(&[]);
     let key = cluster.converge(&[2, 4], &[3]);
     cluster.power_on(1, first);
     assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
+
     // Repeating the command succeeds: the node is already expelled.
     assert_eq!(cluster.expel(1, 3)["nodes"].as_array().map(Vec::len), Some(3));
     assert_eq!(cluster.keyring(1), [key]);
@@ -48,15 +52,18 @@ fn an_expulsion_outlives_its_command_and_its_node() {
 #[test]
 fn commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has() {
     need!("commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has", no_wireguard());
+
     let cluster = Cluster::new(5);
     // The partition hides the two expulsions from each other, so each sends its new key to the node that the other
     // expels.
     cluster.cut(&[1, 4]);
+
     thread::scope(|scope| {
         scope.spawn(|| cluster.run(1, &["expel", cluster.name(3), "--force"]));
         scope.spawn(|| cluster.expel(2, 4));
         scope.spawn(|| cluster.run(5, &["keys", "rotate"]));
     });
+
     assert_eq!(cluster.keyring(1), cluster.keyring(4));
     cluster.cut(&[]);
     cluster.converge(&[1, 2, 5], &[3, 4]);
@@ -87,7 +94,8 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
     assert_eq!(cluster.keyring(3), [OLD.1]);
     // The cluster does not go back to a key that an expelled node has.
     let output = cluster.refused(1, &["keys", "install", OLD.1]);
-    assert!(output.contains(" may know it; ") && output.contains(cluster.name(3)), "{output}");
+    assert!(output.contains(" may know it; "), "{output}");
+    assert!(output.contains(cluster.name(3)), "{output}");
     // The status gives no advice on reconnecting the expelled hosts.
     assert!(!cluster.run(1, &["status"]).contains(&Router::address(3).to_string()));
 }
@@ -124,17 +132,21 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
 #[test]
 fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gone() {
     need!("a_node_that_was_off_returns_at_another_address", no_wireguard());
+
     let mut cluster = Cluster::new(2);
     let name = cluster.name(2).to_owned();
     let away = cluster.power_off(2);
+
     // While gossip has it alive at its old address, its return is a name conflict, which ends its gossipd. PID 1 would
     // restart that, but there is none here.
     wait_until("gossip sees it down", EVENTUALLY, || peer(&cluster[1], &name)["status"] != "alive");
+
     cluster.run(1, &["keys", "rotate", "--force"]);
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);
     connected(&[&cluster[1], &cluster[new]]);
     cluster.run(new, &["expel", cluster.name(1), "--force"]);
+
     cluster.router.unplug(2);
     let back = cluster.add(away, Gossip::Ours);
     cluster.run(back, &["join", &Router::address(new).to_string()]);
@@ -155,7 +167,8 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
         cluster.shows(number, &format!("wrong      {ours} and {theirs} have expelled each other"));
         assert!(cluster.refused(number, &["status", "--check"]).contains("run 'node-agent invite' there"));
     }
-    assert!(cluster.keyring(1) == cluster.keyring(2) && cluster.keyring(2) != cluster.keyring(4));
+    assert_eq!(cluster.keyring(1), cluster.keyring(2));
+    assert_ne!(cluster.keyring(2), cluster.keyring(4));
 
     let key = invitation(&cluster, 1);
     restart_with(&mut cluster, 4, &key);
@@ -165,19 +178,21 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
 #[test]
 fn a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it() {
     need!("a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it", no_wireguard());
+
     let mut cluster = Cluster::new(2);
     let name = cluster.name(2).to_owned();
     let lost = cluster.power_off(2);
     let first = cluster.power_off(1);
+
     cluster.power_on(1, first);
     let new = cluster.add(Node::new(), Gossip::Ours);
     cluster.join(new, 1);
     assert!(peer(&cluster[new], &name).is_null());
+
     let output = cluster.run(new, &["expel", &name]);
-    assert!(
-        output.contains("refuse its identity for good")
-            && output.ends_with("'node-agent invite' prints its configuration\n")
-    );
+    assert!(output.contains("refuse its identity for good"), "{output}");
+    assert!(output.ends_with("'node-agent invite' prints its configuration\n"), "{output}");
+
     cluster.power_on(2, lost);
     cluster.shows(2, &format!("{} has expelled this node", cluster.name(new)));
     cluster.converge(&[1, new], &[2]);
@@ -186,21 +201,27 @@ fn a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it() {
 #[test]
 fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
     need!("a_configured_key_replaces_the_stored_one_only_if_it_is_new", no_wireguard());
+
     let mut cluster = Cluster::new(1);
     cluster.run(1, &["keys", "rotate"]);
     let invited = invitation(&cluster, 1);
+
     let new = cluster.add(Node::with_key(&invited), Gossip::Ours);
     cluster.join(new, 1);
     cluster.run(new, &["keys", "rotate"]);
     let key = cluster.converge(&[1, new], &[]);
+
     // The node is configured with the cluster's original key, which it has never had.
     restart_with(&mut cluster, new, OLD.1);
     assert_eq!(cluster.keyring(new), [key.as_str()]);
+
     // A mistyped key, and its correction.
     restart_with(&mut cluster, new, NEW.1);
     assert_eq!(cluster.keyring(new), [NEW.1]);
+
     restart_with(&mut cluster, new, &invited);
     assert_eq!(cluster.keyring(new), [key.as_str()]);
+
     // The keyring is deleted, and then the file of membership statements is corrupted.
     for (file, text) in [("keyring", None), ("membership.json", Some("{\"version\":"))] {
         let path = cluster.path(new, file);
@@ -214,17 +235,21 @@ fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
 #[test]
 fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
     need!("a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why", no_wireguard());
+
     let mut cluster = Cluster::new(2);
     cluster.run(1, &["keys", "rotate"]);
+
     let mut node = Node::new();
     node.join = "198.51.100.6";
     let thief = cluster.add(node, Gossip::Ours);
     cluster.shows(thief, "this node's key is superseded");
+
     assert!(
         cluster.refused(thief, &["status", "--check"]).contains("run 'node-agent invite' on a node of the cluster")
     );
     cluster.refused(thief, &["join", &Router::address(2).to_string()]);
     cluster.converge(&[1, 2], &[thief]);
+
     // A node of another cluster does not even learn that a key is superseded.
     let neighbour = cluster.add(Node::with_key(NEW.1), Gossip::Ours);
     cluster.refused(neighbour, &["join", &Router::address(2).to_string()]);
@@ -235,21 +260,27 @@ fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
 #[test]
 fn a_node_that_cannot_write_takes_the_key_and_stores_it_later() {
     need!("a_node_that_cannot_write_takes_the_key_and_stores_it_later", no_wireguard());
+
     let cluster = Cluster::new(4);
+
     // Each file is first written under another name, so a directory with that name makes the write fail.
     let agent = cluster[4].agent.0.id();
     let drafts = [cluster.path(2, "keyring.new"), cluster.path(4, &format!(".membership.json.{agent}.new"))];
     drafts.iter().for_each(|draft| fs::create_dir(draft).expect("a directory"));
+
     let output = cluster.refused(1, &["expel", cluster.name(3)]);
     assert!(output.contains(" to store the new key, which it uses: unable to write "), "{output}");
+
     for (number, file) in [(2, "keyring"), (4, "membership.json")] {
         // The keyring must not be written without the statements: after a restart the node would hand the key to the
         // expelled node.
         assert_eq!(cluster.keyring(number), [OLD.1]);
         let output = cluster.refused(number, &["status", "--check"]);
-        assert!(output.contains(&format!("{file}: ")) && output.contains("repair the disk"), "{output}");
+        assert!(output.contains(&format!("{file}: ")), "{output}");
+        assert!(output.contains("repair the disk"), "{output}");
         assert_eq!(peer(&cluster[1], cluster.name(number))["status"], "alive");
     }
+
     drafts.iter().for_each(|draft| fs::remove_dir(draft).expect("the directory"));
     cluster.converge(&[1, 2, 4], &[3]);
 }
@@ -260,7 +291,8 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
     let mut cluster = Cluster::of([Gossip::Ours, Gossip::Serf, Gossip::Ours].map(|gossip| (Node::new(), gossip)));
     let blocked = format!("{}, which cannot be given the key in secret", cluster.name(2));
     let output = cluster.refused(1, &["expel", cluster.name(3)]);
-    assert!(output.contains(&blocked) && output.contains("upgrade it"), "{output}");
+    assert!(output.contains(&blocked), "{output}");
+    assert!(output.contains("upgrade it"), "{output}");
     let output = cluster.refused(1, &["status", "--check"]);
     assert!(
         output.contains(&format!("the expelled {} may know the key in use: waiting for {blocked}", cluster.name(3))),
@@ -282,15 +314,19 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
 #[test]
 fn a_node_that_was_away_during_the_steps_by_hand_returns() {
     need!("a_node_that_was_away_during_the_steps_by_hand_returns", no_wireguard());
+
     let mut cluster = Cluster::new(3);
     let name = cluster.name(3).to_owned();
     let away = cluster.power_off(3);
+
     for number in [1, 2] {
         wait_until("it has failed", EVENTUALLY, || peer(&cluster[number], &name)["status"] == "failed");
     }
+
     for step in [["keys", "install", NEW.1], ["keys", "use", NEW.0], ["keys", "remove", OLD.0]] {
         wait_until("the next step", EVENTUALLY, || cluster[1].cli(&step).0 == Some(0));
     }
+
     cluster.power_on(3, away);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), NEW.1);
 }

@@ -23,17 +23,21 @@ fn stderr_and_code(output: &Output) -> (String, Option<i32>) {
 #[test]
 fn it_waits_for_the_interface_and_does_nothing_twice() {
     need!("it_waits_for_the_interface_and_does_nothing_twice", no_network());
+
     let node = Node::new();
     let other = Namespace::new();
     let wanted = [("NODE_ADDRESS", "198.51.100.7/24"), ("NODE_GATEWAY", "198.51.100.1"), ("NODE_INTERFACE", "wire")];
+
     let first = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| network(&node, &wanted));
         node.namespace.wire(&other);
         waiting.join().expect("node-agent")
     });
+
     let line = "node-agent: info: wire is up: 198.51.100.7/24, default route over 198.51.100.1\n";
     assert_eq!(stderr_and_code(&first), (line.to_owned(), Some(0)));
     assert_eq!(stderr_and_code(&network(&node, &wanted)), (line.to_owned(), Some(0)));
+
     let left = node.namespace.enter(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
         socket.connect("203.0.113.9:9").expect("a route");
@@ -57,11 +61,13 @@ fn a_gateway_beside_the_network_is_a_mistake() {
 #[test]
 fn the_gateway_of_a_rented_server_is_in_another_network() {
     need!("the_gateway_of_a_rented_server_is_in_another_network", no_network());
+
     let node = Node::new();
     let other = Namespace::new();
     node.namespace.wire(&other);
     let text = "network: {links: {wire: {address: 203.0.113.7/32, gateway: 172.31.1.1}}}\n";
     std::fs::write(node.root.join("etc/cluster-os/node.yaml"), text).expect("node.yaml");
+
     let variables = [("NODE_ADDRESS", "203.0.113.7/32"), ("NODE_GATEWAY", "172.31.1.1")];
     let line = "node-agent: info: wire is up: 203.0.113.7/32, default route over 172.31.1.1\n";
     for wanted in [&[][..], &variables] {
@@ -82,20 +88,24 @@ fn without_an_address_only_lo_comes_up() {
 #[test]
 fn an_address_to_announce_may_come_late() {
     need!("an_address_to_announce_may_come_late", no_network());
+
     let node = Node::new();
     let other = Namespace::new();
     std::fs::write(node.root.join("etc/cluster-os/node.yaml"), "discovery: {}\n").expect("node.yaml");
     let identity = || std::fs::read(node.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let before = identity();
+
     let (text, code) = stderr_and_code(&node.run(&["init"]));
     assert_eq!(code, Some(70), "{text}");
     let line = "node-agent: error: unable to find an address that other nodes can reach: no interface has one yet; trying \
                 again, or set NODE_ADVERTISE\n";
     assert!(text.ends_with(line), "{text}");
+
     let mut late = node.namespace.enter(|| node.command(&["init"]).stderr(Stdio::piped()).spawn().expect("node-agent"));
     let mut lines = BufReader::new(late.stderr.take().expect("its messages")).lines().map(|line| line.expect("text"));
     let waits = "node-agent: info: waiting for an address: no interface has one that other nodes can reach";
     assert!(lines.any(|line| line == waits), "it does not wait");
+
     node.namespace.wire(&other);
     let rest: Vec<String> = lines.collect();
     assert!(late.wait().expect("its end").success(), "{rest:?}");

@@ -79,7 +79,8 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
     cluster[2].agent.end();
     assert_eq!(row(&cluster, 2, |row| row["answered"] == false)["version"], env!("CARGO_PKG_VERSION"));
     let (code, out, _) = cluster[1].cli(&["nodes"]);
-    assert!(code == Some(1) && out.contains(&format!("\n{} did not answer: ", cluster.name(2))), "{out}");
+    assert_eq!(code, Some(1), "{out}");
+    assert!(out.contains(&format!("\n{} did not answer: ", cluster.name(2))), "{out}");
 }
 
 #[test]
@@ -115,11 +116,13 @@ fn encodings(secret: &[u8]) -> Vec<String> {
 #[test]
 fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
     need!("the_archive_for_a_bug_report_has_no_key", no_wireguard());
+
     let cluster = Cluster::new(2);
     cluster.run(1, &["keys", "rotate"]);
     let key = cluster.converge(&[1, 2], &[]);
     let node = &cluster[1].node;
     let root = &cluster[1].node.root;
+
     let read = |path: &str| kit::read(root.join(path)).expect("a file");
     let field = |path, name: &str| {
         serde_json::from_str::<Value>(&read(path)).expect("JSON")[name].as_str().expect("text").to_owned()
@@ -128,6 +131,7 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
         fs::create_dir_all(root.join(path).parent().expect("a directory")).expect("a directory");
         fs::write(root.join(path), text).expect("a file");
     };
+
     let identity = "var/lib/cluster-os/identity.json";
     let mut secrets = vec![
         KEY.to_vec(),
@@ -138,6 +142,7 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
         field("run/cluster-os/serf.json", "rpc_auth").into(),
         derive_hex(&KEY, b"clusteros-init k3s token 1").as_str().into(),
     ];
+
     let words = [
         "$6$salt$hashhash",
         "s3s3s3s3word",
@@ -149,6 +154,7 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
     ];
     let [hash, s3, datastore, variable, flag, mounted, env_file] = words;
     secrets.extend(words.map(Vec::from));
+
     let yaml = format!(
         "login: {{password_hash: '{hash}'}}\n\
          k3s: {{server: {{etcd-s3-secret-key: {s3}, datastore-endpoint: 'postgres://k3s:{datastore}@db/k3s'}}}}\n"
@@ -176,12 +182,14 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
     assert_eq!(cluster.run(1, &["support", name]), format!("{name}\n"));
     assert!(cluster.refused(1, &["support", name]).contains("name another file"));
     assert_eq!(fs::metadata(&path).expect("the archive").permissions().mode() & 0o777, 0o600);
+
     let archive = String::from_utf8_lossy(&fs::read(&path).expect("the archive")).into_owned();
     for form in &forms {
         for part in form.as_bytes().windows(form.len().min(16)).step_by(4) {
             assert!(!archive.contains(str::from_utf8(part).expect("ASCII")), "the archive has a part of {form}");
         }
     }
+
     assert!(Command::new("tar").args(["-xf", name, "-C"]).arg(root).status().expect("tar").success());
     let unpacked = |path: &str| read(&format!("clusteros-support/{path}"));
     assert_eq!(unpacked("var/log/cluster-os/db.log"), "it is [redacted] today\n".repeat(forms.len()));
@@ -194,9 +202,11 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
 #[test]
 fn a_member_that_stays_off_after_a_power_cut_of_all_is_listed() {
     need!("a_member_that_stays_off", no_wireguard());
+
     let mut cluster = Cluster::new(2);
     let is_stored = || kit::read(cluster.path(1, "membership.json")).is_ok_and(|text| text.contains(cluster.name(2)));
     wait_until("it is a member", EVENTUALLY, is_stored);
+
     let name = cluster.name(2).to_owned();
     let first = cluster.power_off(1);
     let _second = cluster.power_off(2);

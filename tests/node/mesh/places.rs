@@ -30,12 +30,14 @@ fn a_node_that_is_out_of_touch_changes_the_key_only_by_force_and_who_is_left_out
     let dead = dead.interface.as_str();
     for command in [&["remove", dead][..], &["expel", dead], &["keys", "rotate"]] {
         let refusal = cluster.refused(2, command);
-        assert!(refusal.contains(first) && refusal.contains("--force"), "{refusal}");
+        assert!(refusal.contains(first), "{refusal}");
+        assert!(refusal.contains("--force"), "{refusal}");
     }
     assert_eq!(cluster.keyring(2), [OLD.1]);
 
     let done = cluster.run(2, &["remove", dead, "--force"]);
-    assert!(done.contains(&format!("away: {first};")) && !done.contains("the other nodes refuse"), "{done}");
+    assert!(done.contains(&format!("away: {first};")), "{done}");
+    assert!(!done.contains("the other nodes refuse"), "{done}");
     cluster.cut(&[]);
     cluster.converge(&[1, 2], &[new]);
     cluster.shows(1, &format!("{newer} is missing"));

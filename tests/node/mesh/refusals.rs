@@ -36,6 +36,7 @@ fn without_the_capability() {
         "without_the_capability",
         no_network().or_else(|| (!able).then(|| "no setpriv(1) that drops capabilities".to_owned()))
     );
+
     let node = Node::new();
     let output = through(&node, &before);
     let cause = "no permission to change the network; give the container CAP_NET_ADMIN (--cap-add NET_ADMIN)";
@@ -68,8 +69,10 @@ fn without_a_tun_device() {
 #[test]
 fn with_a_taken_port() {
     need!("with_a_taken_port", no_wireguard());
+
     let node = Node::new();
     let taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51820")).expect("the port");
+
     let output = node.run(&["wg0"]);
     let expected = format!(
         "node-agent: error: unable to bring up {}: UDP port 51820 is taken by another program; \
@@ -78,10 +81,12 @@ fn with_a_taken_port() {
     );
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!((text.as_ref(), output.status.code()), (expected.as_str(), Some(1)));
+
     drop(taken);
     // A child that another test forks has a copy of the socket until its exec.
     let sockets = || std::fs::read_to_string("/proc/thread-self/net/udp").expect("the sockets");
     wait_until("the port is free", EVENTUALLY, || !node.namespace.enter(sockets).contains(&format!(":{:X} ", 51820)));
+
     let (mut agent, _) = node.up();
     assert!(node.run(&["wg0", "--down"]).status.success());
     agent.ended();
@@ -90,6 +95,7 @@ fn with_a_taken_port() {
 #[test]
 fn a_link_that_is_not_ours() {
     need!("a_link_that_is_not_ours", no_network());
+
     let node = Node::new();
     node.namespace.enter(|| {
         crate::namespaces::block_on(async {
@@ -99,6 +105,7 @@ fn a_link_that_is_not_ours() {
             handle.link().add(link).execute().await.expect("a link");
         });
     });
+
     for (arguments, verb) in [(["wg0"].as_slice(), "bring up"), (&["wg0", "--down"], "take down")] {
         let output = node.run(arguments);
         let expected = format!(
@@ -107,6 +114,7 @@ fn a_link_that_is_not_ours() {
             node.interface
         );
         let text = String::from_utf8_lossy(&output.stderr);
+
         assert_eq!((text.as_ref(), output.status.code()), (expected.as_str(), Some(78)));
         assert!(node.index().is_some());
     }
@@ -196,7 +204,8 @@ fn a_mesh_that_overlaps_the_host() {
     over("10.42.0.0", 16, true);
     let refused = node.run(&["wg0"]);
     let text = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(1) && text.ends_with("take that away; trying again\n"), "{text}");
+    assert_eq!(refused.status.code(), Some(1), "{text}");
+    assert!(text.ends_with("take that away; trying again\n"), "{text}");
 
     let moved = node.namespace.enter(|| {
         let mut command = node.command(&["info"]);
@@ -208,6 +217,7 @@ fn a_mesh_that_overlaps_the_host() {
 #[test]
 fn a_mesh_that_overlaps_what_k3s_gives_to_pods() {
     need!("a_mesh_that_overlaps_what_k3s_gives_to_pods", no_network());
+
     let node = Node::new();
     let path = node.root.join("etc/cluster-os/node.yaml");
     let text = format!(
@@ -215,6 +225,7 @@ fn a_mesh_that_overlaps_what_k3s_gives_to_pods() {
         node.interface
     );
     std::fs::write(&path, text).expect("node.yaml");
+
     assert_overlap(
         &node,
         "k3s.server.cluster-cidr: 10.42.128.0/17 overlaps the mesh, 10.42.0.0/16; choose another range there, or another one \

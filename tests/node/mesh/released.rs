@@ -149,7 +149,8 @@ fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
     drop(cluster.power_off(2));
     wait_until("it has failed", EVENTUALLY, || peer(&cluster[1], &name)["status"] == "failed");
     let stderr = cluster.refused(1, &["keys", "rotate"]);
-    assert!(stderr.contains(&format!("{name} is away")) && stderr.contains("upgrade it"), "{stderr}");
+    assert!(stderr.contains(&format!("{name} is away")), "{stderr}");
+    assert!(stderr.contains("upgrade it"), "{stderr}");
 }
 
 #[test]
@@ -171,7 +172,8 @@ fn a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded() {
     need!("a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded", no_releases());
     let mut cluster = cluster(&[THIS, V0_1_0A, THIS, THIS]);
     let stderr = cluster.refused(1, &["expel", cluster.name(3)]);
-    assert!(stderr.contains(&format!("waits for {}, ", cluster.name(2))) && stderr.contains("upgrade it"), "{stderr}");
+    assert!(stderr.contains(&format!("waits for {}, ", cluster.name(2))), "{stderr}");
+    assert!(stderr.contains("upgrade it"), "{stderr}");
     assert!([1, 2, 3, 4].iter().all(|number| cluster.keyring(*number) == [OLD.1]));
     install(&mut cluster, 2, THIS);
     cluster.converge(&[1, 2, 4], &[3]);
@@ -180,15 +182,18 @@ fn a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded() {
 #[test]
 fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_through_a_roll_back() {
     need!("an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade", no_releases());
+
     let mut cluster = cluster(&[V0_1_0B, V0_1_0B, V0_1_0B]);
     cluster[2].agent.end();
     cluster.refused(1, &["expel", cluster.name(3)]);
     let listed = kit::read(cluster.path(1, "expelled")).expect("a list");
+
     for number in [1, 2] {
         install(&mut cluster, number, THIS);
     }
     wait_until("the key changes by itself", CONVERGENCE, || cluster.keyring(1) != [OLD.1]);
     let key = cluster.converge(&[1, 2], &[3]);
+
     install(&mut cluster, 2, V0_1_0B);
     connected(&[&cluster[1], &cluster[2]]);
     assert_eq!(cluster.keyring(2), [key]);
@@ -201,13 +206,16 @@ fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_thro
 #[test]
 fn a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation_returns_by_its_upgrade() {
     need!("a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation", no_releases());
+
     let mut cluster = cluster(&[THIS, V0_1_0B, THIS, THIS]);
     cluster.run(1, &["keys", "rotate"]);
     let name = cluster.name(2).to_owned();
     let mut away = cluster.power_off(2);
     wait_until("it has failed", EVENTUALLY, || peer(&cluster[1], &name)["status"] == "failed");
+
     cluster.expel(1, 3);
     let key = cluster.converge(&[1, 4], &[3]);
+
     away.programs = None;
     cluster.power_on(2, away);
     assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
@@ -216,10 +224,12 @@ fn a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation_returns_by_its_upg
 #[test]
 fn nodes_of_0_1_0c_join_rotate_and_expel() {
     need!("nodes_of_0_1_0c_join_rotate_and_expel", no_releases());
+
     let mut cluster = cluster(&[THIS, V0_1_0C, THIS, V0_1_0C]);
     cluster.expel(1, 4);
     cluster.expel(2, 3);
     cluster.converge(&[1, 2], &[3, 4]);
+
     for (inviter, version) in [(1, V0_1_0C), (2, THIS)] {
         let mut node = Node::with_key(&invitation(&cluster, inviter));
         node.programs = version.and_then(programs);
@@ -228,21 +238,25 @@ fn nodes_of_0_1_0c_join_rotate_and_expel() {
         connected(&[&cluster[1], &cluster[2], &cluster[new]]);
         cluster.run(new, &["keys", "rotate"]);
     }
+
     cluster.converge(&[1, 2, 5, 6], &[3, 4]);
 }
 
 #[test]
 fn nodes_that_are_rolled_back_to_0_1_0c_open_their_files() {
     need!("nodes_that_are_rolled_back_to_0_1_0c_open_their_files", no_releases());
+
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
     cluster.expel(1, 3);
+
     for version in [V0_1_0C, THIS] {
         let key = cluster.converge(&[1, 2], &[3]);
         for number in [1, 2] {
             install(&mut cluster, number, version);
             assert!(!cluster.path(number, "membership.damaged").exists(), "{}", cluster[number].log());
         }
+
         assert_eq!(cluster.converge(&[1, 2], &[3]), key);
         assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
         cluster.run(2, &["keys", "rotate"]);
@@ -252,22 +266,27 @@ fn nodes_that_are_rolled_back_to_0_1_0c_open_their_files() {
 #[test]
 fn nodes_of_0_1_0c_work_with_a_compacted_record() {
     need!("nodes_of_0_1_0c_work_with_a_compacted_record", no_releases());
+
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
     cluster.expel(1, 3);
     compact(&cluster, 1);
     let key = cluster.converge(&[1, 2], &[3]);
+
     [1, 2].into_iter().for_each(|number| install(&mut cluster, number, V0_1_0C));
     assert_eq!(cluster.converge(&[1, 2], &[3]), key);
     assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+
     let mut node = Node::with_key(&invitation(&cluster, 2));
     node.programs = V0_1_0C.and_then(programs);
     let new = cluster.add(node, Gossip::Ours);
     cluster.join(new, 2);
     cluster.converge(&[1, 2, new], &[3]);
+
     cluster.run(2, &["keys", "rotate"]);
     install(&mut cluster, 2, THIS);
     cluster.converge(&[1, 2, new], &[3]);
+
     cluster.expel(new, 1);
     cluster.converge(&[2, new], &[1, 3]);
 }
@@ -275,23 +294,29 @@ fn nodes_of_0_1_0c_work_with_a_compacted_record() {
 #[test]
 fn a_node_that_misses_a_compaction_and_returns_as_0_1_0c_follows_rotates_and_expels() {
     need!("a_node_that_misses_a_compaction_and_returns_as_0_1_0c", no_releases());
+
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.expel(1, 3);
     cluster.run(1, &["keys", "rotate"]);
+
     let mut away = cluster.power_off(2);
     (0..2).for_each(|_| drop(cluster.run(1, &["keys", "rotate", "--force"])));
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);
     cluster.converge(&[1, new], &[3]);
+
     compact(&cluster, 1);
     let key = cluster.converge(&[1, new], &[3]);
+
     away.programs = V0_1_0C.and_then(programs);
     cluster.power_on(2, away);
     assert_eq!(cluster.converge(&[1, 2, new], &[3]), key);
+
     for by in [1, 2, new] {
         cluster.run(by, &["keys", "rotate"]);
         cluster.converge(&[1, 2, new], &[3]);
     }
+
     cluster.expel(2, 1);
     let key = cluster.converge(&[2, new], &[1, 3]);
     install(&mut cluster, 2, THIS);
@@ -301,12 +326,15 @@ fn a_node_that_misses_a_compaction_and_returns_as_0_1_0c_follows_rotates_and_exp
 #[test]
 fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
     need!("guests_and_an_expulsion_outlast_key_changes_during_a_rollback", no_releases());
+
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
+
     [1, 2, 3].into_iter().for_each(|number| install(&mut cluster, number, V0_1_0B));
     connected(&[&cluster[1], &cluster[2], &cluster[3]]);
     cluster.run(1, &["keys", "rotate"]);
     cluster.expel(1, 3);
+
     [3, 1, 2].into_iter().for_each(|number| install(&mut cluster, number, THIS));
     cluster.converge(&[1, 2], &[3]);
     cluster.run(2, &["keys", "rotate"]);
@@ -336,18 +364,22 @@ fn a_key_and_a_node_from_before_the_upgrade_stay_out() {
 #[test]
 fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_it() {
     need!("an_older_node_that_is_off_holds_up_a_rotation", no_releases());
+
     let mut cluster = cluster(&[THIS, V0_1_0B]);
     let mut older = cluster.power_off(2);
     install(&mut cluster, 1, THIS);
     let new = cluster.add(Node::new(), Gossip::Ours);
+
     cluster.join(new, 1);
     connected(&[&cluster[1], &cluster[new]]);
     for number in [1, new] {
         assert!(cluster.refused(number, &["keys", "rotate"]).contains(&format!("{} is away", older.interface)));
     }
+
     older.programs = None;
     cluster.power_on(2, older);
     cluster.converge(&[1, 2, new], &[]);
+
     drop(cluster.power_off(2));
     cluster.run(new, &["keys", "rotate"]);
 }
@@ -355,14 +387,17 @@ fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_i
 #[test]
 fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
     need!("every_disk_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
+
     let mut node = Node::new();
     node.ephemeral = "true";
+
     for version in [THIS, V0_1_0B, V0_1_0C, V0_2_0, V0_3_0, LAST] {
         node.programs = version.and_then(programs);
         assert!(node.run(&["init"]).status.success(), "{version:?}");
         let text = kit::read(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
         assert!(text.contains("ephemeral: true"), "{version:?}");
     }
+
     // The first version has no disk that rolls back. It refuses the key by name, as the upgrade notes say.
     node.programs = V0_1_0A.and_then(programs);
     let refused = node.run(&["init"]);
@@ -373,11 +408,13 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
 #[test]
 fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
     need!("a_rollback_accepts_the_stored_form_of_a_virtual_ip", no_releases());
+
     for version in [V0_1_0B, V0_1_0C] {
         let mut node = Node::new();
         let file = node.root.join("etc/cluster-os/node.yaml");
         let read = || kit::read(&file).expect("node.yaml");
         std::fs::write(&file, read() + "virtual_ip: 192.0.2.50\n").expect("node.yaml");
+
         for (version, code) in [(version, 78), (THIS, 0), (version, 0)] {
             node.programs = version.and_then(programs);
             assert_eq!(node.run(&["init"]).status.code(), Some(code), "{version:?}");

@@ -31,7 +31,8 @@ pub fn pair() -> (RunningNode, RunningNode) {
     wait_until("each is the other's peer", SETTLE_TIMEOUT, || {
         !one.node.dump().peers.is_empty() && !two.node.dump().peers.is_empty()
     });
-    assert!(one.node.reaches(&two.node) && two.node.reaches_by_ipv6(&one.node));
+    assert!(one.node.reaches(&two.node));
+    assert!(two.node.reaches_by_ipv6(&one.node));
     (one, two)
 }
 
@@ -76,6 +77,7 @@ pub fn is_connected(one: &RunningNode, two: &RunningNode) -> bool {
 #[test]
 fn an_address_stays_when_one_before_it_goes() {
     need!("an_address_stays_when_one_before_it_goes", no_network());
+
     let one = Namespace::new();
     let two = Namespace::new();
     one.wire(&two);
@@ -89,7 +91,9 @@ fn an_address_stays_when_one_before_it_goes() {
             (changed, links.has(index, ours.into()).await.expect("addresses"))
         })
     });
-    assert!(changed && there, "{changed} {there}");
+
+    assert!(changed, "the address has not changed");
+    assert!(there, "the address is missing");
 }
 
 #[test]
@@ -248,9 +252,11 @@ fn recreates_link(one: &RunningNode, two: &RunningNode) {
 #[test]
 fn a_route_that_comes_to_hide_a_peer_is_named() {
     need!("a_route_that_comes_to_hide_a_peer_is_named", no_wireguard());
+
     let (one, two) = pair();
     let healthy = || one.cli(&["status", "--check"]).0 == Some(0);
     wait_until("a tunnel", SETTLE_TIMEOUT, healthy);
+
     let [first, second, third, _] = two.node.address.octets();
     let hidden = Ipv4Addr::new(first, second, third, 0);
     let route = |add: bool| {
@@ -269,11 +275,15 @@ fn a_route_that_comes_to_hide_a_peer_is_named() {
             });
         });
     };
+
     route(true);
     let expected = format!("{hidden}/24 is routed over wire, which hides {}: take that away\n", two.node.interface);
     wait_until("it is named", REPAIR_TIMEOUT, || one.cli(&["status"]).1.contains(&expected));
     let (code, _, err) = one.cli(&["status", "--check"]);
-    assert!(code == Some(1) && err.contains(&expected) && one.log().contains(&expected), "{err}");
+    assert_eq!(code, Some(1), "{err}");
+    assert!(err.contains(&expected), "{err}");
+    assert!(one.log().contains(&expected), "{err}");
+
     route(false);
     wait_until("it is healthy again", REPAIR_TIMEOUT, healthy);
     assert!(one.node.reaches(&two.node));

@@ -26,7 +26,9 @@ fn a_second_agent_touches_nothing() {
     let before = socket();
 
     let (code, _, error) = node.cli(&["start"]);
-    assert!(code == Some(1) && error.contains("runs already") && error.contains("'initctl restart "), "{error}");
+    assert_eq!(code, Some(1), "{error}");
+    assert!(error.contains("runs already"), "{error}");
+    assert!(error.contains("'initctl restart "), "{error}");
     assert_eq!(socket(), before);
 }
 

@@ -133,20 +133,24 @@ fn a_host_moves(lossy: bool) {
 #[test]
 fn a_host_whose_uplink_is_away_for_a_moment_stays_where_it_is() {
     need!("a_host_whose_uplink_is_away_for_a_moment_stays_where_it_is", no_wireguard());
+
     let router = Router::new();
     let [one, away] = [1, 2].map(|port| {
         let node = Node::new();
         router.plug(&node.namespace, port);
         RunningNode::start_with(node, "", Gossip::Ours, "")
     });
+
     join(&away, 1);
     let name = &away.node.interface;
     let there = Some(Router::address(2).into());
     wait_until("it is there", EVENTUALLY, || gossip_address(&one, name) == there);
+
     // The bridge keeps this address when the uplink is lost. The node must not announce it.
     bridge(&away.node, "172.17.0.1", 16);
     router.unplug(2);
     wait_until("it is missed", EVENTUALLY, || gossip_address(&one, name).is_none());
+
     router.plug(&away.node.namespace, 2);
     wait_until("it is back", SETTLE_TIMEOUT, || gossip_address(&one, name) == there);
     assert!(!away.log().contains("this host is at"), "{}", away.log());
@@ -156,11 +160,14 @@ fn a_host_whose_uplink_is_away_for_a_moment_stays_where_it_is() {
 #[test]
 fn a_host_that_has_only_ipv6_at_first_is_shown_where_its_gossip_listens_later() {
     need!("a_host_that_has_only_ipv6_at_first", no_wireguard());
+
     let node = Node::new();
     bridge(&node, "2001:db8::1", 64);
+
     let running = RunningNode::start_with(node, "", Gossip::Ours, "");
     let name = &running.node.interface;
     assert_eq!(gossip_address(&running, name), "2001:db8::1".parse().ok());
+
     let router = Router::new();
     router.plug(&running.node.namespace, 1);
     wait_until("it is at its IPv4 address", SETTLE_TIMEOUT, || {
@@ -171,20 +178,24 @@ fn a_host_that_has_only_ipv6_at_first_is_shown_where_its_gossip_listens_later() 
 #[test]
 fn a_host_that_was_told_its_new_address_is_heard_there_as_soon_as_its_agent_runs() {
     need!("a_host_that_was_told_its_new_address", no_wireguard());
+
     let router = Router::new();
     let [one, mut moved] = [1, 2].map(|port| {
         let node = Node::new();
         router.plug(&node.namespace, port);
         RunningNode::start(node, &Router::address(port).to_string())
     });
+
     join(&moved, 1);
     connected(&[&one, &moved]);
     let at =
         |running: &RunningNode| running.node.dump().peers.into_iter().find_map(|peer| peer.endpoint).map(|at| at.ip());
     assert_eq!(at(&one), Some(Router::address(2).into()));
+
     router.unplug(2);
     router.plug(&moved.node.namespace, 3);
     moved.reconfigure(&Router::address(3).to_string(), "");
+
     // The tunnel is idle. Unless the agent sends a packet, the peers learn the new address only from the next
     // keepalive, 25 to 58 s after the last one.
     let began = Instant::now();
@@ -213,14 +224,17 @@ fn gossip_log(running: &RunningNode) -> String {
 #[test]
 fn an_address_that_was_given_by_hand_is_the_hands_to_change() {
     need!("an_address_that_was_given_by_hand_is_the_hands_to_change", no_wireguard());
+
     let router = Router::new();
     let node = Node::new();
     router.plug(&node.namespace, 1);
     let running = RunningNode::start(node, &Router::address(1).to_string());
     let name = &running.node.interface;
     wait_until("its gossip is there", EVENTUALLY, || gossip_address(&running, name) == Some(Router::address(1).into()));
+
     router.unplug(1);
     router.plug(&running.node.namespace, 2);
+
     let line = format!(
         "unable to follow this host away from {}: its address is set in the configuration; set the new one",
         Router::address(1)
@@ -234,24 +248,29 @@ fn an_address_that_was_given_by_hand_is_the_hands_to_change() {
 #[test]
 fn an_address_where_a_stranger_is_now_is_asked_rarely() {
     need!("an_address_where_a_stranger_is_now_is_asked_rarely", no_wireguard());
+
     let router = Router::new();
     let [one, two, third] = three(&router, Node::new());
     let address = Router::address(3);
     let name = third.node.interface.clone();
+
     let _off = third.end();
     router.unplug(3);
+
     let mut stranger = Insider::new(&router, 3);
     stranger.port = 7946;
     stranger.join("stranger", &Default::default(), &STANDARD.encode([9; 32]), &[]);
     for running in [&one, &two] {
         wait_until("it is missed", EVENTUALLY, || crate::router::peer(running, &name)["status"] == "failed");
     }
+
     let asked =
         |running: &RunningNode| gossip_log(running).matches(&format!("agent: joining: [{address}:7946]")).count();
     // Attempts before the foreign node starts fail with a different error, so only the refusals are counted.
     let refused =
         |running: &RunningNode| gossip_log(running).matches(&format!("Failed to join {address}: EOF")).count();
     wait_until("each was refused three times", EVENTUALLY, || [&one, &two].iter().all(|running| refused(running) >= 3));
+
     let before = [asked(&one), asked(&two)];
     let since = Instant::now();
     // Without a backoff after refusals, the two nodes together would try the address every ten seconds.

@@ -253,15 +253,13 @@ fn a_node_joins_has_a_name_and_leaves() {
     let mut two = RunningNode::start(two, "192.0.2.2");
     wait_until("a node alone has its own name", EVENTUALLY, || one.hosts().contains(&line(&one)));
     let alone = one.cli(&["status"]);
-    assert!(
-        alone.1.contains("peers      0, 0 connected, 0 refused\n")
-            && alone.1.contains("\nalone      no other node answers"),
-        "{alone:?}"
-    );
+    assert!(alone.1.contains("peers      0, 0 connected, 0 refused\n"), "{alone:?}");
+    assert!(alone.1.contains("\nalone      no other node answers"), "{alone:?}");
 
     let (code, _, err) = two.cli(&["join", "192.0.2.1:1"]);
     assert_eq!(code, Some(1), "{err}");
-    assert!(err.contains("unable to join 192.0.2.1:1: ") && err.contains("connection refused"), "{err}");
+    assert!(err.contains("unable to join 192.0.2.1:1: "), "{err}");
+    assert!(err.contains("connection refused"), "{err}");
     let joined = "joined through 1 of 1; 'node-agent peers' shows the members that come in\n".to_owned();
     assert_eq!(two.cli(&["join", "192.0.2.1"]), (Some(0), joined, String::new()));
 
@@ -271,13 +269,15 @@ fn a_node_joins_has_a_name_and_leaves() {
     wait_until("each has the other's name", SETTLE_TIMEOUT, || {
         one.hosts().contains(&line(&two)) && two.hosts().contains(&line(&one))
     });
-    assert!(one.node.reaches(&two.node) && two.node.reaches_by_ipv6(&one.node));
+    assert!(one.node.reaches(&two.node));
+    assert!(two.node.reaches_by_ipv6(&one.node));
     let mesh = || json(&one.cli(&["mesh", "--json"]).1);
     wait_until("the tunnel in the picture", SETTLE_TIMEOUT, || mesh()["edges"][0]["state"] == "connected");
     assert_eq!(mesh()["nodes"][1]["ula"], two.node.ula.to_string());
     assert!(one.cli(&["mesh", "--svg"]).1.starts_with("<svg "));
     let status = one.cli(&["status"]).1;
-    assert!(status.contains(&format!("ipv6       {}\n", one.node.ula)) && status.contains(", MTU 1420\n"), "{status}");
+    assert!(status.contains(&format!("ipv6       {}\n", one.node.ula)), "{status}");
+    assert!(status.contains(", MTU 1420\n"), "{status}");
 
     let (code, out, err) = two.cli(&["leave"]);
     assert_eq!((code, err.as_str()), (Some(0), "node-agent: info: left the cluster\n"), "{out}");
@@ -300,10 +300,12 @@ fn a_node_joins_has_a_name_and_leaves() {
 #[test]
 fn a_setting_that_is_taken_back_makes_no_old_record() {
     need!("a_setting_that_is_taken_back", no_wireguard());
+
     let one = Node::new();
     let two = Node::new();
     one.namespace.wire(&two.namespace);
     let mut one = RunningNode::start(one, "192.0.2.1");
+
     let file = one.node.root.join("etc/cluster-os/node.yaml");
     let address = one.node.root.join("var/lib/cluster-os/address.json");
     let generation = || json(&kit::read(&address).expect("its address"))["generation"].as_u64();
@@ -312,6 +314,7 @@ fn a_setting_that_is_taken_back_makes_no_old_record() {
         "discovery:\n  advertise: 192.0.2.1\nnetworking:\n  interface: {}\n  endpoints: [\"203.0.113.7:51820\"]\n",
         one.node.interface
     );
+
     for text in [more, before] {
         let announced = generation();
         fs::write(&file, text).expect("node.yaml");

@@ -42,10 +42,14 @@ fn machines_get_a_second_key_and_lose_the_first() {
     let output = unsigned.env("SSH_AUTH_SOCK", &both).env("VISUAL", format!("cp {both}")).output().expect("its output");
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let (before, kept) = said.trim_end().split_once("; your edit is in ").expect(&said);
-    assert!(!before.contains("config confirm") && fs::read(kept).ok() == fs::read(&both).ok(), "{said}");
+    assert!(!before.contains("config confirm"), "{said}");
+    assert_eq!(fs::read(kept).ok(), fs::read(&both).ok(), "{said}");
+
     let said = publish(&cluster, 1, &laptop, &["config", "edit", "--all"], &format!("cp {both}"));
-    assert!(said.contains("+ login.ssh_authorized_keys: ssh-ed25519") && !said.contains("hunter2"), "{said}");
+    assert!(said.contains("+ login.ssh_authorized_keys: ssh-ed25519"), "{said}");
+    assert!(!said.contains("hunter2"), "{said}");
     follow(&cluster, &[1, 2], "ab");
+
     // The other settings come after the keys.
     let has_settings = || {
         let root = &cluster[2].node.root;
@@ -54,8 +58,12 @@ fn machines_get_a_second_key_and_lose_the_first() {
         activate(root).is_some() && is_stored
     };
     assert!(within(TURNS_TIMEOUT, has_settings), "{}", cluster[2].log());
+
     let shown = cluster.run(2, &["config", "show"]);
-    assert!(shown.contains("k3s.server.agent-token") && shown.contains("cluster.yaml") && !shown.contains("hunter2"));
+    assert!(shown.contains("k3s.server.agent-token"), "{shown}");
+    assert!(shown.contains("cluster.yaml"), "{shown}");
+    assert!(!shown.contains("hunter2"), "{shown}");
+
     let stored = cluster.path(2, "cluster-config.json");
     assert_eq!(fs::metadata(stored).expect("the versions").permissions().mode() & 0o777, 0o600);
 
@@ -65,7 +73,8 @@ fn machines_get_a_second_key_and_lose_the_first() {
         [("-n git -f b", "another namespace"), ("-n clusteros-config -f a", "or is not in the file")]
     {
         let (code, _, err) = cluster[2].cli(&["config", "apply", "--all", &signed(options)]);
-        assert!(code == Some(78) && err.contains(cause), "{err}");
+        assert_eq!(code, Some(78), "{err}");
+        assert!(err.contains(cause), "{err}");
     }
     let removal = signed("-n clusteros-config -f b");
     publish(&cluster, 2, &laptop, &["config", "apply", "--all", &removal], "");
@@ -83,6 +92,7 @@ fn machines_get_a_second_key_and_lose_the_first() {
     cluster.power_on(3, absent);
     follow(&cluster, &[3], "b");
     cluster.converge(&[1, 2, 3, 4], &[]);
+
     cluster.run(1, &["keys", "rotate"]);
     let (mut newcomer, gossip) = machine(&["b"]);
     cluster.converge(&[1, 2, 3, 4], &[]);
@@ -91,6 +101,7 @@ fn machines_get_a_second_key_and_lose_the_first() {
         invitation.lines().find_map(|it| it.strip_prefix("CLUSTER_AUTH_KEY=")).expect("a key").to_owned();
     let number = cluster.add(newcomer, gossip);
     cluster.join(number, 1);
+
     let serial = |number: u8| {
         activate(&cluster[number].node.root);
         shared_config::history(&Paths::new(cluster[number].node.root.clone())).in_force().map(|it| it.statement.serial)

@@ -62,12 +62,15 @@ fn streams_arrive_whole_in_both_directions() {
 #[test]
 fn datagrams_stay_apart_whatever_their_size() {
     need!("datagrams_stay_apart_whatever_their_size", no_wireguard());
+
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two), "no connectivity");
+
     let sink = two.namespace.enter(|| UdpSocket::bind(SocketAddr::from((two.address, 0)))).expect("a socket");
     sink.set_read_timeout(Some(SOON)).expect("a timeout");
     let there = sink.local_addr().expect("its address");
     let source = one.namespace.enter(|| UdpSocket::bind(SocketAddr::from((one.address, 0)))).expect("a socket");
+
     // The largest datagram that fits into one packet, an empty one, and one that IP has to fragment.
     for round in 0..20 {
         let sizes = [1392, 1392, 1, 0, 700, 700, 1392, 5000];
@@ -75,6 +78,7 @@ fn datagrams_stay_apart_whatever_their_size() {
         for datagram in &sent {
             source.send_to(datagram, there).expect("sent");
         }
+
         for datagram in &sent {
             let mut buffer = [0; 6000];
             let length = receive(|| sink.recv(&mut buffer)).expect("a datagram");

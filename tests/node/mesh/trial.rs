@@ -43,7 +43,7 @@ pub fn install_briefly(site: &Site, machine: &Machine, version: &str, image: &st
     machine.run(&format!("cd /esp/loader/entries && mv clusteros-{version}+*.conf clusteros-{version}+1-2.conf"));
 }
 
-/// Reboots into `version`, and checks that it is rolled back because of `check`. Returns what the owner is told.
+/// Reboots into `version`, and checks that it is rolled back because of `check`. Returns the message to the owner.
 #[track_caller]
 pub fn rolls_back(machine: &Machine, version: &str, check: Check) -> String {
     machine.shell("initctl reboot");
@@ -80,7 +80,8 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
 
     let checks = baseline(&machine).checks;
     let has = |name: &str| checks.contains(&Check::Unit(name.to_owned()));
-    assert!(checks.contains(&Check::Login) && !checks.contains(&Check::Peer), "{checks:?}");
+    assert!(checks.contains(&Check::Login), "{checks:?}");
+    assert!(!checks.contains(&Check::Peer), "{checks:?}");
     assert_eq!(["web", "proxy", "late", "once", "old", "dropped"].map(has), [true; 6]);
     assert!(!has("broken"), "{checks:?}");
 
@@ -176,12 +177,14 @@ fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_ba
 
     install_briefly(&site, &machine, "2", &format!("{NO_LOGIN}; rm usr/bin/httpd"));
     let told = rolls_back(&machine, "2", Check::Unit("web".to_owned()));
-    assert!(told.contains("the unit web") && told.contains("a login by SSH fails"), "{told}");
+    assert!(told.contains("the unit web"), "{told}");
+    assert!(told.contains("a login by SSH fails"), "{told}");
 
     install_briefly(&site, &machine, "3", NO_LOGIN);
     fs::write(machine.path(BASELINE), "{").expect("a damaged file");
     let told = rolls_back(&machine, "3", Check::Login);
-    assert!(told.contains("must be owned by") && told.contains("trial.json was damaged"), "{told}");
+    assert!(told.contains("must be owned by"), "{told}");
+    assert!(told.contains("trial.json was damaged"), "{told}");
 
     // The owner accepts the fault.
     install(&site, &machine, "4", NO_LOGIN);

@@ -37,15 +37,19 @@ fn two_nodes_reach_each_other_and_nothing_is_done_twice() {
         Mode::Kernel => assert_eq!(notification, "READY=1\nSTATUS=kernel WireGuard"),
         Mode::Userspace => assert_eq!(notification, "READY=1\nSTATUS=USERSPACE WireGuard"),
     }
-    assert!(one.reaches(&two) && two.reaches(&one), "no connectivity: {:?} {:?}", one.dump(), two.dump());
-    assert!(one.reaches_by_ipv6(&two) && two.reaches_by_ipv6(&one), "no connectivity by IPv6: {:?}", one.dump());
+    assert!(one.reaches(&two), "no connectivity: {:?} {:?}", one.dump(), two.dump());
+    assert!(two.reaches(&one), "no connectivity: {:?} {:?}", one.dump(), two.dump());
+    assert!(one.reaches_by_ipv6(&two), "no connectivity by IPv6: {:?}", one.dump());
+    assert!(two.reaches_by_ipv6(&one), "no connectivity by IPv6: {:?}", one.dump());
     pings(&one, &two);
 
     assert_eq!(one.reconcile(&[two.peer("192.0.2.2:51820")]), []);
     assert_eq!(two.reconcile(&[one.peer("192.0.2.1:51820")]), []);
     let seen = one.dump();
     assert_eq!((seen.public_key, seen.port), (Some(one.key), 51820));
-    assert!(seen.peers[0].handshake.is_some() && seen.peers[0].rx > 0 && seen.peers[0].tx > 0, "{seen:?}");
+    assert!(seen.peers[0].handshake.is_some(), "{seen:?}");
+    assert!(seen.peers[0].rx > 0, "{seen:?}");
+    assert!(seen.peers[0].tx > 0, "{seen:?}");
     wg_agrees(&one, &two);
 
     if mode == Mode::Kernel {
@@ -66,15 +70,19 @@ fn pings(one: &Node, two: &Node) {
 #[test]
 fn a_preshared_key_changes_and_the_session_goes_on() {
     need!("a_preshared_key_changes_and_the_session_goes_on", no_wireguard());
+
     let (one, two, _agents, _) = pair();
     let to = |node: &Node, endpoint: &str, psk: &Psk| PeerSpec { psk: psk.clone(), ..node.peer(endpoint) };
     let to_two = |psk: &Psk| to(&two, "192.0.2.2:51820", psk);
     let to_one = |psk: &Psk| to(&one, "192.0.2.1:51820", psk);
+
     assert!(one.reaches(&two), "no connectivity without a preshared key");
     let handshake = || one.dump().peers[0].handshake;
     let first = handshake();
+
     let old = Psk::new([5; 32]);
     let new = Psk::new([6; 32]);
+
     for psk in [&old, &new] {
         // First only one side has the new key, then both. The session must continue in each case.
         for (node, wanted) in [(&one, to_two(psk)), (&two, to_one(psk))] {
@@ -85,16 +93,19 @@ fn a_preshared_key_changes_and_the_session_goes_on() {
             );
             assert_eq!(node.reconcile(&[wanted]), []);
             assert_eq!(&node.dump().peers[0].psk, psk);
-            assert!(one.reaches(&two) && two.reaches(&one), "the session was lost");
+            assert!(one.reaches(&two), "the session was lost");
+            assert!(two.reaches(&one), "the session was lost");
         }
         assert_eq!(handshake(), first, "there was another handshake");
     }
+
     // A new session can only start if both sides have the same preshared key.
     let anew = |psk: &Psk| {
         assert_eq!(one.reconcile(&[]).len(), 1);
         assert_eq!(one.reconcile(&[to_two(psk)]).len(), 1);
         one.reaches(&two)
     };
+
     assert!(anew(&new), "no connectivity with the new key: {:?} {:?}", one.dump(), two.dump());
     assert!(!anew(&old), "a handshake with a key that only one side has");
     assert!(!anew(&Psk::none()), "a handshake without the key that the other side has");
@@ -121,21 +132,28 @@ fn wg_agrees(one: &Node, two: &Node) {
 #[test]
 fn a_changed_peer_keeps_its_session() {
     need!("a_changed_peer_keeps_its_session", no_wireguard());
+
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two));
+
     let before = one.dump().peers.remove(0);
     let more = ("10.42.255.1".parse().expect("an address"), 32);
     let mut wanted = two.peer("192.0.2.2:51820");
     wanted.allowed.push(more);
     wanted.keepalive = 25;
+
     let done = one.reconcile(&[wanted]);
     assert!(matches!(done.as_slice(), [Operation::Update { allowed: Some(_), keepalive: Some(25), .. }]), "{done:?}");
     let after = one.dump().peers.remove(0);
     assert_eq!(after.keepalive, 25);
     assert!(after.allowed.contains(&more), "{after:?}");
     assert!(one.reaches(&two));
+
     let last = one.dump().peers.remove(0);
-    assert!(last.rx >= after.rx && after.rx >= before.rx && before.rx > 0, "made anew: {before:?} {after:?} {last:?}");
+    assert!(last.rx >= after.rx, "made anew: {before:?} {after:?} {last:?}");
+    assert!(after.rx >= before.rx, "made anew: {before:?} {after:?} {last:?}");
+    assert!(before.rx > 0, "made anew: {before:?} {after:?} {last:?}");
+
     // In user space the time of the handshake is computed from its age, so it may differ by a second.
     let first = before.handshake.expect("a handshake").secs();
     let last = last.handshake.expect("a handshake").secs();
@@ -145,8 +163,10 @@ fn a_changed_peer_keeps_its_session() {
 #[test]
 fn an_endpoint_that_moved_stays_where_it_was_heard() {
     need!("an_endpoint_that_moved_stays_where_it_was_heard", no_wireguard());
+
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two));
+
     two.namespace.enter(|| {
         crate::namespaces::block_on(async {
             let links = clusteros_init::agent::wg::Links::open().expect("rtnetlink");
@@ -154,6 +174,7 @@ fn an_endpoint_that_moved_stays_where_it_was_heard() {
             links.set_address(far, "192.0.2.3".parse().expect("an address"), 24).await.expect("another address");
         });
     });
+
     assert!(two.reaches(&one));
     let endpoint = || one.dump().peers[0].endpoint;
     assert_eq!(endpoint(), Some("192.0.2.3:51820".parse().expect("an endpoint")));
@@ -165,8 +186,10 @@ fn an_endpoint_that_moved_stays_where_it_was_heard() {
 #[test]
 fn without_ipv6_below_all_is_the_same() {
     need!("without_ipv6_below_all_is_the_same", no_wireguard());
+
     let one = Node::new();
     let two = Node::new();
+
     for node in [&one, &two] {
         let off = node.namespace.enter(|| std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1"));
         need!(
@@ -174,8 +197,11 @@ fn without_ipv6_below_all_is_the_same() {
             off.err().map(|error| format!("no way to switch IPv6 off: {error}"))
         );
     }
+
     let (one, two, agents, _) = join(one, two);
-    assert!(one.reaches(&two) && two.reaches(&one));
+    assert!(one.reaches(&two));
+    assert!(two.reaches(&one));
+
     let message = format!(
         "node-agent: info: {} has no IPv6 address: IPv6 is switched off here (disable_ipv6=1); the other nodes are reached by IPv4\n",
         one.interface
@@ -187,14 +213,17 @@ fn without_ipv6_below_all_is_the_same() {
 #[test]
 fn a_link_in_user_space_is_no_larger_than_its_packets() {
     need!("a_link_in_user_space_is_no_larger_than_its_packets", no_wireguard());
+
     let node = Node::new();
     let file = node.root.join("etc/cluster-os/node.yaml");
     let text = kit::read(&file).expect("node.yaml");
     std::fs::write(&file, text.replace("networking:\n", "networking:\n  mtu: 8900\n")).expect("node.yaml");
+
     let (agent, notification) = node.up();
     let in_user_space = notification.contains("USERSPACE");
     let find = async || Links::open().expect("rtnetlink").find(&node.interface).await.expect("links");
     let link = node.namespace.enter(|| block_on(find())).expect("the link");
+
     assert_eq!(link.mtu, Some(if in_user_space { 4064 } else { 8900 }));
     assert_eq!(agent.log().contains("the MTU 8900: "), in_user_space, "{}", agent.log());
 }
@@ -202,6 +231,7 @@ fn a_link_in_user_space_is_no_larger_than_its_packets() {
 #[test]
 fn an_address_moves_between_peers_and_stays() {
     need!("an_address_moves_between_peers_and_stays", no_wireguard());
+
     let node = Node::new();
     let (_agent, _) = node.up();
     let peer = |n: u8, allowed: &[&str]| PeerSpec {
@@ -218,6 +248,7 @@ fn an_address_moves_between_peers_and_stays() {
         vec![peer(3, &["10.42.0.1"]), peer(2, &["10.42.0.9"])],
         vec![],
     ];
+
     for wanted in wanted_states {
         assert_ne!(node.reconcile(&wanted), []);
         assert_eq!(node.reconcile(&wanted), [], "twice: {wanted:?}");
@@ -243,14 +274,18 @@ pub fn many(count: u32) -> Vec<PeerSpec> {
 #[test]
 fn many_peers_come_and_go() {
     need!("many_peers_come_and_go", no_wireguard());
+
     let node = Node::new();
     let (_agent, _) = node.up();
     let wanted = many(1000);
+
     assert_eq!(node.reconcile(&wanted).len(), 1000);
     assert_eq!(node.dump().peers.len(), 1000);
     assert_eq!(node.reconcile(&wanted), []);
+
     assert_eq!(node.reconcile(&wanted[..1]).len(), 999);
     assert_eq!(node.dump().peers.len(), 1);
+
     node.reconcile(&wanted);
     let started = std::time::Instant::now();
     assert!(node.run(&["wg0", "--down"]).status.success());
@@ -261,15 +296,18 @@ fn many_peers_come_and_go() {
 #[test]
 fn down_leaves_nothing_and_has_nothing_to_say() {
     need!("down_leaves_nothing_and_has_nothing_to_say", no_wireguard());
+
     let node = Node::new();
     let (mut agent, _) = node.up();
     assert!(node.index().is_some());
+
     for _ in 0..2 {
         let down = node.run(&["wg0", "--down"]);
         assert!(down.status.success(), "{}", String::from_utf8_lossy(&down.stderr));
         assert_eq!(down.stderr, b"");
         assert_eq!(node.index(), None);
     }
+
     assert!(agent.ended().success(), "{}", agent.log());
     assert!(!node.socket().exists());
 }
@@ -306,7 +344,7 @@ fn a_change_of_the_link_wakes() {
 fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     need!("the_process_in_user_space_ends_when_told_and_when_it_lost_its_link", no_wireguard());
     let node = Node::new();
-    for signal in [15, 2] {
+    for signal in [libc::SIGTERM, libc::SIGINT] {
         let (mut agent, _) = node.up_in_user_space();
         agent.signal(signal);
         assert_eq!(agent.ended().code(), Some(0), "{}", agent.log());
@@ -330,7 +368,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     assert!(agent.log().ends_with(&line), "{}", agent.log());
 
     let (agent, _) = node.up_in_user_space();
-    agent.signal(9);
+    agent.signal(libc::SIGKILL);
     drop(agent);
     wait_until("the end of the link", EVENTUALLY, || node.index().is_none());
     assert!(node.socket().exists(), "a leftover to be taken over");
@@ -339,7 +377,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     assert_eq!(again.status.code(), Some(1));
     let text = String::from_utf8_lossy(&again.stderr);
     assert!(text.contains("another process serves it already"), "{text}");
-    agent.signal(15);
+    agent.signal(libc::SIGTERM);
     agent.ended();
 }
 

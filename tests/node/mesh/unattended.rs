@@ -121,12 +121,14 @@ fn an_edit_tries_its_new_addresses_and_a_wrong_one_is_a_finding() {
     share(String::new());
     let said = share(site.alerts().replace("/alert", "/alert/404") + &site.channel("3d"));
     assert!(said.contains("warning: a test post to the new alerts.url has failed"), "{said}");
-    assert!(said.contains("warning: unable to read the channel") && !said.contains("secret"), "{said}");
+    assert!(said.contains("warning: unable to read the channel"), "{said}");
+    assert!(!said.contains("secret"), "{said}");
     machine.finds("a test post to the new alerts.url has failed");
     machine.finds("unable to use the upgrade channel");
 
     let said = share(site.alerts() + &site.channel("3d"));
-    assert!(!said.contains("warning: a test post") && !said.contains("unable to read the channel"), "{said}");
+    assert!(!said.contains("warning: a test post"), "{said}");
+    assert!(!said.contains("unable to read the channel"), "{said}");
     assert!(!machine.status().contains("a test post"), "{}", machine.status());
 }
 

@@ -98,11 +98,13 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
 #[test]
 fn the_hosts_ipv6_forwarding_is_turned_off_again_unless_another_program_has_set_it() {
     need!("the_hosts_ipv6_forwarding_is_turned_off_again", no_wireguard());
+
     let [node, _other] = pair(["", ""]);
     let mark = node.root.join("ipv6-forwarding");
     node.namespace.enter(|| {
         let path = |name: &str| format!("/proc/sys/net/ipv6/conf/{name}/forwarding");
         let state = || ["all", "wire"].map(|name| kit::read(path(name)).expect("a setting") == "1\n");
+
         for is_wanted in [false, true] {
             block_on(forwarding::enable_host_ipv6("wg0", &mark)).expect("forwarding");
             assert_eq!(state(), [true, false]);

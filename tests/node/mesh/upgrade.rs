@@ -152,13 +152,15 @@ fn machines_are_upgraded_one_after_another() {
     fs::write(&foreign, changed).expect("another file");
     let command = upgrade_all(&site, &machines[0], "/shared/foreign.upgrade");
     let (code, output) = follow(&machines, command);
-    assert!(code == Some(1) && output.contains("its signature is not of this system's key"), "{output}");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("its signature is not of this system's key"), "{output}");
 
     // The first machine rolls back, and the others stay as they are. A second rollout is refused.
     let command = upgrade_all(&site, &machines[0], &upgrade(&site, "2", "exit 1"));
     assert!(within(EVENTUALLY, || fs::read_to_string(&command.1).is_ok_and(|log| log.contains("left out"))), "no plan");
     let (code, _, err) = machines[3].shell(&format!("node-agent upgrade {good} --all"));
-    assert!(code == Some(1) && err.contains(&format!("{own} upgrades all nodes already; ")), "{err}");
+    assert_eq!(code, Some(1), "{err}");
+    assert!(err.contains(&format!("{own} upgrades all nodes already; ")), "{err}");
     let (code, output) = follow(&machines, command);
     let left_out = format!("{container}: left out: it does not boot from such a disk; replace its image\n");
     // The stand-in for Kubernetes reports no budgets.
@@ -184,7 +186,8 @@ fn machines_are_upgraded_one_after_another() {
     };
     let last = format!("{own}: {own} has no pods to move\n{own}: 3 is installed; this machine restarts now, ");
     let lines = [left_out.clone(), unchecked.to_owned(), done(first), done(second), last];
-    assert!(code.is_none() && output.starts_with(&lines.concat()), "{output}");
+    assert!(code.is_none(), "{output}");
+    assert!(output.starts_with(&lines.concat()), "{output}");
     machines[0].settles_on("3");
     assert_eq!(versions(&machines), ["3", "3", "3"]);
     let cordons = fs::read_to_string(directory.join("told")).expect("what Kubernetes was told");
@@ -193,7 +196,8 @@ fn machines_are_upgraded_one_after_another() {
 
     // The hundreds of gossip queries of a rollout are not logged.
     let log = machines[1].log("gossip");
-    assert!(log.contains("EventMemberJoin") && !log.contains("clusteros-upgrade"), "{log}");
+    assert!(log.contains("EventMemberJoin"), "{log}");
+    assert!(!log.contains("clusteros-upgrade"), "{log}");
 
     // A repeated rollout has nothing to do.
     connected(&machines);

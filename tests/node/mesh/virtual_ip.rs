@@ -233,7 +233,8 @@ fn a_foreign_host_keeps_the_address_and_no_node_announces_it() {
     assert!(node.run(&["init"]).status.success());
     let gossip = kit::read(node.root.join("run/cluster-os/serf.json")).expect("serf.json");
     let advertised = serde_json::from_str::<Value>(&gossip).expect("JSON")["advertise"].to_string();
-    assert!(advertised.contains("198.51.100.7") && !gossip.contains("192.0.2.50"), "{advertised}");
+    assert!(advertised.contains("198.51.100.7"), "{advertised}");
+    assert!(!gossip.contains("192.0.2.50"), "{advertised}");
     agent.signal(libc::SIGCONT);
     site.expect_output(0, &["status"], "not in the network of any connected interface");
 

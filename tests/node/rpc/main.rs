@@ -134,6 +134,7 @@ fn every_transcript_replays() {
     let mut unlike = Vec::new();
     let names = transcript::names();
     assert_eq!(names.len(), 20, "{names:?}");
+
     for name in names {
         let secret = if name.contains("auth") { "s3cret" } else { "" };
         let count = play(&name, secret);
@@ -143,6 +144,7 @@ fn every_transcript_replays() {
         all.same += count.same;
         all.sorted += count.sorted;
     }
+
     // Go writes these maps in random order: tags, the sections of `stats`, and the messages of members.
     assert_eq!(all, Count { same: 217, sorted: 8 }, "{unlike:?}");
 }
@@ -153,12 +155,15 @@ fn expressions_of_unauthenticated_clients_are_not_compiled() {
     session.receive(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
     assert!(session.next(Time::ZERO).is_none());
     drop(taken(&mut session));
+
     let mut request = b"\x82\xa7Command\xb0members-filtered\xa3Seq\x02\x81\xa4Tags\xde\x00\x40".to_vec();
     (0..64).for_each(|tag| request.extend([&[0xa1, tag][..], b"\xa9a{90}{90}"].concat()));
+
     let ((), peak_bytes) = allocations::peak(|| {
         session.receive(&request);
         assert!(session.next(Time::ZERO).is_none());
     });
+
     assert!(String::from_utf8_lossy(&taken(&mut session)).contains("Authentication required"));
     assert!(peak_bytes < 64 * 1024, "{peak_bytes} bytes");
 }

@@ -121,9 +121,12 @@ fn layers_of(vector: &Vector) -> Vec<(Vec<u8>, bool)> {
 fn cut_at_every_length_and_flipped_at_every_bit() {
     let mut cuts = 0;
     let mut flips = 0;
+
     for vector in vectors() {
         for (bytes, sealed) in layers_of(&vector) {
-            let layers = Layers { keyring: vector.ring.as_ref().filter(|_| sealed), ..PLAIN };
+            let keyring = if sealed { vector.ring.as_ref() } else { None };
+            let layers = Layers { keyring, ..PLAIN };
+
             // Tests every position of a short input, and a part of a long one. The step is odd, so that every bit
             // position within a byte occurs.
             let step = 1 + 2 * (bytes.len() / 400) * (1 + bytes.len() / 4000);
@@ -131,6 +134,7 @@ fn cut_at_every_length_and_flipped_at_every_bit() {
                 read_all(&bytes[..cut], &layers);
                 cuts += 1;
             }
+
             let mut flipped = bytes.clone();
             for bit in (0..bytes.len() * 8).step_by(step) {
                 flipped[bit / 8] ^= 1 << (bit % 8);
@@ -140,8 +144,10 @@ fn cut_at_every_length_and_flipped_at_every_bit() {
             }
         }
     }
+
     eprintln!("{cuts} cuts, {flips} flips");
-    assert!(cuts > 10_000 && flips > 60_000);
+    assert!(cuts > 10_000, "{cuts} cuts");
+    assert!(flips > 60_000, "{flips} flips");
 }
 
 #[test]
@@ -151,17 +157,20 @@ fn random_input_takes_memory_in_proportion_to_its_size() {
     let rounds = number("WIRE_ROUNDS", 20_000);
     let seed = number("WIRE_SEED", 0);
     let mut max = 0.0_f64;
+
     for round in seed..seed + rounds {
         let mut generator = PacketGenerator::new(round);
         let real = &vectors[generator.below(vectors.len())];
         let bytes = generator.bytes(&real.bytes);
         let layers = Layers { keyring: generator.one_of(4).then_some(&ring), ..PLAIN };
         let ((), peak) = peak(|| read_all(&bytes, &layers));
+
         // The bound allows for the decompression tables, and for single bytes that decode to much larger empty values.
         let bound = 160 * 1024 + bytes.len() * 200;
         assert!(peak <= bound, "WIRE_SEED={round}: {} bytes took {peak}", bytes.len());
         max = max.max(peak as f64 / bound as f64);
     }
+
     eprintln!("{rounds} made up, the largest {:.0} % of its bound", max * 100.0);
 }
 
@@ -179,11 +188,13 @@ fn memory_bombs_take_little_memory() {
         ("filter", [&b"\x08\x04\x81\xa7Filters\x91\xda\xfd\xee\0"[..], &names(65_000)].concat()),
         ("events", [&b"\x08\x02\x81\xa6Events\x91\x81\xa6Events"[..], &names(65_000), &[0x80; 65_000]].concat()),
     ];
+
     for (name, bytes) in datagrams {
         let ((), peak) = peak(|| read_all(&bytes[..bytes.len().min(65_507)], &PLAIN));
         eprintln!("{name}: {} bytes take {peak}", bytes.len());
         assert!(peak < 8 << 20, "{name}");
     }
+
     let user = |state: &[u8]| {
         let head = [&b"\x06\x81\xacUserStateLen\xce"[..], &(state.len() as u32).to_be_bytes()].concat();
         [head, state.to_vec()].concat()
@@ -205,6 +216,7 @@ fn memory_bombs_take_little_memory() {
             ),
         ),
     ];
+
     for (name, bytes) in streams {
         let ((), peak) = peak(|| read_all(&bytes, &PLAIN));
         eprintln!("{name}: {} bytes take {peak}", bytes.len());

@@ -86,7 +86,11 @@ impl PacketGenerator {
                 1 => bytes.insert(at, self.0.next() as u8),
                 2 => bytes.extend_from_within(at.min(to)..at.max(to).min(at.min(to) + 5000)),
                 3 => drop(bytes.drain(at.min(to)..at.max(to).min(at.min(to) + 20))),
-                _ => bytes.get_mut(at).into_iter().for_each(|byte| *byte = self.0.next() as u8),
+                _ => {
+                    if let Some(byte) = bytes.get_mut(at) {
+                        *byte = self.0.next() as u8;
+                    }
+                }
             }
         }
         bytes

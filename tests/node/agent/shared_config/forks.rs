@@ -12,12 +12,15 @@ fn an_obsolete_version_gives_its_keys_no_power() {
     let fork = next(&first, 'B', "AB");
     let ended = signed(&first, 'B', &file("AB", "# both"), |it| it.ends = [fork.links[1].digest()].into());
     let mut aged = having(&fork);
+
     assert_eq!(offer(&mut aged, &long(next(&fork, 'B', "B"), 'B', "B")), Ok(()));
+
     // The removed key hands over to a new one, so that the last version does not list it.
     let stolen = (0..3).fold(next(&fork, 'A', "AX"), |chain, _| next(&chain, 'X', "X"));
     let office = signed(&Chain::default(), 'B', &file("BZ", ""), |it| it.cluster = "office".to_owned());
     let foreign = next(&office, 'Z', "Z");
     let mut outcomes = Vec::new();
+
     for (what, mut history, chain) in [
         ("an ended fork", having(&next(&ended, 'B', "B")), &stolen),
         ("an unknown fork", having(&removal), &stolen),
@@ -32,6 +35,7 @@ fn an_obsolete_version_gives_its_keys_no_power() {
         };
         outcomes.extend((!is_harmless).then_some(what));
     }
+
     assert!(outcomes.is_empty(), "{outcomes:?}");
 }
 
@@ -80,7 +84,9 @@ fn a_stolen_key_cannot_use_up_the_serials_before_its_removal() {
         chain.links.remove(0);
         chain
     };
+
     assert_eq!(offer(&mut having(&first), &at_serial(u64::MAX)), Err(Refusal::Invalid));
+
     // A new machine must take what the others take.
     let highest = at_serial((1 << 32) + 1);
     assert_eq!([having(&first), History::default()].map(|mut it| offer(&mut it, &highest)), [Ok(()), Ok(())]);

@@ -25,7 +25,7 @@ fn image() -> Vec<u8> {
     template.replace("  auth_key: ", &format!("  auth_key: {KEY}")).into_bytes()
 }
 
-/// The node.yaml that a machine stores when these shared settings are in force. Checks that this file alone has the
+/// The node.yaml that a machine stores when these shared settings are applied. Checks that this file alone has the
 /// same settings, and that storing it restarts nothing and causes no further write.
 fn stored(own: &[u8], shared: &str) -> Vec<u8> {
     let mut state = State::booted_with(own, Some(Layer::new(&file("A", shared))));
@@ -37,7 +37,8 @@ fn stored(own: &[u8], shared: &str) -> Vec<u8> {
     }
     let parsed = NodeYaml::parse(&stored);
     assert_eq!(joined(&[parsed.mistakes, parsed.warnings].concat()), "");
-    assert!(state.mirrored().is_none() && at(&stored, "/virtual_ip").is_null());
+    assert!(state.mirrored().is_none());
+    assert!(at(&stored, "/virtual_ip").is_null());
     stored
 }
 
@@ -67,6 +68,7 @@ fn the_firewall_of_the_image_follows_and_opens_only_on_request() {
         own = stored(&own, shared);
         assert_eq!(at(&own, "/firewall"), expected, "{shared}");
     }
+
     assert_eq!(at(&stored(&node_yaml("A", ""), WEB), "/firewall/allow"), json!([22, 80]));
 }
 
@@ -88,6 +90,7 @@ fn ssh_is_closed_only_from_a_machine_that_can_try_it() {
             .err()
             .map(String::from)
     };
+
     let closed = "firewall: {allow: [80]}";
     for own in [WEB, "firewall: false"] {
         assert!(refusal(own, closed).is_some_and(|cause| cause.contains("closes port 22")), "{own}");
@@ -102,9 +105,12 @@ fn an_edited_value_overrides_until_it_is_deleted() {
         let rows = origins::rows(own, Some(&Layer::new(&file("A", WEB))), |_| None);
         rows.into_iter().find(|row| row[0] == "firewall.allow").expect("a row")[1].clone()
     };
+
     assert_eq!([source(&image()), source(&following)], ["cluster.yaml"; 2]);
     let note = |own: &[u8]| origins::replaced(own, &Layer::new(&file("A", WEB)));
-    assert!(note(&image()).is_some_and(|it| it.contains("replaces firewall.allow of")) && note(&following).is_none());
+    assert!(note(&image()).is_some_and(|it| it.contains("replaces firewall.allow of")));
+    assert!(note(&following).is_none());
+
     for (start, ports) in [(image(), json!([22, 80])), (following.clone(), json!([22])), (following, json!([22, 25]))] {
         let own = [WEB, "", "firewall: false", OTHER].iter().fold(allowing(&start, &ports), |own, it| stored(&own, it));
         assert_eq!((at(&own, "/firewall/allow"), source(&own).as_str()), (ports, "node.yaml"));
@@ -143,16 +149,20 @@ fn an_invitation_names_the_newest_version() {
     let inviter = Node::new("invite-version");
     let mut history = History::default();
     assert_eq!(inviter.init(&[]).code, Some(0));
+
     let paths = Paths::new(inviter.path(""));
     inviter.write(
         "var/lib/cluster-os/membership.json",
         &json!(Stored::new(Secret::new(&[7; 32]).expect("a key"))).to_string(),
     );
     let named = || inherited::version(inviter.run(&["invite"], &[]).out.as_bytes());
+
     assert_eq!(named(), None);
+
     let cluster = shared_config::cluster(&paths).map_err(|it| it.text).expect("a cluster");
     let chain = signed(&Chain::default(), 'A', &file("A", ""), |it| it.cluster.clone_from(&cluster.id));
     assert_eq!(history.accept(chain.clone(), &cluster, &node_yaml("A", "")), Ok(()));
+
     inviter.write("var/lib/cluster-os/cluster-config.json", &json!(history).to_string());
     assert_eq!(named(), Some(format!("1-{}", chain.links[0].digest())));
 }

@@ -54,6 +54,7 @@ fn a_removed_key_cannot_undo_its_removal() {
     let removal = second.links[1].digest();
     let huge = signed(&first, 'A', &file("A", ""), |it| it.serial = 1 << 31);
     let mut history = having(&second);
+
     for (what, chain) in [
         ("a replay", first.clone()),
         ("a fork", next(&first, 'A', "AB")),
@@ -72,8 +73,10 @@ fn a_removed_key_cannot_undo_its_removal() {
         ),
         ("another cluster", signed(&second, 'B', &file("AB", ""), |it| it.cluster = "office".to_owned())),
     ] {
-        assert!(offer(&mut history, &chain).is_err() && history == having(&second), "{what}");
+        assert!(offer(&mut history, &chain).is_err(), "{what}");
+        assert!(history == having(&second), "{what}");
     }
+
     // A machine that has missed the removal does not let the key sign past it, and gives up that key's fork.
     assert!(offer(&mut having(&first), &next(&second, 'A', "AB")).is_err());
     assert_eq!(offer(&mut having(&next(&first, 'A', "AB")), &second), Ok(()));
@@ -90,13 +93,16 @@ fn a_holder_of_the_cluster_key_cannot_change_a_version() {
         |chain| drop(chain.links.remove(0)),
         |chain| chain.links.clear(),
     ];
+
     for change in changes {
         let mut chain = second.clone();
         change(&mut chain);
         assert_eq!(offer(&mut having(&first), &chain), Err(Refusal::Invalid));
     }
+
     let large = signed(&first, 'A', &file("A", &"#".repeat(shared_config::MAX_FILE_BYTES)), |_| {});
     assert_eq!(offer(&mut having(&first), &large), Err(Refusal::Invalid));
+
     for mut history in [History::default(), having(&first)] {
         assert!(matches!(offer(&mut history, &next(&first, 'X', "ABX")), Err(Refusal::Untrusted { .. })));
     }
@@ -123,9 +129,11 @@ fn node_yaml_overrides_all_but_the_keys() {
     let layer =
         Layer::new(&file("B", "firewall: {allow: [22]}\nvirtual_ip: 10.0.0.50\nk3s: {server: {a: 1, b: hunter2}}"));
     let own = node_yaml("A", "k3s: {server: {a: 2}}\nroles: {capabilities: {virtual_ip: 10.0.0.51}}\nfirewall:");
+
     let merged = NodeYaml::parse(&layer.below(&own).expect("no mistake"));
     assert_eq!(serde_json::json!(merged.config.k3s.server), serde_json::json!({"a": 2, "b": "hunter2"}));
     assert_eq!(merged.config.roles.virtual_ip(), Some([10, 0, 0, 51].into()));
+
     let rows: Vec<String> = origins::rows(&own, Some(&layer), |_| None).iter().map(|row| row.join(" ")).collect();
     for row in [
         "k3s.server.a node.yaml (not shown)",
@@ -137,15 +145,19 @@ fn node_yaml_overrides_all_but_the_keys() {
     ] {
         assert!(rows.iter().any(|it| it.starts_with(row)), "{row}: {rows:#?}");
     }
+
     let problems = State::booted_with(&own, Some(layer.clone())).problems();
     assert!(
         problems.iter().any(|it| it.text.starts_with("node.yaml overrides k3s.server.a, virtual_ip of cluster.yaml"))
     );
     assert!(State::booted_with(&node_yaml("A", "firewall: {allow: [22]}"), Some(layer.clone())).problems().is_empty());
+
     // An older image reads only node.yaml, and a clash of the two files must not bring the old key back.
     assert_eq!(letters(&layer.mirrored(&own).expect("other keys")), "B");
+
     let clashing = node_yaml("A", "network: {address: 10.0.0.50/24}");
-    assert!(layer.below(&clashing).is_err() && letters(&shared_config::effective(&clashing, Some(&layer))) == "B");
+    assert!(layer.below(&clashing).is_err());
+    assert_eq!(letters(&shared_config::effective(&clashing, Some(&layer))), "B");
 
     for (text, mistake) in [
         (file("A", "discovery: {node_name: a}"), "line 4: discovery: machines cannot share this key"),

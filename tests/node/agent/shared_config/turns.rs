@@ -208,7 +208,8 @@ fn the_trial_of_a_new_key_does_not_bring_a_stopped_firewall_back() {
     let mut machine = Machine::new();
     machine.fail_trial(&[Check::Peer]);
     machine.failing.clear();
-    assert!(!machine.begins_trial_within(60) && machine.history.stop().is_some());
+    assert!(!machine.begins_trial_within(60));
+    assert!(machine.history.stop().is_some());
 
     let Machine { mut history, mut state, now, .. } = machine;
     let home = cluster("home");
@@ -235,7 +236,8 @@ fn a_failed_password_stays_stopped_and_the_commands_say_so() {
 
     machine.publish(&file("AB", PASSWORD));
     assert!(outlook(&machine.history).contains("stays stopped: version 1 (login.password_hash) has failed on a"));
-    assert!(!machine.begins_trial_within(600) && !has(&machine.state, "password_hash"));
+    assert!(!machine.begins_trial_within(600));
+    assert!(!has(&machine.state, "password_hash"));
 }
 
 #[test]
@@ -245,7 +247,8 @@ fn an_edit_gets_a_warning_until_every_machine_has_passed_its_trial() {
     assert!(matches!(machine.view.pending, Some((_, Obstacle::Trial))));
     for again in [file("A", FIREWALL), file("A", &format!("{FIREWALL}\n{OPTION}"))] {
         let warning = machine.warning(&again);
-        assert!(warning.contains("no result from this machine yet") && warning.contains("a second time"), "{warning}");
+        assert!(warning.contains("no result from this machine yet"), "{warning}");
+        assert!(warning.contains("a second time"), "{warning}");
     }
 
     machine.answer = Some(machine.follower.report().clone());
@@ -265,11 +268,14 @@ fn a_confirmed_firewall_stays_while_an_option_of_k3s_waits() {
 
     let stored = History::parse(&serde_json::to_vec(&machine.history).expect("JSON")).expect("valid versions");
     for state in [&machine.state, &State::booted_from(&node_yaml("A", ""), &stored)] {
-        assert!(has(state, "8080") && !has(state, "tpyo") && letters(state.effective()) == "AB");
+        assert!(has(state, "8080"));
+        assert!(!has(state, "tpyo"));
+        assert_eq!(letters(state.effective()), "AB");
     }
 
     machine.run(60);
-    assert!(has(&machine.state, "tpyo") && machine.history.pending().is_none());
+    assert!(has(&machine.state, "tpyo"));
+    assert!(machine.history.pending().is_none());
 }
 
 #[test]
@@ -293,7 +299,8 @@ fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
         machine.state.resume(Time::from_secs(10), state.unproven().expect("a record"));
 
         machine.run(600);
-        assert!(machine.state.confirmed() == kept.as_slice() && machine.state.unproven().is_none());
+        assert_eq!(machine.state.confirmed(), kept.as_slice());
+        assert!(machine.state.unproven().is_none());
     }
 }
 

@@ -92,5 +92,6 @@ fn assert_keeps(read: &impl Serialize, stored: &Value) {
     }
 
     let read = serde_json::to_value(read).expect("JSON");
-    assert!(!stored.is_null() && keeps(&read, stored), "stored: {stored}\nread: {read}");
+    assert!(!stored.is_null(), "stored: {stored}\nread: {read}");
+    assert!(keeps(&read, stored), "stored: {stored}\nread: {read}");
 }

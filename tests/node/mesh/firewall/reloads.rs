@@ -1,4 +1,4 @@
-//! Tests that the rules stay in force while the agent loads them again.
+//! Tests that the rules stay applied while the agent loads them again.
 
 use std::net::UdpSocket;
 use std::thread;
@@ -11,18 +11,20 @@ use kit::need;
 use kit::{EVENTUALLY, SOON, wait_until, within};
 
 const RELOADS: usize = 10;
-/// How long the agent runs between two looks at its tables. The steps grow, because the host may be slow.
+/// How long the agent runs between two checks of its tables. The steps grow, because the host may be slow.
 const FIRST_STEP: Duration = Duration::from_millis(2);
 
 #[test]
 fn a_neighbour_cannot_slip_through_a_reload() {
     need!("a_neighbour_cannot_slip_through_a_reload", no_firewall());
+
     let (running, neighbour) = start_node("firewall: {allow: [22]}\n");
     let host = &running.node.namespace;
     let sink = host.bind(|| UdpSocket::bind(at("0.0.0.0", 9)));
     sink.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
     let source = neighbour.enter(|| UdpSocket::bind(at(NEIGHBOUR, 0))).expect("a source");
     let target = at(NODE, 9);
+
     // The newest of the chains with one priority comes first. So this slow one, which stands in for kube-proxy, would
     // hold each packet between a new chain of ours and the old one.
     let slow = format!(
@@ -31,8 +33,10 @@ fn a_neighbour_cannot_slip_through_a_reload() {
         "udp dport 1 drop; ".repeat(100),
         "jump ports; ".repeat(100)
     );
+
     let handles = || sh(host, "nft -a list table inet clusteros | grep -E '^table|chain'");
     let before = handles();
+
     thread::scope(|scope| {
         let reloads = scope.spawn(|| {
             for _ in 0..RELOADS {
@@ -45,6 +49,7 @@ fn a_neighbour_cannot_slip_through_a_reload() {
             source.send_to(b"hello", target).expect("sent");
         }
     });
+
     let arrived = std::iter::from_fn(|| receive(|| sink.recv(&mut [0; 8])).ok()).count();
     assert_eq!(arrived, 0, "datagrams have arrived in {RELOADS} reloads");
     // The race needs two free CPUs. Its cause shows on any host.
@@ -75,18 +80,22 @@ fn stop_in_a_load(running: &RunningNode) {
 #[test]
 fn during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them() {
     need!("during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them", no_firewall());
+
     // Each interface is a rule in both tables, so their loads take a while.
     let trusted = Vec::from_iter((0..300).map(|number| format!("vm{number}"))).join(", ");
+
     for (reason, stay) in [("restart", true), ("stop", false)] {
         let (running, _neighbour) = start_node(&format!("firewall: {{trust: [{trusted}]}}\n"));
         let node = &running.node;
         stop_in_a_load(&running);
         let down = || node.command(&["wg0", "--down"]).env("CLUSTEROS_STOP", reason).spawn();
         let mut down = Process(node.namespace.enter(down).expect("wg0"));
+
         wait_until("the interface is gone", EVENTUALLY, || node.index().is_none());
         running.agent.signal(libc::SIGCONT);
         assert!(down.0.wait().expect("its status").success());
         wait_until("the agent sees no interface", SOON, || running.log().contains("there is no WireGuard link"));
+
         let exist = || [!tables(&node.namespace).is_empty(), node.root.join("run/cluster-os/firewall.json").exists()];
         assert!(!within(DELIVERY_TIMEOUT, || exist() != [stay; 2]), "{reason}: tables and status: {:?}", exist());
     }

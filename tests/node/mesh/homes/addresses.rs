@@ -51,16 +51,20 @@ fn gets_gossip(node: &RunningNode, rule: &str) {
 #[test]
 fn a_server_replies_from_its_floating_address() {
     need!("a_server_replies_from_its_floating_address", no_nat());
+
     let internet = Internet::new();
     let server = Node::new();
     let public = Node::new();
+
     internet.plug(&server.namespace, 7);
     server.namespace.run(&format!("ip address add {SERVER}/24 dev wire"));
     internet.plug(&public.namespace, 11);
     let server = start(server, "", SERVER);
     let home = internet.home(1, Nat::KeepsPorts);
+
     // Only the floating address is open, so no peer can fall back to the first one.
     block(&server, "ip daddr 203.0.113.7 meta l4proto udp");
+
     // Datagrams without a key, from more ports than a node remembers, must not take the places of the peers.
     public.namespace.enter(|| {
         for socket in (10_000..20_000).map(|port| UdpSocket::bind(("0.0.0.0", port)).expect("a port")) {
@@ -69,14 +73,17 @@ fn a_server_replies_from_its_floating_address() {
             }
         }
     });
+
     // A handshake response begins with the byte 2.
     let rule = "ip saddr 203.0.113.7 udp sport 51820 @th,64,8 2 counter";
     nft(
         &server.node.namespace,
         &format!("table ip wrong {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}"),
     );
+
     let inner = home.start(Node::new(), 10, SERVER);
     let public = start(public, SERVER, "");
+
     takes_path(&inner, &server, None);
     assert_eq!(entry(&inner, &server)["endpoint"], format!("{SERVER}:51820"));
     gets_gossip(&public, &format!("ip saddr {SERVER}"));
@@ -115,14 +122,17 @@ fn a_lease_comes_late(has_router: bool) {
 #[test]
 fn two_nodes_move_to_their_second_network_when_the_first_fails() {
     need!("two_nodes_move_to_their_second_network", no_nat());
+
     let internet = Internet::new();
     let one = Node::new();
     let other = Node::new();
     cable("second", [(&one.namespace, "10.9.9.1/24"), (&other.namespace, "10.9.9.2/24")]);
     let one = internet.server(one, 10);
     let other = internet.server(other, 11);
+
     announces(&one, &other, "203.0.113.11", Some("10.9.9.2"));
     takes_path(&one, &other, None);
+
     [&one, &other].into_iter().for_each(|node| block(node, ""));
     gets_gossip(&one, &format!("ip saddr {}", other.node.address));
     all_reach_each_other(&[&one, &other]);
@@ -134,15 +144,18 @@ fn two_nodes_move_to_their_second_network_when_the_first_fails() {
 #[test]
 fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address_is_announced() {
     need!("a_node_with_both_ip_versions_connects_nodes_with_one", no_nat());
+
     let internet = Internet::new();
     let both = Node::new();
     let six = Node::new();
+
     for node in [&both, &six] {
         for (name, value) in [("use_tempaddr", "2"), ("accept_dad", "0")] {
             let path = format!("/proc/sys/net/ipv6/conf/default/{name}");
             node.namespace.enter(|| fs::write(path, value)).expect("a setting");
         }
     }
+
     cable("six", [(&both.namespace, "fe80::1/64"), (&six.namespace, "fe80::2/64")]);
     for (node, number) in [(&both, 1), (&six, 2)] {
         node.namespace.run(&format!("ip address add 2001:db8::{number}/64 dev six nodad mngtmpaddr"));
@@ -150,9 +163,11 @@ fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address
             !node.namespace.run("ip -6 address show temporary -tentative").is_empty()
         });
     }
+
     let both = internet.server(both, 10);
     let four = internet.server(Node::new(), 11);
     let six = start(six, "2001:db8::1", "");
+
     announces(&both, &six, "2001:db8::2", None);
     announces(&six, &both, SERVER, Some("2001:db8::1"));
     all_reach_each_other(&[&both, &four, &six]);
@@ -175,14 +190,17 @@ fn a_node_that_moves_to_the_lan_of_a_peer_gets_a_direct_tunnel() {
 #[test]
 fn a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there() {
     need!("a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there", no_nat());
+
     let TwoHomes { internet: _internet, homes: _homes, server, mut inner } = TwoHomes::start([Nat::KeepsPorts; 2], 1);
     all_reach_each_other(&[&server, &inner[0], &inner[1]]);
     gets_gossip(&inner[1], &format!("ip saddr {}", server.node.address));
+
     let node = inner.remove(1).end();
     node.namespace.run("ip -4 address flush dev wire");
     node.namespace.run("ip address add 192.168.1.77/24 dev wire");
     node.namespace.run("ip route add default via 192.168.1.1");
     let moved = RunningNode::start(node, "");
+
     for other in [&server, &inner[0]] {
         announces(other, &moved, "192.168.1.77", None);
     }

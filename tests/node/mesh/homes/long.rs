@@ -22,6 +22,7 @@ use crate::running_node::{Gossip, RunningNode};
 fn reboots_and_an_expulsion_behind_nat() {
     let TwoHomes { internet: _internet, homes: _homes, server, mut inner } = TwoHomes::start([Nat::RandomPorts; 2], 2);
     all_reach_each_other(&[&server, &inner[0], &inner[1], &inner[2], &inner[3]]);
+
     let reboot = |running: RunningNode| {
         let mut node = running.end();
         node.boot_id = Some("0b1e5f0c-7a57-4c1e-9d55-3f6f0c2b8a11");
@@ -32,13 +33,17 @@ fn reboots_and_an_expulsion_behind_nat() {
         all_reach_each_other(nodes);
         eprintln!("{what}: all pairs reach each other after {:?}", started.elapsed());
     };
+
     let mut server = reboot(server);
     timed("the server has rebooted", &[&inner[0], &inner[1], &inner[2], &inner[3], &server]);
+
     let first = reboot(inner.remove(0));
     timed("a node has rebooted", &[&first, &inner[0], &inner[1], &inner[2], &server]);
+
     server.restart_gossip();
     sleep(Duration::from_secs(2));
     timed("the server's gossip has restarted", &[&server, &first, &inner[0], &inner[1], &inner[2]]);
+
     let expelled = inner.remove(2);
     let (code, out, err) = first.cli(&["expel", &expelled.node.interface]);
     assert_eq!(code, Some(0), "{out}{err}");
@@ -82,14 +87,17 @@ fn a_crashed_relay_loses_at_most_a_second_of_packets() {
     let [one, other] = &inner[..] else { unreachable!() };
     takes_path(one, other, Some(&server));
     let mut relay = server;
+
     for number in 11..16 {
         let node = Node::new();
         internet.plug(&node.namespace, number);
         let next = RunningNode::start(node, "");
         relay.cli(&["join", &format!("203.0.113.{number}")]);
+
         all_reach_each_other(&[&next, &relay, one, other]);
         assert_eq!(loss(one, other, || sleep(Duration::from_secs(5))), Duration::ZERO);
         assert_eq!(entry(one, other)["via"], relay.node.interface.as_str());
+
         let lost = loss(one, other, || {
             drop(relay.end());
             takes_path(one, other, Some(&next));
@@ -137,15 +145,19 @@ fn no_node_fails_when_the_server_closes_its_wireguard_port() {
     let cluster = TwoHomes::start([Nat::RandomPorts; 2], 2);
     let nodes = cluster.nodes();
     all_reach_each_other(&nodes);
+
     // Each node pings the server meanwhile.
     sleep(Duration::from_secs(10));
     let failed_at_start = failures(&nodes);
+
     block(&cluster.server, "udp dport 51820");
     sleep(Duration::from_secs(260));
     assert_eq!(failures(&nodes), failed_at_start, "gossip has lost a node");
+
     let shows = |node: &RunningNode, text: &str| node.cli(&["status"]).1.contains(text);
     assert!(shows(&cluster.server, "is the WireGuard port of this node open to UDP"));
     assert!(cluster.inner.iter().all(|node| shows(node, "is UDP open to 203.0.113.10:51820")));
+
     nft(&cluster.server.node.namespace, "delete table ip provider");
     all_reach_each_other(&nodes);
     is_healthy(&nodes);
@@ -166,8 +178,10 @@ fn released_nodes_keep_their_direct_tunnels() {
     node.programs = Some(PathBuf::from(std::env::var_os("RELEASES").expect("RELEASES")).join("0.1.0b"));
     let released = cluster.internet.server(node, 11);
     let nodes = [cluster.nodes(), vec![&released]].concat();
+
     all_reach_each_other(&nodes);
     takes_path(&cluster.inner[0], &cluster.inner[1], Some(&cluster.server));
+
     sleep(Duration::from_secs(40));
     for node in cluster.nodes() {
         takes_path(node, &released, None);
@@ -182,15 +196,18 @@ fn released_nodes_keep_their_direct_tunnels() {
 #[ignore = "takes minutes"]
 fn at_rest_no_node_fails_and_little_is_sent() {
     const MAX_BYTES_PER_SECOND: u64 = 1800;
+
     let number = |name: &str, default: u8| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let cluster = TwoHomes::start_in_turn([Nat::KeepsPorts, Nat::RandomPorts], number("REST_NODES", 2));
     let nodes = cluster.nodes();
     all_reach_each_other(&nodes);
+
     let sent = |node: &&RunningNode| -> u64 {
         let text = node.node.namespace.enter(|| fs::read_to_string("/proc/thread-self/net/dev")).expect("counters");
         let counters = text.lines().find_map(|line| line.trim().strip_prefix("wire:")).expect("its interface");
         counters.split_whitespace().nth(8).and_then(|bytes| bytes.parse().ok()).expect("the bytes sent")
     };
+
     let failed_at_start = failures(&nodes);
     let mut means = Vec::new();
     for minute in 0..number("REST_MINUTES", 5) {
@@ -201,6 +218,7 @@ fn at_rest_no_node_fails_and_little_is_sent() {
         eprintln!("minute {minute}: {mean} bytes sent per node and second; the server first: {rates:?}");
         means.extend((minute > 0).then_some(mean));
     }
+
     assert!(means.iter().sum::<u64>() <= MAX_BYTES_PER_SECOND * means.len() as u64, "{means:?}");
     assert_eq!(failures(&nodes), failed_at_start, "gossip has lost a node");
     is_healthy(&nodes);
@@ -215,10 +233,12 @@ fn a_forwarded_path_carries_two_fifths_of_a_direct_one() {
     let cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     let [one, other] = &cluster.inner[..] else { unreachable!() };
     takes_path(one, other, Some(&cluster.server));
+
     let megabits = |to: &RunningNode| {
         let iperf = |node: &RunningNode, arguments: &[&str]| {
             node.node.namespace.enter(|| std::process::Command::new("iperf3").args(arguments).output()).expect("iperf3")
         };
+
         std::thread::scope(|scope| {
             scope.spawn(|| iperf(to, &["-s", "-1"]));
             let mut rate = None;
@@ -231,6 +251,7 @@ fn a_forwarded_path_carries_two_fifths_of_a_direct_one() {
             rate.unwrap_or_default() / 1e6
         })
     };
+
     let mut ratios: Vec<f64> = Vec::new();
     for _ in 0..5 {
         let direct = megabits(&cluster.server);
@@ -238,6 +259,7 @@ fn a_forwarded_path_carries_two_fifths_of_a_direct_one() {
         eprintln!("direct {direct:.0} Mbit/s, forwarded {forwarded:.0} Mbit/s");
         ratios.push(forwarded / direct);
     }
+
     ratios.sort_by(f64::total_cmp);
     assert!(ratios[2] >= 0.4, "{ratios:?}");
 }

@@ -41,8 +41,11 @@ fn listen(namespace: &Namespace, port: u16, answer: impl Fn(String, String) -> (
 /// Serves `directory` as the channel `http://me:secret@HOST:8080/c`, without ranges, and only with the password.
 pub fn serve(namespace: &Namespace, directory: PathBuf) {
     listen(namespace, 8080, move |head, _| {
+        if !head.contains(&STANDARD.encode("me:secret")) {
+            return (404, Vec::new());
+        }
+
         let name = head.split(' ').nth(1).and_then(|path| path.strip_prefix("/c/"));
-        let name = name.filter(|_| head.contains(&STANDARD.encode("me:secret")));
         let body = name.and_then(|name| fs::read(directory.join(name)).ok());
         body.map_or((404, Vec::new()), |body| (200, body))
     });

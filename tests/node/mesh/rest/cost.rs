@@ -156,6 +156,7 @@ fn the_cost_at_rest() {
     let senders = those(&|it| it.log().contains("this node sends the alerts now"));
     let keepers = those(&|it| it.log().contains("the channel has 1 for "));
     eprintln!("counted from 1, the sender is {senders:?}, and the keepers are {keepers:?}");
+
     report("bytes a second between the polls of the channel", &resting);
     let ratios = [
         report("bytes a second with one poll an hour", &total),
@@ -164,6 +165,7 @@ fn the_cost_at_rest() {
     report("its anonymous part, kB", &all(&|it| kilobytes(it, "RssAnon:")));
     eprint!("{}", with[1].cli(&["nodes"]).1);
     fs::remove_dir_all(directory).expect("removed");
+
     assert!(those(&|it| history(&paths(it)).in_force().is_none()).is_empty(), "cluster.yaml is not in force");
     assert_eq!(keepers.len(), 2, "{}", with[1].log());
     assert!(heartbeats() > usize::from(minutes / 6), "the heartbeat has stopped");

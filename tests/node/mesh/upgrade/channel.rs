@@ -103,7 +103,8 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     assert_eq!((rebooted.len(), versions(&machines)), (1, vec!["1".to_owned(); 3]));
     assert_eq!(rebooted[0].boots(), ["1", "2", "2", "2", "1"]);
     let status = rebooted[0].status();
-    assert!(status.contains("because 2 did not become good") && status.contains("no new pod started"), "{status}");
+    assert!(status.contains("because 2 did not become good"), "{status}");
+    assert!(status.contains("no new pod started"), "{status}");
 
     // The coordinator is the last machine, so the result is reported after its reboot.
     let boots = || machines.each_ref().map(|machine| machine.boots().len());

@@ -21,7 +21,8 @@ fn read(machine: &Machine) -> Outcome {
 
 fn assert_refuses(machine: &Machine, cause: &str) {
     let (code, _, error) = read(machine);
-    assert!(code == Some(1) && error.contains(cause), "{cause}: {code:?} {error}");
+    assert_eq!(code, Some(1), "{cause}: {code:?} {error}");
+    assert!(error.contains(cause), "{cause}: {code:?} {error}");
 }
 
 #[track_caller]
