@@ -131,10 +131,15 @@ mod tests {
     fn mounts_are_read() {
         let mounts = read(TEXT);
         assert_eq!(mounts.len(), 5);
-        assert!(mounts[0].shared && !mounts[1].shared && mounts[3].shared);
+        assert!(mounts[0].shared);
+        assert!(!mounts[1].shared);
+        assert!(mounts[3].shared);
         assert_eq!((mounts[3].root.as_str(), mounts[3].fstype.as_str()), ("/../..", "cgroup2"));
         assert_eq!(mounts[4].root, "/my disk");
-        assert!(mounts[4].has("noexec") && mounts[4].read_only() && mounts[2].read_only() && !mounts[1].read_only());
+        assert!(mounts[4].has("noexec"));
+        assert!(mounts[4].read_only());
+        assert!(mounts[2].read_only());
+        assert!(!mounts[1].read_only());
     }
 
     #[test]
@@ -157,7 +162,8 @@ mod tests {
     fn a_truncated_line_has_no_fields_of_the_file_system() {
         let line = "25 22 0:22 / /sys rw shared:4 - sysfs";
         for end in 0..=line.len() - "sysfs".len() - 1 {
-            assert!(lines(&line[..end]).all(|line| line.fstype().is_none()) && read(&line[..end]).is_empty(), "{end}");
+            assert!(lines(&line[..end]).all(|line| line.fstype().is_none()), "{end}");
+            assert!(read(&line[..end]).is_empty(), "{end}");
         }
     }
 

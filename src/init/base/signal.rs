@@ -120,8 +120,9 @@ mod tests {
         assert_eq!(parse("SIGPWR"), Some(Signal(libc::SIGPWR)));
         assert_eq!(parse("sigwinch"), Some(Signal(libc::SIGWINCH)));
         assert_eq!(parse("RTMIN"), Some(Signal(libc::SIGRTMIN())));
-        assert_eq!(parse("RTMIN+3"), Some(Signal(37)));
+        assert_eq!(parse("RTMIN+3"), Some(Signal(RTMIN + 3)));
         assert_eq!(parse("SIGRTMAX-1"), Some(Signal(libc::SIGRTMAX() - 1)));
+
         for bad in
             ["", "SIG", "TREM", "15", "RTMIN+31", "RTMIN-1", "RTMIN+", "RTMAX-31", "RTMIN+ 3", "RTMIN++3", "RTMIN3"]
         {
@@ -134,8 +135,8 @@ mod tests {
         for number in (1..=31).chain(RTMIN..=RTMAX) {
             assert_eq!(parse(&name(Signal(number))), Some(Signal(number)), "{number}");
         }
-        assert_eq!(name(Signal(6)), "ABRT");
-        assert_eq!(name(Signal(37)), "RTMIN+3");
+        assert_eq!(name(Signal(libc::SIGABRT)), "ABRT");
+        assert_eq!(name(Signal(RTMIN + 3)), "RTMIN+3");
         assert_eq!(name(Signal(99)), "signal 99");
         assert_eq!(name(Signal(32)), "signal 32");
     }

@@ -110,12 +110,14 @@ mod tests {
         let parse = |source| {
             Url::parse(source).map(|url| (url.location, url.credentials.map(|bytes| String::from_utf8(bytes).unwrap())))
         };
+
         assert_eq!(
             parse("HTTP://me:a%2Fb@c%@host:81/a?b#c"),
             Ok(("http://host:81/a?b".into(), Some("me:a/b@c%".into())))
         );
         assert_eq!(parse("https://token@[fd00::1]/a"), Ok(("https://[fd00::1]/a".into(), Some("token:".into()))));
         assert_eq!(parse("http://[fd00::1]:81"), Ok(("http://[fd00::1]:81".into(), None)));
+
         for source in ["http://me:sec/ret@host/a", "http://", "http://host:99999/", "ftp://host/a"] {
             assert!(parse(source).is_err(), "{source}");
         }

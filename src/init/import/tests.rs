@@ -88,6 +88,7 @@ fn commands_and_variables_have_pythons_syntax() {
             "{command}"
         );
     }
+
     let env = unit("environment=A=\"1,2\",\n B=/x:y, C='',\n[supervisord]\nenvironment=A=0,D=\"%(ENV_X)s\"").env;
     assert_eq!(["A", "B", "C", "D"].map(|name| env[name].as_str()), ["1,2", "/x:y", "", "a b"]);
 }
@@ -143,6 +144,7 @@ fn a_missing_locale_becomes_utf_8() {
         let units = translated_in("/s", "[program:a]\ncommand=a", &set).unwrap().1;
         assert_eq!(units[0].env.contains_key("LC_CTYPE"), is_coerced, "{name}={value}");
     }
+
     assert_eq!(unit("environment=LC_CTYPE=C").env["LC_CTYPE"], "C");
 }
 
@@ -211,8 +213,10 @@ fn two_exits_in_one_document_keep_their_own_codes() {
         last_exit: Some(ExitReason::Code(0)),
         ..UnitStatus::default()
     };
+
     let events =
         Observer::default().observe(&program("startsecs=0").0, &Status { units: vec![unit], ..Status::default() });
+
     let exits = events.iter().filter(|event| event.name == "PROCESS_STATE_EXITED");
     assert!(exits.map(|event| event.payload.contains("expected:1")).eq([false, true]));
 }
@@ -320,7 +324,8 @@ fn a_mistake_has_its_place_and_its_cause() {
         ("/etc/cron.d/a", "\n* * * * * nobody a", "no user"),
     ] {
         let mistake = translated(path, text, 0).unwrap_err().to_string();
-        assert!(mistake.starts_with(&format!("{path}:2: ")) && mistake.contains(cause), "{mistake}");
+        assert!(mistake.starts_with(&format!("{path}:2: ")), "{mistake}");
+        assert!(mistake.contains(cause), "{mistake}");
     }
 }
 
@@ -414,6 +419,7 @@ fn a_guess_or_a_skipped_line_is_named() {
     ] {
         assert!(translated(path, text, 0).unwrap().0.notes().any(|note| note.contains(word)), "{text}");
     }
+
     assert!(
         translated("/crontab", &"MAILTO=x\n".repeat(2001), 0).unwrap_err().to_string().starts_with("/crontab:2001: ")
     );
@@ -443,7 +449,8 @@ fn a_mistake_in_a_socket_or_the_log_opens_nothing_and_stops_no_program() {
         ("[supervisord]\nloglevel=20", "blather"),
     ] {
         let (plan, units) = translated("/s", &format!("{section}\n[program:a]\ncommand=/bin/x"), 0).unwrap();
-        assert!(plan.server.sockets.is_empty() && units.iter().any(|unit| unit.name == "a"), "{section}");
+        assert!(plan.server.sockets.is_empty(), "{section}");
+        assert!(units.iter().any(|unit| unit.name == "a"), "{section}");
         assert!(plan.notes().any(|note| note.contains("/s:") && note.contains(remedy)), "{section}");
     }
 }

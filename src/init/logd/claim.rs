@@ -258,7 +258,9 @@ mod tests {
         fs::create_dir(&obstacle).unwrap();
         let mut claim = Claim::new(&dir);
         let now = Instant::now();
+
         assert_eq!(claim.hold(now), (true, None));
+
         fs::remove_dir(obstacle).unwrap();
         assert_eq!(claim.hold(now + CHECK_INTERVAL), (false, Some(Choice::OtherInit)));
         assert_eq!(claim.hold(now + 2 * CHECK_INTERVAL), (false, None));

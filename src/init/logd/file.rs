@@ -314,6 +314,7 @@ mod tests {
     fn files_are_rotated_and_the_oldest_is_deleted() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 2 });
+
         for text in [&b"1\n"[..], b"2\n", b"3\n", b"four, too large\n", b"5\n", b"6\n"] {
             assert!(file.append(text, 1, Instant::now(), |_| {}).is_none());
         }
@@ -321,10 +322,12 @@ mod tests {
             files(&directory),
             named(&[("a.log", "5\n6\n"), ("a.log.1", "four, too large\n"), ("a.log.2", "3\n")])
         );
+
         // The table keeps fewer files now.
         let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 1 });
         assert!(file.append(b"7\n", 1, Instant::now(), |_| {}).is_none());
         assert_eq!(files(&directory), named(&[("a.log", "7\n"), ("a.log.1", "5\n6\n")]));
+
         let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 0 });
         assert!(file.append(b"eight\n", 1, Instant::now(), |_| {}).is_none());
         assert_eq!(files(&directory), named(&[("a.log", "eight\n")]));
@@ -334,6 +337,7 @@ mod tests {
     fn a_rotation_that_was_cut_short_loses_nothing() {
         // The renames of a rotation with three older files, of which only the first `made` happened.
         let renames = [("a.log.2", "a.log.3"), ("a.log.1", "a.log.2"), ("a.log", "a.log.1")];
+
         for made in 0..=renames.len() {
             let directory = tempfile::tempdir().unwrap();
             for (name, text) in [("a.log", "4\n"), ("a.log.1", "3\n"), ("a.log.2", "2\n"), ("a.log.3", "1\n")] {
@@ -376,12 +380,15 @@ mod tests {
         fs::create_dir(&older).expect("in the way");
         let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 1 });
         let start = Instant::now();
+
         assert!(file.append(b"1\n2\n", 2, start, |_| {}).is_none());
         assert!(matches!(file.append(b"3\n", 1, start, |_| {}), Some(FileEvent::Unrotatable(..))));
+
         // Reported once, and not tried again for every line.
         assert!(file.append(b"4\n", 1, start, |_| {}).is_none());
         assert_eq!(fs::read(directory.path().join("a.log")).expect("read"), b"1\n2\n3\n4\n");
         assert!(matches!(file.append(b"5\n", 1, start, |_| {}), Some(FileEvent::Unwritable(..))));
+
         fs::remove_dir(&older).expect("out of the way");
         let later = start + Duration::from_secs(2);
         assert!(matches!(file.append(b"6\n", 1, later, |_| {}), Some(FileEvent::Recovered(_, 1))));
@@ -393,15 +400,18 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut file = LogFile::new(directory.path(), "a", WIDE);
         let mut marked = None;
+
         assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
         assert!(file.append(b"tw", 1, Instant::now(), |mark| marked = Some(mark)).is_none());
         let mark = marked.expect("marked");
         assert_eq!(mark.size, 4);
+
         let mut next = LogFile::new(directory.path(), "a", WIDE);
         assert_eq!(next.bytes_written(mark, b"two\n"), 2);
         next.append_rest(b"o\n").expect("written");
         assert_eq!(next.bytes_written(mark, b"two\n"), 4);
         assert_eq!(files(&directory), named(&[("a.log", "one\ntwo\n")]));
+
         fs::rename(directory.path().join("a.log"), directory.path().join("a.log.1")).expect("renamed");
         assert_eq!(next.bytes_written(mark, b"two\n"), 0);
     }
@@ -413,9 +423,11 @@ mod tests {
         fs::write(&dir, "in the way").expect("written");
         let mut file = LogFile::new(&dir, "a", WIDE);
         let start = Instant::now();
+
         assert!(matches!(file.append(b"x\n", 1, start, |_| {}), Some(FileEvent::Unwritable(..))));
         assert!(file.append(b"x\n", 1, start, |_| {}).is_none());
         assert!(file.append(b"x\ny\n", 2, start + Duration::from_secs(2), |_| {}).is_none());
+
         fs::remove_file(&dir).expect("removed");
         assert!(file.append(b"x\n", 1, start + Duration::from_secs(2), |_| {}).is_none(), "left alone for a while");
         match file.append(b"back\n", 1, start + Duration::from_secs(4), |_| {}) {

@@ -86,9 +86,12 @@ mod tests {
             let sources = (0..=layout.own()).filter(|source| layout.stream(*source) == Stream::Stderr);
             sources.map(|source| layout.name(source)).collect::<Vec<_>>().join(" ")
         };
+
         assert_eq!([on_stderr(true, None), on_stderr(false, Some(Output::Stderr))], ["init jobd syslog logd"; 2]);
+
         let with_unit = Layout::new(vec![("syslog".to_owned(), false)], true, Some(Output::Stderr));
         assert_eq!(with_unit.stream(0), Stream::Stdout);
+
         for (is_bare, output) in [(false, None), (true, Some(Output::Stdout)), (true, Some(Output::Json))] {
             assert_eq!(on_stderr(is_bare, output), "", "{output:?}");
         }

@@ -299,6 +299,7 @@ mod tests {
         let options =
             parse_line("--dir /var/log/cluster-os --stdout --stage=9 5=init 7=node-agent:65536:2 8=web:65536:2:bare")
                 .expect("fine");
+
         let pipe =
             |number, name: &str, retention| Pipe { number, name: name.to_owned(), retention, bare: name == "web" };
         let retention = Retention { size: 65_536, keep: 2 };
@@ -306,7 +307,9 @@ mod tests {
             options.pipes,
             [pipe(5, "init", Retention::default()), pipe(7, "node-agent", retention), pipe(8, "web", retention)]
         );
-        assert!(options.stdout && options.stage == Some(9));
+        assert!(options.stdout);
+        assert_eq!(options.stage, Some(9));
+
         assert!(!parse_line("--dir /x 5=init").expect("fine").stdout);
     }
 

@@ -95,6 +95,7 @@ mod tests {
         let mut wait = Wait::default();
         wait.add(file.as_raw_fd());
         wait.add(-1);
+
         // SAFETY: the child only sets a limit, calls poll and exits.
         let child = match unsafe { fork() }.expect("forked") {
             ForkResult::Parent { child } => child,
@@ -107,6 +108,7 @@ mod tests {
                 unsafe { libc::_exit(i32::from(!(lowered && refused && each))) }
             }
         };
+
         assert_eq!(waitpid(child, None), Ok(WaitStatus::Exited(child, 0)));
     }
 }

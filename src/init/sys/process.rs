@@ -245,7 +245,7 @@ mod tests {
         for (script, reason) in [
             ("exit 0", ExitReason::Code(0)),
             ("exit 3", ExitReason::Code(3)),
-            ("kill -9 $$", ExitReason::Signal { signal: Signal(9), core: false }),
+            ("kill -9 $$", ExitReason::Signal { signal: Signal(libc::SIGKILL), core: false }),
         ] {
             let mut child = Command::new("sh").args(["-c", script]).spawn().expect("a shell");
             let pid = child.id().cast_signed();
@@ -254,6 +254,7 @@ mod tests {
             child.wait().expect("it is reaped");
             assert_eq!(zombie_exit_reason(pid), None);
         }
+
         assert_eq!(zombie_exit_reason(own_pid()), None);
     }
 }

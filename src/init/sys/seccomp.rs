@@ -64,6 +64,7 @@ mod tests {
             // SAFETY: the call fails, because the directory does not exist.
             check(unsafe { libc::syscall(libc::SYS_mkdirat, -1, c"/no/such/folder".as_ptr(), 0) })
         };
+
         let refused = std::thread::spawn(move || {
             assert_eq!(probe(), Err(Errno::ENOENT));
             refuse(libc::SYS_mkdirat, Errno::EPERM).unwrap();
@@ -71,6 +72,7 @@ mod tests {
             refuse(libc::SYS_mkdirat, Errno::ENOSYS).unwrap();
             probe()
         });
+
         assert_eq!(refused.join().unwrap(), Err(Errno::ENOSYS));
         assert_eq!(probe(), Err(Errno::ENOENT), "of other threads it is not refused");
     }

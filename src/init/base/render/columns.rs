@@ -151,6 +151,7 @@ mod tests {
                 assert!(width(line) <= limit.max(1), "{limit}: {line}");
             }
         }
+
         assert_eq!(truncated("漢字漢字", 6), "漢字…");
     }
 

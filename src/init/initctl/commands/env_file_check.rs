@@ -148,6 +148,7 @@ mod tests {
     #[test]
     fn a_file_is_read_as_its_unit_reads_it() {
         assert_eq!(validate(b"export A=1\r\nB='2\r\n3' # c\r\n".to_vec()), Findings::default());
+
         let found = validate("A=“b c”\n“B”=1\nC='\n".as_bytes().to_vec());
         assert_eq!(found.warnings, ["line 1 has typographic quotes, which are passed on; write \" in their place"]);
         assert_eq!(
@@ -157,6 +158,7 @@ mod tests {
                 "the quote in line 3 is not closed"
             ]
         );
+
         assert_eq!(validate(vec![b'#'; (1 << 20) + 1]).mistakes, ["it is larger than 1 MiB"]);
         assert_eq!(validate(b"A=caf\xe9".to_vec()).warnings.len(), 1);
     }

@@ -126,6 +126,7 @@ d = { exec = [\"v\"] }
 c.cwd = \"/\"
 ";
         let a = "# Of a.\n[unit.a] # a\nexec = [\n  \"x\",\n\n  \"[unit.b]\",\n]\n\n[unit.a.env]\n# Of X.\nX = \"\"\"\n[unit.b]\n\"\"\"\n";
+
         assert_eq!(excerpt(text, "a").as_deref(), Some(a));
         assert_eq!(excerpt(text, "b").as_deref(), Some("# Of b.\n[unit.b]\nexec = [\"y\"]\n"));
         assert_eq!(excerpt(text, "c").as_deref(), Some("[unit]\nc.exec = [\"z\"]\n\nc.cwd = \"/\"\n"));

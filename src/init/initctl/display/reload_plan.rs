@@ -63,6 +63,7 @@ old       removed            removed from the table
 job       switched off       enabled
 disk      no longer skipped  its `when` holds now
 ";
+
         assert_eq!(plan(&changes), expected);
         assert_eq!(plan(&[]), "nothing changes\n");
     }

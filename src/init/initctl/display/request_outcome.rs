@@ -100,6 +100,7 @@ mod tests {
         let failed = |why: &str| Outcome::Failed(why.to_owned());
         let done = |what: &str| Outcome::Done(what.to_owned());
         let stopped = || failed("a stop was asked for meanwhile; ask again");
+
         for (operation, state, pending, expected) in [
             (Operation::Start, "waiting", None, Outcome::Accepted),
             (Operation::Start, "starting", None, Outcome::Accepted),

@@ -173,7 +173,8 @@ mod tests {
         for (rows, hidden) in [(all - 1, 2), (all - 2, 3), (all - 3, 4)] {
             let text = fitted_to_height(&status, 80, rows, false);
             assert_eq!(text.lines().count(), rows, "{text}");
-            assert!(text.contains(&format!("\nand {hidden} more\n")) && !text.contains("\nweb "), "{text}");
+            assert!(text.contains(&format!("\nand {hidden} more\n")), "{text}");
+            assert!(!text.contains("\nweb "), "{text}");
             assert_eq!(text.contains("\nnnnnn"), hidden < 4, "{text}");
         }
     }
@@ -181,6 +182,7 @@ mod tests {
     #[test]
     fn every_line_fits_every_width() {
         let status = status();
+
         for limit in 0..200 {
             let text = fitted(&status, limit, false);
             for line in text.lines() {
@@ -189,6 +191,7 @@ mod tests {
             for unit in &status.units {
                 assert!(text.contains(unit.state.word()), "{limit}: the state of {} is missing:\n{text}", unit.name);
             }
+
             // Colour codes use no columns.
             let mut bare = fitted(&status, limit, true);
             for code in ["\x1b[32m", "\x1b[33m", "\x1b[31m", "\x1b[90m", "\x1b[0m"] {
@@ -201,6 +204,7 @@ mod tests {
     #[test]
     fn what_fits_is_not_shortened() {
         let text = fitted(&status(), 1_000, false);
-        assert!(text.contains(&"n".repeat(64)) && !text.contains('…'), "{text}");
+        assert!(text.contains(&"n".repeat(64)), "{text}");
+        assert!(!text.contains('…'), "{text}");
     }
 }

@@ -186,7 +186,8 @@ mod tests {
 
         for limit in 60..100 {
             for line in detail(&status, &unit, limit, false).lines() {
-                assert!(width(line) <= limit && line == line.trim_end(), "{limit}: {line}");
+                assert!(width(line) <= limit, "{limit}: {line}");
+                assert_eq!(line, line.trim_end(), "{limit}: {line}");
             }
         }
         assert!(detail(&status, &unit, 80, false).contains("  needs        wg0? (up), gone\n"));
@@ -203,6 +204,7 @@ mod tests {
             oom_kills: Some(0),
         };
         assert_eq!(usage_text(&usage), "12M of memory (1.5G at most), 1.2s of CPU time, 3 processes and threads");
+
         let little = Usage { pids: Some(1), oom_kills: Some(2), ..Usage::default() };
         assert_eq!(usage_text(&little), "1 process, 2 killed because memory was short");
         assert_eq!(usage_text(&Usage::default()), "");

@@ -233,7 +233,9 @@ mod tests {
 
             for (unit, node) in graph.nodes.iter().enumerate() {
                 let (layer, y) = layout.positions[unit];
-                assert!(y >= 0.0 && y < layout.rows && layer < layout.layers);
+                assert!(y >= 0.0, "unit {unit}: layer {layer}, row {y}");
+                assert!(y < layout.rows, "unit {unit}: layer {layer}, row {y}");
+                assert!(layer < layout.layers, "unit {unit}: layer {layer}, row {y}");
                 assert!(node.edges.iter().all(|edge| layout.positions[edge.to].0 < layer));
                 for (other, (beside, height)) in layout.positions.iter().enumerate() {
                     assert!(other == unit || *beside != layer || (y - height).abs() > 0.99, "{unit} on {other}");

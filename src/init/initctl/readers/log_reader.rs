@@ -423,7 +423,9 @@ mod tests {
             fs::write(&path, "1\n2\n").expect("written");
             fs::remove_file(&path).expect("deleted");
             fs::write(&path, "3\n").expect("written");
-            older.iter().for_each(|text| fs::write(directory.join("a.log.1"), text).expect("written"));
+            if let Some(text) = older {
+                fs::write(directory.join("a.log.1"), text).expect("written");
+            }
 
             let missed = log_reader.refresh().expect("read");
             let mut text = String::new();

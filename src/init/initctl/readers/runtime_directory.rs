@@ -176,7 +176,8 @@ mod tests {
         fs::create_dir_all(real.join("notify")).and_then(|()| fs::create_dir(&other)).unwrap();
         fs::write(real.join(LOCK_FILE), "").unwrap();
         std::os::unix::fs::symlink(&real, other.join("2")).unwrap();
-        assert!(belongs_to_lock_owner(&real, &real) && !belongs_to_lock_owner(&other, &other.join("2")));
+        assert!(belongs_to_lock_owner(&real, &real));
+        assert!(!belongs_to_lock_owner(&other, &other.join("2")));
     }
 
     #[test]

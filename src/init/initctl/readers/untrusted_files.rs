@@ -56,6 +56,7 @@ mod tests {
         assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         std::os::unix::fs::symlink("/dev/zero", &link).unwrap();
         fs::write(&file, "{}").unwrap();
+
         let read = |path| read_text(path, libc::O_NOFOLLOW).map_err(|error| reason(&error));
         assert_eq!(read(&pipe), Err("it is not a regular file".to_owned()));
         assert_eq!(read(&link), Err("it is not a regular file".to_owned()));

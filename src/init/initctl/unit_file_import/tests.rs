@@ -37,10 +37,8 @@ fn files_of_one_name_give_one_unit() {
     let files =
         ["web.service", "web@.service", "web.service.d/a.conf"].map(|path| (path, "[Service]\nExecStart=/web\n"));
     let (text, _) = convert(&files);
-    assert!(
-        text.contains("# The file web@.service is left") && text.contains("web.service.d/a.conf is merged"),
-        "{text}"
-    );
+    assert!(text.contains("# The file web@.service is left"), "{text}");
+    assert!(text.contains("web.service.d/a.conf is merged"), "{text}");
 }
 
 #[test]
@@ -66,6 +64,7 @@ reload-signal = "HUP"
 ready = "notify"
 description = "Secure shell"
 "#;
+
     assert_eq!(convert(&[("ssh.service", text)]).0, expected);
 }
 
@@ -197,14 +196,17 @@ fn each_command_runs_as_the_user_that_systemd_chooses() {
         in_order.map(|unit| (unit.name.clone(), unit.exec.join(" "), unit.attributes.user.is_some())).collect()
     };
     let unit = |name: &str, exec: &str, has_user| (name.to_owned(), exec.to_owned(), has_user);
+
     assert_eq!(users("ExecStart=!!/a"), [unit("web", "/a", true)]);
     assert_eq!(users("ExecStartPre=/a\nExecStart=!/b"), [unit("web-pre", "/a", true), unit("web", "/b", false)]);
     assert_eq!(
         users("PermissionsStartOnly=yes\nExecStartPre=/a\nExecStart=/b\nExecStartPost=/c"),
         [unit("web-pre", "/a", false), unit("web", "/b", true), unit("web-post", "/c", false)]
     );
+
     let (text, table) = convert(&[("web.service", "[Service]\nUser=www\nExecStart=+/a\nExecStop=/b")]);
-    assert!(table.units[0].stop.is_none() && text.contains(": ExecStop\n"), "it would run as root: {text}");
+    assert!(table.units[0].stop.is_none(), "it would run as root: {text}");
+    assert!(text.contains(": ExecStop\n"), "it would run as root: {text}");
 }
 
 #[test]
@@ -240,7 +242,8 @@ fn a_oneshot_that_remains_is_undone_only_at_its_stop() {
     let (comments, table) = convert(&[("web.service", text)]);
     assert_eq!(table.units[0].stop.as_ref().unwrap().join(" "), "/bin/sh -c /b && exec /c");
     assert_eq!(table.units[0].finish, None);
-    assert!(comments.contains("# RemainAfterExit: ") && comments.contains("# ExecStopPost: "), "{comments}");
+    assert!(comments.contains("# RemainAfterExit: "), "{comments}");
+    assert!(comments.contains("# ExecStopPost: "), "{comments}");
 }
 
 #[test]
@@ -249,7 +252,9 @@ fn different_files_get_different_names_and_keep_their_order() {
     let plain = "[Service]\nExecStart=/a";
     let files =
         [("a/Web@.service", after), ("php8.2-fpm.service", plain), ("logd.service", plain), ("tty@1.service", plain)];
+
     let (text, table) = convert(&files);
+
     let mut names: Vec<&str> = table.units.iter().map(|unit| unit.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["logd-service", "php8.2-fpm", "tty-1", "web"]);
@@ -259,6 +264,7 @@ fn different_files_get_different_names_and_keep_their_order() {
         ),
         "{text}"
     );
+
     let drop_in = [("/etc/web.service.d/a.conf".to_owned(), "[Service]\nNice=1".to_owned())];
     assert_eq!(translate(&drop_in), "[unit.web]\nnice = 1\n");
 }
@@ -291,7 +297,8 @@ fn a_timer_becomes_a_schedule() {
 
     for event in ["Sun *-*-1..7 3:00", "*:*:30", "2030-01-01", "*-*~01", "25:00"] {
         let text = job(&format!("OnCalendar={event}"));
-        assert!(text.contains(&format!("OnCalendar={event}\n")) && text.contains("\nenabled = false"), "{text}");
+        assert!(text.contains(&format!("OnCalendar={event}\n")), "{text}");
+        assert!(text.contains("\nenabled = false"), "{text}");
     }
     assert!(convert(&[("a.timer", "[Timer]\nOnCalendar=daily")]).0.starts_with("# a.service was not found"));
 }
@@ -302,10 +309,12 @@ const DAILY: (&str, &str) = ("b.timer", "[Timer]\nOnCalendar=daily");
 fn every_start_command_of_a_timer_keeps_the_schedule() {
     let lines = "[Service]\nUser=www\nExecStartPre=+/a\nExecStart=/b\nExecStart=+/c\nExecStartPost=/d";
     let (text, table) = convert(&[DAILY, ("b.service", lines)]);
+
     let in_order = table.order().into_iter().map(|id| &table.units[id.index()]).filter(|unit| unit.name != "jobd");
     let units: Vec<_> = in_order
         .map(|unit| (&*unit.name, &*unit.exec[0], unit.attributes.user.is_some(), unit.schedule.is_some()))
         .collect();
+
     let expected = [
         ("b-pre", "/a", false, false),
         ("b", "/b", true, true),
@@ -329,7 +338,9 @@ fn a_job_tests_its_conditions_at_each_run() {
             convert(&[DAILY, ("b.service", &format!("[Unit]\n{conditions}\n[Service]\nExecStart=echo ran"))]);
         let exec = &table.units.iter().find(|unit| unit.name == "b").unwrap().exec;
         let ran = Command::new(&exec[0]).args(&exec[1..]).output().unwrap();
-        assert!(ran.status.success() && ran.stdout == output.as_bytes() && !text.contains("when ="), "{text}");
+        assert!(ran.status.success(), "{text}");
+        assert_eq!(ran.stdout, output.as_bytes(), "{text}");
+        assert!(!text.contains("when ="), "{text}");
     }
 }
 
@@ -379,6 +390,7 @@ fn any_text_becomes_a_valid_table() {
     let pieces: Vec<&str> = pieces.split('|').collect();
     let mut rng = SplitMix64(1);
     let mut below = |limit: usize| rng.next() as usize % limit;
+
     for _ in 0..1000 {
         let mut text = "[Service]\n".to_owned();
         for _ in 0..below(8) {

@@ -178,6 +178,7 @@ mod tests {
     fn passed_descriptors_are_detected_also_out_of_band() {
         use nix::errno::Errno;
         use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+
         for flags in [MsgFlags::empty(), MsgFlags::MSG_OOB] {
             let (mut ready_fd, write) = ReadyFd::open().unwrap();
             let passed = [write.as_raw_fd()];

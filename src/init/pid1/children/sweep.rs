@@ -212,10 +212,12 @@ mod tests {
         let all: BTreeSet<i32> = (1_000_000..1_002_000).collect();
         fs::write(&path, all.iter().map(|pid| format!("{pid} ")).collect::<String>()).unwrap();
         let file = File::open(&path).unwrap();
+
         assert_eq!(read_again(&file, &all), all);
         assert_eq!(read_again(&file, &BTreeSet::from([1_000_003])).len(), 512);
         assert_eq!(read_again(&file, &BTreeSet::from([7])), all);
         assert_eq!(read_children(&path), Some(all.into_iter().collect()));
+
         fs::remove_file(&path).unwrap();
         assert_eq!(read_children(&path), None);
     }

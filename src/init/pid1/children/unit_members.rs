@@ -331,7 +331,8 @@ mod tests {
         assert!(Member::parse(7, stat.replace("4194368", "4194304").as_bytes()).is_some_and(|member| member.execed));
         let own = Member::find(process::own_pid()).expect("we are there");
         assert_eq!(Some(own.group), process::group(own.pid));
-        assert!(Member::exists(own.pid, own.started) && !Member::exists(own.pid, own.started + 1));
+        assert!(Member::exists(own.pid, own.started));
+        assert!(!Member::exists(own.pid, own.started + 1));
     }
 
     #[test]
@@ -339,6 +340,7 @@ mod tests {
         let marks: BTreeSet<u64> = ["a", "b", "web", "web.1", "x".repeat(200).as_str()].map(mark::of_unit).into();
         assert_eq!(marks.len(), 5);
         assert!(marks.iter().all(|mark| *mark >= 1 << 62 && *mark < 1 << 63));
+
         for unit_limits in
             [&[][..], &[(libc::RLIMIT_RTTIME, 1, 1)], &[(libc::RLIMIT_RTTIME, 1, 1), (libc::RLIMIT_RSS, 1, 1)]]
         {
@@ -346,7 +348,9 @@ mod tests {
             let mut child = std::process::Command::new("sleep").arg("1000").spawn().expect("a child");
             drop(marking);
             let pid = child.id().cast_signed();
-            assert!(has_mark(pid, "web") && !has_mark(pid, "a") && !has_mark(process::own_pid(), "web"));
+            assert!(has_mark(pid, "web"));
+            assert!(!has_mark(pid, "a"));
+            assert!(!has_mark(process::own_pid(), "web"));
             child.kill().and_then(|()| child.wait()).expect("it ends");
         }
     }

@@ -325,7 +325,7 @@ mod tests {
             lost: 5,
             swept: [(77, 15)].into(),
             stop_signalled: [(78, 4242)].into(),
-            sweep_again: Some(Signal(9)),
+            sweep_again: Some(Signal(libc::SIGKILL)),
             ignored: LogThrottle([(12, Time::from_nanos(8))].into()),
         };
 

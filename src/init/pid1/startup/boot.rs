@@ -280,7 +280,8 @@ mod tests {
             }
             assert_eq!(gethostname().expect("known"), "node7");
             assert!(fs::read_to_string("/proc/thread-self/net/if_inet6").expect("read").contains(" lo"));
-            assert!(Path::new("/dev/net/tun").exists() && Path::new("/run/cluster-os").is_dir());
+            assert!(Path::new("/dev/net/tun").exists());
+            assert!(Path::new("/run/cluster-os").is_dir());
             assert_eq!(fs::read_link("/dev/fd").expect("a link"), Path::new("/proc/self/fd"));
 
             let before = fs::read_to_string(MOUNTINFO).expect("read");
@@ -296,15 +297,18 @@ mod tests {
         in_an_empty_root("container", || {
             fs::create_dir("/dev").expect("made");
             assert!(units::boot::plan(&facts(false).0).iter().all(|step| step.severity == Severity::May));
+
             let (_, mounts) = run(false);
             assert_eq!(mounts, None);
             let mounted = mount_points(&fs::read_to_string(MOUNTINFO).expect("mounted"));
             let expected = ["/proc", "/sys", "/dev/pts", "/dev/shm", "/run", "/tmp", "/"];
             assert_eq!(mounted, expected.into_iter().map(str::to_owned).collect::<BTreeSet<_>>());
+
             // The first run has added everything that was missing, so the second does not read the list.
             assert_eq!(run(false), (Vec::new(), None));
             let after = mount_points(&fs::read_to_string(MOUNTINFO).expect("mounted"));
             assert_eq!(mounted, after);
+
             nix::mount::umount("/dev/pts").expect("it was mounted");
             assert_eq!(facts(false).1, fs::read_to_string(MOUNTINFO).ok());
         });
@@ -318,9 +322,11 @@ mod tests {
                 let failed = perform(vec![BootStep { severity: Severity::Should, action, consequence: "" }]).len();
                 (failed, std::os::unix::fs::MetadataExt::mode(&fs::metadata(target).expect("there")) & 0o777)
             };
+
             assert_eq!(mounted("/a", "mode=0711", &["no_such_option"]), (0, 0o711));
             assert_eq!(mounted("/b", "", &["mode=0700", "no_such_option", "nor_this"]), (0, 0o700));
             assert_eq!(mounted("/c", "no_such_option", &["mode=0700"]), (1, 0o755));
+
             for point in ["/a", "/b"] {
                 nix::mount::umount(point).expect("it was mounted");
             }

@@ -172,8 +172,10 @@ mod tests {
         };
         let mut text = String::new();
         let table = Table::default();
+
         found.visit(&mut Codec::write(&mut text, &table));
         assert_eq!(codec::parse(&text, &table), Ok(found));
+
         // Without its last newline the text is still complete.
         for cut in 0..text.len() - 1 {
             assert!(codec::parse::<ReadResult>(&text[..cut], &table).is_err(), "{cut}");

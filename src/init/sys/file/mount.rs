@@ -107,7 +107,8 @@ mod tests {
             assert_eq!(resolved(path), None, "{path}");
         }
 
-        assert!(!is_local_file(Path::new("/proc/version")) && !is_local_file(Path::new("/dev/null")));
+        assert!(!is_local_file(Path::new("/proc/version")));
+        assert!(!is_local_file(Path::new("/dev/null")));
     }
 
     #[test]
@@ -115,6 +116,7 @@ mod tests {
         let open = |path| std::fs::File::open(path).expect("there");
         assert!(!is_in_memory(&open("/proc/self/stat")));
         assert!(!is_in_memory(&open("/sys")));
+
         let shm = nix::sys::statfs::statfs("/dev/shm").expect("known").filesystem_type();
         let is_new = nix::sys::utsname::uname().expect("known").release().to_string_lossy().into_owned();
         let mut numbers = is_new.split('.').map(|number| number.parse::<u32>().unwrap_or(0));
@@ -123,6 +125,7 @@ mod tests {
         if is_filtered {
             return crate::skip::skip("memory_and_no_memory", "seccomp may refuse statmount");
         }
+
         assert_eq!(is_in_memory(&open("/dev/shm")), is_new && shm == nix::sys::statfs::TMPFS_MAGIC);
     }
 }

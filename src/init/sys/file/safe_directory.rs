@@ -130,12 +130,16 @@ mod tests {
         let base = scratch.path().to_owned();
         let [here, there] = ["here", "there"].map(|name| base.join(name));
         fs::create_dir_all(&here).unwrap();
+
         let pinned = pin_by_descriptor(&here).unwrap();
         assert_eq!(pin_by_descriptor(&here).unwrap(), pinned);
+
         fs::rename(&here, &there).unwrap();
         std::os::unix::fs::symlink("/", &here).unwrap();
         fs::write(pinned.join("file"), "").unwrap();
-        assert!(there.join("file").exists() && pin_by_descriptor(&here).is_err());
+
+        assert!(there.join("file").exists());
+        assert!(pin_by_descriptor(&here).is_err());
         assert_eq!(pin_by_descriptor(&there).unwrap(), pinned);
     }
 

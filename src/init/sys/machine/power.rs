@@ -131,7 +131,8 @@ mod tests {
             read.split_inclusive(|byte| *byte == b'\n')
                 .any(|line| line.starts_with(name.as_bytes()) && line.ends_with(b" kB\n"))
         };
-        assert!(has_field("Dirty:") && has_field("Writeback:"));
+        assert!(has_field("Dirty:"));
+        assert!(has_field("Writeback:"));
     }
 
     /// Whether work of 300 ms completes with a timeout of 100 ms, which is extended at most `makes_progress` - 1 times.

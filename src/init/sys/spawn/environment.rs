@@ -145,17 +145,20 @@ mod tests {
     #[test]
     fn each_variable_is_there_once_and_the_last_value_counts() {
         let mut environment = Environment::new(&[c"A=1", c"B=1", c"AA"], 1);
+
         for text in [c"B=2", c"C=3", c"C=4"] {
             environment.set(text).unwrap();
         }
         assert_eq!(texts(&environment), ["A=1", "B=2", "AA", "C=4"]);
         assert_eq!(environment.set(c"D=5"), Err(Errno::E2BIG));
+
         environment.grow(2).unwrap();
         for text in [c"D=6", c"A=7", c"E=8", c"D=9"] {
             environment.set(text).unwrap();
         }
         assert_eq!(texts(&environment), ["A=7", "B=2", "AA", "C=4", "D=9", "E=8"]);
         assert_eq!(environment.set(c"F=0"), Err(Errno::E2BIG));
+
         // SAFETY: the list has one entry more than there are variables.
         assert!(unsafe { *environment.pointers().add(6) }.is_null());
     }

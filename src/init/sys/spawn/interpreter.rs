@@ -117,6 +117,8 @@ mod tests {
 
         missing.inspect(c"/usr/bin/env");
         let path = String::from_utf8_lossy(missing.path());
-        assert!(missing.program_exists && path.starts_with("/lib") && path.contains("/ld-"), "{path}");
+        assert!(missing.program_exists, "{path}");
+        assert!(path.starts_with("/lib"), "{path}");
+        assert!(path.contains("/ld-"), "{path}");
     }
 }

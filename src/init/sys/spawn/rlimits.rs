@@ -103,6 +103,7 @@ mod tests {
             });
             assert_eq!((found, last), (current_hard, current_hard));
         }
+
         assert_eq!((bisect(0, |_| true), bisect(1, |_| true), bisect(u64::MAX, |_| false)), (0, 0, 0));
         assert_eq!(lowest_granted(0, -20, |nice| nice >= -7), -7);
         assert_eq!(lowest_granted(10, -1000, |_| false), 10);

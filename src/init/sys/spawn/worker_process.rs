@@ -204,11 +204,13 @@ mod tests {
             let hang =
                 move || std::fs::File::open(format!("/proc/self/fd/{number}")).map(|mut file| file.read(&mut [0]));
             let late = run(Duration::from_millis(50), SignalSet::EMPTY, hang).err() == Some(Aborted::TimedOut);
+
             let until = SignalSet::of(&[libc::SIGTERM]);
             crate::signal::set_mask(until);
             // SAFETY: sends a signal to this process, which blocks it.
             unsafe { libc::raise(libc::SIGTERM) };
             let interrupted = run(Duration::from_secs(20), until, hang).err() == Some(Aborted::Interrupted);
+
             drop(write);
             late && interrupted
         });

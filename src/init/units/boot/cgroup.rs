@@ -251,10 +251,9 @@ mod tests {
 
         for reason in reasons {
             let (cause, remedy) = reason.cause_and_remedy();
-            assert!(
-                !cause.is_empty() && !remedy.is_empty() && !format!("{cause}{remedy}").contains('\n'),
-                "{reason:?}"
-            );
+            assert!(!cause.is_empty(), "{reason:?}");
+            assert!(!remedy.is_empty(), "{reason:?}");
+            assert!(!format!("{cause}{remedy}").contains('\n'), "{reason:?}");
         }
     }
 

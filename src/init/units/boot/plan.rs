@@ -343,6 +343,7 @@ mod tests {
                 "May: loopback",
             ]
         );
+
         assert!(plan(&facts(false)).iter().all(|step| step.severity == Severity::May));
     }
 }

@@ -72,6 +72,7 @@ mod tests {
     fn the_name_may_contain_any_bytes() {
         let names: [&[u8]; 9] =
             [b"sh", b"", b"a b  c ", b"(sd-pam)", b")", b"((", b"a) Z 9 9 (b", b"a\nb\n", b"\xff\xc3) \x80"];
+
         for comm in names {
             let expected = ProcStat {
                 comm,

@@ -125,7 +125,9 @@ mod tests {
 
     fn limits(kill_after: Option<&str>, budget: Option<u64>) -> Limits {
         let mut wrap = WrapOptions::default();
-        kill_after.into_iter().for_each(|text| wrap.kill_after(text).unwrap());
+        if let Some(text) = kill_after {
+            wrap.kill_after(text).unwrap();
+        }
         Limits::new(&wrap, budget.map(Duration::from_secs))
     }
 

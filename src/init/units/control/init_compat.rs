@@ -287,6 +287,7 @@ pub enum Recipient {
 mod tests {
     use super::*;
     use crate::unit::ExitReason;
+    use base::signal::RTMIN;
 
     #[test]
     fn they_are_known_by_their_names() {
@@ -323,7 +324,7 @@ mod tests {
     #[test]
     fn they_say_what_scripts_look_for() {
         let ended = ExitReason::Code(3);
-        let killed = ExitReason::Signal { signal: Signal(15), core: false };
+        let killed = ExitReason::Signal { signal: Signal(libc::SIGTERM), core: false };
         let made = LogEvent::Spawned { command: "sh", pid: 7 };
 
         for (peer, verbosity, event, expected) in [
@@ -331,11 +332,11 @@ mod tests {
             (CompatInit::Tini, 2, made, "[INFO  tini (1)] Spawned child process 'sh' with pid '7'\n"),
             (CompatInit::Tini, 1, LogEvent::Reaped(9), "[WARN  tini (1)] Reaped zombie process with pid=9\n"),
             (CompatInit::Tini, 0, LogEvent::Reaped(9), ""),
-            (CompatInit::Tini, 3, LogEvent::Received(Signal(17)), "[DEBUG tini (1)] Received SIGCHLD\n"),
+            (CompatInit::Tini, 3, LogEvent::Received(Signal(libc::SIGCHLD)), "[DEBUG tini (1)] Received SIGCHLD\n"),
             (
                 CompatInit::Tini,
                 3,
-                LogEvent::Received(Signal(37)),
+                LogEvent::Received(Signal(RTMIN + 3)),
                 "[DEBUG tini (1)] Passing signal: 'Real-time signal'\n",
             ),
             (
@@ -361,7 +362,7 @@ mod tests {
             (
                 CompatInit::DumbInit,
                 2,
-                LogEvent::Forwarded(Signal(15), Some(Signal(3))),
+                LogEvent::Forwarded(Signal(libc::SIGTERM), Some(Signal(libc::SIGQUIT))),
                 "[dumb-init] Translating signal 15 to 3.\n[dumb-init] Forwarded signal 3 to children.\n",
             ),
             (CompatInit::Catatonit, 3, made, ""),

@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn only_a_yes_is_a_yes() {
         let trial = TrialRun::new(7, at(1));
-        let kill = ExitReason::Signal { signal: base::signal::Signal(9), core: false };
+        let kill = ExitReason::Signal { signal: base::signal::Signal(libc::SIGKILL), core: false };
+
         for (how, output, expected) in [
             (ExitReason::Code(0), answer(Ok("clusteros-init 2.0")), Ok(())),
             (ExitReason::Code(1), answer(Err("it is of version 2")), Err("it is of version 2")),
@@ -138,7 +139,8 @@ mod tests {
         let mut trial = TrialRun::new(7, at(1));
         assert_eq!(trial.deadline(), Some(at(11)));
         assert!(!trial.is_late(at(10)));
-        assert!(trial.is_late(at(11)) && !trial.is_late(at(12)));
+        assert!(trial.is_late(at(11)));
+        assert!(!trial.is_late(at(12)));
         assert_eq!(trial.deadline(), None);
         let yes = answer(Ok("x"));
         assert_eq!(trial.ended(ExitReason::Code(0), &yes), Err("it did not answer within 10 s".to_owned()));
@@ -150,9 +152,9 @@ mod tests {
     #[test]
     fn the_fourth_fault_in_five_minutes_is_one_too_many() {
         let nanos = |seconds: [u64; 4]| seconds.map(|second| at(second).nanos());
-        assert!(
-            !too_many_faults(&[]) && !too_many_faults(&nanos([9, 0, 0, 0])) && !too_many_faults(&nanos([9, 8, 7, 0]))
-        );
+        assert!(!too_many_faults(&[]));
+        assert!(!too_many_faults(&nanos([9, 0, 0, 0])));
+        assert!(!too_many_faults(&nanos([9, 8, 7, 0])));
         assert!(too_many_faults(&nanos([9, 8, 7, 6])));
         assert!(too_many_faults(&nanos([305, 8, 7, 6])));
         assert!(!too_many_faults(&nanos([306, 8, 7, 6])));

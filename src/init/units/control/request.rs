@@ -103,6 +103,7 @@ mod tests {
                 }
             }
         }
+
         for generation in 0..=GENERATION_MASK {
             let request = Request { unit: UnitId(7), wish: Operation::Stop };
             assert_eq!(read(Some(number(request, generation.into())), generation.into(), ALL), Ok(request));
@@ -130,6 +131,7 @@ mod tests {
                 assert_eq!(read(Some(number(request, made)), running, 1), expected, "{made} {running}");
             }
         }
+
         let beyond = Request { unit: UnitId(3), wish: Operation::Stop };
         assert_eq!(
             read(Some(number(beyond, 1)), 1, 3),

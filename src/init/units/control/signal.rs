@@ -122,10 +122,15 @@ pub fn meaning(signal: i32, mode: Mode) -> SignalAction {
 mod tests {
     use super::*;
     use crate::unit::Goal;
+    use base::signal::RTMAX;
+
+    const HALT: i32 = RTMIN + 3;
+    const POWER_OFF: i32 = RTMIN + 4;
+    const REBOOT: i32 = RTMIN + 5;
 
     #[test]
     fn a_bare_command_gets_every_signal() {
-        for signal in (1..=31).chain(34..=64) {
+        for signal in (1..=31).chain(RTMIN..=RTMAX) {
             let expected = if signal == libc::SIGCHLD { SignalAction::Child } else { SignalAction::Forward };
             assert_eq!(meaning(signal, Mode::Command), expected, "{signal}");
         }
@@ -133,11 +138,13 @@ mod tests {
 
     #[test]
     fn a_pause_only_ends() {
-        for signal in (1..=31).chain(34..=64) {
+        for signal in (1..=31).chain(RTMIN..=RTMAX) {
             let meaning = meaning(signal, Mode::Pause);
             match signal {
-                2 | 3 | 15 | 30 | 37 | 38 | 39 => assert_eq!(meaning, SignalAction::Shutdown(Goal::Exit), "{signal}"),
-                17 => assert_eq!(meaning, SignalAction::Child),
+                libc::SIGINT | libc::SIGQUIT | libc::SIGTERM | libc::SIGPWR | HALT | POWER_OFF | REBOOT => {
+                    assert_eq!(meaning, SignalAction::Shutdown(Goal::Exit), "{signal}");
+                }
+                libc::SIGCHLD => assert_eq!(meaning, SignalAction::Child),
                 _ => assert!(matches!(meaning, SignalAction::Ignore(_)), "{signal}"),
             }
         }
@@ -145,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_container_shuts_down() {
-        for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGPWR, 37, 38, 39] {
+        for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGPWR, HALT, POWER_OFF, REBOOT] {
             assert_eq!(meaning(signal, Mode::Container), SignalAction::Shutdown(Goal::Exit), "{signal}");
         }
     }
@@ -155,9 +162,9 @@ mod tests {
         let goal = |signal| meaning(signal, Mode::Appliance);
         assert_eq!(goal(libc::SIGINT), SignalAction::Shutdown(Goal::Reboot));
         assert_eq!(goal(libc::SIGPWR), SignalAction::Shutdown(Goal::PowerOff));
-        assert_eq!(goal(37), SignalAction::Shutdown(Goal::Halt));
-        assert_eq!(goal(38), SignalAction::Shutdown(Goal::PowerOff));
-        assert_eq!(goal(39), SignalAction::Shutdown(Goal::Reboot));
+        assert_eq!(goal(HALT), SignalAction::Shutdown(Goal::Halt));
+        assert_eq!(goal(POWER_OFF), SignalAction::Shutdown(Goal::PowerOff));
+        assert_eq!(goal(REBOOT), SignalAction::Shutdown(Goal::Reboot));
         assert!(matches!(goal(libc::SIGTERM), SignalAction::Ignore(_)));
         assert!(matches!(goal(libc::SIGQUIT), SignalAction::Ignore(_)));
     }
@@ -167,10 +174,10 @@ mod tests {
         for mode in [Mode::Container, Mode::Appliance] {
             assert_eq!(meaning(libc::SIGUSR1, mode), SignalAction::Status);
             assert_eq!(meaning(libc::SIGCHLD, mode), SignalAction::Child);
-            assert_eq!(meaning(42, mode), SignalAction::Request);
+            assert_eq!(meaning(RTMIN + 8, mode), SignalAction::Request);
             assert_eq!(meaning(libc::SIGHUP, mode), SignalAction::Reload);
             assert_eq!(meaning(libc::SIGUSR2, mode), SignalAction::Renew);
-            for signal in [libc::SIGWINCH, libc::SIGALRM, libc::SIGCONT, libc::SIGTSTP, 34, 64, 99] {
+            for signal in [libc::SIGWINCH, libc::SIGALRM, libc::SIGCONT, libc::SIGTSTP, RTMIN, RTMAX, 99] {
                 assert_eq!(meaning(signal, mode), SignalAction::Forward, "{signal}");
             }
         }
@@ -178,9 +185,11 @@ mod tests {
 
     #[test]
     fn what_means_something_here_is_kept_from_units() {
-        for signal in (1..=31).chain(34..=64) {
+        for signal in (1..=31).chain(RTMIN..=RTMAX) {
             // KILL and STOP cannot be forwarded. A signal of a fault means a fault of PID 1 itself.
-            let other = [9, 19, 4, 5, 6, 7, 8, 11, 31].contains(&signal);
+            let faults =
+                [libc::SIGILL, libc::SIGTRAP, libc::SIGABRT, libc::SIGBUS, libc::SIGFPE, libc::SIGSEGV, libc::SIGSYS];
+            let other = [libc::SIGKILL, libc::SIGSTOP].contains(&signal) || faults.contains(&signal);
             let passes = meaning(signal, Mode::Container) == SignalAction::Forward && !other;
             let passes = passes || signal == libc::SIGHUP;
             assert_eq!(passes, !base::signal::NEVER_FORWARDED.contains(&signal), "{signal}");

@@ -51,6 +51,7 @@ mod tests {
         ] {
             assert_eq!(Run::of(history[history.len() - 1], history, false, true), expected, "{history:?}");
         }
+
         assert_eq!(Run::of(Off, &[Starting, Stopping, Off], false, false), Run::Idle, "a stop by hand ends the run");
         assert_eq!(Run::of(Done, &[Starting, Done], true, false), Run::Requested);
     }

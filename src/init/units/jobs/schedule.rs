@@ -193,12 +193,14 @@ mod tests {
         let night = times("0 3 * * *");
         assert_eq!((night.minutes, night.hours), (set([0]), set([3])));
         assert_eq!((night.days, night.months, night.weekdays), (set(1..=31), set(1..=12), set(0..=6)));
-        assert!(!night.either && !night.follows_clock);
+        assert!(!night.either);
+        assert!(!night.follows_clock);
 
         let odd = times("*/20,5 8-18/5 1,15 Jan-mar,DEC Mon-Fri");
         assert_eq!((odd.minutes, odd.hours), (set([0, 5, 20, 40]), set([8, 13, 18])));
         assert_eq!((odd.days, odd.months, odd.weekdays), (set([1, 15]), set([1, 2, 3, 12]), set(1..=5)));
-        assert!(odd.either && odd.follows_clock);
+        assert!(odd.either);
+        assert!(odd.follows_clock);
 
         assert_eq!(times("5/20 * * * *").minutes, set([5, 25, 45]));
         for sunday in ["0", "7", "sun"] {

@@ -217,12 +217,14 @@ mod tests {
     #[test]
     fn a_host_that_slept() {
         let start = AUTUMN + 30 * DAY;
+
         // A day's sleep from 1:00 in Berlin on: 3:00 is too long ago.
         let day = [start, start + DAY - MINUTE, start + DAY];
         assert_eq!(starts("0 3 * * *", false, day), [0_i64; 0]);
         assert_eq!(starts("0 3 * * *", true, day), [start + DAY - MINUTE]);
         assert_eq!(starts("*/5 * * * *", false, day), [start + DAY]);
-        // An hour's sleep: a job at a time of its own is late, and one that follows the clock has its next time.
+
+        // After an hour's sleep, a job with a fixed time runs late. An hourly job waits for its next time.
         let hour = [start, start + 3 * HOUR - 20 * MINUTE];
         assert_eq!(starts("0 3 * * *", false, hour), [start + 3 * HOUR - 20 * MINUTE]);
         assert_eq!(starts("@hourly", false, hour), [0_i64; 0]);
@@ -233,11 +235,11 @@ mod tests {
     fn a_clock_that_is_set() {
         let start = AUTUMN + 30 * DAY;
         let run = start + 2 * HOUR;
-        // Back by an hour after the run at 3:00.
+        // The clock is set back by an hour after the run at 3:00.
         let back = || minutes(start, run + 30 * MINUTE).chain(minutes(run - 30 * MINUTE, run + HOUR));
         assert_eq!(starts("0 3 * * *", false, back()), [run]);
         assert_eq!(starts("0 * * * *", false, back()), [start + HOUR, run, run]);
-        // Back by a day: it was wrong before.
+        // The clock is set back by a day, so it was wrong before.
         let day = minutes(start, run + 30 * MINUTE).chain(minutes(start - DAY, run - DAY + HOUR));
         assert_eq!(starts("0 3 * * *", false, day), [run, run - DAY]);
     }
@@ -263,7 +265,7 @@ mod tests {
         assert_eq!(first(job(false, None), start + 5 * DAY, start + 5 * DAY), 0);
         assert_eq!(first(job(true, None), start + HOUR, start + HOUR), 0);
 
-        // Only the program that starts the jobs was away for a moment.
+        // Only the scheduler was down, and only briefly.
         let run = start + 2 * HOUR;
         assert_eq!(first(job(false, None), run + 20, start), 1);
         assert_eq!(first(job(false, Some(run)), run + 20, start), 0);
@@ -338,10 +340,13 @@ mod tests {
         };
         let mut jobs = Jobs::default();
         let none = BTreeMap::new();
+
         jobs.follow(vec![job("0 3 * * *")], start, start, &none);
         assert_eq!(jobs.next(&berlin), Some(start + 2 * HOUR));
+
         jobs.follow(vec![job("0 2 * * *")], start + 90 * MINUTE, start, &none);
         assert_eq!((jobs.due(start + 90 * MINUTE, &berlin).len(), jobs.next(&berlin)), (0, Some(start + 25 * HOUR)));
+
         jobs.follow(Vec::new(), start, start, &none);
         assert_eq!((jobs.next(&berlin), jobs.kept()), (None, none));
     }

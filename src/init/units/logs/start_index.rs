@@ -116,10 +116,12 @@ mod tests {
         index.extend(unit_line("web", &[]));
         // Power was lost while this line was written.
         index[2 * LINE_BYTES + 10..3 * LINE_BYTES].fill(0);
+
         assert_eq!(index.len(), 4 * LINE_BYTES);
         assert_eq!(owner(&index), Some("b pid:[1] 1"));
         let known: Vec<_> = units(&index).collect();
         assert_eq!(known, [(1, long.as_str(), vec![largest, Start::default()]), (3, "web", vec![])]);
+
         assert_eq!((owner(b""), owner(b"= short\n"), units(b"").count()), (None, None, 0));
     }
 

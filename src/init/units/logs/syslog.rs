@@ -151,7 +151,8 @@ mod tests {
                 let mut out = Vec::new();
                 format(&[start, &bytes].concat(), &mut out);
                 let ends = out.iter().filter(|byte| **byte == b'\n').count();
-                assert!(ends <= 1 && out.len() <= start.len() + bytes.len() + 4, "{out:?}");
+                assert!(ends <= 1, "{out:?}");
+                assert!(out.len() <= start.len() + bytes.len() + 4, "{out:?}");
             }
         }
     }

@@ -87,6 +87,7 @@ mod tests {
             let text = format!("g:x:{bad}:\n");
             assert_eq!(group(text.as_bytes(), b"g"), None, "{bad:?}");
         }
+
         for text in [&b"u"[..], b"u:", b"u:x", b"u:x:", b"u:x:1", b"u:x:1:", b"\n\n", b"", b":::::", b"\xff:\xff:1:1"] {
             assert_eq!(user(text, b"u"), None);
         }
@@ -104,10 +105,12 @@ mod tests {
     fn the_groups_of_a_user_are_those_that_list_it() {
         let text = b"root:x:0:\n#old:x:9:me\nadm:*:4:syslog,me\nshort:x:5\nbad:x:-1:me\n spaced:x:6: you , me \nlast:x:70000:me";
         let of = |name: &[u8]| groups_of(text, name).collect::<Vec<_>>();
+
         assert_eq!(of(b"me"), [4, 6, 70_000]);
         assert_eq!(of(b"syslog"), [4]);
         assert_eq!(of(b"m"), [0; 0]);
         assert_eq!(of(b""), [0; 0]);
+
         // A line of 100 KB, and 200 groups.
         let crowd = (0..10_000).map(|number| format!("user{number}")).collect::<Vec<_>>().join(",");
         let many: String = (100..300).map(|number| format!("g{number}:x:{number}:{crowd},me\n")).take(200).collect();

@@ -462,6 +462,7 @@ mod tests {
         ] {
             assert_eq!(read(line), [Ok((1, set.to_owned()))], "{line}");
         }
+
         for line in ["", "   ", "# A=1", " ;A=1", "\r", "\n\n", "# it's\n", "A", "export A", "export A # b"] {
             assert_eq!(read(line), [], "{line:?}");
         }
@@ -496,6 +497,7 @@ mod tests {
     fn lines_are_counted_and_go_on_behind_a_mistake() {
         let set = |line, text: &str| Ok((line, text.to_owned()));
         let wrong = |line, cause| Err(ParseError { line, cause });
+
         assert_eq!(
             read("# a\nA='1\n2'\nB C\r\n\nD=\"4\nE=5\nF='"),
             [
@@ -506,6 +508,7 @@ mod tests {
                 wrong(8, ErrorKind::UnclosedQuote),
             ]
         );
+
         // The quote of line 1 is not closed, and that of line 3 closes it.
         assert_eq!(read("A=\"1\nB=2\nC=\"3\"")[..2], [wrong(1, ErrorKind::QuoteClosedLater), set(2, "B=2")]);
     }

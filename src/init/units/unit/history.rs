@@ -112,10 +112,12 @@ mod tests {
         let mut history = History::default();
         // There is no transition yet.
         history.explain("no");
+
         for second in 0..20 {
             history.record(at(second), if second % 2 == 0 { UnitState::Starting } else { UnitState::Backoff }, None);
             history.explain(&second.to_string());
         }
+
         let kept: Vec<(Time, Option<&str>)> = history.transitions().map(|one| (one.at, one.why.as_deref())).collect();
         assert_eq!(kept.len(), MAX_TRANSITIONS);
         assert_eq!(kept.first(), Some(&(at(12), Some("12"))));

@@ -67,6 +67,7 @@ mod tests {
     fn what_services_send() {
         assert_eq!(parse(b"READY=1"), [Notice::Ready]);
         assert_eq!(parse(b"READY=1\n"), [Notice::Ready]);
+
         assert_eq!(
             parse(b"WATCHDOG=1\nWATCHDOG=trigger\nWATCHDOG_USEC=20000000\nWATCHDOG=2\nWATCHDOG_USEC=x"),
             [Notice::Watchdog, Notice::WatchdogTrigger, Notice::WatchdogSpan(Duration::from_secs(20))]
@@ -91,12 +92,14 @@ mod tests {
         {
             assert_eq!(parse(nothing), [], "{nothing:?}");
         }
+
         for number in ["", "-1", "+1", "1x", "99999999999999999999"] {
             assert_eq!(parse(format!("EXTEND_TIMEOUT_USEC={number}").as_bytes()), [], "{number}");
         }
         for pid in ["", "0", "1", "-7", "2147483648", "7 "] {
             assert_eq!(parse(format!("MAINPID={pid}").as_bytes()), [], "{pid}");
         }
+
         assert_eq!(parse(b"STATUS=\x1b[2Jgone\x07\xff"), [Notice::Status("?[2Jgone?\u{fffd}".to_owned())]);
         assert_eq!(parse(b"STATUS="), [Notice::Status(String::new())]);
     }
@@ -105,11 +108,14 @@ mod tests {
     fn over_long() {
         let long = [b"STATUS=".as_slice(), &[b'x'; 200_000]].concat();
         assert_eq!(parse(&long), [Notice::Status("x".repeat(256))]);
+
         let wide = format!("STATUS=x{}", "ä".repeat(1000));
         assert_eq!(parse(wide.as_bytes()), [Notice::Status(format!("x{}", "ä".repeat(127)))]);
+
         let broken = [b"STATUS=".as_slice(), &[0xff; 1000]].concat();
         let Some(Notice::Status(text)) = parse(&broken).pop() else { panic!("no status") };
         assert!(text.len() <= 256, "{}", text.len());
+
         let late = format!("{}READY=1", "X=1\n".repeat(64));
         assert_eq!(parse(late.as_bytes()), []);
         let just = format!("{}READY=1", "X=1\n".repeat(63));

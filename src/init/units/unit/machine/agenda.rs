@@ -246,6 +246,7 @@ mod tests {
             assert_eq!((alarms.first(), alarms.due_unit(Time::from_nanos(99))), (None, None));
             let time = |position: usize| Time::from_nanos((position as u64 * 7 + 3) % 10);
             (0..count).for_each(|position| alarms.set(position, time(position)));
+
             for now in 0..10 {
                 let mut rung = Vec::new();
                 assert_eq!(alarms.first(), (0..count).map(time).filter(|time| time.nanos() >= now).min());

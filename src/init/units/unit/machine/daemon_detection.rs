@@ -199,9 +199,13 @@ mod tests {
             )
             .is_some()
         };
+
         let shell = unit(&["sh", "-c", "exec /usr/sbin/some-long-daemon -x"]);
-        assert!(apart(&shell, "some-long-daemo") && apart(&shell, "sh"));
-        assert!(!apart(&shell, "ssh") && !apart(&shell, ""));
+        assert!(apart(&shell, "some-long-daemo"));
+        assert!(apart(&shell, "sh"));
+        assert!(!apart(&shell, "ssh"));
+        assert!(!apart(&shell, ""));
+
         for argv in [&["service", "ssh", "start"][..], &["sh", "-c", "pg_ctl -D /data start"], &["/srv/startup.sh"]] {
             assert!(apart(&unit(argv), "postgres"), "{argv:?}");
         }

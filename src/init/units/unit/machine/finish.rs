@@ -178,18 +178,18 @@ mod tests {
             (ExitReason::Code(0), None, "success exited 0"),
             (ExitReason::Code(3), None, "success exited 3"),
             (ExitReason::Code(1), None, "exit-code exited 1"),
-            (signal(15, false), None, "signal killed TERM"),
-            (signal(11, true), None, "core-dump dumped SEGV"),
-            (signal(15, false), Some(&asked), "success killed TERM"),
+            (signal(libc::SIGTERM, false), None, "signal killed TERM"),
+            (signal(libc::SIGSEGV, true), None, "core-dump dumped SEGV"),
+            (signal(libc::SIGTERM, false), Some(&asked), "success killed TERM"),
             (ExitReason::Code(143), Some(&asked), "exit-code exited 143"),
-            (signal(2, false), Some(&asked), "signal killed INT"),
-            (signal(15, false), Some(&late), "timeout killed TERM"),
-            (signal(6, true), Some(&silent), "watchdog dumped ABRT"),
-            (signal(9, false), Some(&killed), "timeout killed KILL"),
+            (signal(libc::SIGINT, false), Some(&asked), "signal killed INT"),
+            (signal(libc::SIGTERM, false), Some(&late), "timeout killed TERM"),
+            (signal(libc::SIGABRT, true), Some(&silent), "watchdog dumped ABRT"),
+            (signal(libc::SIGKILL, false), Some(&killed), "timeout killed KILL"),
             (ExitReason::OutOfMemory, Some(&killed), "oom-kill killed KILL"),
             (ExitReason::Lost, None, "signal killed "),
         ] {
-            let stop = stop.map(|stop: &Stop| (stop, how == signal(15, false)));
+            let stop = stop.map(|stop: &Stop| (stop, how == signal(libc::SIGTERM, false)));
             let [name, values @ ..] = variables(&unit, service_result(&unit, how, stop), how);
             assert_eq!(name, ("UNIT", "web".to_owned()));
             assert_eq!(values.map(|(_, value)| value).join(" "), expected);

@@ -395,7 +395,7 @@ mod tests {
         machine.handle(now(10), Event::Exited { pid: Pid(20), how: ExitReason::Code(0) });
         assert_eq!(drain(&mut machine, now(10)), [SignalScope::None]);
 
-        // The caller still handles the ends of other units.
+        // The caller still handles the exits of other units.
         machine.handle(now(500), Event::Tick);
         assert_eq!(drain(&mut machine, now(500)), [SignalScope::None]);
 
@@ -412,13 +412,16 @@ mod tests {
         let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
         let mut machine = Machine::new(table(), Vec::new(), options, now);
         let drain = |machine: &mut Machine| std::iter::from_fn(|| machine.next(now)).collect::<Vec<Action>>();
+
         drain(&mut machine);
         machine.handle(now, Event::Spawned { unit: UnitId(0), role: Role::Main, outcome: Ok(Pid(20)) });
         machine.handle(now, Event::Exited { pid: Pid(20), how: ExitReason::Code(1) });
-        let is_look = |action: &Action| matches!(action, Action::FindLeftovers { .. });
-        assert_eq!(drain(&mut machine).iter().filter(|action| is_look(action)).count(), 1);
+
+        let is_query = |action: &Action| matches!(action, Action::FindLeftovers { .. });
+        assert_eq!(drain(&mut machine).iter().filter(|action| is_query(action)).count(), 1);
+
         machine.repeat_lost_queries();
-        assert_eq!(drain(&mut machine).iter().filter(|action| is_look(action)).count(), 1);
-        assert_eq!(drain(&mut machine).iter().filter(|action| is_look(action)).count(), 0);
+        assert_eq!(drain(&mut machine).iter().filter(|action| is_query(action)).count(), 1);
+        assert_eq!(drain(&mut machine).iter().filter(|action| is_query(action)).count(), 0);
     }
 }

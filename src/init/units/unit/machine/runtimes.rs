@@ -210,15 +210,18 @@ mod tests {
     fn marks_are_found_in_order_and_once() {
         let mut marks = BitSet::default();
         assert_eq!(marks.next(0), None);
+
         for number in [700, 0, 63, 64, 700, 70_000] {
             marks.add(number);
         }
         let found = std::iter::successors(marks.next(0), |last| marks.next(last + 1));
         assert_eq!(found.collect::<Vec<usize>>(), [0, 63, 64, 700, 70_000]);
         assert_eq!(marks.next(65), Some(700));
+
         [700, 5, 100_000].into_iter().for_each(|number| marks.remove(number));
         assert_eq!(marks.next(65), Some(70_000));
         assert_eq!(marks.next(70_001), None);
+
         marks.clear();
         assert_eq!(marks.next(0), None);
     }

@@ -103,7 +103,7 @@ mod tests {
         let group = Pid(5);
         let units = Table::default();
         for target in [Target::Process(pid), Target::Group(pid), Target::Joined { pid, group }] {
-            let mut before = Action::Signal { target, signal: Signal(15) };
+            let mut before = Action::Signal { target, signal: Signal(libc::SIGTERM) };
             let mut text = String::new();
             before.visit(&mut Codec::write(&mut text, &units));
             assert_eq!(parse(&text, &units), Ok(before), "{text}");

@@ -403,6 +403,7 @@ mod tests {
             entry(&mut out);
             out
         };
+
         for number in [i64::MIN, i64::MIN + 1, -10, -1, 0, 1, 9, 10, 99, 100, i64::MAX] {
             assert_eq!(written(&|out| number.write(out)), number.to_string());
         }

@@ -319,7 +319,7 @@ mod tests {
         let mut machine = Machine::new(table(), Vec::new(), options, Time::from_nanos(1));
 
         let mut now = Time::from_nanos(2);
-        for (pid, how) in [(6, Some(ExitReason::Signal { signal: Signal(11), core: true })), (7, None)] {
+        for (pid, how) in [(6, Some(ExitReason::Signal { signal: Signal(libc::SIGSEGV), core: true })), (7, None)] {
             while let Some(action) = machine.next(now) {
                 if let Action::Spawn { unit: UnitId(0), role } = action {
                     machine.handle(now, Event::Spawned { unit: UnitId(0), role, outcome: Ok(Pid(pid)) });
@@ -390,7 +390,8 @@ mod tests {
 
         let text = written(&mut machine);
         assert!(text.contains("queue=[{is=\"forget\",unit=\"old\"},]"), "{text}");
-        assert!(text.contains("[unit.\"web\"]") && text.contains("[unit.\"old\"]"), "{text}");
+        assert!(text.contains("[unit.\"web\"]"), "{text}");
+        assert!(text.contains("[unit.\"old\"]"), "{text}");
         assert_eq!(machine.removed_units(), ["web", "old"]);
 
         let mut copy = Snapshot::parse(&text).unwrap().machine(machine.table().clone()).unwrap();
@@ -402,16 +403,19 @@ mod tests {
         let mut machine = machine();
         let mut text = written(&mut machine);
         machine.snapshot_saved();
+
         for (unit, wish) in [(0, Operation::Stop), (1, Operation::Stop), (0, Operation::Start)] {
             let now = Time::from_nanos(u64::MAX / 2);
             machine.handle(now, Event::Request(Request { unit: UnitId(unit), wish }));
             while machine.next(now).is_some() {}
+
             let mut more = String::new();
             machine.write_delta(&mut more);
             machine.snapshot_saved();
             text.push_str(&more);
             assert_eq!(written(&mut read(&text).unwrap()), written(&mut machine));
         }
+
         let mut nothing = String::new();
         machine.write_delta(&mut nothing);
         assert!(!nothing.contains("[unit."), "{nothing}");
@@ -421,7 +425,8 @@ mod tests {
     fn what_a_newer_program_says_besides_is_passed_over() {
         let text = written(&mut machine());
         let newer = text.replace("wanted=true\n", "wanted=true\nmood=\"fine\"\n").replace("pid=7", "pid=7,x=1");
-        assert!(newer.contains("mood") && newer.contains(",x=1"), "{newer}");
+        assert!(newer.contains("mood"), "{newer}");
+        assert!(newer.contains(",x=1"), "{newer}");
         assert_eq!(written(&mut read(&newer).unwrap()), text);
     }
 
@@ -450,6 +455,8 @@ mod tests {
             assert!(error.starts_with(why), "{from:?} to {to:?}: {error}");
         }
 
-        assert!(read("").is_err() && read("\0").is_err() && read("[unit]").is_err());
+        assert!(read("").is_err());
+        assert!(read("\0").is_err());
+        assert!(read("[unit]").is_err());
     }
 }

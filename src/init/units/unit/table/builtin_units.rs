@@ -102,7 +102,8 @@ mod tests {
         let names: Vec<&str> = table.units.iter().map(|unit| unit.name.as_str()).collect();
         assert_eq!(names, ["a", "off", "logd", "main"]);
         assert_eq!(table.units[3].wants, [UnitId(0)]);
-        assert!(table.units[3].main && table.units[2].last);
+        assert!(table.units[3].main);
+        assert!(table.units[2].last);
         assert_eq!(table.units[3].restart, Restart::Never);
         assert_eq!(table.order().len(), 4);
     }
@@ -116,7 +117,9 @@ mod tests {
         let db = Unit { binds: vec![UnitId(2)], ..unit("db") };
         let old_tables = [Table { units: vec![web, db, unit("net"), unit("gone")] }];
         let names = ["web", "db", "unknown"].map(str::to_owned);
+
         let table = Table { units: vec![unit("new"), unit("net")] }.with_removed(&names, &old_tables);
+
         let found: Vec<&str> = table.units.iter().map(|unit| unit.name.as_str()).collect();
         assert_eq!(found, ["new", "net", "web", "db", "unknown"]);
         assert_eq!((&table.units[2].needs, &table.units[2].wants), (&vec![need(3)], &vec![UnitId(1)]));

@@ -303,6 +303,7 @@ mod tests {
             assert_eq!(all[1].fate, ReloadEffect::Same, "{}", key.name);
             assert!(difference(&new, &new).iter().all(|one| one.fate == ReloadEffect::Same), "{}", key.name);
         }
+
         assert_eq!(OTHER.len(), KEYS.len());
     }
 

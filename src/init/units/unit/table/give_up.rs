@@ -107,12 +107,15 @@ mod tests {
     fn failures_count_within_the_window_and_use_bounded_memory() {
         let rule = GiveUp { after: 3, within: Duration::from_secs(10), then: GiveUpAction::Stay };
         let mut failures = Failures::default();
+
         let gave_up: Vec<bool> = [0, 5, 11, 12, 15].into_iter().map(|time| failures.count(at(time), &rule)).collect();
         assert_eq!(gave_up, [false, false, false, true, true]);
+
         for time in 0..10_000 {
             failures.count(at(time), &rule);
             assert!(failures.0.len() <= 3);
         }
+
         failures.forget();
         assert!(!failures.count(at(20_000), &rule));
         assert!(failures.count(at(0), &GiveUp { after: 1, ..rule }));
