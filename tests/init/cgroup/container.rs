@@ -24,19 +24,25 @@ fn the_root_is_emptied_and_units_are_inside() {
     let tree = Tree::new("root");
     let node = tree.node("root", WEB, "sleep 1000 &\nsleep 1000 &");
     node.wait_state("web", "up");
+
     let web = node.unit_pid("web").expect("its pid");
     assert_eq!(tree.procs("."), EMPTY, "{}", node.read("out"));
     let init = tree.procs("init.scope");
-    assert!(init.contains(&node.pid) && init.len() == 3, "{init:?} without {}", node.pid);
+    assert!(init.contains(&node.pid), "{init:?} without {}", node.pid);
+    assert_eq!(init.len(), 3, "{init:?}");
     assert_eq!(tree.procs("web.service"), [web]);
+
     node.wait_state("logd", "up");
     assert_eq!(tree.procs("logd.service").len(), 1);
+
     let seen = read(std::path::Path::new("/proc"), &format!("{web}/cgroup"));
     assert!(seen.lines().any(|line| line.starts_with("0::") && line.ends_with("/web.service")), "{seen}");
+
     let mut controllers = [tree.read("cgroup.controllers"), tree.read("cgroup.subtree_control")]
         .map(|text| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
     controllers.iter_mut().for_each(|names| names.sort());
     assert_eq!(controllers[0], controllers[1]);
+
     assert!(!node.read("out").contains("cgroup"), "{}", node.read("out"));
 }
 
@@ -51,7 +57,7 @@ fn nothing_of_a_unit_survives_its_stop_or_its_end() {
     let before = all();
     let main = node.unit_pid("web").expect("its pid");
 
-    kit::kill(main, 9);
+    kit::kill(main, libc::SIGKILL);
     let again = wait_restarted(&node, "web", main);
     wait_until("nothing of the first is left", SOON, || !before.iter().any(|pid| lives(*pid)));
     wait_until("all of it is there again", SOON, || all().len() == 5);
@@ -76,14 +82,17 @@ fn a_restart_goes_into_the_cgroup_that_is_still_populated() {
     wait_until("all of it is there", SOON, || tree.procs("web.service").len() == 5);
     let main = node.unit_pid("web").expect("its pid");
     let kept: Vec<i32> = tree.procs("web.service").into_iter().filter(|pid| *pid != main).collect();
+
     ask(&node, 0, Operation::Restart);
     wait_restarted(&node, "web", main);
     wait_until("old and new are there", SOON, || tree.procs("web.service").len() == 9);
     assert!(kept.iter().all(|pid| lives(*pid)));
+
     ask(&node, 0, Operation::Stop);
     node.wait_state("web", "off");
     assert!(kept.iter().all(|pid| lives(*pid)));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.end();
     assert!(!kept.iter().any(|pid| lives(*pid)), "{}", node.read("out"));
     assert_eq!(tree.procs("web.service"), EMPTY);
@@ -96,18 +105,23 @@ fn cgroups_of_an_earlier_run_are_reused_or_removed() {
     for name in ["web.service/below", "old.service/deep/below", "init.scope", "other"] {
         fs::create_dir_all(tree.path.join(name)).expect("a cgroup");
     }
+
     let mut node = tree.node("life-1", WEB, "");
     node.wait_state("web", "up");
-    assert!(!tree.has("old.service") && tree.has("other"));
+    assert!(!tree.has("old.service"), "{}", node.read("out"));
+    assert!(tree.has("other"), "{}", node.read("out"));
     assert_eq!(tree.procs("web.service"), [node.unit_pid("web").expect("its pid")]);
+
     // PID 1 is killed, so it cannot clean up.
-    node.signal(9);
+    node.signal(libc::SIGKILL);
     node.end();
     assert!(tree.has("web.service"));
     tree.disable_controllers();
+
     let node = tree.node("life-2", &WEB.replace("web", "other"), "");
     node.wait_state("other", "up");
-    assert!(!tree.has("web.service") && tree.procs("other.service").len() == 1, "{}", node.read("out"));
+    assert!(!tree.has("web.service"), "{}", node.read("out"));
+    assert_eq!(tree.procs("other.service").len(), 1, "{}", node.read("out"));
 }
 
 #[test]
@@ -123,7 +137,9 @@ fn every_process_in_its_cgroup_may_notify_for_a_unit() {
         );
         format!("[unit.{name}]\nexec = {exec}\nready = \"notify\"\n{from}env = {{ SPEAK = \"READY=1\" }}\n")
     };
+
     let node = tree.node("kin", &[unit("open", "notify-from = \"cgroup\"\n"), unit("shut", "")].concat(), "");
+
     node.wait_state("open", "up");
     node.wait_for("out", "unable to take a notification for shut: process ");
     assert!(!node.read("out").contains("notification for open"), "{}", node.read("out"));
@@ -138,15 +154,21 @@ fn a_unit_starts_in_a_cgroup_that_was_killed() {
     let kill = directory.join("cgroup.kill");
     need!("a_unit_starts_in_a_cgroup", (!kill.exists()).then_some("this kernel is older than 5.14: no cgroup.kill"));
     fs::write(kill, "1").expect("it is killed");
+
     // A foreign process in the cgroup keeps PID 1 from removing and recreating it.
     let mut guest = std::process::Command::new("sleep").arg("1000").spawn().expect("sleep");
     fs::write(directory.join("cgroup.procs"), guest.id().to_string()).expect("it takes a process");
+
     let node = tree.node("killed", WEB, "");
     node.wait_state("web", "up");
+
     let main = node.unit_pid("web").expect("its pid");
     let kept = || guest_is(&tree, guest.id());
-    assert!(kept() && tree.procs("web.service").contains(&main), "{}", node.read("out"));
-    assert!(lives(main) && !node.read("out").contains("SIGKILL"), "{}", node.read("out"));
+    assert!(kept(), "{}", node.read("out"));
+    assert!(tree.procs("web.service").contains(&main), "{}", node.read("out"));
+    assert!(lives(main), "{}", node.read("out"));
+    assert!(!node.read("out").contains("SIGKILL"), "{}", node.read("out"));
+
     drop((guest.kill(), guest.wait()));
 }
 
@@ -185,9 +207,11 @@ fn a_kernel_that_cannot_make_a_process_inside_is_helped() {
     // With `-D` strace runs as a detached process, so the init keeps its pid.
     fs::write(&script, "exec strace -D -o /dev/null -e trace=clone3 -e inject=clone3:error=ENOSYS \"$@\"\n")
         .expect("a script");
+
     let node = tree.node("old", WEB, &format!("set -- sh {} \"$@\"", script.display()));
     node.wait_state("web", "up");
     assert_eq!(tree.procs("web.service"), [node.unit_pid("web").expect("its pid")]);
+
     ask(&node, 0, Operation::Stop);
     node.wait_state("web", "off");
     wait_until("its cgroup is gone", SOON, || !tree.has("web.service"));

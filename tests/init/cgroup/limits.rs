@@ -18,15 +18,18 @@ fn a_unit_over_its_memory_limit_is_reported_as_out_of_memory() {
     let tree = Tree::new("memory");
     let table = "[unit.hog]\nexec = [\"sh\", \"-c\", \"exec tail -c 60m /dev/zero\"]\nmemory-max = \"8M\"\nrestart = \"never\"\n";
     let node = tree.node("memory", table, "");
+
     node.wait_for("out", "hog: it was killed by SIGKILL, out of memory");
     node.wait_state("hog", "failed");
     assert!(node.unit("hog").contains("\"last_exit\":\"signal KILL, out of memory\""), "{}", node.unit("hog"));
+
     // A unit that an operator kills has not run out of memory.
     let tree = Tree::new("killed");
     let node = tree.node("killed", "[unit.hog]\nexec = [\"sleep\", \"1000\"]\nmemory-max = \"8M\"\n", "");
     node.wait_state("hog", "up");
     let pid = node.unit_pid("hog").expect("its pid");
-    kit::kill(pid, 9);
+
+    kit::kill(pid, libc::SIGKILL);
     wait_restarted(&node, "hog", pid);
     assert!(node.unit("hog").contains("\"last_exit\":\"signal KILL\""), "{}", node.unit("hog"));
 }
@@ -39,17 +42,20 @@ fn limits_are_set_before_the_program_runs() {
                  cpu.weight pids.max; exec sleep 1000\"]\nmemory-max = \"64M\"\nmemory-high = \"32M\"\ncpu-max = \"25%\"\n\
                  cpu-weight = 7\npids-max = 10\nuser = 65534\ngroup = 65534\n";
     let node = tree.node("knobs", table, "");
+
     node.wait_for("log/cluster-os/web.log", "10\n");
     let lines = node.read("log/cluster-os/web.log");
     let seen: Vec<&str> = lines.lines().map(|line| line.rsplit_once("Z ").map_or(line, |(_, text)| text)).collect();
     assert_eq!(seen, ["67108864", "33554432", "25000 100000", "7", "10"]);
+
     // A limit that was removed from the table has its default value again.
     node.wait_state("web", "up");
     let web = node.unit_pid("web").expect("its pid");
     let table = table.replace("memory-max = \"64M\"\n", "").replace("pids-max = 10\n", "");
     fs::write(node.dir.join("units.toml"), table).expect("written");
-    node.signal(1);
+    node.signal(libc::SIGHUP);
     wait_restarted(&node, "web", web);
+
     let web = tree.path.join("web.service");
     assert_eq!([read(&web, "memory.max"), read(&web, "pids.max"), read(&web, "cpu.weight")], ["max\n", "max\n", "7\n"]);
 }
@@ -63,12 +69,15 @@ fn the_io_weight_is_set() {
         (!tree.path.join("below/io.weight").exists()).then(|| "this kernel has no io.weight".to_owned())
     };
     need!("a_share_of_the_disks", no_controllers().or_else(no_weight));
+
     let tree = Tree::new("disks");
     let table =
         "[unit.web]\nexec = [\"sleep\", \"1000\"]\nio-weight = 77\n[unit.plain]\nexec = [\"sleep\", \"1000\"]\n";
+
     let node = tree.node("disks", table, "");
     node.wait_state("web", "up");
     node.wait_state("plain", "up");
+
     let weight = |unit: &str| read(&tree.path.join(unit), "io.weight");
     assert_eq!([weight("web.service"), weight("plain.service")], ["default 77\n", "default 100\n"]);
 }
@@ -80,9 +89,11 @@ fn no_more_processes_than_allowed() {
     let bomb =
         "[unit.bomb]\nexec = [\"sh\", \"-c\", \"while :; do sleep 1000 & done\"]\npids-max = 10\nrestart = \"never\"\n";
     let node = tree.node("pids", bomb, "");
+
     let full = || read(&tree.path.join("bomb.service"), "pids.events").lines().any(|line| line != "max 0");
     wait_until("it has come up against its limit", SOON, || full() || node.unit("bomb").contains("failed"));
     assert!(tree.procs("bomb.service").len() <= 10);
+
     ask(&node, 0, Operation::Stop);
     node.wait_state("bomb", "off");
     wait_until("its cgroup is gone", SOON, || !tree.has("bomb.service"));
@@ -98,8 +109,10 @@ fn a_unit_that_creates_child_cgroups_starts_again() {
     node.wait_state("web", "up");
     let has_children = || read(&tree.path.join("web.service"), "cgroup.subtree_control").contains("pids");
     wait_until("it has divided its cgroup", SOON, has_children);
+
     let pid = node.unit_pid("web").expect("its pid");
-    kit::kill(pid, 9);
+    kit::kill(pid, libc::SIGKILL);
+
     wait_restarted(&node, "web", pid);
     assert!(!node.read("out").contains("could not be entered"), "{}", node.read("out"));
 }
@@ -116,15 +129,20 @@ fn the_status_says_what_is_used() {
     node.wait_state("web", "up");
     // A later change would be written without the usage.
     node.wait_state("logd", "up");
-    node.signal(10);
+
+    node.signal(libc::SIGUSR1);
     wait_until("it is measured", SOON, || node.unit("web").contains("\"usage\":{\"memory\":"));
+
     let line = node.unit("web");
     let number = |name: &str| {
         let text = line.split(&format!("\"{name}\":")).nth(1).unwrap_or_default();
         text.split([',', '}']).next().unwrap_or_default().parse::<u64>().unwrap_or_else(|_| panic!("{name} in {line}"))
     };
-    assert!(number("memory") > 4096 && number("memory") < 64 << 20, "{line}");
-    assert!(number("cpu_us") > 0 && number("cpu_us") < 60_000_000, "{line}");
+
+    assert!(number("memory") > 4096, "{line}");
+    assert!(number("memory") < 64 << 20, "{line}");
+    assert!(number("cpu_us") > 0, "{line}");
+    assert!(number("cpu_us") < 60_000_000, "{line}");
     assert_eq!((number("pids"), number("oom_kills")), (1, 0), "{line}");
     assert!(!node.unit("off").contains("usage"), "{}", node.unit("off"));
 }
@@ -144,6 +162,7 @@ fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
     let tree = Tree::new("visitors");
     let procs = tree.path.join("cgroup.procs");
     let over = AtomicBool::new(false);
+
     std::thread::scope(|scope| {
         // Simulates `docker exec`: its process is briefly in the root cgroup, and has no pid in the node's namespace.
         scope.spawn(|| {
@@ -181,11 +200,13 @@ fn a_unit_that_leaves_child_cgroups_behind_starts_again() {
     let creates_children = "cd /sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup) && mkdir -p own pod && echo $$ >own/cgroup.procs && \
                    echo +memory +pids >cgroup.subtree_control && echo 77 >pod/pids.max; \
                    sh -c 'echo $$ >pod/cgroup.procs; exec setsid sleep 1000' & exec sleep 1000";
+
     for kill in ["main", "group"] {
         let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", {creates_children:?}]\nkill = \"{kill}\"\n");
         let tree = Tree::new(kill);
         let node = tree.node(kill, &table, "");
         node.wait_state("web", "up");
+
         let mut pods = vec!["web.service/pod".to_owned()];
         for main_cgroup in ["main-1", "main-2"] {
             // Once the process has executed `sleep`, it has also left the process group.
@@ -201,6 +222,7 @@ fn a_unit_that_leaves_child_cgroups_behind_starts_again() {
             pods.push(format!("web.service/{main_cgroup}/pod"));
         }
         assert!(!node.read("out").contains("could not be entered"), "{}", node.read("out"));
+
         ask(&node, 0, Operation::Stop);
         node.wait_state("web", "off");
     }

@@ -22,7 +22,8 @@ fn cgroup_messages(node: &Node) -> Vec<String> {
 /// Checks that no process was moved and no cgroup was created.
 fn assert_untouched(tree: &Tree, node: &Node) {
     assert!(tree.procs(".").contains(&node.pid), "{}", node.read("out"));
-    assert!(!tree.has("init.scope") && !tree.has("web.service"));
+    assert!(!tree.has("init.scope"), "{}", node.read("out"));
+    assert!(!tree.has("web.service"), "{}", node.read("out"));
 }
 
 #[test]
@@ -30,6 +31,7 @@ fn no_cgroup_namespace() {
     need!("no_cgroup_namespace", no_cgroup2());
     let tree = Tree::new("host");
     let mount = "mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1";
+
     let node = tree.start("host", PLAIN, "", mount);
     assert_eq!(
         cgroup_messages(&node),
@@ -38,6 +40,7 @@ fn no_cgroup_namespace() {
     );
     assert_untouched(&tree, &node);
     drop(node);
+
     let node = tree.start("host-limited", LIMITED, "", mount);
     assert_eq!(
         cgroup_messages(&node),
@@ -58,6 +61,7 @@ fn the_hosts_tree_bind_mounted() {
     let keep = format!("mkdir -p /mnt && mount --bind {} /mnt && exec", outer.display());
     let bind = "mount --bind /mnt /sys/fs/cgroup || exit 1";
     let namespaces = format!("sh -c '{keep} /usr/bin/unshare --mount --cgroup \"$@\"' sh");
+
     let node = tree.start("bound", PLAIN, &namespaces, bind);
     assert_eq!(
         cgroup_messages(&node),
@@ -71,6 +75,7 @@ fn the_hosts_tree_bind_mounted() {
 fn nothing_mounted_and_version_1() {
     need!("nothing_mounted", no_cgroup2());
     let tree = Tree::new("none");
+
     let node = tree.start("none", LIMITED, "--cgroup", "");
     assert_eq!(
         cgroup_messages(&node),
@@ -81,6 +86,7 @@ fn nothing_mounted_and_version_1() {
     );
     assert_untouched(&tree, &node);
     drop(node);
+
     let node = tree.start("one", PLAIN, "--cgroup", "mount -t tmpfs tmpfs /sys/fs/cgroup");
     assert_eq!(
         cgroup_messages(&node),

@@ -23,11 +23,6 @@ use clusteros_init::unit::{Operation, Request, UnitId};
 use kit::random_source::RandomSource;
 use kit::{Node, Plan, wait_until, within};
 
-const HUP: i32 = 1;
-const KILL: i32 = 9;
-const USR2: i32 = 12;
-const CONT: i32 = 18;
-const STOP: i32 = 19;
 /// The time between two disturbances.
 const DISTURBANCE_INTERVAL: Duration = Duration::from_millis(12);
 /// The timeout for the recovery of the node after the last disturbance.
@@ -199,7 +194,7 @@ fn reload(node: &Node, text: &str) {
     let new = node.dir.join("units.new");
     fs::write(&new, text).expect("a table");
     fs::rename(new, node.dir.join("units.toml")).expect("renamed");
-    let _ = send(node.pid, HUP);
+    let _ = send(node.pid, libc::SIGHUP);
 }
 
 /// Queues a request for a unit.
@@ -231,23 +226,23 @@ fn disturb(
     let choices = if std::env::var_os("CHAOS_CLOCK").is_some() { 233 } else { 200 };
     match random.below(choices) {
         0..80 if victim > 1 && !logd(&victim) => {
-            let _ = send(victim, KILL);
+            let _ = send(victim, libc::SIGKILL);
             "killed"
         }
         80..86 => {
             if let Some(pid) = children.into_iter().find(logd) {
-                let _ = send(pid, KILL);
+                let _ = send(pid, libc::SIGKILL);
             }
             "logd killed"
         }
         86..110 if victim > 1 && !logd(&victim) => {
-            let _ = send(victim, STOP);
+            let _ = send(victim, libc::SIGSTOP);
             stopped.insert(victim);
             "stopped"
         }
         110..135 => {
             if let Some(pid) = stopped.pop_first() {
-                let _ = send(pid, CONT);
+                let _ = send(pid, libc::SIGCONT);
             }
             "continued"
         }
@@ -270,7 +265,7 @@ fn disturb(
             "requests"
         }
         170..176 => {
-            let _ = send(node.pid, USR2);
+            let _ = send(node.pid, libc::SIGUSR2);
             "re-execs"
         }
         176..180 => {
@@ -284,7 +279,7 @@ fn disturb(
         184..188 if pids_cgroup.limit(Some(random.below(3))) => "process squeezes",
         188..193 if pids_cgroup.limit(None) => "process reliefs",
         193..197 => {
-            let _ = queue(node.pid, 10, 1);
+            let _ = queue(node.pid, libc::SIGUSR1, 1);
             "status asked"
         }
         200.. => {
@@ -292,7 +287,7 @@ fn disturb(
             "clock jumps"
         }
         _ => {
-            let _ = send(node.pid, 28);
+            let _ = send(node.pid, libc::SIGWINCH);
             "signals"
         }
     }
@@ -386,7 +381,7 @@ fn nothing_is_lost_in_chaos() {
     limit_descriptors(&node, None);
     pids_cgroup.limit(None);
     for pid in kit::children(node.pid) {
-        let _ = send(pid, CONT);
+        let _ = send(pid, libc::SIGCONT);
     }
     reload(&node, &table(None));
     wait_until("the first table runs again", recovery_timeout(), || read_status(&node).units.len() == 201);
@@ -413,7 +408,7 @@ fn nothing_is_lost_in_chaos() {
     assert!(after.0 == before.0, "descriptors: {} before, {} after: {}", before.0, after.0, open(&node));
     // New orphans appear all the time, so the test waits for a moment without a zombie.
     wait_until("no zombie is left", recovery_timeout(), || kit::zombies(node.pid) == 0);
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     let mut status = None;
     wait_until("the node ends", Duration::from_secs(60), || {
         status = node.over();

@@ -200,6 +200,7 @@ fn one(asked: &str) -> Option<Case> {
 fn whatever_call_fails_nothing_is_lost() {
     need!("faults", kit::no_namespaces());
     let asked = std::env::var("FAULTS").unwrap_or_default();
+
     if let Some(case) = one(&asked) {
         let (trace, outcome_or_error) = execute(case.scenario, Some(case.fault));
         for (at, call) in (1..).zip(&trace.calls) {
@@ -209,6 +210,7 @@ fn whatever_call_fails_nothing_is_lost() {
         assert!(outcome_or_error.is_ok(), "{}", outcome_or_error.unwrap_err());
         return;
     }
+
     let mut cases = Vec::new();
     let possible = |scenario: &&Scenario| match scenario.environment {
         Environment::Namespace => true,
@@ -217,6 +219,7 @@ fn whatever_call_fails_nothing_is_lost() {
         }
     };
     let wanted = |scenario: &&Scenario| ["", "all", scenario.name].contains(&asked.as_str());
+
     for scenario in scenarios().filter(wanted).filter(possible) {
         let (trace, outcome_or_error) = execute(scenario, None);
         assert_eq!(outcome_or_error, Ok(Outcome::Done), "{} without any fault", scenario.name);
@@ -225,6 +228,7 @@ fn whatever_call_fails_nothing_is_lost() {
         cases.extend(faults.map(|fault| Case { scenario, fault }));
     }
     assert!(scenarios().any(|scenario| wanted(&scenario)), "FAULTS={asked} names no scenario and no case");
+
     let end = if asked.is_empty() {
         let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -241,6 +245,7 @@ fn whatever_call_fails_nothing_is_lost() {
         None
     };
     let (wrong, counts) = run_cases(&cases, end);
+
     for ((name, outcome), count) in &counts {
         eprintln!("faults: {name}: {count} {outcome:?}");
     }

@@ -4,6 +4,7 @@
 use std::fs;
 
 use crate::scenario::{STOP_TIMEOUT, Scenario, count, service};
+use clusteros_init::unit::signal::{RTMAX, RTMIN};
 use kit::notify_service;
 use kit::{Node, Plan};
 
@@ -49,7 +50,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
                     || ["cannot say that it is ready", "no unit can notify"].iter().any(|log| out.contains(log))
             };
             run.until("it is ended and starts again, twice", bitten)?;
-            run.down(15)
+            run.down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -74,7 +75,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             run.events("a", 1)?;
             run.kill_one("sleep")?;
             run.events("a", 2)?;
-            run.signal(10);
+            run.signal(libc::SIGUSR1);
             run.until("the status table", |node| node.read("out").contains("units up"))?;
             run.up_and_down(&["a"])
         },
@@ -97,7 +98,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         plan: || Plan::new("stubborn").table(&format!("{DEAF}stop-timeout = \"300ms\"\n")),
         execute: |run| {
             run.events("deaf", 1)?;
-            run.down(15)
+            run.down(libc::SIGTERM)
         },
         // The status is 1 because a unit had to be killed.
         statuses: &[1],
@@ -111,7 +112,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             // The second signal shortens the shutdown, and the third one kills all units.
             for number in 1..=3 {
                 let log = ["shutting down", "asked again", "killing"];
-                run.signal(15);
+                run.signal(libc::SIGTERM);
                 if number < 3 {
                     run.until("it is heard", |node| node.read("out").contains(log[number - 1]))?;
                 }
@@ -127,7 +128,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         execute: |run| {
             run.events("a", 1)?;
             run.settled(1)?;
-            run.down(38)
+            run.down(RTMIN + 4)
         },
         statuses: &[130],
         entry: DAMAGED,
@@ -148,7 +149,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         },
         execute: |run| {
             run.events("up", 1)?;
-            run.signal(10);
+            run.signal(libc::SIGUSR1);
             run.events("winch", 1)?;
             drop(fs::write(run.node.dir.join("go"), ""));
             run.end()
@@ -162,14 +163,14 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             run.events("a", 1)?;
             run.settled(1)?;
             // RTMAX - 1 makes PID 1 access an invalid address.
-            run.signal(63);
+            run.signal(RTMAX - 1);
             // PID 1 cannot recover without a saved snapshot. In that case it must have logged the failure to save one.
             let lacks = |node: &Node| node.read("out").contains("unable to keep a snapshot");
             let reaps = |node: &Node| node.read("out").contains("; keeping the children and reaping");
             run.until("it went on", |node| node.read("out").contains("it had broken") || (lacks(node) && reaps(node)))?;
             if reaps(&run.node) {
                 run.settled(1)?;
-                return run.down(15);
+                return run.down(libc::SIGTERM);
             }
             run.settled(1)?;
             run.kill_one("sleep")?;

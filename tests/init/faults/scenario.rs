@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::{queue, send};
+use clusteros_init::unit::signal::RTMIN;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
 use kit::notify_service;
@@ -114,7 +115,7 @@ impl Run {
             found = kit::children(node.pid).into_iter().find(|pid| kit::fact(*pid, "Name") == name).unwrap_or(0);
             found != 0
         })?;
-        let _ = send(found, 9);
+        let _ = send(found, libc::SIGKILL);
         self.until(&format!("{name} is reaped"), |_| !fs::exists(format!("/proc/{found}")).unwrap_or(false))
     }
 
@@ -185,7 +186,7 @@ impl Run {
     pub fn up_and_down(&mut self, units: &[&str]) -> Result<i32, Deviation> {
         self.settled(units.len())?;
         self.shown_up(units)?;
-        self.down(15)
+        self.down(libc::SIGTERM)
     }
 }
 
@@ -266,7 +267,7 @@ pub const SCENARIOS: &[Scenario] = &[
         execute: |run| {
             run.events("orphan", 1)?;
             run.settled(2)?;
-            let status = run.down(15)?;
+            let status = run.down(libc::SIGTERM)?;
             run.events("bye", 1).map_err(|end| match end {
                 Deviation::Exited(_) => Deviation::TimedOut("the orphan could not say bye".to_owned()),
                 end => end,
@@ -299,7 +300,7 @@ pub const SCENARIOS: &[Scenario] = &[
             if has(&run.node, "one") != 1 {
                 return Err(Deviation::TimedOut("the first line once".to_owned()));
             }
-            run.down(15)
+            run.down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -311,10 +312,10 @@ pub const SCENARIOS: &[Scenario] = &[
             run.settled(1)?;
             run.shown_up(&["a"])?;
             drop(fs::remove_file(status_path(&run.node)));
-            run.signal(10);
+            run.signal(libc::SIGUSR1);
             run.until("the status table", |node| node.read("out").contains("units up"))?;
             run.shown_up(&["a"])?;
-            run.down(15)
+            run.down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -336,7 +337,7 @@ pub const SCENARIOS: &[Scenario] = &[
                 run.settled(2)?;
                 run.shown_up(&["a", "b"])?;
             }
-            run.down(15)
+            run.down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -365,7 +366,7 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: || Plan::new("pause").arguments(&["-P"]),
         execute: |run| {
             run.until("it waits", |node| node.fact("SigBlk").starts_with('f') && node.fact("State").starts_with('S'))?;
-            run.down(15)
+            run.down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -375,7 +376,7 @@ pub const SCENARIOS: &[Scenario] = &[
         execute: |run| {
             run.events("a", 1)?;
             run.settled(1)?;
-            run.down(38)
+            run.down(RTMIN + 4)
         },
         // In a pid namespace, reboot(2) kills PID 1 by SIGINT for a power-off.
         statuses: &[130],
@@ -390,7 +391,9 @@ pub const SCENARIOS: &[Scenario] = &[
             run.settled(2)?;
             let table = (service("a", "") + &service("c", "")).replace('@', &run.node.dir.display().to_string());
             drop(fs::write(run.node.dir.join("units.toml"), table));
-            run.signal_with_retry(1, "unable to reload the unit table", |node| count(&node.read("events"), "c") == 1)?;
+            run.signal_with_retry(libc::SIGHUP, "unable to reload the unit table", |node| {
+                count(&node.read("events"), "c") == 1
+            })?;
             run.settled(2)?;
             run.events("a", 1)?;
             run.up_and_down(&["a", "c"])
@@ -404,7 +407,7 @@ pub const SCENARIOS: &[Scenario] = &[
             run.events("a", 1)?;
             run.settled(1)?;
             let went_on = |node: &Node| node.read("out").contains("went on as version");
-            run.signal_with_retry(12, "unable to go on as", went_on)?;
+            run.signal_with_retry(libc::SIGUSR2, "unable to go on as", went_on)?;
             run.settled(1)?;
             run.kill_one("sleep")?;
             run.events("a", 2)?;
@@ -430,7 +433,7 @@ pub const SCENARIOS: &[Scenario] = &[
                 run.settled(2)?;
             }
             run.shown_up(&["a"])?;
-            run.down(15)
+            run.down(libc::SIGTERM)
         },
         environment: Environment::Cgroup,
         ..Scenario::PLAIN
@@ -475,7 +478,7 @@ pub const SCENARIOS: &[Scenario] = &[
             let up =
                 |node: &Node| node.unit("a").contains("\"state\":\"up\"") || node.read("out").contains("a is up after");
             run.until("a is up", up)?;
-            run.signal(28);
+            run.signal(libc::SIGWINCH);
             run.events("winch", 1)?;
             run.ask(Operation::Reload);
             run.events("hup", 1)?;
@@ -501,7 +504,7 @@ pub const SCENARIOS: &[Scenario] = &[
         },
         execute: |run| {
             run.events("deaf", 1)?;
-            run.down(15)
+            run.down(libc::SIGTERM)
         },
         statuses: &[137],
         ..Scenario::PLAIN

@@ -34,9 +34,11 @@ fn own_lines_leave_standard_output() {
     assert_eq!(streams("beside-bare", "", &[INIT, API]), ["{}\n", own]);
     assert_eq!(streams("on-request", "stderr", &[INIT, ("db", "x\n")]), ["db   | x\n", own]);
     let [stdout, stderr] = streams("on-stdout", "stdout", &[INIT, API]);
-    assert!(stdout.contains(own) && stderr.is_empty(), "{stdout}{stderr}");
+    assert!(stdout.contains(own), "{stdout}{stderr}");
+    assert_eq!(stderr, "", "{stdout}");
     let [stdout, _] = streams("mistyped", "jsno", &[INIT]);
-    assert!(stdout.starts_with("logd | warning: unable to use CLUSTEROS_LOG=\"jsno\"") && stdout.ends_with(own));
+    assert!(stdout.starts_with("logd | warning: unable to use CLUSTEROS_LOG=\"jsno\""), "{stdout}");
+    assert!(stdout.ends_with(own), "{stdout}");
 }
 
 #[test]
@@ -60,11 +62,13 @@ fn a_pause_ends_no_line_without_a_prefix() {
     let [(from_api, mut api), (from_clock, mut clock)] = [pipe().expect("a pipe"), pipe().expect("a pipe")];
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&from_api, API.0), (&from_clock, "clock")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
+
     api.write_all(b"{\"a\":").expect("written");
     clock.write_all(b"tick").expect("written");
     wait_until("the later partial line has timed out", || directory.text("clock.log").ends_with("tick\n"));
     api.write_all(b"1}\n").expect("written");
     drop((api, clock));
+
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     assert_eq!(shown.recv_timeout(kit::EVENTUALLY).expect("read"), "clock | tick\n{\"a\":1}\n");
 }

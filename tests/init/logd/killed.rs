@@ -39,6 +39,7 @@ fn killed_fifty_times_under_load_every_line_is_there_once() {
         .stdout(writer.as_fd().try_clone_to_owned().expect("a copy"))
         .spawn()
         .expect("seq starts");
+
     let mut rng = SplitMix64(0x5eed_0001);
     for turn in 0..KILL_COUNT {
         // Most logd processes are killed while they write, and the others right after their start.
@@ -53,21 +54,25 @@ fn killed_fifty_times_under_load_every_line_is_there_once() {
         logd.wait_for_exit();
         logd = start();
     }
+
     unit.kill().expect("killed");
     unit.wait().expect("waited for");
     drop((writer, unit));
     assert_eq!(logd.wait_for_exit().code(), Some(0));
+
     let text = all(&directory, "a");
     let mut lines: Vec<&str> = text.lines().collect();
     // The unit itself was killed in the middle of its last line.
     let torn = lines.pop();
+
     let mut repeated = 0;
     // If the test was held up, the oldest files may have been rotated away.
     let oldest = directory.lines("a.log.99").first().map(|number| number.parse().expect("a number"));
     let mut next: u64 = oldest.unwrap_or(1);
     for line in lines {
         let (stamp, number) = line.split_once(' ').expect("a time and a number");
-        assert!(stamp.len() == 24 && stamp.ends_with('Z'), "a torn line: {line}");
+        assert_eq!(stamp.len(), 24, "a torn line: {line}");
+        assert!(stamp.ends_with('Z'), "a torn line: {line}");
         let number: u64 = number.parse().unwrap_or_else(|_| panic!("a torn line: {line}"));
         if number < next {
             repeated += 1;
@@ -76,6 +81,7 @@ fn killed_fifty_times_under_load_every_line_is_there_once() {
             next += 1;
         }
     }
+
     eprintln!("{KILL_COUNT} kills: {} lines, 0 lost, 0 torn, {repeated} repeated; the last: {torn:?}", next - 1);
     assert_eq!(repeated, 0);
     assert!(next > 10_000, "{next}");
@@ -97,6 +103,7 @@ fn a_line_is_joined_across_kills_of_logd() {
     };
     let mut logd = start();
     let mut whole = String::new();
+
     for number in 0..20 {
         let part = format!("part {number}, ");
         writer.write_all(part.as_bytes()).expect("written");
@@ -108,12 +115,15 @@ fn a_line_is_joined_across_kills_of_logd() {
             directory.lines("b.log").last().is_some_and(|last| *last == number.to_string())
         });
         wait_until("the part is read", || !has_unread_data(&reader));
+
         kill(logd.pid(), Signal::SIGKILL).expect("sent");
         logd.wait_for_exit();
         logd = start();
     }
+
     writer.write_all(b"end\nand more").expect("written");
     drop((writer, to_other));
+
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     whole.push_str("end");
     assert_eq!(directory.lines("a.log"), [whole, "and more".to_owned()]);
@@ -124,17 +134,20 @@ fn a_line_of_ten_megabytes_is_kept_in_pieces() {
     let directory = LogDirectory::new("long");
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut logd = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a:1048576:20:bare")]);
+
     let writing = thread::spawn(move || {
         let line: Vec<u8> = (0..10_000_000_u32).map(|at| b'a' + u8::try_from(at % 26).unwrap_or(0)).collect();
         writer.write_all(&line).expect("written");
         writer.write_all(b"\nshort\n").expect("written");
     });
     writing.join().expect("wrote");
+
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let text = all(&directory, "a");
     let lines: Vec<&str> = text.lines().map(|line| line.split_once(' ').expect("a time and a text").1).collect();
     let (short, pieces) = lines.split_last().expect("lines");
     assert_eq!(*short, "short");
+
     let (last, others) = pieces.split_last().expect("pieces");
     assert!(others.iter().all(|piece| piece.len() == 65_537 && piece.ends_with('\\')));
     let whole: String = others.iter().map(|piece| piece.trim_end_matches('\\')).chain([*last]).collect();

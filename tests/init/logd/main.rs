@@ -47,7 +47,9 @@ impl LogDirectory {
             .lines()
             .map(|line| {
                 let (stamp, text) = line.split_once(' ').expect("a time and a text");
-                assert!(stamp.len() == 24 && stamp.starts_with("20") && stamp.ends_with('Z'), "{stamp}");
+                assert_eq!(stamp.len(), 24, "{stamp}");
+                assert!(stamp.starts_with("20"), "{stamp}");
+                assert!(stamp.ends_with('Z'), "{stamp}");
                 text.to_owned()
             })
             .collect()
@@ -152,13 +154,16 @@ fn lines_are_shown_and_kept() {
     let (gossip, mut to_gossip) = pipe().expect("a pipe");
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&init, "init"), (&gossip, "gossip")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
+
     to_init.write_all(b"init: info: up\n\x1b[31mred\n").expect("written");
     to_gossip.write_all(b"no newline at the end").expect("written");
     drop((to_init, to_gossip));
+
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     let mut lines: Vec<_> = shown.lines().collect();
     lines.sort_unstable();
+
     assert_eq!(lines, ["gossip | no newline at the end", "init   | \x1b[31mred\x1b[0m", "init   | init: info: up"]);
     assert_eq!(directory.lines("init.log"), ["init: info: up", "\x1b[31mred"]);
     assert_eq!(directory.lines("gossip.log"), ["no newline at the end"]);
@@ -172,17 +177,20 @@ fn startup_memory_is_returned_to_the_kernel() {
     // logd trims at its first pause, and after a burst. A single line after that would map the pages again.
     writer.write_all(b"first\n").expect("written");
     let logd = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a")]);
+
     let size = |what: &str| -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", logd.0.id())).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix(what)).expect("the kernel counts it");
         line.trim().trim_end_matches(" kB").parse().expect("a number")
     };
+
     wait_until("it has started", || directory.lines("a.log") == ["first"]);
     // The share is 40 to 65 %: how much of the program a page fault maps again depends on the page cache. The build for
     // musl has 350 kB at its peak, and too little to give back.
     wait_until("a fifth of its peak is given back", || {
         5 * size("VmRSS:") < 4 * size("VmHWM:") || size("VmRSS:") <= 360
     });
+
     writer.write_all(b"second\n").expect("written");
     wait_until("it goes on", || directory.lines("a.log") == ["first", "second"]);
 }
@@ -195,12 +203,14 @@ fn termination_signals_do_not_stop_logd() {
     writer.write_all(b"before\n").expect("written");
     // logd has read a line, so its signal handlers are installed.
     wait_until("the first line", || directory.lines("a.log") == ["before"]);
+
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT] {
         kill(logd.pid(), signal).expect("sent");
         writer.write_all(signal.as_str().as_bytes()).expect("written");
         writer.write_all(b"\n").expect("written");
         wait_until(signal.as_str(), || directory.text("a.log").contains(signal.as_str()));
     }
+
     drop(writer);
     assert_eq!(logd.wait_for_exit().code(), Some(0));
 }
@@ -212,24 +222,29 @@ fn a_stuck_standard_output_stops_no_pipe_and_what_it_missed_is_said() {
     let (from_b, mut b) = pipe().expect("a pipe");
     let (mut stuck, out) = pipe().expect("a pipe");
     let mut logd = Logd::start(directory.0.path(), out.into(), &[(&from_a, "a"), (&from_b, "quiet")]);
+
     // Five times the capacity of the queue and the pipe. If logd stopped reading, this loop would block for ever.
     let line = format!("{}\n", "x".repeat(999));
     for _ in 0..6000 {
         a.write_all(line.as_bytes()).expect("written");
     }
     wait_until("all is read", || !has_unread_data(&from_a));
+
     b.write_all(b"still read\n").expect("written");
     wait_until("the file of the quiet one", || directory.lines("quiet.log") == ["still read"]);
     drop((a, b));
+
     // The output is read again just before logd exits.
     let mut shown = String::new();
     stuck.read_to_string(&mut shown).expect("read");
     assert_eq!(logd.wait_for_exit().code(), Some(0));
+
     let kept = directory.lines("a.log").len() + directory.lines("a.log.1").len();
     assert_eq!(kept, 6000);
     let lines = shown.lines().filter(|line| line.starts_with("a     | x")).count();
     let missing = 6000 - lines;
     assert!(missing > 4000, "{lines} shown");
+
     let warning = format!(
         "logd  | warning: unable to show {missing} lines of a: standard output was too slow; the log file has them"
     );
@@ -281,23 +296,28 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
     let next =
         |out: &PipeWriter| Logd::start(directory.0.path(), out.try_clone().expect("a copy").into(), &[(&reader, "a")]);
     let mut first = next(&out);
+
     // The data overflows the pipe of standard output, but fits into the queue.
     for _ in 0..1200 {
         writer.write_all(line.as_bytes()).expect("written");
     }
     wait_until("it has read", || directory.text("a.log").lines().count() == 1200);
+
     let asked = Instant::now();
     kill(first.pid(), Signal::SIGUSR1).expect("sent");
     let reading = thread::spawn(move || {
         let mut text = String::new();
         shown.read_to_string(&mut text).map(|_| text)
     });
+
     assert_eq!(first.wait_for_exit().code(), Some(0));
     // logd gives up on a reader that makes no progress for 900 ms, which a busy host may cause.
     let gave_up = asked.elapsed().as_millis() >= 900 && directory.text("logd.log").contains("unable to show the last ");
+
     writer.write_all(b"more\n").expect("written");
     let mut second = next(&out);
     drop((writer, out));
+
     assert_eq!(second.wait_for_exit().code(), Some(0));
     let shown = reading.join().expect("joined").expect("read");
     assert!(
@@ -329,15 +349,19 @@ fn a_second_logd_reads_on_where_a_killed_one_stopped() {
     let directory = LogDirectory::new("killed");
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut first = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a")]);
+
     writer.write_all(b"one\n").expect("written");
     wait_until("the first line", || directory.lines("a.log") == ["one"]);
+
     kill(first.pid(), Signal::SIGKILL).expect("sent");
     first.wait_for_exit();
+
     // No process reads the pipe now. The write succeeds anyway, since the test also has the reading end.
     writer.write_all(b"two\nthree\n").expect("written");
     let mut second = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a")]);
     writer.write_all(b"four\n").expect("written");
     drop(writer);
+
     assert_eq!(second.wait_for_exit().code(), Some(0));
     assert_eq!(directory.lines("a.log"), ["one", "two", "three", "four"]);
 }
@@ -348,17 +372,21 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
         kit::skip::skip("a_logd_without_disk_space", "being another user needs root");
         return;
     }
+
     let directory = LogDirectory::new("no-space");
     let (reader, mut writer) = pipe().expect("a pipe");
     writer.write_all(b"one\n").expect("written");
+
     // The limit does not apply to root. Another user may not have access to the directory of the program, so it gets a
     // copy.
     let program = directory.0.path().join("logd");
     // A child of another test could inherit our descriptor of the copy, which would make its exec fail.
     assert!(Command::new("cp").arg(self::program()).arg(&program).status().expect("cp").success());
+
     let mut command = Command::new("prlimit");
     command.uid(54_321).arg("--nproc=1").arg(&program);
     let mut first = Logd::start_by(command, directory.0.path(), Stdio::null(), &[(&reader, "a")], None);
+
     assert_eq!(first.wait_for_exit().code(), Some(75));
     let mut stderr = String::new();
     first.0.stderr.take().expect("piped").read_to_string(&mut stderr).expect("read");
@@ -366,9 +394,11 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
         stderr,
         "logd: error: unable to show lines: no pid or no memory is left for a thread; the next logd tries again\n"
     );
+
     let mut second = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "a")]);
     let shown = reading(second.0.stdout.take().expect("piped"));
     drop(writer);
+
     assert_eq!(second.wait_for_exit().code(), Some(0));
     assert_eq!(shown.recv_timeout(kit::EVENTUALLY).expect("read"), "a    | one\n");
 }
@@ -382,11 +412,13 @@ fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
     let (other, mut second) = pipe().expect("a pipe");
     let mut logd = Logd::start(&dir, Stdio::piped(), &[(&reader, "a"), (&other, "b")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
+
     writeln!(second, "too").expect("written");
     for number in 0..100 {
         writer.write_all(format!("{number}\n").as_bytes()).expect("written");
     }
     drop((writer, second));
+
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
@@ -410,8 +442,10 @@ fn a_link_in_place_of_a_log_file_is_not_followed() {
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "link")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
+
     writer.write_all(b"one\n").expect("written");
     drop(writer);
+
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     assert!(shown.contains("too many symbolic links encountered"), "{shown}");
@@ -428,6 +462,7 @@ fn lines_of_different_units_are_never_torn() {
     let given: Vec<_> = pipes.iter().zip(&bare).map(|((reader, _), name)| (reader, name.as_str())).collect();
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &given);
     let shown = reading(logd.0.stdout.take().expect("piped"));
+
     let writers: Vec<_> = pipes
         .into_iter()
         .zip(names)
@@ -446,6 +481,7 @@ fn lines_of_different_units_are_never_torn() {
     for writer in writers {
         writer.join().expect("wrote");
     }
+
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     for name in names {
@@ -464,6 +500,7 @@ fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
         text,
         "logd: error: unable to start: there is no pipe to read; usage: logd --dir DIR [--stdout] [--console] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...\n"
     );
+
     let directory = LogDirectory::new("descriptor");
     let output =
         Command::new(program()).arg("--dir").arg(directory.0.path()).args(["--stdout", "999=a"]).output().expect("ran");
@@ -480,6 +517,7 @@ fn a_full_disk_tears_no_line_and_what_is_missing_is_counted() {
         kit::skip::skip("a_full_disk", "mounting needs root");
         return;
     }
+
     // A thread can have its own mounts, and its child processes inherit them.
     let test = thread::spawn(|| {
         let none: Option<&str> = None;

@@ -3,6 +3,7 @@
 //!
 //! Tags: host, guest-slow
 
+use clusteros_init::unit::signal::RTMIN;
 use kit::Plan;
 use kit::need;
 use kit::notify_service;
@@ -44,6 +45,7 @@ fn all_attributes_are_set_with_another_user() {
          rlimits = { nofile = \"100:200\", core = 0 }\ncapabilities = [\"NET_BIND_SERVICE\", \"CAP_CHOWN\"]\n\
          no-new-privileges = true\nclear-env = true\npass-env = [\"GIVEN\"]\nenv = { OWN = \"1\", HOME = \"/own\" }",
     );
+
     for line in [
         "uid=3333(www) gid=4444(www) groups=4444(www),77,4445(video)",
         "Groups:\t77 4445 ",
@@ -74,6 +76,7 @@ fn all_attributes_are_set_with_another_user() {
 #[test]
 fn setting_a_user_drops_capabilities_and_inherited_groups() {
     need!("setting_a_user_drops_capabilities_and_inherited_groups", kit::no_namespaces());
+
     for (keys, id, home) in [
         // The same output as `id www`.
         (
@@ -104,7 +107,8 @@ fn root_keeps_only_the_listed_capabilities() {
         assert!(seen.contains(line), "{line} is not in\n{seen}");
     }
     let seen = attributes_of("none", "capabilities = []\nuser = \"www\"");
-    assert!(seen.contains("CapBnd:\t0000000000000000") && seen.contains("uid=3333"), "{seen}");
+    assert!(seen.contains("CapBnd:\t0000000000000000"), "{seen}");
+    assert!(seen.contains("uid=3333"), "{seen}");
 }
 
 #[test]
@@ -121,16 +125,19 @@ fn an_environment_file_is_read_at_each_start() {
         .table(&table)
         .started_as(&with_accounts().replacen("sh {}", &format!("sh {write}{{}}"), 1))
         .start();
+
     // The error names the bad line, and nothing is started.
     node.wait_for("out", "unable to start web: env-file");
     node.wait_for("out", "/more.env: line 6 is not NAME=VALUE; trying again in");
     assert_eq!(node.read("log/cluster-os/web.log"), "");
+
     // The unit is tried again and again, and must not find the file empty. The copy has its mode.
     let file = node.dir.join("more.env");
     let new = node.dir.join("new.env");
     std::fs::copy(&file, &new).expect("a copy");
     std::fs::write(&new, text.replace("HOME no\n", "HOME=/theirs")).expect("the file");
     std::fs::rename(new, file).expect("renamed");
+
     node.wait_for("log/cluster-os/web.log", " over");
     let seen = node.read("log/cluster-os/web.log");
     for line in ["env A=1", "env B=two  words", "env OWN=mine", "env HOME=/theirs", "uid=3333"] {
@@ -144,16 +151,21 @@ fn an_environment_file_may_have_a_mebibyte_and_be_in_utf_16() {
     let count = 9000;
     let lines: String = (0..count).map(|at| format!("export N{at} = \"{at}\n{}\" # {at}\n", "é".repeat(41))).collect();
     let text = format!("{lines}N0=again\n");
-    assert!(text.len() < 1 << 20 && text.len() > 1_000_000, "{}", text.len());
+    assert!(text.len() < 1 << 20, "{}", text.len());
+    assert!(text.len() > 1_000_000, "{}", text.len());
+
     let units = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     let half = text.split_inclusive('\n').skip(count).collect::<String>();
+
     for (name, bytes, set) in [("envlong", text.into_bytes(), count), ("envwide", units(&half), count / 2 + 1)] {
         let scratch = tempfile::tempdir().expect("a directory");
         let file = scratch.path().join("file");
         std::fs::write(&file, bytes).expect("the file");
         let ask = "env | grep -c '^N[0-9]*='; echo ${N8999} $N0 over";
         let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", {ask:?}]\ntype = \"oneshot\"\nenv-file = {file:?}\n");
+
         let node = Plan::new(name).table(&table).start();
+
         node.wait_for("log/cluster-os/web.log", " over");
         let seen = node.read("log/cluster-os/web.log");
         assert!(seen.contains(&format!(" {set}\n")), "{seen}");
@@ -186,6 +198,7 @@ fn every_failure_is_named_and_nothing_runs() {
         let table = format!("[unit.web]\nexec = [\"touch\", \"@/ran\"]\n{keys}\n");
         let launcher = with_accounts().replace("chmod 755", "chmod 700 /root; chmod 755");
         let node = Plan::new("failing").table(&table).started_as(&launcher).start();
+
         node.wait_for("out", &format!("unable to start web: {cause}; trying again in "));
         // Only an operator can correct such an error, so the maximum backoff applies at once.
         let output = node.read("out");
@@ -193,6 +206,7 @@ fn every_failure_is_named_and_nothing_runs() {
         node.wait_state("web", "backoff");
         assert!(!node.dir.join("ran").exists(), "{keys}");
     }
+
     // Without the capability to change the user, the unit is not started either.
     for (dropped, keys, cause) in [
         ("setuid", "user = \"www\"", "user www: operation not permitted"),
@@ -205,6 +219,7 @@ fn every_failure_is_named_and_nothing_runs() {
         let setpriv = format!("sh setpriv --clear-groups --bounding-set=-{dropped} {{}}");
         let without = with_accounts().replacen("sh {}", &setpriv, 1);
         let node = Plan::new("unable").table(&table).started_as(&without).start();
+
         node.wait_for("out", &format!("unable to start web: {cause}"));
         assert!(!node.dir.join("ran").exists(), "{keys}");
     }
@@ -221,12 +236,15 @@ fn a_secret_is_in_the_environment_of_its_unit_alone() {
     let files = "sh -c 'umask 077; printf \"PASSWORD=a\\nOTHER=theirs\\n\" > @/more.env; echo sesame seeds > @/password; \
                  exec \"$@\"' sh {}";
     let launcher = with_accounts().replacen("sh {}", &format!("sh {files}"), 1);
+
     let node = Plan::new("secret").table(&table).started_as(&launcher).start();
     node.wait_for("log/cluster-os/web.log", "right");
     node.wait_state("other", "up");
+
     for file in ["out", "log/cluster-os/web.log", "run/cluster-os/status.json"] {
         assert!(!node.read(file).contains("sesame"), "{file}");
     }
+
     // The secret must not be in the environment, the arguments or a memfd of PID 1. One memfd has the snapshot.
     let path = |file: &str| format!("/proc/{}/{file}", node.pid);
     let is_memfd = |path: &String| std::fs::read_link(path).is_ok_and(|to| to.to_string_lossy().starts_with("/memfd:"));
@@ -237,6 +255,7 @@ fn a_secret_is_in_the_environment_of_its_unit_alone() {
         let searched = std::process::Command::new("grep").args(["-q", "sesame", &path]).status().expect("grep");
         assert_eq!(searched.code(), Some(1), "{path}");
     }
+
     let environment = |unit| std::fs::read(format!("/proc/{}/environ", node.running_as(unit, "sleep")));
     let has_it = |unit| environment(unit).expect("its environment").windows(6).any(|part| part == b"sesame");
     // The file is empty during an exec.
@@ -262,7 +281,9 @@ fn directories_are_created_and_symlinks_of_users_are_not_followed() {
                  chown 3333 theirs; mkdir -m 775 team; chgrp 4446 team; chown 7 all/foreign; chmod 1777 all; ln -s ../secret theirs/link; ln -s ../secret all/link; \
                  chown -h 3333 theirs/link all/link; exec \"$@\"' sh {}";
     let launcher = with_accounts().replacen("sh {}", &format!("sh {files}"), 1);
+
     let node = Plan::new("folders").table(&table).started_as(&launcher).start();
+
     node.wait_for("log/cluster-os/web.log", "over");
     let seen = node.read("log/cluster-os/web.log");
     for line in [
@@ -276,8 +297,10 @@ fn directories_are_created_and_symlinks_of_users_are_not_followed() {
     ] {
         assert!(seen.contains(line), "{line} is not in\n{seen}");
     }
+
     let owner = |path: &str| std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(node.dir.join(path)).expect(path));
     assert_eq!((owner("real"), owner("real/new")), (0, 3333));
+
     // Only on x86-64 does PID 1 replace the error texts of libc.
     let links = if cfg!(target_arch = "x86_64") { "symbolic links encountered" } else { "levels of symbolic links" };
     for (name, cause) in [
@@ -312,20 +335,25 @@ fn a_signal_goes_to_the_units_that_ask_for_it() {
         listens("b"),
         listens("c")
     );
+
     let node = Plan::new("forward").table(&table).start();
     for name in ["a", "b", "c"] {
         node.wait_for("out", &format!("{name} listens"));
         node.wait_state(name, "up");
     }
-    node.signal(23);
+
+    node.signal(libc::SIGURG);
     node.wait_for("out", "a heard URG");
     node.wait_for("out", "b heard URG");
-    node.signal(43);
+
+    node.signal(RTMIN + 9);
     node.wait_for("out", "b heard 43");
-    node.signal(10);
+
+    node.signal(libc::SIGUSR1);
     node.wait_for("out", "units up");
     let out = node.read("out");
-    assert!(!out.contains("c heard") && !out.contains("a heard 43"), "{out}");
+    assert!(!out.contains("c heard"), "{out}");
+    assert!(!out.contains("a heard 43"), "{out}");
 }
 
 #[test]
@@ -338,7 +366,9 @@ fn another_user_can_report_readiness() {
         "[unit.web]\nexec = {}\nready = \"notify\"\nuser = \"www\"\nenv = {{ SPEAK = \"READY=1\" }}\n",
         notify_service::exec().replace(&own, "/var/lib/speaker")
     );
+
     let node = Plan::new("ready").table(&table).started_as(&launcher).start();
+
     node.wait_state("web", "up");
     let pid = node.unit_pid("web").expect("its pid");
     assert_eq!(kit::fact(pid, "Uid"), "3333\t3333\t3333\t3333");
@@ -352,11 +382,13 @@ fn a_unit_with_the_user_of_pid_1_needs_no_capability() {
         .table("[unit.web]\nexec = [\"sh\", \"-c\", \"echo here as $(id -u):$(id -g); exec sleep 1000\"]\nuser = 3333\ngroup = 4444\n")
         .started_as("setpriv --reuid 3333 --regid 4444 --groups 4444 {}")
         .start();
+
     // This user may be unable to execute logd, so the line may lack the unit's prefix.
     node.wait_for("out", "here as 3333:4444");
+
     // The change of the user clears the parent-death signal, which would kill the node when the test exits. So the node
     // is shut down here.
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -369,12 +401,15 @@ fn a_refused_limit_is_logged_once_and_the_nearest_is_set() {
     // The container has the hard limits from its runtime, and lacks the capabilities to raise them.
     let without = "prlimit --nofile=3000:4000 --nproc=5000:5000 nice -n 3 setpriv --bounding-set=-sys_resource,-sys_nice \
                    --inh-caps=-sys_resource,-sys_nice {}";
+
     let node = Plan::new("granted").table(&table).started_as(without).start();
+
     node.wait_for("log/cluster-os/web.log", " over");
     let seen = node.read("log/cluster-os/web.log");
     for line in ["nofile 100 4000", "nice 3"] {
         assert!(seen.contains(line), "{line} is not in\n{seen}");
     }
+
     // The unit exits and is restarted several times. Each message must appear only once.
     kit::wait_until("it ran three times", kit::SOON, || {
         node.read("log/cluster-os/web.log").matches(" over").count() > 2
@@ -396,12 +431,12 @@ fn no_more_is_granted_than_the_kernel_has() {
     let raises = u64::from_str_radix(&kit::fact(std::process::id().cast_signed(), "CapEff"), 16).expect("a number")
         & 1 << 24
         != 0;
-    let limit = match raises {
-        true => std::fs::read_to_string("/proc/sys/fs/nr_open").expect("the kernel's own limit"),
-        false => {
-            nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).expect("ours").1.to_string()
-        }
+    let limit = if raises {
+        std::fs::read_to_string("/proc/sys/fs/nr_open").expect("the kernel's own limit")
+    } else {
+        nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).expect("ours").1.to_string()
     };
+
     let seen = attributes_of("most", "rlimits = { nofile = 9000000000000000000 }");
     assert!(seen.contains(&format!("nofile {0} {0}", limit.trim())), "{seen}");
 }
@@ -439,15 +474,18 @@ fn refused_groups_are_logged() {
     need!("refused_groups_are_logged", kit::no_namespaces());
     // With `docker run --user www` the process has only the user's own group.
     let as_user = with_accounts().replacen("sh {}", "sh setpriv --reuid 3333 --regid 4444 --clear-groups {}", 1);
+
     let mut node = Plan::new("same")
         .table("[unit.web]\nexec = [\"sleep\", \"1000\"]\nuser = \"www\"\n")
         .started_as(&as_user)
         .start();
+
     let message =
         "unable to set groups of web to those of its user: operation not permitted; going on with those of PID 1";
     node.wait_for("out", message);
     node.wait_for("out", "web is up");
+
     // The change of the user clears the parent-death signal, so the node is shut down here.
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }

@@ -91,7 +91,7 @@ fn a_link_in_place_of_the_directory_is_not_followed() {
 
     fs::rename(node.dir.join("run/cluster-os"), node.dir.join("run/moved")).expect("renamed");
     symlink(node.dir.join("elsewhere"), node.dir.join("run/cluster-os")).expect("linked");
-    node.signal(1);
+    node.signal(libc::SIGHUP);
 
     node.wait_for("out", "the unit table was read again");
     assert!(valuable.exists());

@@ -5,6 +5,7 @@
 
 use std::process::Stdio;
 
+use clusteros_init::unit::signal::RTMIN;
 use kit::need;
 use kit::{Plan, SOON, wait_until};
 
@@ -43,6 +44,7 @@ fn pid_1_exits_with_the_status_of_the_command() {
 fn a_script_that_cannot_run_is_reported_with_the_cause() {
     need!("a_script_that_cannot_run", kit::no_namespaces());
     let directory = kit::directory("scripts");
+
     for (text, status, cause) in [
         (
             "#!/bin/sh\r\necho\r\n",
@@ -71,6 +73,7 @@ fn a_script_that_cannot_run_is_reported_with_the_cause() {
             assert!(node.read("out").contains(cause), "{}", node.read("out"));
         }
     }
+
     drop(std::fs::remove_dir_all(directory));
 }
 
@@ -106,6 +109,7 @@ fn it_gets_the_mask_and_the_ignored_signals_that_we_were_given() {
             child = kit::children(node.pid).first().copied().unwrap_or(0);
             kit::fact(child, "Name") == "sleep"
         });
+
         // The child has PID 1's mask until just before its exec, so the name is read first.
         let found = u64::from_str_radix(&kit::fact(child, key), 16).expect("a signal set");
         // Signals 32 and 33 do not count: Rust's posix_spawn starts every program with both ignored.
@@ -174,9 +178,16 @@ fn every_signal_is_the_commands() {
     let script = "for s in HUP INT QUIT USR1 USR2 TERM PWR 37; do trap \"echo $s >> @/got\" $s; done; echo ready > @/got; while :; do sleep 0.05; done";
     let node = Plan::new("forward").arguments(&["bash", "-c", script]).start();
     node.wait_for("got", "ready");
-    for (signal, name) in
-        [(1, "HUP"), (2, "INT"), (3, "QUIT"), (10, "USR1"), (12, "USR2"), (15, "TERM"), (30, "PWR"), (37, "37")]
-    {
+    for (signal, name) in [
+        (libc::SIGHUP, "HUP"),
+        (libc::SIGINT, "INT"),
+        (libc::SIGQUIT, "QUIT"),
+        (libc::SIGUSR1, "USR1"),
+        (libc::SIGUSR2, "USR2"),
+        (libc::SIGTERM, "TERM"),
+        (libc::SIGPWR, "PWR"),
+        (RTMIN + 3, "37"),
+    ] {
         node.signal(signal);
         node.wait_for("got", name);
     }
@@ -190,7 +201,7 @@ fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
         // The program blocks signals at its entry point; tests/release.sh checks that. Earlier, during
         // exec, the kernel discards signals to a PID 1, which no program can prevent.
         wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
-        node.signal(15);
+        node.signal(libc::SIGTERM);
         assert_eq!(node.end(), 143);
     }
 }
@@ -210,6 +221,7 @@ pub fn with_config_directory(fill: &str) -> String {
 fn a_command_starts_without_a_table_but_not_with_an_invalid_one() {
     need!("a_command_starts_without_a_table_but_not_with_an_invalid_one", kit::no_namespaces());
     let wrong = "echo \"[unit.a]\"";
+
     for (name, fill, status) in [
         ("bare", "rmdir units.d".to_owned(), 3),
         ("others", "echo name: node >node.yaml; touch units.d/.keep".to_owned(), 3),

@@ -1,4 +1,4 @@
-//! Tests what daemons and volumes bring along: a pid file that is stale or written again, a directory whose owner
+//! Tests special cases of daemons and volumes: a pid file that is stale or rewritten, a directory whose owner
 //! cannot be changed, and a health probe that cannot be executed.
 //!
 //! Tags: host, loop, guest
@@ -31,6 +31,7 @@ fn a_daemon_that_replaces_itself_is_followed_by_its_pid_file() {
         daemon("killer", "true", "true", ""),
     ];
     let node = Plan::new("replaced").table(&table.concat()).start();
+
     for name in ["late", "alone", "killer"] {
         node.wait_state(name, "up");
         for _ in 0..2 {
@@ -41,11 +42,8 @@ fn a_daemon_that_replaces_itself_is_followed_by_its_pid_file() {
                 named.is_some() && named != old && node.unit_pid(name) == named
             });
         }
-        assert!(
-            node.unit(name).contains("\"why\":null") && node.unit(name).contains("\"restarts\":0"),
-            "{}",
-            node.read("out")
-        );
+        assert!(node.unit(name).contains("\"why\":null"), "{}", node.read("out"));
+        assert!(node.unit(name).contains("\"restarts\":0"), "{}", node.read("out"));
     }
 }
 
@@ -60,6 +58,7 @@ fn only_a_stale_pid_file_is_removed_before_the_start() {
     let before = "sh -c 'echo 1 >@/stale.pid; echo 1 >@/locked.pid; echo 1 more >@/other.pid; \
                   exec 9<@/locked.pid; flock 9; sleep 1000 & exec \"$@\" 9<&-' sh {}";
     let node = Plan::new("stale").table(&["stale", "locked", "other"].map(unit).concat()).started_as(before).start();
+
     for (name, found) in [("stale", ""), ("locked", "1\n"), ("other", "1 more\n")] {
         node.wait_state(name, "up");
         assert_eq!(node.read(&format!("{name}.found")), found, "{name}");
@@ -83,18 +82,22 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
         unit("checking", "sh -c \"$1\" $0; exit", "group"),
     ];
     let stale = "sh -c 'for unit in plain alone wrapped; do echo 1 >@/$unit.pid; done; exec \"$@\"' sh {}";
+
     let mut node = Plan::new("attached").table(&table.concat()).started_as(stale).start();
+
     for name in ["plain", "alone", "wrapped"] {
         let first = followed(&node, name, &format!("{name}.pid"), 0);
         assert!(node.unit(name).contains("\"restarts\":0"), "{}", node.read("out"));
-        kit::kill(first, 9);
+        kit::kill(first, libc::SIGKILL);
         let second = followed(&node, name, &format!("{name}.pid"), first);
         assert_eq!(initctl(&["stop", name, "--wait", "--pid", &node.pid.to_string()]).0, Some(0));
         assert!(!kit::lives(second), "{name}");
     }
+
     node.wait_state("launcher", "starting");
     node.wait_state("checking", "starting");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!((node.end(), node.read("out").contains("status 9")), (0, false), "{}", node.read("out"));
 }
 
@@ -125,15 +128,19 @@ fn a_volume_of_another_owner_is_usable_if_the_unit_can_write_to_it() {
         chown(volumes.join(name), Some(0), Some(1000)).expect("its owner");
         fs::set_permissions(volumes.join(name), fs::Permissions::from_mode(mode)).expect("its mode");
     }
+
     let at = volumes.display();
     let unit = |name: &str| format!("[unit.{name}]\nexec = [\"sleep\", \"1000\"]\nfolders = [\"{at}/{name}\"]\n");
     let user =
         "sh -c 'chown 1000 /run; exec setpriv --reuid=1000 --regid=1000 --clear-groups --pdeathsig=KILL \"$@\"' sh {}";
     let table = ["shared", "closed"].map(unit).concat();
+
     let node = Plan::new("fs-group").program(&kit::public_init()).table(&table).started_as(user).start();
+
     node.wait_state("shared", "up");
     node.wait_for("out", &format!("{at}/shared: operation not permitted; going on, as shared can write there"));
     node.wait_for("out", &format!("unable to start closed: folder {at}/closed: operation not permitted"));
+
     fs::remove_dir_all(&volumes).expect("the volumes");
 }
 
@@ -145,7 +152,8 @@ fn a_probe_that_cannot_be_executed_fails_the_health_and_restarts_nothing() {
     node.wait_for("out", "unable to run the probe of web");
     let status = || initctl(&["status", "--pid", &node.pid.to_string()]);
     let (code, out, _) = status();
-    assert!(code == Some(1) && out.contains("web is unhealthy: unable to run its health probe"), "{out}");
+    assert_eq!(code, Some(1), "{out}");
+    assert!(out.contains("web is unhealthy: unable to run its health probe"), "{out}");
     std::os::unix::fs::symlink("/bin/true", node.dir.join("probe")).expect("the probe");
     wait_until("it is healthy", SOON, || status().0 == Some(0));
     assert!(node.unit("web").contains("\"restarts\":0"));

@@ -3,6 +3,7 @@
 //!
 //! Tags: host, loop, guest
 
+use clusteros_init::unit::signal::RTMIN;
 use kit::need;
 use kit::{Plan, SOON, wait_until};
 
@@ -11,8 +12,7 @@ const SLEEPER: &str = "[unit.sleeper]\nexec = [\"sh\", \"-c\", \"trap 'echo bye 
 #[test]
 fn every_shutdown_signal_stops_a_container() {
     need!("every_shutdown_signal_stops_a_container", kit::no_namespaces());
-    // TERM, INT, QUIT, PWR, RTMIN+3 and RTMIN+4.
-    for signal in [15, 2, 3, 30, 37, 38] {
+    for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGPWR, RTMIN + 3, RTMIN + 4] {
         let mut node = Plan::new("ends").table(SLEEPER).start();
         node.wait_for("events", "up");
         node.signal(signal);
@@ -28,7 +28,7 @@ fn a_service_that_ignores_term_is_killed() {
     let table = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up > @/events; while :; do sleep 1; done\"]\nstop-timeout = \"500ms\"\n";
     let mut node = Plan::new("deaf").table(table).start();
     node.wait_for("events", "up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 1);
 }
 
@@ -39,9 +39,9 @@ fn a_stopped_service_ends_too() {
     node.wait_for("events", "up");
     node.wait_state("sleeper", "up");
     let sleeper = node.unit_pid("sleeper").expect("it runs");
-    kit::kill(sleeper, 19);
+    kit::kill(sleeper, libc::SIGSTOP);
     wait_until("it is stopped", SOON, || kit::fact(sleeper, "State").starts_with('T'));
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     assert!(node.read("events").contains("bye"));
 }
@@ -52,16 +52,19 @@ fn a_third_term_kills_at_once() {
     let table = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up > @/events; while :; do sleep 1; done\"]\nstop-timeout = \"60s\"\n";
     let mut node = Plan::new("third").table(table).start();
     node.wait_for("events", "up");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.wait_for("out", "stopping deaf");
     // The second request leaves only a second, so both are pending at once. Two TERMs would be merged then.
     node.pause();
-    node.signal(2);
-    node.signal(15);
+    node.signal(libc::SIGINT);
+    node.signal(libc::SIGTERM);
     node.resume();
+
     assert_eq!(node.end(), 1);
     let out = node.read("out");
-    assert!(out.contains("asked a third time") && out.contains("deaf gently: the shutdown does not wait"), "{out}");
+    assert!(out.contains("asked a third time"), "{out}");
+    assert!(out.contains("deaf gently: the shutdown does not wait"), "{out}");
 }
 
 #[test]
@@ -84,7 +87,7 @@ fn a_fault_signal_from_another_process_has_no_effect() {
     for fault in [11, 6, 7, 4, 8, 5, 31] {
         node.signal(fault);
     }
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -92,12 +95,16 @@ fn a_fault_signal_from_another_process_has_no_effect() {
 fn the_signal_selects_power_off_halt_or_reboot() {
     need!("the_signal_selects_power_off_halt_or_reboot", kit::no_namespaces());
     // In a pid namespace, reboot(2) kills PID 1 by SIGHUP for a reboot, and by SIGINT otherwise.
-    for (signal, status) in [(30, 130), (38, 130), (37, 130), (39, 129), (2, 129)] {
+    for (signal, status) in
+        [(libc::SIGPWR, 130), (RTMIN + 4, 130), (RTMIN + 3, 130), (RTMIN + 5, 129), (libc::SIGINT, 129)]
+    {
         let mut node = Plan::new("machine").table(SLEEPER).arguments(&["--mode", "appliance"]).start();
         node.wait_for("events", "up");
-        node.signal(15);
+
+        node.signal(libc::SIGTERM);
         node.wait_for("out", "TERM");
         assert!(!node.read("events").contains("bye"));
+
         node.signal(signal);
         assert_eq!(node.end(), status, "signal {signal}");
         assert!(node.read("events").contains("bye"));
@@ -109,13 +116,16 @@ fn a_machine_with_a_damaged_table_starts_the_last_good_one() {
     need!("a_machine_with_a_damaged_table", kit::no_namespaces());
     let damage = "sh -c 'echo nonsense > @/units.toml; exec \"$@\"' sh {}";
     let keep = "sh -c 'mkdir -p /var/lib/cluster-os/last-good-table && cp @/units.toml /var/lib/cluster-os/last-good-table/000.toml && echo nonsense > @/units.toml && exec \"$@\"' sh {}";
+
     let node = Plan::new("kept").table(SLEEPER).arguments(&["--mode", "appliance"]).start();
     node.wait_for("events", "up");
     let is_kept = || node.read("lib/cluster-os/last-good-table/000.toml") == node.read("units.toml");
     wait_until("the table is kept", SOON, is_kept);
+
     let node = Plan::new("damaged").table(SLEEPER).started_as(keep).arguments(&["--mode", "appliance"]).start();
     node.wait_for("events", "up");
     assert!(node.read("out").contains("the unit table is damaged; starting the last good one"), "{}", node.read("out"));
+
     let node = Plan::new("lost").table(SLEEPER).started_as(damage).arguments(&["--mode", "appliance"]).start();
     node.wait_for("out", "unable to find a last good unit table");
     node.wait_state("logd", "up");
@@ -133,11 +143,14 @@ fn a_service_behind_a_shell_gets_its_stop_timeout() {
         )
     };
     let units = [behind("slow", "sleep 0.3; echo flushed >> @/slow; exit", "10s"), behind("deaf", "", "2s")];
+
     let mut node = Plan::new("behind").table(&units.concat()).start();
     for name in ["slow", "deaf"] {
         node.wait_for(name, "up");
     }
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
+
     assert_eq!(node.end(), 1, "one had to be killed");
     assert_eq!(node.read("slow"), "up\nflushed\n");
     let out = node.read("out");

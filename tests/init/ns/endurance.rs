@@ -19,7 +19,7 @@ fn twenty_thousand_orphans_leave_no_zombie() {
     // The last orphans may still be exiting.
     wait_until("only the unit and logd are left", SOON, || kit::children(node.pid).len() == 2);
     assert_eq!(kit::zombies(node.pid), 0);
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -36,6 +36,7 @@ fn an_idle_pid_1_never_wakes_up() {
     node.wait_state("logd", "up");
     node.running_as("say", "sleep");
     node.wait_idle();
+
     let before = switches();
     std::thread::sleep(Duration::from_secs(20));
     assert_eq!(switches(), before);
@@ -47,14 +48,17 @@ fn a_stuck_stdout_stalls_nothing() {
     let table = "[unit.loud]\nexec = [\"sh\", \"-c\", \"yes | head -c 500000; echo over > @/over; exec sleep 1000\"]\n";
     let mut node = Plan::new("stuck").table(table).output(Stdio::piped()).start();
     node.wait_state("loud", "up");
+
     for _ in 0..50 {
-        node.signal(10);
+        node.signal(libc::SIGUSR1);
     }
     std::fs::remove_file(node.dir.join("run/cluster-os/status.json")).expect("the status document");
-    node.signal(10);
+
+    node.signal(libc::SIGUSR1);
     node.wait_state("loud", "up");
     node.wait_for("over", "over");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.end();
 }
 
@@ -66,10 +70,13 @@ fn a_flood_of_signals_fills_no_log() {
     let began = Instant::now();
     let mut node = Plan::new("flood").table(&format!("[unit.flood]\nexec = [\"sh\", \"-c\", \"{flood}\"]\n")).start();
     node.wait_for("out", "2 of 2 units up");
+
     std::thread::sleep(Duration::from_secs(2));
     let lines = node.read("out").lines().count();
     let took = began.elapsed();
+
     assert!((lines as f64) < 200.0 * took.as_secs_f64(), "{lines} lines in {took:?}");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }

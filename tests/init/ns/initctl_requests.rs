@@ -64,7 +64,8 @@ fn initctl_starts_stops_and_restarts_units() {
 
     let outcome = run_from_outside(&node, &["start", "web", "side", "--wait"]);
     assert_eq!((outcome.0, outcome.2.as_str()), (Some(0), ""), "{outcome:?}");
-    assert!(outcome.1.contains(&up(&node, "web")) && outcome.1.contains(&up(&node, "side")), "{outcome:?}");
+    assert!(outcome.1.contains(&up(&node, "web")), "{outcome:?}");
+    assert!(outcome.1.contains(&up(&node, "side")), "{outcome:?}");
     assert_ne!(node.unit_pid("web"), Some(before));
     // The unit is up, so it is not started again.
     let now = node.unit_pid("web");
@@ -118,6 +119,7 @@ fn wait_reports_a_failed_start() {
                  [unit.skipped]\nexec = [\"sleep\", \"9\"]\nwhen = { env = \"NOT_THERE\" }\n";
     let node = Plan::new("failure").table(table).start();
     node.wait_state("job", "done");
+
     let (code, out, err) = run_from_outside(&node, &["start", "crash", "--wait"]);
     assert_eq!((code, out.as_str()), (Some(1), ""), "{err}");
     assert!(
@@ -126,11 +128,13 @@ fn wait_reports_a_failed_start() {
         ),
         "{err}"
     );
+
     assert_eq!(
         run_from_outside(&node, &["start", "config", "--wait"]),
         error(1, "unable to start config: it exited with status 78 before it was ready; it is not tried again")
     );
     node.wait_for("out", "permanent-exit says so; `initctl start config` tries again");
+
     assert_eq!(
         run_from_outside(&node, &["start", "skipped"]),
         error(
@@ -139,6 +143,7 @@ fn wait_reports_a_failed_start() {
              again; nothing was changed"
         )
     );
+
     assert_eq!(run_from_outside(&node, &["restart", "job", "--wait"]), quiet(0, "job is done\n"));
     assert_eq!(node.read("jobs"), "x\nx\n");
     assert_eq!(run_from_outside(&node, &["stop", "crash", "--wait"]), quiet(0, "crash is off\n"));
@@ -150,6 +155,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
     let node = Plan::new("inside").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
+
     // Another user must be able to execute the copy.
     let scratch = tempfile::tempdir().expect("a directory");
     let copy = scratch.path().join("initctl");
@@ -165,6 +171,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
             .expect("nsenter");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
+
     let before = node.unit_pid("web");
     assert_eq!(inside(&[], &["restart", "web", "--wait"]), (Some(0), String::new()));
     assert_ne!(node.unit_pid("web"), before);
@@ -173,6 +180,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
         let line = out.lines().find(|line| line.ends_with("asks to restart web")).unwrap_or_default().to_owned();
         line.contains(" user 0 asks") && line.contains("info: pid ") && !line.contains("info: pid 0 ")
     });
+
     let as_other_user = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
     let lack = Command::new("setpriv").arg("--version").output().is_err().then_some("no setpriv(1)");
     if lack.is_none() {
@@ -196,6 +204,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
         assert!(node.unit("web").contains("\"requests\":2,"), "{}", node.unit("web"));
         assert!(node.read("run/cluster-os/status.json").contains("\"refused\":0,"));
     }
+
     drop(std::fs::remove_file(&copy));
     need!("a_stranger_asks_nothing", lack);
 }
@@ -207,6 +216,7 @@ fn a_closed_stdout_does_not_change_the_exit_code() {
     let node = Plan::new("enough").table(table).start();
     node.wait_state("web", "up");
     node.wait_state("bad", "failed");
+
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
     let output = Command::new(kit::beside_init("initctl"))
@@ -215,9 +225,11 @@ fn a_closed_stdout_does_not_change_the_exit_code() {
         .stderr(Stdio::piped())
         .output()
         .expect("initctl");
+
     let err = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{err}");
-    assert!(err.starts_with("initctl: error: unable to restart bad: ") && err.lines().count() == 1, "{err}");
+    assert!(err.starts_with("initctl: error: unable to restart bad: "), "{err}");
+    assert_eq!(err.lines().count(), 1, "{err}");
 }
 
 #[test]
@@ -232,6 +244,7 @@ fn a_full_queue_is_waited_for() {
         .start();
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
+
     let pid = node.pid.to_string();
     let mut child = Command::new(kit::beside_init("initctl"))
         .args(["restart", "web", "--wait", "--pid", &pid])
@@ -239,12 +252,15 @@ fn a_full_queue_is_waited_for() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("initctl");
+
     let mut line = String::new();
     let mut stderr = BufReader::new(child.stderr.take().expect("piped"));
     stderr.read_line(&mut line).expect("a line");
     assert_eq!(line, format!("initctl: warning: the signal queue of process {pid} is full; waiting for room for 5s\n"));
+
     let raised = Command::new("prlimit").args(["--pid", &pid, "--sigpending=1000:"]).status().expect("prlimit");
     assert!(raised.success());
+
     let output = child.wait_with_output().expect("initctl");
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(String::from_utf8_lossy(&output.stdout), up(&node, "web"));
@@ -259,10 +275,12 @@ fn reexec_waits_for_the_new_program() {
     let pid = node.pid.to_string();
     let reexec =
         || Command::new(kit::beside_init("initctl")).args(["reexec", "--pid", &pid]).output().expect("initctl");
+
     let output = reexec();
     let expected = concat!("went on as clusteros-init ", env!("CARGO_PKG_VERSION"), "\n");
     assert_eq!((output.status.code(), String::from_utf8_lossy(&output.stdout).as_ref()), (Some(0), expected));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.wait_for("out", "going to exit");
 }
 
@@ -282,7 +300,9 @@ fn it_waits_where_no_inotify_instance_is_left() {
     );
     let without =
         "unshare --user --map-root-user sh -c 'echo 0 >/proc/sys/user/max_inotify_instances; exec \"$@\"' sh {}";
+
     let node = Plan::new("inotify").program(&init).table(&table).started_as(without).start();
+
     node.wait_for("log/cluster-os/asks.log", "instances: 0");
     let log = node.read("log/cluster-os/asks.log");
     let log: Vec<&str> = log.lines().filter_map(|line| line.split_once(' ')).map(|(_, text)| text).collect();

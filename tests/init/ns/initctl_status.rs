@@ -22,16 +22,20 @@ fn status_is_current_and_is_not_printed_to_the_log() {
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
     let pid = node.pid.to_string();
+
     // The status document reappears only if PID 1 answers the request.
     std::fs::remove_file(node.dir.join("run/cluster-os/status.json")).expect("the status document");
     let (code, out, err) = initctl(&["status", "--pid", &pid]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.starts_with("UNIT ") && out.ends_with("2 of 2 units up\n"), "{out}");
+    assert!(out.starts_with("UNIT "), "{out}");
+    assert!(out.ends_with("2 of 2 units up\n"), "{out}");
+
     let (code, out, err) = initctl(&["status", "--json", "--pid", &pid]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     assert_eq!(out, node.read("run/cluster-os/status.json"));
+
     // USR1 from an operator prints the table. The commands above must not have printed it.
-    node.signal(10);
+    node.signal(libc::SIGUSR1);
     node.wait_for("out", "2 of 2 units up");
     assert_eq!(node.read("out").matches("2 of 2 units up").count(), 1, "{}", node.read("out"));
 }
@@ -45,7 +49,9 @@ fn metrics_are_those_of_the_units() {
     let node = Plan::new("metrics").table(table).start();
     node.wait_state("web", "up");
     node.wait_state("bad", "failed");
+
     let (code, out, err) = initctl(&["metrics", "--pid", &node.pid.to_string()]);
+
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     for line in [
         "# TYPE clusteros_unit_up gauge",
@@ -56,6 +62,7 @@ fn metrics_are_those_of_the_units() {
     ] {
         assert!(out.lines().any(|known| known == line), "{line} is not in:\n{out}");
     }
+
     assert!(!out.contains("clusteros_unit_up{unit=\"spare\"}"), "{out}");
     let started = |line: &str| line.starts_with("clusteros_unit_start_time_seconds{unit=\"web\"} 1");
     assert!(out.lines().any(started), "{out}");
@@ -72,7 +79,9 @@ fn status_fails_for_an_unhealthy_node() {
     let node = Plan::new("unwell").table(&table).start();
     node.wait_state("b", "waiting");
     node.wait_state("a", "backoff");
+
     let (code, out, _) = initctl(&["status", "--pid", &node.pid.to_string()]);
+
     assert_eq!(code, Some(1), "{out}");
     assert!(out.contains("b is waiting for a (backoff)"), "{out}");
     // The failure reason is neither truncated nor wrapped, so `grep` finds the full path on the unit's line.
@@ -87,26 +96,36 @@ fn logs_are_read_from_outside_and_outlive_the_node() {
     node.wait_for("log/cluster-os/web.log", "hello\n");
     node.wait_for("log/cluster-os/init.log", "web is up");
     let pid = node.pid.to_string();
+
     let (code, out, err) = initctl(&["logs", "web", "--pid", &pid]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.ends_with("Z hello\n") && out.lines().count() == 1, "{out}");
+    assert!(out.ends_with("Z hello\n"), "{out}");
+    assert_eq!(out.lines().count(), 1, "{out}");
+
     let (_, out, _) = initctl(&["logs", "--pid", &pid]);
-    assert!(out.contains("web  | ") && out.contains("init | ") && out.contains("web is up"), "{out}");
+    assert!(out.contains("web  | "), "{out}");
+    assert!(out.contains("init | "), "{out}");
+    assert!(out.contains("web is up"), "{out}");
+
     for arguments in [["logs", "web.service"], ["status", "web.service"], ["restart", "web.service"]] {
         assert_eq!(initctl(&[&arguments[..], &["--pid", &pid]].concat()).0, Some(0), "{arguments:?}");
     }
+
     let (code, _, err) = initctl(&["logs", "wep", "--pid", &pid]);
     assert_eq!(code, Some(1));
     assert!(err.ends_with("did you mean \"web\"?\n"), "{err}");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.end();
     // `--root` expects the logs in `var/log`.
     let root = node.dir.join("root");
     std::fs::create_dir_all(root.join("var")).expect("a root");
     std::os::unix::fs::symlink(node.dir.join("log"), root.join("var/log")).expect("its logs");
+
     let (code, out, _) = initctl(&["logs", "init", "web", "--root", &root.display().to_string()]);
     assert_eq!(code, Some(0));
-    assert!(out.contains("Z hello\n") && out.contains("init | "), "{out}");
+    assert!(out.contains("Z hello\n"), "{out}");
+    assert!(out.contains("init | "), "{out}");
 }
 
 #[test]
@@ -119,22 +138,33 @@ fn status_shows_the_history_of_a_unit() {
     let node = Plan::new("past").table(&table).start();
     node.wait_for("log/cluster-os/web.log", "second\n");
     let pid = node.pid.to_string();
+
     let (code, out, err) = initctl(&["status", "web", "--pid", &pid]);
     // The unit never reports readiness.
     assert_eq!((code, err.as_str()), (Some(3), ""), "{out}");
     let lines: Vec<&str> = out.lines().collect();
     let with = |part: &str| lines.iter().any(|line| line.contains(part));
-    assert!(
-        out.starts_with("web: starting for ") && with("  last exit    exit 7") && with("  needs        a (up)"),
-        "{out}"
-    );
-    assert!(with("  backoff ") && with("it exited with status 7") && with("Z second"), "{out}");
+    assert!(out.starts_with("web: starting for "), "{out}");
+    assert!(with("  last exit    exit 7"), "{out}");
+    assert!(with("  needs        a (up)"), "{out}");
+    assert!(with("  backoff "), "{out}");
+    assert!(with("it exited with status 7"), "{out}");
+    assert!(with("Z second"), "{out}");
+
     let (code, out, _) = initctl(&["logs", "web", "--previous", "--pid", &pid]);
-    assert!(code == Some(0) && out.ends_with("Z first\n") && out.lines().count() == 1, "{out}");
+    assert_eq!(code, Some(0), "{out}");
+    assert!(out.ends_with("Z first\n"), "{out}");
+    assert_eq!(out.lines().count(), 1, "{out}");
+
     let (code, out, _) = initctl(&["boot-chart", "--text", "--pid", &pid]);
-    assert!(code == Some(0) && out.contains(" units ready after ") && out.contains("\nweb "), "{out}");
+    assert_eq!(code, Some(0), "{out}");
+    assert!(out.contains(" units ready after "), "{out}");
+    assert!(out.contains("\nweb "), "{out}");
+
     let (code, out, _) = initctl(&["graph", "--pid", &pid]);
-    assert!(code == Some(0) && out.contains("\"web\" -> \"a\""), "{out}");
+    assert_eq!(code, Some(0), "{out}");
+    assert!(out.contains("\"web\" -> \"a\""), "{out}");
+
     assert_eq!(initctl(&["list", "--pid", &pid]).1.lines().filter(|name| *name == "web").count(), 1);
 }
 
@@ -143,6 +173,7 @@ fn status_watch_reports_the_end_of_the_node() {
     need!("status_watch", kit::no_namespaces());
     let mut node = Plan::new("watched").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("web", "up");
+
     let mut watching = Command::new(kit::beside_init("initctl"))
         .args(["status", "--watch", "--json", "--pid", &node.pid.to_string()])
         .stdout(Stdio::piped())
@@ -151,8 +182,10 @@ fn status_watch_reports_the_end_of_the_node() {
         .expect("initctl");
     let mut first = String::new();
     BufReader::new(watching.stdout.as_mut().expect("piped")).read_line(&mut first).expect("a document");
-    node.signal(9);
+
+    node.signal(libc::SIGKILL);
     node.end();
+
     wait_until("it ends", SOON, || watching.try_wait().expect("a child").is_some());
     let output = watching.wait_with_output().expect("ended");
     assert_eq!(
@@ -170,8 +203,11 @@ fn the_status_of_a_unit_shows_lines_of_this_node_alone() {
     node.wait_for("log/cluster-os/web.log", "today");
     node.wait_state("web", "up");
     let pid = node.pid.to_string();
+
     let (code, out, err) = initctl(&["status", "web", "--pid", &pid]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.contains("Z today\n") && !out.contains("earlier"), "{out}");
+    assert!(out.contains("Z today\n"), "{out}");
+    assert!(!out.contains("earlier"), "{out}");
+
     assert!(initctl(&["logs", "web", "--pid", &pid]).1.contains("earlier"));
 }

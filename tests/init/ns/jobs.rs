@@ -55,7 +55,8 @@ fn jobs_run_at_their_times() {
     let (_, out, err) = answer;
     assert_eq!(err, "", "{out}");
     let line = |name: &str| out.lines().find(|line| line.starts_with(name)).unwrap_or_default();
-    assert!(line("rare").contains(" job ") && line("rare").contains("next in "), "{out}");
+    assert!(line("rare").contains(" job "), "{out}");
+    assert!(line("rare").contains("next in "), "{out}");
     assert!(line("often").contains(" running "), "{out}");
     // A job that runs for long does not make a container unhealthy.
     assert_eq!(initctl(&["status", "rare", "late", "often", "--pid", &pid]).0, Some(0));
@@ -92,7 +93,9 @@ fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
     let at_five = |name: &str, keys: &str| job(name, &format!("schedule = \"0 5 * * *\"\n{keys}"), "true");
     let table =
         [at_five("node", ""), at_five("own", "time-zone = \"XYZ-2\""), at_five("typo", "time-zone = \"Asia/Tokio\"")];
+
     let node = Plan::new("zone").table(&table.concat()).started_as("env TZ=:Asia/Tokyo {}").start();
+
     node.wait_for("out", "unable to find the time zone Asia/Tokio: job typo runs by UTC; check its spelling");
     for callers_zone in ["UTC", "America/Lima"] {
         for (job, hour) in [("node", 20), ("own", 3), ("typo", 5)] {
@@ -103,6 +106,7 @@ fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
             assert_eq!(next.map(|next: u64| next / 1000 % 86_400), Some(hour * 3600), "{callers_zone}: {text}");
         }
     }
+
     assert_eq!(node.read("out").matches("unable to find the time zone").count(), 1);
 }
 
@@ -111,6 +115,7 @@ fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
 fn jobs_run_without_a_writable_run() {
     need!("jobs_run_without", kit::no_namespaces());
     let user = "setpriv --reuid=12345 --regid=0 --clear-groups --pdeathsig=KILL";
+
     for (name, prepare, user, directory) in [
         ("read-only", "mount -o remount,ro,bind /run", "", "/dev/shm/cluster-os-0"),
         ("any-user", "true", user, "/dev/shm/cluster-os-12345"),
@@ -118,14 +123,17 @@ fn jobs_run_without_a_writable_run() {
         let call = format!("sh -c '{prepare} && exec {user} \"$@\"' sh {{}}");
         let table = job("backup", EVERY_SECOND, "echo saved");
         let node = Plan::new(name).program(&kit::public_init()).table(&table).started_as(&call).start();
+
         let runs = || node.read("out").matches("backup is done").count();
         wait_until("it has run twice", SOON, || runs() >= 2);
         assert!(node.read("out").contains(&format!("the status is in {directory}")), "{}", node.read("out"));
+
         assert_eq!(ask(&node, &["reexec"]).0, Some(0));
         let before = runs();
         wait_until("it runs after the upgrade", SOON, || runs() > before + 1);
         let (code, out) = ask(&node, &["status"]);
-        assert!(code == Some(0) && out.ends_with("3 of 3 units up\n"), "{out}");
+        assert_eq!(code, Some(0), "{out}");
+        assert!(out.ends_with("3 of 3 units up\n"), "{out}");
     }
 }
 
@@ -139,13 +147,16 @@ fn background_tasks_outlive_their_run_unless_kill_is_written() {
         job("cron", &format!("{EVERY_SECOND}\nfinish = [\"true\"]"), &task("kept")),
         job("timer", &format!("{EVERY_SECOND}\nkill = \"cgroup\""), &task("killed")),
     ];
+
     let node = Plan::new("tasks").table(&table.concat()).start();
     wait_until("both run again", SOON, || count(&node, "run-kept") >= 2 && count(&node, "run-killed") >= 2);
+
     assert_eq!(ask(&node, &["stop", "--wait", "jobd"]).0, Some(0));
     wait_until("both are done", SOON, || {
         ["cron", "timer"].iter().all(|job| node.unit(job).contains("\"state\":\"done\",\"why\""))
     });
     std::fs::write(node.dir.join("go"), "").expect("a file");
+
     wait_until("every task has ended", SOON, || count(&node, "kept") == count(&node, "run-kept"));
     assert_eq!(count(&node, "killed"), 0);
 }
@@ -168,26 +179,30 @@ fn catch_up_repeats_a_run_that_a_shutdown_has_cut_off_and_no_other() {
     ];
     let before = "sh -c 'mkdir /var/lib/cluster-os && printf \"%s 1000\\n\" long short tough wanted >/var/lib/cluster-os/jobs \
                   && exec \"$@\"' sh {}";
+
     let plan = Plan::new("cut-off").table(&table.concat()).arguments(&["--budget", "60s"]);
     let mut node = plan.started_as(before).start();
     let is_recorded = |job: &str| !node.read("lib/cluster-os/jobs").contains(&format!("{job} 1000\n"));
     ["long\n", "tough\n", "wanted\n", "web\n"].iter().for_each(|line| node.wait_for("events", line));
     wait_until("short is recorded", SOON, || is_recorded("short"));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.wait_state("jobd", "stopping");
     std::fs::write(node.dir.join("first"), "").expect("a file");
     // By then jobd has also seen that `tough` ignores TERM.
     wait_until("wanted is recorded", SOON, || is_recorded("wanted"));
     std::fs::write(node.dir.join("second"), "").expect("a file");
+
     assert_eq!(node.end(), 0);
     let state = node.read("lib/cluster-os/jobs");
-    assert!(state.starts_with("long 1000\nshort ") && state.matches(" 1000\n").count() == 1, "{state}");
+    assert!(state.starts_with("long 1000\nshort "), "{state}");
+    assert_eq!(state.matches(" 1000\n").count(), 1, "{state}");
 }
 
 #[test]
 fn give_up_counts_failed_runs() {
     need!("give_up_counts", kit::no_namespaces());
-    // The second run succeeds, which begins the row again.
+    // The second run succeeds, which resets the count of failures.
     let fails = |name: &str, first: &str| {
         format!("echo {name} >>@/events; runs=$(grep -c {name} @/events); {first}; [ $runs = 2 ] || exit 3")
     };
@@ -197,11 +212,14 @@ fn give_up_counts_failed_runs() {
         job("stays", &format!("{EVERY_SECOND}\ngive-up = {{ after = 2 }}"), &fails("stays", "true")),
         job("ends", &format!("{EVERY_SECOND}\ngive-up = {{ after = 5, then = \"shutdown\" }}"), &fails("ends", waits)),
     ];
+
     let mut node = Plan::new("give-up").table(&table.concat()).start();
+
     node.wait_for(
         "out",
         "job stays failed: gave up after 2 failures in a row: it exited with status 3; it does not run",
     );
+
     std::fs::write(node.dir.join("go"), "").expect("a file");
     wait_until("the other job has run again", EVENTUALLY, || count(&node, "ends") >= 7);
     assert_eq!((node.end(), count(&node, "stays"), count(&node, "ends")), (3, 4, 7));
@@ -225,13 +243,15 @@ fn a_service_waits_for_the_first_run_only() {
     node.wait_state("web", "up");
     node.wait_state("jobd", "up");
     let (code, out) = ask(&node, &["status"]);
-    assert!(code == Some(0) && out.ends_with("6 of 6 units up\n"), "{out}");
+    assert_eq!(code, Some(0), "{out}");
+    assert!(out.ends_with("6 of 6 units up\n"), "{out}");
 
-    // A job that would wait until another one's time is not well, in every view.
+    // Every view reports a job as unhealthy if it has to wait for another job's next run.
     assert_eq!(ask(&node, &["start", "after"]).0, Some(0));
     node.wait_state("after", "waiting");
     let (code, out) = ask(&node, &["status"]);
-    assert!(code == Some(1) && out.ends_with("5 of 6 units up; after is waiting for rare (off)\n"), "{out}");
+    assert_eq!(code, Some(1), "{out}");
+    assert!(out.ends_with("5 of 6 units up; after is waiting for rare (off)\n"), "{out}");
     assert!(ask(&node, &["metrics"]).1.contains("clusteros_unit_up{unit=\"after\"} 0\n"));
 
     // The result is relative to the start of PID 1, since both times are computed from the clock at each request.
@@ -278,18 +298,22 @@ fn an_upgrade_renews_jobd_and_another_initctl_is_named() {
     std::fs::create_dir(programs.join("sbin")).expect("a directory");
     std::fs::write(programs.join("sbin/initctl"), "#!/bin/sh\nexit 0\n").expect("a stub");
     let at = programs.display();
+
     let node = Plan::new("renewed")
         .table(&job("often", EVERY_SECOND, "echo often >>@/events"))
         .program(&programs.join("clusteros-init"))
         .started_as(&format!("env PATH={at}/sbin:{at}:$PATH {{}}"))
         .start();
+
     node.wait_for("out", &format!("{at}/sbin/initctl comes before {at}/initctl in PATH"));
     node.wait_for("events", "often\n");
+
     install("initctl");
     assert_eq!(ask(&node, &["reexec"]).0, Some(0));
     wait_until("jobd is the new program", SOON, || kit::exe(node.running("jobd")) == Some(programs.join("initctl")));
     let runs = count(&node, "often");
     wait_until("it runs after the upgrade", SOON, || count(&node, "often") > runs + 1);
+
     std::fs::remove_dir_all(&programs).expect("the programs");
 }
 
@@ -303,9 +327,11 @@ fn jobd_waits_quietly_for_a_slow_pid_1() {
     );
     let node = Plan::new("slow-pid-1").table(&format!("[unit.early]\nexec = [\"sh\", \"-c\", \"{script}\"]\n")).start();
     node.wait_state("early", "up");
+
     node.pause();
     std::fs::write(node.dir.join("go"), "").expect("a file");
     node.wait_for("events", "waits\n");
     node.resume();
+
     assert_eq!(node.read("events"), "waits\n");
 }

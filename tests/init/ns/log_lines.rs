@@ -27,22 +27,28 @@ fn lines_go_where_the_table_says() {
         echo_exec("hear me"),
         echo_exec("as it is")
     );
+
     let node = Plan::new("where").table(&table).start();
+
     node.wait_for("out", "kept | hear me\n");
     node.wait_for("log/cluster-os/kept.log", "Z hear me\n");
     wait_until("the inherited line", SOON, || node.read("out").lines().any(|line| line == "as it is"));
     wait_until("the line without a name", SOON, || node.read("out").lines().any(|line| line == "{\"a\":1}"));
     node.wait_for("log/cluster-os/json.log", "Z {\"a\":1}\n");
     wait_until("the silent one spoke", SOON, || node.dir.join("spoken").exists());
+
     std::fs::write(node.dir.join("go"), "").expect("a file");
     node.wait_for("log/cluster-os/much.log", " 50000\n");
     let much = |end: &str| node.dir.join(format!("log/cluster-os/much.log{end}"));
-    assert!(much(".1").exists() && much(".2").exists() && !much(".3").exists());
+    assert!(much(".1").exists());
+    assert!(much(".2").exists());
+    assert!(!much(".3").exists());
     for end in ["", ".1", ".2"] {
         // logd reads up to 64 KiB at a time. With a timestamp on each short line, one read can exceed the size limit of
         // the file.
         assert!(much(end).metadata().is_ok_and(|known| known.len() < 512 << 10), "{end}");
     }
+
     assert!(!node.read("out").contains("not shown"), "{}", node.read("out"));
     for name in ["straight", "silent"] {
         assert!(!node.dir.join(format!("log/cluster-os/{name}.log")).exists(), "{name}");
@@ -64,11 +70,14 @@ fn messages_of_syslog_are_lines() {
                  exec = [\"sh\", \"-c\", \"logger -t greeter hello\"]\n\
                  [unit.floods]\ntype = \"oneshot\"\nneeds = [\"greets\"]\n\
                  exec = [\"sh\", \"-c\", \"head -c 9999 /dev/urandom | logger -t noise; seq 1 3000 | logger -t flood\"]\n";
+
     let mut node = Plan::new("syslog").table(table).started_as(&with_own_dev("")).start();
+
     node.wait_for("out", "syslog | greeter: hello\n");
     node.wait_for("log/cluster-os/syslog.log", "Z flood: 3000\n");
     assert_eq!(node.read("log/cluster-os/syslog.log").matches("Z flood: ").count(), 3000);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -136,7 +145,7 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
     while !node.unit("burst").contains("\"state\":\"done\",\"why\"") {
         read(4000);
     }
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     // That is more than the budget, and than the time after which a logd that hangs is killed.
     (0..250).for_each(|_| _ = read(10));
     while read(1 << 20) > 0 {}
@@ -210,6 +219,7 @@ fn a_message_of_syslog_waits_for_a_slow_logd() {
     let directory = kit::directory("slow-logd");
     let program = directory.join("clusteros-init");
     kit::copy_program(kit::init(), &program);
+
     // This logd starts only after the message is sent. Without the socket `logger` drops it, and exits with 0.
     let sent = directory.join("sent");
     let logd = directory.join("logd");
@@ -220,7 +230,9 @@ fn a_message_of_syslog_waits_for_a_slow_logd() {
     kit::write_program(logd, script);
     let table =
         format!("[unit.mail]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"logger -t mail first; touch {sent}\"]\n");
+
     let node = Plan::new("slow-logd").program(&program).table(&table).started_as(&with_own_dev("")).start();
+
     node.wait_for("out", "syslog | mail: first\n");
 }
 
@@ -241,13 +253,15 @@ fn syslog_does_not_block_while_logd_cannot_start() {
 fn a_line_of_a_background_task_outlasts_its_job() {
     need!("a_line_of_a_background_task", kit::no_namespaces());
     let job = "type = \"oneshot\"\nschedule = \"0 0 1 1 *\"\nrun-at-start = true\nlog = { prefix = false }";
-    // `clock` leaves no task, so its partial line times out, and later than that of `api` would.
+    // `clock` leaves no task, so its partial line times out. By then that of `api` would have timed out, too.
     let table = format!(
         "[unit.api]\n{job}\nexec = [\"sh\", \"-c\", \"printf begun; (until [ -e @/go ]; do sleep 0.05; done; echo ' and ended') &\"]\n\
          [unit.clock]\n{job}\nneeds = [\"api\"]\nexec = [\"printf\", \"tick\"]\n"
     );
+
     let node = Plan::new("task-line").table(&table).start();
     node.wait_for("log/cluster-os/clock.log", "Z tick\n");
+
     std::fs::write(node.dir.join("go"), "").expect("written");
     node.wait_for("log/cluster-os/api.log", "Z begun and ended\n");
 }
@@ -258,11 +272,13 @@ fn the_socket_of_syslog_outlives_logd_and_a_reexec() {
     let table = "[unit.mail]\nexec = [\"sh\", \"-c\", \"ls -i /dev/log; logger -t mail sent; exec sleep 1000\"]\n";
     let node = Plan::new("kept-syslog").table(table).started_as(&with_own_dev("")).start();
     node.wait_for("out", "syslog | mail: sent\n");
+
     for arguments in [&["reexec"][..], &["restart", "--wait", "logd"], &["restart", "--wait", "mail"]] {
         let mut initctl = std::process::Command::new(kit::beside_init("initctl"));
         let output = initctl.args(arguments).args(["--pid", &node.pid.to_string()]).output().expect("initctl");
         assert!(output.status.success(), "{arguments:?}: {output:?}");
     }
+
     wait_until("the second message", SOON, || node.read("log/cluster-os/syslog.log").matches("sent\n").count() == 2);
     wait_until("the second inode", SOON, || node.read("log/cluster-os/mail.log").lines().count() == 2);
     let log = node.read("log/cluster-os/mail.log");
@@ -278,9 +294,12 @@ fn a_line_without_prefix_ends_at_its_newline_or_with_its_process() {
                  \"printf begun; touch @/begun; until [ -e @/go ]; do sleep 0.05; done; echo ' and ended'; printf last\"]\n\
                  [unit.clock]\ntype = \"oneshot\"\n\
                  exec = [\"sh\", \"-c\", \"until [ -e @/begun ]; do sleep 0.05; done; printf tick\"]\n";
+
     let node = Plan::new("blocks").table(table).start();
     node.wait_for("log/cluster-os/clock.log", "Z tick\n");
+
     std::fs::write(node.dir.join("go"), "").expect("written");
+
     node.wait_for("out", "last\n");
     assert!(node.read("out").lines().any(|line| line == "begun and ended"), "{}", node.read("out"));
     assert!(!node.read("log/cluster-os/init.log").contains('\x1e'));
@@ -292,11 +311,14 @@ fn with_json_every_line_from_start_to_exit_is_an_object() {
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo hello; exec sleep 1000\"]\n";
     let mut node = Plan::new("json").table(table).started_as("env CLUSTEROS_LOG=json {}").start();
     node.wait_for("out", "\"unit\":\"web\",\"message\":\"hello\"}\n");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
+
     let out = node.read("out");
     assert!(out.contains("\"unit\":\"init\",\"level\":\"info\""), "{out}");
     assert!(out.lines().all(|line| line.starts_with("{\"time\":\"2") && line.ends_with('}')), "{out}");
+
     let mut node = Plan::new("json-mistake").table("[unit.web]\n").started_as("env CLUSTEROS_LOG=json {}").start();
     assert_eq!(node.end(), 78);
     assert!(node.read("out").contains("\"unit\":\"init\",\"level\":\"error\""), "{}", node.read("out"));
@@ -337,17 +359,20 @@ fn a_killed_logd_costs_no_line() {
         let known = node.dir.join("log/cluster-os/count.log").metadata();
         known.map_or(0, |known| known.len())
     };
+
     for _ in 0..4 {
         node.wait_state("logd", "up");
         let before = size(&node);
         wait_until("lines are kept", SOON, || size(&node) != before);
         let logd = node.running("logd");
-        kit::kill(logd, 9);
+        kit::kill(logd, libc::SIGKILL);
         wait_until("it is another process", SOON, || node.unit_pid("logd").is_some_and(|now| now != logd));
     }
+
     node.wait_state("logd", "up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.end();
+
     let files = (1..100).rev().map(|number| node.read(&format!("log/cluster-os/count.log.{number}")));
     let text: String = files.chain([node.read("log/cluster-os/count.log")]).collect();
     let mut lines: Vec<&str> = text.lines().collect();
@@ -357,6 +382,7 @@ fn a_killed_logd_costs_no_line() {
     // If the test was held up, the oldest files may have been rotated away.
     let first =
         if node.dir.join("log/cluster-os/count.log.99").exists() { number(lines[0]).expect("a number") } else { 1 };
+
     for (line, expected) in lines.iter().zip(first..) {
         assert_eq!(number(line), Some(expected), "{line}");
     }
@@ -379,15 +405,17 @@ fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
     need!("o_nonblock_of_another_process", kit::no_namespaces());
     // dd sets O_NONBLOCK on an open file that it shares with other processes, and does not reset it.
     let dd = ["dd", "if=/dev/null", "oflag=nonblock", "status=none"];
-    let look = "flags=$(grep flags /proc/$$/fdinfo/1); echo $flags >> @";
+    let record_flags = "flags=$(grep flags /proc/$$/fdinfo/1); echo $flags >> @";
     let table = format!(
-        "[unit.again]\nexec = [\"sh\", \"-c\", \"{look}/again; [ -e @/once ] && exec sleep 1000; touch @/once; {}; kill -9 $$\"]\n\
-         [unit.probed]\nready = {{ probe = {dd:?} }}\nexec = [\"sh\", \"-c\", \"until [ -e @/up ]; do sleep 0.01; done; {look}/probed; exec sleep 1000\"]\n",
+        "[unit.again]\nexec = [\"sh\", \"-c\", \"{record_flags}/again; [ -e @/once ] && exec sleep 1000; touch @/once; {}; kill -9 $$\"]\n\
+         [unit.probed]\nready = {{ probe = {dd:?} }}\nexec = [\"sh\", \"-c\", \"until [ -e @/up ]; do sleep 0.01; done; {record_flags}/probed; exec sleep 1000\"]\n",
         dd.join(" ")
     );
+
     let node = Plan::new("flags").table(&table).start();
     node.wait_state("probed", "up");
     std::fs::write(node.dir.join("up"), "").expect("a file");
+
     for (name, count) in [("again", 2), ("probed", 1)] {
         wait_until("they have looked", SOON, || node.read(name).lines().count() == count);
         assert_eq!(node.read(name), "flags: 01\n".repeat(count), "{name}");
@@ -412,18 +440,19 @@ fn among_many_units_each_command_writes_into_its_own_log() {
         )
     };
     let table: String = (0..COUNT).map(unit).collect();
+
     let mut node = Plan::new("own").table(&table).arguments(kit::LONG_BUDGET).start();
     let all_up = || (0..COUNT).all(|number| node.unit(&format!("s{number}")).contains("\"state\":\"up\""));
     wait_until("all are up", EVENTUALLY, all_up);
     (0..COUNT).for_each(|number| node.wait_for(&format!("main.{number}"), "\n"));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
+
     for number in 0..COUNT {
         let stdout_targets = ["main", "probe", "finish"].map(|what| node.read(&format!("{what}.{number}")));
-        assert!(
-            stdout_targets[0].starts_with("pipe:") && stdout_targets.iter().all(|one| *one == stdout_targets[0]),
-            "s{number}: {stdout_targets:?}"
-        );
+        assert!(stdout_targets[0].starts_with("pipe:"), "s{number}: {stdout_targets:?}");
+        assert!(stdout_targets.iter().all(|one| *one == stdout_targets[0]), "s{number}: {stdout_targets:?}");
     }
 }
 
@@ -456,15 +485,19 @@ fn previous_shows_only_the_lines_of_the_previous_process() {
     // in the same millisecond.
     let script = "echo x >> @/n; n=$(wc -l < @/n); [ $n = 3 ] || { echo $n begins; printf \\\"$n ends\\\"; }; [ $n -lt 5 ] && exit 3; exec sleep 1000";
     let table = format!("[unit.web]\nbackoff = \"1ms\"\nexec = [\"sh\", \"-c\", \"{script}\"]\n");
+
     let node = Plan::new("before").table(&table).start();
+
     node.wait_for("log/cluster-os/web.log", "5 ends");
     assert_eq!(logged_lines(&node, &["--previous"]), ["4 begins", "4 ends"]);
+
     let pid = node.running("web");
-    kit::kill(pid, 9);
+    kit::kill(pid, libc::SIGKILL);
     node.wait_for("log/cluster-os/web.log", "6 ends");
     assert_eq!(logged_lines(&node, &["--previous"]), ["5 begins", "5 ends"]);
+
     std::fs::write(node.dir.join("n"), "x\nx\n").expect("written");
-    kit::kill(node.running("web"), 9);
+    kit::kill(node.running("web"), libc::SIGKILL);
     // The process without output, followed by the fourth and the fifth.
     wait_until("the fifth", SOON, || node.read("log/cluster-os/web.log").matches("5 ends").count() == 2);
     assert_eq!(logged_lines(&node, &["--previous", "-n", "1"]), ["4 ends"]);
@@ -490,23 +523,29 @@ fn where_the_pipe_is_full_the_next_process_begins_a_line() {
     let node = Plan::new("full").table(&table).output(std::process::Stdio::null()).start();
     let log = node.dir.join("log/cluster-os/web.log");
     let size = || log.metadata().map_or(0, |known| known.len());
+
     let mut killed = 0;
     for _ in 0..12 {
         wait_until("another one writes", SOON, || {
             let busy = node.unit_pid("web").filter(|pid| *pid != killed && kit::fact(*pid, "Name") == "yes");
-            busy.is_some_and(|busy| std::mem::replace(&mut killed, busy) != busy)
+            let Some(busy) = busy else { return false };
+            killed = busy;
+            true
         });
         // The unit has written more than the pipe holds, so the pipe is full.
         let before = size();
         wait_until("it is ahead of logd", SOON, || size() > before + (1 << 18));
-        kit::kill(killed, 9);
+        kit::kill(killed, libc::SIGKILL);
     }
-    node.signal(9);
+    node.signal(libc::SIGKILL);
+
     let text = std::fs::read_to_string(&log).expect("the log");
     let starts = text.lines().filter(|line| line.ends_with("START"));
     let glued: Vec<_> =
         starts.clone().filter(|line| line.strip_suffix("Z START").is_none_or(|time| time.len() != 23)).collect();
-    assert!(glued.is_empty() && starts.count() >= 12, "{} lines", glued.len());
+    assert!(glued.is_empty(), "{} lines", glued.len());
+    let start_count = starts.count();
+    assert!(start_count >= 12, "{start_count} starts");
 }
 
 #[test]
@@ -521,24 +560,28 @@ fn nodes_that_share_a_log_directory_keep_their_own_lines() {
         Plan::new(name).table(&table).started_as(&mount).start()
     };
     let whole = |name: &str| (1..=20000).map(|number| format!("{name} {number}")).collect::<Vec<_>>();
+
     let mut nodes = ["one", "two", "three"].map(|name| (name, start(name)));
     for (name, node) in &nodes {
         wait_until("all its lines", EVENTUALLY, || logged_lines(node, &["-n", "1"]) == [format!("{name} 20000")]);
         assert_eq!(logged_lines(node, &["-n", "all"]), whole(name));
     }
+
     // A restarted logd keeps its own files. Files that no node uses any more are taken over by the next node.
     let logd = nodes[1].1.running("logd");
-    kit::kill(logd, 9);
+    kit::kill(logd, libc::SIGKILL);
     wait_until("another logd", SOON, || nodes[1].1.unit_pid("logd").is_some_and(|now| now != logd));
-    kit::kill(nodes[1].1.running("web"), 9);
+    kit::kill(nodes[1].1.running("web"), libc::SIGKILL);
     wait_until("it begins again", EVENTUALLY, || logged_lines(&nodes[1].1, &["-n", "all"]).len() == 40000);
     assert_eq!(logged_lines(&nodes[1].1, &["--previous", "-n", "all"]), whole("two"));
-    nodes[0].1.signal(15);
+
+    nodes[0].1.signal(libc::SIGTERM);
     nodes[0].1.end();
     let next = start("four");
     wait_until("all its lines", EVENTUALLY, || logged_lines(&next, &["-n", "1"]) == ["four 20000"]);
     assert_eq!(logged_lines(&next, &["-n", "all"]), [whole("one"), whole("four")].concat());
     assert_eq!(logged_lines(&next, &["--previous", "-n", "all"]), whole("one"));
+
     drop((nodes, next));
     drop(std::fs::remove_dir_all(shared));
 }
@@ -551,6 +594,7 @@ fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
     let node = Plan::new("held").table(table).start();
     node.wait_state("web", "up");
     let pid = node.running("web");
+
     let pipe = std::fs::File::options().write(true).open(format!("/proc/{pid}/fd/1")).expect("its log pipe");
     let (idle, end) = std::os::unix::net::UnixStream::pair().expect("a pair");
     // This splice(2) holds the pipe's lock until data arrives on the socket.
@@ -561,13 +605,16 @@ fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
     drop(command);
     let call = || std::fs::read_to_string(format!("/proc/{}/syscall", holder.id())).unwrap_or_default();
     wait_until("it is held", SOON, || call().starts_with(&format!("{} ", libc::SYS_splice)));
-    kit::kill(pid, 9);
+
+    kit::kill(pid, libc::SIGKILL);
     wait_until("web has ended", SOON, || !kit::lives(pid));
+
     let restart = std::process::Command::new(kit::beside_init("initctl"))
         .args(["restart", "other", "--wait", "--pid", &node.pid.to_string()])
         .output()
         .expect("initctl");
     assert!(restart.status.success(), "{}", String::from_utf8_lossy(&restart.stderr));
+
     drop(end);
     assert!(holder.wait().is_ok_and(|status| status.success()));
     wait_until("web runs again", SOON, || {

@@ -12,7 +12,7 @@ use clusteros_init::unit::parser::MAX_UNITS;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::initctl_status::initctl;
-use crate::reexec::{RTMAX, USR2, no_fault_injection, reexec_counts};
+use crate::reexec::{RTMAX, no_fault_injection, reexec_counts};
 use kit::need;
 use kit::{EVENTUALLY, LONG_BUDGET, Node, Plan, SOON, wait_until};
 
@@ -68,11 +68,11 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
     wait_until("all are up again", SOON, || up(&node).0 == MAX_UNITS + 1);
     let pids = up(&node).1;
     let had = node.open_files().len();
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
     assert_eq!((up(&node).1, node.open_files().len()), (pids, had));
 
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     let log = node.read("log/cluster-os/init.log");
     let lines = || log.lines().filter_map(|line| line.split("info: ").nth(1)).enumerate();
@@ -95,6 +95,7 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
 fn a_thousand_units_start_once_each_although_pid_1_crashes() {
     need!("a_thousand_units_start_once_each_although_pid_1_crashes", no_fault_injection());
     let mut node = Plan::new("breaking").table(&table()).arguments(&[LONG_BUDGET, &["--drill"]].concat()).start();
+
     // PID 1 crashes by a signal, and then twice directly after a fork.
     for (number, (started_units, drill)) in (1..).zip([(30, 1), (300, 9), (600, 9)]) {
         wait_until("more have begun", EVENTUALLY, || kit::children(node.pid).len() > started_units);
@@ -109,10 +110,12 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
         }
         wait_until("it went on", EVENTUALLY, went_on);
     }
+
     wait_until("all are up", EVENTUALLY, || up(&node).0 == MAX_UNITS + 1);
     assert_eq!(kit::children(node.pid).len(), MAX_UNITS + 1, "some were started twice");
     assert_only_own_descriptors(&node);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -129,7 +132,9 @@ fn a_unit_on_a_hanging_disk_delays_no_other_unit() {
         9 => format!("[unit.s{at}]\nexec = [\"sleep\", \"1000\"]\ncwd = \"@/disk\"\n"),
         _ => format!("[unit.s{at}]\nexec = [\"sleep\", \"1000\"]\n"),
     };
+
     let node = Plan::new("hanging").table(&(0..160).map(unit).collect::<String>()).started_as(hang).start();
+
     wait_until("all others are up", SOON, || up(&node).0 == 140 + 1);
     assert!(node.unit("s9").contains("\"state\":\"starting\""), "{}", node.unit("s9"));
 }
@@ -139,10 +144,12 @@ fn a_shutdown_interrupts_the_start_of_a_thousand_units() {
     need!("a_shutdown_interrupts_the_start_of_a_thousand_units", kit::no_namespaces());
     let mut node = Plan::new("hurried").table(&table()).arguments(LONG_BUDGET).start();
     wait_until("some have begun", SOON, || kit::children(node.pid).len() > 10);
+
     node.pause();
     let begun = kit::children(node.pid).len();
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.resume();
+
     assert_eq!(node.end(), 0);
     let log = node.read("log/cluster-os/init.log");
     assert!(log.contains("shutting down to exit"), "{log}");
@@ -155,19 +162,23 @@ fn many_units_run_where_few_files_may_be_open() {
     // A container without the capability to raise its own limit.
     let limited =
         "sh -c 'ulimit -Sn 1024; ulimit -Hn 1024; exec setpriv --bounding-set=-sys_resource \"$0\" \"$@\"' {}";
+
     for (count, kept) in [(400, true), (600, false)] {
         let unit = |at| format!("[unit.s{at}]\nexec = [\"/bin/sh\", \"-c\", \"echo said; exec sleep 10000\"]\n");
         let table: String = (0..count).map(unit).collect();
         let mut node = Plan::new("few").table(&table).arguments(LONG_BUDGET).started_as(limited).start();
         wait_until("all are up", EVENTUALLY, || up(&node).0 == count + 1);
+
         let has_advice = node.read("out").contains("are allowed (docker run --ulimit nofile=");
         assert_eq!(has_advice, !kept, "{}", node.read("out"));
         node.wait_for("log/cluster-os/s399.log", "said");
-        node.signal(USR2);
+
+        node.signal(libc::SIGUSR2);
         wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
         let (code, out, err) = initctl(&["restart", "s399", "--wait", "--pid", &node.pid.to_string()]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-        node.signal(15);
+
+        node.signal(libc::SIGTERM);
         assert_eq!(node.end(), 0);
     }
 }

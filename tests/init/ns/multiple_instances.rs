@@ -6,7 +6,7 @@
 use std::fs;
 
 use crate::initctl_status::initctl;
-use crate::reexec::{RTMAX, USR2, no_fault_injection, reexec_counts};
+use crate::reexec::{RTMAX, no_fault_injection, reexec_counts};
 use kit::need;
 use kit::notify_service;
 use kit::{Plan, SOON, wait_until};
@@ -28,8 +28,10 @@ fn two_instances_share_a_runtime_directory() {
     );
     let other_table = format!("{WEB}{}", speaking("voice"));
     let write = format!("sh -c 'cat >@/other.toml <<END\n{other_table}\nEND\nexec \"$@\"' sh {{}}");
+
     let mut node = Plan::new("shared").table(&format!("{}{WEB}{other}", speaking("gossip"))).started_as(&write).start();
     ["gossip", "web", "other"].iter().for_each(|unit| node.wait_state(unit, "up"));
+
     let document = "run/cluster-os/2/status.json";
     let of_other = |unit: &str, state: &str| {
         let start = format!("{{\"name\":\"{unit}\"");
@@ -40,6 +42,7 @@ fn two_instances_share_a_runtime_directory() {
         wait_until("the other one is up", SOON, || of_other(unit, "up"));
     }
     fs::write(node.dir.join("run/cluster-os/serf.json"), "{}").expect("a file of a unit");
+
     let unshare = node.running("other");
     let inner = kit::children(unshare)[0];
     let pid = node.pid.to_string();
@@ -50,19 +53,23 @@ fn two_instances_share_a_runtime_directory() {
         ["gossip", "web", "voice"].map(|unit| out.contains(&format!("{{\"name\":\"{unit}\"")))
     };
     assert_eq!((units(&pid), units(&inner)), ([true, true, false], [false, true, true]));
+
     assert_eq!(initctl(&["stop", "web", "--wait", "--pid", &inner]).0, Some(0));
     wait_until("it is off there", SOON, || of_other("web", "off"));
     node.wait_state("web", "up");
     assert_eq!(initctl(&["restart", "gossip", "--wait", "--pid", &pid]).0, Some(0));
+
     // A restarted instance uses its old directory again, and leaves all other files.
     assert_eq!(initctl(&["restart", "other", "--wait", "--pid", &pid]).0, Some(0));
     wait_until("it is another one", SOON, || of_other("web", "up"));
     assert!(!node.dir.join("run/cluster-os/3").exists());
     assert_eq!(node.read("run/cluster-os/serf.json"), "{}");
     assert_eq!(initctl(&["restart", "gossip", "--wait", "--pid", &pid]).0, Some(0));
+
     assert_eq!(initctl(&["stop", "other", "--wait", "--pid", &pid]).0, Some(0));
     assert!(!node.dir.join("run/cluster-os/2").exists(), "it goes with its PID 1");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -78,20 +85,24 @@ fn another_users_pid_1_has_a_status_of_its_own() {
         "sh -c 'chmod 1777 /run; cat >@/other.toml <<END\n{}\nEND\nexec \"$@\"' sh {{}}",
         WEB.replace("web", "theirs")
     );
+
     let node = Plan::new("users").table(&format!("{WEB}{other}")).started_as(&shared).start();
     let document = node.dir.join("run/cluster-os-65534/status.json");
     let are_up = |text: String| text.matches("\"state\":\"up\",\"why\"").count() == 2;
     wait_until("its unit and its logd are up", SOON, || fs::read_to_string(&document).is_ok_and(are_up));
     ["web", "other"].iter().for_each(|unit| node.wait_state(unit, "up"));
+
     let inner = kit::children(node.running("other"))[0];
     for (pid, own, foreign) in [(inner, "theirs", "web"), (node.pid, "web", "theirs")] {
         let (code, out, err) = initctl(&["status", "--json", "--pid", &pid.to_string()]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-        assert!(out.contains(&format!("{{\"name\":\"{own}\"")) && !out.contains(&format!("\"{foreign}\"")), "{out}");
+        assert!(out.contains(&format!("{{\"name\":\"{own}\"")), "{out}");
+        assert!(!out.contains(&format!("\"{foreign}\"")), "{out}");
     }
     assert_eq!(initctl(&["restart", "theirs", "--wait", "--pid", &inner.to_string()]).0, Some(0));
+
     // After a re-exec, PID 1 still uses the same directory.
-    kit::kill(inner, USR2);
+    kit::kill(inner, libc::SIGUSR2);
     wait_until("it went on", SOON, || {
         let text = fs::read_to_string(&document).unwrap_or_default();
         text.contains("\"renewals\":{\"done\":1")
@@ -121,16 +132,20 @@ fn a_missing_runtime_directory_is_logged_with_a_remedy() {
     let left = "sh -c 'mkdir /run/cluster-os; for at in /dev/shm /tmp; do mount -o bind,ro $at $at; done; \
                 exec setpriv --reuid=65534 --regid=65534 --clear-groups \"$@\"' sh {}";
     let table = format!("{WEB}[unit.job]\ntype = \"oneshot\"\nexec = [\"true\"]\nschedule = \"every 1h\"\n");
+
     let mut node = Plan::new("unwritable").program(&kit::public_init()).table(&table).started_as(left).start();
+
     node.wait_for("out", "web is up");
     node.wait_for("out", "unable to make /run/cluster-os-65534 anew: permission denied; status is in the log");
     node.wait_for("out", "initctl and jobs need a writable /run, /dev/shm or /tmp: docker run --tmpfs /tmp");
     node.wait_for("out", "unable to start any job");
+
     let (code, out, err) = initctl(&["status", "--pid", &node.pid.to_string()]);
     assert_eq!((code, out.as_str()), (Some(111), ""), "{err}");
     assert!(err.contains("if it may not write to /run, SIGUSR1 prints the status to its own output"), "{err}");
+
     // The change of the user clears the parent-death signal, so the node is shut down here.
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -143,6 +158,7 @@ fn a_removed_runtime_directory_is_created_again() {
     let directory = node.dir.join("run/cluster-os");
     let is_whole =
         || ["status.json", "notify/gossip.sock", "table/1/000.toml"].iter().all(|name| directory.join(name).exists());
+
     for cleaned in ["", "notify", "notify/gossip.sock"] {
         let path = directory.join(cleaned);
         // PID 1 is stopped meanwhile. Otherwise it would create files again before all of them are removed.
@@ -153,13 +169,16 @@ fn a_removed_runtime_directory_is_created_again() {
         // The repair is not over yet: PID 1 takes an abstract socket if the file vanishes before it has set the mode.
         node.wait_idle();
     }
+
     let (code, out, err) = initctl(&["status", "--pid", &node.pid.to_string()]);
     assert_eq!((code, err.as_str(), node.unit_pid("gossip")), (Some(0), "", before), "{out}");
+
     // The same if the directory is missing when PID 1 re-execs.
     node.pause();
     fs::remove_dir_all(&directory).expect("removed");
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
     node.resume();
+
     wait_until("it went on", SOON, || is_whole() && reexec_counts(&node) == (1, 0, 0));
     let (code, out, err) = initctl(&["restart", "gossip", "--wait", "--pid", &node.pid.to_string()]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
@@ -211,10 +230,13 @@ fn only_pid_1_reads_the_table_by_itself() {
     let table = format!("[unit.again]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec {init} -- sleep 1000\"]\n");
     let script =
         format!("until [ -s @/started ]; do sleep 0.01; done; {init} -- true; echo wrapped $?; {init}; echo bare $?");
+
     let mut node = Plan::new("again").started_as(&default_table(&table)).arguments(&["sh", "-c", &script]).start();
+
     assert_eq!(node.end(), 0);
     let out = node.read("out");
-    assert!(out.contains("wrapped 0\n") && out.contains("bare 78\n"), "{out}");
+    assert!(out.contains("wrapped 0\n"), "{out}");
+    assert!(out.contains("bare 78\n"), "{out}");
     assert!(out.contains("only PID 1 reads /etc/cluster-os/units.toml by itself"), "{out}");
     assert!(!out.contains("are not started"), "{out}");
     assert_eq!(node.read("started").lines().count(), 1);
@@ -245,11 +267,10 @@ fn below_another_init_any_user_runs_the_default_table_or_is_warned() {
     let warnings: Vec<_> =
         out.lines().filter_map(|line| line.split_once("warning: the units of /etc/cluster-os/")).collect();
     let [(_, table), (_, drop_ins)] = warnings[..] else { panic!("{out}") };
-    assert!(
-        table.starts_with("units.toml are not started") && drop_ins.starts_with("units.d are not started"),
-        "{out}"
-    );
-    assert!(table.ends_with("write --units /etc/cluster-os") && out.contains("left: .\n"), "{out}");
+    assert!(table.starts_with("units.toml are not started"), "{out}");
+    assert!(drop_ins.starts_with("units.d are not started"), "{out}");
+    assert!(table.ends_with("write --units /etc/cluster-os"), "{out}");
+    assert!(out.contains("left: .\n"), "{out}");
 }
 
 #[test]
@@ -258,11 +279,14 @@ fn a_table_does_not_start_itself() {
     let init = kit::init().display().to_string();
     let again = format!("[unit.again]\nexec = [\"{init}\", \"--units\", \"@/units.toml\"]\nrestart = \"never\"\n");
     let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
+
     let mut node = Plan::new("itself").table(&(again + once)).start();
+
     node.wait_state("again", "failed");
     node.wait_for("started", "\n");
     node.wait_for("out", "units.toml: process 1, below which this one runs, has started that unit table");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     assert_eq!(node.read("started").lines().count(), 1);
 }
@@ -276,12 +300,15 @@ fn the_default_table_does_not_start_itself_without_a_writable_run() {
     );
     let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
     let etc = default_table(&(again + once));
+
     let mut node = Plan::new("unwritable")
         .started_as(&etc.replace("&& exec \"$@\"", "&& mount -o remount,ro,bind /run && exec \"$@\""))
         .start();
+
     node.wait_for("out", "units.toml: process 1, below which this one runs, has started that unit table");
     node.wait_for("started", "\n");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.end();
     assert_eq!(node.read("started").lines().count(), 1);
 }
@@ -310,23 +337,28 @@ fn an_entrypoint_runs_the_table_that_it_has_written_and_not_that_of_pid_1() {
 fn children_from_before_are_left_alone() {
     need!("children_from_before", no_fault_injection());
     let shell = "sh -c 'sleep 1000 & echo $! >@/before; exec \"$@\"' sh {}";
-    for (signal, times, status) in [(USR2, 1, 0), (RTMAX, 1, 0), (RTMAX, 4, 70)] {
+
+    for (signal, times, status) in [(libc::SIGUSR2, 1, 0), (RTMAX, 1, 0), (RTMAX, 4, 70)] {
         let mut node = Plan::new("before").not_pid_1().table(WEB).started_as(shell).arguments(&["--drill"]).start();
         let before: i32 = node.read("before").trim().parse().expect("a pid");
         node.wait_state("web", "up");
+
         for time in 1..=times {
             node.signal(signal);
             if time < 4 {
-                let expected = if signal == USR2 { (1, 0, 0) } else { (0, 0, time) };
+                let expected = if signal == libc::SIGUSR2 { (1, 0, 0) } else { (0, 0, time) };
                 wait_until("it went on", SOON, || reexec_counts(&node) == expected);
             } else {
                 node.wait_for("out", "broken too often");
             }
         }
+
         let web = node.running("web");
-        node.signal(15);
+        node.signal(libc::SIGTERM);
         assert_eq!(node.end(), status);
-        assert!(kit::lives(before) && !kit::lives(web), "{signal} {times}: {}", node.read("out"));
-        kit::kill(before, 9);
+        assert!(kit::lives(before), "{signal} {times}: {}", node.read("out"));
+        assert!(!kit::lives(web), "{signal} {times}: {}", node.read("out"));
+
+        kit::kill(before, libc::SIGKILL);
     }
 }

@@ -39,12 +39,12 @@ fn units_work_on(version: &str) {
         assert!(node.unit(unit).contains("\"restarts\":0"), "{}", node.read("out"));
     }
     // The parent reaps this process and keeps running, so PID 1 gets no SIGCHLD.
-    kit::kill(named, 9);
+    kit::kill(named, libc::SIGKILL);
     let named = followed(&node, "named", "named.pid", named);
     request(&node, &["stop", "named", "--wait"]);
     assert!(!kit::lives(named));
     node.wait_for("out", "| saved");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0, "{}", node.read("out"));
 }
 
@@ -94,7 +94,8 @@ fn a_daemon_that_cannot_be_marked_is_refused() {
     node.wait_for("out", "unable to follow the pid-file of d: there are no cgroups");
     node.wait_for("out", "unable to follow or stop programs that go into the background");
     node.wait_for("out", "unable to start d");
-    assert!(node.read("d.pid").is_empty() && !node.read("out").contains("all the same"), "{}", node.read("out"));
+    assert_eq!(node.read("d.pid"), "", "{}", node.read("out"));
+    assert!(!node.read("out").contains("all the same"), "{}", node.read("out"));
 }
 
 #[test]
@@ -105,12 +106,15 @@ fn no_message_spoils_the_snapshot() {
          say('STOPPING=1\\nEXTEND_TIMEOUT_USEC=%d\\nSTATUS=odd\"\\\\\\0\\x7f\\ufeff\\uffff' % (2**64 - 1)); time.sleep(1000)",
     );
     let table = format!("[unit.odd]\n{unit}[unit.quiet]\nexec = [\"sleep\", \"1000\"]\nwatchdog = \"1h\"\n");
+
     let node = Plan::new("messages").table(&table).start();
     node.wait_state("quiet", "up");
     wait_until("its status has arrived", SOON, || node.unit("odd").contains('\u{ffff}'));
+
     // This process is outside the node's pid namespace.
     let socket = UnixDatagram::unbound().expect("a socket");
     socket.send_to(b"READY=1", node.dir.join("run/cluster-os/notify/quiet.sock")).expect("sent");
     node.wait_for("out", "process 0 is not its main process");
+
     request(&node, &["reexec"]);
 }

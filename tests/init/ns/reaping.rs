@@ -10,7 +10,7 @@ use std::process::Command;
 use clusteros_init::sys::pidfd::supports_kernel_reaping;
 use nix::libc;
 
-use crate::reexec::{USR2, reexec_counts};
+use crate::reexec::reexec_counts;
 use kit::need;
 use kit::{EVENTUALLY, Node, Plan, SOON, wait_until};
 
@@ -29,7 +29,7 @@ fn kernel_reaps(node: &Node) -> bool {
     u64::from_str_radix(mask, 16).expect("a number") & SIGCHLD_BIT == 0
 }
 
-/// The other tests, and the gate, take the probe's word for what the kernel can do.
+/// The other tests and the gate rely on this probe of the kernel's features.
 #[test]
 fn the_probe_finds_kernel_reaping_since_linux_6_16() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the kernel's release");
@@ -60,7 +60,7 @@ fn the_kernel_reaps_for_a_command_unless_orphans_are_logged() {
         let mut node = Plan::new("reaps-command").arguments(&[option, "sh", "-c", script]).start();
         node.wait_for("got", "up");
 
-        // It opens its program when it settles, and then sleeps again.
+        // PID 1 opens its own executable once it is idle, and then sleeps again.
         let has_settled = || node.open_files().iter().any(|file| file.contains(kit::init().to_str().expect("text")));
         wait_until("PID 1 has settled", SOON, || has_settled() && node.fact("State").starts_with('S'));
         assert_eq!(kernel_reaps(&node), !logs_orphans && supports_kernel_reaping() && !is_loop_mode(), "{option}");
@@ -76,7 +76,7 @@ fn the_loop_reaps_a_daemon_without_a_pidfd() {
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/starts; sleep 1000 &\"]\n";
     let node = Plan::new("reaps-daemon").table(table).started_as("env CLUSTEROS_REAP=loop {}").start();
     node.wait_for("out", "a goes on as process");
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
     wait_until("PID 1 went on", SOON, || reexec_counts(&node).0 == 1);
     let open = node.open_files();
     assert!(!open.iter().any(|file| file.contains("pidfd") || file.contains("eventpoll")), "{open:?}");
@@ -99,9 +99,11 @@ fn an_orphan_costs_nothing() {
     let switches = || node.fact("voluntary_ctxt_switches").parse::<u32>().expect("a number");
     node.wait_idle();
     let before = switches();
+
     fs::write(node.dir.join("go"), "").expect("go");
     wait_until("the storm is over", EVENTUALLY, || node.read("done").contains("done"));
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
+
     // PID 1 may still have been doing its startup writes.
     let woken = switches() - before;
     assert_eq!(woken < 10, supports_kernel_reaping() && !is_loop_mode(), "PID 1 was woken {woken} times");
@@ -116,10 +118,13 @@ fn unusual_exits_are_reported_exactly() {
         format!("[unit.{name}]\nexec = {exec}\nenv = {{ ODD = \"{odd}\" }}\nrestart = \"never\"\n")
     };
     let table = [unit("thread", "exec"), unit("abort", "abort")].concat();
+
     let mut node = Plan::new("odd").table(&table).start();
+
     node.wait_for("out", "unable to keep up thread: it exited with status 7");
     node.wait_for("out", "unable to keep up abort: it was killed by SIGABRT");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.end();
 }
 
@@ -148,16 +153,19 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
         "a_pid_that_is_reused_early",
         (!fs::exists(last).unwrap_or(false)).then_some("this kernel has no ns_last_pid")
     );
+
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n[unit.b]\nexec = [\"sh\", \"-c\", \"echo b >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n";
     let mut node = Plan::new("again").table(table).start();
     node.wait_for("starts", "a");
     node.wait_for("starts", "b");
     node.wait_state("a", "up");
     node.wait_state("b", "up");
+
     let of = |unit: &str| node.unit_pid(unit).expect("a process");
     let a = of("a");
     let b = of("b");
     let number = kit::inner_pid(a).expect("its number there");
+
     // Both processes exit while PID 1 is stopped, b first. PID 1 then restarts b, which gets the pid of a.
     node.pause();
     for unit in [b, a] {
@@ -168,6 +176,7 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     let status = Command::new("nsenter").args(["--target", &node.pid.to_string(), "--pid", "sh", "-c", &set]).status();
     assert!(status.expect("nsenter").success());
     node.resume();
+
     node.wait_for("out", "unable to keep up b: it was killed by SIGKILL");
     node.wait_for("out", "unable to start b: no process could be made: ");
     node.wait_for("out", "unable to keep up a: it was killed by SIGKILL");
@@ -175,6 +184,7 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     node.wait_state("a", "up");
     node.wait_state("b", "up");
     wait_until("no other process is there", SOON, || kit::children(node.pid).len() == 3);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }

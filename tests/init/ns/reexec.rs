@@ -10,8 +10,6 @@ use kit::need;
 use kit::notify_service;
 use kit::{Node, Plan, SOON, wait_until};
 
-pub const USR2: i32 = 12;
-
 /// The numbers `done`, `refused` and `broken` in the status document.
 pub fn reexec_counts(node: &Node) -> (u64, u64, u64) {
     let head = node.read("run/cluster-os/status.json").lines().next().unwrap_or_default().to_owned();
@@ -40,21 +38,26 @@ fn a_reexec_keeps_processes_and_descriptors() {
     for unit in ["sleeper", "speaker", "talker", "logd"] {
         node.wait_state(unit, "up");
     }
+
     let pids = |node: &Node| ["sleeper", "speaker", "talker", "logd"].map(|unit| node.unit_pid(unit));
     let before = pids(&node);
     let had = node.open_files();
+
     for number in 1..=3 {
-        node.signal(USR2);
+        node.signal(libc::SIGUSR2);
         wait_until("it went on", SOON, || reexec_counts(&node) == (number, 0, 0));
     }
+
     assert_eq!(pids(&node), before);
     assert_eq!(node.open_files(), had);
     node.wait_for("out", "clusteros-init: info: went on as version");
-    kit::kill(before[0].expect("the sleeper"), 9);
+
+    kit::kill(before[0].expect("the sleeper"), libc::SIGKILL);
     wait_until("it starts again", SOON, || node.unit_pid("sleeper").is_some_and(|pid| Some(pid) != before[0]));
     node.wait_state("sleeper", "up");
     assert!(node.unit("sleeper").contains("\"restarts\":1"), "{}", node.unit("sleeper"));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -91,21 +94,24 @@ fn every_fault_is_survived() {
         }
         let pids = |node: &Node| units.map(|unit| node.unit_pid(unit));
         let had = node.open_files();
+
         for (number, (drill, cause)) in (1..).zip(drills) {
             let before = pids(&node);
             node.signal(RTMAX - drill);
             node.wait_for("out", &format!("it had broken ({cause})"));
             wait_until("the status says so", SOON, || reexec_counts(&node) == (0, 0, number));
             assert_eq!(pids(&node), before, "drill {drill}");
-            kit::kill(before[0].expect("the sleeper"), 9);
+            kit::kill(before[0].expect("the sleeper"), libc::SIGKILL);
             wait_until("it starts again", SOON, || node.unit_pid("sleeper").is_some_and(|pid| Some(pid) != before[0]));
             node.wait_state("sleeper", "up");
             wait_until("it has what it had", SOON, || node.open_files() == had);
         }
+
         let spoken = |node: &Node| node.read("out").matches("talker  | line").count();
         let before = spoken(&node);
         wait_until("lines go on", SOON, || spoken(&node) > before);
-        node.signal(15);
+
+        node.signal(libc::SIGTERM);
         assert_eq!(node.end(), 0);
     }
 }
@@ -116,30 +122,36 @@ fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
     let table = "[unit.sleeper]\nexec = [\"sh\", \"-c\", \"trap 'echo bye >> @/events; exit' TERM; echo up >> @/events; while :; do sleep 0.02; done\"]\n\
                  [unit.parent]\nexec = [\"sh\", \"-c\", \"while :; do (true &); sleep 0.05; done\"]\n\
                  [unit.talker]\nexec = [\"sh\", \"-c\", \"while :; do echo a line; echo x >> @/spoken; sleep 0.02; done\"]\n";
+
     let mut node = Plan::new("fourth").table(table).arguments(&["--drill"]).start();
     for unit in ["sleeper", "talker", "logd"] {
         node.wait_state(unit, "up");
     }
     node.wait_for("events", "up");
     let [sleeper, logd] = ["sleeper", "logd"].map(|unit| node.unit_pid(unit).expect("its pid"));
+
     for number in 1..=3 {
         node.signal(RTMAX - 1);
         wait_until("it went on", SOON, || reexec_counts(&node) == (0, 0, number));
     }
+
     node.signal(RTMAX - 1);
     node.wait_for("out", "unable to go on: it has broken too often within 5 minutes, the last time by signal 11; keeping the children and reaping, no unit is started again");
+
     // New orphans appear all the time, so the test waits for a moment without a zombie.
     let spoken = || node.read("spoken").len();
     let before = spoken();
     wait_until("the talker goes on", SOON, || spoken() > before + 20);
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     assert!(kit::lives(sleeper));
+
     // Nothing reads the units' lines any more. A unit that writes must not die of SIGPIPE.
-    kit::kill(logd, 9);
+    kit::kill(logd, libc::SIGKILL);
     wait_until("logd is gone", SOON, || !kit::lives(logd));
     let before = spoken();
     wait_until("the talker goes on", SOON, || spoken() > before + 20);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 70);
     assert!(node.read("events").contains("bye"));
 }
@@ -155,6 +167,7 @@ fn a_wrapped_command_outlives_every_fault() {
         node.wait_for("got", "ready");
         node
     };
+
     for drills in INJECTED_FAULTS.chunks(3) {
         let mut node = start();
         let command = kit::children(node.pid);
@@ -164,22 +177,25 @@ fn a_wrapped_command_outlives_every_fault() {
             assert!(node.read("out").contains(&format!("it had broken ({cause})")), "{}", node.read("out"));
             assert_eq!(kit::children(node.pid), command);
             // PID 1 still forwards the same signals, and does not forward those that it handles itself.
-            node.signal(if number == 2 { 1 } else { 10 });
+            node.signal(if number == 2 { libc::SIGHUP } else { libc::SIGUSR1 });
             wait_until("it is passed on", SOON, || node.read("got").lines().count() == 1 + number);
         }
-        node.signal(2);
+        node.signal(libc::SIGINT);
         assert_eq!(node.end(), 7);
         assert_eq!(node.read("got"), "ready\nusr1\nhup\nusr1\n");
     }
+
     let mut node = start();
     for number in 1..=3 {
         node.signal(RTMAX - 1);
         wait_until("it went on", SOON, || node.read("out").matches("it had broken").count() == number);
     }
+
     node.signal(RTMAX - 1);
     node.wait_for("out", "keeping the children and reaping");
     assert_eq!(kit::children(node.pid).len(), 1);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 70);
 }
 
@@ -195,14 +211,14 @@ fn a_fault_ends_neither_a_pause_nor_a_shutdown() {
     let mut pause = Plan::new("pause").arguments(&["--drill", "-P"]).start();
     wait_until("it waits", SOON, || pause.fact("SigBlk").starts_with('f'));
     crash(&pause);
-    pause.signal(15);
+    pause.signal(libc::SIGTERM);
     assert_eq!(pause.end(), 0);
 
     // The next program kills the command at the time that the first one has set.
     let deaf = "trap 'echo told >>@/got' TERM; echo up >>@/got; while :; do sleep 0.02; done";
     let mut node = Plan::new("killed").arguments(&["--drill", "-c", "--kill-after=5s", "sh", "-c", deaf]).start();
     node.wait_for("got", "up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.wait_for("got", "told");
     crash(&node);
     assert_eq!(node.end(), 137);
@@ -259,6 +275,7 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     let deaf = fs::read(directory.join("logd")).expect("a program");
     let older = concat!("clusteros-init ", env!("CARGO_PKG_VERSION"));
     let newer = "clusteros-init 9.9.9";
+
     let mut node = Plan::new("refused").program(&path).table(&table()).start();
     let units = ["sleeper", "speaker", "talker", "logd"];
     for unit in units {
@@ -267,6 +284,7 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     let pids = |node: &Node| units.map(|unit| node.unit_pid(unit));
     let before = pids(&node);
     let had = node.open_files();
+
     for (number, (program, cause)) in (1..).zip([
         (Some(&b"#!/bin/sh\nexit 0\n"[..]), "it does not know what it was asked: it exited with status 0"),
         (Some(&b"nothing that runs"[..]), "it could not be run: exec format error"),
@@ -274,19 +292,22 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
         (None, "it could not be run: no such file or directory"),
     ]) {
         replace_program(&path, program);
-        node.signal(USR2);
+        node.signal(libc::SIGUSR2);
         node.wait_for("out", &format!("unable to go on as {}: {cause}; going on as before", path.display()));
         wait_until("it is counted", SOON, || reexec_counts(&node) == (0, number, 0));
         assert_eq!(pids(&node), before, "{cause}");
     }
+
     replace_program(&path, Some(&patched(&good, older, newer)));
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
+
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 4, 0));
     assert!(node.read("run/cluster-os/status.json").contains(newer));
     assert!(node.read("run/cluster-os/status.json").contains("\"refusal\":null,\"broken\":0"));
     assert_eq!(pids(&node), before);
     assert_eq!(node.open_files(), had);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     fs::remove_dir_all(directory).expect("removed");
 }
@@ -299,6 +320,7 @@ fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
         node.wait_state(unit, "up");
     }
     let had = node.open_files();
+
     // PID 1 crashes after it has forked a process, after a process has exited, and before it saves a snapshot.
     for (number, drill) in (1..).zip([9, 10, 11]) {
         let before = node.unit_pid("sleeper").expect("its pid");
@@ -306,7 +328,9 @@ fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
         // The signal must be delivered before the child exits, since PID 1 may be about to reap.
         let pending = || u64::from_str_radix(&node.fact("ShdPnd"), 16).expect("signals");
         wait_until("it was told to break", SOON, || pending() & 1 << (RTMAX - drill - 1) == 0);
-        kit::kill(before, 9);
+
+        kit::kill(before, libc::SIGKILL);
+
         wait_until("it went on", SOON, || reexec_counts(&node) == (0, 0, number));
         wait_until("it starts again", SOON, || node.unit_pid("sleeper").is_some_and(|pid| pid != before));
         node.wait_state("sleeper", "up");
@@ -315,7 +339,8 @@ fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
         assert!(node.unit("sleeper").contains(&format!("\"restarts\":{number}")), "{}", node.unit("sleeper"));
         wait_until("nothing else is open", SOON, || node.open_files() == had);
     }
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -326,6 +351,7 @@ fn a_fault_right_after_an_exit_is_survived() {
     let job = format!("[unit.job]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"{wait}\"]\n");
     let silent =
         format!("[unit.silent]\nexec = [\"sh\", \"-c\", \"{wait}; exec 5>&-; exec sleep 1000\"]\nready = \"fd:5\"\n");
+
     for (unit, table) in [("job", job), ("silent", silent)] {
         let mut node = Plan::new("quiet").table(&table).arguments(&["--drill"]).start();
         node.wait_state("logd", "up");
@@ -333,14 +359,17 @@ fn a_fault_right_after_an_exit_is_survived() {
         let pid = node.unit_pid(unit).expect("its pid");
         // The readiness pipe of the unit, if it has one. Both the unit and PID 1 have an end of it.
         let line = fs::read_link(format!("/proc/{pid}/fd/5")).map(|to| to.display().to_string()).unwrap_or_default();
+
         fs::write(node.dir.join("go"), "").expect("written");
         match unit {
             "job" => node.wait_state(unit, "done"),
             _ => wait_until("its pipe is closed", SOON, || !node.open_files().contains(&line)),
         }
+
         node.signal(RTMAX - 1);
         wait_until("it went on", SOON, || reexec_counts(&node) == (0, 0, 1));
-        node.signal(15);
+
+        node.signal(libc::SIGTERM);
         assert_eq!(node.end(), 0);
     }
 }
@@ -350,7 +379,7 @@ fn a_machine_reexecs_with_unknown_kernel_arguments() {
     need!("a_machine_reexecs_with_unknown_kernel_arguments", kit::no_namespaces());
     let node = Plan::new("words").table(&table()).arguments(&["--mode", "appliance", "splash", "-b"]).start();
     node.wait_state("sleeper", "up");
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
 }
 
@@ -362,18 +391,22 @@ fn what_a_reload_left_behind_is_not_forgotten() {
     for unit in ["sleeper", "speaker", "deaf", "logd"] {
         node.wait_state(unit, "up");
     }
+
     let deaf = node.unit_pid("deaf").expect("its pid");
+
     fs::write(node.dir.join("units.toml"), table()).expect("another table");
     node.wait_for("deaf", "deaf");
     let began = Instant::now();
-    node.signal(1);
+    node.signal(libc::SIGHUP);
     node.wait_for("run/cluster-os/status.json", "\"generation\":2");
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
+
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
     let stops = kit::lives(deaf) && node.unit("deaf").contains("\"state\":\"stopping\"");
     // On a busy host its stop timeout may be over by now.
     assert!(stops || began.elapsed() >= Duration::from_secs(3), "{}", node.unit("deaf"));
     wait_until("it is killed in its time", SOON, || !kit::lives(deaf) && node.unit("deaf").is_empty());
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }

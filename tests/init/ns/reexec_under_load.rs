@@ -9,7 +9,7 @@ use clusteros_init::control::status::Status;
 use clusteros_init::sys::signal::queue;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
-use crate::reexec::{USR2, reexec_counts};
+use crate::reexec::reexec_counts;
 use kit::need;
 use kit::notify_service;
 use kit::{Node, Plan, SOON, wait_until};
@@ -73,6 +73,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         node.wait_state(unit, "up");
     }
     node.wait_state("absent", "backoff");
+
     let pids = |node: &Node| lasting.map(|unit| node.unit_pid(unit));
     // While `crasher` or `dier` starts, PID 1 has an exec pipe open. The smallest sample of several starts has none.
     let starts = || ["crasher", "dier"].map(|unit| unit_field(&node, unit, "restarts"));
@@ -87,13 +88,14 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     });
     let before = pids(&node);
     let until = backoff_deadline(&node);
+
     let mut asked = 0;
     let mut restarts = 0;
     let mut slowest = Duration::ZERO;
     let began = Instant::now();
     for time in 1..=REEXEC_COUNT {
         let sent = Instant::now();
-        node.signal(USR2);
+        node.signal(libc::SIGUSR2);
         for unit in 0..4 {
             // A start request for a running unit changes nothing, but is counted.
             let wish = number(Request { unit: UnitId(unit), wish: Operation::Start }, 1);
@@ -106,6 +108,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         assert!(now >= restarts, "renewal {time}: {now} restarts after {restarts}");
         restarts = now;
     }
+
     let took = began.elapsed();
     assert_eq!(reexec_counts(&node), (REEXEC_COUNT, 0, 0));
     assert_eq!(pids(&node), before);
@@ -113,6 +116,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         let head = node.read("run/cluster-os/status.json").lines().next().unwrap_or_default().to_owned();
         head.contains(&format!("\"requests\":{{\"taken\":{asked},\"refused\":0,"))
     });
+
     let mut has = Vec::new();
     // Takes many samples again, since a moment without an exec pipe may last less than a millisecond.
     let held = kit::within(SOON, || {
@@ -122,6 +126,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         })
     });
     assert!(held, "it had open {had:?}\nit has open {has:?}");
+
     // Each of the two times is rounded to a millisecond.
     let moved = backoff_deadline(&node).abs_diff(until);
     assert!(moved <= 2, "the deadline of a backoff moved by {moved} ms");
@@ -130,11 +135,15 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     });
     assert!(restarts > 100, "{restarts}");
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
+
     let one = lines(&node, "one");
     let two = lines(&node, "two");
-    assert!(one > 1_000 && two > 1_000, "{one} and {two} lines");
+    assert!(one > 1_000, "{one} lines");
+    assert!(two > 1_000, "{two} lines");
+
     let own = node.read("log/cluster-os/init.log");
     let span = |line: &str| {
         let text = line.split("went on as version").nth(1)?.split("after ").nth(1)?;

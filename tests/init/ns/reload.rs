@@ -4,10 +4,9 @@
 
 use std::fs;
 
+use clusteros_init::control::request::SIGNAL;
 use kit::need;
 use kit::{Node, Plan, SOON, wait_until};
-
-const HUP: i32 = 1;
 
 /// The value of a key in the status document.
 fn status_field(node: &Node, name: &str) -> String {
@@ -33,7 +32,7 @@ fn write(node: &Node, text: &str) {
 fn reload(node: &Node, text: &str) {
     let before = number(node, "ended");
     write(node, text);
-    node.signal(HUP);
+    node.signal(libc::SIGHUP);
     wait_until("the reload ends", SOON, || number(node, "ended") > before && status_field(node, "reading") == "false");
 }
 
@@ -72,7 +71,7 @@ fn a_reload_applies_only_the_differences() {
     let policy = format!("{}{}{}", unit("a", "restart = \"never\""), unit("b", ""), unit("c", ""));
     reload(&node, &policy);
     assert_eq!(pids(&node), before);
-    kit::kill(before[0].expect("a runs"), 9);
+    kit::kill(before[0].expect("a runs"), libc::SIGKILL);
     node.wait_state("a", "failed");
     node.wait_for("out", "1 changed in place; generation 4");
 
@@ -101,7 +100,7 @@ fn a_reload_applies_only_the_differences() {
     node.wait_state("c", "up");
     node.wait_for("starts", "new");
     assert_eq!(node.read("starts").matches("new").count(), 1);
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -111,22 +110,27 @@ fn an_invalid_table_is_reported_and_changes_nothing() {
     let node = Plan::new("bad").table(&unit("a", "")).start();
     node.wait_state("a", "up");
     let pid = node.unit_pid("a");
+
     reload(&node, "[unit.a]\nexec = [\"sleep\", \"1\"]\nstop-timout = \"1s\"\n[unit.b]\n");
     let message = format!(
         "{}/units.toml:3:1: unable to read unit a: unknown key \"stop-timout\"; did you mean \"stop-timeout\"?",
         node.dir.display()
     );
+
     node.wait_for("out", "unable to reload the unit table: 2 mistakes; the running one stays");
     node.wait_for("out", &message);
     assert!(status_field(&node, "error").starts_with('"'), "{}", status_field(&node, "error"));
     assert_eq!((number(&node, "generation"), node.unit_pid("a")), (1, pid));
+
     fs::remove_file(node.dir.join("units.toml")).expect("gone");
-    node.signal(HUP);
+    node.signal(libc::SIGHUP);
     node.wait_for("out", "units.toml: no such file or directory; the running one stays");
     wait_until("that reload is counted", SOON, || number(&node, "ended") == 2);
+
     reload(&node, &unit("a", "restart = \"never\""));
     assert_eq!((number(&node, "generation"), node.unit_pid("a")), (2, pid));
     assert_eq!(status_field(&node, "error"), "null");
+
     // Only root can read this copy of the table. `initctl reload --plan` compares a new table with it.
     let copy = "run/cluster-os/table/2/000.toml";
     assert_eq!(node.read(copy), node.read("units.toml"));
@@ -156,10 +160,12 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
         2 => format!("{}{speaker}{}", unit("y", ""), unit("x", "log = \"none\"")),
         _ => format!("{speaker}{}", unit("y", "log = { keep = 5 }")),
     };
+
     let mut node = Plan::new("thousand").table(&table(0)).start();
     node.wait_state("speaker", "up");
     node.wait_state("logd", "up");
     let pid = node.unit_pid("speaker");
+
     let whole = std::env::var("NEED").as_deref() == Ok("all");
     let turns = if whole { 1000 } else { 200 };
     for turn in 1..=4 {
@@ -173,16 +179,20 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
         node.wait_state("logd", "up");
         node.open_files().len()
     };
+
     let before = settled(&node);
     for turn in 1..=turns {
         reload(&node, &table(turn));
     }
+
     let after = settled(&node);
     assert_eq!(after, before, "descriptors");
     assert_eq!(node.unit_pid("speaker"), pid);
+
     let speaker_log = |node: &Node| node.read("log/cluster-os/speaker.log");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
+
     let text = speaker_log(&node);
     let mut count = 0;
     for line in text.lines() {
@@ -201,22 +211,26 @@ fn requests_and_crashes_meanwhile_are_not_lost() {
         let first = unit("first", &format!("stop-timeout = \"{}s\"", 9 + turn % 2));
         if turn.is_multiple_of(3) { format!("{first}{crash}{}", unit("more", "")) } else { format!("{crash}{first}") }
     };
+
     let mut node = Plan::new("meanwhile").table(&table(0)).start();
     node.wait_state("first", "up");
     let pid = node.unit_pid("first");
+
     for turn in 1..=100 {
         write(&node, &table(turn));
-        node.signal(HUP);
+        node.signal(libc::SIGHUP);
         if turn.is_multiple_of(5) {
-            node.signal(HUP);
-            node.signal(10);
+            node.signal(libc::SIGHUP);
+            node.signal(libc::SIGUSR1);
         }
         // This number is not a valid request for any table.
-        clusteros_init::sys::signal::queue(node.pid, 42, turn.cast_signed()).expect("queued");
+        clusteros_init::sys::signal::queue(node.pid, SIGNAL, turn.cast_signed()).expect("queued");
         let ended = u64::from(turn);
         wait_until("it goes on", SOON, || number(&node, "ended") >= ended.min(90));
     }
-    node.signal(HUP);
+
+    node.signal(libc::SIGHUP);
+
     wait_until("the last is taken", SOON, || names(&node).len() == 3 && status_field(&node, "reading") == "false");
     assert_eq!(node.unit_pid("first"), pid);
     // The last change may not be in the status document yet.
@@ -224,7 +238,8 @@ fn requests_and_crashes_meanwhile_are_not_lost() {
     assert_eq!(number(&node, "refused"), 100);
     let out = node.read("out");
     assert!(!out.contains("unable to reload"), "{out}");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     assert_eq!(kit::zombies(node.pid), 0);
 }
@@ -237,12 +252,15 @@ fn a_read_only_run_is_no_hindrance() {
         .started_as("sh -c 'mount -o remount,ro,bind /run && exec \"$@\"' sh {}")
         .start();
     node.wait_for("starts", "a");
+
     write(&node, &format!("{}{}", unit("a", ""), unit("b", "")));
-    node.signal(HUP);
+    node.signal(libc::SIGHUP);
+
     node.wait_for("out", "the unit table was read again: 1 added; generation 2");
     node.wait_for("starts", "b");
     assert_eq!(node.read("starts"), "a\nb\n");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -252,9 +270,9 @@ fn a_reload_in_a_shutdown_is_refused() {
     let deaf = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up >> @/starts; until [ -e @/go ]; do sleep 0.02; done\"]\nstop-timeout = \"10m\"\n";
     let mut node = Plan::new("refused").table(deaf).arguments(kit::LONG_BUDGET).start();
     node.wait_for("starts", "up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.wait_for("out", "stopping deaf");
-    node.signal(HUP);
+    node.signal(libc::SIGHUP);
     node.wait_for("out", "unable to reload the unit table: the node is shutting down; the running one stays");
     fs::write(node.dir.join("go"), "").expect("a file");
     assert_eq!(node.end(), 0);
@@ -327,7 +345,7 @@ c     removed           removed from the table
         wish: clusteros_init::unit::Operation::Stop,
     };
     let old = clusteros_init::control::request::number(stop, 2);
-    clusteros_init::sys::signal::queue(node.pid, 42, old).expect("queued");
+    clusteros_init::sys::signal::queue(node.pid, SIGNAL, old).expect("queued");
     node.wait_for("out", "it was made for another unit table; nothing was changed, ask again");
     assert!(node.unit("new").contains("\"up\""));
 }
@@ -340,16 +358,20 @@ fn hup_is_for_the_unit_that_asks_for_it() {
     let mut node = Plan::new("hup").table(&table).start();
     node.wait_for("got", "up");
     node.wait_state("web", "up");
-    node.signal(HUP);
+
+    node.signal(libc::SIGHUP);
     node.wait_for("got", "up\nhup\n");
     node.wait_for("out", "pid 0 user 0 sends HUP: it is passed on to web; `initctl reload` reads the unit table again");
     assert_eq!((number(&node, "generation"), number(&node, "ended")), (1, 0));
+
     // The same signal as from `initctl reload`.
-    let sent = clusteros_init::sys::signal::queue(node.pid, HUP, clusteros_init::control::signal::FORCE_RELOAD);
+    let sent =
+        clusteros_init::sys::signal::queue(node.pid, libc::SIGHUP, clusteros_init::control::signal::FORCE_RELOAD);
     assert!(sent.is_ok(), "{sent:?}");
     wait_until("the table is read again", SOON, || number(&node, "ended") == 1);
     assert_eq!(node.read("got"), "up\nhup\n");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -370,13 +392,13 @@ fn a_unit_that_ends_during_a_reload_costs_no_other_unit_a_process() {
     let table = node.dir.join("units.toml");
     fs::remove_file(&table).expect("gone");
     nix::unistd::mkfifo(&table, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
-    node.signal(HUP);
+    node.signal(libc::SIGHUP);
     let mut pipe = fs::File::options().write(true).open(&table).expect("its reader");
     node.pause();
     let text = format!("{db}{web}").replace('@', &node.dir.display().to_string());
     std::io::Write::write_all(&mut pipe, text.as_bytes()).expect("the table");
     drop(pipe);
-    kit::kill(first, 9);
+    kit::kill(first, libc::SIGKILL);
     let runs = |pid: &i32| kit::lives(*pid);
     wait_until("both have ended", SOON, || {
         kit::children(node.pid).iter().filter(|pid| runs(pid)).count() < before.len()
@@ -386,7 +408,7 @@ fn a_unit_that_ends_during_a_reload_costs_no_other_unit_a_process() {
     node.wait_for("out", "nothing changed; generation 2");
     wait_until("web runs again", SOON, || node.unit_pid("web").is_some_and(|pid| pid != first));
     assert_eq!(node.read("asked"), "");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -402,15 +424,19 @@ def end(*_):
 signal.signal(signal.SIGTERM, end); say(b'READY=1')
 while True: time.sleep(1000)";
     let notify = format!("[unit.db]\nexec = [\"python3\", \"-c\", {script:?}]\nready = \"notify\"\n");
+
     let mut node = Plan::new("stops-heard").table(&notify).start();
     node.wait_state("db", "up");
+
     reload(&node, "[unit.db]\nexec = [\"sh\", \"-c\", \"echo ${NOTIFY_SOCKET-none} > @/socket; exec sleep 1000\"]\n");
     wait_until("it is heard", SOON, || node.unit("db").contains("flushing"));
+
     fs::write(node.dir.join("go"), "").expect("a file");
     node.wait_for("socket", "none");
     assert_eq!(node.read("written"), "all");
     wait_until("its socket is gone", SOON, || !node.dir.join("run/cluster-os/notify/db.sock").exists());
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -423,9 +449,11 @@ fn a_table_that_is_mounted_by_itself_and_replaced_outside_is_named() {
     node.wait_state("a", "up");
     let pid = node.pid.to_string();
     assert_eq!(crate::initctl_status::initctl(&["reload", "--pid", &pid]).2, "");
+
     std::fs::write(node.dir.join("new.toml"), unit("b", "")).expect("another table");
     std::fs::rename(node.dir.join("new.toml"), node.dir.join("outside.toml")).expect("replaced");
     let (code, out, err) = crate::initctl_status::initctl(&["reload", "--pid", &pid]);
+
     assert_eq!((code, out.as_str()), (Some(0), "nothing changes\n"));
     assert!(
         err.contains("/units.toml is still the old file: it is mounted by itself, and was replaced outside"),

@@ -36,6 +36,7 @@ fn a_thousand_requests_at_once_lose_none() {
     for unit in 'a'..='j' {
         node.wait_state(&unit.to_string(), "up");
     }
+
     // PID 1 is stopped until all requests are in its queue.
     node.pause();
     let wishes = [Operation::Restart, Operation::Start, Operation::Stop, Operation::Start];
@@ -43,19 +44,22 @@ fn a_thousand_requests_at_once_lose_none() {
         queue_request(&node, at % 10, wish, 1);
     }
     node.resume();
+
     wait_counts(&node, 1_000, 0);
     for unit in 'a'..='j' {
         wait_until(&format!("{unit} has its hundred"), SOON, || {
             node.unit(&unit.to_string()).contains("\"requests\":100,")
         });
     }
+
     // The last request for the unit at `index` has the number 990 + `index`. Of four requests in a
     // row, the third is a stop.
     for (index, unit) in ('a'..='j').enumerate() {
         let state = if (990 + index) % 4 == 2 { "off" } else { "up" };
         node.wait_state(&unit.to_string(), state);
     }
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -66,12 +70,15 @@ fn what_is_no_request_of_this_table_is_refused() {
     node.wait_state("b", "up");
     node.wait_state("logd", "up");
     let before = (node.unit_pid("a"), node.unit_pid("b"));
+
     queue_request(&node, 0, Operation::Stop, 2);
     wait_counts(&node, 0, 1);
     node.wait_for("out", "unable to take a request from pid 0 user 0: it was made for another unit table; nothing was changed, ask again");
+
     queue_request(&node, 3, Operation::Stop, 1);
     wait_counts(&node, 0, 2);
     assert!(node.read("run/cluster-os/status.json").contains("there is no unit number 3; nothing was changed"));
+
     node.signal(SIGNAL);
     wait_counts(&node, 0, 3);
     for stray in [0, 1, -1, 0x1234_5678] {
@@ -80,11 +87,13 @@ fn what_is_no_request_of_this_table_is_refused() {
     }
     wait_counts(&node, 0, 7);
     assert!(node.read("run/cluster-os/status.json").contains("its number is not a request"));
+
     // logd belongs to PID 1, so the state machine refuses the request.
     queue_request(&node, 2, Operation::Stop, 1);
     wait_counts(&node, 0, 8);
     node.wait_for("out", "pid 0 user 0 asks to stop logd");
     node.wait_for("out", "unable to stop logd: it belongs to PID 1 itself; nothing was changed");
+
     assert_eq!((node.unit_pid("a"), node.unit_pid("b")), before);
 }
 
@@ -98,11 +107,14 @@ fn a_shutdown_refuses_what_comes_after_it() {
         .start();
     node.wait_for("events", "up");
     node.wait_state("deaf", "up");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     node.wait_state("deaf", "stopping");
+
     queue_request(&node, 1, Operation::Start, 1);
     wait_counts(&node, 0, 1);
     node.wait_for("out", "unable to start off: the node is shutting down; nothing was changed");
+
     std::fs::write(node.dir.join("go"), "").expect("a file");
     assert_eq!(node.end(), 0);
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::queue;
+use clusteros_init::unit::signal::RTMIN;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
-use crate::reexec::{USR2, reexec_counts};
+use crate::reexec::reexec_counts;
 use kit::need;
 use kit::notify_service;
 use kit::{Plan, SOON, wait_until};
@@ -19,6 +20,7 @@ fn giving_up_leaves_the_others_alone() {
     let table = "[unit.crash]\nexec = [\"sh\", \"-c\", \"echo run >> @/runs; exit 7\"]\nbackoff = \"20ms\"\n\
                  give-up = { after = 3 }\n[unit.other]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("gave-up").table(table).start();
+
     node.wait_state("crash", "failed");
     assert!(
         node.unit("crash").contains("gave up after 3 failures in 5m: it exited with status 7"),
@@ -27,6 +29,7 @@ fn giving_up_leaves_the_others_alone() {
     );
     assert_eq!(node.read("runs").lines().count(), 3);
     node.wait_state("other", "up");
+
     // After a start request the failures are counted from zero.
     let sent = queue(node.pid, SIGNAL, number(Request { unit: UnitId(0), wish: Operation::Start }, 1));
     assert!(sent.is_ok(), "{sent:?}");
@@ -61,10 +64,12 @@ fn a_service_that_does_not_answer_any_more_is_started_again() {
                  [unit.blind]\nexec = [\"sleep\", \"1000\"]\nhealth = { probe = [\"/no/such\"], every = \"20ms\", fails = 1 }\n";
     let node = Plan::new("health").table(table).start();
     node.wait_state("web", "up");
+
     // The probes continue after an upgrade.
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
     assert!(node.unit("web").contains("\"failed_probes\":0"), "{}", node.unit("web"));
+
     let first = node.unit_pid("web");
     std::fs::write(node.dir.join("ill"), "").expect("a file");
     node.wait_for("out", "unable to keep up web: its health probe has failed 3 times in a row; stopping it");
@@ -72,6 +77,7 @@ fn a_service_that_does_not_answer_any_more_is_started_again() {
     let answers =
         |web: &str| web.contains("\"failed_probes\":0") && web.contains("\"up\"") && node.pid_in(web) != first;
     wait_until("another process answers", SOON, || answers(&node.unit("web")));
+
     // A probe that cannot be executed does not cause a restart of its service.
     let blind = || node.unit("blind");
     wait_until("it is shown", SOON, || blind().contains("unable to run its health probe: its program /no/such"));
@@ -88,13 +94,16 @@ fn a_reload_signal_and_rewritten_signals_arrive() {
     let node = Plan::new("reload-signal").table(&table).start();
     node.wait_for("out", "| listens");
     node.wait_state("a", "up");
+
     let sent = queue(node.pid, SIGNAL, number(Request { unit: UnitId(0), wish: Operation::Reload }, 1));
     assert!(sent.is_ok(), "{sent:?}");
     node.wait_for("out", "heard HUP");
     node.wait_for("out", "a was sent its reload-signal, HUP");
-    for signal in [28, 43, 23] {
+
+    for signal in [libc::SIGWINCH, RTMIN + 9, libc::SIGURG] {
         node.signal(signal);
     }
+
     // Without the rewrite, RTMIN+9 would have killed the unit.
     node.wait_for("out", "heard USR1");
     node.wait_for("out", "heard URG");
@@ -117,7 +126,9 @@ fn a_finish_command_learns_what_happened() {
          [unit.stays]\nexec = [\"sleep\", \"1000\"]\n{RECORDING_FINISH}"
     );
     let may_write = "sh -c 'touch @/finished; chmod 666 @/finished; chmod 755 @/. && exec \"$@\"' sh {}";
+
     let mut node = Plan::new("finish").table(&table).started_as(may_write).start();
+
     for recorded in
         ["bad exit-code exited 3", "good success exited 0", "shot signal killed KILL", "late timeout killed TERM"]
     {
@@ -126,8 +137,10 @@ fn a_finish_command_learns_what_happened() {
     node.wait_state("bad", "failed");
     node.wait_state("good", "done");
     node.wait_state("stays", "up");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
+
     let recorded = node.read("finished");
     assert!(recorded.contains("stays success killed TERM"), "{recorded}");
     assert_eq!(recorded.matches("3333\n").count(), 5, "{recorded}");
@@ -141,11 +154,13 @@ fn a_finish_command_that_hangs_is_killed() {
     let mut node = Plan::new("finish-hangs").table(table).start();
     node.wait_for("runs", "run");
     node.wait_state("a", "up");
-    kit::kill(node.unit_pid("a").expect("its pid"), 9);
+
+    kit::kill(node.unit_pid("a").expect("its pid"), libc::SIGKILL);
     let killed = "unable to wait for the finish command of a: it is not done within 200 ms; killing it";
     node.wait_for("out", killed);
     node.wait_for("runs", "run\nrun\n");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 1);
     assert_eq!((node.read("runs").as_str(), node.read("out").matches(killed).count()), ("run\nrun\n", 2));
 }
@@ -162,17 +177,23 @@ fn the_watchdog_ends_silent_units_alone() {
          [unit.told]\nexec = {record_watchdog}\nwatchdog = \"1h\"\n\
          [unit.other]\nexec = [\"sh\", \"-c\", \"env > @/env; exec sleep 1000\"]\n"
     );
+
     let node = Plan::new("watchdog").table(&table).started_as("env WATCHDOG_USEC=1 WATCHDOG_PID=1 {}").start();
+
     node.wait_for("out", "unable to keep up silent: it sent no WATCHDOG=1 for 400 ms; ending it with SIGABRT");
     node.wait_state("silent", "backoff");
     assert!(node.unit("silent").contains("signal ABRT"), "{}", node.unit("silent"));
+
     node.wait_for("out", "unable to keep up asks: it asked for its end (WATCHDOG=trigger); ending it with SIGABRT");
+
     node.wait_for("told", "3600000000");
     let recorded = node.read("told");
     let fields: Vec<&str> = recorded.split_whitespace().collect();
     assert_eq!(fields.first(), fields.get(1), "{recorded}");
+
     node.wait_for("env", "PATH=");
     assert!(!node.read("env").contains("WATCHDOG"), "{}", node.read("env"));
+
     // Waits longer than the watchdog interval. The unit may be ended only if a busy host has really kept it silent.
     if kit::within(Duration::from_millis(2500), || node.read("out").contains("unable to keep up lives")) {
         let spoke = node.dir.join("lives").metadata().and_then(|trace| trace.modified()).ok();
@@ -198,19 +219,24 @@ fn a_newline_on_a_descriptor_is_readiness() {
         fd(5, "exec 5>&-; exec sleep 1000"),
         fd(4, "head -c 100000 /dev/zero >&4; exec sleep 1000"),
     );
+
     let node = Plan::new("fd").table(&table).start();
+
     node.wait_state("high", "up");
     node.wait_state("every", "up");
     node.wait_for("out", "unable to learn whether loud is ready: it wrote 4096 bytes without a newline");
     node.wait_state("low", "starting");
+
     // After a re-exec PID 1 still reads the readiness pipes.
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
     wait_until("it went on", SOON, || reexec_counts(&node).0 == 1);
     std::fs::write(node.dir.join("go"), "").expect("the sign");
     node.wait_state("low", "up");
+
     node.wait_state("closes", "starting");
     // PID 1 has closed the pipe, so SIGPIPE may have killed the unit. It never counted as ready.
     assert!(node.unit("loud").contains("\"ready_ms\":null"), "{}", node.unit("loud"));
+
     // A unit inherits neither the readiness pipe of another unit nor PID 1's end of its own.
     node.wait_for("bare", "2");
     assert_eq!(node.read("bare").split_whitespace().collect::<Vec<_>>(), ["0", "1", "2", "3"], "3 is that of ls");
@@ -226,24 +252,30 @@ fn a_probe_makes_ready_and_does_not_outlive_its_unit() {
                  [unit.hangs]\nexec = [\"sleep\", \"1000\"]\nready = { probe = [\"sh\", \"-c\", \"echo $$ > @/probe; exec sleep 1000\"] }\n\
                  [unit.absent]\nexec = [\"sleep\", \"1000\"]\nready = { probe = [\"/no/such\"], every = \"20ms\" }\n";
     let mut node = Plan::new("probe").table(table).start();
+
     node.wait_for("log/cluster-os/a.log", "probed x 3333");
     node.wait_state("a", "starting");
     node.wait_state("after", "waiting");
+
     std::fs::write(node.dir.join("go"), "").expect("the sign");
     node.wait_state("a", "up");
     node.wait_state("after", "up");
     assert!(node.unit("a").contains("\"restarts\":0"), "{}", node.unit("a"));
+
     node.wait_for("out", "unable to run the probe of absent: its program /no/such could not be executed: ");
     assert_eq!(node.read("out").matches("unable to run the probe of absent").count(), 1);
+
     // A probe that hangs is killed, and the next one is started.
     node.wait_for("probe", "\n");
     let first = node.read("probe");
     node.wait_for("out", "unable to wait for the probe of hangs: it is not done within 5 s; killing it");
     wait_until("there is another one", SOON, || node.read("probe") != first && node.read("probe").ends_with('\n'));
+
     let pid = node.outer_pid(node.read("probe").trim().parse().expect("a pid")).expect("the probe");
-    kit::kill(node.unit_pid("hangs").expect("its pid"), 9);
+    kit::kill(node.unit_pid("hangs").expect("its pid"), libc::SIGKILL);
     wait_until("the probe has gone with its unit", SOON, || !kit::lives(pid));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -261,23 +293,27 @@ fn descriptors_that_units_pass_do_not_block_pid_1() {
     };
     let table =
         format!("{}{}[unit.other]\nexec = [\"sleep\", \"1000\"]\n", unit("notify", "notify"), unit("line", "fd:3"));
+
     let mut node = Plan::new("burden").table(&table).start();
     node.wait_state("other", "up");
     node.running_as("notify", "sh");
     node.running_as("line", "sh");
+
     node.pause();
     std::fs::write(node.dir.join("go"), "").expect("a file");
     for name in ["notify", "line"] {
         wait_until("it has passed them", SOON, || node.dir.join(name).exists());
     }
     node.resume();
+
     node.wait_for(
         "out",
         "unable to learn whether line is ready: it wrote 4096 bytes without a newline, or passed descriptors",
     );
-    kit::kill(node.unit_pid("other").expect("its pid"), 9);
+    kit::kill(node.unit_pid("other").expect("its pid"), libc::SIGKILL);
     node.wait_for("out", "unable to keep up other");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -306,10 +342,12 @@ fn a_pause_of_pid_1_trips_no_watchdog() {
         )
     };
     let names = ["one", "two", "three"];
+
     let node = Plan::new("pause").table(&names.map(unit).concat()).start();
     names.iter().for_each(|name| node.wait_state(name, "up"));
+
     // The same as a paused container, except that the units keep running. Their messages wait in the socket.
-    // PID 1 notices only a pause that begins while it waits, so one that finds it at work is repeated.
+    // PID 1 notices a pause only if it begins in ppoll. Otherwise the test pauses it again.
     kit::wait_until("PID 1 is paused in ppoll", Duration::from_secs(30), || {
         node.pause();
         let is_waiting = is_stopped_in_ppoll(node.pid);
@@ -318,6 +356,7 @@ fn a_pause_of_pid_1_trips_no_watchdog() {
         }
         is_waiting
     });
+
     // Their last message ends the watchdog, which a busy host could otherwise trip after the pause.
     for name in names {
         std::fs::write(node.dir.join(format!("{name}.hush")), "").expect("a file");
@@ -327,10 +366,12 @@ fn a_pause_of_pid_1_trips_no_watchdog() {
     wait_until("all are hushed", SOON, || names.iter().all(|name| node.read(name) == "hushed" || is_ended(name)));
     // Such a host may also have tripped one before the pause.
     let before = names.map(is_ended);
+
     node.resume();
     // Waits longer than the watchdog interval: PID 1 would have killed a unit that it considers silent.
     kit::within(Duration::from_millis(900), || false);
-    node.signal(10);
+    node.signal(libc::SIGUSR1);
     node.wait_for("out", " of 4 units up");
+
     assert_eq!(names.map(is_ended), before, "{}", node.read("out"));
 }

@@ -34,7 +34,7 @@ fn children_from_before_the_start_are_left_alone() {
     assert_eq!(node.end(), 3);
     let other: i32 = node.read("other").trim().parse().expect("a pid");
     assert!(kit::lives(other));
-    kit::kill(other, 9);
+    kit::kill(other, libc::SIGKILL);
 }
 
 /// The name of a restriction, the command that starts a node with it, and the errors that it must cause.
@@ -103,11 +103,11 @@ fn run_restricted(name: &str, launcher: &str, errors: &[&str], pid_1: bool) {
         plain = kit::children(node.pid).into_iter().find(|pid| kit::fact(*pid, "Name") == "sleep");
         plain.is_some()
     });
-    kit::kill(plain.expect("it runs"), 9);
+    kit::kill(plain.expect("it runs"), libc::SIGKILL);
     wait_until("what was killed is up again", SOON, || count_in_output(&node, "plain is up") == 2);
-    node.signal(10);
+    node.signal(libc::SIGUSR1);
     node.wait_for("out", "4 of 4 units up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0, "{name}: {}", node.read("out"));
     let out = node.read("out");
     for error in errors {
@@ -154,7 +154,7 @@ fn a_container_may_refuse_clone3() {
     // A thread of logd writes this line, so logd can create threads without clone3.
     node.wait_for("out", "web  | hello\n");
     node.wait_state("web", "up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!((node.end(), count_in_output(&node, "unable to")), (0, 0), "{}", node.read("out"));
 }
 
@@ -166,7 +166,7 @@ fn plain_calls_replace_quicker_ones_that_are_refused() {
     let mut node = Plan::new("plain").table(table).started_as(&refusing("quicker", &own)).start();
 
     node.wait_for("out", "web  | hello\n");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!((node.end(), count_in_output(&node, "unable to")), (0, 0), "{}", node.read("out"));
 }
 
@@ -195,6 +195,6 @@ fn a_fault_is_survived_without_execveat() {
 
     node.signal(RTMAX);
     node.wait_for("out", "went on as version");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 143);
 }

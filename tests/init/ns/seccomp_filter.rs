@@ -55,9 +55,11 @@ fn refuse() {
             .map(|(_, errno, calls)| (*errno, calls.to_vec()))
             .expect("a name"),
     };
+
     for call in calls {
         seccomp::refuse(call, errno).expect("the kernel has filters");
     }
+
     let mut argv = argv.split(' ');
     let error = Command::new(argv.next().expect("a program")).args(argv).env_remove("BEHIND").exec();
     panic!("{error}");

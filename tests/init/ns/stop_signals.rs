@@ -45,16 +45,18 @@ fn end_after_the_sweep(node: &mut Node) {
 fn a_server_behind_a_shell_gets_only_the_stop_signal() {
     need!("a_server_behind_a_shell_gets_only_the_stop_signal", kit::no_namespaces());
     for (options, sent, expected) in [
-        (&[][..], 15, "TERM\n"),
-        (&[], 3, "QUIT\n"),
-        (&["-r", "TERM:QUIT"], 15, "QUIT\n"),
-        (&["-r", "TERM:INT", "--kill-after", "1h"], 15, "INT\n"),
+        (&[][..], libc::SIGTERM, "TERM\n"),
+        (&[], libc::SIGQUIT, "QUIT\n"),
+        (&["-r", "TERM:QUIT"], libc::SIGTERM, "QUIT\n"),
+        (&["-r", "TERM:INT", "--kill-after", "1h"], libc::SIGTERM, "INT\n"),
         // A server reloads at HUP, so it still needs its stop signal.
-        (&[], 1, "HUP\nTERM\n"),
+        (&[], libc::SIGHUP, "HUP\nTERM\n"),
     ] {
         let mut node = start(Plan::new("behind"), options, IN_THE_GROUP);
+
         node.signal(sent);
         end_after_the_sweep(&mut node);
+
         assert_eq!(node.read("server"), expected, "{options:?} {sent}");
     }
 }
@@ -66,7 +68,7 @@ fn the_server_of_a_command_beside_a_table_gets_one_signal() {
     let plan = Plan::new("beside").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n");
     let mut node = start(plan, kit::LONG_BUDGET, IN_THE_GROUP);
 
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.wait_for("daemon", "TERM");
     std::fs::write(node.dir.join("end"), "").expect("the end");
     node.end();
@@ -86,7 +88,7 @@ fn members_that_the_stop_signal_has_missed_get_term() {
     node.wait_for("deaf.up", "up");
     node.wait_for("shell.up", "up");
 
-    node.signal(2);
+    node.signal(libc::SIGINT);
     end_after_the_sweep(&mut node);
     assert_eq!(["server", "deaf", "late"].map(|name| node.read(name)), ["INT\n", "TERM\n", "TERM\n"]);
 }
@@ -98,7 +100,7 @@ fn a_quit_that_the_command_outlives_is_no_stop() {
     let mut node = start(Plan::new("outlived"), &["--kill-after", "2s"], &script);
     node.wait_for("shell.up", "up");
 
-    node.signal(3);
+    node.signal(libc::SIGQUIT);
     node.wait_for("server", "QUIT\nTERM\n");
     node.end();
 }
@@ -113,11 +115,11 @@ fn a_refused_signal_to_the_command_is_logged_once() {
     let mut node = Plan::new("refused").started_as(WITHOUT_CAP_KILL).arguments(&arguments).start();
     node.wait_for("out", "up");
 
-    node.signal(10);
+    node.signal(libc::SIGUSR1);
     node.wait_for("out", REFUSAL);
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.wait_for("out", "is still there");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.end();
     assert_eq!(node.read("out").matches(REFUSAL).count(), 1, "{}", node.read("out"));
 }
@@ -131,7 +133,7 @@ fn a_refused_signal_to_a_unit_is_logged_once() {
         Plan::new("refused").table(table).started_as(WITHOUT_CAP_KILL).arguments(&["--budget", "1s"]).start();
     node.wait_state("web", "up");
 
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.end();
     let out = node.read("out");
     assert_eq!(out.matches(REFUSAL).count(), 1, "{out}");

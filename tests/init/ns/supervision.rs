@@ -26,7 +26,9 @@ fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
     let from = "notify-from = \"cgroup\"\n";
     let units = [unit("open", "", from), unit("left", "setsid", from), unit("shut", "", "")];
     let table = units.concat();
+
     let mut node = Plan::new("kin").table(&table).start();
+
     node.wait_state("open", "up");
     node.wait_for("out", "unable to take a notification for left: process ");
     node.wait_for("out", "unable to take a notification for shut: process ");
@@ -34,7 +36,8 @@ fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
     assert!(node.read("out").contains("is not its main process; ignoring further ones until it is (notify-from"));
     let main = node.unit_pid("open").expect("its pid");
     assert!(kit::children(node.pid).contains(&main), "it is up as its main process");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -52,10 +55,13 @@ fn units_start_in_order_and_stop_in_reverse() {
         service("b"),
         service("a")
     );
+
     let mut node = Plan::new("order").table(&table).arguments(kit::LONG_BUDGET).start();
     ["start a", "start b", "start c"].iter().for_each(|event| node.wait_for("events", event));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
+
     let events = node.read("events");
     let events: Vec<&str> = events.lines().collect();
     let position =
@@ -75,14 +81,17 @@ fn ready_counts_from_the_main_process_alone() {
          [unit.forger]\nexec = {speaker}\nenv = {{ SPEAK = \"READY=1\", SPEAK_TO = \"{forger}\" }}\n\
          [unit.plain]\nexec = [\"sh\", \"-c\", \"env > @/plain; exec sleep 1000\"]\n"
     );
+
     let node = Plan::new("notify")
         .table(&table)
         .started_as("env NOTIFY_SOCKET=/theirs LISTEN_FDS=1 INVOCATION_ID=x {}")
         .start();
+
     node.wait_state("honest", "up");
     node.wait_for("log/cluster-os/init.log", "quiet");
     wait_until("the status line is there", SOON, || node.unit("honest").contains("serving"));
     node.wait_state("quiet", "starting");
+
     node.wait_for("plain", "PATH=");
     for name in ["NOTIFY_SOCKET", "LISTEN_FDS", "INVOCATION_ID"] {
         assert!(!node.read("plain").contains(name), "{}", node.read("plain"));
@@ -98,16 +107,20 @@ fn a_service_that_a_command_starts_in_the_background_runs_until_its_unit_is_stop
     let unit = |name: &str, kind: &str| {
         format!("[unit.{name}]\ntype = \"{kind}\"\nexec = [\"sh\", \"-c\", {script:?}, \"start\", \"{name}\"]\n")
     };
+
     let mut node = Plan::new("starters").table(&[unit("web", "service"), unit("job", "oneshot")].concat()).start();
+
     node.wait_for("out", "web goes on as process ");
     node.wait_for("out", "job left a service in the background");
     node.wait_state("job", "done");
     let sleeps = |pid| kit::children(pid).iter().filter(|pid| kit::fact(**pid, "Name") == "sleep").count();
     wait_until("both run", SOON, || sleeps(node.pid) == 2);
+
     let (code, _, err) = crate::initctl_status::initctl(&["stop", "job", "--wait", "--pid", &node.pid.to_string()]);
     assert_eq!((code, sleeps(node.pid)), (Some(0), 1), "{err}");
     assert!(node.unit_pid("web").is_some_and(|pid| kit::fact(pid, "Name") == "sleep"));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -119,7 +132,9 @@ fn what_a_script_starts_with_an_ampersand_is_the_service() {
     let unit = |name: &str, limit: &str| {
         format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {script:?}]\nstop-timeout = \"{limit}\"\n")
     };
+
     let node = Plan::new("ampersand").table(&[unit("web", "5s"), unit("hurry", "0s")].concat()).start();
+
     for name in ["web", "hurry"] {
         node.wait_for("out", &format!("{name} goes on as process "));
         wait_until("the status has it", SOON, || {
@@ -140,10 +155,12 @@ fn a_daemon_is_followed_by_its_pid_file() {
         + "user = 3333\ngroup = 3333\n"
         + &unit("fails", "[\"sh\", \"-c\", \"exit 3\"]")
         + &unit("missing", "[\"no-such-program\"]")
-        // The pid of another unit's process is rejected. The stale 1 stands in the file until that unit starts.
+        // The pid of another unit's process is rejected. The file contains the stale pid 1 until that unit starts.
         + &unit("foreign", "[\"sh\", \"-c\", \"until pid=$(grep -svx 1 @/daemon.pid); do sleep 0.02; done; echo $pid > @/foreign.pid\"]");
     let prepared = "sh -c 'chmod 777 @/.; echo 1 > @/daemon.pid; chmod 666 @/daemon.pid; exec \"$@\"' sh {}";
+
     let mut node = Plan::new("pid-file").table(&table).started_as(prepared).start();
+
     node.wait_state("daemon", "up");
     let pid = node.running_as("daemon", "tail");
     for line in [
@@ -154,7 +171,8 @@ fn a_daemon_is_followed_by_its_pid_file() {
     ] {
         node.wait_for("out", line);
     }
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!((node.end(), kit::lives(pid)), (0, false), "{}", node.read("out"));
 }
 
@@ -167,7 +185,7 @@ fn a_daemon_gets_its_stop_signal_where_a_pidfd_cannot_signal_a_group() {
     let mut node = Plan::new("old-pidfd").table(&table).started_as(&refusing).start();
     node.wait_state("daemon", "up");
     node.running_as("daemon", "sleep");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0, "{}", node.read("out"));
 }
 
@@ -180,18 +198,22 @@ fn a_daemon_with_a_pid_file_is_ready_by_probe_or_descriptor() {
     };
     let table = unit("probed", "{ probe = [\"test\", \"-e\", \"@/go\"], every = \"20ms\" }", "")
         + &unit("wired", "\"fd:3\"", "until [ -e @/go ]; do sleep 0.02; done; echo >&3;");
+
     let mut node = Plan::new("signs").table(&table).start();
     for name in ["probed", "wired"] {
         node.wait_for("out", &format!("/{name}.pid names"));
         assert!(!node.read("out").contains(&format!("{name} is up")), "{}", node.read("out"));
     }
+
     std::fs::write(node.dir.join("go"), "").expect("the sign");
+
     for name in ["probed", "wired"] {
         node.wait_state(name, "up");
         let named = node.read(&format!("{name}.pid")).trim().parse().ok();
         assert_eq!(node.unit_pid(name).and_then(kit::inner_pid), named);
     }
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -212,7 +234,9 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
         let exec = exec.replace("NAME", name);
         format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {exec:?}]\npid-file = \"@/{name}.pid\"\nkill = \"{kill}\"\n")
     };
+
     let mut node = Plan::new("unborn").table(&names.iter().map(unit).collect::<String>()).start();
+
     for (name, ..) in &names {
         let file = format!("{name}.pid");
         let command = format!("tail\0-f\0{}\0", node.dir.join(&file).display());
@@ -224,11 +248,13 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
         node.wait_for(&file, "\n");
         wait_until("its program runs", SOON, runs);
         node.wait_state(name, "starting");
+
         let (code, _, err) = crate::initctl_status::initctl(&["stop", name, "--wait", "--pid", &node.pid.to_string()]);
         assert_eq!((code, runs()), (Some(0), false), "{name}: {err}{}", node.read("out"));
     }
+
     assert!(!node.read("out").contains("killing"), "{}", node.read("out"));
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -239,6 +265,7 @@ fn a_daemon_is_followed_through_every_change() {
     let daemon = "setsid sh -c 'true & wait; echo $! > @/d.pid; sleep 0.05; : > @/d.pid; sleep 0.05; printf \"  %s \\n\\n\" $$ > @/d.pid; exec tail -f /dev/null' & exit 0";
     let table = format!("[unit.d]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/d.pid\"\n");
     let mut node = Plan::new("changes").table(&table).start();
+
     let named = || node.outer_pid(node.read("d.pid").trim().parse().ok()?);
     let follows = |former: Option<i32>| {
         wait_until("it is up as the process in the file", SOON, || {
@@ -248,21 +275,27 @@ fn a_daemon_is_followed_through_every_change() {
         named()
     };
     let first = follows(None);
+
     let initctl = |arguments: &[&str]| {
         let (code, _, err) = crate::initctl_status::initctl(&[arguments, &["--pid", &node.pid.to_string()]].concat());
         assert_eq!(code, Some(0), "{arguments:?}: {err}{}", node.read("out"));
     };
+
     initctl(&["restart", "d"]);
     let second = follows(first);
-    kit::kill(second.expect("a pid"), 9);
+
+    kit::kill(second.expect("a pid"), libc::SIGKILL);
     let third = follows(second);
+
     initctl(&["reload"]);
     initctl(&["reexec"]);
     assert_eq!(follows(None), third);
-    kit::kill(third.expect("a pid"), 9);
+
+    kit::kill(third.expect("a pid"), libc::SIGKILL);
     follows(third);
     assert!(!node.read("out").contains("unable to follow"), "{}", node.read("out"));
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -275,12 +308,15 @@ fn daemons_that_fork_twice_run_once_each() {
                   made = os.open('@/made', os.O_WRONLY | os.O_APPEND | os.O_CREAT)\nos.write(made, b'x\\n'); time.sleep(1000)";
     const COUNT: usize = 40;
     let unit = |number| format!("[unit.d{number}]\nexec = [\"python3\", \"-c\", {script:?}]\n");
+
     let mut node =
         Plan::new("forks").table(&(0..COUNT).map(unit).collect::<String>()).arguments(kit::LONG_BUDGET).start();
+
     let out = || node.read("out");
     wait_until("all are followed", EVENTUALLY, || out().matches(" goes on as process ").count() >= COUNT);
     wait_until("all run", SOON, || node.read("made").lines().count() >= COUNT);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     assert!(!node.read("out").contains("unable to keep up"), "{}", node.read("out"));
     assert_eq!(node.read("made").lines().count(), COUNT);
@@ -298,7 +334,9 @@ fn a_session_that_is_left_is_no_service() {
     let main = node.unit_pid("sshd").expect("it runs");
     let session = node.read("session").parse::<i32>().expect("a pid");
     let sessions = || kit::children(node.pid).into_iter().filter(|pid| kit::fact(*pid, "Name") == "python3").count();
-    kit::kill(main, 15);
+
+    kit::kill(main, libc::SIGTERM);
+
     wait_until("it is started again, and the session is left alone", SOON, || {
         node.unit_pid("sshd").is_some_and(|pid| pid != main && pid != session) && sessions() == 2
     });
@@ -324,13 +362,16 @@ fn a_new_main_process_is_followed() {
     need!("a_new_main_process", kit::no_namespaces());
     let script = "say('READY=1'); new = os.fork()\nif new == 0:\n  while not os.path.exists('@/end'): time.sleep(0.01)\n  os._exit(3)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % new)"));
+
     let node = Plan::new("new-main").table(&format!("[unit.web]\n{unit}backoff = \"1h\"\n")).start();
+
     node.wait_for("out", "web goes on as process ");
     let child = |pid| kit::children(node.pid).contains(&pid);
     wait_until("PID 1 is its parent", SOON, || {
         node.unit_pid("web").is_some_and(child) && kit::children(node.pid).len() == 2
     });
     node.wait_state("web", "up");
+
     std::fs::write(node.dir.join("end"), "").expect("a file");
     node.wait_for("out", "unable to keep up web: it exited with status 3");
 }
@@ -357,10 +398,13 @@ fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
     let unit = python(&format!(
         "{script}os.waitid(os.P_PID, new, os.WEXITED | os.WNOWAIT); time.sleep(0.2); os.waitpid(new, 0); time.sleep(1000)"
     ));
+
     let plan = Plan::new("few-rights").table(&format!("[unit.web]\n{unit}permanent-exit = [78]\n"));
     let node = plan.started_as("setpriv --bounding-set=-sys_ptrace {}").start();
     node.wait_for("out", "web goes on as process ");
+
     std::fs::write(node.dir.join("end"), "").expect("a file");
+
     if !pidfd::reports_exit_status() {
         node.wait_for("out", "taken for lost");
         return;
@@ -378,14 +422,17 @@ fn a_daemon_is_followed_also_where_a_stop_leaves_others_alone() {
         let script = script.replace("made", name);
         format!("[unit.{name}]\nkill = \"{kill}\"\nexec = [\"sh\", \"-c\", {script:?}, \"start\"]\n")
     };
+
     let mut node = Plan::new("alone").table(&[unit("web", "main"), unit("db", "group")].concat()).start();
+
     for name in ["web", "db"] {
         node.wait_for("out", &format!("{name} goes on as process "));
         assert_eq!(node.read(name).lines().count(), 1, "it was started once");
         let daemon = || node.unit_pid(name).is_some_and(|pid| kit::fact(pid, "Name") == "sleep");
         wait_until("it is the daemon that is followed", SOON, daemon);
     }
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -397,11 +444,13 @@ fn a_process_group_ends_whose_leader_another_process_has_made() {
     let script = "import signal\nsay('READY=1'); read, write = os.pipe()\nif os.fork() == 0:\n  os.setsid(); signal.signal(15, signal.SIG_IGN); new = os.fork()\n  if new == 0: signal.signal(15, signal.SIG_DFL)\n  else: os.write(write, str(new).encode())\n  time.sleep(1000)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % int(os.read(read, 9)))"));
     let table = format!("[unit.web]\n{unit}kill = \"group\"\nstop-timeout = \"300ms\"\n");
+
     let node = Plan::new("leader").table(&table).start();
     node.wait_for("out", "web goes on as process ");
     let daemons =
         || kit::children(node.pid).iter().filter(|pid| kit::fact(**pid, "Name").starts_with("python")).count();
     wait_until("its leader is an orphan", SOON, || daemons() > 0);
+
     let (code, _, err) = crate::initctl_status::initctl(&["stop", "web", "--wait", "--pid", &node.pid.to_string()]);
     assert_eq!((code, daemons()), (Some(0), 0), "{err}");
 }
@@ -413,11 +462,13 @@ fn an_old_main_process_that_stays_is_asked_to_end() {
     // parent, and never reaps it.
     let script = "say('READY=1'); new = os.fork()\nif new == 0:\n  while not os.path.exists('@/go'): time.sleep(0.01)\n  os.setsid(); open('@/gone', 'w').close()\n  time.sleep(1000)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % new); time.sleep(1000)"));
+
     let mut node = Plan::new("stays").table(&format!("[unit.web]\n{unit}")).start();
     node.wait_for("out", "web goes on as process ");
     std::fs::write(node.dir.join("go"), "").expect("a file");
     wait_until("it has a session of its own", SOON, || node.dir.join("gone").exists());
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     // The status would be 1 if a process had been killed.
     assert_eq!(node.end(), 0, "{}", node.read("out"));
 }
@@ -445,18 +496,22 @@ fn the_manager_of_the_node_is_notified() {
         let length = socket.recv(&mut text).expect("it says something");
         String::from_utf8_lossy(&text[..length]).into_owned()
     };
+
     let table = "[unit.slow]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done\"]\n\
                  [unit.web]\nexec = [\"sh\", \"-c\", \"echo socket:$NOTIFY_SOCKET.; exec sleep 1000\"]\n";
     let mut node =
         Plan::new("manager").table(table).started_as(&format!("env NOTIFY_SOCKET={} {{}}", path.display())).start();
+
     node.wait_state("web", "up");
     node.wait_for("out", "socket:.\n");
     socket.set_nonblocking(true).expect("set");
     assert!(socket.recv(&mut [0; 9]).is_err(), "one unit is not done yet");
     socket.set_nonblocking(false).expect("set");
+
     std::fs::write(node.dir.join("go"), "").expect("a file");
     assert_eq!(received(), "READY=1");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(received(), "STOPPING=1");
     assert_eq!(node.end(), 0);
 }
@@ -477,6 +532,7 @@ fn a_killed_unit_is_restarted() {
     need!("a_killed_unit_is_restarted", kit::no_namespaces());
     let talker = "[unit.talker]\nexec = [\"sh\", \"-c\", \"while :; do echo line; sleep 0.05; done\"]\n";
     let node = Plan::new("killed").table(talker).start();
+
     for unit in ["talker", "logd"] {
         node.wait_state(unit, "up");
         let before = node.unit_pid(unit).expect("its pid");
@@ -485,11 +541,13 @@ fn a_killed_unit_is_restarted() {
             nix::unistd::getsid(Some(nix::unistd::Pid::from_raw(before))).map(nix::unistd::Pid::as_raw),
             Ok(before)
         );
-        kit::kill(before, 9);
+
+        kit::kill(before, libc::SIGKILL);
         wait_until("it is another process", SOON, || {
             node.unit_pid(unit).is_some_and(|now| now != before) && node.unit(unit).contains("\"state\":\"up\"")
         });
     }
+
     let seen = node.read("log/cluster-os/talker.log").lines().count();
     wait_until("lines arrive again", SOON, || node.read("log/cluster-os/talker.log").lines().count() > seen + 3);
     node.wait_for("out", "talker | line");
@@ -504,7 +562,8 @@ fn a_bad_table_starts_nothing() {
     assert_eq!(node.end(), 78);
     assert!(!node.dir.join("started").exists());
     let out = node.read("out");
-    assert!(out.contains("exek") && out.contains("absent-unit"), "{out}");
+    assert!(out.contains("exek"), "{out}");
+    assert!(out.contains("absent-unit"), "{out}");
 }
 
 #[test]
@@ -514,7 +573,7 @@ fn usr1_writes_the_status_and_prints_it() {
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
     std::fs::remove_file(node.dir.join("run/cluster-os/status.json")).expect("the status document");
-    node.signal(10);
+    node.signal(libc::SIGUSR1);
     node.wait_state("web", "up");
     node.wait_for("out", "2 of 2 units up");
 }
@@ -531,12 +590,14 @@ fn the_runtime_directory_is_made_anew_and_links_are_not_followed() {
     let node = Plan::new("anew").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").started_as(&link).start();
     node.wait_state("web", "up");
     assert!(precious.join("kept").exists());
-    assert!(!node.dir.join("run/cluster-os/old").exists() && !node.dir.join("run/cluster-os/link").exists());
+    assert!(!node.dir.join("run/cluster-os/old").exists(), "{}", node.read("out"));
+    assert!(!node.dir.join("run/cluster-os/link").exists(), "{}", node.read("out"));
 
     let link = format!("sh -c 'ln -s {} /run/cluster-os && exec \"$@\"' sh {{}}", precious.display());
     let node = Plan::new("linked").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").started_as(&link).start();
     node.wait_for("out", "unable to make /run/cluster-os anew");
-    assert!(precious.join("kept").exists() && !precious.join("status.json").exists());
+    assert!(precious.join("kept").exists(), "{}", node.read("out"));
+    assert!(!precious.join("status.json").exists(), "{}", node.read("out"));
     drop(std::fs::remove_dir_all(precious));
 }
 
@@ -556,15 +617,18 @@ fn other_users_cannot_replace_the_directories_of_pid_1() {
                  echo refused; done; ln -s / /run/cluster-os/status.new || echo refused; exec sleep 1000\"]\n";
     let open = "sh -c 'umask 0; chmod 0777 /run /var/log; exec \"$@\"' sh {}";
     let mut node = Plan::new("open").table(table).started_as(open).start();
+
     release_thief(&node);
     wait_until("it has tried", SOON, || node.read("out").matches("refused").count() == 3);
     node.wait_state("thief", "up");
+
     let mode = |name: &str| {
         std::fs::metadata(node.dir.join("run/cluster-os").join(name)).map(|known| known.permissions().mode() & 0o7777)
     };
     let modes = ["", "notify", "status.json"].map(|name| mode(name).expect("it is there"));
     assert_eq!(modes, [0o755, 0o711, 0o644]);
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -577,18 +641,23 @@ fn a_symlink_that_replaces_our_directory_is_not_followed() {
                  exec sleep 1000\"]\n";
     let open = "sh -c 'mkdir -p @/precious/table/1 @/precious/notify; echo kept >@/precious/status.json; chmod 0777 /run /var/log; exec \"$@\"' sh ";
     let refusing = refusing("chmod", &std::env::current_exe().expect("our own path"));
+
     let mut node = Plan::new("moved").table(table).started_as(&format!("{open}{refusing}")).start();
     release_thief(&node);
     node.wait_for("log/ours/thief.log", "moved");
-    node.signal(1);
+
+    node.signal(libc::SIGHUP);
+
     node.wait_for("run/ours/status.json", "\"generation\":2");
     node.wait_for("log/ours/init.log", "generation 2");
-    assert!(node.dir.join("run/ours/table/2/000.toml").exists() && node.dir.join("precious/table/1").exists());
+    assert!(node.dir.join("run/ours/table/2/000.toml").exists(), "{}", node.read("out"));
+    assert!(node.dir.join("precious/table/1").exists(), "{}", node.read("out"));
     assert_eq!(node.read("precious/status.json"), "kept\n");
     let precious = std::fs::read_dir(node.dir.join("precious")).expect("it is there");
     assert_eq!(precious.count(), 3, "{}", node.read("out"));
+
     // At shutdown PID 1 does not follow the links either.
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     assert_eq!(node.read("precious/status.json"), "kept\n");
 }
@@ -615,10 +684,12 @@ fn the_message_of_an_ended_process_counts() {
     );
     let node = Plan::new("brief").table(&table).start();
     node.running_as("web", "sh");
+
     // PID 1 is stopped, so it reads the message only after the sender has exited.
     node.pause();
     std::fs::write(node.dir.join("go"), "").expect("a file");
     wait_until("it has spoken and gone", SOON, || node.dir.join("gone").exists());
     node.resume();
+
     node.wait_state("web", "up");
 }

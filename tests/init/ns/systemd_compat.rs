@@ -117,21 +117,19 @@ fn systemctl_and_journalctl_work_on_a_node() {
         .and_then(|rest| rest.split(',').next())
         .unwrap_or_default()
         .to_owned();
-    assert!(shown.1.starts_with(&format!("{pid}\n")) && shown.1.ends_with("\n78\ndisabled\n"), "{shown:?}");
+    assert!(shown.1.starts_with(&format!("{pid}\n")), "{shown:?}");
+    assert!(shown.1.ends_with("\n78\ndisabled\n"), "{shown:?}");
     let (code, page, _) = run_from_outside("systemctl status config");
     assert_eq!(code, Some(3));
-    assert!(
-        page.contains("Active: failed (Result: exit-code) since ") && page.contains("(code=exited, status=78)"),
-        "{page}"
-    );
+    assert!(page.contains("Active: failed (Result: exit-code) since "), "{page}");
+    assert!(page.contains("(code=exited, status=78)"), "{page}");
     let (code, page, _) = run_from_outside("systemctl --no-pager status web");
     assert_eq!(code, Some(0));
     let loaded =
         format!("● web.service - what people see\n     Loaded: loaded ({}/units.toml; enabled)\n", node.dir.display());
-    assert!(
-        page.starts_with(&loaded) && page.contains(&format!("Main PID: {pid}\n")) && page.ends_with("Z hello\n"),
-        "{page}"
-    );
+    assert!(page.starts_with(&loaded), "{page}");
+    assert!(page.contains(&format!("Main PID: {pid}\n")), "{page}");
+    assert!(page.ends_with("Z hello\n"), "{page}");
     let part = format!("# {}/units.toml\n[unit.job]\ntype = \"oneshot\"\nexec = [\"true\"]\n", node.dir.display());
     assert_eq!(run_from_outside("systemctl cat job.service"), plain(0, &part));
 
@@ -144,7 +142,8 @@ fn systemctl_and_journalctl_work_on_a_node() {
     // The table has changed on the disk.
     fs::write(node.dir.join("units.toml"), table.replace("what people see", "a web page")).expect("written");
     let (code, _, warned) = run_from_outside("systemctl cat web");
-    assert!(code == Some(0) && warned.contains("units.toml was changed since PID 1 read it"), "{warned}");
+    assert_eq!(code, Some(0), "{warned}");
+    assert!(warned.contains("units.toml was changed since PID 1 read it"), "{warned}");
     assert_eq!(run_from_outside("systemctl daemon-reload").0, Some(0));
     assert_eq!(run_from_outside("systemctl show -P Description web"), plain(0, "a web page\n"));
 }
@@ -203,6 +202,7 @@ fn the_end_of_the_start_can_be_waited_for() {
                  [unit.web]\nexec = [\"sleep\", \"1000\"]\nneeds = [\"job\"]\n";
     let node = Plan::new("over").table(table).start();
     node.wait_state("job", "starting");
+
     let waiting = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| run_from_outside(&node, "systemctl is-system-running --wait"));
         assert_eq!(run_from_outside(&node, "systemctl is-system-running"), plain(1, "starting\n"));
@@ -210,6 +210,7 @@ fn the_end_of_the_start_can_be_waited_for() {
         waiting.join().expect("an answer")
     });
     assert_eq!(waiting, plain(0, "running\n"));
+
     assert_eq!(run_from_outside(&node, "systemctl enable web logd"), plain(0, ""));
     let off = "unable to disable web: the unit table switches it on; write enabled = false under [unit.web] into a file of \
                /etc/cluster-os/units.d, then systemctl daemon-reload";

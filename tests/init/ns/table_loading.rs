@@ -14,7 +14,7 @@ fn a_table_that_hangs_does_not_keep_it_from_ending() {
     let mut node = Plan::new("hangs").started_as(pipe).arguments(&["--units", "@/pipe"]).start();
     wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
     let began = Instant::now();
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
     assert!(

@@ -10,7 +10,7 @@ use clusteros_init::sys::signal::queue;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::log_lines::COUNTER;
-use crate::reexec::{USR2, programs, reexec_counts, replace_program};
+use crate::reexec::{programs, reexec_counts, replace_program};
 use kit::need;
 use kit::{Node, Plan, SOON, wait_until};
 
@@ -27,40 +27,48 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
     let init = directory.join("clusteros-init");
     let logd = directory.join("logd");
     let replace = |path: &Path| replace_program(path, Some(&fs::read(path).expect("the program")));
+
     let mut node = Plan::new("upgrade").program(&init).table(COUNTER).output(std::process::Stdio::null()).start();
     node.wait_state("count", "up");
     node.wait_state("logd", "up");
     let count = node.unit_pid("count");
     let mut before = node.unit_pid("logd").expect("its pid");
+
     for round in 1..=2 {
         replace(&logd);
         replace(&init);
-        node.signal(USR2);
+        node.signal(libc::SIGUSR2);
         wait_until("it went on", SOON, || reexec_counts(&node) == (round, 0, 0));
         wait_until("the new logd runs", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != before));
         node.wait_state("logd", "up");
         before = node.unit_pid("logd").expect("its pid");
         assert_eq!((kit::exe(before), kit::exe(node.pid)), (Some(logd.clone()), Some(init.clone())));
     }
+
     // If its program is the same, logd is not restarted.
-    node.signal(USR2);
+    node.signal(libc::SIGUSR2);
     wait_until("it went on", SOON, || reexec_counts(&node) == (3, 0, 0));
     assert_eq!(node.unit_pid("logd"), Some(before));
+
     queue_request(&node, 1, Operation::Restart, 1);
     wait_until("it is restarted", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != before));
     node.wait_state("logd", "up");
     assert_eq!(node.unit_pid("count"), count);
+
     wait_until("a file is full", SOON, || node.dir.join("log/cluster-os/count.log.1").exists());
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     node.end();
+
     let files = (1..100).rev().map(|number| node.read(&format!("log/cluster-os/count.log.{number}")));
     let text: String = files.chain([node.read("log/cluster-os/count.log")]).collect();
     let numbers = text.lines().filter_map(|line| line.split_once(' ')?.1.parse::<u64>().ok());
     let numbers: Vec<u64> = numbers.collect();
+
     assert!(numbers.len() > 10_000, "{} lines", numbers.len());
     // The last line may be incomplete, since the unit was stopped while it wrote.
     let whole = &numbers[..numbers.len() - 1];
     assert!(whole.windows(2).all(|pair| pair[1] == pair[0] + 1), "a line is lost or there twice");
+
     fs::remove_dir_all(directory).expect("removed");
 }
 
@@ -76,19 +84,23 @@ fn a_unit_keeps_its_original_stop_command_over_reload_and_reexec() {
     };
     let mut node = Plan::new("undone").table(&table("old")).start();
     node.wait_state("mount", "done");
+
     let new = table("new").replace('@', &node.dir.display().to_string());
     fs::write(node.dir.join("units.toml"), new).expect("another table");
-    node.signal(1);
+    node.signal(libc::SIGHUP);
     node.wait_for("run/cluster-os/status.json", "\"generation\":2");
+
     for round in 1..=2 {
-        node.signal(USR2);
+        node.signal(libc::SIGUSR2);
         wait_until("it went on", SOON, || reexec_counts(&node) == (round, 0, 0));
     }
+
     queue_request(&node, 0, Operation::Restart, 2);
     node.wait_for("undone", "old\n");
     wait_until("it is done again", SOON, || node.unit("mount").contains("\"restarts\":1"));
     node.wait_state("mount", "done");
-    node.signal(15);
+
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
     assert_eq!(node.read("undone"), "old\nnew\n");
 }

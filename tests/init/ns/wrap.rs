@@ -29,12 +29,12 @@ fn start_parent_and_child(launcher: &str, options: &[&str]) -> Node {
 /// Whether a USR1 to PID 1 also reaches the child in the command's process group.
 #[track_caller]
 fn reaches_the_group(node: &Node) -> bool {
-    node.signal(10);
+    node.signal(libc::SIGUSR1);
     node.wait_for("got", "parent USR1");
     // The kernel delivers pending signals in numerical order. So once USR2 (12) is recorded, any USR1 (10) has been,
     // too.
     let child = node.read("child").trim().parse().ok().and_then(|inner| descendant(node.pid, inner));
-    kit::kill(child.expect("the child's pid"), 12);
+    kit::kill(child.expect("the child's pid"), libc::SIGUSR2);
     node.wait_for("got", "child USR2");
     node.read("got").contains("child USR1")
 }
@@ -68,10 +68,12 @@ fn a_cont_wakes_all_that_a_terminal_has_stopped() {
         let node = start_parent_and_child("{}", options);
         let parent = *kit::children(node.pid).first().expect("the command");
         let both = [parent, *kit::children(parent).first().expect("its child")];
-        both.into_iter().for_each(|pid| kit::kill(pid, 19));
+
+        both.into_iter().for_each(|pid| kit::kill(pid, libc::SIGSTOP));
         let stopped = |pid: &i32| kit::fact(*pid, "State").starts_with('T');
         wait_until("both are stopped", SOON, || both.iter().all(stopped));
-        node.signal(18);
+
+        node.signal(libc::SIGCONT);
         wait_until("both go on", SOON, || !both.iter().any(stopped));
     }
 }
@@ -94,9 +96,11 @@ fn under_the_name_of_another_init_signals_go_where_that_one_sends_them() {
         let by_a_link = format!("sh -c 'ln -s \"$1\" @/{name}; shift; exec @/{name} \"$@\"' sh {{}}");
         let mut node = Plan::new("named").started_as(&by_a_link).arguments(&[option, "bash", "-c", MASTER]).start();
         node.wait_for("got", "up");
-        node.signal(15);
+
+        node.signal(libc::SIGTERM);
         node.wait_for("got", "told");
         std::fs::write(node.dir.join("end"), "").expect("the end of the job");
+
         assert_eq!(node.end(), 0, "{name} {option}");
         assert_eq!(node.read("got").contains("finished"), finishes, "{name} {option}");
     }
@@ -106,14 +110,21 @@ fn under_the_name_of_another_init_signals_go_where_that_one_sends_them() {
 fn signals_are_rewritten_and_dropped() {
     need!("signals_are_rewritten", kit::no_namespaces());
     let node = start_parent_and_child("{}", &["-r", "HUP:0", "-rUSR1:SIGRTMIN+3", "--rewrite", "15:2"]);
-    for (signal, expected) in [(1, None), (10, Some("parent 37")), (15, Some("parent INT")), (3, Some("parent QUIT"))] {
+    for (signal, expected) in [
+        (libc::SIGHUP, None),
+        (libc::SIGUSR1, Some("parent 37")),
+        (libc::SIGTERM, Some("parent INT")),
+        (libc::SIGQUIT, Some("parent QUIT")),
+    ] {
         node.signal(signal);
         if let Some(expected) = expected {
             node.wait_for("got", expected);
         }
     }
     let got = node.read("got");
-    assert!(!got.contains("HUP") && !got.contains("USR1") && !got.contains("TERM"), "{got}");
+    assert!(!got.contains("HUP"), "{got}");
+    assert!(!got.contains("USR1"), "{got}");
+    assert!(!got.contains("TERM"), "{got}");
 }
 
 #[test]
@@ -129,10 +140,11 @@ fn exit_statuses_are_mapped() {
         let arguments = [options, &["sh", "-c", script]].concat();
         assert_eq!(Plan::new("status").arguments(&arguments).start().end(), status, "{options:?} {script}");
     }
+
     // The effect of `docker stop`.
     let mut node = Plan::new("stop").arguments(&["-e", "143", "--", "sleep", "1000"]).start();
     wait_until("it sleeps", SOON, || kit::children(node.pid).iter().any(|pid| kit::fact(*pid, "Name") == "sleep"));
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -141,6 +153,7 @@ fn kill_after_kills_a_command_that_ignores_term() {
     need!("kill_after_kills_a_command_that_ignores_term", kit::no_namespaces());
     let deaf = "trap '' TERM; echo up > @/got; while :; do sleep 0.02; done";
     let polite = "trap 'echo bye > @/bye; sleep 0.1; exit 7' INT; echo up > @/got; while :; do sleep 0.02; done";
+
     for (options, script, status) in [
         (&["--kill-after", "300ms"][..], deaf, 137),
         (&["-e137", "-c", "--kill-after=300ms"], deaf, 0),
@@ -149,7 +162,9 @@ fn kill_after_kills_a_command_that_ignores_term() {
         let arguments = [options, &["sh", "-c", script]].concat();
         let mut node = Plan::new("limit").arguments(&arguments).start();
         node.wait_for("got", "up");
-        node.signal(15);
+
+        node.signal(libc::SIGTERM);
+
         assert_eq!(node.end(), status, "{options:?}");
         assert_eq!(node.read("bye").is_empty(), script == deaf);
         // The end of the budget would be logged with another cause.
@@ -173,9 +188,10 @@ fn kill_after_is_also_the_time_of_the_children_of_a_shell() {
         let arguments = ["--kill-after", limit, "sh", "-c", "sh -c \"$0\"; echo ended", &server];
         let node = Plan::new("children").arguments(&arguments).start();
         node.wait_for("got", "up");
-        node.signal(15);
+        node.signal(libc::SIGTERM);
         (node, expected)
     });
+
     for (mut node, expected) in nodes {
         node.end();
         assert_eq!(node.read("bye"), expected, "{}", node.read("out"));
@@ -190,7 +206,7 @@ fn the_server_of_a_killed_shell_still_gets_its_grace() {
     let arguments = ["--kill-after", "300ms", "sh", "-c", "trap '' TERM; sh -c \"$0\" $$; echo ended", server];
     let mut node = Plan::new("killed-shell").arguments(&arguments).start();
     node.wait_for("got", "up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 137);
     assert_eq!(node.read("bye"), "bye\n", "{}", node.read("out"));
 }
@@ -201,7 +217,7 @@ fn the_exit_of_the_parent_sends_the_chosen_signal() {
     let script = "trap 'echo bye >> @/got; exit 0' USR1; echo up >> @/got; while :; do sleep 0.02; done";
     let node = Plan::new("orphaned").not_pid_1().arguments(&["-pUSR1", "sh", "-c", script]).start();
     node.wait_for("got", "up");
-    kit::kill(node.fact("PPid").parse().expect("its parent"), 9);
+    kit::kill(node.fact("PPid").parse().expect("its parent"), libc::SIGKILL);
     node.wait_for("got", "bye");
     wait_until("the node is gone", SOON, || !kit::lives(node.pid));
 }
@@ -212,6 +228,7 @@ fn the_verbosity_selects_the_log_lines() {
     let reaped = "an orphan, pid";
     let ending = "shutting down to exit";
     let passing = "passing CONT on to pid";
+
     for (launcher, option, expected) in [
         ("{}", "-s", &[][..]),
         ("{}", "-w", &[reaped][..]),
@@ -224,11 +241,13 @@ fn the_verbosity_selects_the_log_lines() {
         let mut node = Plan::new("says").started_as(launcher).arguments(&[option, "sh", "-c", script]).start();
         node.wait_for("events", "up");
         wait_until("the orphan is reaped", SOON, || kit::children(node.pid).len() == 1 && kit::zombies(node.pid) == 0);
-        node.signal(18);
+
+        node.signal(libc::SIGCONT);
         if expected.contains(&passing) {
             node.wait_for("out", passing);
         }
         std::fs::write(node.dir.join("end"), "").expect("the end");
+
         assert_eq!(node.end(), 0);
         let out = node.read("out");
         for text in [reaped, ending, passing] {
@@ -240,11 +259,13 @@ fn the_verbosity_selects_the_log_lines() {
 #[test]
 fn a_pause_reaps_until_it_is_told_to_end() {
     need!("a_pause", kit::no_namespaces());
-    for signal in [15, 2] {
+    for signal in [libc::SIGTERM, libc::SIGINT] {
         let mut node = Plan::new("pause").arguments(&["-P"]).start();
         wait_until("it waits", SOON, || node.fact("State").starts_with('S') && node.fact("SigBlk").starts_with('f'));
-        node.signal(1);
-        node.signal(10);
+
+        node.signal(libc::SIGHUP);
+        node.signal(libc::SIGUSR1);
+
         // A process that joins the namespace leaves an orphan behind.
         let target = node.pid.to_string();
         let joined = Command::new("nsenter")
@@ -253,10 +274,12 @@ fn a_pause_reaps_until_it_is_told_to_end() {
             .expect("nsenter");
         assert!(joined.success());
         wait_until("the orphan is reaped", SOON, || kit::children(node.pid).is_empty());
+
         node.signal(signal);
         assert_eq!(node.end(), 0);
         assert_eq!(node.read("out"), "");
     }
+
     assert_eq!(Plan::new("pause").arguments(&["-P", "true"]).start().end(), 64);
 }
 
@@ -265,6 +288,7 @@ fn a_pause_reaps_until_it_is_told_to_end() {
 fn a_table_takes_no_options_of_a_command() {
     need!("a_table_takes_no_options", kit::no_namespaces());
     let table = "[unit.one]\nexec = [\"sh\", \"-c\", \"echo ran > @/events; exec sleep 1000\"]\n";
+
     for option in ["-g", "-c", "-e7", "-rTERM:INT", "-pTERM", "-w", "-P"] {
         let mut node = Plan::new("refused").table(table).arguments(&[option]).start();
         assert_eq!(node.end(), 64, "{option}");
@@ -275,9 +299,10 @@ fn a_table_takes_no_options_of_a_command() {
         assert!(node.read("out").contains(&expected), "{}", node.read("out"));
         assert_eq!(node.read("events"), "");
     }
+
     let mut node = Plan::new("taken").table(table).arguments(&["-sv"]).start();
     node.wait_for("events", "ran");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
 
@@ -317,7 +342,8 @@ fn the_version_depends_on_the_program_name() {
     let own = format!("{} ", kit::init().file_name().expect("a name").display());
     assert!(called("init").starts_with(&own), "{}", called("init"));
     for name in ["docker-init", "/sbin/docker-init", "tini", "catatonit"] {
-        assert!(called(name).starts_with("tini version ") && called(name).contains(" - git.v"), "{}", called(name));
+        assert!(called(name).starts_with("tini version "), "{}", called(name));
+        assert!(called(name).contains(" - git.v"), "{}", called(name));
     }
 }
 
@@ -352,12 +378,14 @@ fn a_term_is_not_lost_while_the_command_is_made() {
     for step in 0..60 {
         let mut node = Plan::new("window").arguments(&["sleep", "1000"]).start();
         wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
+
         let began = Instant::now();
         let pause = Duration::from_micros(50 * step);
         while began.elapsed() < pause {
             std::hint::spin_loop();
         }
-        node.signal(15);
+        node.signal(libc::SIGTERM);
+
         assert_eq!(node.end(), 143, "after {pause:?}");
     }
 }
@@ -377,6 +405,7 @@ fn a_terminals_keys_reach_the_command() {
     );
     std::fs::write(&file, command).expect("the command");
     let call = format!("{} -- bash {}", kit::init().display(), file.display());
+
     let mut terminal = Command::new("script")
         .args(["--quiet", "--return", "--command", &call, "/dev/null"])
         .stdin(Stdio::piped())
@@ -389,14 +418,19 @@ fn a_terminals_keys_reach_the_command() {
     wait_until("it is ready", SOON, || got().contains("ready"));
     let pids = std::fs::read_to_string(dir.join("pids")).expect("its pids");
     let pids: Vec<i32> = pids.split_ascii_whitespace().map(|pid| pid.parse().expect("a pid")).collect();
+
     press(3);
     wait_until("Ctrl-C reaches it", SOON, || got().contains("INT"));
+
     press(26);
     wait_until("Ctrl-Z stops it", SOON, || kit::fact(pids[0], "State").starts_with('T'));
-    kit::kill(pids[1], 18);
+
+    kit::kill(pids[1], libc::SIGCONT);
     wait_until("CONT, sent to us, lets it go on", SOON, || got().contains("CONT"));
+
     press(28);
     wait_until("Ctrl-\\ reaches it", SOON, || got().contains("QUIT"));
+
     assert_eq!(terminal.wait().expect("script").code(), Some(6));
     std::fs::remove_dir_all(&dir).expect("taken away");
 }

@@ -33,11 +33,13 @@ fn each_suite_is_answered_as_its_init_does() {
         "each_suite",
         (!suites.iter().any(|suite| asked_for(suite.name))).then_some("UNDER_TEST names no other init")
     );
+
     let answers: Vec<(String, Vec<String>)> = std::thread::scope(|scope| {
         let run = |suite: &'static Suite| scope.spawn(|| suite.run());
         let asked: Vec<_> = suites.into_iter().filter(|suite| asked_for(suite.name)).map(run).collect();
         asked.into_iter().map(|answers| answers.join().expect("the answers to a suite")).collect()
     });
+
     answers.iter().for_each(|(count, _)| eprintln!("{count}"));
     let wrong: Vec<_> = answers.into_iter().flat_map(|(_, wrong)| wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -54,11 +56,13 @@ fn every_probe_of_every_peer() {
     need!("every_probe", probe::no_strace());
     let peers = chosen();
     assert!(!peers.is_empty(), "UNDER_TEST names no init that is installed");
+
     let columns: Vec<Vec<String>> = std::thread::scope(|scope| {
         let run = |peer: &'static Peer| move || PROBES.iter().map(|probe| (probe.run)(peer)).collect();
         let asked: Vec<_> = peers.iter().map(|peer| scope.spawn(run(peer))).collect();
         asked.into_iter().map(|column| column.join().expect("the probes of a peer")).collect()
     });
+
     let names: Vec<_> = peers.iter().map(|peer| peer.name).collect();
     let mut table = format!("| probe | {} |\n|---{}|\n", names.join(" | "), "|---".repeat(names.len()));
     for (at, probe) in PROBES.iter().enumerate() {
@@ -66,6 +70,7 @@ fn every_probe_of_every_peer() {
         table.push_str(&format!("| {} | {} |\n", probe.name, answers.join(" | ")));
     }
     eprintln!("\n{table}");
+
     for (peer, column) in peers.iter().zip(&columns).filter(|(peer, _)| peer.name == "ours") {
         for (probe, answer) in PROBES.iter().zip(column) {
             assert_eq!(answer, probe.ours, "{}: {}", peer.name, probe.name);

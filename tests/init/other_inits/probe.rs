@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::peer::Peer;
+use clusteros_init::unit::signal::RTMIN;
 use kit::{EVENTUALLY, Node, SOON, wait_until, within};
 
 /// A check that can run against every init.
@@ -102,7 +103,7 @@ fn orphan(peer: &Peer) -> String {
     let mut node = peer.plan(&["sh", "-c", &main]).start();
     node.wait_for("up", "up");
     node.wait_for("ready", "ready");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     let status = ended(&mut node);
     let clean = if node.read("clean").is_empty() { "**orphan killed**" } else { "orphan done" };
     format!("{status}, {clean}")
@@ -113,7 +114,7 @@ fn orphan(peer: &Peer) -> String {
 fn promptness(peer: &Peer) -> String {
     let mut node = peer.plan(&["sh", "-c", "echo up > @/up; exec sleep 1000"]).start();
     node.wait_for("up", "up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     let at_once = end(&mut node, Duration::from_millis(4500)).is_some();
     if at_once { "at once" } else { "**late**" }.to_owned()
 }
@@ -138,7 +139,7 @@ const DEAF: &str = "trap '' TERM; echo up > @/up; while :; do sleep 0.02; done";
 #[track_caller]
 fn term_and_wait(mut node: Node, limit: Duration) -> String {
     node.wait_for("up", "up");
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     end(&mut node, limit).map_or("stays".to_owned(), |status| status.to_string())
 }
 
@@ -148,7 +149,7 @@ fn real_time(peer: &Peer) -> String {
     let script = "trap 'exit 7' 37; echo up > @/up; while :; do sleep 0.02; done";
     let mut node = peer.plan(&["bash", "-c", script]).start();
     node.wait_for("up", "up");
-    node.signal(37);
+    node.signal(RTMIN + 3);
     if end(&mut node, Duration::from_secs(8)) == Some(7) { "forwarded" } else { "**lost**" }.to_owned()
 }
 
@@ -208,7 +209,7 @@ fn term_before_setpgid(peer: &Peer) -> String {
     // On a busy host the test may miss those 400 ms.
     let is_child = |pid: &i32| kit::exe(*pid) == own || kit::fact(*pid, "Name") == "sleep";
     wait_until("the child is made", SOON, || kit::children(node.pid).iter().any(is_child));
-    node.signal(15);
+    node.signal(libc::SIGTERM);
     // The init also waits for the tracer, which is its orphan.
     match end(&mut node, Duration::from_secs(8)) {
         Some(status) => status.to_string(),

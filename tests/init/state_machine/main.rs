@@ -9,10 +9,12 @@ mod success;
 use std::time::Duration;
 
 use clusteros_init::unit::attributes::{Directory, EnvFile, Limit, UserOrGroup};
+use clusteros_init::unit::signal::RTMIN;
 use clusteros_init::unit::{
     Attributes, Event, ExitReason, ExitRule, GiveUp, GiveUpAction, Goal, Health, Kill, Kind, Need, Notice, NotifyFrom,
     Operation, Pid, Probe, Ready, Request, Restart, Rewrite, Role, Signal, Stage, Unit, UnitId,
 };
+use libc::{SIGABRT, SIGHUP, SIGIO, SIGKILL, SIGSEGV, SIGTERM, SIGURG, SIGUSR1, SIGWINCH};
 use scenario::Scenario;
 
 /// A unit called `name` with default settings.
@@ -69,7 +71,7 @@ fn a_node_starts_in_order_and_stops_in_reverse() {
     let mut scenario = started();
     scenario.at(5_000).handle(Event::Shutdown(Goal::Exit));
     scenario.at(5_010).exit("k3s", 0);
-    scenario.at(5_020).killed("gossip", 15);
+    scenario.at(5_020).killed("gossip", SIGTERM);
     scenario.exec_stop("wg0").exit_stop("wg0", 0);
     scenario.matches("start-and-stop");
 }
@@ -87,7 +89,7 @@ fn the_last_transitions_are_remembered_with_why() {
     let mut scenario = started();
     scenario.at(60_000).handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Restart }));
     wg0_goes_and_comes(&mut scenario, 60_100);
-    scenario.at(60_400).killed("gossip", 11);
+    scenario.at(60_400).killed("gossip", SIGSEGV);
     scenario.handle(Event::Request(Request { unit: UnitId(2), wish: Operation::Stop }));
     scenario.tick().exit("k3s", 78);
     scenario.handle(Event::Request(Request { unit: UnitId(3), wish: Operation::Start })).exec("k3s");
@@ -106,13 +108,15 @@ fn failures_back_off_and_say_what_comes_next() {
         Unit { restart: Restart::Never, ..unit("once") },
         Unit { permanent_exit: vec![ExitRule::Code(78)], ..unit("config") },
     ]);
+
     scenario.exec("crash").exec_failed("gone", 2).exec("full").exec("slow").exec("once").exec("config");
     scenario.next_fork_fails("full", 11);
-    scenario.at(10).exit("crash", 1).killed("once", 11).exit("config", 78).exit("full", 1);
+    scenario.at(10).exit("crash", 1).killed("once", SIGSEGV).exit("config", 78).exit("full", 1);
     scenario.exec("crash").exit("crash", 1);
     scenario.tick().exec("full").tick().exec("crash").exit("crash", 1);
-    scenario.tick().exec("crash").tick().killed("slow", 15);
-    scenario.at(200_000).killed("crash", 6);
+    scenario.tick().exec("crash").tick().killed("slow", SIGTERM);
+    scenario.at(200_000).killed("crash", SIGABRT);
+
     scenario.matches("failures");
 }
 
@@ -120,17 +124,21 @@ fn failures_back_off_and_say_what_comes_next() {
 fn a_unit_that_fails_too_often_is_given_up() {
     let rule = GiveUp { after: 3, within: Duration::from_secs(60), then: GiveUpAction::Stay };
     let mut scenario = Scenario::new(vec![Unit { give_up: Some(rule), ..unit("crash") }, unit("other")]);
+
     scenario.exec("crash").exec("other").next_fork_fails("crash", 11).at(10).exit("crash", 1);
-    scenario.tick().exec("crash").exit("crash", 1).tick().exec("crash").killed("crash", 11);
+    scenario.tick().exec("crash").exit("crash", 1).tick().exec("crash").killed("crash", SIGSEGV);
     scenario.status();
+
     // After a start request the old failures do not count.
     scenario
         .at(9_000)
         .handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Start }))
         .exec("crash")
         .exit("crash", 2);
+
     // A failure is forgotten after a minute.
     scenario.exec("crash").at(60_000).exit("crash", 2).tick().exec("crash").at(70_000).exit("crash", 2).status();
+
     scenario.matches("give-up");
 }
 
@@ -146,17 +154,21 @@ fn a_unit_that_is_given_up_can_end_the_node_with_its_status() {
         let main = Unit { main: true, restart: Restart::Never, ..unit("main") };
         let crash = Unit { give_up: Some(rule), ..unit("crash") };
         let mut scenario = Scenario::with_goal(vec![crash, unit("other"), main], own);
+
         scenario.exec("crash").exec("other").exec("main");
-        scenario.at(10).killed("crash", 6).exit("main", 0).killed("other", 15);
+        scenario.at(10).killed("crash", SIGABRT).exit("main", 0).killed("other", SIGTERM);
+
         scenario.halted_with(goal, 134);
         if name == "shutdown" {
             scenario.matches("give-up-shutdown");
         }
     }
+
     // If the unit's last exit status was 0, the node still exits with 1.
     let rule = GiveUp { after: 1, within: Duration::from_secs(60), then: GiveUpAction::Shutdown };
     let mut scenario = Scenario::new(vec![Unit { give_up: Some(rule), ..unit("a") }]);
     scenario.exec("a").exit("a", 0).halted_with(Goal::Exit, 1);
+
     // A unit without restarts gives up at its first failure, whatever the count in `give-up`. A permanent failure does
     // not shut the node down.
     let rule = GiveUp { then: GiveUpAction::Shutdown, ..GiveUp::default() };
@@ -171,15 +183,20 @@ fn a_probe_asks_again_and_again() {
     let ready = Ready::Probe(Probe { argv: vec!["ask".to_owned()], every: Duration::from_secs(1), ..Probe::default() });
     let start_timeout = Some(Duration::from_secs(30));
     let mut scenario = Scenario::new(vec![Unit { ready, start_timeout, ..unit("a") }, unit("b")]);
+
     scenario.exec("a").exec("b").at(100).exit_probe("a", 1).status().tick().no_probe("a", 2);
     scenario.next_fork_fails("a", 11).tick().tick();
+
     // The probe hangs. It is killed, and the next one starts only after its end.
     scenario.tick().at(9_000).killed_probe("a").tick().at(11_000).exit_probe("a", 0);
+
     // A unit that is up is not probed. After a restart it is probed again.
     scenario.at(60_000).exit("a", 1).exec("a").status();
+
     // The probe is killed with its unit, and its result is ignored.
     scenario.at(61_000).exit("a", 1).exit_probe("a", 0).at(62_000).exec("a");
-    scenario.handle(Event::Shutdown(Goal::Exit)).killed_probe("a").killed("a", 15).killed("b", 15);
+    scenario.handle(Event::Shutdown(Goal::Exit)).killed_probe("a").killed("a", SIGTERM).killed("b", SIGTERM);
+
     scenario.matches("probe");
 }
 
@@ -198,17 +215,22 @@ fn a_finish_command_runs_after_each_end() {
         Unit { finish: finish.clone(), stop: Some(vec!["undo".into()]), ..unit("a") },
         Unit { binds: vec![UnitId(0)], finish, stop_timeout: Duration::from_secs(2), ..unit("b") },
     ]);
+
     scenario.exec("a").at(10).exec("b").at(100).exit("b", 3).status().at(110).exit_finish("b", 0);
     scenario.tick().exec("b");
+
     // The backoff counts from the last start, so the finish command does not extend it.
-    scenario.at(1_000).killed("b", 11).at(2_000).exit_finish("b", 9).exec("b");
+    scenario.at(1_000).killed("b", SIGSEGV).at(2_000).exit_finish("b", 9).exec("b");
     scenario.next_fork_fails("b", 12).at(2_500).exit("b", 0).tick().exec_failed("b", 2);
     scenario.at(40_000).tick().exec("b");
+
     // The finish command hangs, and is killed.
     scenario.at(50_000).exit("b", 1).tick().killed_finish("b").exec("b");
+
     // A stopped unit also runs its finish command. The unit that it binds to stops only after that.
-    scenario.at(60_000).handle(Event::Shutdown(Goal::Exit)).killed("b", 15).exit_finish("b", 0);
-    scenario.killed("a", 9).exec_stop("a").exit_stop("a", 0).exit_finish("a", 0);
+    scenario.at(60_000).handle(Event::Shutdown(Goal::Exit)).killed("b", SIGTERM).exit_finish("b", 0);
+    scenario.killed("a", SIGKILL).exec_stop("a").exit_stop("a", 0).exit_finish("a", 0);
+
     scenario.matches("finish");
 }
 
@@ -224,23 +246,33 @@ fn a_stop_command_knows_what_the_stop_is_for() {
         Unit { needs: vec![need(1)], stop: stop("drain"), stop_timeout: Duration::from_secs(60), ..oneshot("node") },
     ]);
     let ask = |unit: u16, wish| Event::Request(Request { unit: UnitId(unit), wish });
+
     scenario.exec("pods").exit("pods", 0).exec("k3s").ready("k3s").exec("node").exit("node", 0);
+
     // A crash and a restart of k3s affect neither pods nor node.
     scenario.at(100_000).exit("k3s", 0).exec("k3s").ready("k3s");
     scenario
         .at(200_000)
         .handle(ask(1, Operation::Restart))
         .exit_stop("k3s", 0)
-        .killed("k3s", 15)
+        .killed("k3s", SIGTERM)
         .exec("k3s")
         .ready("k3s");
+
     // A stop of pods also stops k3s.
-    scenario.at(300_000).handle(ask(0, Operation::Stop)).exit_stop("k3s", 0).killed("k3s", 15).exit_stop("pods", 0);
+    scenario
+        .at(300_000)
+        .handle(ask(0, Operation::Stop))
+        .exit_stop("k3s", 0)
+        .killed("k3s", SIGTERM)
+        .exit_stop("pods", 0);
     scenario.handle(ask(0, Operation::Start)).exec("pods").exit("pods", 0).exec("k3s").ready("k3s");
+
     // The node shuts down. The stop command of node, the drain, runs first, and each later stop has less time left.
     scenario.at(400_000).handle(Event::Shutdown(Goal::Exit)).at(420_000).exit_stop("node", 0);
     scenario.at(421_000).exit_stop("k3s", 0).at(425_000).exit("k3s", 0).at(426_000).handle(Event::Shutdown(Goal::Exit));
     scenario.exit_stop("pods", 0);
+
     scenario.matches("stopping");
 }
 
@@ -249,14 +281,20 @@ fn a_done_unit_stays_done_while_its_finish_command_runs() {
     let finish = Some(vec!["clean".to_owned()]);
     let done = Unit { restart: Restart::OnFailure, ready: Ready::Notify, finish, ..unit("done") };
     let mut scenario = Scenario::new(vec![done, Unit { binds: vec![UnitId(0)], ..unit("bound") }]);
+
     scenario.exec("done").ready("done").exec("bound").at(10).exit("done", 0).at(20).exit_finish("done", 0);
+
     // The third request to shut down does not wait for the finish command.
-    scenario.at(100).handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Restart })).killed("bound", 15);
+    scenario
+        .at(100)
+        .handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Restart }))
+        .killed("bound", SIGTERM);
     scenario.exec("done").exit("done", 1);
     for _ in 0..3 {
         scenario.handle(Event::Shutdown(Goal::Exit));
     }
     scenario.killed_finish("done");
+
     scenario.matches("finish-done");
 }
 
@@ -269,18 +307,23 @@ fn a_unit_that_misses_its_watchdog_is_ended() {
         Unit { watchdog, ..unit("b") },
         unit("c"),
     ]);
+
     scenario.exec("a").exec("b").exec("c").at(5_000).ready("a").sends("b", Notice::Watchdog);
     scenario.at(14_000).sends("a", Notice::Watchdog);
+
     // `a` changes its watchdog interval, misses it, and dies of ABRT. `b` ignores ABRT, and is killed.
     scenario.at(14_500).sends("a", Notice::WatchdogSpan(Duration::from_secs(3)));
-    scenario.at(15_000).tick().tick().killed("a", 6).tick().killed("b", 9);
+    scenario.at(15_000).tick().tick().killed("a", SIGABRT).tick().killed("b", SIGKILL);
     scenario.exec("a").exec("b");
+
     // A unit can trigger the watchdog itself, even before it is ready, and even without `watchdog` in the table.
-    scenario.at(40_000).sends("a", Notice::WatchdogTrigger).killed("a", 6);
-    scenario.sends("c", Notice::WatchdogTrigger).killed("c", 6);
+    scenario.at(40_000).sends("a", Notice::WatchdogTrigger).killed("a", SIGABRT);
+    scenario.sends("c", Notice::WatchdogTrigger).killed("c", SIGABRT);
+
     // `b` disables its watchdog. During a shutdown no watchdog is active.
     scenario.sends("b", Notice::WatchdogSpan(Duration::ZERO)).tick().exec("a").ready("a");
     scenario.handle(Event::Shutdown(Goal::Exit)).tick().status();
+
     scenario.matches("watchdog");
 }
 
@@ -290,7 +333,7 @@ fn a_unit_without_restart_fails_at_its_time_limit() {
     let slow = Unit { kind: Kind::Oneshot, restart: Restart::Never, start_timeout, ..unit("slow") };
     let silent = Unit { restart: Restart::Never, watchdog: Some(Duration::from_secs(9)), ..unit("silent") };
     let mut scenario = Scenario::new(vec![slow, silent]);
-    scenario.exec("slow").exec("silent").tick().killed("slow", 15).tick().killed("silent", 6).tick();
+    scenario.exec("slow").exec("silent").tick().killed("slow", SIGTERM).tick().killed("silent", SIGABRT).tick();
     scenario.matches("never-again");
 }
 
@@ -299,18 +342,19 @@ fn a_start_request_during_the_stop_of_a_failed_unit_skips_the_backoff() {
     let start_timeout = Some(Duration::from_secs(5));
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, start_timeout, ..unit("slow") }]);
     scenario.exec("slow").tick().handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Start }));
-    scenario.killed("slow", 15).exec("slow");
+    scenario.killed("slow", SIGTERM).exec("slow");
     scenario.matches("asked-while-it-stops");
 }
 
 #[test]
 fn a_signal_is_passed_on_as_its_unit_wants_it() {
-    let forward = vec![Signal(28), Signal(23), Signal(43)];
-    let rewrite = vec![Rewrite { from: Signal(28), to: Some(Signal(10)) }, Rewrite { from: Signal(23), to: None }];
+    let forward = vec![Signal(SIGWINCH), Signal(SIGURG), Signal(RTMIN + 9)];
+    let rewrite =
+        vec![Rewrite { from: Signal(SIGWINCH), to: Some(Signal(SIGUSR1)) }, Rewrite { from: Signal(SIGURG), to: None }];
     let mut scenario = Scenario::new(vec![Unit { forward, rewrite, ..unit("a") }, unit("b")]);
-    scenario.handle(Event::Forwarded(Signal(28)));
+    scenario.handle(Event::Forwarded(Signal(SIGWINCH)));
     scenario.exec("a").exec("b");
-    for signal in [28, 23, 43, 29] {
+    for signal in [SIGWINCH, SIGURG, RTMIN + 9, SIGIO] {
         scenario.handle(Event::Forwarded(Signal(signal)));
     }
     scenario.matches("forward");
@@ -318,10 +362,10 @@ fn a_signal_is_passed_on_as_its_unit_wants_it() {
 
 #[test]
 fn a_reload_signals_a_unit_that_is_up_and_has_a_reload_signal() {
-    let mut scenario = Scenario::new(vec![Unit { reload_signal: Some(Signal(1)), ..unit("a") }, unit("b")]);
+    let mut scenario = Scenario::new(vec![Unit { reload_signal: Some(Signal(SIGHUP)), ..unit("a") }, unit("b")]);
     let reload = |unit| Event::Request(Request { unit: UnitId(unit), wish: Operation::Reload });
     scenario.handle(reload(0)).exec("a").exec("b").handle(reload(0)).handle(reload(1));
-    scenario.handle(Event::Shutdown(Goal::Exit)).handle(reload(0)).killed("a", 15).killed("b", 15);
+    scenario.handle(Event::Shutdown(Goal::Exit)).handle(reload(0)).killed("a", SIGTERM).killed("b", SIGTERM);
     scenario.matches("reload-signal");
 }
 
@@ -343,6 +387,7 @@ fn every_failure_before_exec_is_named() {
         ..Attributes::default()
     };
     let mut scenario = Scenario::new(vec![web]);
+
     for (stage, errno, detail) in [
         (Stage::Passwd, 2, 0),
         (Stage::GroupFile, 2, 0),
@@ -375,6 +420,7 @@ fn every_failure_before_exec_is_named() {
     ] {
         scenario.stopped_at("web", stage, errno, detail).tick();
     }
+
     scenario.matches("attributes");
 }
 
@@ -383,7 +429,7 @@ fn a_deaf_unit_is_killed_and_a_stuck_one_is_left_behind() {
     let mut scenario = Scenario::new(vec![unit("deaf"), unit("stuck")]);
     scenario.exec("deaf").exec("stuck");
     scenario.at(1_000).handle(Event::Shutdown(Goal::PowerOff));
-    scenario.at(11_000).tick().killed("deaf", 9);
+    scenario.at(11_000).tick().killed("deaf", SIGKILL);
     scenario.orphans(1);
     scenario.at(21_000).tick().tick().tick();
     scenario.matches("deaf-and-stuck");
@@ -395,8 +441,8 @@ fn asking_again_hurries_and_a_third_time_kills() {
     scenario.exec("a").exec("b");
     scenario.at(1_000).handle(Event::Shutdown(Goal::Exit));
     scenario.at(1_100).handle(Event::Shutdown(Goal::Exit));
-    scenario.at(1_200).killed("a", 15);
-    scenario.at(1_300).handle(Event::Shutdown(Goal::Exit)).killed("b", 9);
+    scenario.at(1_200).killed("a", SIGTERM);
+    scenario.at(1_300).handle(Event::Shutdown(Goal::Exit)).killed("b", SIGKILL);
     scenario.matches("hurry");
 }
 
@@ -405,7 +451,7 @@ fn after_a_second_request_each_unit_has_a_second_to_stop() {
     let mut scenario = Scenario::new(vec![unit("a"), Unit { needs: vec![need(0)], ..unit("b") }]);
     scenario.exec("a").exec("b");
     scenario.at(1_000).handle(Event::Shutdown(Goal::Exit));
-    scenario.at(1_100).handle(Event::Shutdown(Goal::Exit)).tick().killed("b", 9).at(2_900).killed("a", 15);
+    scenario.at(1_100).handle(Event::Shutdown(Goal::Exit)).tick().killed("b", SIGKILL).at(2_900).killed("a", SIGTERM);
     scenario.matches("hurry-in-order");
 }
 
@@ -416,7 +462,7 @@ fn the_end_of_the_command_is_the_end_of_the_node() {
     let mut scenario = Scenario::new(vec![unit("side"), command.clone()]);
     scenario.exec("side").exec("main");
     scenario.orphans(2);
-    scenario.at(3_000).killed("main", 9).killed("side", 15);
+    scenario.at(3_000).killed("main", SIGKILL).killed("side", SIGTERM);
     scenario.orphans(0).at(3_200).orphan_ends();
     scenario.matches("command");
 
@@ -435,7 +481,7 @@ fn a_foreign_notification_and_refused_requests_change_nothing() {
     scenario.ready("a");
     scenario.handle(Event::Shutdown(Goal::Exit));
     scenario.handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Start }));
-    scenario.killed("a", 15);
+    scenario.killed("a", SIGTERM);
     scenario.matches("refused");
 }
 
@@ -463,7 +509,7 @@ fn a_service_hands_over_to_another_process() {
     scenario.at(20).handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Stop }));
     scenario
         .at(30)
-        .handle(Event::Exited { pid: Pid(501), how: ExitReason::Signal { signal: Signal(15), core: false } })
+        .handle(Event::Exited { pid: Pid(501), how: ExitReason::Signal { signal: Signal(SIGTERM), core: false } })
         .status();
     scenario.matches("hands-over");
 
@@ -476,7 +522,7 @@ fn a_service_hands_over_to_another_process() {
 
 #[test]
 fn a_reload_is_done_when_the_service_says_so() {
-    let reload_signal = Some(Signal(1));
+    let reload_signal = Some(Signal(SIGHUP));
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, reload_signal, ..unit("web") }]);
     let reload = || Event::Request(Request { unit: UnitId(0), wish: Operation::Reload });
     scenario.exec("web").ready("web").at(10).handle(reload()).sends("web", Notice::Reloading).status();
@@ -538,6 +584,7 @@ fn a_service_that_goes_into_the_background_is_followed_and_told_how_to_stay() {
 fn a_process_group_is_not_killed_once_another_unit_has_its_number() {
     let mut scenario = Scenario::new(vec![unit("first"), unit("second")]);
     scenario.exec("first").exec("second").at(2_000).group_survives(true).exit("first", 1);
+
     // The leftovers of the first unit have left its process group, so the kernel can reuse its id as a pid.
     scenario
         .next_pid(101)
@@ -550,6 +597,7 @@ fn a_process_group_is_not_killed_once_another_unit_has_its_number() {
         .tick()
         .group_survives(false)
         .tick();
+
     scenario.status().matches("group-number-reused");
 }
 
@@ -569,9 +617,12 @@ fn a_oneshot_leaves_the_service_that_it_has_started() {
     let exec = ["service", "nginx", "start"].map(str::to_owned).to_vec();
     let start = Unit { kind: Kind::Oneshot, exec, ..unit("start") };
     let mut scenario = Scenario::new(vec![start]);
+
     scenario.exec("start").at(10).continues_as(500).group_survives(true).exit("start", 0).status();
+
     // The service runs already.
     scenario.at(1_000).handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Start })).status();
+
     scenario.at(2_000).handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Restart })).status();
     scenario
         .at(2_010)
@@ -582,12 +633,14 @@ fn a_oneshot_leaves_the_service_that_it_has_started() {
         .continues_as(501)
         .group_survives(true)
         .exit("start", 0);
+
     scenario
         .at(3_000)
         .handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Stop }))
         .at(3_010)
         .group_survives(false)
         .tick();
+
     scenario.status().history("start").matches("starts-a-service");
 }
 
@@ -595,14 +648,17 @@ fn a_oneshot_leaves_the_service_that_it_has_started() {
 fn a_service_has_as_long_as_it_asks_for() {
     let more = || Notice::ExtendTimeout(Duration::from_secs(20));
     let mut scenario = Scenario::with_goal(vec![Unit { ready: Ready::Notify, ..unit("db") }], Goal::Exit);
+
     scenario.exec("db").at(89_000).sends("db", more()).at(108_000).sends("db", more()).at(127_000).sends("db", more());
     scenario.at(140_000).ready("db").handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Stop }));
     for second in (150..400).step_by(15) {
         scenario.at(second * 1_000).sends("db", more());
     }
+
     // Only the node's shutdown timeout limits the stop.
     scenario.handle(Event::Shutdown(Goal::Exit)).sends("db", Notice::ExtendTimeout(Duration::from_secs(3600))).status();
-    scenario.at(600_000).tick().killed("db", 9);
+    scenario.at(600_000).tick().killed("db", SIGKILL);
+
     scenario.matches("extended");
 }
 
@@ -614,7 +670,7 @@ fn a_service_that_asks_for_time_without_end_leaves_half_of_it_to_others() {
     for second in 101..130 {
         scenario.at(second * 1_000).sends("web", Notice::ExtendTimeout(Duration::from_secs(20)));
     }
-    scenario.tick().killed("web", 9).status().at(131_000).killed("db", 15).matches("extended-without-end");
+    scenario.tick().killed("web", SIGKILL).status().at(131_000).killed("db", SIGTERM).matches("extended-without-end");
 }
 
 #[test]
@@ -633,7 +689,7 @@ fn what_a_service_says_of_its_end_is_not_said_of_its_successor() {
 fn a_service_that_says_that_it_stops_has_its_stop_timeout_for_it() {
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, ..unit("web") }]);
     scenario.exec("web").ready("web").at(1_000).sends("web", Notice::Stopping).status().at(40_000).tick();
-    scenario.killed("web", 15);
+    scenario.killed("web", SIGTERM);
     scenario.matches("says-that-it-stops");
 }
 
@@ -652,13 +708,19 @@ fn a_want_is_waited_for_thirty_seconds_and_no_longer() {
 fn a_stop_command_that_fails_does_not_stop_the_stop() {
     let with_stop = Unit { stop: Some(vec!["undo".into()]), ..unit("a") };
     let mut scenario = Scenario::new(vec![with_stop.clone()]);
-    scenario.exec("a").at(100).handle(Event::Shutdown(Goal::Exit)).exec_stop("a").exit_stop("a", 3).killed("a", 15);
+    scenario
+        .exec("a")
+        .at(100)
+        .handle(Event::Shutdown(Goal::Exit))
+        .exec_stop("a")
+        .exit_stop("a", 3)
+        .killed("a", SIGTERM);
     scenario.matches("stop-command-fails");
 
     let mut scenario = Scenario::new(vec![with_stop]);
     scenario.exec("a");
     scenario.next_fork_fails("a", 12);
-    scenario.at(100).handle(Event::Shutdown(Goal::Exit)).killed("a", 15);
+    scenario.at(100).handle(Event::Shutdown(Goal::Exit)).killed("a", SIGTERM);
     scenario.matches("stop-command-not-made");
 }
 
@@ -667,8 +729,8 @@ fn logd_stops_last() {
     let logd = Unit { last: true, ..unit("logd") };
     let mut scenario = Scenario::new(vec![unit("a"), logd]);
     scenario.exec("logd").exec("a");
-    scenario.at(10).killed("logd", 9).tick().exec("logd");
-    scenario.at(2_000).handle(Event::Shutdown(Goal::Exit)).killed("a", 15).at(2_010).exit("logd", 0);
+    scenario.at(10).killed("logd", SIGKILL).tick().exec("logd");
+    scenario.at(2_000).handle(Event::Shutdown(Goal::Exit)).killed("a", SIGTERM).at(2_010).exit("logd", 0);
     scenario.matches("logd");
 }
 
@@ -678,13 +740,20 @@ fn logd_comes_back_while_others_stop() {
     let mut scenario = Scenario::new(vec![unit("a"), logd]);
     scenario.exec("logd").exec("a").at(10_000).handle(Event::Shutdown(Goal::Exit));
     // A unit that stops may write more than its pipe holds, so logd has to run.
-    scenario.killed("logd", 9).exec("logd").at(10_500).killed("logd", 9).exec("logd").at(11_000).killed("a", 15);
+    scenario
+        .killed("logd", SIGKILL)
+        .exec("logd")
+        .at(10_500)
+        .killed("logd", SIGKILL)
+        .exec("logd")
+        .at(11_000)
+        .killed("a", SIGTERM);
     scenario.matches("logd-comes-back");
 }
 
 #[test]
 fn an_ending_names_its_signal() {
-    let core = ExitReason::Signal { signal: Signal(11), core: true };
+    let core = ExitReason::Signal { signal: Signal(SIGSEGV), core: true };
     assert_eq!(clusteros_init::unit::messages::describe_exit(core), "was killed by SIGSEGV and left a core dump");
     assert_eq!(clusteros_init::unit::messages::describe_exit(ExitReason::Code(3)), "exited with status 3");
 }
@@ -699,8 +768,10 @@ fn modified(units: Vec<Unit>, change: impl FnOnce(&mut [Unit])) -> Vec<Unit> {
 #[test]
 fn a_reload_restarts_what_changed_and_what_binds_to_it() {
     let mut scenario = started();
+
     // The same table changes nothing.
     scenario.at(50_000).reload(node(), &[]);
+
     // A changed policy applies without a restart. wg0 is done, and runs again with its new arguments.
     let policy = |units: &mut [Unit]| units[2].restart = Restart::Never;
     scenario.at(60_000).reload(modified(node(), policy), &[]);
@@ -710,6 +781,7 @@ fn a_reload_restarts_what_changed_and_what_binds_to_it() {
     };
     scenario.at(70_000).reload(modified(node(), exec), &[]);
     wg0_goes_and_comes(&mut scenario, 70_100);
+
     scenario.matches("reload-restarts");
 }
 
@@ -721,7 +793,7 @@ fn a_changed_unit_starts_again_also_if_it_was_stopped_and_started_before_it_coul
     scenario.at(10).reload(modified(units(), |units| units[0].exec.push("-v".into())), &[]);
     let asked = |wish| Event::Request(Request { unit: UnitId(0), wish });
     scenario.at(20).handle(asked(Operation::Stop)).handle(asked(Operation::Start));
-    scenario.at(30).killed("above", 15).killed("below", 15).exec("below").exec("above");
+    scenario.at(30).killed("above", SIGTERM).killed("below", SIGTERM).exec("below").exec("above");
     scenario.matches("reload-and-stop-and-start");
 }
 
@@ -736,24 +808,28 @@ fn a_failed_unit_that_is_skipped_meanwhile_ends_no_node() {
     // The unit has failed, and its condition becomes false before it has stopped.
     scenario.exec("web").at(5_000).tick();
     scenario.at(6_000).reload(vec![Unit { when, ..once }], &[("web", "there is no /a")]);
-    scenario.at(7_000).killed("web", 15).matches("failed-and-skipped");
+    scenario.at(7_000).killed("web", SIGTERM).matches("failed-and-skipped");
 }
 
 #[test]
 fn a_reload_stops_what_is_removed_in_reverse_and_forgets_it() {
     let mut scenario = started();
+
     // The reload removes gossip and wg0, and adds web. k3s stays without its dependencies.
     let k3s = Unit { binds: vec![], wants: vec![], ..node().remove(3) };
     let units = || vec![unit("web"), node().remove(0), k3s.clone()];
     scenario.at(60_000).reload(units(), &[]).status();
     scenario.handle(Event::Request(Request { unit: UnitId(4), wish: Operation::Start }));
+
     // A second reload does not report the units that are still stopping.
     scenario.at(60_050).reload(units(), &[]);
     scenario.exec("web");
+
     // Gossip wants wg0, so it stops first.
-    scenario.at(60_100).killed("gossip", 15);
+    scenario.at(60_100).killed("gossip", SIGTERM);
     scenario.exec_stop("wg0").exit_stop("wg0", 0);
     scenario.at(60_200).handle(Event::Shutdown(Goal::Exit)).reload(node(), &[]);
+
     scenario.matches("reload-removes");
 }
 
@@ -765,8 +841,10 @@ fn a_reload_takes_up_failed_units_and_conditions() {
         vec![config, unit("crash"), unit("disk"), Unit { enabled: false, ..unit("off") }, unit("on")]
     };
     let mut scenario = Scenario::new(units());
+
     scenario.at(10).exec("config").exec("crash").exec("disk").exec("on");
     scenario.at(20).exit("config", 78).exit("crash", 1).exec("crash").exit("crash", 1).status();
+
     let second = modified(units(), |units| {
         units[0].env.insert("FIXED".into(), "1".into());
         units[1].exec = vec!["fine".into()];
@@ -775,14 +853,16 @@ fn a_reload_takes_up_failed_units_and_conditions() {
         units[4].enabled = false;
     });
     scenario.at(30).reload(second.clone(), &[("disk", "there is no /data")]);
-    scenario.at(40).killed("disk", 15).killed("on", 15).status();
+    scenario.at(40).killed("disk", SIGTERM).killed("on", SIGTERM).status();
+
     // The disk exists now: each reload checks the conditions of skipped units again.
     scenario.at(50).reload(second.clone(), &[]);
     scenario.matches("reload-conditions");
+
     // The disk exists again before the unit has stopped.
     let mut scenario = Scenario::new(units());
     scenario.at(10).exec("disk").at(30).reload(second.clone(), &[("disk", "there is no /data")]);
-    scenario.at(35).reload(second, &[]).at(40).killed("disk", 15).exec("disk");
+    scenario.at(35).reload(second, &[]).at(40).killed("disk", SIGTERM).exec("disk");
 }
 
 #[test]
@@ -791,7 +871,7 @@ fn a_unit_that_does_not_stop_leaves_time_for_the_others() {
     let needs = vec![Need { unit: UnitId(0), optional: false }];
     let web = Unit { needs, stop_timeout: Duration::from_secs(60), ..unit("web") };
     let mut scenario = Scenario::new(vec![unit("db"), web]);
-    scenario.exec("db").exec("web").at(1_000).handle(Event::Shutdown(Goal::Exit)).tick().killed("web", 9);
+    scenario.exec("db").exec("web").at(1_000).handle(Event::Shutdown(Goal::Exit)).tick().killed("web", SIGKILL);
     scenario.at(35_000).exit("db", 0).matches("shared-budget");
 }
 
@@ -803,23 +883,27 @@ fn behind_a_shell_the_service_has_its_time_too() {
     let restart = |scenario: &mut Scenario| {
         scenario.handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Restart }));
     };
+
     scenario.exec("base").exec("shell").at(100);
+
     // The service ends after a while.
     restart(&mut scenario);
     scenario
         .group_survives(true)
-        .killed("shell", 15)
+        .killed("shell", SIGTERM)
         .status()
         .tick()
         .group_survives(false)
         .tick()
         .exit_finish("shell", 0);
-    scenario.killed("base", 15).exec("base").exec("shell");
+    scenario.killed("base", SIGTERM).exec("base").exec("shell");
+
     // The service does not end.
     scenario.at(20_000);
     restart(&mut scenario);
-    scenario.group_survives(true).killed("shell", 15).at(29_999).tick().tick();
-    scenario.group_survives(false).tick().exit_finish("shell", 0).killed("base", 15);
+    scenario.group_survives(true).killed("shell", SIGTERM).at(29_999).tick().tick();
+    scenario.group_survives(false).tick().exit_finish("shell", 0).killed("base", SIGTERM);
+
     scenario.matches("behind-a-shell");
 }
 
@@ -843,11 +927,13 @@ fn a_unit_that_announced_its_stop_has_no_watchdog() {
 fn at_the_end_of_the_node_a_stop_command_leaves_time_for_its_service() {
     let stop = Some(vec!["wait".to_owned()]);
     let mut scenario = Scenario::new(vec![Unit { stop, stop_timeout: Duration::from_secs(90), ..unit("a") }]);
+
     scenario.exec("a").at(10).handle(Event::Shutdown(Goal::Exit)).exec_stop("a").tick();
+
     // The shell exits before the killed stop command does, and the service still runs.
     scenario
         .group_survives(true)
-        .killed("a", 15)
+        .killed("a", SIGTERM)
         .killed_stop("a")
         .at(40_000)
         .group_survives(false)
@@ -866,8 +952,16 @@ fn done_units_take_no_share_of_the_shutdown_budget() {
     let behind = Unit { needs: need(2), ..once("behind") };
     let shares = Unit { needs: need(3), ..long("shares") };
     let mut scenario = Scenario::new(vec![once("first"), web, unit("last"), behind, shares]);
+
     scenario.exec("first").exit("first", 0).exec("web").exec("last").exec("behind").exit("behind", 0).exec("shares");
-    scenario.handle(Event::Shutdown(Goal::Exit)).tick().killed("shares", 9).exit("last", 0).at(50_000).exit("web", 0);
+    scenario
+        .handle(Event::Shutdown(Goal::Exit))
+        .tick()
+        .killed("shares", SIGKILL)
+        .exit("last", 0)
+        .at(50_000)
+        .exit("web", 0);
+
     scenario.matches("shared-budget-done");
 }
 
@@ -876,6 +970,7 @@ fn a_suspended_node_misses_no_deadline() {
     let watched = |name: &str| Unit { watchdog: Some(Duration::from_secs(3)), ..unit(name) };
     let once = Unit { kind: Kind::Oneshot, start_timeout: Some(Duration::from_secs(12)), ..unit("migrate") };
     let mut scenario = Scenario::new(vec![watched("a"), watched("b"), once]);
+
     scenario.exec("a").exec("b").exec("migrate").at(1_000).suspend(20_000);
     scenario
         .sends("a", Notice::Watchdog)
@@ -883,6 +978,7 @@ fn a_suspended_node_misses_no_deadline() {
         .at(30_000)
         .sends("a", Notice::Watchdog)
         .exit("migrate", 0);
+
     scenario.matches("asleep");
 }
 
@@ -899,6 +995,7 @@ fn a_deadline_is_extended_only_once() {
     let deaf = Unit { stop_timeout: Duration::from_secs(3), ..unit("deaf") };
     let once = Unit { kind: Kind::Oneshot, start_timeout: Some(Duration::from_secs(5)), ..unit("once") };
     let mut scenario = Scenario::new(vec![watched, deaf, once]);
+
     scenario
         .exec("hangs")
         .exec("deaf")
@@ -907,6 +1004,7 @@ fn a_deadline_is_extended_only_once() {
     for _ in 0..4 {
         scenario.suspend(3_300).handle(Event::Tick);
     }
+
     scenario.matches("asleep-again-and-again");
 }
 
@@ -918,7 +1016,7 @@ fn a_unit_stuck_in_the_kernel_has_failed() {
     scenario.exec("migrate").exec("asked").tick().tick().tick().status();
     scenario.at(50_000).handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Start }));
     // The processes finally exit. Only the unit with a start request runs again.
-    scenario.at(60_000).killed("migrate", 9).killed("asked", 9).matches("stuck-and-failed");
+    scenario.at(60_000).killed("migrate", SIGKILL).killed("asked", SIGKILL).matches("stuck-and-failed");
 }
 
 #[test]
@@ -928,6 +1026,7 @@ fn what_is_done_is_undone_though_it_was_to_stop_before_that() {
     let other = Unit { name: "other".to_owned(), finish, ..mount.clone() };
     let mut scenario = Scenario::new(vec![mount, Unit { wants: vec![UnitId(0)], ..unit("web") }, other]);
     let asked = |wish| Event::Request(Request { unit: UnitId(2), wish });
+
     // A stop request while the finish command runs.
     scenario
         .exec("mount")
@@ -948,15 +1047,17 @@ fn what_is_done_is_undone_though_it_was_to_stop_before_that() {
         .exit("other", 1)
         .exit_finish("other", 0)
         .handle(asked(Operation::Stop));
+
     // The node shuts down before `mount` is done. `web`, which no longer waited for it, stops first.
     scenario.at(30_000).tick().exec("web").at(40_000).handle(Event::Shutdown(Goal::Exit)).at(40_100).exit("mount", 0);
-    scenario.killed("web", 15).exit_stop("mount", 0).matches("done-and-undone");
+    scenario.killed("web", SIGTERM).exit_stop("mount", 0).matches("done-and-undone");
 }
 
 #[test]
 fn a_restart_is_not_forgotten_for_a_stop_and_a_start_before_it_could_begin() {
     let mut scenario = Scenario::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..unit("web") }]);
     let asked = |wish| Event::Request(Request { unit: UnitId(0), wish });
+
     scenario
         .exec("db")
         .exec("web")
@@ -964,10 +1065,11 @@ fn a_restart_is_not_forgotten_for_a_stop_and_a_start_before_it_could_begin() {
         .handle(asked(Operation::Restart))
         .handle(asked(Operation::Stop))
         .handle(asked(Operation::Start));
-    scenario.at(20).killed("web", 15).killed("db", 15).exec("db").exec("web");
+    scenario.at(20).killed("web", SIGTERM).killed("db", SIGTERM).exec("db").exec("web");
+
     // A pending stop request is kept, too.
     scenario.at(30).handle(asked(Operation::Stop)).handle(asked(Operation::Start));
-    scenario.at(40).killed("web", 15).killed("db", 15).exec("db").exec("web").matches("stop-and-start");
+    scenario.at(40).killed("web", SIGTERM).killed("db", SIGTERM).exec("db").exec("web").matches("stop-and-start");
 }
 
 #[test]
@@ -992,7 +1094,7 @@ fn a_unit_whose_health_probes_fail_in_a_row_is_started_again() {
     // A probe that cannot start for lack of resources does not count as a failure.
     scenario.tick().no_probe("web", 12).tick().exit_probe("web", 1);
     // The next probe hangs, which is the second failure.
-    scenario.tick().tick().killed_probe("web").killed("web", 15).exec("web");
+    scenario.tick().tick().killed_probe("web").killed("web", SIGTERM).exec("web");
     scenario.tick().exit_probe("web", 0).matches("health");
 }
 
@@ -1067,10 +1169,12 @@ fn a_unit_that_is_no_longer_skipped_waits_for_its_wants() {
         vec![db, Unit { when: when(path), wants: vec![UnitId(0)], ..unit("web") }]
     };
     let mut scenario = Scenario::new(units("/a"));
+
     // At the first start, `web` times out waiting for `db`.
     scenario.exec("db").at(30_000).tick().exec("web").at(40_000).ready("db");
+
     scenario.at(50_000).reload(units("/b"), &[("db", "there is no /b"), ("web", "there is no /b")]);
-    scenario.killed("db", 15).killed("web", 15).at(90_000).reload(units("/b"), &[]).exec("db").status();
+    scenario.killed("db", SIGTERM).killed("web", SIGTERM).at(90_000).reload(units("/b"), &[]).exec("db").status();
     scenario.at(91_000).ready("db").exec("web").matches("wants-after-skip");
 }
 
@@ -1083,7 +1187,7 @@ fn a_reload_does_not_report_stopped_units_as_restarted() {
     };
     let mut scenario = Scenario::new(units("/a", "old"));
     let skip = [("disk", "there is no /b")];
-    scenario.exec("disk").at(10).reload(units("/b", "old"), &skip).killed("disk", 15).killed("web", 15);
+    scenario.exec("disk").at(10).reload(units("/b", "old"), &skip).killed("disk", SIGTERM).killed("web", SIGTERM);
     scenario.handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Restart }));
     scenario.at(20).reload(units("/b", "new"), &skip).matches("reload-idle");
 }
@@ -1100,13 +1204,16 @@ fn a_command_that_is_not_there_is_one_warning() {
     let gone = Some(vec!["gone".to_owned()]);
     let mut scenario = Scenario::new(vec![Unit { stop: gone.clone(), finish: gone, ..unit("a") }]);
     let asked = |wish| Event::Request(Request { unit: UnitId(0), wish });
+
     scenario
         .exec("a")
         .handle(asked(Operation::Restart))
         .no_command("a", Role::Stop)
-        .killed("a", 15)
+        .killed("a", SIGTERM)
         .no_command("a", Role::Finish);
+
     // A different error is logged again.
-    scenario.exec("a").handle(asked(Operation::Stop)).exit_stop("a", 3).killed("a", 15).exit_finish("a", 4);
+    scenario.exec("a").handle(asked(Operation::Stop)).exit_stop("a", 3).killed("a", SIGTERM).exit_finish("a", 4);
+
     scenario.matches("commands-not-there");
 }

@@ -8,6 +8,7 @@ use clusteros_init::unit::{
     Action, Difference, Errno, Event, ExitReason, Goal, Machine, NewMainProcess, Notice, Options, Pid, ReloadResult,
     Role, Signal, SignalScope, SpawnError, Stage, Table, Target, Time, Unit, UnitId, Verdict,
 };
+use libc::SIGKILL;
 
 /// A state machine with simulated processes, and the transcript.
 pub struct Scenario {
@@ -128,7 +129,7 @@ impl Scenario {
 
     pub fn killed_stop(&mut self, name: &str) -> &mut Scenario {
         let pid = self.pid(name, Role::Stop);
-        self.handle(Event::Exited { pid, how: ExitReason::Signal { signal: Signal(9), core: false } })
+        self.handle(Event::Exited { pid, how: ExitReason::Signal { signal: Signal(SIGKILL), core: false } })
     }
 
     /// The finish command of a unit exits. Its environment is recorded.
@@ -148,7 +149,7 @@ impl Scenario {
 
     pub fn killed_probe(&mut self, name: &str) -> &mut Scenario {
         let pid = self.pid(name, Role::Probe);
-        self.handle(Event::Exited { pid, how: ExitReason::Signal { signal: Signal(9), core: false } })
+        self.handle(Event::Exited { pid, how: ExitReason::Signal { signal: Signal(SIGKILL), core: false } })
     }
 
     /// The program of a probe cannot be executed.
@@ -166,7 +167,7 @@ impl Scenario {
 
     pub fn killed_finish(&mut self, name: &str) -> &mut Scenario {
         let pid = self.pid(name, Role::Finish);
-        self.handle(Event::Exited { pid, how: ExitReason::Signal { signal: Signal(9), core: false } })
+        self.handle(Event::Exited { pid, how: ExitReason::Signal { signal: Signal(SIGKILL), core: false } })
     }
 
     /// The main process sends this message.
@@ -386,8 +387,12 @@ impl Scenario {
                 }
                 Action::Sweep { .. } => self.machine.handle(self.now, Event::Swept { left: self.orphans }),
                 Action::FindLeftovers { unit, scope, .. } => {
-                    let new_main = self.new_main.take().filter(|_| scope == SignalScope::None);
-                    let new_main = new_main.map(|pid| NewMainProcess { pid: Pid(pid), group: Pid(pid) });
+                    let new_main = match self.new_main.take() {
+                        Some(pid) if scope == SignalScope::None => {
+                            Some(NewMainProcess { pid: Pid(pid), group: Pid(pid) })
+                        }
+                        _ => None,
+                    };
                     self.machine.handle(self.now, Event::LeftoversFound { unit, left: self.group_survives, new_main });
                 }
                 Action::Signal { .. }

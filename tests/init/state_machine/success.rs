@@ -5,6 +5,7 @@ use std::time::Duration;
 use clusteros_init::unit::{
     Backoff, Event, Goal, Kind, Operation, Options, Probe, Ready, Request, Restart, Table, Time, Unit, UnitId,
 };
+use libc::SIGTERM;
 
 use crate::scenario::Scenario;
 use crate::{need, unit};
@@ -23,7 +24,7 @@ fn work_that_ends_well_starts_again_at_once() {
         scenario.at(round * 1_200).exit("queue", 0).exec("queue");
     }
     // Death by SIGTERM also counts as success.
-    scenario.at(5_000).killed("queue", 15).exec("queue").exit("hourly", 0).tick();
+    scenario.at(5_000).killed("queue", SIGTERM).exec("queue").exit("hourly", 0).tick();
     scenario.at(12_000).exec("hourly").at(15_000).exit("hourly", 0).matches("work-ends");
 }
 
@@ -39,10 +40,12 @@ fn an_end_by_term_is_a_success_of_a_service_alone() {
         strict,
         once("job"),
     ]);
+
     scenario.exec("web").exec("never").exec("strict").exec("job").at(5_000);
     for name in ["web", "never", "early", "strict", "job"] {
-        scenario.killed(name, 15);
+        scenario.killed(name, SIGTERM);
     }
+
     scenario.matches("ended-by-term");
 }
 
@@ -55,7 +58,7 @@ fn a_start_that_takes_long_is_said_once() {
     let mut scenario = Scenario::new(vec![migrate, Unit { ready, ..unit("db") }, limited]);
     scenario.exec("migrate").exec("db").exec("limited").at(10).exit_probe("db", 1);
     scenario.at(29_999).handle(Event::Tick).status().at(30_000).handle(Event::Tick).status();
-    scenario.at(40_000).handle(Event::Tick).at(50_000).killed("limited", 15);
+    scenario.at(40_000).handle(Event::Tick).at(50_000).killed("limited", SIGTERM);
     scenario.at(60_010).handle(Event::Tick).exit_probe("db", 0).at(3_600_000).exit("migrate", 0);
     scenario.matches("slow-start");
 }
@@ -67,6 +70,7 @@ fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
     let bound = Unit { binds: vec![UnitId(2)], ..unit("web") };
     let mut scenario =
         Scenario::new(vec![once("job"), mount, once("base"), bound, Unit { needs: vec![need(0)], ..unit("after") }]);
+
     scenario
         .exec("job")
         .exec("mount")
@@ -76,15 +80,18 @@ fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
         .exit("base", 0)
         .exec("web")
         .exec("after");
+
     // Two start requests at the same time result in one run.
     scenario.at(1_000).handle(asked(0, Operation::Start)).handle(asked(0, Operation::Start)).exec("job").exit("job", 0);
+
     scenario.at(2_000).handle(asked(1, Operation::Start)).handle(asked(2, Operation::Start)).status();
     scenario.at(3_000).handle(asked(1, Operation::Restart)).exit_stop("mount", 0).exec("mount").exit("mount", 0);
+
     // No running unit binds to `base` any more, so a start request runs it again.
     scenario
         .at(4_000)
         .handle(asked(3, Operation::Stop))
-        .killed("web", 15)
+        .killed("web", SIGTERM)
         .handle(asked(2, Operation::Start))
         .exec("base");
     scenario.exit("base", 0).matches("job-again");
@@ -97,7 +104,7 @@ fn a_job_with_a_schedule_starts_only_on_request() {
     let undone = Unit { stop: Some(vec!["undo".into()]), ..job("undone") };
     let mut scenario = Scenario::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..job("backup") }, undone]);
     scenario.exec("db").at(1_000).handle(asked(1, Operation::Start)).exec("backup").exit("backup", 0);
-    scenario.at(2_000).handle(asked(0, Operation::Restart)).killed("db", 15).exec("db").status();
+    scenario.at(2_000).handle(asked(0, Operation::Restart)).killed("db", SIGTERM).exec("db").status();
     scenario.at(3_000).handle(asked(1, Operation::Start)).exec("backup").exit("backup", 0);
     scenario.at(4_000).handle(asked(2, Operation::Start)).exec("undone").exit("undone", 0);
     scenario.at(5_000).handle(asked(2, Operation::Start)).exit_stop("undone", 0).exec("undone").exit("undone", 0);
@@ -114,6 +121,7 @@ fn units_that_a_shutdown_has_no_time_for_are_named() {
     let off = Unit { enabled: false, ..unit("off", 90) };
     let units =
         || vec![unit("db", 30), Unit { needs: vec![need(0)], ..unit("web", 20) }, unit("plain", 10), off.clone()];
+
     assert_eq!(
         line(units(), 9, Goal::Exit).as_deref(),
         Some(
@@ -123,6 +131,7 @@ fn units_that_a_shutdown_has_no_time_for_are_named() {
         )
     );
     assert_eq!(line(units(), 50, Goal::Exit), None);
+
     // `db` stops after `web`, so `web` gets half of the shutdown timeout.
     assert_eq!(
         line(units(), 39, Goal::PowerOff).as_deref(),

@@ -99,11 +99,11 @@ fn orphans_and_signals() {
     let (made, kept, grown) = measured(&node, &format!("{orphans} orphans"), || storm(2));
     assert_eq!((made, kept), (0, 0), "allocations and bytes for {orphans} orphans");
     assert!(grown <= 0, "RSS grew by {grown} kB");
-    node.signal(28);
+    node.signal(libc::SIGWINCH);
     let (made, kept, _) = measured(&node, "1000 forwarded signals", || {
         for _ in 0..500 {
-            node.signal(28);
-            node.signal(23);
+            node.signal(libc::SIGWINCH);
+            node.signal(libc::SIGURG);
         }
     });
     assert_eq!((made, kept), (0, 0), "allocations and bytes for forwarded signals");

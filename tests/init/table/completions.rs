@@ -38,7 +38,8 @@ fn answer(test: &str, dir: &TempRoot, shell: &[&str], script: &str) -> Option<St
         .output()
         .expect("timeout");
     let err = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success() && err.is_empty(), "{}: {err}", output.status);
+    assert!(output.status.success(), "{}: {err}", output.status);
+    assert_eq!(err, "");
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -63,7 +64,9 @@ try initctl logs --root ru
 try initctl check _initctl.b
 complete -p initctl
 ";
+
     let Some(output) = answer("bash_completes", &dir, &["bash", "--norc", "-c"], script) else { return };
+
     let expected = [
         "status start",
         "boot-chart",
@@ -89,6 +92,7 @@ fn bash_expands_no_name() {
     let dir = TempRoot::new("expands");
     dir.put(&golden("status-units.json").replace("\"gossip\"", "\"gossip$(touch${IFS}$NODE/pwned)\""));
     assert_eq!(run(&["list", "--root", dir.root()]).1, "identity\nwg0\nnode-agent\nk3s\n");
+
     let script = "\
 . <(initctl completions bash)
 initctl() { printf '%s\n' 'go$(touch${IFS}$NODE/pwned)' '$HOME' '~'; }
@@ -97,6 +101,7 @@ _initctl_with_units initctl go status
 echo \"${COMPREPLY[*]}\"
 ";
     let Some(output) = answer("bash_expands_no_name", &dir, &["bash", "--norc", "-c"], script) else { return };
+
     assert_eq!(output, "go$(touch${IFS}$NODE/pwned)\n");
     assert!(!std::path::Path::new(&dir.path("pwned")).exists());
 }
@@ -115,7 +120,9 @@ try 'initctl completions z'
 try 'initctl help boo'
 try 'initctl boot-chart --te'
 ";
+
     let Some(output) = answer("fish_completes", &dir, &["fish", "--no-config", "-c"], script) else { return };
+
     let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
     let expected = [
         "start status",
@@ -148,6 +155,8 @@ try 'initctl completions z' 'completions zsh'
 try 'initctl logs --foll' '--follow'
 zpty -d z
 ";
+
     let Some(output) = answer("zsh_completes", &dir, &["zsh", "-f", "-c"], script) else { return };
+
     assert_eq!(output.lines().count(), 5, "{output}");
 }

@@ -114,6 +114,7 @@ fn help_and_version() {
     let (code, out, err) = run(&["help"]);
     assert_eq!((code, err.as_str()), (0, ""));
     assert_golden("help.txt", &out);
+
     let mut pages = String::new();
     for command in
         ["status", "start", "shutdown", "logs", "graph", "boot-chart", "check", "list", "completions", "man", "help"]
@@ -124,6 +125,7 @@ fn help_and_version() {
         pages.push_str(&format!("{out}\n"));
     }
     assert_golden("help-commands.txt", &pages);
+
     assert_eq!(run(&["help", "units"]), (0, golden("help-units.txt"), String::new()));
     let (code, out, _) = run(&["--version"]);
     assert_eq!((code, out), (0, format!("initctl {} (static)\n", env!("CARGO_PKG_VERSION"))));
@@ -146,6 +148,7 @@ fn a_wrong_command_line() {
 fn check_says_every_mistake() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/golden/units-mistakes.toml");
     let (code, out, err) = run(&["check", path.to_str().expect("UTF-8")]);
+
     let full = format!("{}:", path.display());
     let expected: String = golden("units-mistakes.txt")
         .lines()
@@ -153,6 +156,7 @@ fn check_says_every_mistake() {
         .collect();
     let count = expected.lines().count();
     let last = format!("initctl: error: unable to use this table: {count} mistakes; PID 1 would refuse it whole\n");
+
     assert_eq!((code, out.as_str()), (78, ""));
     assert_eq!(err, expected + &last);
 }
@@ -175,8 +179,10 @@ fn check_reads_the_directory_in_name_order() {
     fs::write(units_dir.join("20.toml"), "[unit.b]\nwants = [\"a\"]\n").expect("written");
     fs::write(units_dir.join("10.toml"), "[unit.b]\nexec = [\"b\"]\n").expect("written");
     fs::write(units_dir.join("30.toml.old"), "not read").expect("written");
+
     let good = (0, "2 units, order: a, b\n".to_owned(), String::new());
     assert_eq!(run(&["check", "--root", dir.root()]), good);
+
     // The file is checked as part of the whole table. Alone it would be invalid, because its unit `b` has no `exec`.
     assert_eq!(run(&["check", "--root", dir.root(), &units_dir.join("20.toml").display().to_string()]), good);
 }
@@ -192,6 +198,7 @@ fn check_reports_to_applianced_in_json() {
         let report: clusteros_init::control::CheckReport = serde_json::from_str(&out).expect("a report");
         (code, report.mistakes.len(), report.warnings.len())
     };
+
     assert_eq!(check("[unit.a]\nexec = [\"a\"]\n"), (0, 0, 0));
     assert_eq!(check("# nothing yet\n"), (0, 0, 1));
     assert_eq!(check("[unit.a]\n"), (78, 1, 0));
@@ -205,6 +212,7 @@ fn check_without_a_table() {
     let path = dir.path("etc/cluster-os/units.toml");
     let path = path.display();
     assert_eq!(err, format!("initctl: error: unable to read {path}: no such file or directory; nothing was checked\n"));
+
     let binary = dir.path("binary.toml");
     fs::write(&binary, b"\xff").expect("written");
     let (code, _, err) = run(&["check", binary.to_str().expect("UTF-8")]);
@@ -265,7 +273,8 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
     let cause = format!(
         "{path}:1:1: unable to read this file: it is a unit file of systemd; \"initctl check\" of this file prints it as a unit table\n"
     );
-    assert!(stderr.starts_with(&cause) && stderr.lines().count() == 2, "{stderr}");
+    assert!(stderr.starts_with(&cause), "{stderr}");
+    assert_eq!(stderr.lines().count(), 2, "{stderr}");
     assert!(
         stderr.ends_with("standard output has it as a unit table: write that into a file that ends in .toml\n"),
         "{stderr}"
@@ -278,7 +287,8 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
     fs::write(dir.path("job.service"), "[Service]\nExecStart=/job\n").expect("written");
     fs::write(dir.path("job.timer"), "[Unit]\nDescription=A job\n[Timer]\nOnCalendar=daily\n").expect("written");
     let (code, table, stderr) = run(&["check", &dir.path("job.timer").display().to_string()]);
-    assert!(code == 78 && table.contains("exec = [\"/job\"]\nschedule = \"0 0 * * *\"\n"), "{table}");
+    assert_eq!(code, 78, "{table}");
+    assert!(table.contains("exec = [\"/job\"]\nschedule = \"0 0 * * *\"\n"), "{table}");
     assert!(stderr.contains("prints it as a oneshot with a schedule"), "{stderr}");
 }
 
@@ -296,6 +306,7 @@ fn check_reads_the_files_of_the_environment() {
         "initctl: warning: unable to read {}: no such file or directory; without it the unit does not start\n",
         of("c")
     );
+
     for (second, cause) in [
         ("export B='it'\\''s' # good", None),
         ("export", Some("line 2 is not NAME=VALUE")),
@@ -319,6 +330,7 @@ fn check_reads_the_files_of_the_environment() {
 #[test]
 fn the_exit_code_says_whether_all_is_well() {
     let dir = TempRoot::new("well");
+
     for (state, code) in [
         ("up", 0),
         ("done", 0),
@@ -365,9 +377,11 @@ fn what_is_known_of_a_unit() {
     let lines: String =
         (0..12).map(|line| format!("2026-01-31T23:59:{:02}.000Z line {line}\u{1b}[2J\n", line)).collect();
     fs::write(logs.join("gossip.log"), lines).expect("written");
+
     let (code, out, err) = run(&["status", "gossip", "wg0", "--root", dir.root()]);
     assert_eq!((code, err.as_str()), (3, ""));
     assert_golden("status-units.txt", &out);
+
     let (code, out, _) = run(&["status", "wg0", "--json", "--root", dir.root()]);
     let one: Status = serde_json::from_str(&out).expect("a document");
     let names: Vec<&str> = one.units.iter().map(|unit| unit.name.as_str()).collect();
@@ -418,17 +432,19 @@ fn no_document_and_bad_ones() {
     let path = dir.path("run/cluster-os/status.json");
     let path = path.display().to_string();
     let error = |text: &str| format!("initctl: error: unable to read {path}: {text}\n");
+
     let (code, _, err) = run(&["status", "--root", dir.root()]);
     assert_eq!((code, err), (111, error("no such file or directory; is clusteros-init running there?")));
+
     dir.put("{");
     let (code, _, err) = run(&["status", "--root", dir.root()]);
-    assert!(
-        code == 1 && err.starts_with(&format!("initctl: error: unable to read {path}: it is not a status document (")),
-        "{err}"
-    );
+    assert_eq!(code, 1, "{err}");
+    assert!(err.starts_with(&format!("initctl: error: unable to read {path}: it is not a status document (")), "{err}");
+
     dir.put(&Status { version: 2, ..document("up", Duration::ZERO) }.to_json());
     let (code, _, err) = run(&["status", "--root", dir.root()]);
     assert_eq!((code, err), (1, error("its version is 2, not 1; use its own initctl")));
+
     let nowhere = dir.path("nowhere");
     let (code, _, err) = run(&["status", "--root", nowhere.to_str().expect("UTF-8")]);
     let path = nowhere.join("run/cluster-os");
@@ -449,11 +465,13 @@ fn a_foreign_process_gets_no_signal() {
     let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
     let pid = child.id().to_string();
     let to = ["--root", dir.root(), "--pid", &pid];
+
     let start = run(&[&["start", "gossip"][..], &to].concat());
     let shutdown = run(&[&["shutdown"][..], &to].concat());
     let alive = child.try_wait().expect("waited").is_none();
     drop(child.kill());
     drop(child.wait());
+
     assert!(alive, "the process was ended by the question");
     let error = |text: &str| (111, String::new(), format!("initctl: error: unable to ask process {pid} for {text}; "));
     let (code, out, err) = error("its status: it does not wait for USR1, so it is not clusteros-init");
@@ -470,12 +488,14 @@ fn the_init_of_a_machine_is_not_asked() {
     dir.put(&document("up", Duration::ZERO).to_json());
     let script = "trap 'echo harmed' USR1; mount -t tmpfs run /run && mkdir /run/cluster-os &&
         cp \"$1/run/cluster-os/status.json\" /run/cluster-os && { \"$2\" start gossip; echo \"code $?\"; }";
+
     let output = Command::new("unshare")
         .args(["--pid", "--fork", "--mount", "--mount-proc", "bash", "-c", script, "bash", dir.root()])
         .arg(env!("CARGO_BIN_EXE_initctl"))
         .output()
         .expect("unshare");
     let (code, out, err) = answer(&output);
+
     if err.starts_with("unshare:") {
         kit::skip::skip("the_init_of_a_machine_is_not_asked", &err);
         return;
@@ -500,13 +520,16 @@ fn a_process_that_would_be_harmed_is_not_asked() {
     dir.put(&document("up", Duration::from_secs(36 * 3600)).to_json());
     let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
     let pid = child.id().to_string();
+
     let (code, out, err) = run(&["status", "--root", dir.root(), "--pid", &pid]);
     let alive = child.try_wait().expect("waited").is_none();
     drop(child.kill());
     drop(child.wait());
+
     assert!(alive, "the process was ended by the question");
     // Exit code 111, for health checks: the current state is unknown.
-    assert!(code == 111 && out.contains("1 of 1 units up"), "{code}: {out}");
+    assert_eq!(code, 111, "{out}");
+    assert!(out.contains("1 of 1 units up"), "{out}");
     assert_eq!(
         err,
         format!(
@@ -541,10 +564,12 @@ fn pid_1_is_asked_for_what_is_true_now() {
     dir.put(&document("starting", Duration::from_secs(90)).to_json());
     let now = document("up", Duration::ZERO);
     let player = play(dir.0.path().to_owned(), vec![now.to_json()], near);
+
     let own = std::process::id().to_string();
     let answer = run(&["status", "--root", dir.root(), "--pid", &own]);
     signal_hook::low_level::unregister(hook);
     player.join().expect("played");
+
     assert_eq!(answer, (0, status_table::fitted(&now, 80, false), String::new()));
 }
 
@@ -568,11 +593,13 @@ fn watching_shows_every_change() {
             shown.push_str(&String::from_utf8_lossy(&buffer[..count]));
         }
     };
+
     until("0 of 1 units up; gossip is starting\n\n");
     dir.put(&document("up", Duration::ZERO).to_json());
     until("1 of 1 units up\n\n");
     dir.put(&document("failed", Duration::ZERO).to_json());
     until("gossip is failed\n\n");
+
     drop(child.kill());
     drop(child.wait());
 }
@@ -588,15 +615,19 @@ fn a_lock_that_is_free_tells_of_an_end_only_where_it_was_held() {
     let pid = child.id().to_string();
     let earlier = document("up", Duration::ZERO);
     let held = Status { lock: Some("notify/lock".to_owned()), ..earlier.clone() };
+
     let outcomes = [earlier, held].map(|status| {
         dir.put(&status.to_json());
         run(&["start", "gossip", "--root", dir.root(), "--pid", &pid])
     });
     drop(child.kill());
     drop(child.wait());
+
     let [earlier, held] = outcomes;
-    assert!(earlier.0 == 111 && earlier.2.contains("it does not wait for USR1"), "{}", earlier.2);
-    assert!(held.0 == 111 && held.2.contains("the PID 1 that wrote the document has ended"), "{}", held.2);
+    assert_eq!(earlier.0, 111, "{}", earlier.2);
+    assert!(earlier.2.contains("it does not wait for USR1"), "{}", earlier.2);
+    assert_eq!(held.0, 111, "{}", held.2);
+    assert!(held.2.contains("the PID 1 that wrote the document has ended"), "{}", held.2);
 }
 
 #[test]
@@ -605,6 +636,7 @@ fn check_warns_of_jobs_and_probes_that_would_not_do_what_they_say() {
     let job = "[unit.j]\ntype = \"oneshot\"\nexec = [\"j\"]\nschedule = \"0 3 * * *\"\n";
     let web = "[unit.web]\nexec = [\"web\"]\n";
     let probe = |words: &str| format!("{web}health = {{ probe = [{words}] }}");
+
     for (table, expected) in [
         (format!("{job}{web}needs = [\"j\"]"), "web waits until its next time; write run-at-start = true in unit j"),
         (format!("{job}run-at-start = true\n{web}needs = [\"j\"]"), ""),
@@ -634,6 +666,7 @@ fn check_refuses_a_huge_or_endless_file_at_once() {
     fs::File::create(root.path("huge.toml")).and_then(|file| file.set_len(1 << 40)).expect("a sparse file");
     for file in [root.path("huge.toml").to_str().expect("UTF-8"), "/dev/zero"] {
         let (code, _, err) = run(&["check", file]);
-        assert!(code == 78 && err.contains("may have 8 MiB together"), "{err}");
+        assert_eq!(code, 78, "{err}");
+        assert!(err.contains("may have 8 MiB together"), "{err}");
     }
 }

@@ -114,6 +114,7 @@ fn lines_since_a_time_are_all_shown() {
 fn a_directory_that_is_removed_and_recreated_is_followed() {
     let node = Node::new("removed");
     node.put("web.log", &at(1, "one"));
+
     for arguments in ["web", ""] {
         let following = node.follow(arguments);
         assert!(following.line().ends_with("one"), "{arguments}");
@@ -135,11 +136,13 @@ fn the_last_lines_come_from_every_file() {
     node.put("web.log", &(at(4, "four") + "torn"));
     node.put("web.logs", "not a log");
     let all = at(1, "one") + &at(2, "two") + &at(3, "three") + &at(4, "four") + "torn\n";
+
     assert_eq!(node.run("web"), shown(&all));
     assert_eq!(node.run("web -n all"), shown(&all));
     assert_eq!(node.run("web -n 2"), shown(&(at(3, "three") + &at(4, "four") + "torn\n")));
     assert_eq!(node.run("-n 3 web"), shown(&(at(2, "two") + &at(3, "three") + &at(4, "four") + "torn\n")));
     assert_eq!(node.run("web -n 0"), shown("torn\n"));
+
     fs::remove_file(node.log_dir().join("web.log")).expect("removed");
     assert_eq!(node.run("web -n 1"), shown(&at(3, "three")), "within a rotation");
 }
@@ -198,10 +201,12 @@ fn many_units_take_many_descriptors() {
         node.put(&format!("u{unit}.log"), &at(unit, "ready"));
         all.push_str(&format!("u{unit} | {}", at(unit, "ready")));
     }
+
     let mut arguments = vec!["-c", "ulimit -Sn 20; exec \"$@\"", "bash"];
     let command = node.command("");
     arguments.extend([command.get_program()].into_iter().chain(command.get_args()).filter_map(|word| word.to_str()));
     let output = Command::new("bash").args(arguments).output().expect("bash");
+
     assert_eq!((String::from_utf8_lossy(&output.stdout).as_ref(), output.stderr.as_slice()), (all.as_str(), &b""[..]));
 }
 
@@ -209,11 +214,13 @@ fn many_units_take_many_descriptors() {
 fn what_is_not_there() {
     let node = Node::new("absent");
     let no = |text: &str| (1, String::new(), format!("initctl: error: {text}\n"));
+
     assert_eq!(
         node.run("web"),
         no("unable to show the lines of web: none are kept in /var/log/cluster-os; nothing is kept of any unit")
     );
     assert_eq!(node.run(""), shown(""));
+
     node.put("web.log", "");
     assert_eq!(
         node.run("wbe"),
@@ -223,6 +230,7 @@ fn what_is_not_there() {
         node.run("postgres"),
         no("unable to show the lines of postgres: none are kept in /var/log/cluster-os; lines are kept of web")
     );
+
     fs::remove_dir_all(node.log_dir()).expect("removed");
     for arguments in ["", "web", "-f"] {
         assert_eq!(
@@ -231,6 +239,7 @@ fn what_is_not_there() {
                 container seen from outside there is --pid")
         );
     }
+
     let (code, _, err) = node.run("-q");
     assert_eq!(code, 64);
     assert!(err.contains("logs takes no \"-q\"; \"initctl help\" lists what there is"), "{err}");
@@ -241,12 +250,14 @@ fn following_loses_nothing_across_rotations() {
     let node = Node::new("rotations");
     let following = node.follow("web -n all");
     let log_dir = node.log_dir();
+
     let writing = thread::spawn(move || {
         let mut file = LogFile::new(&log_dir, "web", Retention { size: 16_384, keep: 99 });
         for number in 0..20_000 {
             assert!(file.append(at(0, &number.to_string()).as_bytes(), 1, Instant::now(), |_| {}).is_none());
         }
     });
+
     for number in 0..20_000 {
         assert_eq!(following.line() + "\n", at(0, &number.to_string()));
     }
@@ -258,13 +269,16 @@ fn following_loses_nothing_across_rotations() {
 fn following_goes_on_after_a_file_was_emptied_and_takes_new_units_in() {
     let node = Node::new("emptied");
     node.put("web.log", &(at(1, "one") + &at(2, "two")));
+
     let following = node.follow("-n 1");
     assert_eq!(following.line() + "\n", "web | ".to_owned() + &at(2, "two"));
+
     node.put("web.log", "");
     wait_until_read(&following, &node.log_dir().join("web.log"));
     node.add("web.log", "2026-01-31T12:00:03.000Z thr");
     node.add("web.log", "ee\n");
     assert_eq!(following.line() + "\n", "web | ".to_owned() + &at(3, "three"));
+
     node.put("db.log", &at(4, "four"));
     assert_eq!(following.line() + "\n", "db  | ".to_owned() + &at(4, "four"));
 }
@@ -275,13 +289,16 @@ fn a_line_that_was_taken_back_is_shown_as_it_came_again() {
     node.put("web.log", &at(1, "one"));
     let following = node.follow("web -n 1");
     assert_eq!(following.line() + "\n", at(1, "one"));
+
     // A full disk cuts off a line in the middle.
     let file = node.log_dir().join("web.log");
     let whole = fs::metadata(&file).expect("its length").len();
     node.add("web.log", &at(2, "xxxxxxxx").trim_end()[..30]);
     wait_until("what there is of it is read", || position(&following, &file) == Some(whole + 30));
+
     fs::File::options().write(true).open(&file).and_then(|file| file.set_len(whole)).expect("taken back");
     wait_until_read(&following, &file);
+
     node.add("web.log", &at(3, "three"));
     assert_eq!(following.line() + "\n", at(3, "three"));
 }
@@ -308,7 +325,9 @@ fn a_silent_unit_hides_no_others() {
     let unit = |name: &str| UnitStatus { name: name.to_owned(), ..UnitStatus::default() };
     let status = Status { version: VERSION, units: vec![unit("web"), unit("mute")], ..Status::default() };
     fs::write(node.0.path().join("run/cluster-os/status.json"), status.to_json()).expect("written");
+
     let (code, out, err) = node.run("web mute");
+
     assert_eq!(
         (code, out, err),
         (0, format!("web  | {}", at(1, "one")), "initctl: warning: mute has written nothing yet\n".to_owned())
@@ -354,9 +373,12 @@ fn following_ends_with_its_reader() {
     let mut command = node.command("-f");
     let mut child = command.stdout(writer).stderr(Stdio::null()).spawn().expect("initctl");
     drop(command);
+
     let mut lines = BufReader::new(reader).lines();
     assert!(lines.next().is_some_and(|line| line.is_ok()));
+
     drop(lines);
+
     let mut status = None;
     wait_until("it ends", || {
         status = child.try_wait().expect("asked");
@@ -371,6 +393,7 @@ fn what_was_written_before_the_last_start() {
     let run = node.0.path().join("run/cluster-os");
     fs::create_dir_all(&run).expect("made");
     fs::write(run.join("status.json"), kit::golden::golden("status-units.json")).expect("written");
+
     // According to the status document, gossip was restarted at 23:59:50.999 without a delay. logd may read a line of
     // the old process up to 5 ms later. wg0 was restarted at 23:56:49.040, after a delay.
     let line = |time: &str, text: &str| format!("2026-01-31T{time}Z {text}\n");
@@ -383,19 +406,23 @@ fn what_was_written_before_the_last_start() {
     let before = line("23:56:49.039", "down");
     let after = line("23:56:49.040", "up");
     node.put("wg0.log", &format!("{before}{after}"));
+
     assert_eq!(node.run("gossip --previous"), shown(&format!("{old}{crash}{trace}")));
     assert_eq!(node.run("gossip --previous -n 1"), shown(trace));
     assert_eq!(node.run("gossip --previous -n all"), shown(&format!("{old}{crash}{trace}")));
     let both = format!("gossip | {old}wg0    | {before}gossip | {crash}gossip | {trace}");
     assert_eq!(node.run("gossip wg0 --previous"), shown(&both));
+
     let error = |code, text: &str| (code, String::new(), format!("initctl: error: {text}\n"));
     node.put("identity.log", &old);
     let unknown = "unable to show what identity wrote before its last start: no start of it is known; \
                    without --previous all its lines are shown";
     assert_eq!(node.run("identity --previous"), error(1, unknown));
+
     node.put("gone.log", &old);
     let (code, _, err) = node.run("gone --previous");
     assert_eq!(code, 64, "{err}");
+
     fs::remove_dir_all(&run).expect("removed");
     assert_eq!(node.run("gossip --previous").0, 111);
 }

@@ -24,6 +24,7 @@ fn the_pages() {
             assert_golden(&format!("man/{page}.roff"), &roff);
         }
     }
+
     assert_eq!(run(&["man"]), run(&["man", "initctl"]));
 }
 
@@ -41,11 +42,15 @@ fn roff_takes_the_pages() {
             kit::skip::skip("roff_takes_the_pages", "there is no groff");
             return;
         };
+
         groff.stdin.take().expect("piped").write_all(roff.as_bytes()).expect("written");
         let output = groff.wait_with_output().expect("groff");
+
         let out = String::from_utf8_lossy(&output.stdout);
         let err = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && err.is_empty(), "{page}: {err}");
+        assert!(output.status.success(), "{page}: {err}");
+        assert_eq!(err, "", "{page}");
+
         // groff prints a bold letter as the letter, a backspace, and the letter again.
         let mut plain = String::new();
         for letter in out.chars() {

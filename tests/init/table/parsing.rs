@@ -8,6 +8,7 @@ use clusteros_init::ctl::display::lint::lint;
 use clusteros_init::unit::attributes::{Attributes, Directory, EnvFile, Limit, UNLIMITED, UserOrGroup};
 use clusteros_init::unit::keys::KEYS;
 use clusteros_init::unit::parser::{MAX_UNITS, parse_table};
+use clusteros_init::unit::signal::RTMIN;
 use clusteros_init::unit::{
     Backoff, ExitRule, GiveUp, GiveUpAction, Health, Kill, Kind, Log, Need, Probe, Ready, Restart, Signal, Table,
     UnitId, When,
@@ -90,6 +91,7 @@ fn offered(text: &str) -> Option<(String, Vec<String>)> {
 #[test]
 fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
     let long = format!("printf %s, {} b=c /d:e", "x".repeat(100));
+
     for text in [
         &long,
         "printf '<%s>' 'daemon off;' \"it's\"",
@@ -111,6 +113,7 @@ fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
         assert!(wanted.status.success(), "{text}: {wanted:?}");
         assert_eq!(got, wanted, "{text}: {line}");
     }
+
     for (text, line) in [
         ("serf agent  -node=a", r#"exec = ["serf", "agent", "-node=a"]"#),
         ("nginx -g 'daemon off;'", r#"exec = ["sh", "-c", "exec nginx -g 'daemon off;'"]"#),
@@ -119,6 +122,7 @@ fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
     ] {
         assert_eq!(offered(text).expect("a line").0, line);
     }
+
     for text in ["", "  ", "echo it's", "echo \\"] {
         assert_eq!(offered(text), None, "{text}");
     }
@@ -129,6 +133,7 @@ fn pass_env_alone_passes_the_clusters_key_to_units_of_other_users() {
     let unit =
         |user: &str, passed: &str| format!("[unit.web]\nexec = [\"web\"]\nuser = \"{user}\"\npass-env = [{passed}]\n");
     let key = "\"CLUSTER_AUTH_KEY\"";
+
     assert_eq!(good(&[&unit("www", key)]).units[0].attributes.pass_env, ["CLUSTER_AUTH_KEY"]);
     for (user, passed) in [("root", key), ("www", "\"TZ\", \"CLUSTER_AUTH_KEY\""), ("www", "")] {
         let messages = errors(&[&unit(user, passed)]);
@@ -163,6 +168,7 @@ fn every_key_of_a_process() {
         [unit.none]
         exec = ["none"]
     "#]);
+
     let name = |name: &str| UserOrGroup::Name(name.to_owned());
     let directory = |path: &str, mode| Directory { path: path.to_owned(), mode };
     let mut limits = table.units[0].attributes.rlimits.clone();
@@ -175,6 +181,7 @@ fn every_key_of_a_process() {
             Limit { resource: 9, soft: UNLIMITED, hard: UNLIMITED },
         ]
     );
+
     assert_eq!(
         table.units[0].attributes,
         Attributes {
@@ -221,6 +228,7 @@ fn every_kind_of_readiness() {
         ready = { probe = ["ask"], every = "250ms" }
         start-timeout = "none"
     "#]);
+
     let probe = |argv: &[&str], millis| {
         let argv = argv.iter().map(|word| (*word).to_owned()).collect();
         Ready::Probe(Probe { argv, every: Duration::from_millis(millis), ..Probe::default() })
@@ -273,37 +281,44 @@ fn every_key() {
         io-weight = 1
         description = "all of it"
     "#]);
+
     let all = &table.units[2];
     assert_eq!(all.kind, Kind::Service);
     assert_eq!(all.exec, ["prog", "arg", ""]);
     assert_eq!(all.needs, [Need { unit: UnitId(0), optional: false }, Need { unit: UnitId(1), optional: true }]);
     assert_eq!(all.binds, [UnitId(0)]);
+
     let every = Duration::from_secs(60);
     let timeout = Duration::from_secs(2);
     let probe = Probe { argv: vec!["prog".to_owned(), "--ask".to_owned()], every, timeout };
     assert_eq!(all.health, Some(Health { probe, fails: 5 }));
     assert_eq!(all.wants, [UnitId(1)]);
+
     let text = |text: &str| Some(text.to_owned());
     assert_eq!(all.when, When { env: text("E"), program: text("p"), path: text("/p"), container: Some(false) });
     assert_eq!(all.ready, Ready::Notify);
     assert_eq!(all.restart, Restart::OnFailure);
     assert_eq!(all.backoff, Backoff { first: Duration::from_secs(1), cap: Duration::from_secs(60) });
-    assert_eq!(all.permanent_exit, [ExitRule::Code(78), ExitRule::Signal(Signal(11))]);
-    assert_eq!(all.success_exit, Some(vec![ExitRule::Code(3), ExitRule::Signal(Signal(15))]));
+    assert_eq!(all.permanent_exit, [ExitRule::Code(78), ExitRule::Signal(Signal(libc::SIGSEGV))]);
+    assert_eq!(all.success_exit, Some(vec![ExitRule::Code(3), ExitRule::Signal(Signal(libc::SIGTERM))]));
+
     assert_eq!(all.start_timeout, Some(Duration::from_secs(300)));
     assert_eq!(all.stop_timeout, Duration::ZERO);
-    assert_eq!(all.stop_signal, Signal(37));
+    assert_eq!(all.stop_signal, Signal(RTMIN + 3));
     assert_eq!(all.stop.as_deref(), Some(&["prog".to_owned(), "--stop".to_owned()][..]));
     assert_eq!(all.kill, Kill::Main);
+
     assert_eq!(all.log, Log::File { size: 65_536, keep: 10, bare: false });
     assert_eq!(all.env.get("B").map(String::as_str), Some(""));
     assert_eq!(all.finish.as_deref(), Some(&["prog".to_owned(), "--clean".to_owned()][..]));
     assert_eq!(all.watchdog, Some(Duration::from_secs(20)));
-    assert_eq!(all.reload_signal, Some(Signal(1)));
+    assert_eq!(all.reload_signal, Some(Signal(libc::SIGHUP)));
     assert_eq!(all.give_up, Some(GiveUp { after: 3, within: Duration::from_secs(60), then: GiveUpAction::Reboot }));
-    assert_eq!(all.forward, [Signal(28), Signal(43), Signal(1)]);
-    assert_eq!(all.passes(Signal(28)), Some(Signal(10)));
-    assert_eq!((all.passes(Signal(43)), all.passes(Signal(23))), (None, None));
+
+    assert_eq!(all.forward, [Signal(libc::SIGWINCH), Signal(RTMIN + 9), Signal(libc::SIGHUP)]);
+    assert_eq!(all.passes(Signal(libc::SIGWINCH)), Some(Signal(libc::SIGUSR1)));
+    assert_eq!((all.passes(Signal(RTMIN + 9)), all.passes(Signal(libc::SIGURG))), (None, None));
+
     let settings = all.attributes.cgroup.iter().map(|setting| (setting.knob.file(), setting.text.as_str()));
     assert_eq!(
         settings.collect::<Vec<_>>(),
@@ -315,8 +330,12 @@ fn every_key() {
             ("io.weight", "default 1"),
         ]
     );
+
     assert_eq!(all.description, "all of it");
-    assert!(all.enabled && !table.units[1].enabled && !all.main && !all.last);
+    assert!(all.enabled);
+    assert!(!table.units[1].enabled);
+    assert!(!all.main);
+    assert!(!all.last);
 }
 
 #[test]
@@ -340,12 +359,15 @@ fn units_keep_the_order_of_the_file() {
 #[test]
 fn a_later_file_changes_the_keys_that_it_says() {
     let base = "[unit.a]\nexec = [\"a\"]\nneeds = [\"b\"]\nstop-timeout = \"3s\"\n[unit.b]\nexec = [\"b\"]\n[unit.gossip]\nexec = [\"g\"]";
+
     let table = good(&[base, "[unit.a]\nneeds = []\n[unit.c]\nexec = [\"c\"]", "[unit.b]\nenabled = false"]);
+
     assert_eq!(table.units.len(), 4);
     assert_eq!(table.units[0].exec, ["a"]);
     assert_eq!(table.units[0].needs, []);
     assert_eq!(table.units[0].stop_timeout, Duration::from_secs(3));
     assert!(!table.units[1].enabled);
+
     assert_eq!(
         errors(&[base, "[unit.gosip]\nenabled = false"]),
         [
@@ -419,7 +441,9 @@ fn files_that_are_no_tables() {
 fn the_page_about_units() {
     assert_golden("help-units.txt", &help());
     for key in KEYS {
-        assert!(!key.what.is_empty() && !key.values.is_empty() && !key.default.is_empty(), "{}", key.name);
+        assert!(!key.what.is_empty(), "{}", key.name);
+        assert!(!key.values.is_empty(), "{}", key.name);
+        assert!(!key.default.is_empty(), "{}", key.name);
     }
 }
 
@@ -427,7 +451,8 @@ fn the_page_about_units() {
 fn letters_that_only_look_like_syntax_are_named() {
     for text in ["[unit.a]\nexec = [“a”]", "[unit.a]\nexec = [\"a”]", "[unit.a]\nexec\u{a0}= [\"a\"]"] {
         let messages = errors(&[text]);
-        assert!(messages.len() == 1 && messages[0].starts_with("0.toml:2:"), "{messages:?}");
+        assert_eq!(messages.len(), 1, "{messages:?}");
+        assert!(messages[0].starts_with("0.toml:2:"), "{messages:?}");
         let advice = if text.contains('”') {
             "typographic quotes: write \""
         } else {
@@ -495,6 +520,7 @@ fn what_is_probably_not_meant() {
         needs = [\"db?\"]
         wants = [\"db\"]
     ";
+
     assert_eq!(
         warnings_of(text),
         [
@@ -503,6 +529,7 @@ fn what_is_probably_not_meant() {
             "0.toml:8:9: env of unit web has ${PATH} in the value of PATH, and nothing expands it; write the whole value",
         ]
     );
+
     assert_eq!(
         warnings_of(
             "[unit.a]\nexec = [\"sleep 100\"]\n[unit.b]\nexec = [\"cd /srv && ./run\"]\n[unit.c]\nexec = [\"a\", \"b c\"]"
@@ -512,6 +539,7 @@ fn what_is_probably_not_meant() {
             "0.toml:4:1: exec of unit b is one program with blanks in its name, and no shell splits it; write exec = [\"sh\", \"-c\", \"cd /srv && ./run\"]",
         ]
     );
+
     let commands = [
         r#"["nginx", "&"]"#,
         r#"["cd", "/srv", "&&", "./run it"]"#,
@@ -535,6 +563,7 @@ fn what_is_probably_not_meant() {
             ),
         ]
     );
+
     assert_eq!(warnings_of("[unit.a]\nexec = [\"$A\"]\nneeds = [\"b\"]"), Vec::<String>::new(), "it has a mistake");
 }
 

@@ -75,6 +75,7 @@ fn entities(text: &str) -> Result<(), String> {
 #[test]
 fn what_is_no_xml_is_found() {
     assert_eq!(well_formed("<a b=\"1\" c=\"&lt;\"><d/>x &amp; y</a>\n"), Ok(2));
+
     for bad in [
         "<a>",
         "<a></b>",
@@ -109,12 +110,16 @@ fn the_graph_of_a_table() {
     let (code, dot, err) = run(&["graph", &table]);
     assert_eq!((code, err.as_str()), (0, ""));
     assert!(dot.contains("  \"node-agent\" -> \"gossip\";\n"), "{dot}");
+
     let (code, svg, _) = run(&["graph", "--svg", &table]);
-    assert!(code == 0 && well_formed(&svg).is_ok(), "{svg}");
+    assert_eq!(code, 0, "{svg}");
+    assert!(well_formed(&svg).is_ok(), "{svg}");
+
     let wrong = format!("{}/tests/data/golden/units-mistakes.toml", env!("CARGO_MANIFEST_DIR"));
     let (code, out, err) = run(&["graph", &wrong]);
     assert_eq!((code, out.as_str()), (78, ""));
     assert!(err.starts_with("initctl: error: unable to draw this table: it has "), "{err}");
+
     let (code, _, err) = run(&["graph", "/nowhere.toml"]);
     let cause = "unable to read /nowhere.toml: no such file or directory; nothing is drawn";
     assert_eq!((code, err), (78, format!("initctl: error: {cause}\n")));
@@ -129,7 +134,8 @@ fn how_the_node_came_up() {
     assert!(well_formed(&svg).is_ok_and(|count| count > 20), "{:?}", well_formed(&svg));
     assert_golden("boot-chart.svg", &svg);
     let (code, text, _) = run(&["boot-chart", "--text", "--root", dir.root()]);
-    assert!(code == 0 && text.lines().all(|line| line.chars().count() <= 80), "{text}");
+    assert_eq!(code, 0, "{text}");
+    assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     assert_golden("boot-chart.txt", &text);
 }
 
@@ -138,6 +144,7 @@ fn no_text_of_a_unit_is_markup() {
     let dir = TempRoot::new("markup");
     let evil = "</text><script>alert(1)</script>&amp;\\\"'\\u0000\\u001b[2J";
     let text = golden("status-units.json");
+
     for original in ["gossip", "this node's identity", "clusteros-init 0.1.0"] {
         dir.put(&text.replace(original, evil));
         for arguments in [&["graph", "--svg"][..], &["boot-chart"]] {
@@ -150,10 +157,12 @@ fn no_text_of_a_unit_is_markup() {
             assert!(!out.contains(|letter: char| letter.is_control() && letter != '\n'), "{original}: {out:?}");
         }
     }
+
     dir.put(&text.replace("backoff", evil));
     let (code, out, err) = run(&["graph", "--svg", "--root", dir.root()]);
     assert_eq!((code, out.as_str()), (1, ""), "a state that is not known");
     assert!(!err.contains(|letter: char| letter.is_control() && letter != '\n'), "{err:?}");
+
     drop(fs::remove_dir_all(dir.path("run")));
     assert_eq!(run(&["graph", "--root", dir.root()]).0, 111);
     assert_eq!(run(&["boot-chart", "--root", dir.root()]).0, 111);

@@ -99,7 +99,8 @@ impl Help {
                 },
             }
         }
-        assert!(help.usage.starts_with(program.name) && !help.options.is_empty(), "{} {command:?}", program.name);
+        assert!(help.usage.starts_with(program.name), "{} {command:?}", program.name);
+        assert!(!help.options.is_empty(), "{} {command:?}", program.name);
         help
     }
 }
@@ -180,7 +181,7 @@ fn sentence(text: &str) -> String {
         "poweroff",
     ];
     let is_literal = literals.iter().any(|word| text.starts_with(word));
-    if let Some(first) = text.get_mut(..1).filter(|_| !is_literal) {
+    if !is_literal && let Some(first) = text.get_mut(..1) {
         first.make_ascii_uppercase();
     }
     if text.ends_with('.') { text } else { text + "." }
@@ -232,7 +233,8 @@ fn commands_page(program: &Program) -> String {
 fn keys_page() -> String {
     let starts = GROUPS.iter().map(|(first, _)| KEYS.iter().position(|key| key.name == *first).expect(first));
     let bounds: Vec<usize> = starts.chain([KEYS.len()]).collect();
-    assert!(bounds[0] == 0 && bounds.is_sorted(), "GROUPS must begin with the first key, and follow the order of KEYS");
+    assert_eq!(bounds[0], 0, "GROUPS must begin with the first key");
+    assert!(bounds.is_sorted(), "GROUPS must follow the order of KEYS: {bounds:?}");
     let mut index = String::new();
     let mut sections = String::new();
     for ((_, title), range) in GROUPS.iter().zip(bounds.windows(2)) {

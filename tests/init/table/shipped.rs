@@ -35,7 +35,8 @@ fn the_full_budget_covers_the_grace_periods_of_pods() {
 fn gossip_does_not_inherit_the_key_of_the_cluster() {
     let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
     let gossip = table.units.iter().find(|unit| unit.name == "gossip").expect("the unit");
-    assert!(gossip.attributes.clear_env && !gossip.attributes.pass_env.iter().any(|name| name == "CLUSTER_AUTH_KEY"));
+    assert!(gossip.attributes.clear_env);
+    assert!(!gossip.attributes.pass_env.iter().any(|name| name == "CLUSTER_AUTH_KEY"));
 }
 
 /// Damages the shipped table in 20,000 ways, from a single bit to whole moved pieces. The parser must not panic, and
@@ -46,6 +47,7 @@ fn damaged_bytes_never_panic() {
     let rng = &mut SplitMix64(0x5eed_0f7a_b1e5);
     let mut good = 0;
     let mut bad = 0;
+
     for round in 0..20_000 {
         let mut bytes = whole.clone();
         for _ in 0..=below(rng, 6) {
@@ -53,6 +55,7 @@ fn damaged_bytes_never_panic() {
         }
         let text = String::from_utf8_lossy(&bytes).into_owned();
         let lines = text.split('\n').count();
+
         match parse_table(&[("units.toml".to_owned(), text)]) {
             Ok(table) => {
                 assert_eq!(table.order().len(), table.units.len(), "round {round}");
@@ -61,15 +64,18 @@ fn damaged_bytes_never_panic() {
             Err(errors) => {
                 assert!(!errors.is_empty(), "round {round}: refused without a reason");
                 for error in errors {
-                    assert!((1..=lines).contains(&error.line) && error.column >= 1, "round {round}: {error}");
+                    assert!((1..=lines).contains(&error.line), "round {round}: {error}");
+                    assert!(error.column >= 1, "round {round}: {error}");
                     assert!(!error.to_string().contains('\n'), "round {round}: {error}");
                 }
                 bad += 1;
             }
         }
     }
+
     // The damage resulted in valid tables as well as in invalid ones.
-    assert!(good > 1000 && bad > 1000, "{good} good, {bad} bad");
+    assert!(good > 1000, "{good} good, {bad} bad");
+    assert!(bad > 1000, "{good} good, {bad} bad");
 }
 
 /// Applies one random change.

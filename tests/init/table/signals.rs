@@ -22,6 +22,7 @@ fn every_signal_means_what_it_meant() {
     let mut notes: Vec<String> = Vec::new();
     let mut table = String::new();
     let _ = writeln!(table, "{:<4}{:<10}{:<10}{:<18}{:<18}appliance", "no", "name", "command", "pause", "container");
+
     for number in 1..=MAX_SIGNAL {
         let modes = [Mode::Command, Mode::Pause, Mode::Container, Mode::Appliance];
         let [command, pause, container, appliance] = modes.map(|mode| match number {
@@ -33,10 +34,12 @@ fn every_signal_means_what_it_meant() {
         let name = if name.contains(' ') { "-" } else { name.as_str() };
         let _ = writeln!(table, "{number:<4}{name:<10}{command:<10}{pause:<18}{container:<18}{appliance}");
     }
+
     table.push('\n');
     for (number, note) in (1..).zip(&notes) {
         let _ = writeln!(table, "{number}: {note}");
     }
+
     assert_golden("signals.txt", &format!("{HEAD}{table}"));
 }
 

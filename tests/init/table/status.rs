@@ -69,7 +69,7 @@ fn everything() -> Vec<UnitView<'static>> {
         UnitView {
             pid: Some(Pid(40_321)),
             restarts: 3,
-            last_exit: Some(ExitReason::Signal { signal: Signal(11), core: true }),
+            last_exit: Some(ExitReason::Signal { signal: Signal(libc::SIGSEGV), core: true }),
             ..view("gossip", "up", 2)
         },
         UnitView { why: Some("waiting for gossip (up)".to_owned()), ..view("node-agent", "waiting", 7_500) },
@@ -92,7 +92,7 @@ fn everything() -> Vec<UnitView<'static>> {
             why: Some("SIGKILL did not end it".to_owned()),
             requests: Box::leak(Box::new(RequestCounts { taken: 2, refused: 1, refusal: Some("\"no\"".into()) })),
             pending: Some(Operation::Stop),
-            last_exit: Some(ExitReason::Signal { signal: Signal(9), core: false }),
+            last_exit: Some(ExitReason::Signal { signal: Signal(libc::SIGKILL), core: false }),
             ..view("disk", "stuck", 400_000)
         },
         UnitView { why: Some("exit 78 is permanent".to_owned()), ..view("broken", "failed", 5) },

@@ -184,6 +184,7 @@ fn their_help() {
         assert!(session("/nowhere", &format!("{program} --version")).contains(env!("CARGO_PKG_VERSION")));
     }
     let absent = session("/nowhere", "systemctl is-active wg0");
-    assert!(absent.contains("systemctl: error: unable to read ") && absent.ends_with("[1]\n"), "{absent}");
+    assert!(absent.contains("systemctl: error: unable to read "), "{absent}");
+    assert!(absent.ends_with("[1]\n"), "{absent}");
     assert_eq!(session("/nowhere", "systemctl is-system-running"), "$ systemctl is-system-running\noffline\n[1]\n");
 }
