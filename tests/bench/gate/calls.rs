@@ -26,10 +26,6 @@ const IDLE_TIME: Duration = Duration::from_secs(5);
 /// sometimes requests a new one.
 const QUIET_POLLS: usize = 120;
 
-const WINCH: i32 = 28;
-const KILL: i32 = 9;
-const TERM: i32 = 15;
-
 /// The number of calls, by system call number.
 type Calls = BTreeMap<i64, u64>;
 
@@ -159,7 +155,7 @@ impl<'a> Traced<'a> {
             figures.into_iter().map(|(what, calls)| (format!("{what}-{}", self.units), calls)).collect();
         // The following figures do not depend on the number of units.
         if self.units == 10 {
-            let signal = self.average_calls("signal", |_| kill(self.node.pid, WINCH));
+            let signal = self.average_calls("signal", |_| kill(self.node.pid, libc::SIGWINCH));
             let orphans = match self.reaper {
                 "loop" => [self.average_calls("orphan-lone", |_| self.make_orphans("one")), self.burst()],
                 // A traced process is always notified of its orphans' exits, so the tracer must be detached for this
@@ -168,7 +164,7 @@ impl<'a> Traced<'a> {
             };
             figures.extend(orphans.into_iter().chain([signal]).map(|(what, calls)| (what.to_owned(), calls)));
         }
-        kill(self.node.pid, TERM);
+        kill(self.node.pid, libc::SIGTERM);
         self.node.end();
         figures
     }
@@ -199,7 +195,8 @@ impl<'a> Traced<'a> {
             let mut same = 0;
             wait_until("it is at rest", SOON, || {
                 let switches = self.switches();
-                same = if std::mem::replace(&mut last, switches) == switches { same + 1 } else { 0 };
+                same = if switches == last { same + 1 } else { 0 };
+                last = switches;
                 same > QUIET_POLLS
             });
             last
@@ -254,7 +251,7 @@ impl<'a> Traced<'a> {
     /// Kills the main process of a unit, and waits for the next one.
     fn restart(&self, unit: &str) {
         let old = self.node.unit_pid(unit).expect("it runs");
-        kill(old, KILL);
+        kill(old, libc::SIGKILL);
         wait_until("another one", SOON, || self.node.unit_pid(unit).is_some_and(|pid| pid != old));
     }
 }

@@ -135,7 +135,8 @@ impl Limits {
         let mut group = "";
         for (name, Limit { value, tolerance, source }) in &self.limits {
             let of = name.split('/').next().unwrap_or_default();
-            if std::mem::replace(&mut group, of) != of {
+            if of != group {
+                group = of;
                 text.push('\n');
             }
             let _ = writeln!(text, "{name:<40} {value:>10} {:>5}  {source}", format!("{tolerance}%"));

@@ -49,9 +49,11 @@ fn ours_beside_serf() {
         (Role::Peer, Program { name: "serf", command: vec![serf, "agent".into()] }),
         (Role::Ours, Program { name: "gossipd", command: vec![ours] }),
     ];
+
     let directory = kit::directory("bench-gossip");
     verdict::self_test().expect("verdicts follow the rule");
     let mut report = Report::default();
+
     for nodes in sizes.split_whitespace().map(|nodes| nodes.parse().expect("BENCH_NODES is a list of numbers")) {
         let mut noise = Noise::default();
         for round in 0..rounds {
@@ -78,6 +80,7 @@ fn ours_beside_serf() {
             }
         }
     }
+
     eprintln!("{}", report.markdown());
     std::fs::remove_dir_all(directory).expect("our own directory");
 }
@@ -94,9 +97,11 @@ fn find_program(program: &str) -> Option<PathBuf> {
 
 /// Why this host cannot run the comparison; `None` if it can.
 fn skip_reason() -> Option<&'static str> {
-    match () {
-        () if find_program("serf").is_none() => Some("no serf(1)"),
-        () if kit::network::no_network().is_some() => Some("no network namespace"),
-        () => None,
+    if find_program("serf").is_none() {
+        Some("no serf(1)")
+    } else if kit::network::no_network().is_some() {
+        Some("no network namespace")
+    } else {
+        None
     }
 }

@@ -186,7 +186,9 @@ fn idle_memory(paths: &Paths, peer: Peer) -> Vec<Sample> {
         wait_until(|| {
             std::thread::park_timeout(Duration::from_millis(300));
             let switches = context_switches(run.init);
-            std::mem::replace(&mut before, switches) == switches
+            let is_idle = switches == before;
+            before = switches;
+            is_idle
         });
         let (table, with) = if count == 0 { (COMMAND, String::new()) } else { (SERVICES, format!(" with {count}")) };
         let pss = run.own_processes().into_iter().map(|pid| memory(pid, "Pss")).sum();
@@ -213,7 +215,7 @@ fn orphans(paths: &Paths, peer: Peer) -> Vec<Sample> {
         let Some(run) = run else { continue };
         let before = run.wait(Event::Started, 1).map(|_| cpu_time(run.init));
         let done = run.wait(Event::Done, 1).is_some() && wait_until(|| zombies(run.init) == 0);
-        let spent = before.filter(|_| done).and_then(|before| cpu_time(run.init).checked_sub(before));
+        let spent = if done { before.and_then(|before| cpu_time(run.init).checked_sub(before)) } else { None };
         samples.push(Sample::new(GENERAL, row, spent.map(|nanos| nanos as f64 / 1e3 / f64::from(COUNT))));
     }
     samples
@@ -266,7 +268,9 @@ fn count_calls(run: &Run, stopped: bool) -> Option<u64> {
     let quiet = wait_until(|| {
         std::thread::park_timeout(Duration::from_millis(300));
         let calls = total();
-        std::mem::replace(&mut last, calls) == calls && zombies(run.init) == 0
+        let is_idle = calls == last;
+        last = calls;
+        is_idle && zombies(run.init) == 0
     });
     (done && quiet).then(|| last - before)
 }
@@ -341,7 +345,8 @@ fn restart(paths: &Paths, peer: Peer) -> Vec<Sample> {
     ];
     ages.map(|(row, age)| {
         std::thread::park_timeout(Duration::from_millis(age));
-        Sample::new(SERVICES, row, restart_time(&run).filter(|_| started))
+        let time = restart_time(&run);
+        Sample::new(SERVICES, row, if started { time } else { None })
     })
     .into()
 }
@@ -354,8 +359,9 @@ fn idle(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let switches = || run.own_processes().into_iter().map(context_switches).sum::<u64>();
     let before = switches();
     std::thread::park_timeout(Duration::from_secs(60));
+    let after = switches();
     // A smaller sum means that a process of the init has exited.
-    let wakeups = switches().checked_sub(before).filter(|_| started);
+    let wakeups = if started { after.checked_sub(before) } else { None };
     vec![Sample::new(SERVICES, "wake-ups in an idle minute with 100", wakeups.map(|count| count as f64))]
 }
 

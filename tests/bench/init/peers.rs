@@ -196,7 +196,11 @@ impl Peer {
     /// The same with `-g`; `None` if the init lacks that option.
     pub fn group_args(self, paths: &Paths, task: &str) -> Option<Vec<String>> {
         let has_option = matches!(self, Ours | Wrap | OursGlibc | Before | Tini | TiniStatic | Catatonit);
-        let mut args = self.command_args(paths, task).filter(|_| has_option)?;
+        if !has_option {
+            return None;
+        }
+
+        let mut args = self.command_args(paths, task)?;
         args.insert(1, "-g".to_owned());
         Some(args)
     }

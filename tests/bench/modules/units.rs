@@ -49,7 +49,8 @@ impl Node {
         let machine = Machine::new(table, Vec::new(), options, now);
         let mut node = Node { machine, now, pids: 1, mains: vec![0; count], at: 0 };
         node.handle(Event::Tick);
-        assert!(node.mains.iter().all(|pid| *pid != 0) && node.machine.is_settled());
+        assert!(node.mains.iter().all(|pid| *pid != 0));
+        assert!(node.machine.is_settled());
         node
     }
 
@@ -97,14 +98,15 @@ impl Node {
         let old = self.mains[at];
         // After an hour of uptime the backoff is reset to its initial value.
         self.now += Duration::from_secs(3600);
-        let how = ExitReason::Signal { signal: Signal(9), core: false };
+        let how = ExitReason::Signal { signal: Signal(libc::SIGKILL), core: false };
         while let Some(deadline) = self.handle(Event::Exited { pid: Pid(self.mains[at]), how }) {
             self.now = deadline;
             if self.handle(Event::Tick).is_none() {
                 break;
             }
         }
-        assert!(self.mains[at] != old && self.machine.is_settled());
+        assert!(self.mains[at] != old);
+        assert!(self.machine.is_settled());
     }
 }
 
