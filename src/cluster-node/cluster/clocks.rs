@@ -213,7 +213,7 @@ impl Comparison {
         Some(Finding::from_message(Severity::Note, Kind::Clock, "peers", message))
     }
 
-    /// Whether this node's clock is the wrong one. That of a peer is only a note here.
+    /// Whether this node's clock is the wrong one. A peer's wrong clock only causes a finding of the severity `Note`.
     pub fn is_own_wrong(&self) -> bool {
         self.finding().is_some_and(|finding| finding.severity > Severity::Note)
     }
@@ -309,6 +309,7 @@ mod tests {
                 ..clock(below(60).cast_signed(), [Guess, Hardware, Hardware, Hardware, Server][below(5) as usize])
             };
             let start: Vec<Reading> = (0..count).map(random).collect();
+
             let mut clocks = start.clone();
             assert!((0..4).any(|_| !round(&mut clocks)), "{start:?}");
         }

@@ -75,6 +75,7 @@ mod tests {
         let own = identity(1);
         let of = |generation, settled| Record { generation, settled, ..record(&own, "node1") };
         let copy = |generation, settled| member(&Record { name: "b".to_owned(), ..of(generation, settled) }, &own);
+
         for (node, copy, outdone) in [
             (of(10, true), copy(11, false), Some(11)),
             (of(10, true), copy(9, false), None),

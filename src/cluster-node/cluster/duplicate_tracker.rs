@@ -21,10 +21,12 @@ impl DuplicateTracker {
         let own = &local.record;
         let copies: Vec<Record> =
             duplicates(members, |name| refused.contains(&name), local).map(|(_, record)| record).collect();
+
         let newest = copies.iter().map(|record| record.generation).max();
         if newest.is_none() {
             return self.0.take();
         }
+
         self.0 = self.0.max(newest);
         let yields = own.settled && copies.iter().all(|record| !record.settled);
         if yields { newest.filter(|newest| *newest >= own.generation) } else { None }

@@ -124,6 +124,7 @@ impl KeyDistribution {
         let mut distribution = KeyDistribution { count, own: keyring.fingerprints(), ..KeyDistribution::default() };
         let mut members: Vec<&Member> = members.iter().collect();
         members.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+
         for member in members {
             let name = member.name.clone();
             match member.status {
@@ -313,14 +314,17 @@ mod tests {
         let mut lagging = distribution(&[&[1, 2], &[1, 2], &[1, 2]]);
         lagging.named.insert("node3".to_owned(), vec![key(1)]);
         assert_eq!(lagging.announced(key(2)), Err(Obstacle::Unnamed(names(&["node3"]))));
+
         // One node lacks the key by gossip's count, but the records do not show which.
         lagging.named.insert("node2".to_owned(), vec![key(1)]);
         lagging.count.held.insert(key(2), 2);
         assert_eq!(lagging.announced(key(2)), Err(Obstacle::Held(2, 3)));
+
         let count = KeyCounts { nodes: 2, answered: 2, held: [(key(1), 2), (key(2), 2)].into() };
         let members = [member(1, Status::Alive, &[2, 1]), member(2, Status::Alive, &[])];
         let serf = KeyDistribution::new(count.clone(), &ring(&[2, 1]), &members);
         assert_eq!((serf.announced(key(2)), serf.removable(key(1))), (Ok(()), Ok(())));
+
         let bare = KeyDistribution::new(count, &ring(&[2, 1]), &[]);
         assert_eq!(bare.removable(key(2)), Err(Obstacle::Used(names(&["this node"]))));
     }
@@ -335,12 +339,15 @@ mod tests {
             member(3, Status::Failed, &[1]),
             member(5, Status::Left, &[1]),
         ];
+
         let distribution = KeyDistribution::new(count.clone(), &ring(&[1]), &members);
         let away = [Obstacle::Failed(names(&["node3", "node4"])), Obstacle::Left(names(&["node5"]))];
         assert_eq!(distribution.away().collect::<Vec<_>>(), away);
+
         let distribution = KeyDistribution::new(count.clone(), &ring(&[1]), &[members[0].clone(), members[4].clone()]);
         assert_eq!(distribution.away().collect::<Vec<_>>(), away[1..]);
         assert_eq!(distribution.installed(key(1)), Ok(()));
+
         let distribution = KeyDistribution::new(KeyCounts { answered: 1, ..count }, &ring(&[1]), &members[..1]);
         assert_eq!(distribution.installed(key(1)), Err(Obstacle::Silent(1, 2)));
     }
@@ -354,7 +361,9 @@ mod tests {
             member(3, Status::Alive, &[9]),
             member(4, Status::Left, &[]),
         ];
+
         let distribution = KeyDistribution::new(count, &ring(&[1]), &members);
+
         assert_eq!(distribution.recorded(&[]), Err(Obstacle::Unrecorded(names(&["node2", "node3"]))));
         assert_eq!(distribution.recorded(&names(&["node3", "node4"])), Err(Obstacle::Unrecorded(names(&["node2"]))));
         assert_eq!(distribution.recorded(&names(&["node2", "node3"])), Ok(()));
@@ -363,6 +372,7 @@ mod tests {
     #[test]
     fn obstacles_are_reported() {
         let describe = |obstacle: Obstacle| obstacle.to_string();
+
         assert_eq!(describe(Obstacle::Failed(names(&["node3"]))), "node3 does not answer gossip");
         assert_eq!(describe(Obstacle::Failed(names(&["node3", "node4"]))), "node3, node4 do not answer gossip");
         assert_eq!(describe(Obstacle::Left(names(&["node3"]))), "node3 has left");

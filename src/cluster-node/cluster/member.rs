@@ -577,6 +577,7 @@ mod tests {
         let mut replayed = member(&record(&other, "node2"), &other);
         let theirs = Keyring::new([&[8; 32][..]]);
         replayed.tags = Record { keys: theirs.fingerprints(), ..record(&other, "node2") }.tags(&other, &theirs).into();
+
         assert_eq!(
             verify(&replayed, &local()).unwrap_err().to_string(),
             format!(

@@ -143,6 +143,7 @@ impl Schedule {
             };
             due.extend(self.measured.iter().max_by_key(urgency).map(|(address, _)| *address));
         }
+
         for (address, (path, tx)) in due.iter().filter_map(|address| connected.get_key_value(address)) {
             self.measured.insert(*address, Measured { path: path.clone(), tx: *tx, at: now });
             self.repeat_at = now + REPEAT_INTERVAL;
@@ -201,10 +202,13 @@ mod tests {
         let path = Path { endpoint: None, via: None, link_mtu: 1420 };
         let mut peers = BTreeMap::from([a, b, c].map(|peer| (peer, (path.clone(), 0))));
         let mut schedule = Schedule::default();
+
         assert_eq!(schedule.due(&peers, Time::from_secs(100)), [a, b, c]);
         assert!(schedule.due(&peers, Time::from_secs(101)).is_empty());
+
         peers.insert(c, (Path { via: Some("server".to_owned()), ..path.clone() }, 0));
         assert_eq!(schedule.due(&peers, Time::from_secs(102)), [c]);
+
         for (now, expected) in [(160, b), (220, b), (100 + MAX_AGE.as_secs(), a)] {
             peers.insert(b, (path.clone(), now * 1000));
             assert_eq!(schedule.due(&peers, Time::from_secs(now)), [expected]);

@@ -274,10 +274,12 @@ mod tests {
         let mut device = Observed::default();
         roster.update(&[joined(2), joined(3)], Time::ZERO);
         follow(&mut peering, &mut device, &mut roster, false);
+
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         assert_eq!(follow(&mut peering, &mut device, &mut roster, true), []);
         assert_eq!(device.peers.len(), 2);
+
         roster.update(&[joined(2)], Time::ZERO);
         assert_eq!(
             follow(&mut peering, &mut device, &mut roster, false),

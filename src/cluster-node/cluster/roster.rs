@@ -602,6 +602,7 @@ mod tests {
     fn a_member_comes_in_once_and_is_reported_once() {
         let mut roster = Roster::new(local());
         let members = [joined(1, "node1"), joined(2, "node2")];
+
         let deltas = roster.update(&members, Time::ZERO);
         assert_eq!(
             deltas.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -611,6 +612,7 @@ mod tests {
                 record(&identity(2), "").address
             )]
         );
+
         assert_eq!(roster.update(&members, Time::ZERO), []);
         assert_eq!(roster.desired(25).len(), 1);
     }
@@ -620,16 +622,21 @@ mod tests {
         let mut roster = Roster::new(local());
         let mut members = [joined(2, "node2")];
         roster.update(&members, Time::ZERO);
+
         members[0].status = Status::Failed;
         assert_eq!(roster.update(&members, Time::ZERO), [Delta::Failed("node2".to_owned())]);
         assert_eq!(roster.desired(25).len(), 1);
+
         members[0].status = Status::Alive;
         assert_eq!(roster.update(&members, Time::ZERO), [Delta::Returned("node2".to_owned())]);
+
         members[0].status = Status::Leaving;
         assert_eq!(roster.update(&members, Time::ZERO), []);
+
         members[0].status = Status::Left;
         assert_eq!(roster.update(&members, Time::ZERO), [Delta::Left("node2".to_owned())]);
         assert_eq!(roster.desired(25), []);
+
         members[0].status = Status::Alive;
         assert!(matches!(roster.update(&members, Time::ZERO)[..], [Delta::Added(_)]));
     }
@@ -734,6 +741,7 @@ mod tests {
         let made = |generation: u64| [member(&Record { generation, ..record(&other, "node2") }, &other)];
         roster.update(&made(50_000), Time::ZERO);
         roster.update(&[Member { status: Status::Left, ..made(50_000)[0].clone() }], Time::from_secs(50));
+
         assert!(matches!(roster.update(&made(10), Time::from_secs(100))[..], [Delta::Refused(..)]));
         assert_eq!(roster.update(&made(10), Time::from_secs(99 + super::GRACE.as_secs())), []);
         assert!(matches!(
@@ -748,13 +756,16 @@ mod tests {
         let mut members = [joined(2, "node2")];
         roster.update(&members, Time::ZERO);
         let good = members[0].clone();
+
         Arc::make_mut(&mut members[0].tags).insert("ip".to_owned(), "10.42.9.9".to_owned());
         assert!(matches!(roster.update(&members, Time::ZERO)[..], [Delta::InvalidRecord(..)]));
+
         members[0] = good.clone();
         roster.update(&members, Time::ZERO);
         members[0].name = "node3".to_owned();
         roster.update(&members, Time::ZERO);
         assert!(roster.refused().any(|(name, _)| name == "node3"));
+
         members[0] = good;
         members[0].addr = "10.42.0.7".parse().unwrap();
         assert!(matches!(roster.update(&members, Time::ZERO)[..], [.., Delta::Refused(..)]));
@@ -794,7 +805,9 @@ mod tests {
         let mut impostor = joined(2, "node2");
         impostor.name = "node9".to_owned();
         let members = [impostor, joined(2, "node2")];
+
         let deltas = roster.update(&members, Time::ZERO);
+
         assert_eq!(
             deltas[1].to_string(),
             "unable to let member node9 in: it carries the record of node2: the name differs from the signed name (an \
@@ -842,6 +855,7 @@ mod tests {
         let mut copied = record(&small, "impostor");
         copied.key = large.wireguard_key();
         let impostor = member(&copied, &small);
+
         let mut roster = Roster::new(local());
         roster.update(std::slice::from_ref(&holder), Time::ZERO);
         for _ in 0..2 {
@@ -849,6 +863,7 @@ mod tests {
             assert_eq!(names(&roster), ["holder"]);
             assert_eq!(roster.refused().next(), Some(("impostor", &Refusal::KeyHeld("holder".to_owned()))));
         }
+
         let mut left = holder;
         left.status = Status::Left;
         roster.update(&[impostor, left], Time::from_secs(2));
@@ -1084,7 +1099,9 @@ mod tests {
     fn another_node_under_a_known_name_is_reported_with_both_ids() {
         let mut roster = Roster::new(local());
         roster.update(&[joined(2, "node2")], Time::ZERO);
+
         let deltas = roster.update(&[joined(3, "node2")], Time::ZERO);
+
         let [delta] = &deltas[..] else { panic!("{deltas:?}") };
         assert!(delta.is_warning());
         assert_eq!(

@@ -238,10 +238,12 @@ mod tests {
                 }
             }
         }
+
         for nodes in [20, 100, 1000] {
             let count = asked(nodes, &addresses(1..9)).len();
             assert!((6..=24).contains(&count), "{count} by {nodes} nodes");
         }
+
         assert_eq!(asked(100, &[]), []);
     }
 
@@ -279,6 +281,7 @@ mod tests {
         let mut search = Search::default();
         let targets = addresses(1..3);
         let mut asked = 0;
+
         for now in (0..3600).step_by(10) {
             let asks = search.alone(&targets, Time::from_secs(now));
             assert!(asks.contains(&targets[1]));
@@ -287,7 +290,9 @@ mod tests {
                 search.refuse(&targets[0], Time::from_secs(now));
             }
         }
+
         assert!((60..65).contains(&asked), "{asked}");
+
         search.clear_refusals();
         assert_eq!(search.alone(&targets, Time::from_secs(3590)), targets);
     }
@@ -300,8 +305,10 @@ mod tests {
         let mut ask = |lost: &[String], times: std::ops::Range<u64>| -> Vec<String> {
             times.filter_map(|now| search.next("a", lost, 2, Time::from_secs(now))).collect()
         };
+
         ask(&lost, 0..100);
         let late = ask(&lost, day..day + 1000);
+
         assert!(late.len() <= 200, "{}", late.len());
         assert!(lost.iter().all(|address| late.contains(address)), "{late:?}");
         assert!(ask(&addresses(1..42), day + 1000..day + 1011).contains(&addresses(41..42)[0]));
@@ -312,16 +319,19 @@ mod tests {
         let mut search = Search::default();
         let lost = addresses(1..2);
         assert_eq!((search.next("a", &[], 2, Time::from_secs(99)), search.due().map(Time::secs)), (None, None));
+
         let first = (100..200).find(|now| search.next("a", &lost, 2, Time::from_secs(*now)).is_some()).unwrap();
         assert!(first <= 110);
         assert_eq!(search.due().map(Time::secs), Some(first + 10));
         assert_eq!(search.next("a", &lost, 2, Time::from_secs(first + 9)), None);
         assert_eq!(search.next("a", &lost, 2, Time::from_secs(first + 10)), Some(lost[0].clone()));
+
         // If only few nodes of a large cluster still see each other, the delay is shorter.
         assert_eq!(search.next("a", &lost, 500, Time::from_secs(first + 11)), None);
         assert!(search.next("a", &lost, 500, Time::from_secs(first + 20)).is_some());
         assert_eq!(search.next("a", &lost, 1, Time::from_secs(first + 21)), None);
         assert_eq!(search.due().map(Time::secs), Some(first + 26));
+
         assert_eq!((search.next("a", &[], 2, Time::from_secs(first + 22)), search.due().map(Time::secs)), (None, None));
     }
 }

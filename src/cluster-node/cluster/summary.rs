@@ -263,10 +263,12 @@ mod tests {
         let to = Ipv4Addr::new(10, 42, 0, 2);
         let datagram = request(&Keyring::new([old]), from, to, [7; 16]);
         let keyring = Keyring::new([new, old]);
+
         assert_eq!(parse_request(&keyring, from, to, &datagram), Some([7; 16]));
         assert_eq!(parse_request(&Keyring::new([new]), from, to, &datagram), None);
         assert_eq!(parse_request(&keyring, SocketAddrV4::new(*from.ip(), 10), to, &datagram), None);
         assert_eq!(parse_request(&keyring, from, *from.ip(), &datagram), None);
+
         let none = Keyring::default();
         assert_eq!(parse_request(&none, from, to, &request(&none, from, to, [7; 16])), None);
         assert!((0..datagram.len()).all(|end| parse_request(&keyring, from, to, &datagram[..end]).is_none()));
@@ -283,9 +285,11 @@ mod tests {
         assert!(datagram.len() < MAX_DATAGRAM_BYTES - 400, "{}", datagram.len());
         assert!(parse_reply([7; 16], &datagram).is_some());
         assert_eq!(parse_reply([8; 16], &datagram), None);
+
         let datagram = reply([7; 16], true, &Summary { warnings: vec!["\n".repeat(1500); 9], ..Summary::default() });
         let kept = "?".repeat(1500);
         assert_eq!(parse_reply([7; 16], &datagram).unwrap().1.warnings, [&kept, &kept, super::MORE_WARNINGS]);
+
         let json = br#"{"problem":"a\n\u001b[2J\u202e","kubernetes":"later","more":1}"#;
         let (is_final, summary) = parse_reply([7; 16], &[&b"SUM!"[..], &[7; 16], &[0], json].concat()).unwrap();
         assert_eq!((is_final, summary.problem.as_deref()), (false, Some("a??[2J?")));

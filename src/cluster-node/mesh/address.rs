@@ -174,12 +174,15 @@ mod tests {
         let identity = Identity::from_seed(&[1; 32]);
         let small: Subnet = "10.9.8.0/29".parse().unwrap();
         let id = identity.node_id();
+
         let second = (1, address(id, small, 1));
         assert_eq!(next(id, small, 0, &[].into()), Some(second));
+
         let (attempt, third) = next(id, small, 0, &[second.1].into()).unwrap();
         assert!(attempt > 1, "{attempt}");
         assert_eq!(third, address(id, small, attempt));
         assert_ne!(third, second.1);
+
         let all = (1..7).map(|host| [10, 9, 8, host].into()).collect();
         assert_eq!(next(id, small, 0, &all), None);
     }

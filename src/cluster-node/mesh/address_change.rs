@@ -138,10 +138,12 @@ mod tests {
         let new = at("192.0.2.2");
         let third = at("192.0.2.3");
         let mut tracker = AddressTracker::default();
+
         for (now, host) in [(0, new), (1, third), (2, new), (3, third)] {
             assert_eq!(tracker.update(old, &[host], Some(host), Time::from_secs(now)), None);
         }
         assert_eq!(tracker.update(old, &[third], Some(third), Time::from_secs(3 + STABLE_TIME.as_secs())), Some(third));
+
         // The old address returns before another one was announced.
         let mut tracker = AddressTracker::default();
         assert_eq!(tracker.update(old, &[new], Some(new), Time::ZERO), None);

@@ -113,6 +113,7 @@ mod tests {
             let mut boots = known();
             boots.observe(1, unix(NOW));
             assert!(!boots.needs_replacing(&peer(before), unix(NOW)), "the same run: {before:?}");
+
             boots.observe(2, unix(NOW));
             assert!(boots.needs_replacing(&peer(before), unix(NOW)), "{before:?}");
             for later in [NOW, NOW + 1, NOW + MIN_REPLACE_INTERVAL_SECS, NOW + 10_000] {

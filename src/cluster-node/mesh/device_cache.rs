@@ -176,6 +176,7 @@ mod tests {
             PeerSpec { keepalive: 25, psk: Psk::new([5; 32]), ..spec(1, "192.0.2.9:1", &["10.42.0.2", "10.42.0.9"]) },
             spec(3, "192.0.2.3:1", &["10.42.0.1"]),
         ];
+
         for _ in 0..2 {
             let operations = diff(&held, &wish, &mut EndpointSelector::default(), NOW);
             assert_ne!(operations, []);
@@ -183,6 +184,7 @@ mod tests {
             assert_eq!(diff(&held, &wish, &mut EndpointSelector::default(), NOW), [], "{held:?}");
             wish = vec![spec(2, "192.0.2.2:1", &["10.42.0.1"]), spec(1, "192.0.2.9:1", &["10.42.0.9"])];
         }
+
         let kept = held.peers.iter().find(|peer| peer.key == WgKey([1; 32])).expect("it stayed");
         assert_eq!((kept.handshake, kept.rx), (Some(NOW), 7));
     }
@@ -192,6 +194,7 @@ mod tests {
         let one = PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:1", &["10.42.0.1"]) };
         let mut held = device(vec![seen(&one, Some(NOW), 7), seen(&spec(2, "192.0.2.2:1", &["10.42.0.2"]), None, 0)]);
         assert_eq!(force_keepalives(&held, |peer| peer.key != one.key), []);
+
         let before = held.clone();
         let operations = force_keepalives(&held, |_| true);
         let set_keepalive = |keepalive| Operation::Update {
@@ -202,6 +205,7 @@ mod tests {
             psk: None,
         };
         assert_eq!(operations, [set_keepalive(0), set_keepalive(25)]);
+
         apply_operations(&mut held, &operations);
         assert_eq!(held, before);
     }
@@ -238,10 +242,12 @@ mod tests {
                 &device(vec![seen(&there, after.0, after.1)]),
             )
         };
+
         assert_eq!(back((Some(NOW), 7), (Some(NOW), 7)), [to(1, "192.0.2.1:1")]);
         assert_eq!(back((Some(NOW), 7), (Some(NOW), 8)), []);
         assert_eq!(back((Some(NOW), 7), (Some(NOW + Duration::from_secs(120)), 7)), []);
         assert_eq!(back((None, 0), (None, 0)), [to(1, "192.0.2.1:1")]);
+
         assert_eq!(restore_endpoints(&device(vec![]), &device(vec![seen(&there, None, 0)])), []);
         let same = device(vec![seen(&here, None, 0)]);
         assert_eq!(restore_endpoints(&same, &same), []);
@@ -257,7 +263,9 @@ mod tests {
             seen(&one, None, 0),
             seen(&spec(3, "10.0.0.3:1", &[]), None, 0),
         ]);
+
         carry_over_handshakes(&before, &mut after);
+
         assert_eq!(
             after.peers.iter().map(|peer| peer.handshake).collect::<Vec<_>>(),
             [Some(NOW + Duration::from_secs(9)), Some(NOW), None]

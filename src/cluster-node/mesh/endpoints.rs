@@ -340,6 +340,7 @@ mod tests {
         let mut selector = selector(announced(&["192.0.2.1:51820"], "192.0.2.1:51820"));
         let roamed = peer("198.51.100.7:40000", Some(NOW - Duration::from_secs(SESSION_TIMEOUT_SECS)));
         assert_eq!(selector.choose(&roamed, None, NOW), None);
+
         // Any node with the cluster's key, and the peer itself, may announce other endpoints.
         for elsewhere in
             [announced(&["192.0.2.1:51820"], "203.0.113.66:51820"), announced(&["192.0.2.9:1"], "192.0.2.9:1")]
@@ -385,12 +386,14 @@ mod tests {
         let mut selector = selector(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
         let all = vec![(KEY, ["192.0.2.1:1", "192.0.2.2:2", "203.0.113.66:1"].map(at).to_vec())];
         let silent = peer("192.0.2.1:1", None);
+
         for attempt in 0..3 {
             assert_eq!(selector.take_due_probes(), []);
             selector.choose(&silent, None, NOW + Duration::from_secs(attempt * ATTEMPT_SECS));
             assert_eq!(selector.take_due_probes(), all);
             selector.choose(&silent, None, NOW + Duration::from_secs(attempt * ATTEMPT_SECS + 1));
         }
+
         selector.choose(&silent, None, NOW + Duration::from_secs(3 * ATTEMPT_SECS));
         selector.choose(&peer("192.0.2.1:1", Some(NOW + Duration::from_secs(30))), None, NOW + Duration::from_secs(31));
         assert_eq!(selector.take_due_probes(), [], "it lives meanwhile");
@@ -435,6 +438,7 @@ mod tests {
         mute.endpoint = None;
         assert_eq!(none.choose(&mute, Some(at("192.0.2.1:1")), NOW), Some(at("192.0.2.1:1")));
         assert_eq!(none.choose(&mute, None, NOW), None);
+
         // A clock that is set back does not delay the next try.
         let mut silent = selector(announced(&["192.0.2.1:1"], "192.0.2.2:1"));
         assert_eq!(silent.choose(&peer("192.0.2.1:1", None), None, NOW), None);

@@ -92,12 +92,14 @@ impl Handshake {
         if response.first_chunk()? != &[RESPONSE_TYPE, 0, 0, 0] || response.get(8..12)? != self.sender_index {
             return None;
         }
+
         let public: [u8; 32] = response.get(12..44)?.try_into().ok()?;
         let theirs = PublicKey::from(public);
         let [mut chain] = kdf(&self.chain, &public);
         for secret in [&self.ephemeral, &self.own] {
             [chain] = kdf(&chain, secret.diffie_hellman(&theirs).as_bytes());
         }
+
         let [_, mixed, key] = kdf(&chain, self.psk.bytes());
         let hash = digest(&[&*digest(&[&*self.hash, &public]), &*mixed]);
         let tag = Tag::from_slice(response.get(44..60)?);
@@ -166,6 +168,7 @@ mod tests {
             KERNEL_TAI64_OFFSET + 1_800_000_000,
         );
         assert_eq!((first.len(), &first[..8]), (148, &b"\x01\0\0\0abcd"[..]));
+
         let mut response = [7; RESPONSE_BYTES];
         response[..4].copy_from_slice(b"\x02\0\0\0");
         response[8..12].copy_from_slice(b"abcd");

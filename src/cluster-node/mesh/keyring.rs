@@ -260,11 +260,13 @@ mod tests {
         let old = ring(&[1]);
         let both = ring(&[2, 1]);
         let new = ring(&[2]);
+
         assert!(both.verify_tag(message, &old.tag(message)));
         assert!(both.verify_tag(message, &new.tag(message)));
         assert!(new.verify_tag(message, &both.tag(message)));
         assert!(!old.verify_tag(message, &both.tag(message)));
         assert!(!both.verify_tag(b"massage", &old.tag(message)));
+
         let none = Keyring::default();
         assert!(!none.verify_tag(message, &none.tag(message)));
         assert!(!both.verify_tag(message, &none.tag(message)));
@@ -314,11 +316,13 @@ mod tests {
     fn every_pair_has_a_key_of_its_own() {
         let keyring = ring(&[1]);
         let [one, two, three] = [1, 2, 3].map(|seed| record(seed, &keyring));
+
         let psks = [
             keyring.preshared_key(&one, &two),
             keyring.preshared_key(&one, &three),
             keyring.preshared_key(&two, &three),
         ];
+
         assert!(psks.iter().all(|psk| psk.as_ref().is_some_and(Psk::is_some)));
         assert_ne!(psks[0], psks[1]);
         assert_ne!(psks[1], psks[2]);

@@ -68,12 +68,18 @@ impl Overlap {
         nodes: impl Iterator<Item = (&'a str, Ipv4Addr)>,
     ) -> Option<Overlap> {
         let what = overlap(mesh, host_networks)?;
-        let hidden = |address| {
-            host_networks.iter().any(|host_network| host_network.overlaps(mesh) && host_network.captures(mesh, address))
-        };
-        let hides = nodes.filter(|(_, address)| hidden(*address)).map(|(name, _)| name.to_owned()).collect();
+
+        let hides = nodes
+            .filter(|(_, address)| is_hidden(mesh, host_networks, *address))
+            .map(|(name, _)| name.to_owned())
+            .collect();
         Some(Overlap { what, hides })
     }
+}
+
+/// Whether one of `host_networks` takes the packets for the mesh address `address`.
+fn is_hidden(mesh: Subnet, host_networks: &[HostNetwork], address: Ipv4Addr) -> bool {
+    host_networks.iter().any(|host_network| host_network.overlaps(mesh) && host_network.captures(mesh, address))
 }
 
 impl Display for Overlap {
@@ -134,16 +140,19 @@ mod tests {
     #[test]
     fn a_route_as_specific_as_the_meshs_or_more_overlaps() {
         let overlap_of = |text: &str| overlap(Subnet::DEFAULT, &[route(text, Some("cni0"))]);
+
         for apart in ["0.0.0.0/0", "0.0.0.0/1", "10.0.0.0/8", "10.42.0.0/15", "10.43.0.0/16", "10.41.255.0/24"] {
             assert_eq!(overlap_of(apart), None, "{apart}");
         }
         for inside in ["10.42.0.0/16", "10.42.0.0/24", "10.42.128.0/17", "10.42.255.255/32"] {
             assert_eq!(overlap_of(inside), Some(format!("{inside} is routed over cni0")));
         }
+
         assert_eq!(
             overlap(Subnet::DEFAULT, &[route("10.42.3.0/26", None)]).as_deref(),
             Some("10.42.3.0/26 is routed nowhere")
         );
+
         let whole: Subnet = "10.0.0.0/8".parse().unwrap();
         assert!(route("10.90.0.0/24", Some("eth0")).overlaps(whole));
         assert!(!route("0.0.0.0/0", Some("eth0")).overlaps("0.0.0.0/1".parse().unwrap()));
@@ -179,12 +188,14 @@ mod tests {
         let nodes = || [("node2", "10.42.126.7"), ("node3", "10.42.5.9")].map(|(name, at)| (name, at.parse().unwrap()));
         let found = |host_network: HostNetwork| Overlap::find(Subnet::DEFAULT, &[host_network], nodes().into_iter());
         let hides = |host_network: HostNetwork| found(host_network).map(|found| found.hides);
+
         assert_eq!(hides(route("10.42.126.0/24", Some("eth0"))), Some(vec!["node2".to_owned()]));
         assert_eq!(hides(address("10.42.5.1/24", "eth1")), Some(vec!["node3".to_owned()]));
         assert_eq!(hides(address("10.42.5.9/8", "eth1")), Some(vec!["node3".to_owned()]));
         assert_eq!(hides(route("10.42.0.0/16", Some("eth0"))), Some(vec![]));
         assert_eq!(hides(route("10.42.99.0/24", None)), Some(vec![]));
         assert_eq!(hides(route("10.43.0.0/16", Some("eth0"))), None);
+
         let message = found(route("10.42.0.0/17", Some("eth0"))).unwrap().to_string();
         assert_eq!(message, "10.42.0.0/17 is routed over eth0, which hides node2, node3: take that away");
     }

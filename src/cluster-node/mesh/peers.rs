@@ -353,6 +353,7 @@ mod tests {
         moved.keepalive = 25;
         let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.9:51820", &["10.42.0.1/32"]) }];
         assert_eq!(steady(&device(vec![moved.clone()]), &wanted), []);
+
         moved.handshake = Some(NOW - Duration::from_secs(181));
         let step = |endpoint: Option<&str>, keepalive: u16| Operation::Update {
             key: key(1),
@@ -513,10 +514,13 @@ mod tests {
         let to = |psk: Psk| {
             [Operation::Update { key: key(1), endpoint: None, allowed: None, keepalive: None, psk: Some(psk) }]
         };
+
         wanted.psk = Psk::new([5; 32]);
         assert_eq!(steady(&device(vec![roamed.clone()]), std::slice::from_ref(&wanted)), to(Psk::new([5; 32])));
+
         roamed.psk = Psk::new([5; 32]);
         assert_eq!(steady(&device(vec![roamed.clone()]), std::slice::from_ref(&wanted)), []);
+
         wanted.psk = Psk::none();
         assert_eq!(steady(&device(vec![roamed]), &[wanted]), to(Psk::none()));
     }
@@ -583,6 +587,7 @@ mod tests {
             ("fd12::1/128", "fd12::1/128"),
             ("fd12::1/0", "::/0"),
         ];
+
         for (from, to) in cases {
             let (address, prefix) = net(from);
             assert_eq!(network(address, prefix), Some(net(to)), "{from}");
@@ -602,9 +607,11 @@ mod tests {
             spec(2, "192.0.2.2:1", &["10.42.0.1/32", "10.42.0.3/32"]),
             spec(4, "192.0.2.4:1", &["10.42.0.4/32"]),
         ];
+
         for operation in steady(&observed, &wanted) {
             apply(&mut observed, operation);
         }
+
         assert_eq!(steady(&observed, &wanted), []);
     }
 

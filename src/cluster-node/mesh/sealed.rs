@@ -96,18 +96,22 @@ mod tests {
         let [from, to, other] = [1, 2, 3].map(|seed| Identity::from_seed(&[seed; 32]));
         let sealed = seal(&from, to.wireguard_key(), &[7; 32], b"secret").expect("sealed");
         assert_eq!(sealed.len(), 32 + 32 + 6 + 16);
+
         let (by, text) = open(&to, &sealed).expect("opened");
         assert_eq!((by, text.as_slice()), (from.wireguard_key(), &b"secret"[..]));
         assert!(open(&other, &sealed).is_none());
         assert!(open(&from, &sealed).is_none());
+
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;
             assert!(open(&to, &changed).is_none(), "byte {at}");
             assert!(open(&to, &sealed[..at]).is_none(), "{at} bytes");
         }
+
         assert_ne!(seal(&from, to.wireguard_key(), &[8; 32], b"secret"), Some(sealed));
         assert_eq!(seal(&from, WgKey([0; 32]), &[7; 32], b"secret"), None);
+
         // A node also sends such messages to itself.
         let own = seal(&from, from.wireguard_key(), &[7; 32], b"").expect("sealed");
         assert!(open(&from, &own).is_some());

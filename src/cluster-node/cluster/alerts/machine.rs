@@ -383,10 +383,12 @@ impl Alerts {
             }
             return;
         }
+
         if !self.is_sender() {
             self.election.sender = Some(self.own.clone());
             self.election.term = self.election.term.saturating_add(1);
         }
+
         self.rounds.standbys.clear();
         self.rounds.polling = Some(Polling { began: now, polls: 0 });
         self.poll(now);
@@ -404,6 +406,7 @@ impl Alerts {
         let Some(polling) = &mut self.rounds.polling else { return };
         polling.polls += 1;
         let polls = polling.polls;
+
         let poll = self.own_poll(now);
         let living = self.view.iter().flat_map(|view| view.names(Presence::Alive));
         for name in living.filter(|name| **name != self.own && (polls == 1 || !self.rounds.answers.contains_key(*name)))
@@ -413,6 +416,7 @@ impl Alerts {
                 self.actions.push_back(Action::AskSummary(name.clone()));
             }
         }
+
         if polls == 1 {
             self.inspect(self.own.clone());
         }

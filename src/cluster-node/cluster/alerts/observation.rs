@@ -208,8 +208,7 @@ impl Round<'_> {
         // A node that was alone and now has several peers has joined an existing cluster. Its members are not new.
         let is_baseline =
             !journal.entries().contains_key(&first_round()) || !knows_members && members.clone().count() > 2;
-        let told = |entry: &mut Entry| (entry.is_event, entry.posts) = (true, 1);
-        journal.update(&first_round(), told);
+        journal.update(&first_round(), mark_reported);
 
         let mut arrivals: Vec<(Kind, &String, &String)> = Vec::new();
         // A node that is alone leaves its own arrival to the cluster that it may join.
@@ -221,7 +220,7 @@ impl Round<'_> {
         for (kind, key, node) in arrivals {
             let subject = Subject { kind: kind.clone(), node: String::new(), key: key.clone() };
             if is_baseline || !knows_members && kind == Kind::NewMember && node == self.own {
-                journal.update(&subject, told);
+                journal.update(&subject, mark_reported);
             }
 
             let name = plain_name(node);
@@ -234,6 +233,12 @@ impl Round<'_> {
             seen.insert(subject, Seen { node, finding, weight: 0, is_explained: false });
         }
     }
+}
+
+/// Makes `entry` an event that the owner already knows of.
+fn mark_reported(entry: &mut Entry) {
+    entry.is_event = true;
+    entry.posts = 1;
 }
 
 /// The entry which shows that a sender has recorded the members and guests.

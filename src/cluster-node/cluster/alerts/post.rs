@@ -136,7 +136,7 @@ fn after(lasted: Duration) -> String {
     }
 }
 
-/// Whom a line is about. The node that has found a matter of the whole cluster is not to blame for it.
+/// The prefix of a line: the affected node, or Kubernetes. A cluster-wide finding does not name the node that found it.
 fn place(item: &Item) -> Option<String> {
     match &item.subject.kind {
         kind if !item.subject.node.is_empty() || matches!(kind, Kind::NewMember | Kind::NewGuest) => {
@@ -159,6 +159,7 @@ pub fn body(location: &str, text: &str) -> (&'static str, String) {
     let host = location.split(['/', '?']).nth(2).and_then(|host| host.split(':').next()).unwrap_or_default();
     let host = format!(".{}", host.to_ascii_lowercase());
     let is_below = |domains: [&str; 2]| domains.iter().any(|domain| host.ends_with(domain));
+
     let json = if is_below([".slack.com", ".slack-gov.com"]) {
         // Slack's mentions and links are in angle brackets. Its entities for those could exceed the section's limit.
         let text = text.replace('<', "‹").replace('>', "›");
@@ -198,9 +199,11 @@ mod tests {
     fn names_and_messages_stay_text() {
         let text = Post::new("a", vec![item(News::Fault, "@here\n", "<!channel> ``` [x](http://e) & @everyone")]).text;
         assert_eq!(text, "_here_: <!channel> ``` [x](http:/ /e) & @everyone\n(sent by a)");
+
         for url in ["https://ntfy.sh/discord.com", "http://notslack.com:80", "http://a?.slack.com"] {
             assert_eq!(body(url, &text), ("text/plain; charset=utf-8", text.clone()));
         }
+
         let parsed = |url| {
             let (content_type, body) = body(url, &text);
             assert_eq!(content_type, "application/json");
@@ -210,6 +213,7 @@ mod tests {
         assert!(!slack.to_string().contains(['<', '>']), "{slack}");
         assert!(slack["text"].as_str().unwrap().contains(" &amp; "), "{slack}");
         assert_eq!((&slack["mrkdwn"], &slack["blocks"][0]["text"]["type"]), (&json!(false), &json!("plain_text")));
+
         let content = "```\n_here_: <!channel> ''' [x](http:/ /e) & @everyone\n(sent by a)\n```";
         let discord = json!({"content": content, "allowed_mentions": {"parse": []}, "flags": 4});
         assert_eq!(parsed("https://discord.com:443/api/webhooks/1/x"), discord);

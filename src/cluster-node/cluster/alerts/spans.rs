@@ -1,5 +1,5 @@
-//! How long each fault has lasted. The journal must be equal on the nodes of all versions, so it has no room for that.
-//! A node that has restarted during a fault does not know.
+//! How long each fault has lasted. The journal must be equal on the nodes of all versions, so it cannot store that.
+//! A node that has restarted during a fault does not know its duration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

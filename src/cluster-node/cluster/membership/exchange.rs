@@ -34,6 +34,7 @@ impl Membership {
             None => self.exclusion_proof(to, &[]),
         };
         statements.extend(self.own_join());
+
         let have = if is_member { self.ledger.valid().clone() } else { BTreeSet::new() };
         let message = Message { nonce, have, statements, report: self.report_for(to, theirs) };
         if let Some(bytes) = message.seal(REQUEST, &self.identity, to, &self.generator.draw()) {
@@ -306,8 +307,8 @@ impl Membership {
     }
 }
 
-/// Whether `barrier` excludes a signer of `other`. Omitting a signer counts only if the peer in the dispute is a member,
-/// since an expelled node can omit any identity.
+/// Whether `barrier` excludes a signer of `other`. Omitting a signer counts only if the peer in the dispute is a
+/// member, since an expelled node can omit any identity.
 fn excludes_signer(barrier: &Barrier, other: &Barrier, peer_is_member: bool) -> bool {
     let mut signers = other.authorities().chain(other.upholds.iter().map(|(node, _)| node));
     signers.any(|node| barrier.expels(node) || peer_is_member && barrier.omits(node))

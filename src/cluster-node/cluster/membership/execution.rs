@@ -55,6 +55,7 @@ impl Membership {
         if self.stored.damaged {
             return Err(Refused::Damaged);
         }
+
         let has_peers = self.live_peers().any(|peer| peer.seen.direct);
         let is_new = self.contacts.met_at.is_none_or(|met_at| self.now.boot() < met_at + FIRST_SYNC_TIMEOUT);
         let is_synced = self.contacts.synced || !has_peers || !is_new;
@@ -185,6 +186,11 @@ impl Membership {
         self.strangers().filter(move |name| !claimed(name).is_some_and(|node| self.ledger.is_expelled(node)))
     }
 
+    /// Whether this entry of gossip is of a member that accepts no direct requests.
+    fn is_legacy_member(&self, seen: &Observation) -> bool {
+        !seen.direct && seen.node.as_ref().is_some_and(|node| self.ledger.is_member(node))
+    }
+
     fn rotate(&mut self, serf_agents: Vec<String>, force: bool) -> Result<(), Refused> {
         self.check_authority()?;
         let is_excluded =
@@ -198,10 +204,8 @@ impl Membership {
             return Err(Refused::Strangers(strangers));
         }
 
-        let is_legacy = |(name, seen): &(&String, &Observation)| {
-            let is_member = seen.node.as_ref().is_some_and(|node| self.ledger.is_member(node));
-            is_member && !seen.direct || serf_agents.contains(name)
-        };
+        let is_legacy =
+            |(name, seen): &(&String, &Observation)| self.is_legacy_member(seen) || serf_agents.contains(name);
         let (present, away): (Vec<_>, Vec<_>) =
             self.observed.iter().filter(is_legacy).partition(|(_, seen)| seen.is_alive());
         // Gossip forgets a failed member when it restarts. A node that was reinstalled under its name does not return.
@@ -231,6 +235,7 @@ impl Membership {
         if !self.is_settled() || !self.exposure().is_empty() {
             return Err(Refused::NotYet);
         }
+
         let is_last = removed && self.own_keys().iter().all(|other| other == key.id());
         let is_open = |other: &super::KeyId| other != key.id() && self.ledger.superseding(other).is_empty();
         let rekeys = is_last && self.ledger.keys().into_iter().any(is_open);
@@ -247,15 +252,10 @@ impl Membership {
     /// key that a node holds only in its memory. A member that does not answer cannot report anything.
     fn unconfirmed(&self) -> BTreeSet<WgKey> {
         let Some(key) = self.target_key() else { return BTreeSet::new() };
-        let has_stored = |report: &Report| report.uses == *key.id() && report.unsaved.is_none();
-        let is_done = |contact: &Contact| {
-            matches!(contact.outcome, Some(Err(_))) || contact.report.as_ref().is_some_and(has_stored)
-        };
-
         self.live_peers()
             .filter(|peer| peer.seen.direct && peer.seen.uses(key))
             .filter_map(|peer| Some(self.ledger.join_of(peer.node)?.wireguard))
-            .filter(|wireguard| !self.contacts.peers.get(wireguard).is_some_and(is_done))
+            .filter(|wireguard| !self.contacts.peers.get(wireguard).is_some_and(|contact| is_done(contact, key)))
             .collect()
     }
 
@@ -324,4 +324,10 @@ impl Membership {
             status,
         }
     }
+}
+
+/// Whether the member has reported `key` as stored, or has failed to answer.
+fn is_done(contact: &Contact, key: &super::Secret) -> bool {
+    let has_stored = |report: &Report| report.uses == *key.id() && report.unsaved.is_none();
+    matches!(contact.outcome, Some(Err(_))) || contact.report.as_ref().is_some_and(has_stored)
 }

@@ -89,13 +89,12 @@ impl Ledger {
     pub fn merge(&mut self, offered: Vec<Statement>, anchors: Option<&Anchors>, now: UnixTime) -> Merged {
         let mut offered: BTreeMap<Digest, Statement> =
             offered.into_iter().map(|one| (one.body.digest(), one)).collect();
-        let barriers: Vec<(Digest, Barrier)> =
-            offered
-                .iter()
-                .filter_map(|(digest, one)| {
-                    if let Body::Barrier(barrier) = &one.body { Some((*digest, barrier.clone())) } else { None }
-                })
-                .collect();
+        let mut barriers: Vec<(Digest, Barrier)> = Vec::new();
+        for (digest, one) in &offered {
+            if let Body::Barrier(barrier) = &one.body {
+                barriers.push((*digest, barrier.clone()));
+            }
+        }
         offered.retain(|digest, _| !self.entries.contains_key(digest));
 
         let before = self.valid.clone();

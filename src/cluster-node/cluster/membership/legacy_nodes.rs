@@ -127,6 +127,7 @@ impl Membership {
         if !self.is_holding() {
             return false;
         }
+
         let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
         let leads = is_author || self.is_turn(self.rollout.since + TAKEOVER_DELAY);
         if self.exposure().is_empty() {
@@ -135,6 +136,7 @@ impl Membership {
             }
             return true;
         }
+
         // A legacy node encrypts the answer to its last order with the new key.
         if self.rollout.accepted.as_ref() != Some(key.id()) {
             self.set_key(KeyUse::Hear, key);
@@ -375,10 +377,9 @@ impl Membership {
         }
 
         let mut by_source: BTreeMap<Option<NodeId>, Vec<Expulsion>> = BTreeMap::new();
+        let may_import_own = self.stored.arrival.is_none();
         let is_due = |import: &mut Import| {
-            import.source.is_some()
-                || self.stored.arrival.is_none()
-                || self.ledger.is_expelled(&import.expulsion.node_id)
+            may_import_own || import.source.is_some() || self.ledger.is_expelled(&import.expulsion.node_id)
         };
         let due: Vec<Import> = self.legacy.imports.extract_if(.., is_due).collect();
         for Import { expulsion, source } in due {

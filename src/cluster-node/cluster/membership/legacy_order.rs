@@ -72,6 +72,7 @@ mod tests {
         let node_id = identity.node_id().clone();
         let key = identity.wireguard_key();
         let longest = Expulsion { node_id, key, at: 1_798_000_000, by: "b".repeat(63), name: "n".repeat(63) };
+
         for step in OrderStep::ALL {
             for expelled in [None, Some(longest.clone())] {
                 let key = if step == OrderStep::Farewell { None } else { Secret::new(&[7; 32]) };
@@ -80,6 +81,7 @@ mod tests {
                 assert_eq!(Order::parse(order.text().as_bytes()), Some(order));
             }
         }
+
         for wrong in ["", "farewell ", "forget a2V5\n", "use a2V5\n", "farewell \nnode3"] {
             assert_eq!(Order::parse(wrong.as_bytes()), None, "{wrong}");
         }

@@ -123,10 +123,12 @@ impl Membership {
             // A legacy node may begin a second rotation before the key of the first has a statement.
             self.rollout.gossiped_keys.extend(ring);
         }
+
         if !self.own_keys().contains(self.primary().id()) && !self.rollout.gossiped_keys.contains(self.primary().id()) {
             // Another member may have the statement for this key.
             self.push_to_all();
         }
+
         self.observed.values_mut().for_each(Observation::recheck);
         self.rollout.ring_changed_at = self.now.boot();
         self.changed = true;

@@ -129,10 +129,13 @@ fn four() -> [Node; 4] {
 fn only_a_member_receives_the_key() {
     let [mut one, two, three, _] = four();
     let fresh = Node::new(5, &[3]);
+
     assert_eq!(one.expel("node3"), Ok(1));
+
     let target = one.0.target_key().cloned();
     assert!(target.is_some());
     assert_eq!(one.response_to(&two).report.unwrap().target, target);
+
     for mut outsider in [three, fresh] {
         let response = one.response_to(&outsider);
         assert!(response.report.is_none(), "{response:?}");
@@ -142,6 +145,7 @@ fn only_a_member_receives_the_key() {
         outsider.drain();
         assert_ne!(outsider.0.status().standing, Standing::Member);
     }
+
     assert_eq!(one.members(), ["node1", "node2", "node4"]);
 }
 
@@ -163,6 +167,7 @@ fn a_stranger_cannot_join_by_a_key_of_its_own() {
 fn a_changed_statement_is_not_authentic() {
     let [mut one, ..] = four();
     one.expel("node3").unwrap();
+
     for statement in one.statements() {
         assert!(statement.is_authentic());
         let mut changed = statement.clone();
@@ -173,6 +178,7 @@ fn a_changed_statement_is_not_authentic() {
         }
         assert!(!changed.is_authentic(), "{changed:?}");
     }
+
     // A holder of the key cannot put its own WireGuard key under a member's id.
     let member = announced(2, &key(7));
     let own = identity(9).wireguard_key();
@@ -197,8 +203,10 @@ fn an_expulsion_by_an_expelled_node_is_valid_only_if_a_witness_had_it_first() {
         one.at(20_000).expel("node3").unwrap();
         three.at(witnessed_ms).expel("node2").unwrap();
         four.at(witnessed_ms).receive_from(&three);
+
         one.at(40_000).receive_from(&four);
         assert_eq!(one.members(), ["node1", "node2", "node4"]);
+
         four.at(40_000).receive_from(&one);
         one.receive_from(&four);
         assert_eq!((one.members(), four.members()), (members.clone(), members));
@@ -237,6 +245,7 @@ fn a_cycle_of_expulsions_ends_the_same_in_every_order() {
     two.at(21_000).expel("node3").unwrap();
     three.at(22_000).expel("node1").unwrap();
     let parts = [one.statements(), two.statements(), three.statements()];
+
     let outcomes = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]].map(|order| {
         let mut ledger = Ledger::default();
         // Nodes offer their statements again and again.
@@ -245,6 +254,7 @@ fn a_cycle_of_expulsions_ends_the_same_in_every_order() {
         }
         ledger.expelled().iter().map(|one| one.name.clone()).collect::<Vec<_>>()
     });
+
     assert!(outcomes.iter().all(|names| names == &["node2"]), "{outcomes:?}");
 }
 

@@ -1,6 +1,6 @@
 //! Limits the rate of the messages that a node initiates, however many paths are down. Each brings at most one answer.
-//! So the probes of a home cannot saturate its uplink, which would cause the failures that they probe for. The next ping
-//! on a path that has answered is exempt: its interval already grows with the cluster.
+//! So the probes of a home cannot saturate its uplink, which would cause the failures that they probe for. The next
+//! ping on a path that has answered is exempt: its interval already grows with the cluster.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

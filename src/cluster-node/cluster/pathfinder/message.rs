@@ -148,6 +148,7 @@ mod tests {
             let route = Route { epoch: 70_000, via: seen_at.map(|_| Ipv4Addr::new(10, 42, 0, 1)) };
             let peer = Ipv4Addr::new(10, 42, 0, 2);
             let note = Note { peer, route, asks: false, punches: true, has_session: true, tag: [7; 16], seen_at };
+
             for message in [Message::Ping(beat), Message::Pong(beat), Message::Carry(note), Message::Carried(note)] {
                 let bytes = message.encode();
                 assert!(bytes.len() <= MAX_MESSAGE_BYTES);
@@ -155,6 +156,7 @@ mod tests {
                 assert_eq!(Message::decode(&bytes[..bytes.len() - 1]), None);
             }
         }
+
         assert_eq!(Message::decode(&[0xff]), None);
     }
 
@@ -162,6 +164,7 @@ mod tests {
     fn any_bytes_are_refused_or_decoded_to_a_message_that_can_be_sent() {
         let mut rng = SplitMix64(1);
         let mut decoded = 0;
+
         // Every first byte at every length reaches each branch, because the rest has no structure.
         for (head, length) in (0..=u8::MAX).flat_map(|head| (0..2 * MAX_MESSAGE_BYTES).map(move |at| (head, at))) {
             let mut bytes = vec![head; length];
@@ -171,6 +174,7 @@ mod tests {
                 decoded += 1;
             }
         }
+
         assert_eq!(decoded, 4 * 8 * 3, "kinds, flags and forms of the endpoint");
     }
 }

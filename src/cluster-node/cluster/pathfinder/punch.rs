@@ -65,7 +65,8 @@ impl Pathfinder {
         };
 
         if has_session && link.is_broken() {
-            // Nothing is lost by a tunnel on which the peer has not agreed. It may run an older version now.
+            // The relayed path is broken, so the tunnel is used without the peer's agreement. The peer may run an older
+            // version now.
             self.propose(now, address, None);
             self.due = Some(now);
             return self.tell(address, false);

@@ -230,6 +230,7 @@ fn ping_due(link: &Link, pace: Pace, yields: bool) -> Time {
     if link.pings > 0 {
         return link.pinged_at + retry_delay(link);
     }
+
     let factor = if link.is_direct() || link.relay_is_broken { 1 } else { FORWARDED_FACTOR };
     let interval = if link.is_watched() { times(pace.interval, factor) } else { pace.plain_interval };
     match link.heard_at {

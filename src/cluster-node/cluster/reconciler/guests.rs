@@ -134,6 +134,7 @@ impl Reconciler {
         taken.extend(self.roster.verified().map(|peer| IpAddr::from(peer.record().address)));
         let held = self.device.known.iter().flat_map(|known| &known.peers).flat_map(|peer| &peer.allowed);
         taken.extend(held.map(|(address, _)| *address));
+
         let mut placed = Vec::<Guest>::new();
         let mut displaced = BTreeSet::new();
         for guest in self.membership.guests() {

@@ -137,6 +137,7 @@ impl Reconciler {
         if settled == self.own.settled {
             return;
         }
+
         if settled {
             self.log(Notice::Settled(self.local.record.address));
         }

@@ -43,6 +43,7 @@ impl Roaming {
         if let Some(named) = host.named {
             return self.tracker.update(shown, &[named], Some(named), now).map(AddressChange::To);
         }
+
         // A router advertisement may arrive before the DHCP lease, and other nodes may have only IPv4.
         let prefers_ipv4 = !setup.has_ipv6 && !setup.is_pinned && host.routed.is_some_and(|routed| routed.is_ipv4());
         let usable = |address: &IpAddr| address.is_ipv4() || !prefers_ipv4;
@@ -53,6 +54,7 @@ impl Roaming {
             self.had_pinned = has;
             return is_lost.then_some(AddressChange::PinnedLost);
         }
+
         if let Some(better) = host.better {
             return self.tracker.update(shown, &[better], Some(better), now).map(AddressChange::To);
         }

@@ -261,12 +261,15 @@ fn a_node_that_loses_its_address_moves_and_does_nothing_more() {
 fn a_node_that_is_alone_joins_every_ten_seconds_while_gossip_answers() {
     let mut fake = FakeHost::start(&["172.30.0.1", "172.30.0.2"], Observed::default());
     let join = Action::Join(vec!["172.30.0.2".to_owned()]);
+
     fake.handle(Event::Members(vec![node(1)]));
     fake.pass(25);
     fake.handle(Event::GossipLost);
     fake.pass(30);
+
     assert_eq!(fake.take(|action| *action == join), [0, 10_000, 20_000]);
     assert_eq!(fake.reconciler.history().silent_since, Some(base::Time::from_secs(125)));
+
     fake.handle(Event::GossipConnected);
     fake.handle(Event::Members(vec![node(1)]));
     assert_eq!(fake.take(|action| *action == join), [55_000]);
@@ -314,9 +317,11 @@ fn a_member_is_sought_at_its_other_addresses_unless_a_living_one_has_them() {
 fn a_name_is_looked_up_only_while_a_member_is_missing_and_gossip_need_not_remember_that_member() {
     let mut fake = FakeHost::start(&["server.example"], Observed::default());
     let lookup = Action::LookUp("server.example".to_owned());
+
     fake.handle(Event::Members(vec![node(1), node(2), node(3)]));
     fake.pass(60);
     assert!(!fake.has_done(&lookup));
+
     fake.handle(Event::Members(vec![node(1), node(2)]));
     fake.pass(3600);
     let [missing] = fake.reconciler.sightings().missing() else { panic!("not one missing member") };
@@ -325,6 +330,7 @@ fn a_name_is_looked_up_only_while_a_member_is_missing_and_gossip_need_not_rememb
         ("node3", Some(UnixTime::from_secs(START.unix_secs() + 60)))
     );
     assert!((120..160).contains(&fake.take(|action| *action == lookup).len()));
+
     fake.handle(Event::LookedUp("server.example".to_owned(), vec![(ip(2), 7946).into(), (ip(9), 7946).into()]));
     assert_eq!([2, 9].map(|host| fake.has_done(&Action::Seek(format!("{}:7946", ip(host))))), [false, true]);
 }
@@ -370,10 +376,12 @@ fn an_expulsion_closes_the_tunnel_without_a_new_membership_and_others_fetch_it()
     let node_id = out.node_id().clone();
     let key = out.wireguard_key();
     all.add(Expulsion { node_id, key, at: 1, by: "node2".to_owned(), name: "node3".to_owned() });
+
     let mut informed = node(2);
     Arc::make_mut(&mut informed.tags).insert(expelled::TAG.to_owned(), all.digest().unwrap());
     fake.handle(Event::Members(vec![node(1), informed, node(3)]));
     assert!(fake.has_done(&Action::FetchExpelled("node2".to_owned())));
+
     fake.handle(Event::Keys { keyring: None, expelled: Some(all.clone()) });
     assert!(fake.has_done(&Action::WriteDevice(vec![Operation::Remove(key)])), "{:?}", fake.done);
     assert_eq!(fake.reconciler.tags().get(expelled::TAG), all.digest().as_ref());

@@ -290,6 +290,7 @@ mod tests {
             };
             input.rules.into_iter().find(|rule| rule.matches.iter().all(holds)).map(|rule| rule.verdict)
         };
+
         assert_eq!(verdict("1-65535", 8472), Some(Verdict::Drop));
         assert_eq!(verdict("53/tcp", 53), Some(Verdict::Drop));
         for port in [22, 51000, 7000, 68, 546] {

@@ -101,12 +101,14 @@ impl FromStr for Ports {
         if text.contains(':') {
             return Err(NotPorts::Colon);
         }
+
         let named = |word: &str| Protocol::ALL.into_iter().find(|protocol| protocol.word() == word);
         let (numbers, protocol) = match text.split_once('/') {
             None => (text.as_str(), Ok(None)),
             Some((word, numbers)) if named(word).is_some() => (numbers, Ok(named(word))),
             Some((numbers, word)) => (numbers, named(word).map(Some).ok_or(NotPorts::Protocol)),
         };
+
         let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
         let range = port(first)?..=port(last)?;
         if range.is_empty() { Err(NotPorts::Order) } else { Ok(Ports { range, protocol: protocol? }) }

@@ -14,6 +14,7 @@ fn a_changed_bit_is_noticed_and_costs_at_most_one_statement() {
     one.expel("node2").unwrap();
     let whole = stored(&mut one);
     let text = whole.text();
+
     for at in (0..text.len()).step_by(11) {
         let mut bytes = text.as_bytes().to_vec();
         bytes[at] ^= 1 << (at % 8);

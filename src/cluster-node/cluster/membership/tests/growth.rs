@@ -54,10 +54,12 @@ impl Network {
         let mut seed = [1; 32];
         self.started += 1;
         seed[..4].copy_from_slice(&number.to_be_bytes());
+
         let key = self.hosts.first().map_or(key(7), |first| first.node.0.primary().clone());
         let mut node = Node::start(Identity::from_seed(&seed), number, key);
         node.0.ephemeral = ephemeral;
         let id = node.0.own_id().clone();
+
         let listed = member(&record(&node.0.identity, &node.0.name), &node.0.identity);
         let member = Member { addr: (0x0a00_0001 + number).to_be_bytes().into(), ..listed };
         let mut host = Host { node, side: 0, member };
@@ -242,6 +244,7 @@ fn summaries_on_both_sides_of_a_partition_lose_no_member_and_no_expulsion() {
         network.add(false);
         network.pass(3);
     }
+
     network.hosts[2].side = 2;
     network.hosts[3].side = 1;
     for (at, name) in [(0, "node1"), (3, "node2")] {
@@ -250,6 +253,7 @@ fn summaries_on_both_sides_of_a_partition_lose_no_member_and_no_expulsion() {
         network.rotate(at, 17);
         assert!(network.has_summary(at));
     }
+
     network.assert_members(&[0, 3, 4]);
     assert_eq!(network.node(2).0.status().standing, Standing::Expelled { by: "node3".to_owned() });
 }
@@ -262,13 +266,16 @@ fn a_summary_loses_no_guest_that_was_added_on_the_other_side_of_a_partition() {
         network.add(false);
         network.pass(3);
     }
+
     network.hosts[2].side = 1;
     for seed in 100..104 {
         network.rotate(2, 2);
         let request = super::guests::request(&format!("guest{seed}"), seed);
         network.node(2).0.execute(Command::AddGuest { request }).unwrap();
     }
+
     network.rotate(0, 16);
+
     assert!(network.has_summary(0));
     network.assert_members(&[0, 1, 2]);
     assert_eq!([0, 1, 2].map(|at| network.node(at).0.guests_by(|_| true).len()), [4; 3]);
@@ -305,15 +312,18 @@ fn an_older_member_holds_up_summaries_and_its_upgrade_frees_a_full_ledger() {
     network.hosts[1].install("1");
     network.pass(1);
     network.hosts[1].side = 1;
+
     let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)], force: true };
     network.node(0).0.execute(rotation.clone()).unwrap();
     network.pass(1);
     assert_eq!(network.node(0).0.execute(rotation), Err(Refused::Full));
+
     network.hosts[1].install(TAG_VALUE);
     let members: Vec<Member> = network.hosts.iter().map(|host| host.member.clone()).collect();
     let own = network.node(0);
     own.0.set_members(own.0.now, Some(&members));
     network.perform(0);
+
     // The node has been alone, and waits for the statements of its peer.
     network.now_ms += 8_000;
     network.rotate(0, 1);
@@ -335,16 +345,20 @@ fn a_member_that_was_off_learns_that_a_forgotten_node_is_no_longer_ephemeral() {
     let mut network = Network::new(2);
     let node = network.add(true);
     network.pass(3);
+
     network.hosts[1].side = 1;
     network.hosts[2].side = 2;
     network.pass(1);
     assert!((0..2).all(|at| network.node(at).0.forget(&node)));
+
     network.node(2).0.ephemeral = false;
     network.hosts[2].side = 0;
     network.pass(3);
+
     network.hosts[1].side = 0;
     network.hosts[2].side = 2;
     network.pass(5);
+
     network.rotate(1, 1);
     network.assert_members(&[0, 1, 2]);
 }
@@ -354,6 +368,7 @@ fn an_invited_node_brings_no_expulsion_when_its_clock_is_set_after_its_start() {
     let mut network = Network::new(1);
     let mut former = Node::new(1, &[2]);
     former.expel("node2").unwrap();
+
     network.add(false);
     let Host { node, member, .. } = &mut network.hosts[1];
     node.0.stored = Stored::arriving(key(7), &former.0.ledger);
@@ -362,9 +377,11 @@ fn an_invited_node_brings_no_expulsion_when_its_clock_is_set_after_its_start() {
     node.0.set_members(unset, Some(std::slice::from_ref(member)));
     node.drain();
     network.node(1).drain();
+
     network.restart(1, |_| {});
     let own = &mut network.node(1).0;
     own.set_expelled_file(own.now, former.0.expelled());
+
     network.assert_members(&[0, 1]);
     assert!(network.node(0).0.expelled().is_empty());
 }
@@ -375,12 +392,14 @@ fn an_expelled_node_that_gets_the_new_configured_key_first_stays_out_unless_it_i
         let mut network = Network::new(3);
         network.node(0).expel("node2").unwrap();
         network.pass(2);
+
         for at in [2, 0, 1] {
             network.configure(at, key(9));
             if invites {
                 network.node(2).0.execute(Command::Invite).unwrap();
             }
         }
+
         network.assert_members(if invites { &[0, 1, 2] } else { &[0, 1] });
     }
 }
@@ -403,14 +422,17 @@ fn an_invited_node_brings_no_expulsion_after_a_whole_boot_with_an_unset_clock() 
     network.configure(2, key(9));
     network.node(2).0.execute(Command::Invite).unwrap();
     network.configure(1, key(9));
+
     network.node(0).expel("node1").unwrap();
     network.hosts[0].side = 1;
     network.pass(5);
+
     network.configure(0, key(9));
     let file = network.node(0).0.expelled();
     network.restart(0, |stored| stored.began = Some(base::UnixTime::EPOCH));
     let own = &mut network.node(0).0;
     own.set_expelled_file(own.now, file);
+
     network.assert_members(&[0, 1, 2]);
 }
 
@@ -421,14 +443,17 @@ fn an_invited_node_brings_nothing_into_a_cluster_that_still_uses_the_common_firs
         network.add(false);
         network.hosts[at].side = 1;
     }
+
     network.node(0).expel("node1").unwrap();
     network.pass(3);
     network.node(2).0.execute(Command::Invite).unwrap();
     network.pass(1);
+
     network.hosts[1].side = 1;
     network.pass(3);
     (2..4).for_each(|at| network.node(at).0.push_to_all());
     network.pass(3);
+
     for at in [2, 3] {
         let own = &network.node(at).0;
         assert_eq!(own.status().standing, Standing::Member);
@@ -444,13 +469,16 @@ fn a_node_that_has_lost_all_statements_returns_after_a_compaction() {
     network.hosts[2].side = 2;
     network.rotate(0, 16);
     assert!(network.has_summary(0));
+
     // One file is empty, and the other one was removed.
     network.restart(1, |stored| *stored = Stored::load(b"", &stored.key).0);
     network.node(1).0.set_targets(&["10.0.0.1".to_owned()]);
     network.restart(2, |stored| *stored = Stored::new(stored.key.clone()));
+
     let [first, second] = [0, 1].map(|at| network.node(at).0.wireguard);
     let receipts = network.node(0).0.receipts_for(second);
     assert!([first, second].iter().all(|from| !network.node(2).0.accepts_receipts(*from, &receipts)));
+
     network.assert_members(&[0, 1, 2]);
     assert!(network.node(0).0.stored.receipts.is_empty());
 }
@@ -462,12 +490,14 @@ fn a_node_whose_damaged_file_has_only_a_replaced_join_returns_after_a_compaction
     network.hosts[1].side = 1;
     network.rotate(0, 15);
     let kept = network.node(0).0.ledger.valid().clone();
+
     network.restart(1, |stored| {
         let is_replaced_join = |body: &Body| body.join().is_some() && !kept.contains(&body.digest());
         let join = stored.statements.iter().find(|one| is_replaced_join(&one.statement.body)).unwrap();
         stored.statements = vec![join.clone()];
         stored.damaged = true;
     });
+
     network.assert_members(&[0, 1]);
 }
 
@@ -500,6 +530,7 @@ fn a_node_abandons_its_former_addresses_only_in_another_cluster() {
     for (inviter, has_moved) in [(1, false), (3, true)] {
         let mut network = Network::new(3);
         network.add(false);
+
         for at in [inviter, 0] {
             network.restart(at, |stored| {
                 let previous = std::mem::replace(stored, Stored::new(key(9)));
@@ -508,6 +539,7 @@ fn a_node_abandons_its_former_addresses_only_in_another_cluster() {
             network.pass(5);
             network.node(inviter).0.execute(Command::Invite).unwrap();
         }
+
         assert_eq!(network.node(0).0.abandoned_addresses().len(), if has_moved { 2 } else { 0 });
     }
 }
@@ -517,8 +549,10 @@ fn a_node_whose_file_was_deleted_decides_nothing_until_a_member_returns() {
     let mut network = Network::new(2);
     network.rotate(0, 1);
     network.hosts[0].side = 1;
+
     network.restart(0, |stored| *stored = Stored::lost(stored.key.clone(), stored.addresses.clone()));
     network.pass(60);
+
     assert_eq!(
         network.node(0).0.execute(Command::Rotate { serf_agents: Vec::new(), force: true }),
         Err(Refused::Damaged)
@@ -536,14 +570,17 @@ fn a_ledger_that_keeps_replaced_barriers_gets_the_same_key_and_members() {
     network.add(false);
     network.pass(3);
     network.rotate(0, 14);
+
     let replaced = network.node(0).0.replaced_barriers(&away.statements());
     network.node(1).response_to(&away);
     assert_eq!(network.node(1).0.status().stranded, ["node1"]);
+
     let own = network.node(0);
     own.response_to(&away);
     let theirs = own.0.ledger.with_replaced(&replaced);
     let bytes = own.0.ledger.bytes();
     assert_eq!((&theirs.target().unwrap().1.key, theirs.members().count()), (own.0.primary().id(), 3));
+
     own.response_to(&away);
     assert_eq!(own.0.ledger.bytes(), bytes);
     assert!(own.0.is_settled(), "{:?}", own.0.status());
@@ -554,12 +591,15 @@ fn the_hour_of_an_ephemeral_node_outlasts_a_restart() {
     let mut network = Network::new(1);
     network.add(true);
     network.pass(3);
+
     network.hosts.truncate(1);
     network.pass(1);
     network.now_ms += 3_500_000;
     network.restart(0, |_| {});
+
     network.pass(99);
     assert_eq!(network.node(0).members().len(), 2);
+
     network.pass(1);
     assert_eq!(network.node(0).members().len(), 1);
 }
@@ -569,6 +609,7 @@ fn a_member_that_was_off_forgets_no_ephemeral_node_early() {
     let mut network = Network::new(2);
     network.add(true);
     network.pass(3);
+
     network.hosts[2].side = 1;
     network.pass(2);
     let off = network.hosts.remove(1);
@@ -576,10 +617,12 @@ fn a_member_that_was_off_forgets_no_ephemeral_node_early() {
     network.pass(2);
     network.now_ms += 7_200_000;
     network.pass(2);
+
     network.hosts[1].side = 1;
     network.hosts.push(off);
     network.restart(2, |_| {});
     network.pass(400);
+
     assert_eq!([0, 2].map(|at| network.node(at).members().len()), [3, 3]);
 }
 
@@ -588,15 +631,19 @@ fn a_member_that_is_cut_off_for_hours_leaves_no_live_ephemeral_node_out() {
     let mut network = Network::new(2);
     (0..2).for_each(|_| drop(network.add(true)));
     network.pass(3);
+
     network.hosts[1].side = 1;
     network.hosts[3].side = 1;
     network.pass(1);
+
     network.now_ms += 600_000;
     network.hosts.truncate(3);
     network.pass(1);
     network.now_ms += 7_200_000;
     network.pass(1);
+
     assert_eq!(network.node(1).members(), ["node0", "node1", "node2"]);
+
     network.rotate(1, 1);
     network.assert_members(&[0, 1, 2]);
 }
@@ -609,10 +656,12 @@ fn an_older_member_brings_back_no_forgotten_node() {
     network.pass(3);
     let older = network.hosts.split_off(1).remove(0).node;
     network.pass(1);
+
     let own = network.node(0);
     assert!(own.0.forget(&first));
     own.0.stored.forgotten.extend((0..=255).map(|seed| identity(seed).node_id().clone()));
     assert!(own.0.forget(&last));
+
     own.response_to(&older);
     assert_eq!(own.members(), ["node0", "node1"]);
 }
@@ -622,9 +671,11 @@ fn a_new_node_does_not_end_the_recovery_of_the_member_through_which_it_joins() {
     let mut network = Network::new(2);
     network.rotate(0, 1);
     network.hosts[1].side = 1;
+
     network.restart(0, |stored| (stored.statements, stored.damaged) = (Vec::new(), true));
     network.add(false);
     network.pass(15);
+
     assert_eq!(
         network.node(0).0.execute(Command::Rotate { serf_agents: Vec::new(), force: true }),
         Err(Refused::Damaged)
@@ -663,12 +714,15 @@ fn a_forgotten_node_returns_only_in_person() {
     let node = network.add(true);
     network.pass(3);
     assert!(!network.node(0).0.forget(&node), "it is alive");
+
     network.hosts[2].side = 1;
     network.pass(1);
     assert!(network.node(0).0.forget(&node));
+
     network.node(1).0.push_to_all();
     network.pass(1);
     assert!((0..2).all(|at| network.node(at).members() == ["node0", "node1"]));
+
     network.node(2).0.ephemeral = false;
     network.node(2).0.changed = true;
     network.assert_members(&[0, 1, 2]);
@@ -681,11 +735,13 @@ fn a_member_is_not_forgotten_on_the_word_of_another() {
     let signer = network.add(true);
     let other = network.node(2).0.own_id().clone();
     network.pass(3);
+
     let liar = &mut network.node(3).0;
     liar.stored.marks.insert(other.clone(), liar.stored.marks[&signer]);
     network.rotate(3, 1);
     network.hosts.truncate(2);
     network.pass(1);
+
     let own = &mut network.node(0).0;
     assert!(own.is_ephemeral(&signer));
     assert!(!own.forget(&other));
@@ -819,13 +875,16 @@ fn an_expelled_node_in_gossip_blocks_no_rotation_after_a_summary() {
     assert_eq!(network.node(0).expel("node1"), Ok(1));
     network.pass(1);
     network.rotate(0, 17);
+
     let members = [network.hosts[0].member.clone(), expelled.member];
     let own = &mut network.node(0).0;
     assert!(own.ledger.join_of(expelled.node.0.own_id()).is_none());
+
     own.set_members(own.now, Some(&members));
     let progress = own.progress();
     let key = own.primary().clone();
     assert_eq!((progress.strangers, progress.outsiders), (Vec::new(), vec!["node1".to_owned()]));
+
     network.rotate(0, 1);
     assert_ne!(*network.node(0).0.primary(), key);
 }

@@ -146,16 +146,19 @@ fn a_removed_guest_does_not_return_by_an_old_message_or_by_the_expulsion_of_the_
     one.add(request("laptop", 21)).unwrap();
     let to_two = one.message_to(&two);
     let to_three = one.message_to(&three);
+
     two.take_message(&one, to_two.clone());
     two.remove("laptop").unwrap();
     let removal = two.message_to(&three);
     three.take_message(&two, removal);
     let passed_on = three.message_to(&one);
     one.take_message(&three, passed_on);
+
     one.expel("node2").unwrap();
     three.receive_from(&one);
     two.take_message(&one, to_two);
     three.take_message(&one, to_three);
+
     assert!([one, two, three].iter().all(|node| node.0.progress().guests.guests.is_empty()));
 }
 
@@ -164,16 +167,19 @@ fn an_expelled_node_removes_no_guest_through_a_node_that_was_away() {
     let mut nodes = public::<3>();
     nodes[0].add(request("laptop", 21)).unwrap();
     run(&mut nodes, 3, |_, _| true);
+
     nodes[0].expel("node3").unwrap();
     nodes[2].remove("laptop").unwrap();
     nodes[2].add(request("laptop", 22)).unwrap();
     run(&mut nodes, 1, |from, to| (from, to) == (3, 2));
     let keys = |node: &Node| node.0.guests().iter().map(|guest| guest.key).collect::<Vec<_>>();
     assert_eq!(keys(&nodes[1]), [identity(22).wireguard_key()]);
+
     run(&mut nodes, 25, |from, to| from != 3 && to != 3);
     assert!(nodes[..2].iter().all(|node| keys(node) == [identity(21).wireguard_key()]));
     assert_eq!(nodes[1].concerns(), [("laptop".to_owned(), Concern::RemovedBy("node3".to_owned()))]);
     assert!(!nodes[0].0.lacks_guests(nodes[1].0.wireguard));
+
     nodes[1].add(request("laptop", 21)).unwrap();
     assert_eq!(nodes[1].concerns(), []);
 }
@@ -201,7 +207,9 @@ fn the_advice_for_an_expelled_peer_is_a_renewal_with_the_options_that_still_hold
         let endpoint = Some("[2001:db8::1]:4000".to_owned());
         one.add(GuestRequest { services: "10.43.0.0/16".parse().ok(), via, endpoint, ..request("laptop", 21) })
             .unwrap();
+
         one.expel(expelled).unwrap();
+
         let advice = one.advice();
         let command = format!("'node-agent guest add laptop --public-key {key} --services{rest}'");
         assert!(advice.contains(&command), "{advice}");
@@ -288,10 +296,12 @@ fn a_guest_gets_no_answer_and_adds_no_guest() {
     let [mut one, mut two] = public();
     one.add(request("laptop", 9)).unwrap();
     let guest = Node::new(9, &[]);
+
     let mut message = one.message_to(&two);
     message["statements"] = Value::Array(Vec::new());
     two.take_message(&guest, message);
     assert_eq!(two.guests(), [""; 0]);
+
     let request = Message { nonce: Bytes([1; 32]), have: [].into(), statements: Vec::new(), report: None };
     let response = one.0.serve(&request.seal(REQUEST, &guest.0.identity, one.0.wireguard, &[2; 32]).unwrap()).unwrap();
     let (_, response) = Message::open(super::RESPONSE, &guest.0.identity, &response).unwrap();
@@ -324,9 +334,11 @@ fn wrong_requests_are_refused() {
         (GuestRequest { key: WgKey([0; 32]), ..request("phone", 22) }, GuestRefusal::Invalid),
         (GuestRequest { via: Some("pc".to_owned()), ..request("phone", 22) }, GuestRefusal::NoGateway("pc".to_owned())),
     ];
+
     for (request, refusal) in cases {
         assert_eq!(one.add(request), Err(Refused::Guest(refusal)));
     }
+
     assert_eq!((one.remove("phone"), one.guests()), (Err(Refused::Guest(GuestRefusal::Unknown)), vec!["laptop"]));
     // A node that announces no endpoint cannot be a gateway.
     assert_eq!(four()[0].add(request("laptop", 21)), Err(Refused::Guest(GuestRefusal::NoGateway("node1".to_owned()))));

@@ -69,12 +69,14 @@ fn a_kernel_that_refuses_the_rules_admits_no_guest() {
 fn a_new_node_takes_its_address_from_a_guest() {
     let mut fake = FakeHost::with_guest(Ok(()));
     let address = fake.reconciler.membership().guests()[0].address;
+
     fake.handle(Event::Members(vec![
         node(1),
         node(2),
         signed(3, &Record { address, ..record(&identity(3), "node3") }),
     ]));
     fake.pass(60);
+
     let peers = &fake.device.as_ref().unwrap().peers;
     let holder = peers.iter().find(|peer| peer.allowed.contains(&(address.into(), 32))).unwrap();
     assert_eq!((peers.len(), holder.key), (2, identity(3).wireguard_key()));
