@@ -53,7 +53,9 @@ fn give_up_files(paths: &Paths) -> base::Result<String> {
     let mut written = FILE.write(paths, &intent);
     let mut fate = "stay in";
     if written.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull) {
-        downloads.iter().for_each(|path| drop(placement::clear_stage(path)));
+        for path in &downloads {
+            placement::clear_stage_or_warn(path);
+        }
         fate = "have filled the disk, and are removed from";
         written = FILE.write(paths, &intent);
     }
@@ -67,10 +69,12 @@ fn give_up_files(paths: &Paths) -> base::Result<String> {
 fn end(paths: &Paths) -> base::Result<String> {
     let _lock = Lock::take_from_restore(paths)?;
 
-    // A node that has its predecessor's settings goes on with its line of backups.
-    let ended = match node_restore::unfinished(paths).filter(|_| !node_restore::pending_path(paths).exists()) {
-        Some(intent) => FILE.write(paths, &Intent { stage: Stage::Done, obstacle: None, ..intent }),
-        None => fs::remove_file(FILE.path(paths)),
+    // A node that has adopted its predecessor's settings continues that node's line of backups.
+    let ended = match node_restore::unfinished(paths) {
+        Some(intent) if !node_restore::pending_path(paths).exists() => {
+            FILE.write(paths, &Intent { stage: Stage::Done, obstacle: None, ..intent })
+        }
+        _ => fs::remove_file(FILE.path(paths)),
     };
     ended.map_err(|error| format!("{}: {}", FILE.path(paths).display(), reason(&error)))?;
     Ok("the restore is cancelled; what it has restored stays\n".to_owned())

@@ -17,7 +17,7 @@ use upkeep::backup::volume;
 
 /// kubelet mounts each volume of a pod below this, followed by the name of the plugin.
 const POD_VOLUMES: &str = "/volumes/kubernetes.io~";
-/// Mounts of these types show nothing of their own.
+/// Mounts of these types hold no data that a backup would need.
 const VIEWS: [&str; 7] = ["overlay", "nsfs", "squashfs", "iso9660", "proc", "sysfs", "devtmpfs"];
 
 /// The sources of a node, as the tables of mounts show them.
@@ -67,7 +67,7 @@ impl<'a> Coverage<'a> {
         Path::new("/").join(path.strip_prefix(root).unwrap_or(path)).to_string_lossy().into_owned()
     }
 
-    /// Those of `disks:`, and on a machine all that are mounted in the kept directories.
+    /// The unsaved disks among those of `disks:` and, on a machine, among the mounts in the kept directories.
     fn disks_left_out(&self) -> impl Iterator<Item = PathBuf> {
         let named = self.config.disks.keys().map(|point| self.paths.resolve(Path::new(point)));
 
@@ -93,7 +93,7 @@ impl<'a> Coverage<'a> {
         !is_known(point) || entries.any(|entry| !is_known(&entry) && !entry.ends_with("lost+found"))
     }
 
-    /// Whether it has files of its own, and belongs to no source.
+    /// Whether `mount` holds data that belongs to no source.
     fn is_unsaved(&self, mount: &Mount) -> bool {
         let mut places = self.sources.iter().filter_map(|source| Place::of(&self.table, &source.path));
         !VIEWS.contains(&mount.fstype.as_str())
@@ -103,11 +103,7 @@ impl<'a> Coverage<'a> {
 
     /// The volumes that pods use. kubelet mounts none of the type `hostPath`, which local-path may create.
     fn volumes_left_out(&self) -> Vec<PathBuf> {
-        let is_volume = |mount: &&Mount| {
-            let plugin = mount.point.split_once(POD_VOLUMES).and_then(|(_, rest)| rest.split('/').next());
-            plugin.is_some_and(|name| name == "local-volume" || name != "empty-dir" && mount.fstype != "tmpfs")
-        };
-        let mut volumes = Vec::from_iter(self.table.iter().filter(is_volume).cloned());
+        let mut volumes = Vec::from_iter(self.table.iter().filter(|mount| is_pod_volume(mount)).cloned());
         volumes.extend(mount_table::of_containers().filter(|mount| volume::claim(&mount.root).is_some()));
 
         volumes.retain(|mount| self.is_unsaved(mount));
@@ -116,34 +112,31 @@ impl<'a> Coverage<'a> {
 
     /// The path on this node of what `mount` shows. A network volume has only its mount point.
     fn origin(&self, mount: &Mount) -> PathBuf {
-        let path_through = |other: &Mount| {
-            let inner = Path::new(&mount.root).strip_prefix(&other.root).ok()?;
-            let is_origin = other.device == mount.device && !other.point.contains(POD_VOLUMES);
-            is_origin.then(|| Path::new(&other.point).join(inner).components().collect::<PathBuf>())
-        };
         let root = self.paths.resolve(Path::new("/"));
-        let mut paths = self.table.iter().filter_map(path_through);
+        let mut paths = self.table.iter().filter_map(|other| path_through(other, mount));
         paths.find(|path| path.starts_with(&root)).unwrap_or_else(|| PathBuf::from(&mount.point))
     }
 
+    /// The names of the sources that recent runs have saved, and that have no files now.
     fn vanished(&self, line: &Line) -> Vec<String> {
+        let sources = line.recent_sources().into_iter().filter(|source| self.has_vanished(source));
+        BTreeSet::from_iter(sources.map(volume::name)).into_iter().collect()
+    }
+
+    fn has_vanished(&self, source: &str) -> bool {
         let volumes = self.volume_directory();
         let has_files = |path: &Path| placement::has_any_file(path).unwrap_or(true);
-        let has_none = |source: &&str| {
-            // A claim that was restored may have another directory.
-            let name = volume::name(source);
-            let mut namesakes = self.sources.iter().filter(|it| volume::name(&it.path.to_string_lossy()) == name);
-            let path = self.paths.resolve(Path::new(source));
 
-            // The owner may have taken a disk out of the settings.
-            let is_wanted = path.parent() == Some(&volumes)
-                || volume::claim(source).is_some()
-                || self.sources.iter().any(|it| it.path == path);
-            is_wanted && !has_files(&path) && !namesakes.any(|it| has_files(&it.path))
-        };
+        // A claim that was restored may have another directory.
+        let name = volume::name(source);
+        let mut namesakes = self.sources.iter().filter(|it| volume::name(&it.path.to_string_lossy()) == name);
+        let path = self.paths.resolve(Path::new(source));
 
-        let names = BTreeSet::from_iter(line.recent_sources().into_iter().filter(has_none).map(volume::name));
-        names.into_iter().collect()
+        // The owner may have taken a disk out of the settings.
+        let is_wanted = path.parent() == Some(&volumes)
+            || volume::claim(source).is_some()
+            || self.sources.iter().any(|it| it.path == path);
+        is_wanted && !has_files(&path) && !namesakes.any(|it| has_files(&it.path))
     }
 
     fn downloads(&self) -> Vec<String> {
@@ -173,4 +166,17 @@ impl<'a> Coverage<'a> {
         let beside = self.sources.iter().filter(|source| mount_table::device(&source.path) == device);
         beside.map(|source| volume::name(&self.shown(&source.path))).collect()
     }
+}
+
+/// Whether kubelet has mounted this as a volume that may hold lasting data.
+fn is_pod_volume(mount: &Mount) -> bool {
+    let plugin = mount.point.split_once(POD_VOLUMES).and_then(|(_, rest)| rest.split('/').next());
+    plugin.is_some_and(|name| name == "local-volume" || name != "empty-dir" && mount.fstype != "tmpfs")
+}
+
+/// The path at which the mount `other` shows the directory of `mount`, unless `other` belongs to a pod.
+fn path_through(other: &Mount, mount: &Mount) -> Option<PathBuf> {
+    let inner = Path::new(&mount.root).strip_prefix(&other.root).ok()?;
+    let is_origin = other.device == mount.device && !other.point.contains(POD_VOLUMES);
+    is_origin.then(|| Path::new(&other.point).join(inner).components().collect::<PathBuf>())
 }

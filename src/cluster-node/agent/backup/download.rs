@@ -24,7 +24,7 @@ use upkeep::backup::volume;
 /// restic gives up at once when a connection of SFTP breaks. A download ends after this many attempts in a row that have
 /// brought nothing new.
 const MAX_IDLE_ATTEMPTS: u32 = 3;
-/// How long a download waits for a line that has broken, and how often it tries it.
+/// How long a download waits for a broken connection to return, and how often it retries.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(90);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
 /// A file counts as sparse if its holes are larger.
@@ -36,7 +36,7 @@ const MAX_NAMES: usize = 10;
 pub(super) enum Failure {
     /// The repository cannot be used. The next attempt goes on with the stage.
     Repository(base::Error),
-    /// The disk is not fit for it, and nothing was fetched.
+    /// The disk is unwritable, or has too little space.
     Disk(base::Error),
     /// It has filled the disk, so its stage is removed.
     TooLarge,
@@ -79,7 +79,7 @@ fn room(place: &Path) -> Option<u64> {
     Some(available.saturating_add(Tree::of(place).disk_bytes))
 }
 
-/// The words about what other restores have left beside `fetched`, if there is anything.
+/// The part of a message that lists what other restores have left beside `fetched`; empty if there is nothing.
 fn remains(fetched: &Path) -> String {
     let all = Vec::from_iter(placement::remains_around(fetched).iter().map(|path| path.display().to_string()));
     if all.is_empty() { String::new() } else { format!(" (earlier restores have left {})", listed(all.iter())) }
@@ -91,6 +91,7 @@ fn remove_sparse_files(directory: &Path) {
         match entry.metadata() {
             Ok(found) if found.is_dir() => remove_sparse_files(&entry.path()),
             Ok(found) if found.size().saturating_sub(found.blocks() * BLOCK_BYTES) > MAX_HOLE_BYTES => {
+                // If the file stays and fills the disk, the download fails with that cause.
                 drop(fs::remove_file(entry.path()));
             }
             _ => {}
@@ -100,11 +101,11 @@ fn remove_sparse_files(directory: &Path) {
 
 /// Whether `restic repair` has cut short the `fetched` files of a snapshot that counts as whole.
 pub(super) fn is_cut(snapshot: &Snapshot, fetched: &Path) -> bool {
-    judged(snapshot, fetched).kind != snapshot.kind
+    with_actual_kind(snapshot, fetched).kind != snapshot.kind
 }
 
 /// `snapshot` with the kind that its `fetched` files show. `restic repair` cuts damaged files short, and keeps the tags.
-pub(super) fn judged(snapshot: &Snapshot, fetched: &Path) -> Snapshot {
+pub(super) fn with_actual_kind(snapshot: &Snapshot, fetched: &Path) -> Snapshot {
     let is_cut = Tree::of(fetched.parent().unwrap_or(fetched)).contents.bytes < snapshot.bytes;
     Snapshot { kind: if is_cut { Kind::Partial } else { snapshot.kind }, ..snapshot.clone() }
 }
@@ -129,7 +130,7 @@ pub(super) fn fetch(
 
     let result = fill(restic, lock, snapshot, stage);
     if matches!(result, Err(Failure::TooLarge)) {
-        drop(placement::clear_stage(fetched));
+        placement::clear_stage_or_warn(fetched);
     }
     let refused = result?;
     placement::sync(stage).map_err(unwritable)?;
@@ -197,17 +198,16 @@ fn reconnect(restic: &Restic, timeout: Duration) -> Result<(), Error> {
 pub(super) fn salvage(missing: &Files, fetched: &Path, target: &Path) -> String {
     let lack = lack(missing);
     if !placement::has_any_file(fetched).unwrap_or(true) {
-        drop(placement::clear_stage(fetched));
+        placement::clear_stage_or_warn(fetched);
         return format!("{lack}; {REPAIR}");
     }
 
     let remains = remains(fetched);
     let directory = placement::keep_incomplete(fetched, target).unwrap_or_else(|_| fetched.to_owned());
-    let mut message = match missing.names.is_empty() {
-        true => format!("{lack}, and unchecked parts of it are in {}", directory.display()),
-        false => {
-            format!("{lack}, and the other files are in {}, maybe with damaged copies of those", directory.display())
-        }
+    let mut message = if missing.names.is_empty() {
+        format!("{lack}, and unchecked parts of it are in {}", directory.display())
+    } else {
+        format!("{lack}, and the other files are in {}, maybe with damaged copies of those", directory.display())
     };
 
     if missing.names.len() > MAX_NAMES {
@@ -219,6 +219,7 @@ pub(super) fn salvage(missing: &Files, fetched: &Path, target: &Path) -> String 
     if is_nearly_full(&directory) {
         message += ", whose disk is nearly full now";
     }
+
     format!(
         "{message}{remains}; if they will do, move away what is in {}, and put them there; {REPAIR}",
         target.display()
@@ -228,9 +229,10 @@ pub(super) fn salvage(missing: &Files, fetched: &Path, target: &Path) -> String 
 fn lack(missing: &Files) -> String {
     // A semicolon would end the text of a finding.
     let cause = missing.cause.replace("; ", ", ");
-    match missing.names.is_empty() {
-        true => format!("its backup cannot be read ({cause})"),
-        false => format!("its backup cannot bring {} ({cause})", listed(missing.names.iter())),
+    if missing.names.is_empty() {
+        format!("its backup cannot be read ({cause})")
+    } else {
+        format!("its backup cannot bring {} ({cause})", listed(missing.names.iter()))
     }
 }
 

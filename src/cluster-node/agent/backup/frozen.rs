@@ -41,7 +41,7 @@ struct Place {
     inner: PathBuf,
 }
 
-/// Runs `work` in a thread for which `directory` stands still. The programs that it starts see the same.
+/// Runs `work` in a thread that sees a snapshot in place of `directory`. Its child processes see the snapshot too.
 pub(super) fn with<T: Send>(
     lock: &Lock,
     directory: &Path,
@@ -55,16 +55,17 @@ pub(super) fn with<T: Send>(
             thread::scope(|scope| scope.spawn(in_view).join()).unwrap_or_else(|_| Err("it has crashed".into()));
 
         // A valid snapshot reports its use as USED/TOTAL.
-        match dmsetup(&["status", SNAPSHOT]).map_err(|error| reason(&error))?.contains('/') {
-            true => result,
-            false => Err("more was written meanwhile than a sixteenth of the memory holds".into()),
+        let status = dmsetup(&["status", SNAPSHOT]).map_err(|error| reason(&error))?;
+        if !status.contains('/') {
+            return Err("more was written meanwhile than a sixteenth of the memory holds".into());
         }
+        result
     });
     release(lock);
     result.map_err(Obstacle::Failed)
 }
 
-/// Whether there is a snapshot. Without a run, a killed one has left it.
+/// Whether there is a snapshot. If no backup is running, a killed one has left it.
 pub(super) fn exists() -> bool {
     Mapped::find(SNAPSHOT).is_some()
 }
@@ -74,18 +75,20 @@ pub(crate) fn release(_: &Lock) {
     if !exists() {
         return;
     }
-    let restore = |data: Mapped| {
-        // A disk that has vanished has no table to go back to.
-        let Ok(partition) = data.partition() else { return Ok(()) };
-        dmsetup(&["load", &data.name(), &partition.linear()])?;
-        dmsetup(&["resume", "--nolockfs", &data.name()]).map(drop)
-    };
 
-    // A failure on another disk must not keep the snapshot's own from going back.
-    let restored = Mapped::of_data().map(restore).fold(Ok(()), io::Result::and);
+    // A failure on one disk must not keep the table of another from being restored.
+    let restored = Mapped::of_data().map(|data| restore_table(&data)).fold(Ok(()), io::Result::and);
     if let Err(error) = restored.and(dmsetup(&["remove", "--retry", SNAPSHOT])) {
         warn!("unable to end the snapshot of the backup: {}; a reboot ends it", reason(&error));
     }
+}
+
+/// Maps `data` straight to its partition again.
+fn restore_table(data: &Mapped) -> io::Result<()> {
+    // A disk that has vanished has no table to go back to.
+    let Ok(partition) = data.partition() else { return Ok(()) };
+    dmsetup(&["load", &data.name(), &partition.linear()])?;
+    dmsetup(&["resume", "--nolockfs", &data.name()]).map(drop)
 }
 
 fn locate(directory: &Path) -> Option<Place> {

@@ -34,7 +34,7 @@ impl Housekeeping<'_> {
         }
 
         // The repair of a damaged repository may need its older snapshots.
-        let retention = self.retention.filter(|_| state.check_failure.is_none());
+        let retention = if state.check_failure.is_none() { self.retention } else { None };
         let mut expired = Vec::new();
         if let Some(retention) = retention {
             expired = retention::expired(line, retention, clock::unix_time());

@@ -27,17 +27,10 @@ impl Lock {
     /// Waits for the lock.
     pub(crate) fn take(paths: &Paths) -> base::Result<Lock> {
         let path = lock_path(paths);
-        let open = || {
-            files::create_parent(&path, Location::Run)?;
-            let file = lock::open_private(&path)?;
-            if !lock::take_now(&file) {
-                info!("waiting for the backup or restore that is under way; 'node-agent backup status' shows it");
-                lock::wait_for(&file)?;
-            }
-            io::Result::Ok(file)
-        };
-        let file = open().map_err(|error| format!("{}: {}; run as root", path.display(), reason(&error)))?;
+        let file =
+            open_and_lock(&path).map_err(|error| format!("{}: {}; run as root", path.display(), reason(&error)))?;
 
+        // The progress is only displayed, and the first step replaces a stale one.
         drop(fs::remove_file(PROGRESS.path(paths)));
         Ok(Lock { paths: paths.clone(), file })
     }
@@ -62,6 +55,7 @@ impl Lock {
     pub(super) fn step(&self, step: String, total_bytes: u64) -> impl FnMut(u64) + '_ {
         let mut progress = Progress { step, done_bytes: 0, total_bytes };
         let mut shown = Instant::now();
+        // The progress is only displayed, so a failed write must not stop the work.
         drop(PROGRESS.write(&self.paths, &progress));
 
         move |done_bytes| {
@@ -73,6 +67,16 @@ impl Lock {
             }
         }
     }
+}
+
+fn open_and_lock(path: &Path) -> io::Result<File> {
+    files::create_parent(path, Location::Run)?;
+    let file = lock::open_private(path)?;
+    if !lock::take_now(&file) {
+        info!("waiting for the backup or restore that is under way; 'node-agent backup status' shows it");
+        lock::wait_for(&file)?;
+    }
+    Ok(file)
 }
 
 /// With `--root`, the user does not mean the node that runs the command.

@@ -40,23 +40,27 @@ pub(super) fn stage_settings(
     if paths.is_machine() {
         let state = config_state::peek(paths)?;
         write("node.yaml", state.confirmed())?;
-        state.shared().map_or(Ok(()), |layer| write("cluster.yaml", layer.file.as_bytes()))?;
+        if let Some(layer) = state.shared() {
+            write("cluster.yaml", layer.file.as_bytes())?;
+        }
         save_partition(&directory.join("config"))?;
     } else {
         copy(&paths.node_yaml(), "node.yaml")?;
     }
-    let mut further = k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]);
-    further.try_for_each(|(from, name)| copy(&paths.resolve(Path::new(from)), name))?;
+
+    for (from, name) in k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]) {
+        copy(&paths.resolve(Path::new(from)), name)?;
+    }
     write(MANIFEST, &Zeroizing::new(serde_json::to_vec(&manifest(paths, config, sources))?))
 }
 
 fn save_partition(directory: &Path) -> io::Result<()> {
     let output =
         Command::new("/usr/bin/applianced").args(["config", "save"]).arg(directory).stdin(Stdio::null()).output()?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
+    Ok(())
 }
 
 fn manifest(paths: &Paths, config: &Config, sources: Option<Vec<String>>) -> Manifest {

@@ -1,6 +1,5 @@
-//! Performs the stages of a [restore of a whole node](upkeep::backup::node_restore), once its settings are in force.
+//! Performs the stages of a [restore of a whole node](upkeep::backup::node_restore), once its settings are applied.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use log::info;
@@ -29,7 +28,7 @@ use upkeep::backup::volume;
 enum Progress {
     /// It has ended, and this stage follows.
     Next(Stage),
-    /// It waits for something that is cheap to look at.
+    /// It waits for a condition that is cheap to poll.
     Waits(String),
     /// Some files are missing, and k3s must not start without them unless the owner says so.
     Lacks(Vec<String>),
@@ -101,7 +100,7 @@ impl Successor<'_> {
             self.store()?;
         }
 
-        drop(fs::remove_dir_all(etcd_stage(self.paths)));
+        placement::remove_or_warn(&etcd_stage(self.paths));
         info!("this node is the successor of {name}");
         Ok(Progress::Next(Stage::Done))
     }
@@ -118,7 +117,10 @@ impl Successor<'_> {
     }
 
     fn require_intent(&self) -> base::Result<()> {
-        FILE.path(self.paths).exists().then_some(()).ok_or_else(|| "it is cancelled".into())
+        if !FILE.path(self.paths).exists() {
+            return Err("it is cancelled".into());
+        }
+        Ok(())
     }
 
     fn store(&self) -> base::Result<()> {
@@ -181,6 +183,7 @@ impl Successor<'_> {
             }
             return put_in_place(item, &fetched, &target).map_err(|error| Obstacle::General(failed(&target, &error)));
         }
+
         if !item.replaces && item.target != KEPT && placement::has_files(&target).map_err(unwritable)? {
             item.state = ItemState::Skipped;
             item.failure = None;
@@ -222,6 +225,7 @@ impl Successor<'_> {
         let connected = self.connected();
         let mut living = roll_call::living(&self.intent.addresses, &key, own_id.as_deref());
         living.extend(connected.clone());
+
         if let Some(cause) = self.intent.objection(&living).or_else(|| self.intent.wait(&connected, runs_k3s)) {
             return Ok(Progress::Waits(cause));
         }
@@ -230,10 +234,12 @@ impl Successor<'_> {
             let next = if runs_k3s { self.fetch_etcd().map(|()| Stage::Etcd)? } else { Stage::Done };
             return Ok(Progress::Next(next));
         }
+
         let members = match control::ask(self.paths, &Command::Progress) {
             Ok(members) => members,
             Err(error) => return Ok(Progress::Waits(format!("node-agent does not answer: {error}"))),
         };
+
         // A node of a version before the ledger never sends one.
         let is_older = |peer: &Living| members.progress.nodes.iter().any(|it| it.older && it.name == peer.name);
         if !members.progress.is_synced && !connected.iter().all(is_older) {
@@ -265,6 +271,7 @@ impl Successor<'_> {
         let stage = etcd_stage(self.paths);
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
         restic.probe()?;
+
         download::fetch(&restic, self.lock, snapshot, &stage.join("etcd")).map_err(|failure| match failure {
             Failure::Damaged(_) | Failure::TooLarge => {
                 let cause = Error::from(failure);
@@ -278,9 +285,11 @@ impl Successor<'_> {
     }
 
     fn restore_etcd(&self) -> base::Result<Progress> {
-        match k3s::etcd::restore_saved(self.paths, &etcd_stage(self.paths).join("etcd"))? {
-            true => Ok(Progress::Next(Stage::Done)),
-            false => Ok(Progress::Waits("the unit k3s restores etcd; 'initctl status k3s' shows its step".to_owned())),
+        let is_restored = k3s::etcd::restore_saved(self.paths, &etcd_stage(self.paths).join("etcd"))?;
+        if is_restored {
+            Ok(Progress::Next(Stage::Done))
+        } else {
+            Ok(Progress::Waits("the unit k3s restores etcd; 'initctl status k3s' shows its step".to_owned()))
         }
     }
 }

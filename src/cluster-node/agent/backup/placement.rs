@@ -19,14 +19,14 @@ use upkeep::backup::at::ID_DIGITS;
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::{date, volume};
 
-/// The name of the directory with the stages, into each of which one snapshot is fetched. It is on the file system of
-/// their place.
+/// The name of the directory that holds the stages. Each snapshot is fetched into a stage of its own. The directory is
+/// on the file system of the target, so that a rename can move the files in.
 const STAGE: &str = ".restoring";
 /// The name of the directory beside it, for the files that were replaced, and for those of a damaged backup.
 const ASIDE: &str = ".set-aside";
-/// The end of the name of the latter.
+/// The suffix of a directory with the files of a damaged backup.
 const INCOMPLETE: &str = ".incomplete";
-/// No backup has these.
+/// The working directories of restores. Backups exclude them.
 pub(super) const OF_RESTORES: [&str; 2] = [STAGE, ASIDE];
 
 /// Whether `directory` cannot be renamed: it is a mount point, or the directories in it are mounted elsewhere.
@@ -69,6 +69,20 @@ pub(super) fn clear_stage(fetched: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Like [`clear_stage`], for a caller that goes on after a failure.
+pub(super) fn clear_stage_or_warn(fetched: &Path) {
+    if let Err(error) = clear_stage(fetched) {
+        warn!("unable to remove the download {}: {}; remove it to free its space", fetched.display(), reason(&error));
+    }
+}
+
+/// Removes a working directory, if it exists. A failure is only logged.
+pub(super) fn remove_or_warn(directory: &Path) {
+    if let Err(error) = files::ignore_missing(fs::remove_dir_all(directory)) {
+        warn!("unable to remove {}: {}; its files stay on the disk", directory.display(), reason(&error));
+    }
+}
+
 /// The stages with files that restores of `target` and of its neighbours have left.
 pub(super) fn stages(target: &Path) -> Vec<PathBuf> {
     let all = files::entries(beside(target, STAGE)).map(|entry| entry.path());
@@ -89,8 +103,9 @@ pub(super) fn keep_incomplete(fetched: &Path, target: &Path) -> io::Result<PathB
     let aside = new_aside(target, INCOMPLETE)?;
     rename::without_replacing(fetched, &aside)?;
 
+    // The files have moved, so the caller must get their new path even if the sync fails.
     drop(sync(&aside));
-    drop(clear_stage(fetched));
+    clear_stage_or_warn(fetched);
     Ok(aside)
 }
 
@@ -99,8 +114,9 @@ pub(super) fn create_stage(stage: &Path) -> io::Result<()> {
     let is_private = |path: &Path| {
         path == stage || path.ends_with(STAGE) || path.ends_with(LOCAL_PATH_DIRECTORY.trim_start_matches('/'))
     };
-    let public = stage.ancestors().find(|path| !is_private(path));
-    public.map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(public) = stage.ancestors().find(|path| !is_private(path)) {
+        fs::create_dir_all(public)?;
+    }
     create_private(stage)
 }
 
@@ -173,8 +189,8 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a directory that stays the owner, the extended attributes and the mode of `from`. One that is refused does not
-/// stop the others.
+/// Copies the owner, the extended attributes and the mode of `from` to the directory `to`. If one attribute is refused,
+/// the others are still copied.
 fn copy_attributes(from: &Path, to: &Path, source: &Metadata) -> io::Result<()> {
     let mut result = lchown(to, Some(source.uid()), Some(source.gid()));
 
@@ -202,7 +218,7 @@ pub(super) fn replace(fetched: &Path, target: &Path) -> io::Result<Option<PathBu
     rename::exchange(&aside, target)?;
     sync(target)?;
 
-    drop(clear_stage(fetched));
+    clear_stage_or_warn(fetched);
     Ok(Some(aside))
 }
 

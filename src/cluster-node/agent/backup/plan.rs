@@ -33,13 +33,16 @@ impl Plan<'_> {
     pub(super) fn text(&self) -> String {
         let new = NodeYaml::parse(&self.successor.content);
         let mut lines = vec![format!("restores the settings {}", origin(self.settings))];
-        let etcd = self.intent.etcd.iter().filter(|_| self.intent.is_new_cluster);
-        lines.extend(etcd.map(|etcd| format!("restores etcd {}", origin(etcd))));
+        if self.intent.is_new_cluster
+            && let Some(etcd) = &self.intent.etcd
+        {
+            lines.push(format!("restores etcd {}", origin(etcd)));
+        }
 
         let mut promised = BTreeMap::new();
         lines.extend(self.intent.items.iter().map(|item| self.outlook(&new.config, item, &mut promised)));
-        lines
-            .extend(self.notes.iter().cloned().chain(self.settings_left_out()).map(|it| format!("not restored: {it}")));
+        let left_out = self.notes.iter().cloned().chain(self.settings_left_out());
+        lines.extend(left_out.map(|it| format!("not restored: {it}")));
 
         let is_replaced = |item: &&Item| self.intent.items.iter().any(|it| it.target == item.target);
         let stays = self.earlier.iter().filter(|item| item.state == ItemState::Restored && !is_replaced(item));
@@ -76,23 +79,30 @@ impl Plan<'_> {
 
     fn settings_left_out(&self) -> Vec<String> {
         let shown = |name: &str| node_restore::saved(self.paths, name).display().to_string();
-        let keys = &self.successor.left_out;
-        let keys = (!keys.is_empty()).then(|| format!("{} of {}", keys.join(", "), shown("node.yaml")));
+        let mut left_out = Vec::new();
 
-        let is_saved = |name: &&str| {
+        let keys = &self.successor.left_out;
+        if !keys.is_empty() {
+            left_out.push(format!("{} of {}", keys.join(", "), shown("node.yaml")));
+        }
+
+        for name in ["config/units.d", "config/upgrade.pub"] {
             let path = self.fetched.join(name);
-            path.is_file() || files::entries(path).next().is_some()
-        };
-        keys.into_iter()
-            .chain(["config/units.d", "config/upgrade.pub"].into_iter().filter(is_saved).map(shown))
-            .collect()
+            if path.is_file() || files::entries(path).next().is_some() {
+                left_out.push(shown(name));
+            }
+        }
+        left_out
     }
 }
 
 /// What becomes of the cluster.yaml among the saved `settings`.
 pub(super) fn shared_advice(settings: &Path, intent: &Intent) -> Option<&'static str> {
-    settings.join("cluster.yaml").exists().then_some(match intent.is_new_cluster || intent.was_alone {
-        true => "afterwards, sign the saved cluster.yaml for the new cluster: node-agent config edit --all",
-        false => "the living cluster's cluster.yaml will replace these keys, and the saved shared settings",
-    })
+    if !settings.join("cluster.yaml").exists() {
+        None
+    } else if intent.is_new_cluster || intent.was_alone {
+        Some("afterwards, sign the saved cluster.yaml for the new cluster: node-agent config edit --all")
+    } else {
+        Some("the living cluster's cluster.yaml will replace these keys, and the saved shared settings")
+    }
 }

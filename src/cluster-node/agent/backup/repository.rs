@@ -60,7 +60,7 @@ impl Repository {
     fn read(paths: &Paths, mut settings: Settings, lock: Option<&Lock>) -> base::Result<Repository> {
         let mut listed = Restic::new(paths, &settings, lock)?.snapshots();
 
-        // Whoever can write to the server can make such a repository, so it counts only if this node has used it.
+        // Any client with write access can create such a repository, so it is accepted only if this node has used it.
         if listed == Err(Error::Placeholder) && settings.state(paths).is_of_0_3_0() {
             warn!("{}", Error::Placeholder);
             config::placeholders::PASSWORD.clone_into(&mut settings.backup.password);

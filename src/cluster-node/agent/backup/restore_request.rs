@@ -13,7 +13,7 @@ use super::node_restore::etcd_stage;
 use super::plan::{Plan, shared_advice};
 use super::repository::{Repository, own_id};
 use super::restic::Restic;
-use super::{manifest, roll_call, sources};
+use super::{manifest, placement, roll_call, sources};
 use base::Context;
 use base::bail;
 use base::logging::reason;
@@ -77,7 +77,7 @@ pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, request:
 
     // The fetched settings have the secrets of another node.
     let prepared = prepare(paths, config, settings, request, earlier.as_ref(), &lock);
-    drop(fs::remove_dir_all(draft(paths)));
+    placement::remove_or_warn(&draft(paths));
     prepared?;
 
     drop(lock);
@@ -201,7 +201,7 @@ fn prepare(
         .map_err(|error| format!("{}: {}", node_restore::directory(paths).display(), reason(&error)).into())
 }
 
-/// Changes only whether a server is left.
+/// Changes only `--new-cluster` of a restore that is under way.
 fn amend(paths: &Paths, config: &Config, mut intent: Intent, request: &RestoreRequest, lock: Lock) -> base::Result<()> {
     if intent.stage < Stage::Etcd {
         intent.is_new_cluster = request.is_new_cluster;
@@ -217,10 +217,10 @@ fn amend(paths: &Paths, config: &Config, mut intent: Intent, request: &RestoreRe
     }
 
     drop(lock);
-    match node_restore::pending_path(paths).exists() {
-        true => restart(paths),
-        false => Ok(print_text("the restore goes on; 'node-agent backup status' shows it\n")?),
+    if node_restore::pending_path(paths).exists() {
+        return restart(paths);
     }
+    Ok(print_text("the restore goes on; 'node-agent backup status' shows it\n")?)
 }
 
 fn require_new_node(paths: &Paths) -> base::Result<()> {
@@ -231,17 +231,17 @@ fn require_new_node(paths: &Paths) -> base::Result<()> {
                     single volumes with --volume"
         );
     }
-    match appliance_status::read(paths).is_some_and(|status| status.may_roll_back()) {
-        true => Err("the image is on trial; wait until 'node-agent status' no longer says so".into()),
-        false => Ok(()),
+    if appliance_status::read(paths).is_some_and(|status| status.may_roll_back()) {
+        return Err("the image is on trial; wait until 'node-agent status' no longer says so".into());
     }
+    Ok(())
 }
 
 fn require_etcd(intent: &Intent, config: &Config) -> base::Result<()> {
-    match intent.is_new_cluster && config.is_k3s_enabled() && intent.etcd.is_none() {
-        true => Err("its backups have no snapshot of etcd; use --new-cluster for a node that was a server".into()),
-        false => Ok(()),
+    if intent.is_new_cluster && config.is_k3s_enabled() && intent.etcd.is_none() {
+        return Err("its backups have no snapshot of etcd; use --new-cluster for a node that was a server".into());
     }
+    Ok(())
 }
 
 /// Whether an invitation has brought this node into the predecessor's cluster. New nodes that have the same fresh key
@@ -253,7 +253,8 @@ fn is_in_cluster(report: &Document, manifest: &Manifest) -> bool {
     })
 }
 
-/// The cluster is reached by the latest manifest: an earlier key is superseded, and an expelled node may know it.
+/// The key and the addresses always come from the latest manifest. An earlier key is superseded, and an expelled node
+/// may know it.
 fn fetch_settings(paths: &Paths, restic: &Restic, lock: &Lock, backups: &mut Backups) -> base::Result<Saved> {
     let mut saved = fetch_readable(paths, restic, lock, backups, |backups| backups.latest)?;
     if backups.latest != backups.settings {
@@ -281,7 +282,7 @@ fn fetch_readable<'a>(
     let mut passed_over = 0;
     loop {
         let settings = wanted(backups);
-        drop(fs::remove_dir_all(draft(paths)));
+        placement::remove_or_warn(&draft(paths));
         let cause = match download::fetch(restic, lock, settings, &directory) {
             Ok(_) if download::is_cut(settings, &directory) => "'restic repair' has cut them short".into(),
             Ok(_) => return read_settings(&directory),
@@ -318,7 +319,7 @@ fn present_node_yaml(paths: &Paths) -> base::Result<Zeroizing<Vec<u8>>> {
     content.map_err(|error| format!("this node's node.yaml: {}", reason(&error)).into())
 }
 
-/// The intent comes last, because nothing counts without it.
+/// The intent is written last, because the other files have no effect without it.
 fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8], state: &State) -> std::io::Result<()> {
     // The successor's key has the token, but cluster.yaml may name the file again.
     let token = saved.manifest.auth_key.as_deref().and_then(|key| AuthKey::parse(key).ok()?.token());

@@ -24,15 +24,19 @@ pub(super) fn living(addresses: &[String], key: &[u8], own_id: Option<&str>) -> 
         threads.into_iter().filter_map(|thread| thread.join().ok()?).flatten().collect()
     });
 
-    let living = |node: NodeState| {
-        let tags = tags::decode(&node.meta);
-        let tag = |name: &str| tags.get(&Name::from(name)).map(Name::to_string);
-        let is_other = own_id.is_none() || tag("id").as_deref() != own_id;
-        let is_server = tag(k3s_policy::TAG).as_deref() == Some(Role::Server.word());
-        (is_other && matches!(node.state, State::Alive | State::Suspect))
-            .then(|| Living { name: node.name.to_string(), is_server })
-    };
-    all.into_iter().filter_map(living).collect()
+    all.iter().filter_map(|node| as_living(node, own_id)).collect()
+}
+
+/// `None` if `node` is this node, or is dead.
+fn as_living(node: &NodeState, own_id: Option<&str>) -> Option<Living> {
+    let tags = tags::decode(&node.meta);
+    let tag = |name: &str| tags.get(&Name::from(name)).map(Name::to_string);
+    let is_other = own_id.is_none() || tag("id").as_deref() != own_id;
+    let is_server = tag(k3s_policy::TAG).as_deref() == Some(Role::Server.word());
+    if !is_other || !matches!(node.state, State::Alive | State::Suspect) {
+        return None;
+    }
+    Some(Living { name: node.name.to_string(), is_server })
 }
 
 /// Whether another host listens at `address`, and does not have this key.

@@ -60,7 +60,7 @@ struct Unusable;
 
 /// Makes a backup, and records its result. The error is the cause for which a source is not saved, or the check fails.
 pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lock) -> base::Result<()> {
-    // When memory runs out, the kernel ends the backup rather than a pod.
+    // When memory runs out, the kernel kills the backup rather than a pod. The backup also works without this.
     drop(fs::write("/proc/self/oom_score_adj", "1000"));
 
     let mut state = settings.state(paths);
@@ -76,12 +76,14 @@ pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lo
             return Err(cause);
         }
     }
-    state
-        .check_failure
-        .map_or(Ok(()), |cause| Err(format!("the files are saved, but the check has failed: {cause}").into()))
+
+    match state.check_failure {
+        Some(cause) => Err(format!("the files are saved, but the check has failed: {cause}").into()),
+        None => Ok(()),
+    }
 }
 
-/// A disk that takes no writes is the best reason to go on with a backup.
+/// A failure is only logged: a disk that takes no writes needs its backup most.
 fn store(paths: &Paths, state: &State) {
     if let Err(error) = FILE.write(paths, state) {
         warn!("unable to write {}: {}; the status misses this backup", FILE.path(paths).display(), reason(&error));
@@ -187,12 +189,13 @@ impl<'a> Run<'a> {
     /// One source's failure does not stop the others.
     fn save_all(&mut self) -> Result<(), Unusable> {
         let volumes = self.paths.resolve(Path::new(backup::volume_directory(self.config)));
-        self.failures
-            .extend(sources::require_disk(self.paths, self.config, &volumes).err().map(|cause| cause.to_string()));
+        if let Err(cause) = sources::require_disk(self.paths, self.config, &volumes) {
+            self.failures.push(cause.to_string());
+        }
 
-        for source in
-            sources::etcd(self.paths).into_iter().chain(sources::files(self.paths, self.config, &self.settings.backup))
-        {
+        let etcd = sources::etcd(self.paths);
+        let files = sources::files(self.paths, self.config, &self.settings.backup);
+        for source in etcd.into_iter().chain(files) {
             let saved = self.save(&source);
             source.clear();
             saved?;
@@ -208,7 +211,7 @@ impl<'a> Run<'a> {
         self.is_full |= error.is_full();
 
         let is_usable = *error != Error::Locked && self.restic.probe().is_ok();
-        is_usable.then_some(()).ok_or(Unusable)
+        if is_usable { Ok(()) } else { Err(Unusable) }
     }
 
     fn save(&mut self, source: &Source) -> Result<(), Unusable> {
@@ -304,7 +307,11 @@ impl<'a> Run<'a> {
     fn keep_id_for_a_rollback(&self) {
         let restore = node_restore::FILE.intact(self.paths).filter(|intent| intent.name == self.settings.node);
         if let Some(intent) = restore.filter(|intent| intent.series != self.writer.node_id) {
-            drop(node_restore::FILE.write(self.paths, &Intent { series: self.writer.node_id.clone(), ..intent }));
+            let intent = Intent { series: self.writer.node_id.clone(), ..intent };
+            if let Err(error) = node_restore::FILE.write(self.paths, &intent) {
+                let path = node_restore::FILE.path(self.paths);
+                warn!("unable to write {}: {}; trying again at the next backup", path.display(), reason(&error));
+            }
         }
     }
 

@@ -1,6 +1,5 @@
 //! What a node saves, and whether it is there.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -65,7 +64,11 @@ pub(super) fn files(paths: &Paths, config: &Config, settings: &Backup) -> Vec<So
 /// `/data` and the like; none unless this is a machine.
 pub(super) fn kept_directories(paths: &Paths) -> Vec<PathBuf> {
     let is_machine = paths.resolve(Path::new(KEPT)).is_dir();
-    let all = KEPT_DIRECTORIES.into_iter().chain(["/root"]).filter(|_| is_machine);
+    if !is_machine {
+        return Vec::new();
+    }
+
+    let all = KEPT_DIRECTORIES.into_iter().chain(["/root"]);
     all.map(|directory| paths.resolve(Path::new(directory))).collect()
 }
 
@@ -93,6 +96,12 @@ fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf>
     let has_destination =
         |point: &Path| matches!(&settings.to, Destination::Directory(to) if resolved(to).starts_with(point));
     named.chain(mounted).filter(|point| *point != volumes && !has_destination(point)).collect()
+}
+
+/// The paths of the sources with the owner's files; `None` while the disk of the volumes is missing.
+fn source_paths(paths: &Paths, config: &Config, settings: &Backup) -> Option<Vec<String>> {
+    require_disk(paths, config, &paths.resolve(Path::new(backup::volume_directory(config)))).ok()?;
+    Some(files(paths, config, settings).iter().map(|source| source.path.to_string_lossy().into_owned()).collect())
 }
 
 /// Fails if `path` belongs on a disk of `disks:` that is not mounted. Its mount point then looks like an empty disk.
@@ -142,17 +151,8 @@ impl Source {
         !matches!(self.origin, Origin::Files)
     }
 
-    /// Writes the files of a staged source, and checks that another one is there.
+    /// Writes the files of a staged source. For any other source, checks that its directory exists.
     pub(super) fn prepare(&self, paths: &Paths, config: &Config, settings: &Backup) -> base::Result<()> {
-        let owned = || {
-            require_disk(paths, config, &paths.resolve(Path::new(backup::volume_directory(config)))).ok()?;
-            Some(
-                files(paths, config, settings)
-                    .iter()
-                    .map(|source| source.path.to_string_lossy().into_owned())
-                    .collect(),
-            )
-        };
         let failed = |error: io::Error| base::Error::from(reason(&error));
         self.clear();
         if self.is_staged() {
@@ -160,14 +160,19 @@ impl Source {
         }
 
         match self.origin {
-            Origin::Settings => manifest::stage_settings(paths, config, &self.path, owned()).map_err(failed),
+            Origin::Settings => {
+                let sources = source_paths(paths, config, settings);
+                manifest::stage_settings(paths, config, &self.path, sources).map_err(failed)
+            }
             Origin::Etcd => k3s::etcd::save_with_token(paths, &self.path),
             Origin::Files => {
                 self.path.to_str().ok_or("its path is not UTF-8")?;
                 require_disk(paths, config, &self.path)?;
                 let absent = |error| format!("{}; check backup.disks", reason(&error));
-                let is_directory = self.path.symlink_metadata().map_err(absent)?.is_dir();
-                is_directory.then_some(()).ok_or_else(|| "it is a link or a file, and no directory".into())
+                if !self.path.symlink_metadata().map_err(absent)?.is_dir() {
+                    return Err("it is a link or a file, and no directory".into());
+                }
+                Ok(())
             }
         }
     }
@@ -175,7 +180,8 @@ impl Source {
     /// Removes the files of a staged source. Its directory stays, so that a disk that takes no writes gets its record.
     pub(super) fn clear(&self) {
         if self.is_staged() {
-            drop(fs::remove_dir_all(&self.path));
+            placement::remove_or_warn(&self.path);
+            // `prepare` creates the directory again, and reports a failure.
             drop(placement::create_private(&self.path));
         }
     }

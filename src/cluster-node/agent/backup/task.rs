@@ -19,7 +19,7 @@ use node::{Host, Paths, clock, supervisor};
 /// The job of a machine.
 const JOB: &str = "node-backup";
 const INTERVAL: Duration = Duration::from_secs(60);
-/// A restore looks at its cluster this often, and repeats a stage that has failed after [`INTERVAL`].
+/// A restore polls its cluster this often, and repeats a stage that has failed after [`INTERVAL`].
 const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
 /// A run that cannot store its failure, as on a read-only disk, would be due again at once.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
@@ -56,7 +56,10 @@ pub(crate) async fn run(paths: Paths) {
 pub(crate) fn next_run(paths: &Paths, settings: &Settings, now: UnixTime) -> Option<UnixTime> {
     let due = settings.state(paths).due(&settings.timetable(paths), now)?;
     let uptime = clock::uptime().since(Time::ZERO);
-    Some(after_k3s_start(due, now, uptime).filter(|_| k3s::etcd::is_saved(paths)).unwrap_or(due))
+    match after_k3s_start(due, now, uptime) {
+        Some(later) if k3s::etcd::is_saved(paths) => Some(later),
+        _ => Some(due),
+    }
 }
 
 /// The time to which a server puts off a run that is `due`, if it has just booted.
@@ -93,8 +96,8 @@ fn start_if_due(host: &Host) -> Option<Child> {
 
     let mut command = Command::new("/proc/self/exe");
     command.arg0("node-agent").args(["backup", "scheduled", "--root"]).arg(paths.resolve("/".as_ref()));
-    let spawned = command.stdin(Stdio::null()).env_remove("NOTIFY_SOCKET").spawn();
-    spawned.inspect_err(|error| warn!("unable to start the backup: {error}; trying again")).ok()
+    command.stdin(Stdio::null()).env_remove("NOTIFY_SOCKET");
+    command.spawn().inspect_err(|error| warn!("unable to start the backup: {error}; trying again")).ok()
 }
 
 #[cfg(test)]

@@ -55,7 +55,9 @@ impl Tree {
             let found = entry.metadata()?;
             if found.dev() == device {
                 self.add(&found);
-                pending.extend(found.is_dir().then(|| entry.path()));
+                if found.is_dir() {
+                    pending.push(entry.path());
+                }
             } else if found.is_dir() {
                 self.borders.push(entry.path());
             }

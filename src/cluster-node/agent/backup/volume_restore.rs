@@ -49,7 +49,7 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
 
     let present = present_directory(paths, config, request.source)?;
     let present_name = present.as_ref().and_then(|path| path.file_name()?.to_str());
-    // The path of a claim's present directory says where the files go. Any other says which ones are meant.
+    // The path of a claim's present directory names the target. Any other path selects the backup.
     let is_target = present_name.is_some() && present_name == request.source.rsplit('/').next();
     let name = if is_target { volume::name(request.source) } else { request.source.to_owned() };
     let wanted = Wanted { name: &name, present: present_name, moment: request.at.moment(clock::unix_time()) };
@@ -98,8 +98,9 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     }
     lines.extend(warning(&snapshot, &line));
     lines.extend(refusal.iter().chain(&notes).map(|note| format!("warning: {}", printable(note))));
-    lines
-        .extend(placement::stages(&target).iter().map(|it| format!("an unfinished restore has left {}", it.display())));
+    for stage in placement::stages(&target) {
+        lines.push(format!("an unfinished restore has left {}", stage.display()));
+    }
     if download::is_nearly_full(&target) {
         lines.push("warning: its disk is nearly full now, and Kubernetes may evict pods; make room".to_owned());
     }
@@ -118,7 +119,7 @@ fn choose<'a>(
         Some(line) => Some(line),
         None => {
             let chosen = wanted.choose(all, writer.line(all));
-            chosen.map_err(|doubt| doubt.question(&repository.option_start(config)))?
+            chosen.map_err(|ambiguity| ambiguity.question(&repository.option_start(config)))?
         }
     };
 
@@ -149,15 +150,14 @@ fn present_directory(paths: &Paths, config: &Config, source: &str) -> base::Resu
 
     match found.as_slice() {
         [one, other, ..] => {
-            let named = found.iter().find(|path| path.file_name() == Path::new(source).file_name());
-            named.cloned().map(Some).ok_or_else(|| {
-                format!(
+            let Some(named) = found.iter().find(|path| path.file_name() == Path::new(source).file_name()) else {
+                bail!(
                     "both {} and {} belong to it; give --volume the one whose volume 'kubectl get pvc' names",
                     one.display(),
                     other.display()
-                )
-                .into()
-            })
+                );
+            };
+            Ok(Some(named.clone()))
         }
         _ => Ok(found.pop()),
     }
@@ -176,7 +176,7 @@ fn fetch_and_replace(restic: &Restic, lock: &Lock, snapshot: &Snapshot, target: 
     let refusal = download::fetch(restic, lock, snapshot, &fetched)
         .map_err(|failure| explained(failure, snapshot, &fetched, target))?;
 
-    let snapshot = download::judged(snapshot, &fetched);
+    let snapshot = download::with_actual_kind(snapshot, &fetched);
     require_unused(target)?;
     let aside =
         placement::replace(&fetched, target).map_err(|error| format!("{}: {}", target.display(), reason(&error)))?;

@@ -1,7 +1,7 @@
 //! Runs the commands that lock the repository, and removes the locks that have no holder.
 //!
-//! A lock names a host and a pid, and a namesake of this node may have both. So each pid of ours is the name of an empty
-//! file for as long as it may have a lock.
+//! A lock names a host and a pid, and another node with this node's name may use the same pid. So this node records
+//! each of its own restic pids as an empty file, for as long as that process may hold a lock.
 
 use std::fs::{self, File};
 use std::io;
@@ -44,6 +44,7 @@ impl Restic<'_> {
             info!("removing the lock of a run that was killed");
             self.output(&["unlock", "--remove-all"], Timeout::None)?;
         }
+        // If the records stay, the next run only checks the locks again.
         drop(fs::remove_dir_all(self.holders()));
         Ok(!locks.is_empty())
     }
@@ -81,8 +82,8 @@ impl Restic<'_> {
         Ok(ending)
     }
 
-    /// The file has to outlast a power cut.
-    fn note_holder(&self, holder: &Path) -> io::Result<()> {
+    /// Records a pid that may hold a lock. The record must survive a power cut.
+    fn record_holder(&self, holder: &Path) -> io::Result<()> {
         fs::create_dir_all(self.holders())?;
         File::create(holder)?.sync_all()?;
         File::open(self.holders())?.sync_all()
@@ -91,11 +92,12 @@ impl Restic<'_> {
     fn as_holder(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
         let child = self.start(arguments)?;
         let holder = self.holders().join(child.id().to_string());
-        // On a disk that takes no writes, a lock that is left waits for its age.
-        drop(self.note_holder(&holder));
+        // Without the record, as on a read-only disk, a stale lock is removed only when it has expired.
+        drop(self.record_holder(&holder));
 
         let ending = self.finish(child, Timeout::None, output)?;
         if matches!(ending.result, Ok(()) | Err(Error::Incomplete(_) | Error::Locked)) {
+            // If the record stays, the next run only checks the locks again.
             drop(fs::remove_file(holder));
         }
         Ok(ending)

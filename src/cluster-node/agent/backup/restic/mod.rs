@@ -102,12 +102,13 @@ impl<'a> Restic<'a> {
             Restic { paths, settings, password: &settings.backup.password, lock, has_cache_failed: Arc::default() };
         let temporary = backup::temporary_directory(paths);
         if lock.is_some() {
+            // These are restic's leftovers. The next holder of the lock tries again.
             drop(fs::remove_dir_all(&temporary));
         }
         for directory in [restic.home(), temporary] {
-            let created = files::create_parent(&directory, files::Location::Run);
-            let created = created.and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(&directory));
-            created.map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
+            files::create_parent(&directory, files::Location::Run)
+                .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(&directory))
+                .map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
         }
 
         let key = restic.home().join("ssh-key");
@@ -119,7 +120,10 @@ impl<'a> Restic<'a> {
 
     /// The public key with which this node logs in to a server of SFTP.
     pub(crate) fn public_key(&self) -> Option<String> {
-        matches!(self.settings.backup.to, Destination::Sftp { .. }).then_some(())?;
+        if !matches!(self.settings.backup.to, Destination::Sftp { .. }) {
+            return None;
+        }
+
         let output = dropbearkey(&["-y"], &self.home().join("ssh-key"))?;
         output.lines().find(|line| line.starts_with("ssh-")).map(str::to_owned)
     }
@@ -290,7 +294,8 @@ fn dropbearkey(arguments: &[&str], key: &Path) -> Option<String> {
     let mut command = Command::new("dropbearkey");
     command.args(arguments).args([OsStr::new("-f"), key.as_os_str()]);
 
-    let output = run::output(&mut command, "", Instant::now() + OPEN_TIMEOUT);
-    let output = output.inspect_err(|error| warn!("unable to run dropbearkey: {}", reason(error))).ok()??;
+    let output = run::output(&mut command, "", Instant::now() + OPEN_TIMEOUT)
+        .inspect_err(|error| warn!("unable to run dropbearkey: {}", reason(error)))
+        .ok()??;
     output.status.success().then_some(output.out)
 }

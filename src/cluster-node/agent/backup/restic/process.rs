@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -136,9 +136,10 @@ impl Restic<'_> {
 
         if matches!(errors, Err(Error::Cache)) {
             self.has_cache_failed.store(true, Ordering::Relaxed);
+            // The next commands run with --no-cache, so they do not read what stays.
             drop(fs::remove_dir_all(self.cache()));
         }
-        errors.map(|errors| Ending { result: errors.judge(status.code()), errors })
+        errors.map(|errors| Ending { result: errors.result(status.code()), errors })
     }
 
     /// Runs a command that takes no lock, and returns its output.
@@ -174,7 +175,7 @@ impl Restic<'_> {
             };
             match line {
                 Ok(Line::Output(line)) => output(line),
-                Ok(Line::Error(line)) => self.note(line, &mut errors)?,
+                Ok(Line::Error(line)) => self.add_error(line, &mut errors)?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(errors),
                 Err(RecvTimeoutError::Timeout) if counts_errors && errors.lines > 0 => break,
                 Err(RecvTimeoutError::Timeout) => return Err(Error::Silent),
@@ -186,8 +187,8 @@ impl Restic<'_> {
         Err(Error::Absent(errors.last_line()))
     }
 
-    /// Adds a line of stderr to `errors`. Fails if going on is in vain.
-    fn note(&self, line: String, errors: &mut Errors) -> Result<(), Error> {
+    /// Adds a line of stderr to `errors`. Fails if restic cannot recover from it.
+    fn add_error(&self, line: String, errors: &mut Errors) -> Result<(), Error> {
         let complaint = Complaint::parse(line);
         let shown = self.shown(complaint.text.clone());
 
@@ -230,14 +231,23 @@ impl Restic<'_> {
 /// The lines of a child's stdout and stderr, until both are closed.
 fn lines_of(child: &mut Child) -> Receiver<Line> {
     let (sender, receiver) = mpsc::sync_channel(16);
-    let forward = |pipe: Box<dyn Read + Send>, wrap: fn(String) -> Line| {
-        let sender = sender.clone();
-        let lines = BufReader::new(pipe).split(b'\n').map_while(Result::ok);
-        let mut lines = lines.map(move |bytes| wrap(String::from_utf8_lossy(&bytes).into_owned()));
-        thread::spawn(move || drop(lines.try_for_each(|line| sender.send(line))));
-    };
-
-    child.stdout.take().into_iter().for_each(|pipe| forward(Box::new(pipe), Line::Output));
-    child.stderr.take().into_iter().for_each(|pipe| forward(Box::new(pipe), Line::Error));
+    if let Some(pipe) = child.stdout.take() {
+        forward_lines(pipe, Line::Output, sender.clone());
+    }
+    if let Some(pipe) = child.stderr.take() {
+        forward_lines(pipe, Line::Error, sender);
+    }
     receiver
+}
+
+/// Starts a thread that sends each line of `pipe`, until the pipe is closed or the receiver is gone.
+fn forward_lines(pipe: impl Read + Send + 'static, wrap: fn(String) -> Line, sender: SyncSender<Line>) {
+    thread::spawn(move || {
+        for bytes in BufReader::new(pipe).split(b'\n').map_while(Result::ok) {
+            let line = wrap(String::from_utf8_lossy(&bytes).into_owned());
+            if sender.send(line).is_err() {
+                break;
+            }
+        }
+    });
 }

@@ -33,8 +33,8 @@ const ATTRIBUTE: &[&str] = &["xattr.", "lchown ", "chmod ", "failed to restore t
 /// How the line about a snapshot that cannot be read begins.
 const IGNORED_SNAPSHOT: &str = "Ignoring ";
 
-/// restic opens no second session of SFTP. If the client of SSH has exited with 0, it repeats each request for a quarter
-/// of an hour all the same. It gets this time to notice the loss, and to report its progress.
+/// restic does not reopen an SFTP session. If the SSH client has exited with 0, restic still retries each request for a
+/// quarter of an hour. It gets this long to notice the loss, and to report its progress.
 const LOST_SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of restic's last error lines that are kept.
@@ -131,7 +131,7 @@ pub(super) struct Errors {
     pub disconnection: Option<String>,
     /// The files that a restore has not brought whole.
     pub missing: Files,
-    /// Whether one of those may come at the next attempt.
+    /// Whether one of those files may succeed at the next attempt.
     pub may_pass: bool,
     /// The files that it has brought without some attribute.
     pub refused: Files,
@@ -171,14 +171,14 @@ impl Errors {
         self.last.push_back(shown);
     }
 
-    /// Whether restic goes on and on with a session of SFTP that has ended.
+    /// Whether restic keeps retrying on an SFTP session that has ended.
     pub(super) fn is_stuck(&mut self, complaint: &Complaint) -> bool {
         complaint.has(LOST_SFTP_SESSION)
             && complaint.has(RETRY)
             && self.session_lost.get_or_insert_with(Instant::now).elapsed() > LOST_SESSION_TIMEOUT
     }
 
-    /// Whether a backup has each file that was there when it came to it.
+    /// Whether all errors about single files were harmless: the files were deleted, or were read again.
     pub(super) const fn has_read_all(&self) -> bool {
         self.files > 0 && self.harmless_files == self.files
     }
@@ -188,7 +188,7 @@ impl Errors {
     }
 
     /// The result of the command. `code` is `None` if restic was killed.
-    pub(super) fn judge(&self, code: Option<i32>) -> Result<(), Error> {
+    pub(super) fn result(&self, code: Option<i32>) -> Result<(), Error> {
         let said = Vec::from_iter(self.last.iter().filter(|line| !line.is_empty()).map(String::as_str)).join(" / ");
         let cause = |code| format!("restic has exited with {code}: {said}");
 
