@@ -64,7 +64,8 @@ pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Ev
     while !out.is_closed() {
         let error = match subscribe(&own).await {
             Ok(client) => {
-                if std::mem::take(&mut logged) {
+                if logged {
+                    logged = false;
                     info!("gossip at {} answers", own.rpc);
                 }
                 delay = MIN_RECONNECT_DELAY;
@@ -78,7 +79,8 @@ pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Ev
             Err(error) => error,
         };
 
-        if !std::mem::replace(&mut logged, true) {
+        if !logged {
+            logged = true;
             info!("waiting for gossip at {}: {error}; the peers stay as they are", own.rpc);
             drop(out.send(Event::GossipLost).await);
         }

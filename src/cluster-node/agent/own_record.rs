@@ -33,6 +33,7 @@ pub(super) fn write_serf_json(paths: &Paths, node: &Node, present: &Config) -> R
     if join.is_empty() && node.config.discovery.bootstrap != Some(true) {
         info!("no other node to join (NODE_JOIN is not set): this node is alone until another one joins it");
     }
+
     let tags = node.own().tags(&k3s_tags(paths, present));
     let path = paths.serf_json();
     let bind = gossip_bind(&node.config, advertise);
@@ -124,24 +125,27 @@ fn advertised(node: &Node) -> Result<IpAddr, Failure> {
         return Ok(address);
     }
 
-    let address = reachable(&node.config, node.subnet).ok_or_else(|| {
-        let holdings = node::wg::holdings(&node.config.networking.interface).unwrap_or_default();
-        if let Some(clash) = mesh::overlap::overlap(node.subnet, &holdings) {
-            return Failure::internal(format!(
-                "unable to find an address outside of the mesh {}: {clash}; give that network another range, or choose \
-                 another one for the mesh with NODE_SUBNET, the same on every node",
-                node.subnet
-            ));
-        }
-        Failure::internal(
-            "unable to find an address that other nodes can reach: no interface has one yet; trying again, or set \
-             NODE_ADVERTISE"
-                .to_owned(),
-        )
-    })?;
+    let address = reachable(&node.config, node.subnet).ok_or_else(|| no_address(node))?;
 
     info!("announcing {address} to the other nodes");
     Ok(address)
+}
+
+/// The error of a node that has no address to announce.
+fn no_address(node: &Node) -> Failure {
+    let holdings = node::wg::holdings(&node.config.networking.interface).unwrap_or_default();
+    if let Some(clash) = mesh::overlap::overlap(node.subnet, &holdings) {
+        return Failure::internal(format!(
+            "unable to find an address outside of the mesh {}: {clash}; give that network another range, or choose \
+             another one for the mesh with NODE_SUBNET, the same on every node",
+            node.subnet
+        ));
+    }
+    Failure::internal(
+        "unable to find an address that other nodes can reach: no interface has one yet; trying again, or set \
+         NODE_ADVERTISE"
+            .to_owned(),
+    )
 }
 
 /// The k3s tags of this node, by the present configuration.

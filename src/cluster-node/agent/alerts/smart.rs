@@ -34,6 +34,7 @@ fn check(paths: &Paths) {
         files::entries(paths.resolve(Path::new("/sys/block"))).filter_map(|it| it.file_name().into_string().ok());
     let devices =
         names.filter(|name| name.starts_with("sd") || name.starts_with("nvme")).map(|name| format!("/dev/{name}"));
+
     let mut outputs = Vec::new();
     // A container sees the host's disks in /sys, and usually has no device for them.
     for device in devices.filter(|device| paths.resolve(Path::new(device)).exists()) {

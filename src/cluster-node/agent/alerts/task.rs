@@ -163,7 +163,11 @@ impl Performer {
 
     fn summary(&self, from: SocketAddr, datagram: &[u8]) -> Option<Event> {
         let SocketAddr::V4(from) = from else { return None };
-        let (_, summary) = summary::parse_reply(self.nonce, datagram).filter(|_| from.port() == PORT)?;
+        if from.port() != PORT {
+            return None;
+        }
+
+        let (_, summary) = summary::parse_reply(self.nonce, datagram)?;
         summary.healthy?;
         Some(Event::Summary(self.name_of(*from.ip())?, Box::new(summary)))
     }
@@ -196,14 +200,16 @@ impl Performer {
                 self.jobs.spawn_blocking(move || Event::HeartbeatSent(delivery::send_in_child(&paths, &request)));
             }
             Action::Store(stored) => {
-                let error = ALERTS.write(&paths, &stored).err();
-                let had_failed = std::mem::replace(&mut self.is_unsaved, error.is_some());
-                if let Some(error) = error.filter(|_| !had_failed) {
+                let written = ALERTS.write(&paths, &stored);
+                if let Err(error) = &written
+                    && !self.is_unsaved
+                {
                     warn!(
                         "unable to write {}: {error}; alerts may be repeated after a restart",
                         ALERTS.path(&paths).display()
                     );
                 }
+                self.is_unsaved = written.is_err();
             }
         }
     }
@@ -230,6 +236,7 @@ impl Performer {
         if self.socket.is_none() && getrandom::fill(&mut self.nonce).is_ok() {
             self.socket = UdpSocket::bind((self.address, 0)).await.ok();
         }
+
         let (Some(socket), Some(to)) = (&self.socket, self.input.addresses.get(name)) else { return };
         let Ok(SocketAddr::V4(from)) = socket.local_addr() else { return };
         for datagram in make(&self.input.keyring, from, *to, self.nonce) {
@@ -243,11 +250,13 @@ impl Performer {
         if status == self.status {
             return;
         }
+
         let known = self.status.findings();
         status.findings().iter().filter(|finding| !known.contains(finding)).for_each(|finding| warn!("{finding}"));
         if status.sender != self.status.sender && self.machine.is_sender() {
             info!("this node sends the alerts now");
         }
+
         if let Err(error) = ALERT_STATUS.write(&self.paths, &status) {
             let path = ALERT_STATUS.path(&self.paths);
             warn!("unable to write {}: {error}; 'node-agent status' shows what was", path.display());
@@ -256,7 +265,7 @@ impl Performer {
     }
 }
 
-/// Posts `text`. Its arrival shows that the URL works, whatever its test has found.
+/// Posts `text`. If it arrives, the URL works, so the finding about a failed test post is cleared.
 fn deliver(paths: &Paths, url: Option<String>, text: String) -> Outcome {
     let outcome = delivery::send_in_child(paths, &Request { url: url.clone(), text: Some(text) });
     if outcome == Outcome::Delivered && url.is_some_and(|url| addresses::has_failed(paths, &url)) {

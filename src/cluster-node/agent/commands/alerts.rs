@@ -80,6 +80,7 @@ fn set_muted(host: &Host, id: &str, is_muted: bool) -> Result<(), Failure> {
         let other = status().sender.unwrap_or_else(|| "one that has it".to_owned());
         return Err(failed(&format!("this node has no alerts.url; run the command on {other}")));
     }
+
     if !is_listed() && !status().open.contains_key(id) {
         if !is_muted || !is_id(id) {
             return Err(failed("no open or muted fault has this ID; 'node-agent alerts' lists them"));

@@ -476,7 +476,10 @@ fn source(text: &str) -> Result<String, &'static str> {
 
     let path = text.trim_end_matches('/');
     let is_path = path.starts_with('/') && !path.split('/').any(|part| part == "..");
-    (is_claim || is_path).then(|| path.to_owned()).ok_or("NAMESPACE/CLAIM, such as default/photos, or a whole path")
+    if !is_claim && !is_path {
+        return Err("NAMESPACE/CLAIM, such as default/photos, or a whole path");
+    }
+    Ok(path.to_owned())
 }
 
 /// Parses the value of `--at`.
@@ -645,9 +648,10 @@ pub(super) fn parse(arguments: Vec<OsString>) -> base::Result<Invocation<Command
 
 /// The help of the command `name`, or else of the program.
 pub(super) fn help_page(name: &str) -> String {
-    match Command::has_subcommand(name) {
-        true => help::page(CommandLine::command(), name, ""),
-        false => help::grouped_page(CommandLine::command(), GROUPS, &help::section("Exit codes", EXIT_CODES)),
+    if Command::has_subcommand(name) {
+        help::page(CommandLine::command(), name, "")
+    } else {
+        help::grouped_page(CommandLine::command(), GROUPS, &help::section("Exit codes", EXIT_CODES))
     }
 }
 
@@ -680,7 +684,7 @@ pub(crate) fn usage_error(paths: &Paths, name: &str, mistake: &base::Error) -> F
 pub(super) enum Request<'a> {
     /// Checks a file, or else the node's own.
     Check(Option<&'a OsStr>),
-    /// Prints a value of a file, or else of the one in force.
+    /// Prints a value of a file, or else of the node's own.
     Print(Query, Option<&'a OsStr>),
     /// Applies a file, with the seconds to confirm it.
     Apply(&'a OsStr, u64),
@@ -713,8 +717,9 @@ impl Request<'_> {
         let timeout = args.timeout.unwrap_or(CONFIRM_TIMEOUT_SECONDS);
         let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         // A single operand is a file.
-        let meant = nearest(&word, ["apply", "statement"]).filter(|_| args.operands.len() == 2);
-        if let Some(meant) = meant.filter(|meant| **meant != *word) {
+        if args.operands.len() == 2
+            && let Some(meant) = nearest(&word, ["apply", "statement"]).filter(|meant| **meant != *word)
+        {
             base::bail!("config has no {word:?} (did you mean {meant:?}?)");
         }
 
@@ -734,6 +739,7 @@ impl Request<'_> {
             (_, [] | [_]) => Request::Check(args.operands.first().map(AsRef::as_ref)),
             _ => return Err("one argument too many after config".into()),
         };
+
         let queries = [
             (args.name, "--name", Query::Name),
             (args.k3s, "--k3s", Query::K3s),
@@ -782,8 +788,10 @@ mod tests {
             Vec::from_iter(GROUPS.iter().flat_map(|group| group.1).filter(|it| it.1.is_none()).map(|it| it.0));
         let program = CommandLine::command();
         let mut all = Vec::from_iter(program.get_subcommands().map(clap::Command::get_name));
+
         grouped.sort_unstable();
         all.sort_unstable();
+
         assert_eq!(grouped, all);
     }
 

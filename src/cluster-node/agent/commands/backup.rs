@@ -80,14 +80,15 @@ fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> base::Result
 }
 
 fn listed(all: &[Snapshot]) -> String {
-    let row = |it: &Snapshot| {
-        let id = it.id.chars().take(ID_DIGITS).collect();
-        let name = printable(&volume::name(&it.path));
-        let node = printable(&it.node_id).chars().take(ID_CHARS).collect();
-        [date::format(it.time), id, it.kind.word().to_owned(), size::format(it.bytes), name, node]
-    };
     let heading = ["TIME (UTC)", "ID", "KIND", "SIZE", "SOURCE", "NODE"].map(str::to_owned);
     table(&Vec::from_iter([heading].into_iter().chain(all.iter().map(row))))
+}
+
+fn row(it: &Snapshot) -> [String; 6] {
+    let id = it.id.chars().take(ID_DIGITS).collect();
+    let name = printable(&volume::name(&it.path));
+    let node = printable(&it.node_id).chars().take(ID_CHARS).collect();
+    [date::format(it.time), id, it.kind.word().to_owned(), size::format(it.bytes), name, node]
 }
 
 /// Shows what this node has stored. It asks no server.
@@ -98,20 +99,24 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         print_text(&table(&Vec::from_iter(rows.into_iter().map(|(name, text)| [name.to_owned(), printable(&text)]))))
     };
     let Ok(Some(settings)) = Settings::of(paths, config) else {
-        return match json {
-            true => print_json(&json!({"version": 1, "repository": null, "findings": findings})),
-            false => print([("repository", "none".to_owned())].into_iter().chain(warnings).collect()),
-        };
+        if json {
+            return print_json(&json!({"version": 1, "repository": null, "findings": findings}));
+        }
+        return print([("repository", "none".to_owned())].into_iter().chain(warnings).collect());
     };
 
     let state = settings.state(paths);
-    let progress = PROGRESS.intact(paths).filter(|_| backup::is_running(paths));
+    let progress = match PROGRESS.intact(paths) {
+        Some(progress) if backup::is_running(paths) => Some(progress),
+        _ => None,
+    };
     let due = task::next_run(paths, &settings, clock::unix_time());
     let saved = sources::all(paths, config, &settings.backup);
     let saved = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
     let left_out = Coverage::new(paths, config, &settings.backup).disks();
     let ssh_key = Restic::new(paths, &settings, None).ok().and_then(|restic| restic.public_key());
     let restore = RESTORE.intact(paths);
+
     if json {
         let [succeeded, checked, due] = [state.succeeded, state.checked, due].map(|time| time.map(UnixTime::secs));
         let restore = restore.map(|it| json!({"name": it.name, "stage": it.stage, "sources": it.items}));

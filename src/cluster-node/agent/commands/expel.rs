@@ -138,7 +138,10 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
 
     // Only the name leads to the Node of a member without a record.
     let node = name.to_ascii_lowercase();
-    let deleted = k3s::removal::Server::find(host).filter(|_| !is_taken).map(|server| server.delete_node(&node));
+    let deleted = match k3s::removal::Server::find(host) {
+        Some(server) if !is_taken => Some(server.delete_node(&node)),
+        _ => None,
+    };
     let kubernetes = match exposure {
         None => Deletion::NoK3s,
         Some(_) if node_ids.is_empty() => Deletion::Pending,
@@ -152,7 +155,9 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
         (other, _) => (other, Ok(())),
     };
 
-    if let Some(address) = config.roles.virtual_ip().filter(|_| exposure.is_some()) {
+    if exposure.is_some()
+        && let Some(address) = config.roles.virtual_ip()
+    {
         warn!(
             "agents forward port {API_PORT} of the virtual IP {address}; to close the API, close that port on agents too"
         );
@@ -331,6 +336,7 @@ mod tests {
         });
         let left = vec!["node4".to_owned(), "node6".to_owned()];
         let done = LeftResult { left, node_ids: vec![id(4), id(6)], ..LeftResult::default() };
+
         assert_eq!(
             done.describe(&members),
             format!("node4, the former node6 (node id {}; the present node6 stays)", id(6))

@@ -39,6 +39,7 @@ pub fn info(host: &Host, json: bool) -> Result<(), Failure> {
             record: mesh::record::VERSION,
         });
     }
+
     print_text(&format!(
         "node          {}\nnode id       {}\nwireguard key {}\nmesh address  {} in {}\nmesh IPv6     {}\ncluster keys  {}\nversions      node-agent {}, member record {}\n",
         node.name,

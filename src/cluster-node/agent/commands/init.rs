@@ -190,6 +190,7 @@ mod tests {
         let mut config = Config::default();
         config.discovery.bootstrap_peers =
             ["10.0.0.1", "10.0.0.2:7946", "10.0.0.1:7947", "node1", "[fd00::1]:7946"].map(str::to_owned).to_vec();
+
         assert_eq!(peers(&config).len(), 4);
         config.discovery.bind_addr = "10.0.0.9".parse().unwrap();
         assert_eq!(peers(&config).len(), 3);

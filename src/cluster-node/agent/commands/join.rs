@@ -187,6 +187,7 @@ mod tests {
             connected: false,
             cause,
         });
+
         assert_eq!(one_line(&failures[..1]), "no route to host");
         assert_eq!(one_line(&failures), "10.0.0.9: no route to host, 10.0.0.8: it closes the connection");
     }

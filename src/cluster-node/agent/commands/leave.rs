@@ -29,7 +29,7 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
     if reason.is_some_and(|reason| reason != Reason::Shutdown.word()) {
         return Ok(());
     }
-    // An agent that was killed has left its mark.
+    // An agent that was killed has not recorded its stop, so the next boot would report a crash.
     if !by_hand {
         boots::stop(paths);
     }

@@ -29,6 +29,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let paths = Paths::new(scratch.path().to_owned());
         let advice = || crate::event_loop::report::advice(&paths, "/identity.json".as_ref());
+
         assert!(advice().ends_with("/identity.json.copied && initctl restart identity wg0 gossip node-agent"));
         appliance_status::update(&paths, |status| status.runs_k3s = true).unwrap();
         assert_eq!(advice(), "node-agent new-identity");

@@ -162,9 +162,10 @@ impl<'a> Job<'a> {
                 let lost_volumes = submit(servers, &Request::Remove(ids.clone()), ids)?;
 
                 let name = printable(&self.name);
-                match self.is_expelled {
-                    true => info!("{name} is expelled already; checking that Kubernetes has deleted it"),
-                    false => info!("the removal of {name} is recorded, and goes on if this command ends"),
+                if self.is_expelled {
+                    info!("{name} is expelled already; checking that Kubernetes has deleted it");
+                } else {
+                    info!("the removal of {name} is recorded, and goes on if this command ends");
                 }
                 follow(self.paths, ids, self.is_own)?;
                 Ok(lost_volumes)
@@ -172,7 +173,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Only the membership changes, and nobody records a removal that could be cancelled.
+    /// Only the membership changes. No server records the removal, so it cannot be cancelled.
     fn perform_without_kubernetes(&self) -> base::Result<()> {
         match self.goal {
             State::Cancelled => Err(unchanged(Refusal::NotRecorded)),
@@ -190,10 +191,14 @@ impl<'a> Job<'a> {
 
     /// Asks the agent what has changed since `before`.
     fn result(self, before: &Progress, lost_volumes: Vec<LocalVolume>) -> RemoveResult {
-        let reply = control::ask(self.paths, &Command::Progress).ok().filter(|_| self.goal == State::Removed);
-        let after = reply.as_ref().filter(|_| !self.is_own).map(|reply| &reply.progress);
+        let reply = control::ask(self.paths, &Command::Progress).ok();
+        let reply = if self.goal == State::Removed { reply } else { None };
+        let after = if self.is_own { None } else { reply.as_ref().map(|reply| &reply.progress) };
         let is_forgotten = !self.is_expelled && after.is_some_and(|after| after.target == before.target);
-        let away = after.filter(|_| !is_forgotten).map(|after| away(after, &self.ids)).unwrap_or_default();
+        let away = match after {
+            Some(after) if !is_forgotten => away(after, &self.ids),
+            _ => Vec::new(),
+        };
 
         RemoveResult {
             version: 1,
@@ -294,7 +299,9 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
             let wait = wait.as_deref().unwrap_or("a server; see the log of node-agent on the servers");
             bail!("it is recorded, and goes on by itself, but waits for {wait}");
         }
-        wait.iter().for_each(|wait| log(&format!("waiting for {wait}")));
+        if let Some(wait) = wait {
+            log(&format!("waiting for {wait}"));
+        }
     }
 }
 

@@ -58,13 +58,14 @@ pub(crate) fn advice(reasons: &Reasons, document: &Document, members: &[Member])
         living.contains(&name) && members.iter().any(|member| member.name == *name && is_there(member))
     };
     let closed = reasons.ports.iter().filter(|(port, is_closed)| **is_closed && is_current(port));
-    let reason = |(Port { name, address }, _): (&Port, _)| {
-        let text = format!(
-            "{name} accepts no connection at {address}, so it misses changes of the key: open that port for TCP, too"
-        );
-        Reason::new(ReasonKind::Tcp, text)
-    };
-    closed.map(reason).collect()
+    closed.map(|(port, _)| closed_port(port)).collect()
+}
+
+fn closed_port(Port { name, address }: &Port) -> Reason {
+    let text = format!(
+        "{name} accepts no connection at {address}, so it misses changes of the key: open that port for TCP, too"
+    );
+    Reason::new(ReasonKind::Tcp, text)
 }
 
 #[cfg(test)]
@@ -82,11 +83,14 @@ mod tests {
                 |name: &str| Member { name: name.to_owned(), addr, port: 7946, tags: Default::default(), status };
             advice(reasons, &document(), &["node2", "node3"].map(member))
         };
+
         let mut reasons = Reasons::default();
         reasons.ports.extend([(port("node2"), false), (port("node3"), true)]);
         assert_eq!(advice_at(&reasons, "2001:db8::2"), []);
+
         reasons.ports.insert(port("node2"), true);
         assert_eq!(advice_at(&reasons, "2001:db8::7"), []);
+
         let [reason] = &advice_at(&reasons, "2001:db8::2")[..] else { panic!("not one reason") };
         assert!(reason.text.starts_with("node2 accepts no connection at [2001:db8::2]:7946, "), "{reason:?}");
     }

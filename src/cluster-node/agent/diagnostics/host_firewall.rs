@@ -32,7 +32,10 @@ impl Monitor {
         let now = clock::uptime();
         if Status::recorded(paths).is_none_or(|status| status.mesh != Mesh::Closed) {
             self.drops = Drops::default();
-            return counts.into_iter().for_each(|_| drops::delete());
+            if counts.is_some() {
+                drops::delete();
+            }
+            return;
         }
 
         if counts.is_none_or(Counts::has_drops) {
@@ -41,13 +44,16 @@ impl Monitor {
             drop(drops::reset(interface));
         }
 
-        let recent = counts.filter(|_| now < self.dropped_at + FINDING_LIFETIME);
-        let found = recent.map(|counts| self.drops.after(counts)).unwrap_or_default();
-        if std::mem::replace(&mut self.drops, found) != found
+        let found = match counts {
+            Some(counts) if now < self.dropped_at + FINDING_LIFETIME => self.drops.after(counts),
+            _ => Drops::default(),
+        };
+        if found != self.drops
             && let Some(warning) = found.warning(interface)
         {
             warn!("{warning}");
         }
+        self.drops = found;
     }
 
     /// Adds the finding to the report, and sends a test packet to the peer with the next higher address. So each node
@@ -58,6 +64,7 @@ impl Monitor {
         let now = clock::uptime();
         let peers = document.peers.iter().filter(|peer| peer.connected).filter_map(|peer| peer.address);
         let Some(next) = peers.min_by_key(|peer| peer.to_bits().wrapping_sub(own.to_bits())) else { return };
+
         if self.knocked.is_none_or(|(last, at)| last != next || now >= at + KNOCK_INTERVAL) {
             self.knocked = Some((next, now));
             drop(UdpSocket::bind((own, 0)).and_then(|socket| socket.send_to(&[], (next, cluster::summary::PORT))));

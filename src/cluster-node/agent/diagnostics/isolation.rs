@@ -67,10 +67,7 @@ pub(crate) fn refuses_all(roster: &Roster, members: &[Member]) -> Option<String>
     if roster.verified().any(|peer| peer.status() == Status::Alive) {
         return None;
     }
-    let is_expected = |refusal: &Refusal| {
-        use Refusal::{Copy, Expelled, Own, OwnAddress, Record, Superseded};
-        matches!(refusal, Expelled | Superseded | Own { .. } | Copy(_) | OwnAddress { .. } | Record(RecordError::None))
-    };
+
     let is_alive = |name: &str| members.iter().any(|member| member.name == name && member.status == Status::Alive);
     let (name, refusal) = roster.refused().find(|(name, refusal)| !is_expected(refusal) && is_alive(name))?;
     let remedy = match refusal {
@@ -80,6 +77,12 @@ pub(crate) fn refuses_all(roster: &Roster, members: &[Member]) -> Option<String>
     Some(base::text::printable(&format!("this node refuses every living member, such as {name}: {refusal}; {remedy}")))
 }
 
+/// Whether a member with this refusal has to stay out, or is admitted later by itself.
+fn is_expected(refusal: &Refusal) -> bool {
+    use Refusal::{Copy, Expelled, Own, OwnAddress, Record, Superseded};
+    matches!(refusal, Expelled | Superseded | Own { .. } | Copy(_) | OwnAddress { .. } | Record(RecordError::None))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Declarations, Member, Status, Time};
@@ -87,8 +90,10 @@ mod tests {
     #[test]
     fn only_a_series_of_declarations_is_a_problem_and_it_ends() {
         let mut declarations = Declarations::default();
+
         assert!([10, 11, 12, 40, 300, 330].iter().all(|now| !declarations.add(Time::from_secs(*now))));
         assert!(declarations.add(Time::from_secs(360)));
+
         let name = "node1".to_owned();
         let addr = [10, 9, 9, 9].into();
         let own = Member { name, addr, port: 7946, tags: Default::default(), status: Status::Alive };
@@ -100,11 +105,14 @@ mod tests {
     fn a_node_is_not_blamed_for_losing_its_only_site() {
         let declarations = Declarations { count: 3, last: Time::from_secs(360) };
         let mut peers = vec![crate::sample_report::document().peers.remove(0); 2];
+
         let verdicts = [Some(Time::from_secs(350)), Some(Time::from_secs(200)), None]
             .map(|alone_at| declarations.may_be_remote(alone_at, &peers));
         assert_eq!(verdicts, [true, false, false]);
+
         peers[1].endpoint = Some(([203, 0, 113, 2], 51820).into());
         assert!(!declarations.may_be_remote(Some(Time::from_secs(350)), &peers));
+
         peers[1].via = Some("node2".to_owned());
         assert!(declarations.may_be_remote(Some(Time::from_secs(350)), &peers));
     }

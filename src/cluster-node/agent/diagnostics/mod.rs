@@ -24,7 +24,7 @@ pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
     let mut namesake = Namesake::new(id, clock::unix_time());
     while !reasons.is_closed() {
         if let Ok(mut subscription) = Problems::subscribe(&own.rpc, &own.password).await {
-            // The other nodes were right to declare a gossip failed that has restarted.
+            // Gossip has restarted, so the other nodes were right to declare it failed.
             reasons.send_if_modified(|reasons| std::mem::take(&mut reasons.declarations) != reasons.declarations);
             while let Ok(problems) = subscription.receive().await {
                 for problem in problems {

@@ -1,6 +1,8 @@
 //! Corrects the reasons from gossip where NAT is involved. Gossip reaches a node behind NAT through its tunnel, so
 //! unanswered gossip is an effect there, and the cause is the missing tunnel.
 
+use std::net::SocketAddr;
+
 use super::reasons::{Reason, ReasonKind};
 use base::UnixTime;
 use cluster::pathfinder::is_private;
@@ -8,7 +10,7 @@ use cluster::{Member, Status};
 use node::report::Document;
 use node::report::tunnel_state::FIRST_HANDSHAKE_GRACE;
 
-/// Replaces the advice about gossip's UDP port by that about WireGuard's. `port` is this node's WireGuard port, and
+/// Replaces the advice about gossip's UDP port by that about WireGuard's. `port` is this node's WireGuard port.
 pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &[Member], port: u16, now: UnixTime) {
     let is_inside =
         |name: &str| members.iter().any(|member| member.name == name && is_private(member.addr.to_canonical()));
@@ -18,20 +20,10 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
     let is_overdue = |since: UnixTime| now >= since + FIRST_HANDSHAKE_GRACE;
     let across: Vec<_> = never_connected.filter(|peer| is_inside(&peer.name) != is_own_inside).collect();
 
-    let text = across.iter().filter(|peer| peer.since.is_some_and(is_overdue)).find_map(|peer| {
-        let name = &peer.name;
-        let endpoint = peer.endpoint?;
-        Some(match is_own_inside {
-            true => format!(
-                "this node has a private address, and behind NAT it needs a tunnel to {name}, which does not answer at \
-                 {endpoint}: open that port for UDP"
-            ),
-            false => format!(
-                "{name} has a private address, and behind NAT it must open the tunnel, but its packets do not arrive: \
-                 open the port {port} of this node for UDP"
-            ),
-        })
-    });
+    let text = across
+        .iter()
+        .filter(|peer| peer.since.is_some_and(is_overdue))
+        .find_map(|peer| Some(tunnel_advice(&peer.name, peer.endpoint?, is_own_inside, port)));
 
     if !across.is_empty() || document.own.public_address.is_some() {
         reasons.retain(|reason| reason.kind != ReasonKind::Udp);
@@ -45,4 +37,19 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
     let is_alive = |name: &String| members.iter().any(|member| member.name == *name && member.status == Status::Alive);
     reasons
         .retain(|reason| reason.kind != ReasonKind::Udp || !has_cause && reason.member.as_ref().is_none_or(is_alive));
+}
+
+/// The advice for a tunnel to `name` that has never come up, where one of the two nodes is behind NAT.
+fn tunnel_advice(name: &str, endpoint: SocketAddr, is_own_inside: bool, port: u16) -> String {
+    if is_own_inside {
+        format!(
+            "this node has a private address, and behind NAT it needs a tunnel to {name}, which does not answer at \
+             {endpoint}: open that port for UDP"
+        )
+    } else {
+        format!(
+            "{name} has a private address, and behind NAT it must open the tunnel, but its packets do not arrive: \
+             open the port {port} of this node for UDP"
+        )
+    }
 }

@@ -92,10 +92,10 @@ impl Reasons {
 
     /// The reasons that are valid at `now`, sorted. Failed joins are included only while this node is `alone`.
     pub fn current(&self, alone: bool, now: Time) -> Vec<Reason> {
-        let stands = |(reason, reported_at): &(&Reason, &Time)| {
+        let is_current = |(reason, reported_at): &(&Reason, &Time)| {
             now.since(**reported_at) < REASON_LIFETIME && (alone || reason.kind < ReasonKind::Rejected)
         };
-        self.reported.iter().filter(stands).map(|(reason, _)| reason.clone()).collect()
+        self.reported.iter().filter(is_current).map(|(reason, _)| reason.clone()).collect()
     }
 }
 
@@ -182,7 +182,8 @@ mod tests {
 
         // The host may be an expelled node, so the advice must not be to copy the keyring to it.
         let other_key = reason(&unknown_key(1)).unwrap();
-        assert!(other_key.host == Some([10, 0, 0, 1].into()) && !other_key.text.contains("keyring"), "{other_key:?}");
+        assert_eq!(other_key.host, Some([10, 0, 0, 1].into()));
+        assert!(!other_key.text.contains("keyring"), "{other_key:?}");
 
         for (cause, text) in [
             (Cause::Refused, "connection refused; is that host up, and its gossip port open for TCP?"),
@@ -196,16 +197,17 @@ mod tests {
     #[test]
     fn a_reason_stands_for_as_long_as_it_is_reported() {
         let mut reasons = Reasons::default();
-        assert!(
-            reasons.add(&unknown_key(3), Time::from_secs(1000)) && !reasons.add(&unknown_key(3), Time::from_secs(1060))
-        );
+        assert!(reasons.add(&unknown_key(3), Time::from_secs(1000)));
+        assert!(!reasons.add(&unknown_key(3), Time::from_secs(1060)));
         assert!(reasons.add(&failed_join(Cause::TimedOut), Time::from_secs(1060)));
         assert_eq!([true, false].map(|alone| reasons.current(alone, Time::from_secs(1060)).len()), [2, 1]);
         assert_eq!(reasons.current(true, Time::from_secs(1060) + REASON_LIFETIME), []);
+
         for host in 0..100 {
             reasons.add(&unknown_key(host), Time::from_secs(1200));
         }
         assert_eq!(reasons.current(true, Time::from_secs(1200)).len(), MAX_REASONS_PER_KIND);
+
         // Many reasons of one kind do not displace a reason of another kind.
         assert!(reasons.add(&name_conflict(), Time::from_secs(1200)));
         assert_eq!(reasons.current(true, Time::from_secs(1200))[0].kind, ReasonKind::Name);
@@ -217,6 +219,7 @@ mod tests {
         for problem in [failed_join(Cause::Closed), Problem::NoUdp("node2".into()), unknown_key(1), name_conflict()] {
             assert!(reasons.add(&problem, Time::from_secs(1000)), "{problem:?}");
         }
+
         let kinds: Vec<ReasonKind> =
             reasons.current(true, Time::from_secs(1000)).into_iter().map(|reason| reason.kind).collect();
         assert_eq!(kinds, [ReasonKind::Name, ReasonKind::Key, ReasonKind::Udp, ReasonKind::Rejected]);

@@ -151,7 +151,10 @@ impl Agent<'_> {
     fn inspect_host(&self) -> Host {
         let Node { config, subnet, .. } = &*self.node;
         // The lookup of the routes opens sockets, and only a node that may roam needs its result.
-        let members = self.reconciler.members().filter(|_| !host_address::has_fixed_address(config, *subnet));
+        let members = match self.reconciler.members() {
+            Some(members) if !host_address::has_fixed_address(config, *subnet) => Some(members),
+            _ => None,
+        };
         let lans = underlay::stable_lan_addresses();
         Host {
             addresses: underlay::own(),
@@ -164,11 +167,13 @@ impl Agent<'_> {
     }
 
     pub(super) fn store_sightings(&mut self) {
-        let error = stored::LAST_SEEN.write(self.paths, self.reconciler.sightings()).err();
-        let had_failed = std::mem::replace(&mut self.outputs.sightings_unsaved, error.is_some());
-        if let Some(error) = error.filter(|_| !had_failed) {
+        let written = stored::LAST_SEEN.write(self.paths, self.reconciler.sightings());
+        if let Err(error) = &written
+            && !self.outputs.sightings_unsaved
+        {
             warn!("unable to store when the members were last seen: {error}; a restart loses those times");
         }
+        self.outputs.sightings_unsaved = written.is_err();
     }
 
     fn store_seeds(&mut self, addresses: Vec<String>) {
@@ -203,7 +208,8 @@ impl Agent<'_> {
         self.check_overlap().await;
         self.host_firewall.check(self.paths, self.interface);
 
-        if !std::mem::replace(&mut self.k3s_follows, true) {
+        if !self.k3s_follows {
+            self.k3s_follows = true;
             k3s::follow_address(self.paths, &self.node.config, &self.node.name, self.node.address);
         }
         Ok(Event::DeviceChecked { observed, userspace: self.link.mode() == Some(Mode::Userspace) })

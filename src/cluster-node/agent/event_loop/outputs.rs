@@ -24,7 +24,8 @@ const FORMER_NAME_LIFETIME: Duration = Duration::from_secs(30);
 impl Agent<'_> {
     /// Updates all outputs at the end of an iteration of the event loop.
     pub(super) async fn publish(&mut self, device_failed: bool, new_members: bool) {
-        if !device_failed && !std::mem::take(&mut self.outputs.last_message).is_empty() {
+        if !device_failed && !self.outputs.last_message.is_empty() {
+            self.outputs.last_message.clear();
             info!("{} is up, and its peers are up to date", self.interface);
         }
         self.outputs.hosts_are_current &= !new_members;
@@ -35,7 +36,7 @@ impl Agent<'_> {
             let status = if device_failed { "waiting for wg0 and gossip" } else { "waiting for gossip" };
             return self.report_status(status.to_owned());
         };
-        self.note_key(draft.document.membership.key);
+        self.record_key(draft.document.membership.key);
         self.probe_callers(&draft.reasons);
 
         self.drop_misleading_reasons(&mut draft.reasons);
@@ -56,15 +57,17 @@ impl Agent<'_> {
         }
     }
 
-    /// Updates the mesh names in `/etc/hosts` while the interface exists (`there`). The command that removes the
-    /// interface also removes the names.
-    fn update_hosts(&mut self, there: bool) {
+    /// Updates the mesh names in `/etc/hosts` while the interface exists. The command that removes the interface also
+    /// removes the names.
+    fn update_hosts(&mut self, has_interface: bool) {
         if self.node.config.networking.hosts == Some(false) {
-            if !std::mem::replace(&mut self.outputs.hosts_are_current, true) {
+            if !self.outputs.hosts_are_current {
+                self.outputs.hosts_are_current = true;
                 self.outputs.names.clear(self.paths);
             }
-        } else if let Some(members) = self.reconciler.members().filter(|_| there) {
-            if !std::mem::replace(&mut self.outputs.hosts_are_current, true) {
+        } else if has_interface && let Some(members) = self.reconciler.members() {
+            if !self.outputs.hosts_are_current {
+                self.outputs.hosts_are_current = true;
                 self.outputs.names.update(self.paths, self.reconciler.local(), self.reconciler.roster(), members);
             }
         } else {
@@ -97,7 +100,7 @@ impl Agent<'_> {
     }
 
     /// Records when the cluster's key changes.
-    fn note_key(&mut self, key: Option<Fingerprint>) {
+    fn record_key(&mut self, key: Option<Fingerprint>) {
         let before = std::mem::replace(&mut self.outputs.key, key);
         if before.is_some() && before != key {
             self.outputs.key_changed = Some(clock::uptime());
@@ -119,10 +122,9 @@ impl Agent<'_> {
 
     /// Follows a restore of etcd on another server, and adds its warning.
     fn follow_restores(&mut self, document: &mut Document) {
-        let restore = self.outputs.restores.follow(&self.host, document);
-        document
-            .findings
-            .extend(restore.map(|message| Finding::from_message(Severity::Warning, Kind::K3s, "restore", message)));
+        if let Some(message) = self.outputs.restores.follow(&self.host, document) {
+            document.findings.push(Finding::from_message(Severity::Warning, Kind::K3s, "restore", message));
+        }
     }
 
     /// Restarts k3s if the host's LAN address has changed.

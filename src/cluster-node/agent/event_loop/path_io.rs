@@ -49,7 +49,8 @@ impl PathIo {
 
     /// Makes the kernel forward between peers from now on.
     pub(super) async fn forward(&mut self, paths: &Paths, settings: &Settings) {
-        if !std::mem::replace(&mut self.forwards, true) {
+        if !self.forwards {
+            self.forwards = true;
             info!("this node forwards packets between peers that have no direct tunnel");
             self.enable_forwarding(paths, settings).await;
         }
@@ -83,7 +84,8 @@ impl PathIo {
         loop {
             // Only the peer's agent can have bound this port, so no other process on that node speaks for it.
             if let Ok((length, SocketAddr::V4(from))) = socket.recv_from(&mut buffer).await
-                && let Some(message) = buffer.get(..length).and_then(Message::decode).filter(|_| from.port() == PORT)
+                && from.port() == PORT
+                && let Some(message) = buffer.get(..length).and_then(Message::decode)
             {
                 return Event::PathMessage(*from.ip(), message);
             }

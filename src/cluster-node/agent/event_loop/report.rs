@@ -103,9 +103,14 @@ impl Agent<'_> {
         document.findings.extend(lasting.map(missing::predecessor));
     }
 
-    /// The note on the settings that a restart of the agent alone has not applied. A machine restarts all that it must.
+    /// The finding about settings that a restart of the agent alone has not applied. A machine restarts the other units
+    /// itself.
     pub(super) fn waiting_settings(&self) -> Option<Finding> {
-        let own = self.own_member().filter(|_| !self.host.is_machine())?;
+        if self.host.is_machine() {
+            return None;
+        }
+
+        let own = self.own_member()?;
         let discovery = &self.node.config.discovery;
         let is_literal = discovery.advertised_name().is_none();
         let address = discovery.advertised_address().filter(|it| is_literal && !self.node.subnet.contains(*it));
@@ -119,10 +124,13 @@ impl Agent<'_> {
             ("advertised address", address.is_some_and(|it| it.to_canonical() != own.addr.to_canonical())),
         ];
         let waiting: Vec<&str> = settings.into_iter().filter(|(_, waits)| *waits).map(|(name, _)| name).collect();
-        (!waiting.is_empty()).then(|| {
-            let text = format!("these changes of node.yaml are not in force yet: {}", waiting.join(", "));
-            Finding::note(Kind::Mesh, "restart", text, format!("run '{}'", self.paths.supervisor().restart_command()))
-        })
+        if waiting.is_empty() {
+            return None;
+        }
+
+        let text = format!("these changes of node.yaml are not in force yet: {}", waiting.join(", "));
+        let remedy = format!("run '{}'", self.paths.supervisor().restart_command());
+        Some(Finding::note(Kind::Mesh, "restart", text, remedy))
     }
 
     /// The warning if the advertised name has no address.
@@ -163,7 +171,9 @@ impl Agent<'_> {
 
     /// The finding if the other nodes keep declaring this one failed. It names the cause, if `reasons` has one.
     fn declared_failed(&self, document: &Document, reasons: &[Reason]) -> Option<Finding> {
-        let own = self.own_member().filter(|_| self.link.mode().is_some())?;
+        let own = self.own_member()?;
+        // Without the interface, another finding has the cause.
+        self.link.mode()?;
         let declarations = self.reasons.borrow().declarations;
         let effect = declarations.trouble(own, clock::uptime())?;
 

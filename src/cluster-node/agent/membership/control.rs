@@ -25,6 +25,8 @@ use node::files::{self, Location};
 use node::rpc::Client;
 
 const MAX_COMMAND_BYTES: u64 = 64 << 10;
+/// The size of `sun_path` in a socket address, including its NUL.
+const SUN_PATH_BYTES: usize = 108;
 /// Timeout for either side. The agent may be waiting for its device for ten seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for the members of gossip. A gossip that hangs must not keep a node from being expelled.
@@ -63,7 +65,7 @@ pub(super) async fn serve(paths: Paths, own: Own, mailbox: Mailbox) {
 
 fn bind(path: &Path) -> io::Result<UnixListener> {
     files::create_parent(path, Location::Run)?;
-    // An earlier agent has left its socket.
+    // An earlier agent may have left its socket. If that stays, the bind fails.
     drop(fs::remove_file(path));
     let listener = by_short_path(path, |path| UnixListener::bind(path))?;
     fs::set_permissions(path, Permissions::from_mode(0o600))?;
@@ -81,8 +83,8 @@ async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Resul
     let command = serde_json::from_slice(&text)?;
 
     if !matches!(command, Command::Progress | Command::Invite | Command::Probe { .. }) {
-        // Gossip reports a new member up to a second late, and a barrier excludes every member that its author does not
-        // know.
+        // Gossip reports a new member up to a second late. A change of the key excludes every member that this node
+        // does not know yet, so the members are read first.
         let members = async { Client::connect(&own.rpc, &own.password).await?.members().await };
         if let Ok(Ok(members)) = timeout(MEMBERS_TIMEOUT, members).await {
             drop(mailbox.events.send(reconciler::Event::Members(members)).await);
@@ -95,11 +97,13 @@ async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Resul
     Ok(())
 }
 
-/// Calls `open` with an alias of `path` that fits into the 108 bytes of `sun_path`.
+/// Calls `open` with `path`, or with an alias if `path` does not fit into `sun_path`.
 fn by_short_path<T>(path: &Path, open: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-    let Some((directory, name)) = path.parent().zip(path.file_name()).filter(|_| path.as_os_str().len() >= 108) else {
+    if path.as_os_str().len() < SUN_PATH_BYTES {
         return open(path);
-    };
+    }
+
+    let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else { return open(path) };
     let directory = File::open(directory)?;
     open(&PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd())).join(name))
 }

@@ -1,4 +1,4 @@
-//! Judges the answers of all nodes to one of Serf's key operations.
+//! Evaluates the answers of all nodes to one of Serf's key operations.
 
 use node::rpc::codec::KeyAnswer;
 

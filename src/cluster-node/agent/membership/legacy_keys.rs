@@ -6,8 +6,12 @@ use node::{Failure, Node, Paths};
 
 /// Adds to `stored` the key before those changes, and the key after them. `primary` is the key of the keyring.
 pub(super) fn recall(paths: &Paths, node: &Node, primary: &Secret, stored: &mut Stored) -> Result<(), Failure> {
+    if node.legacy_key.is_empty() {
+        return Ok(());
+    }
     let configured = serf_config::gossip_key(&node.config).ok().and_then(|key| Secret::new(&key));
-    let Some(configured) = configured.filter(|_| !node.legacy_key.is_empty()) else { return Ok(()) };
+    let Some(configured) = configured else { return Ok(()) };
+
     let fingerprint = configured.fingerprint();
     if node.legacy_key == primary.fingerprint().to_string() {
         stored.recall_legacy_key(primary, fingerprint);

@@ -78,11 +78,13 @@ async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox)
                 .unwrap_or_default()
                 .page(&String::from_utf8_lossy(&question.payload), MAX_ANSWER_BYTES)
         } else {
-            let refusal = obey(own, mailbox, question.payload).await.err();
-            let refusal =
-                refusal.inspect(|cause| warn!("unable to take an order to expel a node: {cause}; nothing was changed"));
-            refusal
-                .map_or_else(|| DONE.to_owned(), |cause| cause.to_string().chars().take(MAX_ANSWER_BYTES / 4).collect())
+            match obey(own, mailbox, question.payload).await {
+                Ok(()) => DONE.to_owned(),
+                Err(cause) => {
+                    warn!("unable to take an order to expel a node: {cause}; nothing was changed");
+                    cause.to_string().chars().take(MAX_ANSWER_BYTES / 4).collect()
+                }
+            }
         };
 
         client.respond(question.id, answer.as_bytes()).await?;

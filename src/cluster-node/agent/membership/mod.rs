@@ -18,6 +18,7 @@ use cluster::membership::{Action, Event, Generator, KeySet, KeyUse, Secret, Setu
 use cluster::{KeyStep, reconciler};
 pub(super) use direct::resolve;
 use mailbox::Mailbox;
+use mesh::keyring::Fingerprint;
 use node::rpc::{Client, Error};
 use node::state::{expelled, membership_file, serf_config, stored};
 use node::{Failure, Node, Paths, random};
@@ -29,13 +30,9 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
         return Err(Failure::configuration(format!("unable to start: {cause}")));
     };
 
-    let lost = || {
-        let stored = stored::LAST_SEEN.intact(paths)?.lost_state(&primary)?;
-        warn!("{} is missing; this node fetches the lost statements from the others", paths.membership().display());
-        Some(stored)
-    };
     let previous = membership_file::read(&paths.previous_membership());
-    let mut stored = match membership_file::load(&paths.membership(), &primary)?.or_else(lost) {
+    let loaded = membership_file::load(&paths.membership(), &primary)?;
+    let mut stored = match loaded.or_else(|| lost_state(paths, &primary)) {
         Some(stored) => stored,
         None => match previous.as_ref().map_err(Failure::clone)? {
             Some(previous) => Stored::arriving(primary.clone(), &previous.ledger()),
@@ -48,12 +45,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     }
     legacy_keys::recall(paths, node, &primary, &mut stored)?;
 
-    // `discovery.encrypt_key` overrides the key of `auth_key`, which applies again if node.yaml is lost.
-    let hidden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
-    let configured = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
-    // `init` would take a key that it has yet to apply for an earlier one.
-    let configured = configured.filter(|_| !node.has_waiting_key());
-    let configured = configured.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect();
+    let configured = configured_keys(node);
 
     // A kernel that gives no random bytes is reported here, since a later draw cannot return an error.
     random(&mut [0; 32])?;
@@ -70,6 +62,26 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
         // The agent must not continue with a predictable key. PID 1 restarts it, and the check above names the cause.
         generator: Generator::new(|bytes| random(bytes).unwrap_or_else(|_| std::process::abort())),
     })
+}
+
+/// The state of a node whose membership.json is missing, although it has seen other members.
+fn lost_state(paths: &Paths, primary: &Secret) -> Option<Stored> {
+    let stored = stored::LAST_SEEN.intact(paths)?.lost_state(primary)?;
+    warn!("{} is missing; this node fetches the lost statements from the others", paths.membership().display());
+    Some(stored)
+}
+
+/// The fingerprints of the keys in the configuration.
+fn configured_keys(node: &Node) -> Vec<Fingerprint> {
+    // A key that `init` has yet to apply would be taken for an earlier one.
+    if node.has_waiting_key() {
+        return Vec::new();
+    }
+
+    // `discovery.encrypt_key` overrides the key of `auth_key`, which applies again if node.yaml is lost.
+    let hidden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
+    let keys = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
+    keys.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect()
 }
 
 /// The files and tasks with which the actions are performed.

@@ -7,6 +7,7 @@ use cluster::membership::{Command, NodeProgress, Progress, Reach, Refused, Stand
 use k3s_policy::removal::census::{Census, Host, Presence};
 use mesh::NodeId;
 use node::health::current;
+use node::report::Peer;
 use node::{Node, Paths};
 
 /// Asks the running agent. Fails if this node is not a member.
@@ -27,12 +28,7 @@ pub(crate) fn with(paths: &Paths, progress: &Progress) -> base::Result<Census> {
     let node = Node::load(paths)?;
     let peers = current::read(paths)?.peers;
     let own = node.identity.node_id();
-    let member = |NodeProgress { node_id, name, .. }: &NodeProgress| {
-        let mut living = peers.iter().filter(|peer| peer.verified && peer.status == Status::Alive.word());
-        let peer = living.find(|peer| peer.node_id.as_deref() == Some(node_id.as_str()));
-        let address = if node_id == own { Some(node.address) } else { peer.and_then(|peer| peer.address) };
-        Host { id: node_id.clone(), name: name.clone(), presence: address.map_or(Presence::Away, Presence::Up) }
-    };
+    let member = |it: &NodeProgress| host_of(it, &node, &peers);
 
     let expelled = node.expelled.iter().filter(|one| progress.nodes.iter().all(|it| it.node_id != one.node_id));
     let expelled =
@@ -45,4 +41,13 @@ pub(crate) fn with(paths: &Paths, progress: &Progress) -> base::Result<Census> {
         hosts: progress.nodes.iter().map(member).chain(progress.left_out.iter().map(away)).chain(expelled).collect(),
         is_key_spread: progress.nodes.iter().all(|it| it.reach != Reach::Behind),
     })
+}
+
+/// A member is up if it is this `node`, or a living one of the `peers`.
+fn host_of(NodeProgress { node_id, name, .. }: &NodeProgress, node: &Node, peers: &[Peer]) -> Host {
+    let mut living = peers.iter().filter(|peer| peer.verified && peer.status == Status::Alive.word());
+    let peer = living.find(|peer| peer.node_id.as_deref() == Some(node_id.as_str()));
+    let address =
+        if node_id == node.identity.node_id() { Some(node.address) } else { peer.and_then(|peer| peer.address) };
+    Host { id: node_id.clone(), name: name.clone(), presence: address.map_or(Presence::Away, Presence::Up) }
 }

@@ -36,7 +36,11 @@ pub(crate) struct Server {
 
 impl Server {
     fn of(peer: Peer, members: &[Member], node: &Node) -> Option<Server> {
-        let address = peer.address.filter(|_| peer.verified)?;
+        if !peer.verified {
+            return None;
+        }
+
+        let address = peer.address?;
         Some(Server {
             id: peer.node_id?.parse().ok()?,
             address,

@@ -20,7 +20,7 @@ use node::files::{self, Location};
 use node::task::{self, Task};
 use node::{Host, Paths, supervisor};
 
-/// The interval between looks while a removal is open or the API fails. It doubles while nothing happens.
+/// The interval between checks while a removal is open or the API fails. It doubles while nothing happens.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval at rest. Another server may have recorded a removal, and failed.
@@ -43,7 +43,7 @@ enum Pace {
 
 struct Remover {
     triggers: FileWatch,
-    /// The longest wait for the next look.
+    /// The longest wait for the next check.
     interval: Duration,
     /// The last activity, and when it was first seen.
     activity: Option<Activity>,
@@ -104,7 +104,9 @@ impl Remover {
         });
 
         let cause = result.as_ref().err().map(|cause| printable(&cause.to_string()));
-        if let Some(cause) = cause.as_ref().filter(|_| cause != self.logged) {
+        if cause != self.logged
+            && let Some(cause) = &cause
+        {
             warn!("unable to take the next step for the nodes that leave: {cause}; trying again");
         }
         self.logged = cause;
@@ -112,7 +114,8 @@ impl Remover {
     }
 }
 
-/// The drain follows also after a failure: a node whose agent does not answer holds no address.
+/// Asks the node to pass the virtual IP on. A failure does not stop the drain: a node whose agent does not answer holds
+/// no address.
 fn hand_over(paths: &Paths, id: &NodeId) {
     if let Err(cause) = client::ask_peer(paths, id, &Request::HandOver) {
         debug!("unable to ask {id} to pass the virtual IP on: {}", printable(&cause.to_string()));
@@ -145,7 +148,7 @@ fn held_orphans(view: &View) -> impl Iterator<Item = String> {
         .filter_map(|(id, node)| Some(printable(&format!("{} is being removed: {}", node.name, view.hold(id)?)) + "\n"))
 }
 
-/// Stores the warnings. If that fails, the next look tries again.
+/// Stores the warnings. If that fails, the next check tries again.
 fn publish(paths: &Paths, warnings: &str) {
     let path = paths.k3s_removals();
     drop(if warnings.is_empty() {

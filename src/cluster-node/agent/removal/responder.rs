@@ -26,7 +26,7 @@ pub(super) fn answer(paths: &Paths, request: &Request) -> base::Result<Answer> {
     let answer = k3s::removal::answer(paths, request, || census::read(paths));
     // A command that asks for the progress may have lost the server that did the work.
     if !matches!(request, Request::Check(_) | Request::Etcd | Request::HandOver) {
-        // If the file cannot be written, the remover looks after its interval.
+        // If the file cannot be written, the remover still runs after its interval.
         drop(std::fs::write(paths.k3s_removal_trigger(), ""));
     }
     answer
@@ -54,6 +54,7 @@ impl Responder {
         let (from, request) = envelope::open::<Request>(REQUEST, &self.identity, bytes)?;
         let peers = Document::read(&self.paths).ok()??.peers;
         peers.iter().find(|peer| peer.verified && peer.key == Some(from.to_string()))?;
+
         let nonce = request.nonce;
         let outcome = self.outcome(request);
         envelope::seal(RESPONSE, &self.identity, from, nonce, outcome)
@@ -65,10 +66,12 @@ impl Responder {
         if now.abs_diff(at) > MAX_AGE {
             return Some(Err(format!("its clock differs from this node's by {} s", now.abs_diff(at).as_secs())));
         }
+
         self.jobs.retain(|_, job| now.abs_diff(job.at) <= MAX_AGE);
         if let Some(job) = self.jobs.get(&nonce) {
             return job.result.get().cloned();
         }
+
         let running = self.jobs.values().filter(|job| job.result.get().is_none()).count();
         if self.jobs.len() < MAX_JOBS && running < MAX_RUNNING_JOBS {
             let paths = self.paths.clone();

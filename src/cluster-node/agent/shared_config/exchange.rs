@@ -35,7 +35,7 @@ pub(super) struct Route {
 impl Route {
     /// The route to a peer. The `members` of gossip have the ports; `port` is this node's.
     pub(super) fn to(peer: &report::Peer, members: &[Member], port: u16) -> Option<Route> {
-        let tunnel = peer.address.filter(|_| peer.connected);
+        let tunnel = if peer.connected { peer.address } else { None };
         Some(Route {
             key: peer.key.as_ref()?.parse().ok()?,
             sockets: envelope::sockets(&peer.name, tunnel, members, port),

@@ -77,14 +77,16 @@ impl FollowerDriver {
 
     /// Takes a step, and stores and publishes its results; `None` while the node has not started.
     pub(super) fn step(&mut self, paths: &Paths, name: &str) -> Result<Option<Step>, Failure> {
-        let Some(peers) = exchange::verified_peers(paths).filter(|_| paths.membership().exists()) else {
+        let Some(peers) = exchange::verified_peers(paths) else { return Ok(None) };
+        if !paths.membership().exists() {
             return Ok(None);
-        };
+        }
+
         self.peers = peers;
         let peers = self.peers.iter().map(|(id, peer)| (id.clone(), exchange::facts(peer))).collect();
         let cluster = self.cluster.get(&paths.membership(), || shared_config::cluster(paths))?;
         let status = appliance_status::read(paths).unwrap_or_default();
-        let config = status.runs_k3s.then(|| config_file::or_warn(config_file::load(paths))).flatten();
+        let config = if status.runs_k3s { config_file::or_warn(config_file::load(paths)) } else { None };
         let unusable = |error| shared_config::failure(paths, &error);
 
         let lock = Lock::take(paths).map_err(config_state::failure)?;
@@ -174,7 +176,9 @@ impl FollowerDriver {
 }
 
 fn log_change(what: &str, old: Option<&Link>, new: Option<&Link>) {
-    if let Some(link) = new.filter(|_| old != new) {
+    if old != new
+        && let Some(link) = new
+    {
         info!("cluster.yaml {} {what}", link.name());
     }
 }

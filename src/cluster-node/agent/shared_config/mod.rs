@@ -15,13 +15,14 @@ use tokio::time::sleep;
 use crate::envelope;
 use crate::gossip_client;
 use base::Time;
+use cluster::Member;
 use exchange::{REQUEST, RESPONSE, Route};
 use follower::FollowerDriver;
 use mesh::Identity;
 use node::files::watch::FileWatch;
 use node::machine::config_state::{self, STATE_FILE};
 use node::machine::shared_config;
-use node::{Node, Paths, clock};
+use node::{Failure, Node, Paths, clock};
 use upkeep::settings::shared_config::follower::Step;
 use upkeep::settings::shared_config::history::Chain;
 use upkeep::settings::shared_config::link::{Digest, Link};
@@ -69,6 +70,7 @@ impl Task {
         let (from, request) = envelope::open::<Request>(REQUEST, &self.identity, bytes)?;
         let key = Some(from.to_string());
         let (id, _) = exchange::verified_peers(&self.paths)?.into_iter().find(|(_, peer)| peer.key == key)?;
+
         let answers = self.answers.borrow();
         let (report, chain) = answers.as_ref()?;
         let response = match request.body {
@@ -84,7 +86,30 @@ impl Task {
 
 impl Drop for Task {
     fn drop(&mut self) {
-        self.follower.iter().for_each(JoinHandle::abort);
+        if let Some(follower) = &self.follower {
+            follower.abort();
+        }
+    }
+}
+
+/// The result of one step of the follower, which runs in a blocking thread.
+struct Stepped {
+    driver: FollowerDriver,
+    step: Result<Option<Step>, Failure>,
+    /// The members of gossip, if the step asks peers.
+    members: Vec<Member>,
+}
+
+impl Stepped {
+    fn take(mut driver: FollowerDriver, paths: &Paths, name: &str) -> Stepped {
+        let step = driver.step(paths, name).inspect_err(|failure| driver.fail(paths, failure));
+        let asks = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
+        let members = if asks { gossip_client::members(paths).unwrap_or_default() } else { Vec::new() };
+        Stepped { driver, step, members }
+    }
+
+    fn after_panic() -> Stepped {
+        Stepped { driver: FollowerDriver::default(), step: Ok(None), members: Vec::new() }
     }
 }
 
@@ -108,13 +133,9 @@ async fn follow(
 
         let own_paths = paths.clone();
         let name = name.clone();
-        let stepped = spawn_blocking(move || {
-            let step = driver.step(&own_paths, &name).inspect_err(|failure| driver.fail(&own_paths, failure));
-            let asks = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
-            (driver, step, asks.then(|| gossip_client::members(&own_paths)).flatten().unwrap_or_default())
-        });
-        let (step, members);
-        (driver, step, members) = stepped.await.unwrap_or_else(|_| (FollowerDriver::default(), Ok(None), Vec::new()));
+        let stepped = spawn_blocking(move || Stepped::take(driver, &own_paths, &name)).await;
+        let Stepped { driver: returned, step, members } = stepped.unwrap_or_else(|_| Stepped::after_panic());
+        driver = returned;
         let Ok(step) = step else {
             // The peers must not wait for a turn that this machine cannot take.
             answers.send_replace(Some(Default::default()));

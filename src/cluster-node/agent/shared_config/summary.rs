@@ -18,9 +18,10 @@ pub(crate) fn own(host: &Host) -> SharedConfig {
     if !host.is_machine() {
         return SharedConfig::default();
     }
+
     let history = shared_config::history(paths);
     let keys = files::read_bytes(&paths.resolve(Path::new(AUTHORIZED_KEYS))).ok().flatten().unwrap_or_default();
-    let state = history.head().is_none().then(|| config_state::peek(paths).ok()).flatten();
+    let state = if history.head().is_none() { config_state::peek(paths).ok() } else { None };
     SharedConfig {
         is_machine: true,
         verifies_all_keys: true,

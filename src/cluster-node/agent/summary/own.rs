@@ -48,15 +48,18 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
     summary.kubernetes = config.and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
     send((false, summary.clone()));
 
-    let stage = |survey: &Survey, is_decided: bool| {
-        let kubernetes = survey.kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
-        let stage =
-            Summary { kubernetes, starting: survey.waits_for(), ..summary.clone() }.with_findings(&survey.findings);
-        let waiting = Some("Kubernetes has not answered yet".to_owned());
-        if is_decided { stage } else { Summary { healthy: None, problem: waiting, ..stage } }
-    };
-    let survey = Survey::in_stages(host, Depth::Overview, |it, is_decided| send((false, stage(it, is_decided))));
-    send((true, stage(&survey, true)));
+    let survey = Survey::in_stages(host, Depth::Overview, |survey, is_decided| {
+        send((false, with_survey(&summary, survey, is_decided)));
+    });
+    send((true, with_survey(&summary, &survey, true)));
+}
+
+/// `summary` with the findings of `survey`. It has no verdict on the health unless that `is_decided`.
+fn with_survey(summary: &Summary, survey: &Survey, is_decided: bool) -> Summary {
+    let kubernetes = survey.kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
+    let stage = Summary { kubernetes, starting: survey.waits_for(), ..summary.clone() }.with_findings(&survey.findings);
+    let waiting = Some("Kubernetes has not answered yet".to_owned());
+    if is_decided { stage } else { Summary { healthy: None, problem: waiting, ..stage } }
 }
 
 fn read(path: &str) -> String {

@@ -19,7 +19,7 @@ use node::state::keyring;
 
 /// A summary of this age is sent without collecting another one.
 const FRESH_AGE: Duration = Duration::from_millis(500);
-/// Up to this age a summary stands in for one whose collection takes long.
+/// Up to this age, a summary is sent in place of one whose collection takes long.
 const MAX_AGE: Duration = Duration::from_secs(15);
 /// The number of requests that wait for a collection. A further one is repeated by its sender.
 const MAX_WAITING: usize = 64;
@@ -53,12 +53,15 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
         let receivers = tokio::select! {
             received = socket.recv_from(&mut buffer) => {
                 let Ok((length, from)) = received else { return };
-                let request = buffer.get(..length).filter(|_| subnet.contains(from.ip()));
-                if let (SocketAddr::V4(from), Some(datagram)) = (from, request) && datagram.starts_with(&message::PREFIX) {
+                if !subnet.contains(from.ip()) {
+                    continue;
+                }
+                let Some(datagram) = buffer.get(..length) else { continue };
+                if let SocketAddr::V4(from) = from && datagram.starts_with(&message::PREFIX) {
                     drop(alerts.try_send((*from.ip(), datagram.to_vec())));
                     continue;
                 }
-                let Some(nonce) = request.and_then(|request| authenticate(&paths, from, own, request)) else { continue };
+                let Some(nonce) = authenticate(&paths, from, own, datagram) else { continue };
 
                 if running.is_none() && finished.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH_AGE) {
                     running = Some(Summary::default());

@@ -10,7 +10,7 @@ use node::http::Route;
 use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::soak_state::{FILE, Record};
 use node::machine::{appliance_status, upgrade_state};
-use node::{Failure, Paths};
+use node::{Failure, Paths, files};
 use upkeep::upgrade::progress::{Message, Transfer};
 use upkeep::upgrade::soak::{Soak, Stage};
 
@@ -69,19 +69,29 @@ pub(crate) fn install_image(
 
     let result = call(paths, Step::Install, upgrade, progress);
 
-    // The record of a failure is about to go, and only that has kept its release from the other machines.
-    if let Some(Record { soak, .. }) = earlier.as_ref().filter(|_| result.is_ok() && !is_unattended)
+    // The record of a failed soak is about to be removed. Only it has kept that release from the other machines.
+    if result.is_ok()
+        && !is_unattended
+        && let Some(Record { soak, .. }) = &earlier
         && matches!(soak.stage, Stage::Failed { .. })
         && upgrade.claim().is_ok_and(|claim| claim.version != soak.version)
     {
         upgrade_state::record_rollback(paths, &soak.version);
     }
+
     match (&result, is_unattended, earlier) {
         (Err(_), true, Some(earlier)) => _ = earlier.store(paths),
-        (Err(_), true, None) | (Ok(()), false, _) => drop(std::fs::remove_file(FILE.path(paths))),
+        (Err(_), true, None) | (Ok(()), false, _) => remove_soak_record(paths),
         _ => {}
     }
     result
+}
+
+fn remove_soak_record(paths: &Paths) {
+    let path = FILE.path(paths);
+    if let Err(error) = files::ignore_missing(std::fs::remove_file(&path)) {
+        log::warn!("unable to remove {}: {}; check the disk", path.display(), reason(&error));
+    }
 }
 
 /// Runs `applianced upgrade`, and passes its progress on.
@@ -96,27 +106,33 @@ pub(crate) fn call(
         Step::Install => "install",
     };
 
-    let mut run = || -> io::Result<base::Result<()>> {
-        let mut child =
-            applianced(paths, &["upgrade", step]).stdin(upgrade.file.try_clone()?).stdout(Stdio::piped()).spawn()?;
-        let mut result = None;
-        for line in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines().map_while(Result::ok)) {
-            match serde_json::from_str(&line) {
-                Ok(Message::Progress(transfer)) => progress(transfer),
-                Ok(Message::Done) => result = Some(Ok(())),
-                Ok(Message::Refused(cause)) => result = Some(Err(cause.into())),
-                Err(_) => {}
-            }
-        }
-
-        let status = child.wait()?;
-        Ok(result.unwrap_or_else(|| Err(format!("applianced ended with {status}; run the command again").into())))
-    };
-
-    let result = run().unwrap_or_else(|error| {
+    let result = run_applianced(paths, step, upgrade, progress).unwrap_or_else(|error| {
         Err(format!("unable to run applianced: {}; nothing was changed", reason(&error)).into())
     });
     result.map_err(|cause| refused(&upgrade.source.name, cause))
+}
+
+/// The outer error is that of the process, and the inner one is its refusal.
+fn run_applianced(
+    paths: &Paths,
+    step: &str,
+    upgrade: &UpgradeFile,
+    progress: &mut dyn FnMut(Transfer),
+) -> io::Result<base::Result<()>> {
+    let mut child =
+        applianced(paths, &["upgrade", step]).stdin(upgrade.file.try_clone()?).stdout(Stdio::piped()).spawn()?;
+    let mut result = None;
+    for line in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines().map_while(Result::ok)) {
+        match serde_json::from_str(&line) {
+            Ok(Message::Progress(transfer)) => progress(transfer),
+            Ok(Message::Done) => result = Some(Ok(())),
+            Ok(Message::Refused(cause)) => result = Some(Err(cause.into())),
+            Err(_) => {}
+        }
+    }
+
+    let status = child.wait()?;
+    Ok(result.unwrap_or_else(|| Err(format!("applianced ended with {status}; run the command again").into())))
 }
 
 /// Removes the image `version`, if it still waits for its first boot. `applianced` logs its own failure.

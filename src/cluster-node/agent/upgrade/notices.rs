@@ -11,7 +11,10 @@ use upkeep::upgrade::scheduler::Settings;
 use upkeep::upgrade::soak::Standing;
 
 fn settings(paths: &Paths, config: Option<&Config>) -> Option<Settings> {
-    channel_settings::settings(config?, || node::state::time_zone::local(paths)).filter(|_| paths.is_machine())
+    if !paths.is_machine() {
+        return None;
+    }
+    channel_settings::settings(config?, || node::state::time_zone::local(paths))
 }
 
 /// The lines `upgrade` of the status.

@@ -46,18 +46,25 @@ impl Peers<'_> {
 
     /// The members that gossip shows, each with its state.
     pub fn members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
-        let see = |member: Member| {
-            let seen = match member.status {
-                _ if member.name == self.own.name => MemberState::Report(Box::new(report(&Host::new(self.paths)))),
-                _ if !is_node(&self.own, &member) => MemberState::Stranger,
-                Status::Alive => self
-                    .ask(&member.name, RemoteAction::Report)
-                    .map_or(MemberState::Silent, |it| MemberState::Report(Box::new(it))),
-                status => MemberState::Away(status.word()),
-            };
-            (member.name, seen)
-        };
-        Ok(self.queries.members().map_err(failed)?.into_iter().map(see).collect())
+        let members = self.queries.members().map_err(failed)?;
+        Ok(members.into_iter().map(|member| (member.name.clone(), self.state_of(&member))).collect())
+    }
+
+    /// Asks a living node for its report.
+    fn state_of(&self, member: &Member) -> MemberState {
+        if member.name == self.own.name {
+            return MemberState::Report(Box::new(report(&Host::new(self.paths))));
+        }
+        if !is_node(&self.own, member) {
+            return MemberState::Stranger;
+        }
+
+        match member.status {
+            Status::Alive => self
+                .ask(&member.name, RemoteAction::Report)
+                .map_or(MemberState::Silent, |it| MemberState::Report(Box::new(it))),
+            status => MemberState::Away(status.word()),
+        }
     }
 
     /// The same, with the dead members that gossip has forgotten, as it does after a day.

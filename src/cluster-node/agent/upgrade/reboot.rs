@@ -6,7 +6,7 @@ use log::warn;
 
 use config::Config;
 use node::machine::upgrade_state;
-use node::{Paths, lock, supervisor};
+use node::{Paths, files, lock, supervisor};
 use upkeep::upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
 
 /// Drains this node, passes the outcome to `announce`, and reboots. The error is the cause.
@@ -21,7 +21,7 @@ pub(crate) fn drain_and_reboot(
 
     // Without Kubernetes no drain can succeed, and the image may be the fix.
     let was_broken = upgrade_state::stored_baseline(paths).is_some_and(|baseline| baseline.kubernetes.is_none());
-    let condition = was_broken.then(|| k3s::condition(paths, config, false)).flatten();
+    let condition = if was_broken { k3s::condition(paths, config, false) } else { None };
     let is_broken = condition.as_ref().is_some_and(|it| it.ready != Some(true));
     let outcome = if is_broken { Ok(None) } else { k3s::drain_for_upgrade(paths, config, DRAIN_TIMEOUT) };
     let outcome = outcome.map_err(not_rebooted)?;
@@ -37,23 +37,36 @@ pub(crate) fn drain_and_reboot(
 
     announce(outcome)?;
     supervisor::reboot().map_err(|cause| format!("unable to reboot: {cause}; type: initctl reboot"))?;
-    drop(fs::remove_file(paths.rollout_drain()));
+    remove_mark(paths);
     Ok(())
 }
 
 /// Creates the file by which [`undo_drain`] recognises a drain whose process has ended.
 fn mark(paths: &Paths) -> Option<File> {
-    let create = || lock::take(&paths.rollout_drain()).ok();
+    let path = paths.rollout_drain();
     // The former holder of the lock may have removed the file.
-    create().filter(|_| paths.rollout_drain().exists()).or_else(create)
+    if let Ok(file) = lock::take(&path)
+        && path.exists()
+    {
+        return Some(file);
+    }
+    lock::take(&path).ok()
+}
+
+fn remove_mark(paths: &Paths) {
+    let path = paths.rollout_drain();
+    if let Err(error) = files::ignore_missing(fs::remove_file(&path)) {
+        warn!("unable to remove {}: {error}; this node may be uncordoned once more", path.display());
+    }
 }
 
 /// Uncordons this node, if a rollout has drained it and has not rebooted it.
 pub(super) fn undo_drain(paths: &Paths, config: &Config) {
     let Some(_mark) = File::open(paths.rollout_drain()).ok().filter(lock::take_now) else { return };
     // The owner drains a node by stopping that unit.
-    match if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) } {
-        Ok(()) => drop(fs::remove_file(paths.rollout_drain())),
+    let uncordoned = if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) };
+    match uncordoned {
+        Ok(()) => remove_mark(paths),
         Err(failure) => warn!("{failure}"),
     }
 }

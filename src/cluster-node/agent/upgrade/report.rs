@@ -15,7 +15,7 @@ use upkeep::upgrade::{Architecture, Baseline, UpgradeStatus, Version, channel_se
 
 /// Length limit of a cause in a report. Serf limits a response to 1,024 bytes.
 const MAX_CAUSE_CHARS: usize = 250;
-/// The same for the reason of a rollback, which may stand beside a cause.
+/// Length limit of the reason for a rollback, which a report may have in addition to a cause.
 const MAX_ROLLBACK_CHARS: usize = 200;
 /// The room in a report for the names of unreachable members.
 const MAX_UNREACHABLE_BYTES: usize = 140;
@@ -86,6 +86,7 @@ pub(super) fn report(host: &Host) -> Report {
     let budgets = || k3s::inspection::strict_budgets(paths, config?).map(first_names);
     // A server that gets no image still knows the budgets that stop the drains of the machines.
     let Some((version, status)) = running_image(paths) else { return Report { strict_budgets: budgets(), ..report } };
+
     report.running(&version, status);
     if let Some(record) = soak_state::FILE.intact(paths) {
         report.add_soak(&record.soak, &version, soak_state::length(host), clock::unix_time());

@@ -148,8 +148,8 @@ fn take_part(paths: &Paths, task: &Arc<Mutex<Task>>, request: Request) -> Report
         }
     };
 
-    let transfer = held.transfer.filter(|_| phase == Phase::Installing);
-    let drained = held.drained.take_if(|_| phase == Phase::Restarting);
+    let transfer = if phase == Phase::Installing { held.transfer } else { None };
+    let drained = if phase == Phase::Restarting { held.drained.take() } else { None };
     let is_busy = held.participant.is_busy();
     drop(held);
 

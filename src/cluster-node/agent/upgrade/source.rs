@@ -50,11 +50,11 @@ impl Source {
     /// The sources that the command line names. Every user can read the arguments of a process, but not its environment.
     /// So if a URL has a secret, the program executes itself again with the URLs in [`url_variables`].
     pub fn from_command_line(operands: &[OsString]) -> Vec<Source> {
-        let restore = |(operand, variable): (&OsString, String)| {
-            let hidden = env::var_os(variable).map(Source::new).filter(|source| *source.name == **operand);
-            hidden.unwrap_or_else(|| Source::new(operand.clone()))
-        };
-        let sources: Vec<Source> = operands.iter().zip(url_variables()).map(restore).collect();
+        let sources: Vec<Source> = operands
+            .iter()
+            .zip(url_variables())
+            .map(|(operand, variable)| Source::restored(operand, &variable))
+            .collect();
         let secret_of = |argument: &OsStr| {
             sources.iter().find(|source| source.whole == argument && source.url().is_some_and(|url| url != source.name))
         };
@@ -67,6 +67,12 @@ impl Source {
             drop(Command::new(program).args(env::args_os().skip(1).map(hide)).envs(urls).exec());
         }
         sources
+    }
+
+    /// The source of `operand`. If that is a redacted URL, `variable` has the whole one.
+    fn restored(operand: &OsStr, variable: &str) -> Source {
+        let hidden = env::var_os(variable).map(Source::new).filter(|source| *source.name == *operand);
+        hidden.unwrap_or_else(|| Source::new(operand.to_owned()))
     }
 
     /// The URL with its secrets; `None` for a path.

@@ -25,7 +25,7 @@ use upkeep::upgrade::soak::{Stage, Standing};
 use upkeep::upgrade::turn::Survey;
 use upkeep::upgrade::{Baseline, UpgradeStatus};
 
-/// The interval between looks. The first one waits for it, too, so that gossip has found the other nodes.
+/// The interval between checks. The first one waits for it, too, so that gossip has found the other nodes.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tells `node-agent upgrade --channel` that this task has started it, and not the owner.
@@ -63,12 +63,12 @@ impl task::Task for Watch {
     }
 
     fn look(&mut self, host: &Host) {
-        self.task.look(host);
+        self.task.check(host);
     }
 }
 
 impl Task {
-    fn look(&mut self, host: &Host) {
+    fn check(&mut self, host: &Host) {
         let paths = &host.paths;
         tell_rollback(paths);
         discard_orphan(paths);
@@ -76,13 +76,14 @@ impl Task {
         self.gather_evidence(paths);
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
 
-        // The survey takes seconds, in which the owner may have set or removed the channel.
+        // The steps above take seconds, in which the owner may have set or removed the channel.
         let host = &Host::new(paths);
         let Some(config) = host.config_or_warn() else { return };
         undo_drain(paths, config);
         let Some(settings) =
             upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths))
         else {
+            // If this fails, the next check tries again.
             drop(std::fs::remove_dir_all(paths.channel_files()));
             return;
         };
@@ -158,10 +159,14 @@ fn discard_orphan(paths: &Paths) {
 /// Sends a rollback of this machine to the other nodes, until one has stored it.
 fn tell_rollback(paths: &Paths) {
     let own = upgrade_state::ledger(paths);
-    let Some(peers) = own.has_news.then(|| Peers::open(paths).ok()).flatten() else { return };
+    if !own.has_news {
+        return;
+    }
+
+    let Ok(peers) = Peers::open(paths) else { return };
     let answers = peers.share_with_all(&own.ledger);
     if answers.iter().any(|(name, answer)| *name != peers.own.name && answer.ledger.is_some()) {
-        // If this fails, the next look tells them again.
+        // If this fails, the next check sends the rollback again.
         drop(upgrade_state::update_ledger(paths, |now| now.has_news &= now.ledger != own.ledger));
     }
 }

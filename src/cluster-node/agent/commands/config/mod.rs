@@ -46,7 +46,7 @@ pub(super) fn command(host: &Host, args: &ConfigArgs, has_root: bool) -> Result<
     }
 }
 
-/// Prints each setting that is in force, and its source.
+/// Prints each effective setting, and its source.
 fn show(host: &Host) -> Result<(), Failure> {
     let variable = |name: &str| std::env::var(name).ok();
     let mut rows = vec![["KEY", "FROM", "VALUE"].map(str::to_owned)];
@@ -114,7 +114,7 @@ fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<()
     let file = source.map_or_else(|| config_file::read(paths).map(Option::unwrap_or_default), parse_file)?;
     let lines: Vec<String> = match query {
         Query::Name => {
-            let variable = std::env::var("NODE_NAME").ok().filter(|_| source.is_none());
+            let variable = if source.is_none() { std::env::var("NODE_NAME").ok() } else { None };
             let name = variable.and_then(|name| value::name(name.trim()).ok());
             name.or_else(|| file.config.discovery.node_name.clone()).into_iter().collect()
         }
@@ -122,6 +122,7 @@ fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<()
         Query::SshKeys => file.login.keys.clone(),
         Query::PasswordHash => file.login.password_hash.iter().map(|hash| hash.to_string()).collect(),
     };
+
     lines.iter().try_for_each(|line| print_text(&format!("{line}\n")))?;
     match source {
         Some(source) => require_good(source, &file),

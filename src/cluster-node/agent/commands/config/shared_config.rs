@@ -33,7 +33,7 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
             "unable to use cluster.yaml: this node did not boot from clusteros.img; type the command on a machine";
         return Err(refusal(text.to_owned()));
     }
-    let (_, history, state) = load(paths)?;
+    let Stored { history, state } = load(paths)?;
     if !is_forced && !matches!(request, SharedConfigRequest::Statement(_)) && is_lost(paths, &history, &state) {
         let text = "unable to use cluster.yaml: this machine has lost it; use another machine, or wait until one has \
                     passed it on; if none has it, write it anew with 'node-agent config edit --all --force'";
@@ -44,7 +44,7 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
         SharedConfigRequest::Export => print_text(&String::from_utf8_lossy(&current_file(paths, &history, &state))),
         SharedConfigRequest::Statement(file) => {
             let content = source::read(file)?;
-            let (_, history, state) = load(paths)?;
+            let Stored { history, state } = load(paths)?;
             print_text(&draft(paths, &source::name_of(file), split(&content).0, &history, &state)?.statement.text())
         }
         SharedConfigRequest::Apply(file, timeout) => {
@@ -65,7 +65,7 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
                 |Failure { code, text }| Failure { code, text: format!("{text}; your edit is in {}", copy.display()) };
 
             // The edited copy would undo that version, which may have removed a key.
-            if load(paths)?.1.head() != history.head() {
+            if load(paths)?.history.head() != history.head() {
                 let text = "unable to use the edited file: another version has arrived meanwhile; edit that one";
                 return Err(kept(refusal(text.to_owned())));
             }
@@ -74,27 +74,46 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
     }
 }
 
-fn load(paths: &Paths) -> Result<(Lock, History, State), Failure> {
+/// The versions of cluster.yaml, and the state of this machine's settings.
+struct Stored {
+    history: History,
+    state: State,
+}
+
+/// Reads both under the lock, and releases it.
+fn load(paths: &Paths) -> Result<Stored, Failure> {
     let lock = Lock::take(paths).map_err(config_state::failure)?;
+    load_locked(paths, &lock)
+}
+
+fn load_locked(paths: &Paths, lock: &Lock) -> Result<Stored, Failure> {
     let state = lock.load().map_err(config_state::failure)?;
     let history = shared_config::try_history(paths).map_err(|error| shared_config::failure(paths, &error))?;
-    Ok((lock, history, state))
+    Ok(Stored { history, state })
 }
 
 /// The newest version. The first one starts with this machine's SSH keys, and with the saved file of a restored cluster,
 /// or else with what the machines' files have in common.
 fn current_file(paths: &Paths, history: &History, state: &State) -> Vec<u8> {
-    let restored = || {
-        node_restore::FILE.intact(paths).filter(|_| history.head().is_none())?;
-        let saved = files::read_bytes(&node_restore::saved(paths, "cluster.yaml")).ok()??;
-        with_keys(&saved, &NodeYaml::parse(state.confirmed()).login.keys)
-    };
     let file = authoring::current_file(history, state);
-    let common = || {
-        let others = history.head().is_none().then(|| nodes::own_values(paths).ok())??;
-        Some(common_values::added(&file, state.confirmed(), &others))
-    };
-    restored().or_else(common).unwrap_or(file)
+    if history.head().is_some() {
+        return file;
+    }
+    if let Some(restored) = restored_file(paths, state) {
+        return restored;
+    }
+
+    match nodes::own_values(paths) {
+        Ok(others) => common_values::added(&file, state.confirmed(), &others),
+        Err(_) => file,
+    }
+}
+
+/// The cluster.yaml that the restore of this node has brought, with this machine's SSH keys.
+fn restored_file(paths: &Paths, state: &State) -> Option<Vec<u8>> {
+    node_restore::FILE.intact(paths)?;
+    let saved = files::read_bytes(&node_restore::saved(paths, "cluster.yaml")).ok()??;
+    with_keys(&saved, &NodeYaml::parse(state.confirmed()).login.keys)
 }
 
 /// Whether a new version would begin with an empty file, although the cluster has one.
@@ -141,10 +160,10 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State) -> Option<String> {
 fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced: bool) -> Result<(), Failure> {
     let (content, appended) = split(content);
     // A terminal or an agent may block, so neither is used under the lock: the rollback of a trial needs it.
-    let (_, history, state) = load(paths)?;
+    let Stored { history, state } = load(paths)?;
     let draft = draft(paths, name, content, &history, &state)?;
 
-    if let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state).filter(|_| !is_forced) {
+    if !is_forced && let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state) {
         return Err(unusable(name, format!("{}, or insist with --force", lockout.advice())));
     }
     let check = |state: &State| obstacle(paths, &draft, state).map_or(Ok(()), |cause| Err(unusable(name, cause)));
@@ -155,7 +174,9 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     time_zone::judge(paths, &merged).map_err(|cause| unusable(name, cause))?;
 
     print_text(&preview(&draft, &state))?;
-    k3s::ignored_taints(paths, &merged).map_or(Ok(()), |text| print_text(&format!("{text}\n")))?;
+    if let Some(text) = k3s::ignored_taints(paths, &merged) {
+        print_text(&format!("{text}\n"))?;
+    }
     print_text(&consequences(paths, &draft, &history))?;
     // An address counts even if this machine's node.yaml overrides it.
     let former = history.layer().map(|layer| layer.file.as_bytes()).unwrap_or_default();
@@ -184,7 +205,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     let cluster = shared_config::cluster(paths)?;
     let working = health::traffic::working(paths, &state, &draft.own);
 
-    let (lock, mut history, mut state) = load(paths)?;
+    let lock = Lock::take(paths).map_err(config_state::failure)?;
+    let Stored { mut history, mut state } = load_locked(paths, &lock)?;
     check(&state)?;
     let deadline = clock::uptime() + timeout;
     draft.submit(link.clone(), &mut history, &mut state, &cluster, deadline).map_err(|cause| unusable(name, cause))?;
@@ -241,6 +263,7 @@ fn preview(draft: &Draft, state: &State) -> String {
     if !draft.statement.ends.is_empty() {
         lines.push("this version also replaces the concurrent ones, with their settings and SSH keys".to_owned());
     }
+
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
     let mut merged = NodeYaml::parse(&merged);
     lines.extend(merged.warnings.drain(..).map(|warning| origins::located(&warning, state.confirmed(), &draft.file)));
@@ -251,9 +274,7 @@ fn preview(draft: &Draft, state: &State) -> String {
 /// What the version means for a change that has failed, and for Kubernetes.
 fn consequences(paths: &Paths, draft: &Draft, history: &History) -> String {
     let stopped = draft.warning(history, &shared_config::view(paths));
-    let restarts = match draft.shared.restarts_k3s().then(|| k3s::etcd::quorum::count_servers(paths)) {
-        Some(1 | 2) => Some(k3s::lease::API_OUTAGE.to_owned()),
-        _ => None,
-    };
+    let stops_api = draft.shared.restarts_k3s() && matches!(k3s::etcd::quorum::count_servers(paths), 1 | 2);
+    let restarts = stops_api.then(|| k3s::lease::API_OUTAGE.to_owned());
     stopped.into_iter().chain(restarts).map(|text| format!("warning: {text}\n")).collect()
 }

@@ -67,7 +67,13 @@ pub(crate) fn sign_to_blobs(keys: &BTreeSet<Key>, data: &[u8]) -> base::Result<(
 fn identities(answer: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut decoder = Decoder::from_bytes(answer.strip_prefix(&[IDENTITIES_ANSWER])?).ok()?;
     let count = u32::decode(&mut decoder).ok()?;
-    (0..count).map(|_| Vec::<u8>::decode(&mut decoder).ok().filter(|_| decoder.drain_prefixed().is_ok())).collect()
+
+    let mut keys = Vec::new();
+    for _ in 0..count {
+        keys.push(Vec::<u8>::decode(&mut decoder).ok()?);
+        decoder.drain_prefixed().ok()?;
+    }
+    Some(keys)
 }
 
 fn sign_request(key: &[u8], data: &[u8]) -> Option<Vec<u8>> {
@@ -82,9 +88,14 @@ fn signature(response: &[u8]) -> Option<Vec<u8>> {
 
 fn ask(agent: &mut UnixStream, request: &[u8]) -> io::Result<Vec<u8>> {
     agent.write_all(&request.encode_vec().map_err(io::Error::other)?)?;
+
     let mut length = [0; 4];
     agent.read_exact(&mut length)?;
-    let length = Some(u32::from_be_bytes(length) as usize).filter(|length| *length <= MAX_MESSAGE_BYTES);
-    let mut response = vec![0; length.ok_or(io::ErrorKind::InvalidData)?];
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MAX_MESSAGE_BYTES {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+
+    let mut response = vec![0; length];
     agent.read_exact(&mut response).map(|()| response)
 }

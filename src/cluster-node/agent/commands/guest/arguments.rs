@@ -73,12 +73,15 @@ impl GuestArgs {
             ("ssh", self.ssh && self.action != GuestAction::Hosts),
             ("json", self.json && !matches!(self.action, GuestAction::List | GuestAction::Remove)),
         ];
-        match (options.iter().find(|(_, is_wrong)| *is_wrong), is_add || self.action == GuestAction::Remove, &self.name)
-        {
-            (Some((option, _)), ..) => Err(format!("guest {action} has no option --{option}").into()),
-            (None, true, None) => Err(format!("guest {action} needs the name of the guest").into()),
-            (None, false, Some(_)) => Err(format!("one argument too many after guest {action}").into()),
-            (None, ..) => Ok(()),
+        if let Some((option, _)) = options.iter().find(|(_, is_wrong)| *is_wrong) {
+            return Err(format!("guest {action} has no option --{option}").into());
+        }
+
+        let takes_name = is_add || self.action == GuestAction::Remove;
+        match &self.name {
+            None if takes_name => Err(format!("guest {action} needs the name of the guest").into()),
+            Some(_) if !takes_name => Err(format!("one argument too many after guest {action}").into()),
+            _ => Ok(()),
         }
     }
 }
@@ -111,17 +114,22 @@ mod tests {
     #[test]
     fn an_endpoint_names_a_socket_unless_it_has_another_port() {
         let names = |text, socket: &str| endpoint(text).unwrap().names(socket.parse().unwrap());
-        assert!(names("203.0.113.7", "203.0.113.7:51820") && names("[2001:db8::1]:4000", "[2001:db8::1]:4000"));
-        assert!(!names("203.0.113.7:4000", "203.0.113.7:51820") && !names("home.example", "203.0.113.7:51820"));
+
+        assert!(names("203.0.113.7", "203.0.113.7:51820"));
+        assert!(names("[2001:db8::1]:4000", "[2001:db8::1]:4000"));
+        assert!(!names("203.0.113.7:4000", "203.0.113.7:51820"));
+        assert!(!names("home.example", "203.0.113.7:51820"));
     }
 
     #[test]
     fn an_endpoint_is_a_host_with_or_without_a_port() {
         let parts = |text| endpoint(text).map(|one| (one.host, one.port)).ok();
+
         assert_eq!(parts("home.example"), Some(("home.example".to_owned(), None)));
         assert_eq!(parts("192.0.2.1:4000"), Some(("192.0.2.1".to_owned(), Some(4000))));
         assert_eq!(parts("2001:db8::1"), Some(("[2001:db8::1]".to_owned(), None)));
         assert_eq!(parts("[2001:db8::1]:4000"), Some(("[2001:db8::1]".to_owned(), Some(4000))));
+
         for wrong in ["", "a:0", "a:b:c", "[a]:1", "a\nPostUp = id", "a b"] {
             assert_eq!(parts(wrong), None, "{wrong:?}");
         }

@@ -31,8 +31,8 @@ use node::{Failure, Node, Paths, clock, firewall, print_json, print_text, random
 
 /// Interval between requests to the agent while nodes have not answered.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time limits for the living members to answer a survey, and to confirm a change.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limits for the living members to answer a query, and to confirm a change.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The output of `list` and `remove` with `--json`.
@@ -51,7 +51,7 @@ pub(super) fn command(paths: &Paths, args: &GuestArgs) -> Result<(), Failure> {
         GuestAction::Remove => remove(paths, name, args.json, failed(format!("remove the guest {name}"))),
         GuestAction::Hosts => print_hosts(paths, args.ssh),
         GuestAction::List => {
-            let overview = survey(paths, false).map_err(failed("list the guests".to_owned()))?;
+            let overview = query_guests(paths, false).map_err(failed("list the guests".to_owned()))?;
             if !overview.waiting.is_empty() {
                 warn!("no answer from {}; a later handshake there is not shown", overview.waiting.join(", "));
             }
@@ -63,8 +63,8 @@ pub(super) fn command(paths: &Paths, args: &GuestArgs) -> Result<(), Failure> {
 }
 
 fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error) -> Failure) -> Result<(), Failure> {
-    // The survey shows which nodes can be the gateway.
-    survey(paths, true).map_err(&failed)?;
+    // The answers show which nodes can be the gateway.
+    query_guests(paths, true).map_err(&failed)?;
     let node = Node::load(paths)?;
 
     let address = args.endpoint.as_ref().and_then(|given| given.host.parse().ok());
@@ -73,7 +73,9 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
             format!("--endpoint {address} is inside the mesh; give the gateway's outer address").into(),
         ));
     }
-    if let Some(given) = args.endpoint.as_ref().filter(|_| args.via.is_none()) {
+    if args.via.is_none()
+        && let Some(given) = &args.endpoint
+    {
         let peers = current::read(paths).map(|document| document.peers).unwrap_or_default();
         // A peer behind NAT may share its router's address with this node.
         let public = |peer: &&Peer| peer.verified && !peer.nat;
@@ -91,7 +93,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
         None => new_key().map(|(key, private_key)| (key, Some(private_key)))?,
     };
 
-    let services = firewall::service_network(&node.config, node.subnet).filter(|_| args.services);
+    let services = if args.services { firewall::service_network(&node.config, node.subnet) } else { None };
     let via = args.via.clone().or_else(|| args.endpoint.as_ref().map(|_| node.name.clone()));
     let key_made_here = private_key.is_some();
     let endpoint = args
@@ -112,10 +114,15 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
     let given = args.endpoint.clone().or_else(|| arguments::endpoint(profile.guest.endpoint.as_deref()?).ok());
     let endpoint = given.map(|given| format!("{}:{}", given.host, given.port.unwrap_or(port)));
     let text = profile.text(private_key.as_deref().map(String::as_str), endpoint.as_deref());
+
     // The private key exists only here, so a closed pipe is an error, too.
     let written = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
     written.map_err(|error| lost(format!("it is recorded, but its file was not written: {error}")))?;
-    if let Some(code) = (key_made_here && io::stderr().is_terminal()).then(|| qr_code::draw(&text)).flatten() {
+    if key_made_here
+        && io::stderr().is_terminal()
+        && let Some(code) = qr_code::draw(&text)
+    {
+        // The QR code only repeats the file that was just printed.
         drop(io::stderr().write_all(code.as_bytes()));
     }
 
@@ -150,7 +157,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
 
 fn remove(paths: &Paths, name: &str, json: bool, failed: impl Fn(base::Error) -> Failure) -> Result<(), Failure> {
     // Another node may have added the guest a moment ago.
-    survey(paths, true).map_err(&failed)?;
+    query_guests(paths, true).map_err(&failed)?;
     let (_, progress) = key_change::record(paths, &Command::RemoveGuest { name: name.to_owned() }).map_err(&failed)?;
     let overview = wait(paths, progress.guests, CHANGE_TIMEOUT);
     if !overview.waiting.is_empty() {
@@ -159,6 +166,7 @@ fn remove(paths: &Paths, name: &str, json: bool, failed: impl Fn(base::Error) ->
             overview.waiting.join(", ")
         ).into()));
     }
+
     warn_of_failures(&overview);
     if json {
         return print_json(&Document { version: 1, overview: &overview });
@@ -190,9 +198,9 @@ fn new_key() -> Result<(WgKey, Zeroizing<String>), Failure> {
 }
 
 /// Has the agent ask all living members for their guests, and returns the result.
-fn survey(paths: &Paths, before_change: bool) -> base::Result<Overview> {
+fn query_guests(paths: &Paths, before_change: bool) -> base::Result<Overview> {
     let (_, progress) = key_change::record(paths, &Command::SurveyGuests { before_change })?;
-    Ok(wait(paths, progress.guests, SURVEY_TIMEOUT))
+    Ok(wait(paths, progress.guests, QUERY_TIMEOUT))
 }
 
 /// Polls the agent until no node is awaited or the time is over, and returns the last state.
@@ -244,6 +252,7 @@ fn print_hosts(paths: &Paths, ssh: bool) -> Result<(), Failure> {
     peers.sort_by_key(|peer| (peer.name.chars().any(|letter| letter.is_ascii_uppercase()), &peer.node_id));
     let peers = peers.into_iter().filter_map(|peer| Some((peer.name.as_str(), peer.address?)));
     let names = [(document.own.name.as_str(), document.own.address)].into_iter().chain(peers);
+
     if ssh {
         return print_text(&hosts::ssh_config(names));
     }

@@ -211,18 +211,22 @@ k3s:
         let capabilities =
             format!("capabilities: {{cpu: own, k3s_binary: {{source: k3s, sha256: {}}}}}", "ab".repeat(32));
         let invitation = invitation(&OWN.replace("k3s: true", &capabilities), true);
+
         assert!(invitation.only_in_yaml().contains(&"roles.capabilities.k3s_binary"));
         let yaml = invitation.yaml(None).unwrap();
-        assert!(NodeYaml::parse(yaml.as_bytes()).k3s_binary.of("amd64").is_some() && !yaml.contains("own"));
+        assert!(NodeYaml::parse(yaml.as_bytes()).k3s_binary.of("amd64").is_some(), "{}", *yaml);
+        assert!(!yaml.contains("own"), "{}", *yaml);
     }
 
     #[test]
     fn an_invitation_has_the_settings_of_the_cluster_and_none_of_the_node() {
         let invitation = invitation(OWN, true);
         let yaml = invitation.yaml(None).unwrap();
+
         assert!(!yaml.contains("own"), "{}", *yaml);
         assert_golden("node-agent-invite.yaml", &yaml);
         assert_golden("node-agent-invite.env", &invitation.variables());
+
         let new = NodeYaml::parse(yaml.as_bytes()).config;
         let own = NodeYaml::parse(OWN.as_bytes()).config;
         assert_eq!(NodeYaml::parse(yaml.as_bytes()).mistakes_alone(), []);
@@ -238,6 +242,7 @@ k3s:
             let mut invitation = invitation(text, has_k3s);
             invitation.make_ephemeral();
             assert_eq!(invitation.only_in_yaml(), named);
+
             let variables = invitation.variables();
             let mut config = Config::default();
             let value = |name: &str| variables.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
@@ -247,6 +252,7 @@ k3s:
             expected.discovery.bind_addr = Config::default().discovery.bind_addr;
             (expected.firewall, expected.k3s) = Default::default();
             expected.roles.capabilities.as_mut().unwrap().as_object_mut().unwrap().remove("inherited");
+
             assert_eq!(config.text(), expected.text());
             assert!(config.roles.is_ephemeral());
         }

@@ -45,6 +45,7 @@ pub(super) fn invite(paths: &Paths, config: &Config, form: Form, ephemeral: bool
     if ephemeral {
         invitation.make_ephemeral();
     }
+
     let version =
         shared_config::cluster(paths).ok().and_then(|it| shared_config::history(paths).invitation_version(&it));
 
@@ -72,23 +73,33 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
     }
     // Ask the agent directly: its report may lag behind an `expel` that was just interrupted.
     // An agent of version 0.1.0 knows only the second command.
-    let asked = control::ask(paths, &Command::Invite).or_else(|_| control::ask(paths, &Command::Progress));
-    let asked = asked.ok().map(|reply| reply.progress.status);
+    let asked = control::ask(paths, &Command::Invite)
+        .or_else(|_| control::ask(paths, &Command::Progress))
+        .ok()
+        .map(|reply| reply.progress.status);
     let Some(status) = asked.as_ref().or(report.map(|report| &report.membership)) else { return Ok(()) };
 
-    match &status.waiting {
-        _ if status.standing != Standing::Member => {
-            Err(refusal("this node's key is superseded; run the command on another node"))
-        }
-        _ if status.full => Err(refusal(&Refused::Full.to_string())),
-        _ if status.damaged => Err(refusal(&Refused::Damaged.to_string())),
-        _ if status.unsaved.is_some() => {
-            Err(refusal("this node could not store the cluster's key; see 'node-agent status', or use another node"))
-        }
-        Some(wait) => Err(refusal(&format!("the key is being changed, which waits for {wait}; try again after that"))),
-        None if status.exposed_to.is_empty() => Ok(()),
-        None => Err(refusal("an expelled node may know the key, so it is about to change; try again after that")),
+    if status.standing != Standing::Member {
+        return Err(refusal("this node's key is superseded; run the command on another node"));
     }
+    if status.full {
+        return Err(refusal(&Refused::Full.to_string()));
+    }
+    if status.damaged {
+        return Err(refusal(&Refused::Damaged.to_string()));
+    }
+    if status.unsaved.is_some() {
+        return Err(refusal(
+            "this node could not store the cluster's key; see 'node-agent status', or use another node",
+        ));
+    }
+    if let Some(wait) = &status.waiting {
+        return Err(refusal(&format!("the key is being changed, which waits for {wait}; try again after that")));
+    }
+    if !status.exposed_to.is_empty() {
+        return Err(refusal("an expelled node may know the key, so it is about to change; try again after that"));
+    }
+    Ok(())
 }
 
 /// The error for a state of this node in which it cannot invite. `why` has the cause and the next step.

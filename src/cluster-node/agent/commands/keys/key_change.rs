@@ -92,7 +92,8 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
     let strangers = progress.strangers.clone();
 
     while let Some(obstacle) = Obstacle::of(&progress) {
-        if last.replace(obstacle.text.clone()).as_ref() != Some(&obstacle.text) {
+        if last.as_ref() != Some(&obstacle.text) {
+            last = Some(obstacle.text.clone());
             since = Instant::now();
         }
         let timeout = if obstacle.kind == ObstacleKind::Transient { CHANGE_TIMEOUT } else { OBSTACLE_TIMEOUT };
@@ -203,26 +204,31 @@ impl Obstacle {
             );
         }
 
-        let unsaved = progress.nodes.iter().find_map(|node| Some((&node.name, node.unsaved.as_ref()?)));
-        match (at(Reach::Behind), at(Reach::NoAgent), unsaved, at(Reach::Switched)) {
-            (nodes, ..) if !nodes.is_empty() => {
-                obstacle(ObstacleKind::Transient, format!("{nodes} to take the new key"))
-            }
-            (_, nodes, ..) if !nodes.is_empty() => obstacle(
-                ObstacleKind::Persistent,
-                format!("{nodes}, where gossip runs and node-agent does not answer: start it there"),
-            ),
-            (_, _, Some((node, cause)), _) => obstacle(
-                ObstacleKind::Persistent,
-                format!("{node} to store the new key, which it uses: {cause}; repair its disk"),
-            ),
-            _ if !progress.unconfirmed.is_empty() => {
-                obstacle(ObstacleKind::Transient, format!("{} to store the new key", progress.unconfirmed.join(", ")))
-            }
-            (.., nodes) if !nodes.is_empty() => {
-                obstacle(ObstacleKind::Cosmetic, format!("gossip to show {nodes} with the new key"))
-            }
-            _ => None,
+        let behind = at(Reach::Behind);
+        if !behind.is_empty() {
+            return obstacle(ObstacleKind::Transient, format!("{behind} to take the new key"));
         }
+
+        let silent = at(Reach::NoAgent);
+        if !silent.is_empty() {
+            let text = format!("{silent}, where gossip runs and node-agent does not answer: start it there");
+            return obstacle(ObstacleKind::Persistent, text);
+        }
+
+        let unsaved = progress.nodes.iter().find_map(|node| Some((&node.name, node.unsaved.as_ref()?)));
+        if let Some((node, cause)) = unsaved {
+            let text = format!("{node} to store the new key, which it uses: {cause}; repair its disk");
+            return obstacle(ObstacleKind::Persistent, text);
+        }
+        if !progress.unconfirmed.is_empty() {
+            let text = format!("{} to store the new key", progress.unconfirmed.join(", "));
+            return obstacle(ObstacleKind::Transient, text);
+        }
+
+        let switched = at(Reach::Switched);
+        if !switched.is_empty() {
+            return obstacle(ObstacleKind::Cosmetic, format!("gossip to show {switched} with the new key"));
+        }
+        None
     }
 }

@@ -67,8 +67,11 @@ struct Key {
 impl Key {
     /// Creates the key from its bytes; `None` if there are not 16, 24 or 32.
     fn of(bytes: &[u8]) -> Option<Key> {
-        let fits = matches!(bytes.len(), 16 | 24 | 32);
-        let name = *Keyring::new([bytes]).fingerprints().first().filter(|_| fits)?;
+        if !matches!(bytes.len(), 16 | 24 | 32) {
+            return None;
+        }
+
+        let name = *Keyring::new([bytes]).fingerprints().first()?;
         Some(Key { name, text: Zeroizing::new(STANDARD.encode(bytes)) })
     }
 }
@@ -137,8 +140,8 @@ impl Session {
         let gossip = Gossip::read(paths).map_err(failed)?;
         let runtime = runtime()?;
         let label = format!("gossip at {}", gossip.rpc_addr);
-        let client = runtime.block_on(Client::connect(&gossip.rpc_addr, &gossip.rpc_auth));
-        let client = client.context(&label).map_err(failed)?;
+        let client =
+            runtime.block_on(Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).context(&label).map_err(failed)?;
         Ok(Session { runtime, client, label, what, paths: paths.clone() })
     }
 
@@ -171,8 +174,9 @@ impl Session {
         }
 
         let path = self.paths.keyring();
-        let own = keyring::read(&path)?;
-        let own = own.ok_or_else(|| self.failed(format!("there is no {}", path.display()), "run 'node-agent init'"))?;
+        let Some(own) = keyring::read(&path)? else {
+            return Err(self.failed(format!("there is no {}", path.display()), "run 'node-agent init'"));
+        };
 
         let mut members = self.runtime.block_on(self.client.members()).map_err(|error| self.silent(&error))?;
         // Gossip lists an expelled or forgotten node as failed or left until it has pruned it. Such a node misses no key.
@@ -248,10 +252,16 @@ fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progres
     };
     let holders = Secret::parse(&key.text).map(|key| exposure(&key)).unwrap_or_default();
 
+    if step == Step::Remove {
+        return Ok(());
+    }
+    if !readers.is_empty() {
+        return Err(format!("the expelled {} could read it on its way", listed(readers)).into());
+    }
+    if !holders.is_empty() {
+        return Err(format!("the expelled {} may know it", listed(holders)).into());
+    }
     match progress.and_then(|progress| progress.status.waiting.as_ref()) {
-        _ if step == Step::Remove => Ok(()),
-        _ if !readers.is_empty() => Err(format!("the expelled {} could read it on its way", listed(readers)).into()),
-        _ if !holders.is_empty() => Err(format!("the expelled {} may know it", listed(holders)).into()),
         Some(wait) => Err(format!("another change of the key waits for {wait}").into()),
         None => Ok(()),
     }
@@ -301,7 +311,7 @@ pub(super) fn change(
     check_secrecy(paths, step, &key, progress.as_ref())
         .map_err(|cause| session.failed(cause, "see 'node-agent status' (nothing was changed)"))?;
     check_step(step, name, &census, serf_agents).map_err(|(cause, next)| session.failed(cause, &next))?;
-    // The removal of the last earlier key signs a barrier.
+    // The removal of the last earlier key excludes every member that lacks the new one.
     let absent_majority = progress.map(|progress| progress.absent_majority).unwrap_or_default();
     if step == Step::Remove && !force && !absent_majority.is_empty() {
         return Err(session.failed(printable(&Refused::Isolated(absent_majority).to_string()), "nothing was changed"));
@@ -413,16 +423,20 @@ struct Row {
     unnamed: Vec<String>,
 }
 
+impl Row {
+    /// `nodes` is the number of nodes in the cluster.
+    fn new(census: &KeyDistribution, key: Fingerprint, nodes: u64) -> Row {
+        let held = census.held(key);
+        let used = census.used(key);
+        let unnamed = if held < nodes { Vec::new() } else { census.unnamed(key) };
+        Row { key: key.to_string(), held, used, unnamed }
+    }
+}
+
 impl Listing {
     fn new(census: &KeyDistribution) -> Listing {
         let (nodes, answered) = census.nodes();
-        let row = |key: Fingerprint| {
-            let held = census.held(key);
-            let used = census.used(key);
-            let unnamed = if held < nodes { Vec::new() } else { census.unnamed(key) };
-            Row { key: key.to_string(), held, used, unnamed }
-        };
-        let keys = census.keys().into_iter().map(row).collect();
+        let keys = census.keys().into_iter().map(|key| Row::new(census, key, nodes)).collect();
         let failed = census.failed().to_vec();
         let left = census.left().to_vec();
         Listing { version: VERSION, nodes, answered, failed, left, keys }
@@ -490,12 +504,15 @@ mod tests {
                 KeyArgument::ByFingerprint(name) => (name, None),
             })
         };
+
         let text = STANDARD.encode([7; 32]);
         assert_eq!(named(&text), Ok((key(7), Some(44))));
         assert_eq!(named(&format!(" {text}\n")), Ok((key(7), Some(44))));
         assert_eq!(named(&key(7).to_string()), Ok((key(7), None)));
+
         // A cluster key that is too long for gossip: the derived key is used.
         assert_eq!(named(&STANDARD.encode([7; 40])).map(|(_, length)| length), Ok(Some(44)));
+
         for wrong in ["", "c2VjcmV0", "secret!", "0001ABFF", &STANDARD.encode([7; 20])] {
             let message = "neither a key (16, 24, 32 or more bytes in base64) nor the 8 digits that 'node-agent keys list' shows of one";
             assert_eq!(named(wrong), Err(message), "{wrong}");
@@ -507,18 +524,21 @@ mod tests {
         let message = |step: Step, n: u8, keys: &[u8]| {
             check_step(step, key(n), &census(keys), &[]).map_err(|(cause, next)| format!("{cause}; {next}"))
         };
+
         assert_eq!(message(Step::Install, 2, &[1]), Ok(()));
         assert_eq!(message(Step::Install, 4, &[1, 2, 3, 4]), Ok(()));
         assert_eq!(
             message(Step::Install, 5, &[1, 2, 3, 4]),
             Err("the nodes hold 4 keys, and 4 are the most; remove one first (nothing was changed)".to_owned())
         );
+
         assert_eq!(message(Step::Use, 1, &[1, 2]), Ok(()));
         let lost = format!(
             "0 of 3 nodes hold it; 'node-agent keys install {}' first: nodes without it would be lost (nothing was changed)",
             key(2)
         );
         assert_eq!(message(Step::Use, 2, &[1]), Err(lost));
+
         assert_eq!(message(Step::Remove, 2, &[1, 2]), Ok(()));
         let used = "this node uses it; run 'node-agent keys use' with another key first (nothing was changed)";
         assert_eq!(message(Step::Remove, 1, &[1, 2]), Err(used.to_owned()));
@@ -532,6 +552,7 @@ mod tests {
             partial_failure(&answer),
             "2 of 4 nodes have done it (node3: the keyring is full; one did not answer)"
         );
+
         let silent = KeyAnswer { nodes: 3, answered: 1, ..KeyAnswer::default() };
         assert_eq!(partial_failure(&silent), "1 of 3 nodes have done it (2 did not answer)");
     }
@@ -547,6 +568,7 @@ mod tests {
                 key(2)
             )
         );
+
         assert_eq!(super::done(Step::Use, key(1), 3), format!("key {} is in use on 3 of 3 nodes", key(1)));
         assert_eq!(super::done(Step::Remove, key(1), 1), format!("key {} is gone from the only node", key(1)));
     }

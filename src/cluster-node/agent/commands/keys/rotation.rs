@@ -27,12 +27,14 @@ pub(crate) fn rotate(paths: &Paths, serf_agents: &[String], force: bool, json: b
     let (recorded, progress) = key_change::record(paths, &command).map_err(failed)?;
     info!("{}", key_change::recipients_line(&progress));
     let changed = key_change::follow(paths, progress).map_err(failed)?;
+
     let agents = changed.strangers.iter().filter(|name| serf_agents.contains(name));
     let key = changed.key;
     let nodes = (changed.nodes.len() + agents.count()) as u64;
     if json {
         return print_json(&Rotated { version: VERSION, key, removed: recorded.replaced, nodes, away: changed.away });
     }
+
     let removals = recorded.replaced.into_iter().map(|old| (Step::Remove, old));
     let steps = [(Step::Install, key), (Step::Use, key)].into_iter().chain(removals);
     let lines: String = steps.map(|(step, key)| super::done(step, key, nodes) + "\n").collect();

@@ -39,16 +39,16 @@ struct Nodes {
 
 /// Prints all nodes. Fails unless each is known to be healthy.
 pub(super) fn show(paths: &Paths, json: bool) -> Result<(), Failure> {
-    let nodes = survey(paths)?;
+    let nodes = query_all(paths)?;
     if json { print_json(&nodes) } else { print_text(&table::text(&nodes.nodes, width())) }?;
+
     let others = nodes.nodes.iter().filter(|row| row.summary.healthy != Some(true));
-    match others.map(|row| row.name.as_str()).collect::<Vec<_>>().join(", ") {
-        names if names.is_empty() => Ok(()),
-        names => {
-            let text = format!("unable to confirm the health of {names}; run 'node-agent status' on those that are on");
-            Err(Failure::failed(text))
-        }
+    let names = others.map(|row| row.name.as_str()).collect::<Vec<_>>().join(", ");
+    if !names.is_empty() {
+        let text = format!("unable to confirm the health of {names}; run 'node-agent status' on those that are on");
+        return Err(Failure::failed(text));
     }
+    Ok(())
 }
 
 /// Prints all nodes periodically, until a signal arrives or stdout is closed. JSON has a line for each round.
@@ -57,7 +57,7 @@ pub(super) fn watch(paths: &Paths, json: bool) -> Result<(), Failure> {
     loop {
         let began = std::time::Instant::now();
         let is_screen = io::stdout().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb");
-        let page = match survey(paths) {
+        let page = match query_all(paths) {
             Ok(nodes) if json => serde_json::to_string(&nodes).unwrap_or_default() + "\n",
             Ok(nodes) => table::text(&nodes.nodes, width()),
             Err(failure) if is_first => return Err(failure),
@@ -69,7 +69,15 @@ pub(super) fn watch(paths: &Paths, json: bool) -> Result<(), Failure> {
             Err(failure) => failure.text + "\n",
         };
 
-        let before = if is_screen && !json { CLEAR_SCREEN } else { if is_first || json { "" } else { "\n" } };
+        let before = if json {
+            ""
+        } else if is_screen {
+            CLEAR_SCREEN
+        } else if is_first {
+            ""
+        } else {
+            "\n"
+        };
         let mut out = io::stdout().lock();
         if write!(out, "{before}{}", text::lines(&page)).and_then(|()| out.flush()).is_err() {
             return Ok(());
@@ -99,7 +107,7 @@ pub(super) struct Verifiers {
 /// Asks all nodes which signatures they verify.
 pub(super) fn verifiers(paths: &Paths) -> Result<Verifiers, Failure> {
     let mut found = Verifiers::default();
-    for row in survey(paths)?.nodes.into_iter().filter(|row| !row.is_own) {
+    for row in query_all(paths)?.nodes.into_iter().filter(|row| !row.is_own) {
         match row.summary.config {
             Some(config) if config.is_machine && !config.verifies_all_keys => found.older.push(row.name),
             Some(_) => {}
@@ -112,7 +120,7 @@ pub(super) fn verifiers(paths: &Paths) -> Result<Verifiers, Failure> {
 
 /// The digests of the shareable values of each other machine that answers.
 pub(super) fn own_values(paths: &Paths) -> Result<Vec<BTreeSet<String>>, Failure> {
-    let others = survey(paths)?.nodes.into_iter().filter(|row| !row.is_own).filter_map(|row| row.summary.config);
+    let others = query_all(paths)?.nodes.into_iter().filter(|row| !row.is_own).filter_map(|row| row.summary.config);
     Ok(others.filter(|config| config.is_machine).map(|config| config.own_values.into_iter().collect()).collect())
 }
 
@@ -120,12 +128,12 @@ pub(super) fn own_values(paths: &Paths) -> Result<Vec<BTreeSet<String>>, Failure
 pub(super) fn k3s_versions(paths: &Paths) -> BTreeMap<String, VersionReport> {
     // The first stage of an answer has neither its settings nor its k3s.
     let has_told = |row: &Row| !row.is_own && (row.summary.config.is_some() || row.summary.healthy.is_some());
-    let rows = survey(paths).map(|all| all.nodes).unwrap_or_default().into_iter().filter(has_told);
+    let rows = query_all(paths).map(|all| all.nodes).unwrap_or_default().into_iter().filter(has_told);
     rows.map(|row| (row.name, row.summary.k3s.unwrap_or_default())).collect()
 }
 
 /// Asks all nodes once.
-fn survey(paths: &Paths) -> Result<Nodes, Failure> {
+fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     let document = current::read(paths)?;
     let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
     let stored = membership_file::read(&paths.membership())?;
@@ -144,15 +152,9 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let removed = stored.as_ref().map(Stored::removed_ids).unwrap_or_default();
     let ephemeral = stored.as_ref().map(Stored::ephemeral_ids).unwrap_or_default();
     let is_gone = |peer: &Peer| {
+        let Some(id) = &peer.node_id else { return false };
         let is_absent = peer.status != Status::Alive.word();
-        // Gossip lists a node that was renamed without a leave under both names.
-        let is_renamed = |id: &String| {
-            *id == document.own.node_id
-                || document.peers.iter().any(|it| it.verified && it.node_id.as_ref() == Some(id))
-        };
-        peer.node_id.as_ref().is_some_and(|id| {
-            removed.contains(id) || is_absent && (ephemeral.contains(id) || !peer.verified && is_renamed(id))
-        })
+        removed.contains(id) || is_absent && (ephemeral.contains(id) || !peer.verified && is_renamed(&document, id))
     };
     for peer in document.peers.iter().filter(|peer| !is_gone(peer)) {
         let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
@@ -164,9 +166,11 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     }
 
     // A node that has shut down is no peer, and gossip does not remember a failed one over a restart.
-    // One that is shut out knows nothing of the others.
-    let is_member = document.membership.standing == Standing::Member;
-    let members = stored.filter(|_| is_member).map(|stored| stored.member_names()).unwrap_or_default();
+    // A node that is excluded from the cluster knows nothing of the others.
+    let members = match stored {
+        Some(stored) if document.membership.standing == Standing::Member => stored.member_names(),
+        _ => BTreeSet::new(),
+    };
     for name in members.iter().filter(|name| **name != document.own.name) {
         if document.peers.iter().all(|peer| peer.name != *name) {
             let problem = format!(
@@ -190,7 +194,12 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     Ok(Nodes { version: 1, nodes })
 }
 
-/// The living peers without an answer of which only pings arrive.
+/// Whether this node or a verified peer has `id`. After a rename without a leave, gossip lists both names.
+fn is_renamed(document: &Document, id: &str) -> bool {
+    document.own.node_id == id || document.peers.iter().any(|it| it.verified && it.node_id.as_deref() == Some(id))
+}
+
+/// The living peers that have not answered, and to which only pings pass.
 async fn filtered(document: &Document, answers: &BTreeMap<Ipv4Addr, Stage>) -> Vec<Ipv4Addr> {
     let own = document.own.address;
     let mut tests = tokio::task::JoinSet::new();

@@ -78,8 +78,11 @@ async fn ask_peers(
                 drop(socket.send_to(&summary::request(keyring, from, *peer, nonce), (*peer, PORT)).await);
             },
             Ok((length, SocketAddr::V4(sender))) = socket.recv_from(&mut buffer) => {
-                let datagram = buffer.get(..length).filter(|_| sender.port() == PORT && pending.contains(sender.ip()));
-                if let Some(stage) = datagram.and_then(|datagram| summary::parse_reply(nonce, datagram)) {
+                if sender.port() == PORT
+                    && pending.contains(sender.ip())
+                    && let Some(datagram) = buffer.get(..length)
+                    && let Some(stage) = summary::parse_reply(nonce, datagram)
+                {
                     answers.insert(*sender.ip(), stage);
                 }
             }

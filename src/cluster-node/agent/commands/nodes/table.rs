@@ -22,6 +22,7 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
     let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES", last].map(str::to_owned);
     let row = |node| row(node, has_config);
     let mut rows: Vec<_> = [head].into_iter().chain(nodes.iter().map(row)).collect();
+
     for name in DISPENSABLE {
         if table(&rows).lines().any(|line| columns::width(line) > width) {
             remove_column(&mut rows, name);
@@ -53,15 +54,16 @@ fn errors(Row { name, answered, summary, .. }: &Row) -> Vec<String> {
 
 /// The lines of its other findings.
 fn warnings(Row { name, summary, .. }: &Row) -> Vec<String> {
-    let line = |finding: &Finding| {
-        let label = if finding.is_warning() { "warning" } else { "upgrade" };
-        if finding.is_cluster_wide { format!("{label}: {finding}") } else { format!("{label}: {name}: {finding}") }
-    };
     let more = |count| format!("warning: {name}: 'node-agent status' there has {count} more");
 
     let of_cluster = summary.warnings.iter().map(|message| format!("warning: {message}"));
-    let others = summary.findings.iter().filter(|finding| !finding.is_error()).map(line);
+    let others = summary.findings.iter().filter(|finding| !finding.is_error()).map(|it| warning_line(name, it));
     of_cluster.chain(others).chain(summary.more_findings.map(more)).collect()
+}
+
+fn warning_line(name: &str, finding: &Finding) -> String {
+    let label = if finding.is_warning() { "warning" } else { "upgrade" };
+    if finding.is_cluster_wide { format!("{label}: {finding}") } else { format!("{label}: {name}: {finding}") }
 }
 
 /// Empties the column with this heading, and moves it to the end, where it takes no room.
@@ -95,7 +97,7 @@ fn row(Row { name, answered, summary, .. }: &Row, has_config: bool) -> [String; 
     .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
 
-/// The version of cluster.yaml that is in force on a machine, and the serial of the one that waits.
+/// The version of cluster.yaml that is applied on a machine, and the serial of the one that waits.
 fn config(config: Option<&SharedConfig>) -> Option<String> {
     let SharedConfig { version, pending, .. } = config.filter(|config| config.is_machine)?;
     let serial = pending.as_ref().and_then(|name| name.split('-').next());

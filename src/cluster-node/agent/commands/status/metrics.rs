@@ -165,11 +165,8 @@ mod tests {
         assert_golden("node-agent-metrics.txt", &metrics);
 
         let findings = [Finding::error(Kind::Agent, "no-report", "no report", "")].into_iter().collect();
-        assert!(
-            families(None, &findings, "0.1.0", base::Time::from_secs(100))
-                .concat()
-                .ends_with("\nclusteros_mesh_healthy 0\n")
-        );
+        let without_report = families(None, &findings, "0.1.0", base::Time::from_secs(100)).concat();
+        assert!(without_report.ends_with("\nclusteros_mesh_healthy 0\n"), "{without_report}");
 
         // Debian has promtool only in the package of the server, so the tests use it where it is installed.
         if let Ok(mut promtool) = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn() {

@@ -258,6 +258,7 @@ mod tests {
         node.peers[0].version = Some("0.2.0".to_owned());
         node.peers[0].commit = Some("1a2b3c4".to_owned());
         node.peers[1].version = Some("0.1.0".to_owned());
+
         assert_eq!(
             status(&node, UnixTime::from_secs(1012), Time::ZERO),
             "node       node1\n\
@@ -306,6 +307,7 @@ mod tests {
         alone.gossip = [("alive".to_owned(), 1)].into();
         alone.asking = vec!["10.0.0.1:7946".to_owned(), "node1".to_owned()];
         alone.own.mode = "absent".to_owned();
+
         let text = status(&alone, UnixTime::EPOCH, Time::ZERO);
         assert!(text.ends_with(
             "wireguard  wg0 is not up: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
@@ -333,6 +335,7 @@ mod tests {
         first.gossip = [("alive".to_owned(), 1)].into();
         first.alone_since = Some(Time::from_secs(100));
         first.searching = true;
+
         let searching = "searching the networks of this host for nodes with the same cluster key, for 25s; a node of \
                          another network: 'node-agent join ADDRESS'\n";
         assert!(status(&first, UnixTime::EPOCH, Time::from_secs(125)).ends_with(&format!("\nalone      {searching}")));
@@ -363,6 +366,7 @@ mod tests {
     fn a_node_says_whether_it_is_in_the_mesh() {
         let mut node = document();
         assert_eq!(mesh(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
+
         node.peers[0].connected = false;
         assert_eq!(
             mesh(&node, false, Time::ZERO).unwrap_err(),
@@ -394,13 +398,13 @@ mod tests {
         let message = "10.42.126.0/24 is routed over eth0, which hides node2: take that away";
         assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), message);
         assert!(status(&node, UnixTime::EPOCH, Time::ZERO).contains(&format!("\noverlap    {message}\n")));
+
         clash.hides.clear();
         node.overlap = Some(clash);
-        assert!(
-            mesh(&node, true, Time::ZERO).is_ok()
-                && status(&node, UnixTime::EPOCH, Time::ZERO)
-                    .contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
-        );
+        let health = mesh(&node, true, Time::ZERO);
+        assert!(health.is_ok(), "{health:?}");
+        let text = status(&node, UnixTime::EPOCH, Time::ZERO);
+        assert!(text.contains("\noverlap    10.42.126.0/24 is routed over eth0, which "), "{text}");
 
         node.own.mode = "absent".to_owned();
         assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "wg0 is not up; run 'initctl restart wg0'");

@@ -266,11 +266,10 @@ mod tests {
     #[test]
     fn no_name_is_markup() {
         let text = svg(&every(), UnixTime::from_secs(1012));
-        assert!(
-            !text.contains("<script")
-                && text.contains("&lt;/title&gt;&lt;script&gt;alert(&#39;&amp;&#39;)&lt;/script&gt;")
-        );
-        assert!(!text.contains('\u{1b}'));
+
+        assert!(!text.contains("<script"), "{text}");
+        assert!(text.contains("&lt;/title&gt;&lt;script&gt;alert(&#39;&amp;&#39;)&lt;/script&gt;"), "{text}");
+        assert!(!text.contains('\u{1b}'), "{text}");
     }
 
     #[test]
@@ -278,8 +277,11 @@ mod tests {
         let mut one = document();
         one.peers.truncate(1);
         let peer = one.peers.remove(0);
+
         let alone = svg(&one, UnixTime::from_secs(1012));
-        assert!(alone.contains("<desc>No other node is known.</desc>") && alone.ends_with("</svg>\n"));
+        assert!(alone.contains("<desc>No other node is known.</desc>"), "{alone}");
+        assert!(alone.ends_with("</svg>\n"), "{alone}");
+
         one.peers = vec![peer; 3000];
         assert_eq!(svg(&one, UnixTime::from_secs(1012)).matches("<rect class=\"good\"").count(), 3000);
     }
@@ -288,12 +290,14 @@ mod tests {
     fn the_same_is_reported_as_json() {
         let all = every();
         let json = serde_json::to_value(Mesh::new(&all, UnixTime::from_secs(1012))).unwrap();
+
         assert_eq!(json["nodes"][0]["own"], true);
         assert_eq!(json["nodes"].as_array().unwrap().len(), 7);
         assert_eq!(
             json["edges"][0],
             serde_json::json!({"from": "node1", "to": "node2", "state": "connected", "why": null, "handshake_age": 12})
         );
+
         let states: Vec<_> =
             json["edges"].as_array().unwrap().iter().map(|edge| edge["state"].as_str().unwrap()).collect();
         assert_eq!(states, ["connected", "failed", "refused", "waiting", "silent", "connected"]);

@@ -96,6 +96,7 @@ pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
 /// Creates a file that only its owner can read. An existing file stays, and an incomplete one is removed.
 fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    // The caller reports the failed write, which says more than a failed removal.
     file.write_all(bytes).inspect_err(|_| drop(fs::remove_file(path)))
 }
 
@@ -120,25 +121,21 @@ fn entries(host: &Host) -> Vec<Entry> {
 
     // The key may have changed meanwhile.
     secrets::of_state(paths, &mut redactor);
+    entries.into_iter().map(|entry| cleaned(entry, &redactor)).collect()
+}
+
+/// The entry without secrets, and with a path that is safe in the archive.
+fn cleaned((path, content): Entry, redactor: &Redactor) -> Entry {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-@".contains(letter);
-    let clean = |(path, content): Entry| {
-        let path = format!("{DIRECTORY}/{}", redactor.redact(path.trim_start_matches('/')));
-        let path = path.chars().map(|letter| if is_plain(letter) { letter } else { '_' }).take(tar::MAX_PATH_BYTES);
-        (path.collect(), text::lines(&redactor.redact(&content)))
-    };
-    entries.into_iter().map(clean).collect()
+    let path = format!("{DIRECTORY}/{}", redactor.redact(path.trim_start_matches('/')));
+    let path = path.chars().map(|letter| if is_plain(letter) { letter } else { '_' }).take(tar::MAX_PATH_BYTES);
+    (path.collect(), text::lines(&redactor.redact(&content)))
 }
 
 /// node.yaml and the unit tables, as JSON. They are parsed, because comments and broken lines may hide secrets.
 fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redactor) -> Vec<Entry> {
-    let mut parse = |path: PathBuf| {
-        let bytes = files::read_bytes(&path).ok().flatten().unwrap_or_default();
-        redactor.add_assignments(&text::decode(&bytes).unwrap_or_default());
-        NodeYaml::parse(&bytes).config
-    };
-
-    let written = parse(paths.node_yaml());
-    let last_good = parse(paths.last_good_node_yaml());
+    let written = read_node_yaml(&paths.node_yaml(), redactor);
+    let last_good = read_node_yaml(&paths.last_good_node_yaml(), redactor);
     let effective = effective.unwrap_or(&written);
     let mut values = Vec::new();
     for (name, config) in [(None, &written), (None, &last_good), (Some("node.yaml".to_owned()), effective)] {
@@ -158,11 +155,22 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
         values.push((Some(name), table));
     }
 
-    let entry = |(name, mut value): (Option<String>, Value)| {
+    let mut entries = Vec::new();
+    for (name, mut value) in values {
+        // A value without a name only teaches the redactor its secrets.
         redactor.strip(&mut value);
-        Some((format!("configuration/{}.json", name?), format!("{value:#}\n")))
-    };
-    values.into_iter().filter_map(entry).collect()
+        if let Some(name) = name {
+            entries.push((format!("configuration/{name}.json"), format!("{value:#}\n")));
+        }
+    }
+    entries
+}
+
+/// Parses a node.yaml, and has `redactor` learn the secrets in its text.
+fn read_node_yaml(path: &Path, redactor: &mut Redactor) -> Config {
+    let bytes = files::read_bytes(path).ok().flatten().unwrap_or_default();
+    redactor.add_assignments(&text::decode(&bytes).unwrap_or_default());
+    NodeYaml::parse(&bytes).config
 }
 
 /// The outputs of the commands, which run at the same time.
@@ -177,28 +185,32 @@ fn commands(host: &Host, runs_k3s: bool) -> Vec<Entry> {
         all.extend(host.is_machine().then_some(("dmesg", &[][..])));
     }
 
-    let run = |program: &str, arguments: &[&str]| {
-        let is_own = program == "node-agent";
-        let mut command = Command::new(std::env::current_exe().ok().filter(|_| is_own).unwrap_or(program.into()));
-        if is_own && root != Path::new("/") {
-            command.arg("--root").arg(&root);
-        }
-
-        let content = match run::output(command.args(arguments), "", Instant::now() + COMMAND_TIMEOUT) {
-            Ok(Some(output)) if output.status.success() => output.out + &output.err,
-            Ok(Some(output)) => format!("{}{}{}\n", output.out, output.err, output.status),
-            Ok(None) => format!("no answer within {} s\n", COMMAND_TIMEOUT.as_secs()),
-            Err(error) => format!("unable to run it: {}\n", reason(&error)),
-        };
-        let words: Vec<&str> =
-            [program].into_iter().chain(arguments.iter().map(|word| word.trim_matches('-'))).collect();
-        (format!("commands/{}.txt", words.join("-")), content)
-    };
-
     thread::scope(|scope| {
-        let running: Vec<_> = all.iter().map(|(program, arguments)| scope.spawn(|| run(program, arguments))).collect();
+        let running: Vec<_> =
+            all.iter().map(|(program, arguments)| scope.spawn(|| run_command(&root, program, arguments))).collect();
         running.into_iter().filter_map(|thread| thread.join().ok()).collect()
     })
+}
+
+/// Runs one command, and returns its output as a file of the archive.
+fn run_command(root: &Path, program: &str, arguments: &[&str]) -> Entry {
+    let is_own = program == "node-agent";
+    let mut command = match std::env::current_exe() {
+        Ok(own) if is_own => Command::new(own),
+        _ => Command::new(program),
+    };
+    if is_own && root != Path::new("/") {
+        command.arg("--root").arg(root);
+    }
+
+    let content = match run::output(command.args(arguments), "", Instant::now() + COMMAND_TIMEOUT) {
+        Ok(Some(output)) if output.status.success() => output.out + &output.err,
+        Ok(Some(output)) => format!("{}{}{}\n", output.out, output.err, output.status),
+        Ok(None) => format!("no answer within {} s\n", COMMAND_TIMEOUT.as_secs()),
+        Err(error) => format!("unable to run it: {}\n", reason(&error)),
+    };
+    let words: Vec<&str> = [program].into_iter().chain(arguments.iter().map(|word| word.trim_matches('-'))).collect();
+    (format!("commands/{}.txt", words.join("-")), content)
 }
 
 /// The paths of the most recent logs.
@@ -226,6 +238,7 @@ fn tail(path: &Path) -> io::Result<String> {
     if !metadata.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
+
     let start = metadata.len().saturating_sub(MAX_FILE_BYTES);
     let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(start))?;

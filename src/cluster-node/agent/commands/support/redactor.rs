@@ -87,10 +87,15 @@ impl Redactor {
     pub(super) fn add_text(&mut self, secret: &str) {
         let secret = secret.trim();
         self.add_bytes(secret.as_bytes());
+
         let byte = |at| u8::from_str_radix(secret.get(at..at + 2)?, 16).ok();
         let hex: Option<Vec<u8>> = (0..secret.len()).step_by(2).map(byte).collect();
         let decoded = hex.or_else(|| Some(value::bytes(secret).ok()?.to_vec()));
-        self.add_bytes(&decoded.filter(|_| secret.len() >= MIN_BASE64_CHARS).unwrap_or_default());
+        if secret.len() >= MIN_BASE64_CHARS
+            && let Some(decoded) = decoded
+        {
+            self.add_bytes(&decoded);
+        }
     }
 
     /// Learns the values of the secret names in lines of `NAME=VALUE` or `NAME: VALUE`.
@@ -113,68 +118,17 @@ impl Redactor {
         match value {
             Value::Object(entries) => {
                 for (name, value) in entries {
-                    // A proxy's password may have a space, and its URL may lack the scheme.
-                    if name.ends_with("proxy") && value.as_str().is_some_and(|url| url.contains('@')) {
-                        self.strip(value);
-                        *value = REDACTED.into();
-                        continue;
-                    }
-
-                    for key in ["url", "heartbeat"].into_iter().filter(|_| name == "alerts") {
-                        value.get_mut(key).into_iter().for_each(|url| self.take(url));
-                    }
-                    // A message may name the server of the backups, so only the password in `to` is learnt.
-                    if let Some(to) = value.get_mut("to").filter(|_| name == "backup") {
-                        self.strip(to);
-                        *to = REDACTED.into();
-                    }
-                    // The query of a channel's URL may be a token.
-                    if let Some(url) = value.as_str().filter(|_| name == "channel").map(str::to_owned) {
-                        self.strip(value);
-                        url.split_once('?').into_iter().for_each(|(_, query)| self.add_text(query));
-                        *value = base::url::redacted(&url).into();
-                    }
-
-                    // The values of a unit's `secrets` are paths.
-                    if !is_secret_name(name) || has_unit_keys(value) {
-                        self.strip(value);
-                    } else if name != "secrets" {
-                        self.take(value);
-                    }
-
-                    if ["env", "wifi"].contains(&name.as_str()) && !value.is_string() && !has_unit_keys(value) {
-                        for_each_scalar(value, &mut |scalar| {
-                            let text = std::mem::replace(scalar, REDACTED.into());
-                            let is_secret = |text: &&str| text.len() >= WINDOW_BYTES && !text.starts_with('/');
-                            self.add_text(
-                                text.as_str().filter(is_secret).filter(|text| *text != REDACTED).unwrap_or_default(),
-                            );
-                        });
-                    }
-
-                    if let Some([program, arguments @ ..]) = value.as_array_mut().map(Vec::as_mut_slice)
-                        && COMMAND_KEYS.contains(&name.as_str())
-                    {
-                        let words = program.as_str().unwrap_or_default();
-                        if !words.rsplit('/').next().is_some_and(|name| OWN_PROGRAMS.contains(&name)) {
-                            arguments.fill(REDACTED.into());
-                        }
-                        // A whole command line in one word is a mistake that a bug report may well be about.
-                        if let Some((first, _)) = words.split_once(char::is_whitespace) {
-                            *program = format!("{first} {REDACTED}").into();
-                        }
-                    } else if value.is_string() && COMMAND_KEYS.contains(&name.as_str()) {
-                        *value = REDACTED.into();
-                    }
+                    self.strip_entry(name, value);
                 }
             }
             Value::Array(items) => {
                 let mut follows_flag = false;
                 for item in items {
-                    let is_flag = |word: &str| word.starts_with('-') && !word.contains('=') && is_secret_name(word);
-                    if std::mem::replace(&mut follows_flag, item.as_str().is_some_and(is_flag)) {
+                    let is_flag = item.as_str().is_some_and(is_secret_flag);
+                    if follows_flag {
                         self.take(item);
                     }
+                    follows_flag = is_flag;
                     self.strip(item);
                 }
             }
@@ -185,6 +139,60 @@ impl Redactor {
                 *text = self.redact(text);
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    /// Like [`Redactor::strip`], for the value of the key `name`.
+    fn strip_entry(&mut self, name: &str, value: &mut Value) {
+        // A proxy's password may have a space, and its URL may lack the scheme.
+        if name.ends_with("proxy") && value.as_str().is_some_and(|url| url.contains('@')) {
+            self.strip(value);
+            *value = REDACTED.into();
+            return;
+        }
+
+        if name == "alerts" {
+            for key in ["url", "heartbeat"] {
+                if let Some(url) = value.get_mut(key) {
+                    self.take(url);
+                }
+            }
+        }
+        // A message may name the server of the backups, so only the password in `to` is learnt.
+        if name == "backup"
+            && let Some(to) = value.get_mut("to")
+        {
+            self.strip(to);
+            *to = REDACTED.into();
+        }
+        // The query of a channel's URL may be a token.
+        if name == "channel"
+            && let Some(url) = value.as_str().map(str::to_owned)
+        {
+            self.strip(value);
+            if let Some((_, query)) = url.split_once('?') {
+                self.add_text(query);
+            }
+            *value = base::url::redacted(&url).into();
+        }
+
+        // The values of a unit's `secrets` are paths.
+        if !is_secret_name(name) || has_unit_keys(value) {
+            self.strip(value);
+        } else if name != "secrets" {
+            self.take(value);
+        }
+
+        if ["env", "wifi"].contains(&name) && !value.is_string() && !has_unit_keys(value) {
+            for_each_scalar(value, &mut |scalar| {
+                let text = std::mem::replace(scalar, REDACTED.into());
+                let is_secret = |text: &&str| text.len() >= WINDOW_BYTES && !text.starts_with('/');
+                self.add_text(text.as_str().filter(is_secret).filter(|text| *text != REDACTED).unwrap_or_default());
+            });
+        }
+
+        if COMMAND_KEYS.contains(&name) {
+            strip_command(value);
         }
     }
 
@@ -231,6 +239,27 @@ impl Redactor {
     }
 }
 
+/// Replaces the arguments of a unit's command, unless it runs one of [`OWN_PROGRAMS`].
+fn strip_command(value: &mut Value) {
+    if let Some([program, arguments @ ..]) = value.as_array_mut().map(Vec::as_mut_slice) {
+        let words = program.as_str().unwrap_or_default();
+        if !words.rsplit('/').next().is_some_and(|name| OWN_PROGRAMS.contains(&name)) {
+            arguments.fill(REDACTED.into());
+        }
+        // A whole command line in one word is a mistake that a bug report may well be about.
+        if let Some((first, _)) = words.split_once(char::is_whitespace) {
+            *program = format!("{first} {REDACTED}").into();
+        }
+    } else if value.is_string() {
+        *value = REDACTED.into();
+    }
+}
+
+/// Whether this is an option whose next argument is a secret.
+fn is_secret_flag(word: &str) -> bool {
+    word.starts_with('-') && !word.contains('=') && is_secret_name(word)
+}
+
 /// Whether this is the table of a unit, whose name may be anything.
 fn has_unit_keys(value: &Value) -> bool {
     value.get("exec").is_some()
@@ -270,37 +299,44 @@ fn looks_like_key(word: &str) -> bool {
 
 /// The values in `NAME=VALUE`, `NAME: VALUE`, `"NAME": "VALUE"`, `--NAME VALUE` and `Bearer VALUE`, for secret names.
 fn named_values(text: &str) -> Vec<Range<usize>> {
-    let value = |name: Range<usize>| {
-        let word = &text[name.clone()];
-        let after = &text[name.end..];
-        let is_scheme = ["Bearer", "Basic"].contains(&word);
-        if !after.starts_with(['=', ':', '"', ' ']) || !is_scheme && !is_secret_name(word) {
-            return None;
-        }
+    let names = words(text, |byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    names.filter_map(|name| value_after(text, name)).collect()
+}
 
-        let assigned = after.trim_start_matches(['"', ' ']).strip_prefix(['=', ':']);
-        let rest = assigned.or(after.strip_prefix(' ').filter(|_| is_scheme || word.starts_with("--")))?;
-        let rest = rest.trim_start_matches(' ');
-        let (rest, length) = match rest.strip_prefix(['"', '\'']) {
-            Some(quoted) => (quoted, closing_quote(quoted, rest.as_bytes()[0])),
-            // After a quoted name only a quoted value is text, and the JSON has to stay valid.
-            None if after.starts_with('"') => return None,
-            None => (rest, rest.find([' ', '\t', '\n', '"', '\\']).unwrap_or(rest.len())),
-        };
-        Some(text.len() - rest.len()..text.len() - rest.len() + length)
+/// The value that follows the word at `name`, if that word marks it as secret.
+fn value_after(text: &str, name: Range<usize>) -> Option<Range<usize>> {
+    let word = &text[name.clone()];
+    let after = &text[name.end..];
+    let is_scheme = ["Bearer", "Basic"].contains(&word);
+    if !after.starts_with(['=', ':', '"', ' ']) || !is_scheme && !is_secret_name(word) {
+        return None;
+    }
+
+    let rest = match after.trim_start_matches(['"', ' ']).strip_prefix(['=', ':']) {
+        Some(assigned) => assigned,
+        None if is_scheme || word.starts_with("--") => after.strip_prefix(' ')?,
+        None => return None,
     };
-    words(text, |byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte)).filter_map(value).collect()
+    let rest = rest.trim_start_matches(' ');
+    let (rest, length) = match rest.strip_prefix(['"', '\'']) {
+        Some(quoted) => (quoted, closing_quote(quoted, rest.as_bytes()[0])),
+        // After a quoted name only a quoted value is text, and the JSON has to stay valid.
+        None if after.starts_with('"') => return None,
+        None => (rest, rest.find([' ', '\t', '\n', '"', '\\']).unwrap_or(rest.len())),
+    };
+    Some(text.len() - rest.len()..text.len() - rest.len() + length)
 }
 
 /// The position of the first `quote` that is not escaped, or else of the end of the line.
 fn closing_quote(text: &str, quote: u8) -> usize {
     let mut is_escaped = false;
-    let is_end = |byte| {
-        let was_escaped = std::mem::replace(&mut is_escaped, false);
-        is_escaped = byte == b'\\' && !was_escaped;
-        byte == b'\n' || byte == quote && !was_escaped
-    };
-    text.bytes().position(is_end).unwrap_or(text.len())
+    for (at, byte) in text.bytes().enumerate() {
+        if byte == b'\n' || byte == quote && !is_escaped {
+            return at;
+        }
+        is_escaped = byte == b'\\' && !is_escaped;
+    }
+    text.len()
 }
 
 /// The passwords in URLs, or the user if there is no password: it may be a token.
@@ -316,7 +352,9 @@ fn credentials(text: &str) -> impl Iterator<Item = Range<usize>> {
 fn private_key_blocks(text: &str) -> impl Iterator<Item = Range<usize>> {
     text.match_indices("PRIVATE KEY-----").filter_map(|(at, mark)| {
         let start = at + mark.len();
-        text[..at].rsplit("-----").next()?.starts_with("BEGIN").then_some(())?;
+        if !text[..at].rsplit("-----").next()?.starts_with("BEGIN") {
+            return None;
+        }
         Some(start..start + text[start..].find("-----END")?)
     })
 }
@@ -357,19 +395,26 @@ mod tests {
             "exec": ["sh", "-c", "mysql -pone"], "stop": ["curl -u bob:two"], "finish": ["node-agent", "leave"],
             "health": {"probe": ["redis-cli", "-a", "three"]}, "env": {"WEBHOOK": "https://h.example/four"},
         });
+
         redactor.strip(&mut unit);
         let text = format!("{unit} {}", redactor.redact("posting to https://h.example/four"));
+
         assert!(["one", "two", "three", "four"].iter().all(|secret| !text.contains(secret)), "{text}");
-        assert!(text.contains("leave") && text.contains("redis-cli"), "{text}");
+        assert!(text.contains("leave"), "{text}");
+        assert!(text.contains("redis-cli"), "{text}");
     }
 
     #[test]
     fn the_secrets_of_a_channel_are_learned() {
         let mut redactor = Redactor::default();
         let mut upgrade = json!({"channel": "https://me:hunter2@h/c?sesame7"});
+
         redactor.strip(&mut upgrade);
         let text = format!("{upgrade} {}", redactor.redact("hunter2 and sesame7"));
-        assert!(!text.contains("hunter2") && !text.contains("sesame7") && text.contains("h/c"), "{text}");
+
+        assert!(!text.contains("hunter2"), "{text}");
+        assert!(!text.contains("sesame7"), "{text}");
+        assert!(text.contains("h/c"), "{text}");
     }
 
     #[test]
@@ -388,7 +433,9 @@ mod tests {
         redactor.add_public(id);
         let mut unit =
             json!({"exec": ["db", "--password", "hunter2", "-v"], "env": {"A": "b", "API_KEY": "correct horse"}});
+
         redactor.strip(&mut unit);
+
         let env = json!({"A": "[redacted]", "API_KEY": "[redacted]"});
         assert_eq!(unit, json!({"exec": ["db", "[redacted]", "[redacted]", "[redacted]"], "env": env}));
         assert_eq!(redactor.redact(&format!("{id} hunter2, correct horse")), format!("{id} [redacted], [redacted]"));

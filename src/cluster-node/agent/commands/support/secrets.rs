@@ -2,7 +2,7 @@
 //! is skipped: the archive is needed most on a broken node.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -21,6 +21,12 @@ const NODE_PASSWORD_PATH: &str = "/etc/rancher/node/password";
 /// The content of a small file. Container engines mount secrets as symbolic links, so links are followed.
 pub(super) fn read(path: &Path) -> Option<String> {
     Some(files::read(&fs::canonicalize(path).ok()?).ok()??.to_string())
+}
+
+/// The content of a JSON file; null if it is missing or damaged.
+fn read_json(path: &Path) -> Value {
+    let bytes = files::read_shared(path).ok().flatten().unwrap_or_default();
+    serde_json::from_slice::<Value>(&bytes).unwrap_or_default()
 }
 
 /// Learns the keys and tokens of a configuration, and what is derived from them.
@@ -51,16 +57,11 @@ pub(super) fn of_config(paths: &Paths, config: &Config, redactor: &mut Redactor)
 
 /// Learns the secrets of the node's state, of its tunnels, and of the environment.
 pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
-    let json = |path: PathBuf| {
-        let bytes = files::read_shared(&path).ok().flatten().unwrap_or_default();
-        serde_json::from_slice::<Value>(&bytes).unwrap_or_default()
-    };
-
-    for stored in [paths.membership(), paths.previous_membership()].map(json) {
+    for stored in [paths.membership(), paths.previous_membership()].map(|path| read_json(&path)) {
         ["key", "next"].iter().filter_map(|name| stored[name].as_str()).for_each(|key| redactor.add_text(key));
     }
     read(&paths.keyring()).unwrap_or_default().split('"').skip(1).step_by(2).for_each(|key| redactor.add_text(key));
-    redactor.add_text(json(paths.serf_json())["rpc_auth"].as_str().unwrap_or_default());
+    redactor.add_text(read_json(&paths.serf_json())["rpc_auth"].as_str().unwrap_or_default());
     redactor.add_text(&read(&paths.resolve(Path::new(NODE_PASSWORD_PATH))).unwrap_or_default());
 
     // A login shell may lack the variables with which the node was started.
@@ -78,7 +79,9 @@ pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
         tokio::time::timeout(COMMAND_TIMEOUT, dump).await.ok()?
     };
     for peer in runtime().ok().and_then(|runtime| runtime.block_on(dump)).into_iter().flat_map(|device| device.peers) {
-        peer.psk.is_some().then(|| redactor.add_bytes(peer.psk.bytes()));
+        if peer.psk.is_some() {
+            redactor.add_bytes(peer.psk.bytes());
+        }
     }
 }
 

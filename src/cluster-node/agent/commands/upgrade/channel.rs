@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use log::{info, warn};
 
-use super::channel_files::Channel;
+use super::channel_files::{self, Channel};
 use super::legacy_signers;
 use super::rollout::{self, Rollout, Scope, lock};
 use crate::upgrade::install::discard;
@@ -47,8 +47,8 @@ fn open_lock(host: &Host) -> Result<File, Failure> {
     lock::open(&path).map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))
 }
 
-/// Installs the release on all machines that lack it and are on, or on the `only` one, in spite of `wait`, the window
-/// and a bar.
+/// Installs the release on all running machines that lack it, or on the `only` one. It ignores `wait` and the window,
+/// and also installs a release that is blocked.
 pub fn install_now(host: &Host, without: &[String], only: Option<&str>) -> Result<(), Failure> {
     let paths = &host.paths;
     let single = open_lock(host)?;
@@ -122,7 +122,12 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
                 return print_text(&format!("{line}\n"));
             }
             Step::Sleep(_) => return outcome,
-            Step::Poll => outcome = keeper.poll(must_read)?.map_or(Ok(()), |cause| Err(failed(cause))),
+            Step::Poll => {
+                outcome = match keeper.poll(must_read)? {
+                    Some(cause) => Err(failed(cause)),
+                    None => Ok(()),
+                };
+            }
         }
 
         keeper.store()?;
@@ -202,7 +207,7 @@ impl Keeper<'_> {
         let Some(objection) = objection else { return Ok(claim) };
 
         // The copy includes its signature, and would hide a new one.
-        drop(std::fs::remove_file(path));
+        channel_files::remove_or_warn(&path);
         Err(PollError::Refused(format!("{name}: {objection}")))
     }
 

@@ -2,10 +2,10 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use log::info;
+use log::{info, warn};
 use nix::sys::statvfs::statvfs;
 
 use crate::upgrade::install::{Step, call};
@@ -41,6 +41,13 @@ fn unavailable(cause: Error) -> PollError {
     PollError::Unavailable(cause.to_string())
 }
 
+/// Removes a stored file, if it exists. A failure is only logged.
+pub(super) fn remove_or_warn(path: &Path) {
+    if let Err(error) = files::ignore_missing(fs::remove_file(path)) {
+        warn!("unable to remove {}: {}; check the disk", path.display(), reason(&error));
+    }
+}
+
 impl Channel<'_> {
     pub fn path(&self, claim: &Claim) -> PathBuf {
         self.paths.channel_files().join(format!("{}-{}.upgrade", claim.version, claim.architecture))
@@ -74,9 +81,8 @@ impl Channel<'_> {
 
     pub fn index(&self) -> Result<Vec<Listing>, PollError> {
         let mut bytes = Vec::new();
-        let index =
-            self.download(INDEX_NAME, MAX_INDEX_BYTES, OTHER_CONTENT, &mut bytes).and_then(|()| parse_index(&bytes));
-        index.map_err(unavailable)
+        self.download(INDEX_NAME, MAX_INDEX_BYTES, OTHER_CONTENT, &mut bytes).map_err(unavailable)?;
+        parse_index(&bytes).map_err(unavailable)
     }
 
     /// Whether the channel's file `name` still begins with the manifest of `copy`, which has the image's checksum.
@@ -100,7 +106,7 @@ impl Channel<'_> {
         {
             return Ok(claim);
         }
-        drop(fs::remove_file(self.path(&claim)));
+        remove_or_warn(&self.path(&claim));
 
         let incoming = self.paths.channel_files().join(INCOMING);
         let unwritable = |error: io::Error| PollError::Unavailable(self.unwritable(&error));
@@ -141,8 +147,8 @@ impl Channel<'_> {
         let path = self.path(claim);
         let upgrade = UpgradeFile { file: File::open(&path).ok()?, source: Source::new(path.clone().into()) };
         if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
-            log::warn!("{failure}");
-            drop(fs::remove_file(path));
+            warn!("{failure}");
+            remove_or_warn(&path);
             return None;
         }
         Some(upgrade)
@@ -152,6 +158,8 @@ impl Channel<'_> {
     pub fn keep_only<'a>(&self, kept: impl Iterator<Item = &'a Claim>) {
         let kept: Vec<PathBuf> = kept.map(|claim| self.path(claim)).collect();
         let others = files::entries(self.paths.channel_files()).filter(|entry| !kept.contains(&entry.path()));
-        others.for_each(|entry| drop(fs::remove_file(entry.path())));
+        for entry in others {
+            remove_or_warn(&entry.path());
+        }
     }
 }

@@ -34,15 +34,17 @@ pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Pl
 /// Names the older machines that need this file of a channel, if a key of another kind than Ed25519 has signed it.
 pub(super) fn objection(peers: &Peers<'_>, file: &File, claim: &Claim) -> Option<String> {
     signer(file).filter(|key| !is_ed25519(key))?;
-    let needs_it = |report: Report| {
-        let running = report.version.and_then(|text| text.parse::<Version>().ok());
-        report.architecture == claim.architecture && running.is_some_and(|running| running < claim.version)
-    };
 
     let verifiers = nodes::verifiers(peers.paths).ok()?;
     let mut names = [verifiers.older, verifiers.oldest].concat();
-    names.retain(|name| peers.ask(name, RemoteAction::Report).is_some_and(needs_it));
+    names.retain(|name| peers.ask(name, RemoteAction::Report).is_some_and(|report| needs(&report, claim)));
     (!names.is_empty()).then(|| advice(&names))
+}
+
+/// Whether the machine of `report` runs an older image of the architecture of `claim`.
+fn needs(report: &Report, claim: &Claim) -> bool {
+    let running = report.version.as_deref().and_then(|text| text.parse::<Version>().ok());
+    report.architecture == claim.architecture && running.is_some_and(|running| running < claim.version)
 }
 
 fn advice(names: &[String]) -> String {

@@ -31,6 +31,7 @@ pub fn upgrade(paths: &Paths, operand: &OsStr) -> Result<(), Failure> {
     let file = signing::by_agent(paths, file)?;
     install_image(paths, &file, false, &mut |transfer| meter.show(transfer))?;
     drop(meter);
+
     let new = file.claim()?.version;
     let old = RunningImage::read(paths).map(|image| image.version.to_string());
     print_text(&format!(

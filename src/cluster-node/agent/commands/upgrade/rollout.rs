@@ -85,9 +85,9 @@ pub(super) fn command(
     result.map_err(|stop| stop.failure)
 }
 
-/// Warns of a `doubt` about the release. Fails if the owner is at a terminal, and declines.
-fn confirm(doubt: &str) -> Result<(), Failure> {
-    log::warn!("{doubt}");
+/// Logs a `warning` about the release. Fails if the owner is at a terminal, and declines.
+fn confirm(warning: &str) -> Result<(), Failure> {
+    log::warn!("{warning}");
     match node::confirm("Install it all the same?") {
         Some(false) => Err(failed("no machine has soaked the release (nothing was changed)")),
         Some(true) | None => Ok(()),
@@ -158,9 +158,9 @@ impl Rollout<'_> {
                 Ok((plan, excused)) => {
                     let ledger = upgrade_state::ledger(paths).ledger;
                     if scope != Scope::All
-                        && let Some(doubt) = plan.doubt(&members, self.claims, &ledger, self.peers.orders_soak)
+                        && let Some(warning) = plan.doubt(&members, self.claims, &ledger, self.peers.orders_soak)
                     {
-                        confirm(&doubt)?;
+                        confirm(&warning)?;
                     }
                     return Ok((plan, excused));
                 }
@@ -234,9 +234,12 @@ impl Rollout<'_> {
             let event = match action {
                 Action::Ask(node, request) => {
                     if let RemoteAction::Install { version, .. } = &request
-                        && recorded.replace(node.clone()).as_ref() != Some(&node)
+                        && recorded.as_ref() != Some(&node)
                     {
-                        version.parse().iter().try_for_each(|version| self.begin_turn(&node, version, excused))?;
+                        recorded = Some(node.clone());
+                        if let Ok(version) = version.parse::<Version>() {
+                            self.begin_turn(&node, &version, excused)?;
+                        }
                     }
                     self.answer(&node, request, &mut meter)
                 }
@@ -293,11 +296,13 @@ impl Rollout<'_> {
         if let Some(url) = upgrade.source.shared_url().filter(|url| !is_proxied(paths, url)) {
             return Ok(url.to_owned());
         }
-        let file = upgrade.file.try_clone();
-        let url = file.and_then(|file| server::serve(file, own.address, &own.config.networking.interface));
-        url.map_err(|error| {
-            failed(format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
-        })
+        upgrade
+            .file
+            .try_clone()
+            .and_then(|file| server::serve(file, own.address, &own.config.networking.interface))
+            .map_err(|error| {
+                failed(format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
+            })
     }
 
     /// Like [`Peers::ask`]. `meter` shows the progress while the node installs, and ends its line afterwards.
@@ -321,19 +326,7 @@ impl Rollout<'_> {
         install_image(paths, upgrade, self.peers.soaks(), &mut move |transfer| meter.show(transfer))?;
 
         let started = Instant::now();
-        let announce = |drained: Option<String>| {
-            let drained = drained.map(|outcome| format!("{name}: {outcome} ({} s)", started.elapsed().as_secs()));
-            let others = if self.peers.orders_soak { "" } else { " All other nodes are done." };
-            let rest = match is_unattended {
-                true => String::new(),
-                false => format!(
-                    ", which ends this command.{others} To see the result, type here in some minutes: node-agent status"
-                ),
-            };
-            let last = format!("{name}: {version} is installed; this machine restarts now{rest}");
-            drained.into_iter().chain([last]).try_for_each(|line| Ok(print_line(&line)?))
-        };
-
+        let announce = |drained| self.announce_reboot(version, started, drained);
         drain_and_reboot(paths, &own.config, *is_unattended, announce).map_err(|cause| Stop {
             failure: failed(format!("{name}: {cause}; correct that, and run the same command again to go on")),
             cause,
@@ -343,5 +336,21 @@ impl Rollout<'_> {
         sleep(MAX_STOP_TIME);
         let minutes = MAX_STOP_TIME.as_secs() / 60;
         Err(failed(format!("{name}: it has not rebooted after {minutes} min; type: initctl reboot")).into())
+    }
+
+    /// Prints the outcome of this node's drain, which began at `started`, and the last line before its reboot.
+    fn announce_reboot(&self, version: &Version, started: Instant, drained: Option<String>) -> base::Result<()> {
+        let name = &self.peers.own.name;
+        let drained = drained.map(|outcome| format!("{name}: {outcome} ({} s)", started.elapsed().as_secs()));
+        let others = if self.peers.orders_soak { "" } else { " All other nodes are done." };
+        let rest = if self.peers.is_unattended {
+            String::new()
+        } else {
+            format!(
+                ", which ends this command.{others} To see the result, type here in some minutes: node-agent status"
+            )
+        };
+        let last = format!("{name}: {version} is installed; this machine restarts now{rest}");
+        drained.into_iter().chain([last]).try_for_each(|line| Ok(print_line(&line)?))
     }
 }

@@ -22,7 +22,7 @@ use upkeep::upgrade::ssh_signature::{NAMESPACE, armor, signed_data};
 const COPY: &str = "/var/lib/cluster-os/upgrade.part";
 
 /// Returns a signed copy, if `upgrade` is an unsigned local file and the owner has forwarded an agent. A download is
-/// never signed: anybody on its way could have replaced it.
+/// never signed, because an attacker on its path could have replaced it.
 pub(super) fn by_agent(paths: &Paths, upgrade: UpgradeFile) -> Result<UpgradeFile, Failure> {
     let is_unsigned = read_manifest(&upgrade.file).is_ok_and(|start| manifest::lacks_signature(&start))
         && signer(&upgrade.file).is_none();
@@ -32,7 +32,7 @@ pub(super) fn by_agent(paths: &Paths, upgrade: UpgradeFile) -> Result<UpgradeFil
 
     let name = &upgrade.source.name;
     let unwritable = |error: io::Error| refused(name, format!("unable to sign a copy in /var: {}", reason(&error)));
-    let (copy, length, sha512) = copy(paths, &upgrade.file).map_err(unwritable)?;
+    let UnsignedCopy { file: copy, length, sha512 } = copy(paths, &upgrade.file).map_err(unwritable)?;
 
     let logins = signers_of(&files::read_bytes(&paths.node_yaml()).ok().flatten().unwrap_or_default());
     let (key, signature) = ssh_agent::sign_to_blobs(&logins, &signed_data(NAMESPACE, &sha512))
@@ -43,12 +43,19 @@ pub(super) fn by_agent(paths: &Paths, upgrade: UpgradeFile) -> Result<UpgradeFil
     Ok(UpgradeFile { file: copy, ..upgrade })
 }
 
-/// Returns the copy, its length and its SHA-512.
-fn copy(paths: &Paths, mut from: &File) -> io::Result<(File, u64, Vec<u8>)> {
+/// A copy of an upgrade file, to which the signature is appended.
+struct UnsignedCopy {
+    file: File,
+    length: u64,
+    sha512: Vec<u8>,
+}
+
+fn copy(paths: &Paths, mut from: &File) -> io::Result<UnsignedCopy> {
     let mut copy = files::create_unnamed(&paths.resolve(Path::new(COPY)))?;
     let mut digest = Sha512::new();
     let mut buffer = vec![0; 1 << 16];
     let mut length = 0;
+
     loop {
         let count = from.read(&mut buffer)?;
         let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { break };
@@ -56,5 +63,5 @@ fn copy(paths: &Paths, mut from: &File) -> io::Result<(File, u64, Vec<u8>)> {
         copy.write_all(chunk)?;
         length += count as u64;
     }
-    Ok((copy, length, digest.finalize().to_vec()))
+    Ok(UnsignedCopy { file: copy, length, sha512: digest.finalize().to_vec() })
 }
