@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::event_loop::{Connection, EventLoop, Reloaded, map_for_socket, now};
+use crate::event_loop::{Connection, EventLoop, LeaveOn, Reloaded, map_for_socket, now};
 use crate::logger::timestamp;
 use crate::signals::Signal;
 use crate::sockets::Stream;
@@ -111,7 +111,7 @@ impl EventLoop {
             }
             // As in Serf, the output of a failed script is not sent as a response.
             let answers = outcome.failure.is_none() && !outcome.output.is_empty();
-            if let Some(key) = outcome.query.filter(|_| answers) {
+            if answers && let Some(key) = outcome.query {
                 self.deliver(Event::Respond { key, payload: outcome.output });
             }
         }
@@ -130,12 +130,12 @@ impl EventLoop {
     }
 
     pub(super) fn signal(&mut self, signal: Signal) {
-        let (interrupt, terminate) = self.resources.leaves;
         match signal {
             Signal::Child => self.advance_scripts(),
             Signal::Hangup => self.reload(),
             Signal::Counters => self.print_counters(),
             Signal::Interrupt | Signal::Terminate => {
+                let LeaveOn { interrupt, terminate } = self.resources.leaves;
                 let leaves = if signal == Signal::Interrupt { interrupt } else { terminate };
                 let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };
                 self.log(Level::Info, &format!("agent: Caught signal: {name}"));

@@ -13,7 +13,7 @@ use sys::socket::address::{addresses, source, transient};
 /// Serf's default port.
 pub const DEFAULT_PORT: u16 = 7946;
 
-/// Parses `ADDRESS`, `ADDRESS:DEFAULT_PORT`, `[ADDRESS]:DEFAULT_PORT` or `:DEFAULT_PORT`.
+/// Parses `ADDRESS`, `ADDRESS:PORT`, `[ADDRESS]:PORT` or `:PORT`. `port` is that of an address without one.
 fn parse(text: &str, port: u16) -> Option<SocketAddr> {
     if let Ok(address) = text.parse() {
         return Some(address);
@@ -53,10 +53,15 @@ pub fn find(text: &str, port: u16) -> Result<SocketAddr, LookupError> {
 pub fn advertised(bind: SocketAddr, advertise: Option<SocketAddr>) -> Option<SocketAddr> {
     let configured = advertise.filter(|address| !address.ip().is_unspecified());
     let port = advertise.map_or(bind.port(), |address| address.port());
-    configured.or_else(|| Some(bind).filter(|bind| !bind.ip().is_unspecified())).or_else(|| {
-        let found = default_source(bind.is_ipv6()).or_else(|| first(bind.is_ipv6()))?;
-        Some(SocketAddr::new(private(found).unwrap_or(found), port))
-    })
+    if configured.is_some() {
+        return configured;
+    }
+    if !bind.ip().is_unspecified() {
+        return Some(bind);
+    }
+
+    let found = default_source(bind.is_ipv6()).or_else(|| first(bind.is_ipv6()))?;
+    Some(SocketAddr::new(private(found).unwrap_or(found), port))
 }
 
 /// For a public IPv4 address, a private one of this host, on the same interface if possible. Tunnels and the networks
@@ -165,7 +170,11 @@ fn network(interface: &InterfaceAddress, v6: bool) -> Option<Network> {
     let mask = mask.as_sockaddr_in6()?.ip();
     // Link-local addresses are excluded: they need a scope id, which gossip does not transmit.
     let fits = v6 && interface.flags.contains(InterfaceFlags::IFF_MULTICAST) && !own.is_unicast_link_local();
-    let scope = if_nametoindex(interface.interface_name.as_str()).ok().filter(|_| fits)?;
+    if !fits {
+        return None;
+    }
+
+    let scope = if_nametoindex(interface.interface_name.as_str()).ok()?;
     let all = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, scope);
     Some(Network { own: own.into(), length: u128::from(mask).leading_ones() as u8, all: all.into() })
 }
@@ -186,6 +195,7 @@ mod tests {
         ] {
             assert_eq!(parse(text, 7946).unwrap().to_string(), address);
         }
+
         assert_eq!(find("localhost:1", 2), Ok("127.0.0.1:1".parse().unwrap()));
         assert_eq!(find("a:b", 1), Err(LookupError::Form));
     }

@@ -1,8 +1,10 @@
 //! Runs event handlers: `/bin/sh -c COMMAND`, one after another, with the same environment and input as in Serf.
 
 use std::collections::VecDeque;
+use std::ffi::OsString;
 use std::io::{self, ErrorKind, PipeReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStringExt;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Arc;
 
@@ -101,6 +103,7 @@ impl Scripts {
         if commands.is_empty() {
             return;
         }
+
         let event = Arc::new(event.clone());
         for command in commands {
             if self.waiting.len() >= MAX_QUEUED_SCRIPTS {
@@ -212,6 +215,7 @@ fn start(own: &LocalNode, job: &Job) -> io::Result<Running> {
     command.arg("-c").arg(&job.command).envs(environment(own, &job.event));
     command.stdin(Stdio::piped()).stdout(OwnedFd::from(writer.try_clone()?)).stderr(OwnedFd::from(writer));
     let mut child = command.spawn()?;
+
     let input = match child.stdin.take() {
         Some(pipe) => {
             nonblocking(&pipe)?;
@@ -229,38 +233,37 @@ fn nonblocking(fd: &impl AsFd) -> io::Result<()> {
 }
 
 /// Builds the environment of a script: variables about this node and the event.
-fn environment(own: &LocalNode, event: &Event) -> Vec<(String, std::ffi::OsString)> {
-    use std::os::unix::ffi::OsStringExt;
-    // An environment variable cannot contain NUL, so the value is truncated there.
-    let text = |name: &Name| {
-        let bytes = name.bytes().iter().copied().take_while(|byte| *byte != 0).collect();
-        std::ffi::OsString::from_vec(bytes)
-    };
-
+fn environment(own: &LocalNode, event: &Event) -> Vec<(String, OsString)> {
     let role = own.tags.get(&Name::from("role")).cloned().unwrap_or_default();
-    let mut all = vec![("SERF_SELF_NAME".to_owned(), text(&own.name)), ("SERF_SELF_ROLE".to_owned(), text(&role))];
+    let mut all =
+        vec![("SERF_SELF_NAME".to_owned(), variable(&own.name)), ("SERF_SELF_ROLE".to_owned(), variable(&role))];
     for (tag, value) in &own.tags {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         let upper = |byte: &u8| if fits(*byte) { char::from(byte.to_ascii_uppercase()) } else { '_' };
         let tag: String = tag.bytes().iter().map(upper).collect();
-        all.push((format!("SERF_TAG_{tag}"), text(value)));
+        all.push((format!("SERF_TAG_{tag}"), variable(value)));
     }
 
-    let mut put = |key: &str, value: std::ffi::OsString| all.push((key.to_owned(), value));
+    let mut put = |key: &str, value: OsString| all.push((key.to_owned(), value));
     match event {
         Event::Members { kind, .. } => put("SERF_EVENT", kind.as_str().into()),
         Event::User { ltime, name, .. } => {
             put("SERF_EVENT", "user".into());
-            put("SERF_USER_EVENT", text(name));
+            put("SERF_USER_EVENT", variable(name));
             put("SERF_USER_LTIME", ltime.to_string().into());
         }
         Event::Query { ltime, name, .. } => {
             put("SERF_EVENT", "query".into());
-            put("SERF_QUERY_NAME", text(name));
+            put("SERF_QUERY_NAME", variable(name));
             put("SERF_QUERY_LTIME", ltime.to_string().into());
         }
     }
     all
+}
+
+/// The value of an environment variable. It cannot contain NUL, so it is truncated there.
+fn variable(name: &Name) -> OsString {
+    OsString::from_vec(name.bytes().iter().copied().take_while(|byte| *byte != 0).collect())
 }
 
 /// Builds the input of a script: a line for each member, or the payload of the event.
@@ -358,11 +361,13 @@ mod tests {
             Script::read("user:a=yes 0123456 | head -n 2000; exit 3").unwrap(),
             Script::read("echo two").unwrap(),
         ]);
+
         for name in ["a", "b"] {
             let payload = vec![b'x'; 200_000];
             scripts.enqueue(&own(), &Event::User { ltime: 1, name: name.into(), payload, coalesce: false });
         }
         let outcomes = run(&mut scripts);
+
         let lengths: Vec<_> = outcomes.iter().map(|outcome| outcome.output.len()).collect();
         assert_eq!(lengths, [8192, 4, 4]);
         assert_eq!(outcomes[0].failure.as_deref(), Some("exit status: 3"));

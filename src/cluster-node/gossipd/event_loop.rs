@@ -14,7 +14,7 @@ use crate::kernel_rng::KernelRng;
 use crate::logger::Logger;
 use crate::resolver::Resolver;
 use crate::signals::Signals;
-use crate::sockets::{RpcListener, Stream, next_unreachable, receive};
+use crate::sockets::{Datagram, RpcListener, Stream, next_unreachable, receive};
 use base::Time;
 use base::logging::reason;
 use gossip::node::{ConnectionId, Event, Node};
@@ -39,12 +39,18 @@ pub(super) struct Connection {
     pub connecting: bool,
 }
 
+/// Which signals cause a graceful leave.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaveOn {
+    pub interrupt: bool,
+    pub terminate: bool,
+}
+
 /// The settings that a reload changes.
 #[derive(Debug)]
 pub struct Reloaded {
     pub level: Level,
-    /// Whether SIGINT and SIGTERM, respectively, cause a graceful leave.
-    pub leaves: (bool, bool),
+    pub leaves: LeaveOn,
     /// The node's tags; `None` if a tags file holds them.
     pub tags: Option<Tags>,
     /// The event handlers.
@@ -81,8 +87,7 @@ pub struct Resources {
     pub snapshot: Option<Snapshot>,
     pub keyring_file: Option<PathBuf>,
     pub tags_file: Option<PathBuf>,
-    /// Whether SIGINT and SIGTERM, respectively, cause a graceful leave.
-    pub leaves: (bool, bool),
+    pub leaves: LeaveOn,
     /// Reads the configuration again.
     pub reload: Box<dyn Fn() -> base::Result<Reloaded>>,
 }
@@ -261,6 +266,7 @@ impl EventLoop {
         let wait = &mut self.wait;
         wait.clear();
         let accepting = self.accept_paused_until.is_none();
+        let listeners: &[RpcListener] = if accepting { clients } else { &[] };
         let (reads, writes) = scripts.fds();
 
         Watched {
@@ -269,11 +275,7 @@ impl EventLoop {
             udp: wait.watch(udp.as_raw_fd(), true, false),
             broadcast: broadcast.as_ref().map(|socket| wait.watch(socket.as_raw_fd(), true, false)),
             tcp: accepting.then(|| wait.watch(tcp.as_raw_fd(), true, false)),
-            clients: clients
-                .iter()
-                .filter(|_| accepting)
-                .map(|clients| wait.watch(clients.fd(), true, false))
-                .collect(),
+            clients: listeners.iter().map(|listener| wait.watch(listener.fd(), true, false)).collect(),
             scripts: reads
                 .map(|fd| wait.watch(fd, true, false))
                 .into_iter()
@@ -349,15 +351,20 @@ impl EventLoop {
         }
 
         for _ in 0..MAX_BATCH {
-            let socket = self.resources.broadcast.as_ref().filter(|_| is_broadcast).unwrap_or(&self.resources.udp);
+            let socket = match &self.resources.broadcast {
+                Some(broadcast) if is_broadcast => broadcast,
+                _ => &self.resources.udp,
+            };
             match receive(socket, &mut self.buffer) {
-                Ok((count, from, asked)) => {
-                    let bytes = self.buffer.get(..count).unwrap_or_default();
+                Ok(Datagram { length, from, destination }) => {
+                    let bytes = self.buffer.get(..length).unwrap_or_default();
                     let refused = self.resources.node.refused();
                     self.resources.node.handle(now(), Event::Datagram { from, bytes }, &mut self.resources.rng);
                     // A sender without the key must neither change the source for a member, nor fill the table.
-                    if let Some(asked) = asked.filter(|_| self.resources.node.refused() == refused) {
-                        self.sources.note(from, asked, Instant::now());
+                    if let Some(destination) = destination
+                        && self.resources.node.refused() == refused
+                    {
+                        self.sources.note(from, destination, Instant::now());
                     }
                     self.perform_actions();
                 }

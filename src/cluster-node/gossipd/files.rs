@@ -35,12 +35,14 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32, temp_suffix: &str) -> io::R
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
     name.push(temp_suffix);
     let new = path.with_file_name(name);
-    // A temporary file from an earlier, failed call may have other permissions.
+    // A temporary file from an earlier, failed call may have other permissions. If it stays, the open below fails.
     drop(fs::remove_file(&new));
+
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
+
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
@@ -151,11 +153,14 @@ mod tests {
         let directory = scratch.path();
         let path = directory.join("keyring");
         let ring = ["AAAA", "BBBB"].map(|key| Zeroizing::new(key.to_owned()));
+
         let text = keyring(&ring);
         assert_eq!(text.as_str(), "[\n  \"AAAA\",\n  \"BBBB\"\n]");
+
         replace(&path, text.as_bytes(), 0o600, ".new").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(keys(&read(&path).unwrap().unwrap()).unwrap(), ring);
+
         assert_eq!(read(&directory.join("none")).unwrap(), None);
         let error = keys(b"\"AAAA\"").unwrap_err();
         assert_eq!(error.to_string(), "line 1, column 6: not a list of keys in base64");
@@ -167,11 +172,14 @@ mod tests {
         let directory = scratch.path();
         let path = directory.join("snapshot");
         fs::write(&path, "clock: 1\nclo").unwrap();
+
         let (mut snapshot, text) = Snapshot::open(&path).unwrap();
         assert_eq!(text, b"clock: 1\n");
+
         snapshot.apply(&SnapshotWrite::Append(b"clock: 2\n".to_vec())).unwrap();
         snapshot.apply(&SnapshotWrite::Sync(b"leave\n".to_vec())).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"clock: 1\nclock: 2\nleave\n");
+
         snapshot.apply(&SnapshotWrite::Rewrite(b"clock: 3\n".to_vec())).unwrap();
         snapshot.apply(&SnapshotWrite::Append(b"clock: 4\n".to_vec())).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"clock: 3\nclock: 4\n");

@@ -66,10 +66,12 @@ mod tests {
         let mut original = KernelRng::new();
         original.next();
         let mut copy = KernelRng { ..original };
+
         let mut first = [0; 12];
         let mut second = [0; 12];
         original.fill(&mut first);
         copy.fill(&mut second);
+
         assert_ne!(first, second);
     }
 }

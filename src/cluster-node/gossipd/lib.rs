@@ -31,7 +31,7 @@ use address::LookupError;
 use base::Context;
 use base::logging::reason;
 use event_handlers::{LocalNode, Script, Scripts};
-use event_loop::{EventLoop, Reloaded, Resources};
+use event_loop::{EventLoop, LeaveOn, Reloaded, Resources};
 use files::Snapshot;
 use gossip::Name;
 use gossip::node::{self, Event, Node, NodeConfig};
@@ -211,9 +211,8 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
     }))
 }
 
-/// Whether SIGINT and SIGTERM, respectively, cause a graceful leave.
-fn leaves(settings: &Settings) -> (bool, bool) {
-    (!settings.skip_leave_on_interrupt, settings.leave_on_terminate)
+fn leaves(settings: &Settings) -> LeaveOn {
+    LeaveOn { interrupt: !settings.skip_leave_on_interrupt, terminate: settings.leave_on_terminate }
 }
 
 /// Parses the address in an option, or looks up its host.

@@ -45,6 +45,7 @@ impl Logger {
             self.lost += 1;
             return;
         }
+
         let mut bytes = Vec::with_capacity(line.len() + 1);
         if self.lost > 0 {
             let lost = std::mem::take(&mut self.lost);
@@ -73,7 +74,10 @@ mod tests {
     fn a_line_has_the_format_of_serf_and_no_control_characters() {
         let line = Logger::new(Level::Err).write(Level::Info, "serf: a \x1b[31m\nb");
         let text = line.text.to_string();
+
         assert!(text.ends_with(" [INFO] serf: a ?[31m?b"), "{text}");
-        assert!(text.starts_with("20") && text.as_bytes()[4] == b'/' && text.as_bytes()[19] == b' ', "{text}");
+        assert!(text.starts_with("20"), "{text}");
+        assert_eq!(text.as_bytes()[4], b'/', "{text}");
+        assert_eq!(text.as_bytes()[19], b' ', "{text}");
     }
 }

@@ -50,20 +50,26 @@ pub fn help() -> String {
     let mut text = "usage: gossipd [OPTION...]\n\n\
                     Tracks the members of a cluster. Has the protocol and options of 'serf agent'.\n\n"
         .to_owned();
-    let mut row = |flag: &str, what: &str| {
-        // The description of a long option goes on the next line.
-        let gap = if flag.len() > 24 { format!("\n{:26}", "") } else { String::new() };
-        text += &format!("  {flag:<24}{gap} {what}\n");
-    };
-    EXTRA_OPTIONS.iter().for_each(|(flag, what)| row(flag, what));
-    flags().for_each(|key| row(&flag(key), parts(key).1));
-    row("-man", "print the man page, with the keys of files");
-    row("-version", "print the version");
+    for (flag, what) in EXTRA_OPTIONS {
+        text += &help_row(flag, what);
+    }
+    for key in flags() {
+        text += &help_row(&flag(key), parts(key).1);
+    }
+    text += &help_row("-man", "print the man page, with the keys of files");
+    text += &help_row("-version", "print the version");
+
     text.push('\n');
     for (signal, what) in SIGNALS {
         text += &format!("  {signal:<24} {what}\n");
     }
     text
+}
+
+/// The line of an option in `-help`. The description of a long option goes on the next line.
+fn help_row(flag: &str, what: &str) -> String {
+    let gap = if flag.len() > 24 { format!("\n{:26}", "") } else { String::new() };
+    format!("  {flag:<24}{gap} {what}\n")
 }
 
 /// The text of `-version`.

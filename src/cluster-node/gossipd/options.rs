@@ -162,33 +162,36 @@ fn is_set(key: &Setting, text: &str) -> bool {
 
 /// Converts a JSON value to the values of the matching option.
 fn texts(value: &Value, kind: ValueKind) -> Option<Vec<Zeroizing<String>>> {
-    let one = |value: &Value| match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(number) => Some(number.to_string()),
-        _ => None,
-    };
-
     let texts = match (kind, value) {
         (_, Value::Null) => Vec::new(),
         (ValueKind::Switch, Value::Bool(on)) => vec![on.to_string()],
-        (ValueKind::Many, Value::Array(items)) => items.iter().map(one).collect::<Option<_>>()?,
+        (ValueKind::Many, Value::Array(items)) => items.iter().map(scalar).collect::<Option<_>>()?,
         (ValueKind::Section, Value::Object(pairs)) => {
             let pair = |(key, value): (&String, &Value)| match value {
                 Value::Bool(on) => Some(format!("{key}={on}")),
-                value => one(value).map(|value| format!("{key}={value}")),
+                value => scalar(value).map(|value| format!("{key}={value}")),
             };
             pairs.iter().map(pair).collect::<Option<_>>()?
         }
         (ValueKind::Many, Value::Object(pairs)) => {
-            let pair = |(key, value): (&String, &Value)| one(value).map(|value| format!("{key}={value}"));
+            let pair = |(key, value): (&String, &Value)| scalar(value).map(|value| format!("{key}={value}"));
             pairs.iter().map(pair).collect::<Option<_>>()?
         }
         (ValueKind::Text, Value::Object(_) | Value::Bool(_)) => return None,
-        (ValueKind::Text, value) => vec![one(value)?],
+        (ValueKind::Text, value) => vec![scalar(value)?],
         _ => return None,
     };
 
     Some(texts.into_iter().map(Zeroizing::new).collect())
+}
+
+/// The text of a JSON string or number.
+fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
 }
 
 /// Prints `text`, and ignores errors.
@@ -224,7 +227,8 @@ mod tests {
         assert_eq!((settings.node.as_str(), settings.bind.as_str()), ("a", "127.0.0.1:7946"));
         assert_eq!(settings.tags.get("dc").map(String::as_str), Some("a=b"));
         assert_eq!((settings.join.len(), settings.profile, settings.serf.protocol), (2, swim::WAN, 4));
-        assert!(settings.replay && !settings.serf.rejoin);
+        assert!(settings.replay);
+        assert!(!settings.serf.rejoin);
         assert_eq!((settings.log_level, settings.retry_interval.as_secs()), (Level::Debug, 2));
         assert_eq!(settings.event_handlers, ["user:deploy=./a"]);
 
@@ -244,11 +248,15 @@ mod tests {
         let text = r#"{ "node_name": "node2", "bind": "0.0.0.0:7946", "advertise": "10.0.0.2:7946", "encrypt_key": "AAAA",
             "retry_join": ["10.0.0.1:7946"], "retry_interval": "2s", "rpc_addr": "127.0.0.1:7373", "rpc_auth": "62",
             "tags": { "v": "1" }, "profile": "lan", "log_level": "info", "leave_on_terminate": true, "protocol": 5 }"#;
+
         let mut settings = Settings::default();
         keys(&serde_json::from_str(text).unwrap(), &mut settings).unwrap();
+
         assert_eq!((settings.node.as_str(), settings.retry_join.len()), ("node2", 1));
         assert_eq!(settings.tags.get("v").map(String::as_str), Some("1"));
-        assert!(settings.leave_on_terminate && settings.rpc_auth.as_str() == "62");
+        assert!(settings.leave_on_terminate);
+        assert_eq!(settings.rpc_auth.as_str(), "62");
+
         for (text, cause) in [
             (r#"{"nodename": "a"}"#, "there is no key nodename"),
             (r#"{"tags": ["a"]}"#, "tags: it is not KEY=VALUE"),
@@ -270,6 +278,7 @@ mod tests {
             ]
         );
         assert!(parse_line("-syslog=false").unwrap().warnings.is_empty());
+
         let mut settings = Settings::default();
         let text = r#"{"statsd_addr": "10.0.0.1:8125", "statsite_addr": "10.0.0.1:8125", "enable_syslog": false}"#;
         keys(&serde_json::from_str(text).unwrap(), &mut settings).unwrap();

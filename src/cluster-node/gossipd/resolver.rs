@@ -17,6 +17,14 @@ const STACK_BYTES: usize = 128 << 10;
 /// The id of a lookup and its result.
 pub type Answer = (u64, Result<Vec<SocketAddr>, String>);
 
+/// A lookup that waits for a thread.
+#[derive(Debug)]
+struct Lookup {
+    id: u64,
+    host: String,
+    port: u16,
+}
+
 /// The lookups in progress, and the queued ones.
 #[derive(Debug)]
 pub struct Resolver {
@@ -25,7 +33,7 @@ pub struct Resolver {
     waker: UnixStream,
     woken: UnixStream,
     running: usize,
-    waiting: VecDeque<(u64, String, u16)>,
+    waiting: VecDeque<Lookup>,
 }
 
 impl Resolver {
@@ -52,31 +60,26 @@ impl Resolver {
         if self.waiting.len() >= MAX_QUEUED_LOOKUPS {
             return Some((id, Err("too many names to look up".to_owned())));
         }
-        self.waiting.push_back((id, host.to_owned(), port));
+        self.waiting.push_back(Lookup { id, host: host.to_owned(), port });
         self.start_lookups()
     }
 
     /// Starts threads for queued lookups. Returns the error of a lookup that could not be started.
     fn start_lookups(&mut self) -> Option<Answer> {
         while self.running < MAX_THREADS {
-            let (id, host, port) = self.waiting.pop_front()?;
+            let Lookup { id, host, port } = self.waiting.pop_front()?;
             let sender = self.sender.clone();
             let Ok(waker) = self.waker.try_clone() else {
                 return Some((id, Err("no descriptor is free".to_owned())));
             };
 
-            let look = move || {
-                let found = (host.as_str(), port).to_socket_addrs();
-                let found = found.map(Iterator::collect::<Vec<_>>).map_err(|error| {
-                    let text = error.to_string();
-                    format!("lookup {host}: {}", text.rsplit(": ").next().unwrap_or(&text))
-                });
+            let spawned = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
                 // The receiver is gone if the program is exiting.
-                drop(sender.send((id, found)));
+                drop(sender.send((id, look_up(&host, port))));
+                // If the socket is full, the loop wakes anyway.
                 drop((&waker).write(&[1]));
-            };
-
-            match thread::Builder::new().stack_size(STACK_BYTES).spawn(look) {
+            });
+            match spawned {
                 Ok(_) => self.running += 1,
                 Err(error) => return Some((id, Err(error.to_string()))),
             }
@@ -101,6 +104,13 @@ impl Resolver {
     }
 }
 
+fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+    (host, port).to_socket_addrs().map(Iterator::collect::<Vec<_>>).map_err(|error| {
+        let text = error.to_string();
+        format!("lookup {host}: {}", text.rsplit(": ").next().unwrap_or(&text))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::Resolver;
@@ -109,6 +119,7 @@ mod tests {
     fn an_address_needs_no_thread_and_a_name_comes_back() {
         let mut resolver = Resolver::new().unwrap();
         assert_eq!(resolver.resolve(1, "10.0.0.1", 7).unwrap().1.unwrap()[0].to_string(), "10.0.0.1:7");
+
         assert_eq!(resolver.resolve(2, "localhost", 7), None);
         let mut slots =
             [nix::poll::PollFd::new(std::os::fd::AsFd::as_fd(&resolver.woken), nix::poll::PollFlags::POLLIN)];

@@ -266,25 +266,27 @@ fn protocol(to: &mut Settings, text: &str) -> base::Result<()> {
 
 /// Sets a duration. As in Serf, zero stands for the default, so that no action repeats in a busy loop.
 fn time(to: &mut Duration, text: &str) -> base::Result<()> {
-    parse_duration(text).map(|duration| {
-        if !duration.is_zero() {
-            *to = duration
-        }
-    })
+    let duration = parse_duration(text)?;
+    if !duration.is_zero() {
+        *to = duration;
+    }
+    Ok(())
 }
 
 /// Sets a duration as `time` does, but to one second at least.
 fn pause(to: &mut Duration, text: &str) -> base::Result<()> {
-    time(to, text).map(|()| *to = (*to).max(Duration::from_secs(1)))
+    time(to, text)?;
+    *to = (*to).max(Duration::from_secs(1));
+    Ok(())
 }
 
 /// Sets a size. As in Serf, zero stands for the default.
 fn size(to: &mut usize, text: &str) -> base::Result<()> {
-    number(text).map(|number| {
-        if number != 0 {
-            *to = number
-        }
-    })
+    let bytes = number(text)?;
+    if bytes != 0 {
+        *to = bytes;
+    }
+    Ok(())
 }
 
 fn number(text: &str) -> base::Result<usize> {

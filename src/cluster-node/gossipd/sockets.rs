@@ -28,6 +28,7 @@ const MAX_SEGMENT_BYTES: u32 = 1220;
 /// Lets the packets of a TCP socket pass a path with a small MTU that drops ICMP. Both ends keep to the segment size,
 /// and accepted connections inherit the options.
 fn limit_segments(socket: &impl AsFd) {
+    // Failures are ignored: on any other path the connection works without these options.
     setsockopt(socket, sockopt::TcpMaxSeg, &MAX_SEGMENT_BYTES).unwrap_or_default();
     fragmentation::allow(socket).unwrap_or_default();
 }
@@ -78,21 +79,33 @@ pub fn next_unreachable(socket: &UdpSocket) -> nix::Result<Option<SocketAddr>> {
     let mut space = reply_source::with_control_space(cmsg_space!(libc::sock_extended_err, libc::sockaddr_in6));
     let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
     let found = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut space), flags)?;
+
     let errors = found.cmsgs()?.filter_map(|message| match message {
         ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _) => Some(error.ee_errno),
         _ => None,
     });
     let refused = errors.map(|errno| Errno::from_raw(errno.cast_signed())).any(|errno| errno == Errno::ECONNREFUSED);
-    Ok(found.address.filter(|_| refused).as_ref().and_then(peer))
+    if !refused {
+        return Ok(None);
+    }
+    Ok(found.address.as_ref().and_then(peer))
 }
 
-/// Receives a datagram. Returns its length, its sender and, if the socket has several addresses, the one that was asked.
-pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Option<IpAddr>)> {
+/// A datagram that was received into a buffer.
+pub struct Datagram {
+    pub length: usize,
+    pub from: SocketAddr,
+    /// The address to which it was sent, if the socket has several.
+    pub destination: Option<IpAddr>,
+}
+
+pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Datagram> {
     let mut parts = [IoSliceMut::new(buffer)];
     let mut space = reply_source::with_control_space(Vec::new());
     let found = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::empty())?;
     let from = found.address.as_ref().and_then(peer).ok_or(Errno::EAFNOSUPPORT)?;
-    Ok((found.bytes, from, found.cmsgs()?.find_map(|message| reply_source::destination(&message))))
+    let destination = found.cmsgs()?.find_map(|message| reply_source::destination(&message));
+    Ok(Datagram { length: found.bytes, from, destination })
 }
 
 /// The address of a peer without the scope id, which gossip does not transmit.

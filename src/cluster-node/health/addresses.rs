@@ -25,8 +25,8 @@ pub fn try_new(paths: &Paths, old: &[u8], new: &[u8], is_forced: bool) -> Result
     let has_new_url = url != old.alerts().url;
     let has_new_channel = new.upgrade().channel != old.upgrade().channel;
 
-    let post_failure = url.filter(|_| has_new_url).and_then(|url| post(paths, &url));
-    let channel_failure = has_new_channel.then(|| checks::channel(paths, &new)?.err()).flatten();
+    let post_failure = if has_new_url { url.and_then(|url| post(paths, &url)) } else { None };
+    let channel_failure = if has_new_channel { checks::channel(paths, &new).and_then(Result::err) } else { None };
     let failures = Vec::from_iter(post_failure.iter().chain(&channel_failure));
     failures.iter().try_for_each(|failure| print_text(&format!("warning: {failure}\n")))?;
 
@@ -65,7 +65,7 @@ impl Tried {
     }
 }
 
-/// Whether the test post to `url` has failed, and that has taken no post since.
+/// Whether the test post to `url` has failed, and no later post has arrived there.
 pub fn has_failed(paths: &Paths, url: &str) -> bool {
     let problems = appliance_status::read(paths).unwrap_or_default().problems;
     problems.iter().any(|finding| finding.kind == Kind::Alerts && finding.key == key(url))

@@ -27,7 +27,7 @@ pub(crate) fn finding(paths: &Paths, document: &Document, max_age: Duration) -> 
 
     let comparison = runtime().ok()?.block_on(peer_clocks::compare(paths, Some(document), ANSWER_TIMEOUT));
     let finding = comparison.finding();
-    // Without the file, the next health check asks again.
+    // The file is only a cache. If it is missing the next check asks again, and a stale one expires after `max_age`.
     if finding.is_some() {
         drop(std::fs::remove_file(file));
     } else if !comparison.peers.is_empty() {

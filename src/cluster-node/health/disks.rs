@@ -39,17 +39,19 @@ pub fn file_system(paths: &Paths, point: &str, is_essential: bool) -> Option<Fil
 /// Recent kernels set no flag when ext4 stops writing after an error. Only a write shows it, and that would wake a
 /// healthy disk, so ext4 gets one only after it has counted an error.
 fn has_aborted(path: &Path) -> bool {
-    let errors = |device: u64| {
-        let link = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
-        fs::read_to_string(Path::new("/sys/fs/ext4").join(link.file_name()?).join("errors_count")).ok()
-    };
     let probed = fs::metadata(path).and_then(|metadata| {
-        if errors(metadata.dev()).is_some_and(|count| count.trim() != "0") {
+        if ext4_error_count(metadata.dev()).is_some_and(|count| count.trim() != "0") {
             File::options().write(true).custom_flags(libc::O_TMPFILE).open(path)?;
         }
         Ok(())
     });
     probed.is_err_and(|error| matches!(error.raw_os_error(), Some(libc::EROFS | libc::EIO)))
+}
+
+/// The counter of errors as sysfs shows it; `None` unless the device has ext4.
+fn ext4_error_count(device: u64) -> Option<String> {
+    let link = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
+    fs::read_to_string(Path::new("/sys/fs/ext4").join(link.file_name()?).join("errors_count")).ok()
 }
 
 /// The file systems that take no writes, or are nearly full.

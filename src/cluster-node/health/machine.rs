@@ -47,9 +47,11 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 }
 
 pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let settings = config
-        .and_then(|config| upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths)))
-        .filter(|_| paths.is_machine());
+    let Some(config) = config else { return Vec::new() };
+    if !paths.is_machine() {
+        return Vec::new();
+    }
+    let settings = upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths));
     let Some(settings) = settings else { return Vec::new() };
 
     upgrade_state::scheduler(paths).findings(&settings, &upgrade_state::ledger(paths).ledger)
@@ -57,11 +59,13 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
 
 /// A key of node.yaml with which an expelled node can make a repair stick.
 pub(crate) fn repair_keys(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let config = config.filter(|_| paths.is_machine() && paths.expelled().exists());
-    let finding = config.and_then(|config| {
-        upkeep::settings::repair::leaked_key(config, &membership_file::read(&paths.membership()).ok()??)
-    });
-    Vec::from_iter(finding)
+    let Some(config) = config else { return Vec::new() };
+    if !paths.is_machine() || !paths.expelled().exists() {
+        return Vec::new();
+    }
+
+    let Ok(Some(membership)) = membership_file::read(&paths.membership()) else { return Vec::new() };
+    Vec::from_iter(upkeep::settings::repair::leaked_key(config, &membership))
 }
 
 #[cfg(test)]
@@ -81,9 +85,12 @@ mod tests {
             appliance_status::update(&paths, |status| status.disks = Some(disks)).unwrap();
             published(&paths, None).iter().map(Finding::to_string).collect::<Vec<_>>()
         };
+
         assert_eq!(warnings("/dev/sda"), ["this node is on /dev/sda now: reboot"]);
+
         fs::write(paths.resolve("/dev/sdb".as_ref()), "").unwrap();
         assert_eq!(warnings("/dev/sda"), ["this node is on /dev/sda now: take the stick out, and reboot"]);
+
         assert!(warnings("/dev/sdb").is_empty());
     }
 }

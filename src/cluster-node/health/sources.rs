@@ -10,7 +10,7 @@ use units::control::status::UnitStatus;
 /// Returns the findings of one part. Each health check runs it. The configuration is `None` if it does not load.
 type Source = fn(&Paths, Option<&Config>) -> Vec<Finding>;
 
-/// The health check begins with the first error, so causes stand before their effects.
+/// The health check begins with the first error, so causes are listed before their effects.
 const SOURCES: &[Source] = &[
     disks::file_systems,
     disks::smart,

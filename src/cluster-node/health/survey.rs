@@ -74,7 +74,10 @@ impl Survey {
 
             survey.add_clocks(paths, config, depth);
             if let Some(thread) = inspection {
-                let Inspection { kinds, findings } = thread.join().ok().filter(|_| has_api).unwrap_or_default();
+                let Inspection { kinds, findings } = match thread.join() {
+                    Ok(inspection) if has_api => inspection,
+                    _ => Inspection::default(),
+                };
                 survey.inspected = Some(kinds);
                 survey.findings.extend(findings);
             }
@@ -103,7 +106,7 @@ impl Survey {
             document.virtual_ip = k3s::virtual_ip::report::read(paths);
             document.system = image::state(paths);
 
-            // Without the configuration, a node gets the benefit of the doubt that it may be alone.
+            // If the configuration does not load, the node may be a bootstrap node, so being alone is no error.
             let is_bootstrap = config.ok().is_none_or(|config| config.discovery.bootstrap == Some(true));
             let reword = |it: Finding| Finding { text: paths.advice(&it.text), remedy: paths.advice(&it.remedy), ..it };
             findings.extend(node::health::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
@@ -124,8 +127,9 @@ impl Survey {
 
         if depth == Depth::Status || self.findings.iter().any(|finding| finding.kind == Kind::Clock) {
             let obstacle = config.and_then(|config| k3s::clock_obstacle(paths, config));
-            self.findings
-                .extend(obstacle.map(|message| Finding::from_message(Severity::Error, Kind::K3s, "clock", message)));
+            if let Some(message) = obstacle {
+                self.findings.push(Finding::from_message(Severity::Error, Kind::K3s, "clock", message));
+            }
         }
     }
 

@@ -49,7 +49,8 @@ pub(super) fn check(host: &Host, units: &[UnitStatus], stopped: &BTreeSet<&str>)
     // An image may have renamed the unit.
     let unit = units.iter().find(|unit| unit.name == "ssh");
     let renamed = || units.iter().filter_map(|unit| unit.pid).find(|pid| dropbear_of(*pid).is_ok());
-    let result = match unit.and_then(|unit| unit.pid).or_else(renamed) {
+    let pid = unit.and_then(|unit| unit.pid).or_else(renamed);
+    let result = match pid {
         _ if !has_keys => Err(format!("{AUTHORIZED_KEYS} has no key")),
         None => Err(format!("the unit ssh is {}", unit.map_or("missing", |unit| describe(unit.state)))),
         Some(pid) => await_greeting()
@@ -94,28 +95,41 @@ fn log_in_beside(pid: i32) -> io::Result<()> {
 /// Moves this thread into new namespaces, and into a private copy of [`KEY_DIRECTORY`].
 fn isolate() -> io::Result<()> {
     let directory = fs::metadata(KEY_DIRECTORY)?;
-    let read = |file: fs::DirEntry| {
-        let metadata = file.path().metadata().ok().filter(Metadata::is_file)?;
-        Some((file.path(), metadata, fs::read(file.path()).ok()?))
-    };
-    let originals = Vec::from_iter(files::entries(KEY_DIRECTORY).filter_map(read));
+    let originals = Vec::from_iter(files::entries(KEY_DIRECTORY).filter_map(|entry| KeyFile::read(entry.path())));
 
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWPID)?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
     mount(Some("tmpfs"), KEY_DIRECTORY, Some("tmpfs"), MsFlags::empty(), None::<&str>)?;
 
-    let imitate = |path: &Path, original: &Metadata| {
-        chown(path, Some(original.uid()), Some(original.gid()))?;
-        fs::set_permissions(path, original.permissions())
-    };
-    imitate(Path::new(KEY_DIRECTORY), &directory)?;
-    for (path, metadata, content) in originals {
+    copy_owner_and_mode(Path::new(KEY_DIRECTORY), &directory)?;
+    for KeyFile { path, metadata, content } in originals {
         fs::write(&path, content)?;
-        imitate(&path, &metadata)?;
+        copy_owner_and_mode(&path, &metadata)?;
     }
 
     // Relative paths stay in the copy, even if the real directory is removed meanwhile.
     std::env::set_current_dir(KEY_DIRECTORY)
+}
+
+/// A file of [`KEY_DIRECTORY`].
+struct KeyFile {
+    path: PathBuf,
+    metadata: Metadata,
+    content: Vec<u8>,
+}
+
+impl KeyFile {
+    /// `None` unless it is a regular file that can be read.
+    fn read(path: PathBuf) -> Option<KeyFile> {
+        let metadata = path.metadata().ok().filter(Metadata::is_file)?;
+        let content = fs::read(&path).ok()?;
+        Some(KeyFile { path, metadata, content })
+    }
+}
+
+fn copy_owner_and_mode(path: &Path, original: &Metadata) -> io::Result<()> {
+    chown(path, Some(original.uid()), Some(original.gid()))?;
+    fs::set_permissions(path, original.permissions())
 }
 
 /// A child that is killed and reaped when this value is dropped.

@@ -131,13 +131,21 @@ fn workloads(paths: &Paths, config: &Config, checks: &BTreeSet<Check>) -> Vec<(C
 }
 
 fn k3s_supply(host: &Host) -> Outcome {
+    if !host.is_machine() {
+        return None;
+    }
+
     let paths = &host.paths;
-    let lack = host.is_machine().then(|| k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths)))?;
+    let lack = k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths));
     Some(lack.or_else(|| k3s::built_in_refusal(paths)).map_or(Ok(()), Err))
 }
 
 fn kubernetes(paths: &Paths, config: &Config, unit: &UnitStatus) -> Outcome {
-    let condition = config.is_k3s_enabled().then(|| k3s::condition(paths, config, false))?;
+    if !config.is_k3s_enabled() {
+        return None;
+    }
+
+    let condition = k3s::condition(paths, config, false);
     match condition {
         Some(condition) if condition.off => None,
         Some(condition) if condition.ready == Some(true) && unit.state == UnitState::Up => Some(Ok(())),

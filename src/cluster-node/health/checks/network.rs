@@ -20,15 +20,19 @@ const MAX_TARGETS: usize = 32;
 const CHANNEL_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn address() -> Result<(), Finding> {
-    let is_local = |address: &IpAddr| match address {
-        IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local(),
-    };
     if addresses().iter().any(|(name, address)| name != "lo" && !is_local(address)) {
         return Ok(());
     }
     let remedy = "check the cable, the DHCP server and the card's driver";
     Err(Finding::error(Kind::Network, "it-has-no-address", "it has no address", remedy))
+}
+
+/// Whether the address is a loopback or link-local one.
+fn is_local(address: &IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local(),
+    }
 }
 
 /// A node without peers fails too: after a boot without a network it may know of none.
@@ -48,7 +52,11 @@ pub(super) fn peer(paths: &Paths) -> Result<(), Finding> {
 
 /// It does not apply to a node without a ready pod in the pod network.
 pub(super) fn pods(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
-    let (key, text) = match config.is_k3s_enabled().then(|| k3s::evidence::pod_addresses(paths, config))? {
+    if !config.is_k3s_enabled() {
+        return None;
+    }
+
+    let (key, text) = match k3s::evidence::pod_addresses(paths, config) {
         Ok(pods) if pods.is_empty() => return None,
         Ok(pods) if any_answers(None, pods.iter().copied()) => return Some(Ok(())),
         Ok(_) => ("no-pod-of-this-node-answers-a-ping", "no pod of this node answers a ping".to_owned()),
