@@ -30,11 +30,6 @@ impl Advertise {
         }
 
         let name = text.strip_suffix('.').unwrap_or(text);
-        let is_label = |label: &str| {
-            (1..=MAX_LABEL_BYTES).contains(&label.len())
-                && label.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_'))
-                && !label.starts_with('-')
-        };
         let last = name.rsplit('.').next().unwrap_or_default();
 
         // A number at the end is a mistyped address, and the resolver would read `10.1` as 10.0.0.1.
@@ -47,6 +42,12 @@ impl Advertise {
 
         Ok(Advertise::Name { name: text.to_owned(), address: None })
     }
+}
+
+fn is_label(label: &str) -> bool {
+    (1..=MAX_LABEL_BYTES).contains(&label.len())
+        && label.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_'))
+        && !label.starts_with('-')
 }
 
 impl Serialize for Advertise {
@@ -68,6 +69,7 @@ mod tests {
             assert_eq!(Advertise::parse(name), Ok(Advertise::Name { name: name.to_owned(), address: None }));
         }
         assert!(matches!(Advertise::parse("2001:db8::1"), Ok(Advertise::Address(_))));
+
         let long = "a".repeat(64);
         for wrong in
             ["10.0.0.300", "10.1", "10.0.0.1:7946", "a.example:1", "[::2]", "a..b", "a b", "", "localhost", &long]

@@ -37,8 +37,9 @@ impl Alerts {
 impl Config {
     pub fn alerts(&self) -> Alerts {
         let text = |key| self.alerts_value(key);
+        let url = if self.has_placeholder_for_alerts() { None } else { text("url") };
         Alerts {
-            url: text("url").filter(|_| !self.has_placeholder_for_alerts()).map(str::to_owned),
+            url: url.map(str::to_owned),
             heartbeat: text("heartbeat").map(str::to_owned),
             after: text("after").and_then(duration::parse).unwrap_or(DEFAULT_AFTER),
         }
@@ -77,6 +78,7 @@ pub(crate) fn set(config: &mut Config, key: &str, text: &str) -> Result<(), Inva
         "after" => return Err(Invalid::new("not a duration from 10s to 24h", "write one such as 5m")),
         _ => check_url(text)?,
     }
+
     let stored = config.roles.capabilities.as_ref().and_then(|all| all.get(KEY)?.as_object());
     let mut section: Map<String, Value> = stored.cloned().unwrap_or_default();
     section.insert(key.to_owned(), text.into());
@@ -104,6 +106,7 @@ mod tests {
     fn the_section_is_stored_where_older_versions_accept_it() {
         let written =
             b"alerts: {url: 'https://a/new'}\nroles: {capabilities: {alerts: {url: 'http://old', after: 1m}}}\n";
+
         let file = NodeYaml::parse(written);
         let alerts = file.config.alerts();
         assert_eq!((alerts.url.as_deref(), alerts.after.as_secs(), file.mistakes), (Some("https://a/new"), 60, vec![]));
@@ -119,10 +122,13 @@ mod tests {
             ["url: ntfy.sh/secret", "heartbeat: http://a/secret b", "url: http://a:secret", "after: 5", "after: 1s"]
         {
             let text = joined(&NodeYaml::parse(format!("alerts:\n  {line}\n").as_bytes()).mistakes);
-            assert!(text.starts_with("line 2: alerts.") && !text.contains("secret"), "{text}");
+            assert!(text.starts_with("line 2: alerts."), "{text}");
+            assert!(!text.contains("secret"), "{text}");
         }
+
         let read = |name: &str| (name == "NODE_ALERT_URL").then(|| "secret".to_owned());
         let text = NodeYaml::default().apply_environment(read).unwrap_err().concat();
-        assert!(text.starts_with("NODE_ALERT_URL: not an http") && !text.contains("secret"), "{text}");
+        assert!(text.starts_with("NODE_ALERT_URL: not an http"), "{text}");
+        assert!(!text.contains("secret"), "{text}");
     }
 }

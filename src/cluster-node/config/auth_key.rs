@@ -46,17 +46,20 @@ impl AuthKey {
         if let Some(body) = word.strip_prefix(PREFIX) {
             return decode(body).ok_or_else(|| Invalid::new("the join key is cut off or mistyped", DAMAGED_KEY_ADVICE));
         }
+
         // Without this check the rest of a join key could pass as base64, and the node would bootstrap another cluster.
         let has_body = (0..=PREFIX.len() + 1).filter_map(|start| word.get(start..)).any(|body| decode(body).is_some());
         if has_body || word.contains(PREFIX) {
             let cause = format!("a join key begins with '{PREFIX}', and has no quotes around it");
             return Err(Invalid::new(cause, DAMAGED_KEY_ADVICE));
         }
+
         let version =
             word.strip_prefix(UNVERSIONED_PREFIX).and_then(|rest| rest.split_once('.')).map(|(version, _)| version);
         if version.is_some_and(|version| version.parse::<u32>().is_ok()) {
             return Err(Invalid::new("the join key is of a newer version of node-agent", "upgrade this node"));
         }
+
         value::cluster_key(text).map(AuthKey::Cluster)
     }
 
@@ -124,8 +127,15 @@ pub fn to_gossip_key(key: Zeroizing<Vec<u8>>) -> Zeroizing<Vec<u8>> {
 fn decode(body: &str) -> Option<AuthKey> {
     let bytes = Zeroizing::new(URL_SAFE_NO_PAD.decode(body).ok()?);
     let (content, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-    let (length, rest) = content.split_first().filter(|_| checksum(content) == *sum)?;
-    let (gossip_key, token) = rest.split_at_checked(usize::from(*length)).filter(|_| matches!(length, 16 | 24 | 32))?;
+    if checksum(content) != *sum {
+        return None;
+    }
+
+    let (length, rest) = content.split_first()?;
+    if !matches!(length, 16 | 24 | 32) {
+        return None;
+    }
+    let (gossip_key, token) = rest.split_at_checked(usize::from(*length))?;
     let token = if token.is_empty() { None } else { Some(Token::parse(std::str::from_utf8(token).ok()?).ok()?) };
     Some(AuthKey::Join { gossip_key: Zeroizing::new(gossip_key.to_vec()), token })
 }
@@ -155,10 +165,12 @@ mod tests {
     fn a_join_key_keeps_its_format() {
         let key = AuthKey::Join { gossip_key: bytes(7, 32), token: Token::parse("secret").ok() };
         assert_eq!(key.text().as_str(), JOIN_KEY);
+
         let (first, second) = JOIN_KEY.split_at(40);
         for text in [JOIN_KEY.to_owned(), format!(" {first}\r\n  {second}\n")] {
             assert!(AuthKey::parse(&text) == Ok(key.clone()), "{text}");
         }
+
         for length in [16, 24, 32] {
             let key = AuthKey::Join { gossip_key: bytes(255, length), token: None };
             assert!(AuthKey::parse(&key.text()) == Ok(key));
@@ -172,6 +184,7 @@ mod tests {
         for end in PREFIX.len()..JOIN_KEY.len() {
             assert_eq!(cause(&JOIN_KEY[..end]), damaged);
         }
+
         for at in 0..JOIN_KEY.len() {
             let before = &JOIN_KEY[..at];
             let after = &JOIN_KEY[at + 1..];
@@ -196,11 +209,13 @@ mod tests {
         let configured = AuthKey::Cluster(bytes(7, 48));
         let for_invitation = |gossip_key, token| AuthKey::for_invitation(Some(configured.clone()), gossip_key, token);
         assert!(for_invitation(configured.gossip_key(), configured.token()) == configured);
+
         for (gossip_key, token) in
             [(bytes(8, 32), configured.token()), (configured.gossip_key(), Token::parse("new").ok())]
         {
             let key = AuthKey::parse(&for_invitation(gossip_key.clone(), token.clone()).text()).unwrap();
-            assert!(key.gossip_key() == gossip_key && key.token() == token);
+            assert!(key.gossip_key() == gossip_key, "another gossip key");
+            assert!(key.token() == token, "another token");
         }
     }
 }

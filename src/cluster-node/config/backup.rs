@@ -122,15 +122,20 @@ impl Destination {
             }
             None => (rest.split_once(':').filter(|(_, path)| !path.is_empty())?.0, "22"),
         };
-        let is_name = |name: &str| {
-            name.starts_with(|first: char| first != '-')
-                && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
-        };
 
-        login.split_once('@').filter(|(user, host)| is_name(user) && is_name(host))?;
+        let (user, host) = login.split_once('@')?;
+        if !is_name(user) || !is_name(host) {
+            return None;
+        }
         let port = number(port).filter(|port| *port > 0)?;
         Some(Destination::Sftp { location: location.to_owned(), login: login.to_owned(), port })
     }
+}
+
+/// Whether `name` can be a user or a host, and cannot be taken for an option.
+fn is_name(name: &str) -> bool {
+    name.starts_with(|first: char| first != '-')
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
 }
 
 /// `USER:PASSWORD` of a URL.
@@ -163,8 +168,11 @@ impl Config {
         if section.get("to").and_then(Value::as_str).is_some_and(|to| placeholders::is_in("backup.to", to)) {
             mistakes.push(("to", placeholders::invalid()));
         }
-        let mistakes = mistakes.into_iter().map(|(key, invalid)| Mistake::new(None, &format!("{KEY}.{key}"), invalid));
-        Some(Vec::from_iter(mistakes)).filter(|all| !all.is_empty()).map_or(Ok(backup), Err)
+
+        if mistakes.is_empty() {
+            return Ok(backup);
+        }
+        Err(mistakes.into_iter().map(|(key, invalid)| Mistake::new(None, &format!("{KEY}.{key}"), invalid)).collect())
     }
 }
 
@@ -180,16 +188,20 @@ struct Parser<'a> {
 
 impl Parser<'_> {
     fn value<T>(&mut self, key: &'static str, parse: impl FnOnce(&Value) -> Result<T, Invalid>) -> Option<T> {
-        let value = self.section.get(key).filter(|_| is_set(self.section, key))?;
-        parse(value).map_err(|invalid| self.mistakes.push((key, invalid))).ok()
+        if !is_set(self.section, key) {
+            return None;
+        }
+        match parse(self.section.get(key)?) {
+            Ok(parsed) => Some(parsed),
+            Err(invalid) => {
+                self.mistakes.push((key, invalid));
+                None
+            }
+        }
     }
 
     fn count(&mut self, key: &'static str, default: usize) -> usize {
-        let parse = |value: &Value| {
-            let count = number(text(value)?).filter(|count| *count <= MAX_KEPT);
-            count.ok_or_else(|| format!("not a whole number from 0 to {MAX_KEPT}").into())
-        };
-        self.value(key, parse).unwrap_or(default)
+        self.value(key, kept_count).unwrap_or(default)
     }
 }
 
@@ -216,6 +228,11 @@ fn text(value: &Value) -> Result<&str, Invalid> {
     text.ok_or_else(|| Invalid::new("not a text", "write one value, without brackets"))
 }
 
+fn kept_count(value: &Value) -> Result<usize, Invalid> {
+    let count = number::<usize>(text(value)?).filter(|count| *count <= MAX_KEPT);
+    count.ok_or_else(|| format!("not a whole number from 0 to {MAX_KEPT}").into())
+}
+
 fn schedule(text: &str) -> Result<Schedule, Invalid> {
     Schedule::parse(text).map_err(|(cause, _)| {
         Invalid::new(cause, format!("write \"MINUTE HOUR DAY MONTH WEEKDAY\", such as \"{DEFAULT_SCHEDULE}\""))
@@ -223,17 +240,24 @@ fn schedule(text: &str) -> Result<Schedule, Invalid> {
 }
 
 fn variables(value: &Value) -> Result<BTreeMap<String, String>, Invalid> {
-    let malformed = || Invalid::new("not variables with values", "write a line 'NAME: VALUE' for each");
-    let variable = |(name, value): (&String, &Value)| {
-        if name.is_empty() || !name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
-            return Err(malformed());
-        }
-        match RESERVED_VARIABLES.iter().find(|start| name.starts_with(**start)) {
-            Some(start) => Err(Invalid::new(format!("the backup sets {start}* itself"), "remove that variable")),
-            None => Ok((name.clone(), text(value).map_err(|_| malformed())?.to_owned())),
-        }
-    };
-    value.as_object().ok_or_else(malformed)?.iter().map(variable).collect()
+    let entries = value.as_object().ok_or_else(malformed_variables)?;
+    entries.iter().map(|(name, value)| variable(name, value)).collect()
+}
+
+/// Validates one entry of `backup.env`.
+fn variable(name: &str, value: &Value) -> Result<(String, String), Invalid> {
+    if name.is_empty() || !name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
+        return Err(malformed_variables());
+    }
+    if let Some(start) = RESERVED_VARIABLES.iter().find(|start| name.starts_with(**start)) {
+        return Err(Invalid::new(format!("the backup sets {start}* itself"), "remove that variable"));
+    }
+    let value = text(value).map_err(|_| malformed_variables())?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+fn malformed_variables() -> Invalid {
+    Invalid::new("not variables with values", "write a line 'NAME: VALUE' for each")
 }
 
 fn mount_points(value: &Value) -> Result<Vec<String>, Invalid> {
@@ -299,7 +323,8 @@ mod tests {
             for stored in [&stored_form(written.as_bytes()).unwrap()[..], rewritten.as_bytes()] {
                 let Backup { password, env, retention, .. } = settings(stored);
                 assert_eq!([password.as_str(), env["A"].as_str()], [secret.trim_matches('\''); 2]);
-                assert!(retention.days == 3 && tree::parse(stored).unwrap().get("backup").is_none());
+                assert_eq!(retention.days, 3);
+                assert_eq!(tree::parse(stored).unwrap().get("backup"), None);
             }
         }
     }
@@ -327,8 +352,10 @@ mod tests {
             let file = NodeYaml::parse(format!("{KEY}backup:\n  {line}\n{stored}").as_bytes());
             let text = joined(&file.mistakes);
 
-            assert!(text.starts_with("line 3: backup.") && !text.contains("ecret"), "{line}: {text}");
-            assert!(file.is_bootable() && file.config.backup().is_err(), "{line}");
+            assert!(text.starts_with("line 3: backup."), "{line}: {text}");
+            assert!(!text.contains("ecret"), "{line}: {text}");
+            assert!(file.is_bootable(), "{line}");
+            assert!(file.config.backup().is_err(), "{line}");
         }
 
         assert!(NodeYaml::parse(b"backup: {to: /mnt/a}").config.backup().is_err());
@@ -339,7 +366,8 @@ mod tests {
         for former in ["true", "nas", "[a]", "{enabled: true}", "{schedule: nightly}"] {
             let own = format!("{KEY}roles: {{capabilities: {{backup: {former}}}}}\n");
             let file = NodeYaml::parse(own.as_bytes());
-            assert!(file.mistakes.is_empty() && file.warnings.len() == 1, "{former}");
+            assert_eq!(file.mistakes, [], "{former}");
+            assert_eq!(file.warnings.len(), 1, "{former}");
             assert!(file.config.backup() == Ok(None));
 
             let merged = Layer::new("backup: {to: /mnt/a, password: b}").below(own.as_bytes()).unwrap();
@@ -353,12 +381,14 @@ mod tests {
             "backup: {to: 's3:https://a/YOUR-BUCKET', password: YOUR PASSWORD}\nalerts: {url: 'http://a/YOUR-TOPIC'}\n";
         let own = format!("{KEY}{own}");
         let config = NodeYaml::parse(own.as_bytes()).config;
-        assert!(config.backup().is_err() && config.alerts().url.is_none());
+        assert!(config.backup().is_err());
+        assert_eq!(config.alerts().url, None);
 
         let shared = Layer::new("backup: {to: /mnt/a, password: b}\nalerts: {url: 'http://a/b'}");
         for own in [own.as_bytes(), &stored_form(own.as_bytes()).unwrap()] {
             let merged = shared.below(own).unwrap();
-            assert!(settings(&merged).password == "b" && NodeYaml::parse(&merged).config.alerts().url.is_some());
+            assert_eq!(settings(&merged).password, "b");
+            assert!(NodeYaml::parse(&merged).config.alerts().url.is_some());
         }
     }
 

@@ -3,7 +3,7 @@
 
 use crate::reader::{Field, Fields, Reader};
 
-/// The setting `name` of the section `roles`. It has no value unless it has the form for which `is_ours` looks.
+/// The setting `name` of the section `roles`. It has no value unless `is_ours` accepts its form.
 pub(crate) fn setting<'a>(roles: &Field<'a>, name: &str, is_ours: impl Fn(&Field) -> bool) -> Field<'a> {
     let field = roles.child("capabilities").child(name);
     if is_ours(&field) { field } else { Field { node: None, ..field } }
@@ -11,7 +11,8 @@ pub(crate) fn setting<'a>(roles: &Field<'a>, name: &str, is_ours: impl Fn(&Field
 
 /// The field that sets the single value `name`. The top level takes precedence over the `stored` form.
 pub(crate) fn written<'a>(sections: &Fields<'a>, name: &str, stored: fn(&Field<'a>) -> Field<'a>) -> Field<'a> {
-    Some(sections.get(name)).filter(|field| field.node.is_some()).unwrap_or_else(|| stored(&sections.get("roles")))
+    let field = sections.get(name);
+    if field.node.is_some() { field } else { stored(&sections.get("roles")) }
 }
 
 /// A setting that is a section with at least one of these keys.
@@ -45,7 +46,9 @@ mod tests {
             assert!(matches!(&file.warnings[..], [one] if one.invalid.cause.starts_with("ignored")), "{entry}");
 
             let roles = &file.config.roles;
-            assert!(!roles.is_ephemeral() && roles.virtual_ip().is_none() && file.config.alerts().url.is_none());
+            assert!(!roles.is_ephemeral(), "{entry}");
+            assert_eq!(roles.virtual_ip(), None, "{entry}");
+            assert_eq!(file.config.alerts().url, None, "{entry}");
             assert!(NodeYaml::parse(file.config.text().unwrap().as_bytes()).config == file.config, "{entry}");
         }
     }

@@ -62,7 +62,8 @@ mod tests {
             "network:\n#roles:\n  mtu: many\n",
         ] {
             let found = mistakes(text);
-            assert!(!found.is_empty() && !found.contains('#'), "{text}: {found}");
+            assert!(!found.is_empty(), "{text}: {found}");
+            assert!(!found.contains('#'), "{text}: {found}");
         }
     }
 }

@@ -17,7 +17,9 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
 
     let mut lines_by_name: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (at, path) in new_paths.iter().enumerate() {
-        path.last().into_iter().for_each(|name| lines_by_name.entry(name).or_default().push(at));
+        if let Some(&name) = path.last() {
+            lines_by_name.entry(name).or_default().push(at);
+        }
     }
     // A section may have moved below another one.
     let line_of = |path: &[&str]| {
@@ -31,7 +33,10 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
     for (line, path) in old.lines().zip(key_paths(&old)) {
         pending.extend(comment_of(line).filter(|comment| !present.contains(comment)));
         if !path.is_empty() && !pending.is_empty() {
-            line_of(&path).map_or(&mut orphans, |at| placed.entry(at).or_default()).append(&mut pending);
+            match line_of(&path) {
+                Some(at) => placed.entry(at).or_default().append(&mut pending),
+                None => orphans.append(&mut pending),
+            }
         }
     }
     orphans.append(&mut pending);
@@ -42,10 +47,14 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
     let mut result = Zeroizing::new(String::new());
     for (at, line) in text.lines().enumerate() {
         let indent = " ".repeat(indentation(line));
-        placed.get(&at).into_iter().flatten().for_each(|comment| result.extend([&indent, *comment, "\n"]));
+        for comment in placed.get(&at).into_iter().flatten() {
+            result.extend([indent.as_str(), *comment, "\n"]);
+        }
         result.extend([line, "\n"]);
     }
-    orphans.iter().for_each(|comment| result.extend([*comment, "\n"]));
+    for comment in orphans {
+        result.extend([comment, "\n"]);
+    }
 
     // A line of a block scalar can look like a key.
     let is_same = tree::parse(result.as_bytes()).ok() == tree::parse(new).ok();
@@ -62,7 +71,8 @@ fn key_paths(text: &str) -> Vec<Vec<&str>> {
     let mut paths = Vec::new();
     for line in text.lines() {
         let is_entry = has_content(line) && !line.trim_start().starts_with('-');
-        let Some((key, _)) = line.split_once(':').filter(|_| is_entry) else {
+        let entry = if is_entry { line.split_once(':') } else { None };
+        let Some((key, _)) = entry else {
             paths.push(Vec::new());
             continue;
         };

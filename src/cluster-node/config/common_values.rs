@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::inherited::{self, get, remove, set};
@@ -60,7 +60,11 @@ pub fn added(shared: &[u8], own: &[u8], others: &[BTreeSet<String>]) -> Vec<u8> 
     let taken: String = common.iter().map(|(key, value)| format!(" {}", digest(key, value))).collect();
     let comment = if taken.is_empty() { taken } else { format!("{TAKEN}{taken}\n") };
 
-    let edited = tree::edit(shared, |file| common.into_iter().for_each(|(key, value)| set(file, key, value)));
+    let edited = tree::edit(shared, |file| {
+        for (key, value) in common {
+            set(file, key, value);
+        }
+    });
     edited.map_or_else(|_| shared.to_vec(), |edited| [comment.into_bytes(), edited].concat())
 }
 
@@ -74,10 +78,6 @@ fn taken(shared: &[u8]) -> String {
 pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
     let taken = taken(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
-    let differs = |own: &Value, shared: &Value| match own.as_object().zip(shared.as_object()) {
-        Some((own, shared)) => own.iter().any(|(name, value)| shared.get(name).is_some_and(|new| new != value)),
-        None => own != shared,
-    };
 
     let mut moved = chosen(own).into_iter().filter(|(key, value)| taken.contains(&digest(key, value)));
     let found = moved
@@ -85,11 +85,20 @@ pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
     found.map(|(key, _)| key)
 }
 
+/// Whether `shared` changes the value `own`. In a section, only the keys that both have are compared.
+fn differs(own: &Value, shared: &Value) -> bool {
+    match own.as_object().zip(shared.as_object()) {
+        Some((own, shared)) => own.iter().any(|(name, value)| shared.get(name).is_some_and(|new| new != value)),
+        None => own != shared,
+    }
+}
+
 /// The node.yaml `own` without the chosen values that the cluster.yaml `shared` has too, or has taken over and changed;
 /// `None` if there are none.
 pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
     let taken = taken(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
+
     let mut repeated = Vec::new();
     for (key, value) in chosen(own) {
         match (&value, get(&shared, key)) {
@@ -101,12 +110,20 @@ pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
                 let names = own.iter().filter(|(name, value)| shared.get(*name) == Some(value));
                 repeated.extend(names.map(|(name, _)| format!("{}.{name}", stored_key(key))));
             }
-            (own, shared) => repeated.extend((shared == Some(own)).then(|| stored_key(key))),
+            (own, Some(shared)) if shared == own => repeated.push(stored_key(key)),
+            _ => {}
         }
     }
+    if repeated.is_empty() {
+        return None;
+    }
 
-    let drop_all = |file: &mut Map<String, Value>| repeated.iter().for_each(|key| remove(file, key));
-    tree::edit(stored_form(own).as_deref().map_or(own, Vec::as_slice), drop_all).ok().filter(|_| !repeated.is_empty())
+    let edited = tree::edit(stored_form(own).as_deref().map_or(own, Vec::as_slice), |file| {
+        for key in &repeated {
+            remove(file, key);
+        }
+    });
+    edited.ok()
 }
 
 #[cfg(test)]
@@ -124,7 +141,8 @@ mod tests {
         let other = "time_zone: Asia/Tokyo\nalerts: {after: 1m, url: 'http://a/b'}\nnetwork: {ntp: first}\n";
         let first = added(b"", own.as_bytes(), &[digests(other.as_bytes()).into_iter().collect()]);
         let first = String::from_utf8(first).unwrap();
-        assert!(!first.contains("firewall") && !first.contains("address"), "{first}");
+        assert!(!first.contains("firewall"), "{first}");
+        assert!(!first.contains("address"), "{first}");
 
         let left = without(own.as_bytes(), first.as_bytes()).unwrap();
         let merged = |own: &[u8], shared: &str| NodeYaml::parse(&effective(own, Some(&Layer::new(shared))));
@@ -134,7 +152,9 @@ mod tests {
 
         let later = merged(&left, &first.replace("Tokyo", "Seoul").replace("first", "second").replace("/b", "/c"));
         assert_eq!(later.config.time_zone().as_deref(), Some("Asia/Seoul"));
-        assert!(later.network.ntp == ["second"] && later.config.alerts().url.is_some_and(|url| url.ends_with("/c")));
+        assert_eq!(later.network.ntp, ["second"]);
+        let url = later.config.alerts().url.unwrap();
+        assert!(url.ends_with("/c"), "{url}");
     }
 
     #[test]
@@ -152,6 +172,8 @@ mod tests {
     fn a_value_that_differs_keeps_overriding() {
         let left = without(COMMON.as_bytes(), b"alerts: {url: 'http://a/c', after: 1m}\ntime_zone: UTC\n").unwrap();
         let left = String::from_utf8(left).unwrap();
-        assert!(left.contains("http://a/b") && left.contains("Tokyo") && !left.contains("after"), "{left}");
+        assert!(left.contains("http://a/b"), "{left}");
+        assert!(left.contains("Tokyo"), "{left}");
+        assert!(!left.contains("after"), "{left}");
     }
 }

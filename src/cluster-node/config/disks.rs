@@ -52,7 +52,10 @@ pub(super) fn read(reader: &mut Reader, section: &Field) -> WantedDisks {
             format: reader.boolean(&keys.get("format")).unwrap_or(false),
         };
 
-        let Some(point) = point.filter(|_| reader.count() == mistakes) else { continue };
+        let Some(point) = point else { continue };
+        if reader.count() != mistakes {
+            continue;
+        }
         if reader.check(&field, fits(&point, &disk, &disks)).is_some() {
             disks.insert(point, disk);
         }
@@ -90,11 +93,7 @@ fn fits(point: &str, disk: &WantedDisk, earlier: &WantedDisks) -> Result<(), Inv
 /// Normalises a mount point. Fails if no disk may be mounted there.
 pub fn mount_point(text: &str) -> Result<String, Invalid> {
     let point = text.strip_suffix('/').unwrap_or(text);
-    let is_name = |part: &str| {
-        !matches!(part, "" | "." | "..")
-            && part.chars().all(|letter| letter.is_alphanumeric() || "._-".contains(letter))
-    };
-    if !point.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name)) {
+    if !point.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_path_component)) {
         return Err(Invalid::new("not a mount point", "write a path of letters, digits and ._-, such as /mnt/media"));
     }
 
@@ -111,6 +110,10 @@ pub fn mount_point(text: &str) -> Result<String, Invalid> {
     }
 
     Ok(point.to_owned())
+}
+
+fn is_path_component(part: &str) -> bool {
+    !matches!(part, "" | "." | "..") && part.chars().all(|letter| letter.is_alphanumeric() || "._-".contains(letter))
 }
 
 fn name(text: &str) -> Result<String, Invalid> {
@@ -147,6 +150,7 @@ mod tests {
             b"disks:\n  /data/: {label: no}\n  /var/lib/rancher/k3s/storage: {serial: 007, format: true}\n  \
               /mnt/a: {serial: 1e5, label: a}\n  /mnt/ab: {serial: 1e5, label: b}\n",
         );
+
         assert_eq!(joined(&file.mistakes), "");
         let disks = &file.config.disks;
         assert_eq!(disks["/data"].label.as_deref(), Some("no"));
@@ -178,6 +182,7 @@ mod tests {
         ] {
             let text = format!("disks:\n  /mnt/a: {{serial: A, label: a, format: true}}\n  {entry}\n");
             let file = NodeYaml::parse(text.as_bytes());
+
             let found = joined(&file.mistakes_in(Part::Disks));
             assert!(found.starts_with(&format!("line 3: {start}")), "{entry}: {found}");
             assert_eq!((file.mistakes.len(), file.config.disks.len()), (1, 1), "{entry}");

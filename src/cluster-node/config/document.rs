@@ -63,7 +63,7 @@ impl Node {
             Kind::Null => None,
             Kind::Scalar(text, _) => is_undecoded(text).then_some(self.line),
             Kind::List(items) => items.iter().find_map(Node::undecoded_line),
-            // The comment of an SSH key is a comment, too.
+            // The bytes may be in the comment of an SSH key, where they do no harm.
             Kind::Map(entries) => (entries.iter().filter(|entry| entry.key != ssh_keys::KEYS))
                 .find_map(|entry| is_undecoded(&entry.key).then_some(entry.line).or(entry.value.undecoded_line())),
         }
@@ -86,8 +86,14 @@ impl Document {
             Ok(root) => Document { root, unreadable: Vec::new(), mistakes: Vec::new() },
             Err(error) => Document::recover(&text, &error),
         };
-        for Entry { key, value, .. } in document.root.entries().iter().filter(|_| is_lossy) {
-            if let (Some(line), true) = (value.undecoded_line(), SECTIONS.contains(&key.as_str())) {
+        if !is_lossy {
+            return document;
+        }
+
+        for Entry { key, value, .. } in document.root.entries() {
+            if let Some(line) = value.undecoded_line()
+                && SECTIONS.contains(&key.as_str())
+            {
                 let invalid = Invalid::new("a value has a byte of another encoding", "save the file as UTF-8");
                 document.mistakes.push(Mistake::new(Some(line), key, invalid));
             }
@@ -112,20 +118,19 @@ impl Document {
             let length = good.len();
             let first = good.matches('\n').count() + 1;
             good.push_str(chunk);
-            // A stray word parses as a scalar, which no key could follow.
-            let parsed =
-                tree(&good).map(|root| Some(root).filter(|root| matches!(root.kind, Kind::Null | Kind::Map(_))));
+            let parsed = tree(&good);
 
             let name = chunk.lines().next().filter(|line| !line.starts_with([' ', '\t'])).and_then(section_of);
             let key = name.unwrap_or_default();
             let last = first + chunk.lines().count().saturating_sub(1);
 
             match parsed {
-                Ok(Some(root)) => {
+                Ok(root) if matches!(root.kind, Kind::Null | Kind::Map(_)) => {
                     document.root = root;
                     continue;
                 }
-                Ok(None) => {
+                // A stray word parses as a scalar, which no key could follow.
+                Ok(_) => {
                     let line = first + chunk.lines().position(has_content).unwrap_or_default();
                     let invalid = Invalid::new("not a key with a value", "write 'KEY: VALUE', or # before a comment");
                     document.mistakes.push(Mistake::new(Some(line), key, invalid));
@@ -148,7 +153,7 @@ impl Document {
             good.extend(chunk.matches('\n'));
         }
 
-        // Of a section that is there twice, neither is known to be the intended one.
+        // If a section is there twice, both are dropped: either may be the intended one.
         if let Kind::Map(entries) = &mut document.root.kind {
             entries.retain(|entry| !document.unreadable.contains(&entry.key.as_str()));
         }
@@ -191,6 +196,7 @@ pub(super) fn chunks(text: &str) -> Vec<&str> {
         has_keys |= is_key;
         offset += line.len();
     }
+
     let ends = starts.iter().skip(1).copied().chain([text.len()]);
     starts.iter().zip(ends).filter_map(|(start, end)| text.get(*start..end)).collect()
 }

@@ -60,7 +60,7 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
         }
     }
 
-    if let Some(conflict) = config.virtual_ip_conflict().filter(|_| !had_conflict) {
+    if !had_conflict && let Some(conflict) = config.virtual_ip_conflict() {
         mistakes.push(format!("NODE_VIRTUAL_IP or virtual_ip: {conflict}"));
     }
     if mistakes.is_empty() { Ok(changes) } else { Err(mistakes) }
@@ -69,14 +69,21 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
 /// Returns the variables in `names` that look misspelt, each with the likely intended name. Any other variable may
 /// belong to another program, as `NODE_ENV` does.
 pub fn misspelt(names: impl Iterator<Item = String>) -> Vec<(String, &'static str)> {
-    let known =
-        || VARIABLES.iter().map(|(name, _)| *name).chain(OTHER_VARIABLES).filter_map(|name| name.strip_prefix("NODE_"));
-    let meant = |name: String| {
-        let word = name.strip_prefix("NODE_").filter(|word| !known().any(|known| known == *word))?;
-        let near = nearest(word, known())?;
-        Some((name, near))
-    };
-    names.filter_map(meant).collect()
+    names.filter_map(|name| intended_name(&name).map(|intended| (name, intended))).collect()
+}
+
+/// The known name, without `NODE_`, that the variable `name` resembles; `None` if `name` is known itself.
+fn intended_name(name: &str) -> Option<&'static str> {
+    let word = name.strip_prefix("NODE_")?;
+    if known_names().any(|known| known == word) {
+        return None;
+    }
+    nearest(word, known_names())
+}
+
+/// The names of the variables that begin with `NODE_`, without that prefix.
+fn known_names() -> impl Iterator<Item = &'static str> {
+    VARIABLES.into_iter().map(|(name, _)| name).chain(OTHER_VARIABLES).filter_map(|name| name.strip_prefix("NODE_"))
 }
 
 /// Validates the value of one variable, and sets its key in `config`.
@@ -177,6 +184,7 @@ mod tests {
         };
         let lan = "discovery.lan".to_owned();
         let both = "discovery.bootstrap_peers discovery.lan".to_owned();
+
         assert_eq!(join("lan"), (lan, Some(true), String::new()));
         assert_eq!(join("lan,10.0.0.1 lan:7946").2, "10.0.0.1 lan:7946");
         assert_eq!(join("10.0.0.2"), (both, None, "10.0.0.2".to_owned()));
@@ -240,6 +248,7 @@ mod tests {
             ("NODE_ADVERTISE", "0.0.0.0"),
             ("NODE_SUBNET", "10.42.0.0/40"),
         ];
+
         assert_eq!(
             apply(&mut Config::default(), environment(&pairs)).unwrap_err(),
             [

@@ -32,7 +32,7 @@ impl Firewall {
     /// Whether it has a list of ports without that of SSH.
     pub fn closes_ssh(&self) -> bool {
         let allow = self.policy.as_ref().and_then(|policy| policy.allow.as_ref());
-        allow.is_some_and(|allow| !allow.iter().any(|ports| ports.includes(22, Protocol::Tcp)))
+        allow.is_some_and(|allow| !includes_ssh(allow))
     }
 
     /// The firewall for a section with a syntax error. The section may be a list of ports, so only SSH is open.
@@ -67,12 +67,19 @@ impl Firewall {
         let mut allow = list(reader, &keys.get("allow"), str::parse::<Ports>);
         let trust = list(reader, &keys.get("trust"), interface).unwrap_or_default();
 
-        let lacks_ssh = |allow: &&mut Vec<Ports>| !allow.iter().any(|ports| ports.includes(22, Protocol::Tcp));
-        if let Some(allow) = allow.as_mut().filter(lacks_ssh).filter(|_| reader.count() > before) {
+        let has_mistake = reader.count() > before;
+        if has_mistake
+            && let Some(allow) = &mut allow
+            && !includes_ssh(allow)
+        {
             allow.push(Ports::SSH);
         }
         Firewall { policy: Some(Policy { allow, trust }) }
     }
+}
+
+fn includes_ssh(allow: &[Ports]) -> bool {
+    allow.iter().any(|ports| ports.includes(22, Protocol::Tcp))
 }
 
 /// The valid entries of a list, which may also be written as one value or as one text with commas; `None` if the key
@@ -83,7 +90,10 @@ fn list<T, E: std::fmt::Display>(
     parse: fn(&str) -> Result<T, E>,
 ) -> Option<Vec<T>> {
     // An empty string is what an unset variable leaves in a template. It must not close SSH.
-    field.node.filter(|_| !field.scalar().is_some_and(|text| text.trim().is_empty()))?;
+    let is_blank = field.scalar().is_some_and(|text| text.trim().is_empty());
+    if field.node.is_none() || is_blank {
+        return None;
+    }
 
     let mut valid = Vec::new();
     for item in field.items() {
@@ -169,6 +179,7 @@ mod tests {
     fn the_template_of_the_disk_and_the_example_of_the_docs_allow_ssh() {
         let template = include_str!("../../../images/appliance/disk/config/node.yaml");
         assert_eq!(read(template), (Some("22".to_owned()), Vec::new()));
+
         let (_, example) = include_str!("../../docs/guide/firewall.md").split_once("```yaml\n").unwrap();
         let ports = "22 80 443 53/udp 30000-32767".to_owned();
         assert_eq!(read(example.split_once("```").unwrap().0), (Some(ports), Vec::new()));
@@ -188,6 +199,7 @@ mod tests {
         ] {
             assert_eq!(read(&format!("firewall:\n  allow: {list}\n")), (Some(ports.to_owned()), Vec::new()), "{list}");
         }
+
         let trust = section("firewall: {trust: [tailscale0, virbr*]}").0.policy.unwrap().trust;
         assert_eq!(trust, [Interface::Named("tailscale0".to_owned()), Interface::Prefixed("virbr".to_owned())]);
     }
@@ -222,7 +234,9 @@ mod tests {
             ("firewall: flase\n", "line 1: firewall: not keys with values; write "),
         ] {
             let (allow, mistakes) = read(text);
-            assert!(allow.is_none() && mistakes.len() == 1 && mistakes[0].starts_with(start), "{text}: {mistakes:?}");
+            assert_eq!(allow, None, "{text}");
+            assert_eq!(mistakes.len(), 1, "{text}: {mistakes:?}");
+            assert!(mistakes[0].starts_with(start), "{text}: {mistakes:?}");
         }
     }
 }

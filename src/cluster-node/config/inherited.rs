@@ -55,9 +55,9 @@ enum Source {
 impl Source {
     fn of(file: &Sections, key: &str, value: &Value) -> Option<Source> {
         match mark_of(file, key) {
-            None => {
-                (key == ALLOW && *value == only_ssh() || key == NTP && *value == IMAGE_NTP).then_some(Source::Image)
-            }
+            None if key == ALLOW && *value == only_ssh() => Some(Source::Image),
+            None if key == NTP && *value == IMAGE_NTP => Some(Source::Image),
+            None => None,
             Some(mark) => [Source::Invitation, Source::Shared].into_iter().find(|it| it.mark(value) == *mark),
         }
     }
@@ -150,7 +150,9 @@ pub(crate) fn end_stand_ins(file: &mut Sections) {
 
 /// Removes the entries that name versions of cluster.yaml, which a successor does not have.
 pub fn forget_versions(file: &mut Sections) {
-    [VERSION, KEYS_ORIGIN].iter().for_each(|entry| remove(file, &format!("{KEY}.{entry}")));
+    for entry in [VERSION, KEYS_ORIGIN] {
+        remove(file, &format!("{KEY}.{entry}"));
+    }
 }
 
 /// Gives a node.yaml the firewall, the settings of k3s, the virtual IP and the time server of `shared`, unless the owner
@@ -166,7 +168,9 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
         let is_offered = overlaps(&offered, &key);
         match Source::of(file, &key, &value) {
             Some(source) if is_offered || source == Source::Shared => remove(file, &key),
-            Some(Source::Invitation) => drop(marks.insert(key, Source::Invitation.mark(&value))),
+            Some(Source::Invitation) => {
+                marks.insert(key, Source::Invitation.mark(&value));
+            }
             None if key == ALLOW && (is_offered || mark_of(file, ALLOW).is_some()) => {
                 marks.insert(key, CHOSEN.into());
             }
@@ -240,7 +244,10 @@ pub fn get<'a>(map: &'a Sections, key: &str) -> Option<&'a Value> {
 
 /// Sets the value at a key with dots.
 pub fn set(map: &mut Sections, key: &str, value: Value) {
-    let Some((name, rest)) = key.split_once('.') else { return drop(map.insert(key.to_owned(), value)) };
+    let Some((name, rest)) = key.split_once('.') else {
+        map.insert(key.to_owned(), value);
+        return;
+    };
     let mut inner = map.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
     set(&mut inner, rest, value);
     map.insert(name.to_owned(), inner.into());
@@ -248,7 +255,10 @@ pub fn set(map: &mut Sections, key: &str, value: Value) {
 
 /// Removes a key, and the maps that this leaves empty.
 pub fn remove(map: &mut Sections, key: &str) {
-    let Some((name, rest)) = key.split_once('.') else { return drop(map.remove(key)) };
+    let Some((name, rest)) = key.split_once('.') else {
+        map.remove(key);
+        return;
+    };
     if let Some(inner) = map.get_mut(name).and_then(Value::as_object_mut) {
         remove(inner, rest);
         if inner.is_empty() {

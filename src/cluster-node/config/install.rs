@@ -47,7 +47,8 @@ mod tests {
 
         for word in ["true", "yes", "/dev/sda", "[erase]", "{erase: false}", "if-emty"] {
             let file = NodeYaml::parse(format!("install: {word}").as_bytes());
-            assert!(file.config.install.is_none() && !file.mistakes[0].invalidates(), "{word}");
+            assert_eq!(file.config.install, None, "{word}");
+            assert!(!file.mistakes[0].invalidates(), "{word}");
         }
         assert_eq!(NodeYaml::parse(&effective(b"", Some(&Layer::new("install: erase")))).config.install, None);
     }

@@ -69,13 +69,13 @@ impl Source {
         if is_url(text) {
             return Url::parse(text).map(|_| Source::Url(text.to_owned())).map_err(Invalid::from);
         }
-        match text.starts_with('/') {
-            true => Ok(Source::File(text.to_owned())),
-            false if text.contains(':') || text.split('/').any(|name| name == "..") => {
-                Err(Invalid::new("neither a URL nor a file of the partition config", remedy))
-            }
-            false => Ok(Source::Partition(text.to_owned())),
+        if text.starts_with('/') {
+            return Ok(Source::File(text.to_owned()));
         }
+        if text.contains(':') || text.split('/').any(|name| name == "..") {
+            return Err(Invalid::new("neither a URL nor a file of the partition config", remedy));
+        }
+        Ok(Source::Partition(text.to_owned()))
     }
 }
 
@@ -124,6 +124,7 @@ impl K3sBinary {
             reader.report(field, Invalid::new("not keys with values", "write source and sha256 below it"));
             return K3sBinary::PerArchitecture(Vec::new());
         }
+
         let keys = reader.fields(field, &[FIELDS, ARCHITECTURES].concat());
         let named = ARCHITECTURES.into_iter().filter(|name| keys.get(name).line.is_some());
         K3sBinary::PerArchitecture(
@@ -145,16 +146,23 @@ fn read_binary(reader: &mut Reader, field: &Field) -> Option<Binary> {
     let before = reader.count();
     let keys = reader.fields(field, &FIELDS);
     let source = reader.parsed(&keys.get("source"), Source::parse);
-    let sha256 = reader.parsed(&keys.get("sha256"), |text| {
-        // GitHub shows `sha256:` before the digits, and sha256sum the name of the file behind them.
-        let digits = text.strip_prefix("sha256:").unwrap_or(text).split_whitespace().next().unwrap_or_default();
-        let remedy = "copy them from the line for k3s in the release's sha256sum file";
-        Checksum::parse(digits).ok_or_else(|| Invalid::new("not 64 hexadecimal digits", remedy))
-    });
-    if reader.count() == before && (source.is_none() || sha256.is_none()) {
-        reader.report(field, Invalid::new("it needs both source and sha256", "add the missing one"));
+    let sha256 = reader.parsed(&keys.get("sha256"), parse_sha256);
+    if reader.count() != before {
+        return None;
     }
-    Some(Binary { source: source?, sha256: sha256? }).filter(|_| reader.count() == before)
+
+    let (Some(source), Some(sha256)) = (source, sha256) else {
+        reader.report(field, Invalid::new("it needs both source and sha256", "add the missing one"));
+        return None;
+    };
+    Some(Binary { source, sha256 })
+}
+
+fn parse_sha256(text: &str) -> Result<Checksum, Invalid> {
+    // GitHub shows `sha256:` before the digits, and sha256sum the name of the file behind them.
+    let digits = text.strip_prefix("sha256:").unwrap_or(text).split_whitespace().next().unwrap_or_default();
+    let remedy = "copy them from the line for k3s in the release's sha256sum file";
+    Checksum::parse(digits).ok_or_else(|| Invalid::new("not 64 hexadecimal digits", remedy))
 }
 
 #[cfg(test)]
@@ -176,8 +184,10 @@ mod tests {
             assert_eq!(binary.sha256.0, [10; 32]);
             Some(binary.source.to_string())
         };
+
         assert_eq!(shown("{source: 'https://me:secret@a/k3s', sha256: SUM}", "arm64").unwrap(), "https://me@a/k3s");
         assert_eq!(shown("{source: k3s, sha256: SUM  k3s}", "amd64").unwrap(), "k3s on the partition config");
+
         let mixed = "{amd64: {source: /a, sha256: CAPITALS}, arm64: {source: /b, sha256: 'sha256:SUM'}}";
         assert_eq!([shown(mixed, "amd64").unwrap(), shown(mixed, "arm64").unwrap()], ["/a", "/b"]);
         assert_eq!(shown("{arm64: {source: /b, sha256: SUM}}", "amd64"), None);
@@ -202,8 +212,10 @@ mod tests {
         ] {
             let file = parse(value);
             let text = joined(&file.mistakes_in(Part::K3sBinary));
-            assert!(text.contains(cause) && !text.contains("secret"), "{value}: {text}");
-            assert!(file.k3s_binary.of("amd64").is_none() && file.mistakes_in(Part::Node).is_empty(), "{value}");
+            assert!(text.contains(cause), "{value}: {text}");
+            assert!(!text.contains("secret"), "{value}: {text}");
+            assert!(file.k3s_binary.of("amd64").is_none(), "{value}");
+            assert_eq!(file.mistakes_in(Part::Node), [], "{value}");
         }
     }
 }

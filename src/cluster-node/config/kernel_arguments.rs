@@ -62,6 +62,7 @@ mod tests {
         for value in ["console=ttyS1,9600  memmap=4K$1G", "\n- console=ttyS1,9600\n- memmap=4K$1G"] {
             assert_eq!(parse(value).config.kernel_arguments, ["console=ttyS1,9600", "memmap=4K$1G"]);
         }
+
         for value in [
             "panic=0",
             "clusteros.trial",

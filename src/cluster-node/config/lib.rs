@@ -1,7 +1,7 @@
 //! `node.yaml`: parses the file once, into typed values and typed mistakes. The crate is pure.
 //!
 //! `network:`, `login:`, `firewall:`, `disks:` and `k3s_binary:` stand alone: a mistake in one leaves the node in its
-//! cluster, and a mistake elsewhere leaves them in force. That holds for a syntax error, too.
+//! cluster, and they still apply after a mistake elsewhere. That holds for a syntax error, too.
 #![forbid(unsafe_code)]
 // This runs on a machine before PID 1, where a panic would end the boot.
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
@@ -114,9 +114,10 @@ impl NodeYaml {
         }
 
         let login = Login::read(reader, &sections.get("login"));
-        let firewall = match unreadable.contains(&"firewall") {
-            true => Firewall::unreadable(),
-            false => Firewall::read(reader, &sections.get("firewall")),
+        let firewall = if unreadable.contains(&"firewall") {
+            Firewall::unreadable()
+        } else {
+            Firewall::read(reader, &sections.get("firewall"))
         };
 
         let warnings = warnings::find(&reader::Field::root(root), &config, &login, backup_warnings);
@@ -158,34 +159,38 @@ impl NodeYaml {
 
     /// The mistake of a file without a key; `None` if it has one, or if the key is already reported as invalid.
     pub fn missing_key(&self) -> Option<Mistake> {
-        let is_reported = |mistake: &Mistake| {
-            let keys = ["cluster", "cluster.auth_key", "discovery.encrypt_key"];
-            mistake.invalidates() && (keys.contains(&mistake.key.as_str()) || mistake.key.is_empty())
-        };
         let has_key = self.config.cluster.auth_key.is_some() || self.config.discovery.encrypt_key.is_some();
-        (!has_key && !self.mistakes.iter().any(is_reported)).then(|| {
-            let invalid = Invalid::new("there is no auth_key below cluster", value::KEY_ADVICE);
-            Mistake::new(self.auth_key_line, "cluster.auth_key", invalid)
-        })
+        if has_key || self.mistakes.iter().any(may_hide_key) {
+            return None;
+        }
+        let invalid = Invalid::new("there is no auth_key below cluster", value::KEY_ADVICE);
+        Some(Mistake::new(self.auth_key_line, "cluster.auth_key", invalid))
     }
 
     /// Overrides keys by variables; see [`environment::apply`]. A mistake in an overridden key no longer counts.
     pub fn apply_environment(&mut self, read: impl Fn(&str) -> Option<String>) -> Result<Vec<Change>, Vec<String>> {
         let had_conflict = self.config.has_two_first_servers();
         let changes = environment::apply(&mut self.config, &read)?;
+
         let is_set = |variable| read(variable).is_some_and(|value| !value.trim().is_empty());
         let is_overridden = |key: &str| environment::VARIABLES.iter().any(|(name, own)| *own == key && is_set(name));
         let has_conflict = self.config.has_two_first_servers();
-        self.mistakes.retain(|mistake| match mistake.invalid == node::two_first_servers() {
-            true => has_conflict,
-            false => !is_overridden(&mistake.key),
+        self.mistakes.retain(|mistake| {
+            if mistake.invalid == node::two_first_servers() { has_conflict } else { !is_overridden(&mistake.key) }
         });
+
         if has_conflict && !had_conflict {
             let cause = "`expect` (NODE_EXPECT) and `bootstrap` (NODE_BOOTSTRAP=true) exclude each other";
             self.mistakes.push(Mistake::new(None, "discovery.expect", Invalid::new(cause, "remove one")));
         }
         Ok(changes)
     }
+}
+
+/// Whether this mistake may be why the file has no cluster key.
+fn may_hide_key(mistake: &Mistake) -> bool {
+    let keys = ["cluster", "cluster.auth_key", "discovery.encrypt_key"];
+    mistake.invalidates() && (keys.contains(&mistake.key.as_str()) || mistake.key.is_empty())
 }
 
 #[cfg(test)]
@@ -220,6 +225,7 @@ mod tests {
              level: info\ncluster:\n  name: home\n  region: eu\n  datacenter: dc1\n  auth_key: {KEY}\n  election_mode: auto\n\
              k3s: {{server: {{disable: [traefik], debug: true}}}}\nnetwork: {{address: 10.0.0.2/24, vlan: 7}}\n"
         ));
+
         assert_eq!(config.discovery.bootstrap_peers, ["10.0.0.1:7946"]);
         assert_eq!(config.networking.endpoints, ["203.0.113.7:51820".parse().unwrap()]);
         assert_eq!(config.k3s.server["debug"], true);
@@ -341,7 +347,8 @@ mod tests {
             "login: {password_hash: KEY, ssh_authorized_keys: KEY}",
         ] {
             let message = joined(&parse(&text.replace("KEY", KEY)).mistakes);
-            assert!(!message.is_empty() && !message.contains("a2tr"), "{text}: {message}");
+            assert!(!message.is_empty(), "{text}: {message}");
+            assert!(!message.contains("a2tr"), "{text}: {message}");
         }
     }
 
@@ -365,10 +372,12 @@ mod tests {
             "some words",
         ] {
             let file = around(broken);
-            assert!(file.mistakes.len() == 1 && file.mistakes[0].part == Part::Node, "{broken}: {:?}", file.mistakes);
+            assert_eq!(file.mistakes.len(), 1, "{broken}: {:?}", file.mistakes);
+            assert_eq!(file.mistakes[0].part, Part::Node, "{broken}: {:?}", file.mistakes);
             assert!((6..=8).contains(&file.mistakes[0].line.unwrap()), "{broken}: {:?}", file.mistakes);
             assert_eq!((file.network.links.len(), file.login.keys.len()), (1, 1), "{broken}");
-            assert!(file.config.cluster.auth_key.is_some() && file.config.roles.k3s.is_none(), "{broken}");
+            assert!(file.config.cluster.auth_key.is_some(), "{broken}");
+            assert_eq!(file.config.roles.k3s, None, "{broken}");
         }
 
         let file = around("\tntp: 192.168.1.1");
@@ -376,7 +385,9 @@ mod tests {
             joined(&file.mistakes),
             "line 6: network: the line is indented with a tab; write spaces in its place"
         );
-        assert!(file.is_partial && file.network.links.is_empty() && file.login.keys.len() == 1);
+        assert!(file.is_partial);
+        assert_eq!(file.network.links, []);
+        assert_eq!(file.login.keys.len(), 1);
     }
 
     #[test]
@@ -391,11 +402,14 @@ mod tests {
             assert_eq!(file.firewall.policy.as_ref().unwrap().allow, Some(vec![Ports::SSH]), "{broken}");
             assert_eq!(file.mistakes_in(Part::Firewall).len(), 1, "{broken}");
         }
+
         // The login is in a second document, or is there twice.
         for broken in ["---", "...", "login: {}"] {
             let file = around(broken);
-            assert!(file.login.keys.is_empty() && !file.mistakes.is_empty(), "{broken}");
+            assert_eq!(file.login.keys, Vec::<String>::new(), "{broken}");
+            assert!(!file.mistakes.is_empty(), "{broken}");
         }
+
         assert_eq!(around("\tnetworking:\n  subnet: 10.9.0.0/16").mistakes_in(Part::Node).len(), 1);
     }
 
@@ -405,6 +419,7 @@ mod tests {
         let file =
             latin1(format!("# Küche\ncluster:\n  auth_key: {KEY} # é\nlogin: {{ssh_authorized_keys: {SSH_KEY} jörg}}"));
         assert_eq!((file.mistakes_alone(), file.login.keys.len()), (Vec::new(), 1));
+
         let file = latin1("cluster:\n  name: Küche\n".to_owned());
         let expected = "line 2: cluster: a value has a byte of another encoding; save the file as UTF-8";
         assert_eq!(joined(&file.mistakes), expected);
@@ -431,11 +446,14 @@ mod tests {
             .replace("ssh_authorized_keys: ", &format!("ssh_authorized_keys: {SSH_KEY} PC\\j\u{f6}rg@PC"));
         let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let utf16 = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
+
         for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
             let file = NodeYaml::parse(&bytes);
             assert_eq!((file.mistakes_alone(), file.login.keys.len()), (Vec::new(), 1));
-            assert!(file.config.k3s_role() == Ok(Some(k3s_policy::Role::Server)) && file.config.is_k3s_enabled());
+            assert_eq!(file.config.k3s_role(), Ok(Some(k3s_policy::Role::Server)));
+            assert!(file.config.is_k3s_enabled());
         }
+
         let quoted = parse(&text.replace(KEY, &format!("\u{201c}{KEY}\u{201d}")));
         assert!(joined(&quoted.mistakes).contains("cluster.auth_key: not base64; it has typographic quotes"));
     }
@@ -447,6 +465,7 @@ mod tests {
             file.apply_environment(|name| (name == variable).then(|| value.to_owned())).unwrap();
             file.mistakes.len()
         };
+
         assert_eq!(with("cluster: {auth_key: CHANGE ME}", "CLUSTER_AUTH_KEY", KEY), 0);
         assert_eq!(with("cluster: {auth_key: CHANGE ME}", "CLUSTER_AUTH_KEY", " "), 1);
         assert_eq!(with("discovery: {expect: 3, bootstrap: true}", "NODE_BOOTSTRAP", "false"), 0);
@@ -465,7 +484,9 @@ mod tests {
             "disks: {/data: {label: a, discard: true}}",
         ] {
             let file = around(later);
-            assert!(file.is_bootable() && file.mistakes.len() == 1 && file.ignored_keys().is_some(), "{later}");
+            assert!(file.is_bootable(), "{later}");
+            assert_eq!(file.mistakes.len(), 1, "{later}: {:?}", file.mistakes);
+            assert!(file.ignored_keys().is_some(), "{later}");
             assert_eq!((file.network.links.len(), file.login.keys.len()), (1, 1), "{later}");
             assert_eq!(file.config.disks.is_empty(), !later.starts_with("disks"));
         }
@@ -500,7 +521,8 @@ mod tests {
             (format!("login:\n  ssh_authorized_keys: {SSH_KEY}\n  {SSH_KEY}\n  password_hash:\n"), "by four spaces"),
         ] {
             let found = mistakes(&text);
-            assert!(found.len() == 1 && found[0].contains(remedy), "{found:?}");
+            assert_eq!(found.len(), 1, "{found:?}");
+            assert!(found[0].contains(remedy), "{found:?}");
         }
     }
 
@@ -510,7 +532,8 @@ mod tests {
         let fixed = ["address", "gateway", "dns"]
             .iter()
             .fold(template.to_owned(), |text, key| text.replace(&format!("#{key}:"), &format!("{key}:")));
-        assert!(good(&fixed) != good(template) && parse(&fixed).network.ntp == ["pool.ntp.org"]);
+        assert!(good(&fixed) != good(template));
+        assert_eq!(parse(&fixed).network.ntp, ["pool.ntp.org"]);
 
         for section in ["roles", "install", "alerts", "backup", "time_zone", "disks", "gpu"] {
             let (start, rest) = template.split_once(&format!("\n#{section}:")).unwrap();

@@ -74,16 +74,6 @@ impl Login {
 /// Splits a line before each further key, because YAML joins the lines of a plain value with spaces. A key that follows
 /// an option or a `#` stays a part of the comment: as a login, it would lose its restriction.
 fn split_keys(line: &str) -> Vec<String> {
-    let is_option = |word: &str| {
-        word.contains(['"', '#', '='])
-            || word.starts_with('@')
-            || word.split(',').any(|name| {
-                let name = name.to_ascii_lowercase();
-                matches!(name.as_str(), "restrict" | "cert-authority" | "verify-required")
-                    || name.starts_with("no-") && !name.contains('@')
-            })
-    };
-
     let mut keys = Vec::<Vec<&str>>::new();
     let mut words = line.split_whitespace().peekable();
     while let Some(word) = words.next() {
@@ -95,6 +85,17 @@ fn split_keys(line: &str) -> Vec<String> {
     }
 
     keys.iter().map(|key| key.join(" ").trim_end_matches(" -").to_owned()).collect()
+}
+
+/// Whether a word may be an option of `authorized_keys`, or the start of a comment.
+fn is_option(word: &str) -> bool {
+    word.contains(['"', '#', '=']) || word.starts_with('@') || word.split(',').any(is_option_name)
+}
+
+fn is_option_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    matches!(name.as_str(), "restrict" | "cert-authority" | "verify-required")
+        || name.starts_with("no-") && !name.contains('@')
 }
 
 /// Validates a line of `authorized_keys`, and returns it with normalized white space. A line that dropbear would skip
@@ -223,6 +224,7 @@ mod tests {
     fn each_mistake_has_its_line_and_opens_nothing() {
         let keys = |more: &str| format!("ssh_authorized_keys:\n    - {KEY} a b\n    - {more}");
         let good = "login by SSH: a b (ssh-ed25519)\n";
+
         for (section, expected) in [
             (
                 "password: hunter2".to_owned(),
@@ -277,6 +279,7 @@ mod tests {
                 assert_eq!((login.keys, mistakes), (vec![key.clone()], Vec::new()), "{written}");
             }
         }
+
         let (login, _) = read(&format!(r#"login: {{ssh_authorized_keys: "{KEY} j\u00f6rg\r\n{KEY} \"b\"\n"}}"#));
         assert_eq!(login.keys, [format!("{KEY} jörg"), format!("{KEY} \"b\"")]);
     }
@@ -289,8 +292,10 @@ mod tests {
                             password_hash with what 'openssl passwd -6' prints";
             assert_eq!(output(&format!("password_hash: \"{hash}\"")), expected);
         }
+
         let yescrypt = output("password_hash: $y$j9T$abc$def");
-        assert!(yescrypt.contains("yescrypt") && yescrypt.contains("'openssl passwd -6'"), "{yescrypt}");
+        assert!(yescrypt.contains("yescrypt"), "{yescrypt}");
+        assert!(yescrypt.contains("'openssl passwd -6'"), "{yescrypt}");
     }
 
     #[test]
@@ -311,6 +316,7 @@ mod tests {
         for more in [format!("{KEY} b\n    {KEY}"), format!("- {KEY} b\n    - {KEY}")] {
             assert_eq!(file(&more).login.keys, [format!("{KEY} a"), format!("{KEY} b"), KEY.to_owned()]);
         }
+
         let options = ["restrict", "command=\"a b\",pty", "from='10.0.0.1'", "command=backup", "@revoked"];
         for more in options.map(|option| format!("{option} {KEY}")).iter().map(String::as_str).chain([&KEY[..60]]) {
             assert_eq!((file(more).login.keys.len(), file(more).warnings.len()), (1, 1), "{more}");

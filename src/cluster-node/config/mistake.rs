@@ -33,7 +33,10 @@ impl From<&str> for Invalid {
 impl Display for Invalid {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         out.write_str(&text::printable(&self.cause))?;
-        self.remedy.iter().try_for_each(|remedy| write!(out, "; {}", text::printable(remedy)))
+        if let Some(remedy) = &self.remedy {
+            write!(out, "; {}", text::printable(remedy))?;
+        }
+        Ok(())
     }
 }
 

@@ -97,10 +97,7 @@ impl Settings {
         }
 
         settings.add(reader, Selector::WithCarrier, &keys);
-        settings.ntp = reader.list(&keys.get("ntp"), |server| match is_host(server) {
-            true => Ok(server.to_owned()),
-            false => Err(format!("{server:?} is neither a name nor an IP address").into()),
-        });
+        settings.ntp = reader.list(&keys.get("ntp"), time_server);
 
         if reader.count() == before { settings } else { Settings::default() }
     }
@@ -158,20 +155,23 @@ fn route(reader: &mut Reader, item: &Field, of: &LinkSettings) -> Option<Route> 
         to => Ok(to),
     })?;
 
-    let via = reader.parsed(&keys.get("via"), |text| {
-        let via = value::ip(text)?;
-        if via.is_ipv4() != to.0.is_ipv4() {
-            return Err(format!("{via} and {} are not both IPv4 or both IPv6", to.0).into());
-        }
-        if via.is_unspecified() || via.is_loopback() || via.is_multicast() {
-            return Err(Invalid::new(format!("{via} cannot be a router"), "leave `via` out for a network on the link"));
-        }
-        // The networks of DHCP and of router advertisements are not known here.
-        let is_static = of.addresses.iter().any(|(own, _)| own.is_ipv4() == via.is_ipv4());
-        if is_static { router(via, of) } else { Ok(via) }
-    });
-
+    let via = reader.parsed(&keys.get("via"), |text| next_hop(text, to.0, of));
     Some(Route { to, via })
+}
+
+/// Parses `via` of a route to `destination`.
+fn next_hop(text: &str, destination: IpAddr, of: &LinkSettings) -> Result<IpAddr, Invalid> {
+    let via = value::ip(text)?;
+    if via.is_ipv4() != destination.is_ipv4() {
+        return Err(format!("{via} and {destination} are not both IPv4 or both IPv6").into());
+    }
+    if via.is_unspecified() || via.is_loopback() || via.is_multicast() {
+        return Err(Invalid::new(format!("{via} cannot be a router"), "leave `via` out for a network on the link"));
+    }
+
+    // The networks of DHCP and of router advertisements are not known here.
+    let is_static = of.addresses.iter().any(|(own, _)| own.is_ipv4() == via.is_ipv4());
+    if is_static { router(via, of) } else { Ok(via) }
 }
 
 /// Parses the destination of a route: a network, or the address of one host.
@@ -182,14 +182,22 @@ fn destination(text: &str) -> Result<(IpAddr, u8), Invalid> {
     let prefix = match prefix {
         None if address.is_ipv4() => Some(32),
         None => Some(128),
-        Some(prefix) => prefix.parse().ok().or_else(|| netmask(prefix).filter(|_| address.is_ipv4())),
+        Some(prefix) => prefix_length(prefix, address),
     };
+
     match prefix.and_then(|prefix| network(address, prefix)).ok_or_else(invalid)? {
         (start, prefix) if start != address => {
             Err(Invalid::new(format!("{text} has host bits set"), format!("write {start}/{prefix}")))
         }
         to => Ok(to),
     }
+}
+
+fn time_server(text: &str) -> Result<String, Invalid> {
+    if !is_host(text) {
+        return Err(format!("{text:?} is neither a name nor an IP address").into());
+    }
+    Ok(text.to_owned())
 }
 
 /// Whether `text` can be the name or the address of a host.
@@ -228,11 +236,11 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
         });
     };
 
-    let no = || format!("{text:?} is not an address with a prefix, such as 192.168.1.10/24");
-    let address: IpAddr = address.parse().map_err(|_| no())?;
+    let invalid = || format!("{text:?} is not an address with a prefix, such as 192.168.1.10/24");
+    let address: IpAddr = address.parse().map_err(|_| invalid())?;
     let max_prefix = if address.is_ipv4() { 32 } else { 128 };
-    let length = prefix.parse().ok().or_else(|| netmask(prefix).filter(|_| address.is_ipv4()));
-    let prefix = length.filter(|length| (1..=max_prefix).contains(length)).ok_or_else(no)?;
+    let prefix =
+        prefix_length(prefix, address).filter(|length| (1..=max_prefix).contains(length)).ok_or_else(invalid)?;
 
     if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         return Err(format!("{address} cannot be the address of a link").into());
@@ -249,10 +257,22 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
     Ok(Some((address, prefix)))
 }
 
+/// Parses what follows the slash after `address`: a number, or for IPv4 also a netmask.
+fn prefix_length(text: &str, address: IpAddr) -> Option<u8> {
+    match text.parse::<u8>() {
+        Ok(length) => Some(length),
+        Err(_) if address.is_ipv4() => netmask(text),
+        Err(_) => None,
+    }
+}
+
 /// The prefix length of a netmask such as 255.255.255.0.
 fn netmask(text: &str) -> Option<u8> {
     let bits = text.parse::<Ipv4Addr>().ok()?.to_bits();
-    (bits.leading_ones() + bits.trailing_zeros() == 32).then(|| u8::try_from(bits.leading_ones()).ok())?
+    if bits.leading_ones() + bits.trailing_zeros() != 32 {
+        return None;
+    }
+    u8::try_from(bits.leading_ones()).ok()
 }
 
 /// Parses a gateway of an interface that has these addresses.
@@ -332,6 +352,7 @@ mod tests {
             "network:\n  links:\n    eth0: {address: 10.0.0.7/8, vlan: 20}\n    52:54:00:99:00:0A:\n      address:\n        - fd00::7/64\n      \
              gateway: fe80::1\n    eth2: {address: dhcp}\n    eth3:\n",
         );
+
         let mac = Selector::Mac([0x52, 0x54, 0, 0x99, 0, 0x0a]);
         let expected = [
             setting(mac, "fd00::7", 64, &["fe80::1"], None),
@@ -367,6 +388,7 @@ mod tests {
             assert_eq!(links, [setting(Selector::WithCarrier, address, prefix, &[gateway], None)]);
             assert!(!links[0].reaches(links[0].gateways[0]));
         }
+
         assert_eq!(super::netmask("255.255.240.0"), Some(20));
         assert_eq!(super::netmask("255.0.255.0"), None);
     }

@@ -233,8 +233,11 @@ impl Config {
 
     /// All that a machine adds to the command line of its kernel.
     pub fn added_arguments(&self) -> Vec<String> {
-        let gpu = (self.gpu == Some(true)).then(|| kernel_arguments::GPU_ARGUMENT.to_owned());
-        self.kernel_arguments.iter().cloned().chain(gpu).collect()
+        let mut arguments = self.kernel_arguments.clone();
+        if self.gpu == Some(true) {
+            arguments.push(kernel_arguments::GPU_ARGUMENT.to_owned());
+        }
+        arguments
     }
 
     /// The role that this node has if k3s is started on it; `None` if k3s is explicitly disabled. Without `roles.k3s`
@@ -266,7 +269,9 @@ impl Config {
         let field = virtual_ip::field(sections);
         if let Some(address) = reader.parsed(&field, virtual_ip::parse) {
             config.roles.set_virtual_ip(address);
-            config.virtual_ip_conflict().into_iter().for_each(|conflict| reader.report(&field, conflict));
+            if let Some(conflict) = config.virtual_ip_conflict() {
+                reader.report(&field, conflict);
+            }
         }
         if config.has_two_first_servers() {
             reader.report(&sections.get("discovery").child("expect"), two_first_servers());
@@ -280,9 +285,12 @@ impl Config {
         let address = IpAddr::V4(self.roles.virtual_ip()?);
         let endpoints = self.networking.endpoints.iter().map(SocketAddr::ip);
         let mut own = endpoints.chain(self.discovery.advertised_address()).chain([self.discovery.bind_addr]);
-        let cause = match self.networking.subnet.contains(address) {
-            true => "is in the mesh",
-            false => own.any(|own| own == address).then_some("is also configured as this node's own address")?,
+        let cause = if self.networking.subnet.contains(address) {
+            "is in the mesh"
+        } else if own.any(|own| own == address) {
+            "is also configured as this node's own address"
+        } else {
+            return None;
         };
         Some(Invalid::new(format!("{address} {cause}"), "write a free address of the nodes' LAN"))
     }
@@ -311,12 +319,15 @@ pub(super) fn two_first_servers() -> Invalid {
 
 impl IdentityKeys {
     fn read(reader: &mut Reader, section: &Field) -> IdentityKeys {
-        let absolute = |text: &str| match text.starts_with('/') {
-            true => Ok(IdentityKeys { path: text.into() }),
-            false => Err("not an absolute path".into()),
-        };
         let keys = reader.fields(section, &["path"]);
-        reader.unless_empty(&keys.get("path"), absolute).unwrap_or_default()
+        reader.unless_empty(&keys.get("path"), IdentityKeys::parse).unwrap_or_default()
+    }
+
+    fn parse(path: &str) -> Result<IdentityKeys, Invalid> {
+        if !path.starts_with('/') {
+            return Err("not an absolute path".into());
+        }
+        Ok(IdentityKeys { path: path.into() })
     }
 }
 

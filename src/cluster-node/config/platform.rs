@@ -19,24 +19,12 @@ impl Platform {
     /// The name of a machine's configuration. The file in `/etc` is only a copy of it.
     pub const MACHINE_FILE: &str = "node.yaml on the partition config";
 
-    /// Words advice for this kind of node. Advice is written with the variables, such as `set NODE_NAME`. On a machine
+    /// Adapts advice to this kind of node. Advice is written with the variables, such as `set NODE_NAME`. On a machine
     /// each becomes its key: `set discovery.node_name in node.yaml`.
     pub fn advice(self, text: &str) -> String {
         if self == Platform::Container {
             return text.to_owned();
         }
-        let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && !"_=-".contains(letter);
-        let reword = |piece: &str| {
-            let word = piece.trim_end_matches(is_separator);
-            let (variable, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
-            let mut keys = VARIABLES.into_iter().chain([("NODE_K3S_IGNORE", "k3s.ignore")]);
-            let setting = match (keys.find(|(name, _)| *name == variable)?.1, value) {
-                (_, Some("lan")) => "'discovery.lan: true'".to_owned(),
-                (key, Some(value)) => format!("'{key}: {value}'"),
-                (key, None) => key.to_owned(),
-            };
-            Some(format!("{setting} in node.yaml{}", piece.strip_prefix(word)?))
-        };
         text.split_inclusive(is_separator).map(|piece| reword(piece).unwrap_or_else(|| piece.to_owned())).collect()
     }
 
@@ -55,6 +43,26 @@ impl Platform {
             }
         }
     }
+}
+
+fn is_separator(letter: char) -> bool {
+    !letter.is_ascii_alphanumeric() && !"_=-".contains(letter)
+}
+
+/// Replaces `VARIABLE` or `VARIABLE=VALUE` by its key of node.yaml; `None` for any other word. `piece` is one word and
+/// the separator after it.
+fn reword(piece: &str) -> Option<String> {
+    let word = piece.trim_end_matches(is_separator);
+    let (variable, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+    let mut keys = VARIABLES.into_iter().chain([("NODE_K3S_IGNORE", "k3s.ignore")]);
+    let (_, key) = keys.find(|(name, _)| *name == variable)?;
+
+    let setting = match value {
+        Some("lan") => "'discovery.lan: true'".to_owned(),
+        Some(value) => format!("'{key}: {value}'"),
+        None => key.to_owned(),
+    };
+    Some(format!("{setting} in node.yaml{}", piece.strip_prefix(word)?))
 }
 
 #[cfg(test)]

@@ -19,13 +19,7 @@ pub struct Proxies {
 
 impl Proxies {
     pub(super) fn read(reader: &mut Reader, section: &Field) -> Proxies {
-        let proxy = reader.unless_empty(&section.child("proxy"), |text| {
-            // `node-agent support` recognises a password by the scheme before it.
-            if text.contains('@') && !text.contains("://") {
-                return Err(Invalid::new("a proxy with a password needs a scheme", "begin it with http://"));
-            }
-            parse(text).map(|_| text.to_owned())
-        });
+        let proxy = reader.unless_empty(&section.child("proxy"), validate);
         let exceptions = reader.list(&section.child("no_proxy"), |host| Ok(host.to_owned()));
         Proxies { http: proxy.clone(), https: proxy, exceptions }
     }
@@ -40,36 +34,74 @@ impl Proxies {
         }
     }
 
-    /// The variables that k3s needs besides those that `read` returns. Its own traffic to the `direct` networks passes no
-    /// proxy, and containerd pulls images through that of node.yaml unless a variable names another.
+    /// The variables that k3s needs besides those that `read` returns. Traffic to the `direct` networks bypasses every
+    /// proxy. containerd pulls images through the proxy of node.yaml, unless a variable names another.
     pub fn for_k3s(&self, direct: &[String], read: impl Fn(&str) -> Option<String>) -> Vec<(&'static str, String)> {
-        let given =
-            |name: &str| [read(name), read(&name.to_lowercase())].into_iter().flatten().find(|it| !it.is_empty());
-        let has_proxy = |prefix| ["HTTP", "HTTPS"].iter().any(|kind| given(&format!("{prefix}{kind}_PROXY")).is_some());
-        let exceptions =
-            |name, further: &[String]| (name, [given(name).as_slice(), further, direct].concat().join(","));
-
-        if has_proxy("") {
-            return vec![exceptions("NO_PROXY", &[])];
+        if has_proxy_variable("", &read) {
+            return vec![no_proxy_variable("NO_PROXY", direct, &read)];
         }
-        let Some(text) = self.https.as_deref().filter(|_| !has_proxy("CONTAINERD_")) else { return Vec::new() };
+        let Some(text) = self.https.as_deref() else { return Vec::new() };
+        if has_proxy_variable("CONTAINERD_", &read) {
+            return Vec::new();
+        }
         let Ok(Url { location, .. }) = parse(text) else { return Vec::new() };
 
-        // The location has our default port, which is not that of Go, and lacks the password.
-        let user =
-            text.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@')).map(|(user, _)| format!("{user}@"));
-        let url = location.replacen("://", &format!("://{}", user.unwrap_or_default()), 1);
+        // Go has another default port, so containerd gets the parsed location, which has the port.
+        let url = with_credentials(&location, text);
+        let exceptions = [self.exceptions.as_slice(), direct].concat();
         vec![
             ("CONTAINERD_HTTP_PROXY", url.clone()),
             ("CONTAINERD_HTTPS_PROXY", url),
-            exceptions("CONTAINERD_NO_PROXY", &self.exceptions),
+            no_proxy_variable("CONTAINERD_NO_PROXY", &exceptions, &read),
         ]
     }
 
     /// The proxy for a server; `None` if the server is reached directly.
     pub fn choose(&self, is_https: bool, host: &str) -> Option<Result<Url, Invalid>> {
-        let proxy = if is_https { &self.https } else { &self.http };
-        proxy.as_deref().filter(|_| !self.exceptions.iter().any(|exception| covers(exception, host))).map(parse)
+        let proxy = if is_https { self.https.as_deref()? } else { self.http.as_deref()? };
+        if self.exceptions.iter().any(|exception| covers(exception, host)) {
+            return None;
+        }
+        Some(parse(proxy))
+    }
+}
+
+/// Validates `network.proxy`, and returns it as it is written.
+fn validate(text: &str) -> Result<String, Invalid> {
+    // `node-agent support` recognises a password by the scheme before it.
+    if text.contains('@') && !text.contains("://") {
+        return Err(Invalid::new("a proxy with a password needs a scheme", "begin it with http://"));
+    }
+    parse(text)?;
+    Ok(text.to_owned())
+}
+
+/// The value of the variable `name`, or else of its lower-case form. An empty value counts as unset.
+fn variable(name: &str, read: &impl Fn(&str) -> Option<String>) -> Option<String> {
+    [read(name), read(&name.to_lowercase())].into_iter().flatten().find(|value| !value.is_empty())
+}
+
+/// Whether `HTTP_PROXY` or `HTTPS_PROXY` is set with this prefix.
+fn has_proxy_variable(prefix: &str, read: &impl Fn(&str) -> Option<String>) -> bool {
+    ["HTTP", "HTTPS"].iter().any(|scheme| variable(&format!("{prefix}{scheme}_PROXY"), read).is_some())
+}
+
+/// The variable `name`, with `exceptions` appended to its present value.
+fn no_proxy_variable(
+    name: &'static str,
+    exceptions: &[String],
+    read: &impl Fn(&str) -> Option<String>,
+) -> (&'static str, String) {
+    let mut entries: Vec<String> = variable(name, read).into_iter().collect();
+    entries.extend_from_slice(exceptions);
+    (name, entries.join(","))
+}
+
+/// Inserts the credentials of the URL `written`, if it has any, into `location`.
+fn with_credentials(location: &str, written: &str) -> String {
+    match written.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@')) {
+        Some((credentials, _)) => location.replacen("://", &format!("://{credentials}@"), 1),
+        None => location.to_owned(),
     }
 }
 
@@ -80,11 +112,13 @@ fn parse(text: &str) -> Result<Url, Invalid> {
     if !["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known)) {
         return Err(invalid("only http and https proxies are supported"));
     }
+
     let url = Url::parse(&format!("{scheme}://{rest}"))?;
     let host = url.location.split(['/', '?']).nth(2).unwrap_or_default();
     if !host.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._:[]".contains(letter)) {
         return Err(invalid("its host is not valid"));
     }
+
     let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
     let port = if has_port || url.is_https { "" } else { ":1080" };
     Ok(Url { location: format!("{}://{host}{port}", scheme.to_ascii_lowercase()), ..url })
@@ -95,17 +129,25 @@ fn covers(exception: &str, host: &str) -> bool {
     let plain = |text: &str| text.trim_matches(['.', '[', ']']).to_ascii_lowercase();
     let exception = plain(exception);
     let host = plain(host);
-    match (host.parse::<IpAddr>(), exception.split_once('/')) {
-        // curl knows only a lone star, but 0.1.0 took patterns such as `10.*`.
-        _ if exception.contains('*') => matches_pattern(&exception, &host),
-        (Ok(address), Some((start, prefix))) => {
-            start.parse().ok().zip(prefix.parse().ok()).is_some_and(|(start, prefix)| {
-                network(start, prefix).is_some_and(|range| network(address, prefix) == Some(range))
-            })
-        }
-        (Ok(address), None) => exception.parse() == Ok(address),
-        (Err(_), _) => host.strip_suffix(&exception).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')),
+
+    // curl knows only a lone star, but 0.1.0 took patterns such as `10.*`.
+    if exception.contains('*') {
+        return matches_pattern(&exception, &host);
     }
+    let Ok(address) = host.parse::<IpAddr>() else {
+        return host.strip_suffix(&exception).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    };
+    match exception.split_once('/') {
+        Some((start, prefix)) => is_in_network(address, start, prefix),
+        None => exception.parse() == Ok(address),
+    }
+}
+
+/// Whether `address` is in the network `start/prefix`. An invalid network contains no address.
+fn is_in_network(address: IpAddr, start: &str, prefix: &str) -> bool {
+    let Ok(start) = start.parse::<IpAddr>() else { return false };
+    let Ok(prefix) = prefix.parse::<u8>() else { return false };
+    network(start, prefix).is_some_and(|range| network(address, prefix) == Some(range))
 }
 
 #[cfg(test)]
@@ -124,6 +166,7 @@ mod tests {
             let read = |name: &str| variables.split(';').find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
             let proxies = NodeYaml::parse(b"network: {proxy: 'file:1'}").proxies;
             let proxies = proxies.with_environment(|name| read(name).map(str::to_owned));
+
             let chosen = |is_https| proxies.choose(is_https, "nas.example").map(|url| url.unwrap().location);
             assert_eq!([false, true].map(chosen).map(Option::unwrap_or_default), expected, "{variables}");
         }
@@ -140,7 +183,9 @@ mod tests {
             ("*.home.example", "nas.home.example", "myhome.example"),
             ("fd00::/64", "[fd00::1]", "10.0.0.1"),
         ] {
-            assert!(covers(exception, covered) && !covers(exception, other) && covers("*", other), "{exception}");
+            assert!(covers(exception, covered), "{exception} {covered}");
+            assert!(!covers(exception, other), "{exception} {other}");
+            assert!(covers("*", other), "{other}");
         }
     }
 
@@ -148,7 +193,8 @@ mod tests {
     fn a_mistake_shows_no_password() {
         for proxy in ["socks5://me:secret@a", "http://me:secret/@a", "http://me:secret@a b", "me:secret@a"] {
             let said = joined(&NodeYaml::parse(format!("network:\n  proxy: {proxy}").as_bytes()).mistakes);
-            assert!(said.starts_with("line 2: network.proxy: ") && !said.contains("secret"), "{said}");
+            assert!(said.starts_with("line 2: network.proxy: "), "{said}");
+            assert!(!said.contains("secret"), "{said}");
         }
     }
 }

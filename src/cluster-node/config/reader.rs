@@ -93,7 +93,7 @@ pub(super) struct Reader {
     /// The names of the keys that any map so far may have.
     known: BTreeSet<String>,
     /// The names of the unknown keys that resemble no key of their map.
-    strange: BTreeSet<String>,
+    unrecognised: BTreeSet<String>,
     /// The names of the unknown keys that invalidate nothing.
     ignored: BTreeSet<String>,
 }
@@ -106,7 +106,7 @@ impl Reader {
     /// A reader for a second pass, if this one has met keys that a later version may know. A key that another map may
     /// have is not among them, because its indentation is probably wrong.
     pub fn ignoring_later_keys(&self, mistakes: Vec<Mistake>) -> Option<Reader> {
-        let ignored = &self.strange - &self.known;
+        let ignored = &self.unrecognised - &self.known;
         (!ignored.is_empty()).then(|| Reader { ignored, ..Reader::new(mistakes) })
     }
 
@@ -129,7 +129,13 @@ impl Reader {
 
     /// Returns the value of a result, or records its error.
     pub fn check<T>(&mut self, field: &Field, result: Result<T, Invalid>) -> Option<T> {
-        result.map_err(|invalid| self.report(field, invalid)).ok()
+        match result {
+            Ok(value) => Some(value),
+            Err(invalid) => {
+                self.report(field, invalid);
+                None
+            }
+        }
     }
 
     /// The entries of a map with any keys.
@@ -143,7 +149,7 @@ impl Reader {
         field.entries()
     }
 
-    /// Notes keys of this version. In another map they are then misplaced, and not keys of a later version.
+    /// Registers keys of this version. In another map they then count as misplaced, and not as keys of a later version.
     pub fn know(&mut self, keys: &[&str]) {
         self.known.extend(keys.iter().map(|name| (*name).to_owned()));
     }
@@ -157,28 +163,17 @@ impl Reader {
                 _ => format!("{UNKNOWN_KEY}, expected one of {}", known.join(", ")),
             };
 
-            let correction = match (field.key.as_str(), key.as_str()) {
-                ("networking", key) if LINK_KEYS.contains(&key) => {
-                    Some("the addresses of the machine itself are in 'network:'".to_owned())
-                }
-                ("" | "network", "proxy" | "http_proxy" | "https_proxy") => {
-                    Some("write proxy below 'network:'".to_owned())
-                }
-                ("login", "password") => Some(HASH_ADVICE.to_owned()),
-                _ if key.contains(':') => Some("write a space after the colon".to_owned()),
-                _ => (text::lookalike(key).map(str::to_owned)).or_else(|| {
-                    nearest(key, known.iter().copied()).map(|near| format!("write {near} if that is meant"))
-                }),
-            };
-
-            let is_strange = correction.is_none() && may_be_later_key(field, key);
-            self.strange.extend(is_strange.then(|| key.clone()));
+            let correction = correction(&field.key, key, known);
+            let is_unrecognised = correction.is_none() && may_be_later_key(field, key);
+            if is_unrecognised {
+                self.unrecognised.insert(key.clone());
+            }
             let remedy = correction.unwrap_or_else(|| "check its spelling and its indentation".to_owned());
 
             let is_word = key.len() <= MAX_QUOTED_KEY_BYTES && !key.contains([':', '$', '=', '.']);
             let path = if is_word { field.child(key).key } else { field.key.clone() };
             let mut mistake = Mistake::new(Some(*line), &path, Invalid::new(expected, remedy));
-            if is_strange && self.ignored.contains(key) {
+            if is_unrecognised && self.ignored.contains(key) {
                 mistake.part = Part::Ignored;
             }
             self.mistakes.push(mistake);
@@ -223,8 +218,7 @@ impl Reader {
     fn typed<T: DeserializeOwned>(&mut self, field: &Field, cause: &str) -> Option<T> {
         let value = field.node?;
         let parsed = match &value.kind {
-            Kind::Scalar(text, typed) => (typed.clone().and_then(|value| serde_json::from_value(value).ok()))
-                .or_else(|| serde_saphyr::from_str(text).ok().filter(|_| !text.trim().is_empty())),
+            Kind::Scalar(text, typed) => convert_scalar::<T>(text, typed.as_ref()),
             _ => None,
         };
         self.check(field, parsed.ok_or_else(|| cause.into()))
@@ -246,6 +240,35 @@ impl Reader {
         }
         valid
     }
+}
+
+/// The remedy for the unknown `key` of the map at `path`, if it looks like a slip. `known` are the keys of that map.
+fn correction(path: &str, key: &str, known: &[&str]) -> Option<String> {
+    match (path, key) {
+        ("networking", key) if LINK_KEYS.contains(&key) => {
+            Some("the addresses of the machine itself are in 'network:'".to_owned())
+        }
+        ("" | "network", "proxy" | "http_proxy" | "https_proxy") => Some("write proxy below 'network:'".to_owned()),
+        ("login", "password") => Some(HASH_ADVICE.to_owned()),
+        _ if key.contains(':') => Some("write a space after the colon".to_owned()),
+        _ => match text::lookalike(key) {
+            Some(advice) => Some(advice.to_owned()),
+            None => nearest(key, known.iter().copied()).map(|near| format!("write {near} if that is meant")),
+        },
+    }
+}
+
+/// Converts a scalar from its `typed` value, or else from its text, which may have been in quotes.
+fn convert_scalar<T: DeserializeOwned>(text: &str, typed: Option<&Value>) -> Option<T> {
+    if let Some(value) = typed
+        && let Ok(converted) = serde_json::from_value::<T>(value.clone())
+    {
+        return Some(converted);
+    }
+    if text.trim().is_empty() {
+        return None;
+    }
+    serde_saphyr::from_str(text).ok()
 }
 
 /// Whether an unknown key of `map` has the form of a key, and a node can do without it.

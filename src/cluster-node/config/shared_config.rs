@@ -74,7 +74,9 @@ impl Layer {
         let shared = tree::parse(self.file.as_bytes())?;
         let merged = tree::edit(own, |sections| {
             inherited::end_stand_ins(sections);
-            shared.as_object().iter().for_each(|shared| remove_placeholders(sections, shared));
+            if let Some(shared) = shared.as_object() {
+                remove_placeholders(sections, shared);
+            }
 
             let mut file = Value::Object(std::mem::take(sections));
             for key in UNCOPIED_KEYS {
@@ -82,12 +84,8 @@ impl Layer {
                 // A key that older images refuse is stored below `roles.capabilities`, and must still override.
                 let stored = format!("roles.capabilities.{key}");
                 let own = |key: &str| file.pointer(&pointer(key)).filter(|value| !value.is_null());
-                let path = if own(&stored).is_some_and(|own| own.is_object() == value.is_object()) && own(key).is_none()
-                {
-                    stored.as_str()
-                } else {
-                    key
-                };
+                let is_stored = own(&stored).is_some_and(|own| own.is_object() == value.is_object());
+                let path = if is_stored && own(key).is_none() { stored.as_str() } else { key };
                 fill(&mut file, &path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner})));
             }
 
@@ -97,12 +95,8 @@ impl Layer {
         });
         let merged = merged.map_err(|cause| vec![Mistake::new(None, "", cause.to_string().into())])?;
 
-        let invalidating = |content: &[u8]| {
-            let all = NodeYaml::parse(content).mistakes.into_iter().filter(Mistake::invalidates);
-            all.map(|mistake| Mistake { line: None, ..mistake }).collect::<Vec<_>>()
-        };
-        let known = invalidating(own);
-        let mut mistakes = invalidating(&merged);
+        let known = invalidating_mistakes(own);
+        let mut mistakes = invalidating_mistakes(&merged);
         mistakes.retain(|mistake| !known.contains(mistake));
         if mistakes.is_empty() { Ok(merged) } else { Err(mistakes) }
     }
@@ -116,6 +110,7 @@ impl Layer {
             self.copy_into(sections, own, &shared);
         });
         let copied = copied.ok().filter(|it| it != own)?;
+
         let [before, after] = [own, &copied].map(|content| NodeYaml::parse(content).mistakes);
         let is_good = after.len() <= before.len() && !before.iter().chain(&after).any(Mistake::invalidates);
         if is_good { Some(copied) } else { self.with_only_keys(own) }
@@ -123,8 +118,12 @@ impl Layer {
 
     /// Changes the `sections` of `own`. A section `login` that has the right keys keeps its comments.
     fn copy_into(&self, sections: &mut Map<String, Value>, own: &[u8], shared: &Value) {
-        shared.as_object().iter().for_each(|shared| inherited::follow(sections, shared));
-        self.other_keys(own).iter().for_each(|keys| set_keys(sections, keys));
+        if let Some(shared) = shared.as_object() {
+            inherited::follow(sections, shared);
+        }
+        if let Some(keys) = self.other_keys(own) {
+            set_keys(sections, &keys);
+        }
     }
 
     /// The node.yaml `own` with the shared SSH keys in place of its own; `None` if it has exactly those.
@@ -136,8 +135,11 @@ impl Layer {
     /// The SSH keys that replace those of `own`, if they differ. An empty list would lock the owner out, so it replaces
     /// nothing.
     fn other_keys(&self, own: &[u8]) -> Option<Vec<String>> {
-        let keys = self.replaces_keys.then(|| NodeYaml::parse(self.file.as_bytes()).login.keys);
-        keys.filter(|keys| !keys.is_empty() && *keys != NodeYaml::parse(own).login.keys)
+        if !self.replaces_keys {
+            return None;
+        }
+        let keys = NodeYaml::parse(self.file.as_bytes()).login.keys;
+        if keys.is_empty() || keys == NodeYaml::parse(own).login.keys { None } else { Some(keys) }
     }
 }
 
@@ -160,6 +162,7 @@ pub fn mistakes(content: &[u8]) -> Vec<Mistake> {
     if std::str::from_utf8(content).is_err() {
         return whole("the file is not in UTF-8", "save it as UTF-8");
     }
+
     let file = NodeYaml::parse(content);
     let mut mistakes = file.mistakes;
     find_unshared("", Document::parse(content).root.entries(), &mut mistakes);
@@ -167,8 +170,15 @@ pub fn mistakes(content: &[u8]) -> Vec<Mistake> {
         let invalid = Invalid::new("there is no SSH key", "list every key that may log in, also the one that signs");
         mistakes.push(Mistake::new(None, &format!("login.{KEYS}"), invalid));
     }
+
     mistakes.sort_by_key(|mistake| mistake.line);
     mistakes
+}
+
+/// The mistakes that invalidate a part of a node.yaml, without their lines.
+fn invalidating_mistakes(content: &[u8]) -> Vec<Mistake> {
+    let all = NodeYaml::parse(content).mistakes.into_iter().filter(Mistake::invalidates);
+    all.map(|mistake| Mistake { line: None, ..mistake }).collect()
 }
 
 fn find_unshared(prefix: &str, entries: &[Entry], mistakes: &mut Vec<Mistake>) {
@@ -208,7 +218,9 @@ fn pointer(key: &str) -> String {
 fn fill(own: &mut Value, shared: &Value) {
     match (own, shared) {
         (Value::Object(own), Value::Object(shared)) => {
-            shared.iter().for_each(|(key, value)| fill(own.entry(key.as_str()).or_insert(Value::Null), value));
+            for (key, value) in shared {
+                fill(own.entry(key.as_str()).or_insert(Value::Null), value);
+            }
         }
         (own @ Value::Null, _) => *own = shared.clone(),
         _ => {}

@@ -49,9 +49,12 @@ pub(super) fn escape_backslashes(text: &str) -> Zeroizing<String> {
 /// Whether the text behind a backslash is a name, and not an escape sequence that a program has written.
 pub(crate) fn begins_user_name(text: &str) -> bool {
     let word = text.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or_default();
-    let is_code = |prefix, digits| {
-        let code = word.strip_prefix(prefix).and_then(|code| code.get(..digits));
-        code.is_some_and(|code| code.bytes().all(|digit| digit.is_ascii_hexdigit()))
-    };
-    !matches!(word, "" | "n" | "r" | "t") && !is_code('x', 2) && !is_code('u', 4) && !is_code('U', 8)
+    let is_escape = is_hex_escape(word, 'x', 2) || is_hex_escape(word, 'u', 4) || is_hex_escape(word, 'U', 8);
+    !matches!(word, "" | "n" | "r" | "t") && !is_escape
+}
+
+/// Whether `word` begins with `prefix` and this many hexadecimal digits.
+fn is_hex_escape(word: &str, prefix: char, digits: usize) -> bool {
+    let code = word.strip_prefix(prefix).and_then(|code| code.get(..digits));
+    code.is_some_and(|code| code.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

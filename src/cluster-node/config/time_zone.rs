@@ -9,14 +9,15 @@ pub const KEY: &str = "time_zone";
 
 /// The name becomes a path, so it has no dot. Only the machine knows which zones exist.
 fn parse(text: &str) -> Result<String, Invalid> {
-    let is_part = |part: &str| {
-        part.starts_with(|it: char| it.is_ascii_alphabetic())
-            && part.chars().all(|it| it.is_ascii_alphanumeric() || "_+-".contains(it))
-    };
-    match text.split('/').all(is_part) {
-        true => Ok(text.to_owned()),
-        false => Err(Invalid::new("not the name of a time zone", "write one such as America/New_York")),
+    if !text.split('/').all(is_name_component) {
+        return Err(Invalid::new("not the name of a time zone", "write one such as America/New_York"));
     }
+    Ok(text.to_owned())
+}
+
+fn is_name_component(part: &str) -> bool {
+    part.starts_with(|it: char| it.is_ascii_alphabetic())
+        && part.chars().all(|it| it.is_ascii_alphanumeric() || "_+-".contains(it))
 }
 
 /// The stored form, below the section `roles`.
@@ -50,7 +51,8 @@ mod tests {
         }
         for name in ["../../etc/shadow", "/etc/shadow", "New York", "+02:00", "Europe/", "[UTC]"] {
             let file = parse(name);
-            assert!(file.config.time_zone().is_none() && !file.mistakes[0].invalidates(), "{name}");
+            assert_eq!(file.config.time_zone(), None, "{name}");
+            assert!(!file.mistakes[0].invalidates(), "{name}");
         }
     }
 

@@ -109,12 +109,17 @@ mod tests {
         let text = file.config.text().unwrap();
         let stored = NodeYaml::parse(text.as_bytes());
         let upgrade = stored.config.upgrade();
-        assert!(file.mistakes.is_empty() && upgrade == file.config.upgrade() && !text.contains("\nupgrade:"));
+
+        assert_eq!(file.mistakes, []);
+        assert!(upgrade == file.config.upgrade());
+        assert!(!text.contains("\nupgrade:"), "{}", text.as_str());
         assert_eq!((upgrade.wait.as_secs(), upgrade.window.unwrap().1.as_secs()), (2 * 86_400, 4 * 3600));
+
         for keys in ["channel: 'ftp://me:secret@host'", "window: sunday", "wait: 3", "wait: 999d", "window_length: 5m"]
         {
             let mistakes = parse(keys).mistakes;
-            assert!(mistakes.len() == 1 && !mistakes[0].to_string().contains("secret"), "{keys}: {mistakes:?}");
+            assert_eq!(mistakes.len(), 1, "{keys}: {mistakes:?}");
+            assert!(!mistakes[0].to_string().contains("secret"), "{keys}: {mistakes:?}");
         }
     }
 }

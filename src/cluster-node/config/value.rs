@@ -60,8 +60,10 @@ pub fn gossip_key(text: &str) -> Result<Zeroizing<Vec<u8>>, Invalid> {
 
 /// Converts a number that must be in `range`.
 pub(super) fn within<T: TryFrom<u64>>(number: u64, range: RangeInclusive<u64>) -> Result<T, Invalid> {
-    let converted = T::try_from(number).ok().filter(|_| range.contains(&number));
-    converted.ok_or_else(|| format!("{number} is not between {} and {}", range.start(), range.end()).into())
+    match T::try_from(number) {
+        Ok(converted) if range.contains(&number) => Ok(converted),
+        _ => Err(format!("{number} is not between {} and {}", range.start(), range.end()).into()),
+    }
 }
 
 pub(super) fn port(number: u64) -> Result<u16, Invalid> {

@@ -41,21 +41,27 @@ pub(crate) fn field<'a>(sections: &Fields<'a>) -> Field<'a> {
 /// The mistake of an address that the section `network` shows to be taken.
 pub(crate) fn network_conflict(address: Ipv4Addr, network: &Settings) -> Option<Invalid> {
     let own = || network.links.iter().flat_map(|link| &link.addresses);
-    let is_boundary = |(own, prefix): &(IpAddr, u8)| match own {
-        IpAddr::V4(own) if *prefix < 31 => {
-            let hosts = u32::MAX >> prefix;
-            [own.to_bits() & !hosts, own.to_bits() | hosts].contains(&address.to_bits())
-        }
-        _ => false,
-    };
     let cause = if own().any(|(own, _)| *own == address) {
         "this node's own address"
     } else if network.links.iter().any(|link| link.gateways.contains(&address.into())) {
         "the gateway"
+    } else if own().any(|(own, prefix)| is_boundary(address, *own, *prefix)) {
+        "the network or broadcast address of the LAN"
     } else {
-        own().any(is_boundary).then_some("the network or broadcast address of the LAN")?
+        return None;
     };
     Some(Invalid::new(format!("{address} is {cause}"), "write a free address of the nodes' LAN"))
+}
+
+/// Whether `address` is the network address or the broadcast address of `own/prefix`.
+fn is_boundary(address: Ipv4Addr, own: IpAddr, prefix: u8) -> bool {
+    match own {
+        IpAddr::V4(own) if prefix < 31 => {
+            let hosts = u32::MAX >> prefix;
+            [own.to_bits() & !hosts, own.to_bits() | hosts].contains(&address.to_bits())
+        }
+        _ => false,
+    }
 }
 
 /// The file with each of the [`MOVED_KEYS`] moved below `roles.capabilities`; `None` if it has no such key, or a syntax
@@ -76,7 +82,12 @@ pub fn stored_form(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
             sections.insert("roles".to_owned(), roles.into());
         }
     });
-    moved.ok().map(Zeroizing::new).filter(|moved| **moved != content).map(|moved| comments::keep(content, &moved))
+
+    let moved = Zeroizing::new(moved.ok()?);
+    if moved.as_slice() == content {
+        return None;
+    }
+    Some(comments::keep(content, &moved))
 }
 
 #[cfg(test)]
@@ -97,7 +108,10 @@ mod tests {
             let stored = stored_form(written.as_bytes()).expect("a change");
             let before = NodeYaml::parse(written.as_bytes());
             let after = NodeYaml::parse(&stored);
-            assert!(before.config == after.config && after.mistakes.is_empty() && after.warnings.is_empty(), "{start}");
+
+            assert!(before.config == after.config, "{start}");
+            assert_eq!(after.mistakes, [], "{start}");
+            assert_eq!(after.warnings, [], "{start}");
             assert_eq!(after.config.roles.virtual_ip(), Some([192, 168, 1, 50].into()));
             assert!(String::from_utf8_lossy(&stored).contains(rest), "{start}");
             assert_eq!(tree::parse(&stored).expect("YAML").get("virtual_ip"), None);
@@ -122,7 +136,8 @@ mod tests {
             ("192.168.1.5\nnetworking: {endpoints: ['192.168.1.5:51820']}", "own address"),
         ] {
             let said = joined(&NodeYaml::parse(format!("virtual_ip: {text}\n").as_bytes()).mistakes);
-            assert!(said.starts_with("line 1: virtual_ip: ") && said.contains(cause), "{text}: {said}");
+            assert!(said.starts_with("line 1: virtual_ip: "), "{text}: {said}");
+            assert!(said.contains(cause), "{text}: {said}");
         }
     }
 }

@@ -114,10 +114,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
             .report(&written(k3s_version::KEY), Invalid::new("ignored, because k3s_binary names a file", "remove one"));
     }
 
-    reader.list(&at("roles.enabled"), |word| match role::is_known(word) {
-        true => Ok(()),
-        false => Err(Invalid::new(format!("{word} is ignored, because it is no role of k3s"), "write server or agent")),
-    });
+    reader.list(&at("roles.enabled"), check_role);
     reader.list(&at("k3s.ignore"), |name| {
         catalog::validate(name).map_err(|cause| format!("{STOPS_K3S}, because {cause}").into())
     });
@@ -144,6 +141,13 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
     }
 
     reader.finish()
+}
+
+fn check_role(word: &str) -> Result<(), Invalid> {
+    if role::is_known(word) {
+        return Ok(());
+    }
+    Err(Invalid::new(format!("{word} is ignored, because it is no role of k3s"), "write server or agent"))
 }
 
 #[cfg(test)]
