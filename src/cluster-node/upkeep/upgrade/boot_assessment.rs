@@ -45,7 +45,7 @@ pub struct Baseline {
     /// Whether the trial is that of a return to the previous image.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,
-    /// Those of the upgrade file, for [`Check::Signature`].
+    /// The signatures of the upgrade file, for [`Check::Signature`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signatures: Option<Signatures>,
     /// The check to which `wrong` belongs.
@@ -104,10 +104,14 @@ impl Baseline {
     pub fn expected(&self) -> BTreeSet<Check> {
         let mut checks = self.checks.clone();
         checks.extend(self.units.iter().cloned().map(Check::Unit));
-        checks.extend((!self.lacked_k3s).then_some(Check::K3sSupply));
+        if !self.lacked_k3s {
+            checks.insert(Check::K3sSupply);
+        }
 
-        // That unit waits for an address.
-        checks.extend(self.units.iter().any(|name| name == "identity").then_some(Check::Address));
+        // The unit `identity` waits for an address.
+        if self.units.iter().any(|name| name == "identity") {
+            checks.insert(Check::Address);
+        }
         checks
     }
 

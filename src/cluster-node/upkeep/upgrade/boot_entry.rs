@@ -99,6 +99,7 @@ mod tests {
             of(&["1+2-1", "1+0-3"]).iter().map(|entry| entry.tries_left).collect::<Vec<_>>(),
             [Some(2), Some(0)]
         );
+
         for name in ["debian.conf", "clusteros-1.conf.new", "clusteros-1+.conf", "clusteros-+3.conf"] {
             assert_eq!(BootEntry::parse(name), None, "{name}");
         }
@@ -122,6 +123,7 @@ mod tests {
             let kept = all.iter().filter(|entry| is_retained(&all, &version(running), &entry.version));
             kept.map(|entry| entry.version.to_string()).collect()
         };
+
         assert_eq!(kept("2"), ["2"]);
         assert_eq!(kept("3"), ["2", "3"]);
         assert_eq!(kept("1"), ["1", "2"]);

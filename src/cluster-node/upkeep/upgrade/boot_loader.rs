@@ -68,6 +68,7 @@ impl BootLoader {
         if self == BootLoader::SystemdBoot {
             return (entry.name(), entry.text() + more);
         }
+
         let version = &entry.version;
         // The good entry of an image comes before its trial entry, which a power cut may have left.
         let (suffix, rank, tries) = match entry.tries_left {
@@ -121,10 +122,12 @@ impl BootLoader {
         if self == BootLoader::SystemdBoot {
             return BootEntry::parse(name).filter(|entry| entry.is_complete(content));
         }
+
         let text = String::from_utf8_lossy(content.strip_prefix(BLOCK_SIGNATURE.as_bytes())?);
         let value = |key: &str| {
             text.split_inclusive('\n').find_map(|line| line.strip_prefix(key)?.strip_prefix('=')?.strip_suffix('\n'))
         };
+
         let version = version_of_block(name).filter(|version| value("version") == Some(&version.to_string()))?;
         value("order")?;
         let tries_left = match value("tries")? {
@@ -175,8 +178,10 @@ mod tests {
                 assert_eq!(Grub.parse_entry(&name, damaged.as_bytes()), None, "{damaged}");
             }
         }
+
         let longest = BootEntry { version: ("1.".repeat(31) + "11").parse().unwrap(), tries_left: Some(3) };
         assert_eq!(Grub.entry_file(&longest, &format!("arguments=clusteros.arguments=110 {:220}\n", "")).1.len(), 512);
+
         let script = include_str!("../../../../images/appliance/disk/grub.cfg");
         assert!(script.contains(&format!("if [ \"$tries\" = {BOOT_ATTEMPTS} ]")));
     }

@@ -73,14 +73,17 @@ mod tests {
         let parse = |lines: &str| parse_index(format!("clusteros channel 1\r\n{lines}").as_bytes());
         let listings = parse("amd64 2 a.upgrade\r\n\nriscv64 x y\narm64 3 b.upgrade more\n").unwrap();
         assert_eq!(Vec::from_iter(listings.iter().map(|it| it.file.as_str())), ["a.upgrade", "b.upgrade"]);
+
         for lines in ["amd64 2 ..", "amd64 2 a/b", "amd64 2 a?b", "amd64 x a", "amd64 2", "amd64 2 a\namd64 3 b"] {
             assert!(parse(lines).is_err(), "{lines}");
         }
+
         // An editor of Windows, or `>` in PowerShell, may have saved the file.
         let marked = "\u{feff}clusteros channel 1\namd64 2 a.upgrade\narm64 3 b.upgrade\n";
         for bytes in [marked.as_bytes().to_vec(), marked.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
             assert_eq!(parse_index(&bytes).unwrap(), listings);
         }
+
         assert!(parse_index(b"<html>").unwrap_err().to_string().starts_with("line 1 of channel.txt"));
         assert_eq!(file_url("https://me:pw@host/a/?t=1/#x", "f"), "https://me:pw@host/a/f?t=1/");
     }

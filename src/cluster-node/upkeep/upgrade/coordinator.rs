@@ -124,8 +124,11 @@ impl Coordinator {
     pub fn handle(&mut self, now: Duration, event: Event) -> Action {
         let target = self.plan.others[self.at].clone();
         self.advance(now, &target, event).unwrap_or_else(|cause| {
-            let behind = self.plan.others[self.at + 1..].iter().chain(&self.plan.own);
-            let behind: Vec<&str> = behind.map(|target| target.name.as_str()).collect();
+            let behind: Vec<&str> = self.plan.others[self.at + 1..]
+                .iter()
+                .chain(&self.plan.own)
+                .map(|target| target.name.as_str())
+                .collect();
             let stay = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
             let name = &target.name;
             let cause = self.cause.insert(cause);
@@ -145,6 +148,7 @@ impl Coordinator {
         if let Some(own) = &self.plan.own {
             return Action::UpgradeSelf(own.file);
         }
+
         let all = || self.plan.done.iter().chain(&self.plan.others);
         let versions: BTreeSet<&str> = all().map(|target| self.versions[target.file].as_str()).collect();
         self.lines.push(format!("done: {} machines have {}", all().count(), Vec::from_iter(versions).join(" or ")));
@@ -226,10 +230,13 @@ impl Coordinator {
 
     /// Whether the node is back. Shows the outcome of its own drain once.
     fn reboot_progress(&mut self, now: Duration, target: &Target, report: &Report) -> Progress {
-        if let Some(outcome) = report.drained.as_ref().filter(|_| !self.has_shown_drain) {
+        if !self.has_shown_drain
+            && let Some(outcome) = &report.drained
+        {
             self.show(now, target, &printable(outcome));
             self.has_shown_drain = true;
         }
+
         let mut report = report.excused(&self.without);
         // The node was not healthy before the upgrade.
         if self.without.contains(&target.name) && !report.is_unproven {
@@ -355,6 +362,7 @@ mod tests {
                 rollout.install(node);
                 rollout.reboot(node);
             }
+
             assert_eq!(rollout.action, end);
             let lines = rollout.coordinator.take_lines();
             assert_eq!(lines[..2], ["a: 2 is installed (3 s)", "a: it runs 2, and is healthy (4 s)"]);
@@ -371,12 +379,14 @@ mod tests {
             rollout.reply(drain(), Event::Kubernetes(Ok("3 pods have moved".to_owned())));
             rollout.reboot("a");
             rollout.reply(Action::Uncordon, Event::Kubernetes(uncordon.clone()));
+
             assert_eq!(rollout.coordinator.take_lines()[1], "a: 3 pods have moved (1 s)");
             match uncordon {
                 Ok(_) => assert_eq!(rollout.action, install("b")),
                 Err(_) => assert_eq!(rollout.failure(), "a: unable to uncordon the node: no API; not begun: b, c"),
             }
         }
+
         let mut rollout = Rollout::new(true, false);
         rollout.install("a");
         rollout.reply(drain(), Event::Kubernetes(Err("a budget".into())));
@@ -386,10 +396,15 @@ mod tests {
     #[test]
     fn a_lost_request_to_install_is_repeated_twice() {
         let mut rollout = Rollout::new(false, false);
-        (0..2).for_each(|_| rollout.reply(install("a"), Event::Answer(None)));
+        for _ in 0..2 {
+            rollout.reply(install("a"), Event::Answer(None));
+        }
         rollout.install("a");
         rollout.reboot("a");
-        (0..3).for_each(|_| rollout.reply(install("b"), Event::Answer(None)));
+
+        for _ in 0..3 {
+            rollout.reply(install("b"), Event::Answer(None));
+        }
         assert_eq!(rollout.failure(), "b: it does not answer");
     }
 
@@ -426,11 +441,13 @@ mod tests {
             if is_rebooting {
                 rollout.install("a");
             }
+
             let began = rollout.seconds;
             rollout.reply(rollout.action.clone(), phase(Phase::Restarting));
             while !matches!(rollout.action, Action::End(_)) && rollout.seconds < 3600 {
                 rollout.reply(rollout.action.clone(), Event::Answer(None));
             }
+
             assert_eq!(rollout.seconds - began, minutes * 60);
             assert!(rollout.failure().starts_with(&format!("a: after {minutes} min it does not answer")));
         }
@@ -447,6 +464,7 @@ mod tests {
                 let event = if is_stopping { phase(Phase::Restarting) } else { Event::Answer(None) };
                 rollout.reply(rollout.action.clone(), event);
             }
+
             assert_eq!(rollout.seconds - began, minutes * 60);
         }
     }
@@ -463,6 +481,7 @@ mod tests {
             let unreachable = vec![name.to_owned()];
             rollout.reply(poll("a"), answer(Report { problem, unreachable, ..running("2") }));
         }
+
         assert_eq!(rollout.action, install("b"));
         assert_eq!(rollout.coordinator.take_lines()[1..], ["a: moved (1 s)", "a: it runs 2, and is healthy (4 s)"]);
     }

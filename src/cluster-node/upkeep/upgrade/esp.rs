@@ -109,8 +109,8 @@ impl EspFacts {
         let stays = |version: &Version| is_retained(&entries, running, version) || fallback.as_ref() == Some(version);
         let mut plan = self.clean(running, |version| version != new && stays(version));
 
-        let files = self.loader().image_files(new);
-        let files = files.iter().map(|(name, part)| (format!("{IMAGE_DIRECTORY}/{name}"), *part));
+        let names = self.loader().image_files(new);
+        let files = names.iter().map(|(name, part)| (format!("{IMAGE_DIRECTORY}/{name}"), *part));
         plan.push(EspAction::StoreBaseline);
         plan.extend(files.clone().flat_map(|(path, part)| [EspAction::WriteImage(path, part), EspAction::Sync]));
         plan.extend(files.map(|(path, part)| EspAction::VerifyImage(path, part)));
@@ -335,6 +335,7 @@ mod tests {
             &["clusteros-1.conf", "clusteros-2.conf", "clusteros-3+0-3.conf", "debian.conf"],
             &["1.efi", "2.efi", "3.efi", "4.new", "5.efi", "notes.txt"],
         );
+
         assert_eq!(
             unlinked(&esp.install(&version("2"), &version("4")).unwrap()),
             ["clusteros-1.conf", "clusteros-3+0-3.conf", "1.efi", "3.efi", "4.new", "5.efi"]
@@ -359,9 +360,11 @@ mod tests {
             assert_eq!(unlinked(&plan), ["clusteros-2.env", "2.linux", "2.grub"]);
             assert!(plan.contains(&EspAction::CreateEntry("loader/entries/clusteros-2+trial.env".to_owned())));
         }
+
         // The trial needs an entry to roll back to.
         let restored = EspAction::CreateEntry("loader/entries/clusteros-1.env".to_owned());
         assert!(damaged(&["2"]).remove_leftovers(&version("1")).contains(&restored));
+
         // This image has booted from a stick.
         assert_eq!(damaged(&["1", "2"]).remove_leftovers(&version("0")), []);
     }
@@ -379,6 +382,7 @@ mod tests {
             let esp = facts(&["clusteros-2.conf", &format!("clusteros-{other}.conf")], &["1.efi", "2.efi", "3.efi"]);
             assert_eq!(esp.rollback(&version("2")), expected);
         }
+
         let esp = facts(&["clusteros-1.conf", "clusteros-2+2-1.conf"], &["1.efi", "2.efi"]);
         assert_eq!(esp.rollback(&version("2")), Rollback::OnTrial);
         assert_eq!(unlinked(&esp.discard_newer(&version("1"))), ["clusteros-2+2-1.conf", "2.efi"]);

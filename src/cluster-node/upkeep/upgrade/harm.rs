@@ -85,7 +85,7 @@ impl Harm {
             harm.causes.clear();
         }
 
-        // Each install notes the signature of its own file, and the channel's server may be off for long.
+        // Each install records the signature of its own file, and the channel's server may be off for long.
         let lasting = baseline.checks.iter().filter(|check| !matches!(check, Check::Channel | Check::Signature));
         harm.suspects.extend(lasting.cloned());
         if let Some(expectation) = &baseline.kubernetes {
@@ -137,12 +137,14 @@ impl Harm {
                 Some(fault) if time >= REPORT_DELAY || self.broken.contains(&check) => {
                     faults.insert(check, fault.text.as_str());
                 }
-                None if time >= RECOVERY_TIME || is_instant => _ = self.suspects.remove(&check),
+                None if time >= RECOVERY_TIME || is_instant => {
+                    self.suspects.remove(&check);
+                }
                 _ => {}
             }
         }
 
-        // A text may change at each look, and each change is written to the disk.
+        // A text may change at each poll, and each change is written to the disk.
         if faults.keys().ne(&self.broken) {
             self.fault = Vec::from_iter(faults.values().copied().take(MAX_NAMED_FAULTS)).join(", and ");
             self.broken = faults.into_keys().collect();
@@ -181,9 +183,12 @@ impl Harm {
 
     /// Tells the owner what still fails.
     pub fn finding(&self) -> Option<Finding> {
+        if !self.is_lasting() {
+            return None;
+        }
         let text = format!("what worked before {} still fails: {}", self.since, self.fault);
         let remedy = format!("no release passes on this machine until you repair that, or give it up with '{GIVE_UP}'");
-        self.is_lasting().then(|| Finding::warning(Kind::Upgrade, FINDING_KEY, text, remedy))
+        Some(Finding::warning(Kind::Upgrade, FINDING_KEY, text, remedy))
     }
 
     /// Why a trial expects a check that has failed at its install.
@@ -216,7 +221,7 @@ mod tests {
         Harm::possible(&version(2), &Baseline::new("2".to_owned(), [unit("web"), unit("db")].into(), 1), None)
     }
 
-    /// Looks once a minute. `db` always works.
+    /// Observes once a minute. `db` always works.
     fn watch(harm: &mut Harm, minutes: u32, web_works: impl Fn(u32) -> bool) {
         let mut streaks = Streaks::default();
         for minute in 0..minutes {

@@ -66,7 +66,7 @@ impl Ledger {
 
     /// The last attempt, unless its result is known.
     pub fn open_attempt(&self) -> Option<&Attempt> {
-        self.attempt().filter(|_| !self.is_settled)
+        if self.is_settled { None } else { self.attempt() }
     }
 
     /// Records that the result of the last attempt is known.
@@ -85,8 +85,10 @@ impl Ledger {
         if lacks_baseline && self.attempt().is_none_or(|attempt| attempt.was_healthy) {
             return Some("it was not Ready during the install, so its trial could not test the pods");
         }
-        (is_needed_by_etcd && self.attempt().is_none_or(|attempt| !attempt.may_stop_etcd))
-            .then_some("etcd would lose its quorum without it")
+        if is_needed_by_etcd && self.attempt().is_none_or(|attempt| !attempt.may_stop_etcd) {
+            return Some("etcd would lose its quorum without it");
+        }
+        None
     }
 
     /// Records that the healthy `node` begins to install `version`.
@@ -107,7 +109,9 @@ impl Ledger {
     /// Adds what `other` knows. Of two attempts with one serial the first stays, so that at most one of two
     /// coordinators finds its own on all nodes.
     pub fn merge(&mut self, other: &Ledger) {
-        other.barred.iter().for_each(|version| self.bar(version.clone()));
+        for version in &other.barred {
+            self.bar(version.clone());
+        }
         if other.serial() > self.serial() {
             self.attempt = other.attempt.clone();
             self.is_settled = other.is_settled;
@@ -133,8 +137,11 @@ mod tests {
     #[test]
     fn no_rollback_is_forgotten_and_the_ledger_fits_into_a_response() {
         let mut ledger = Ledger::default();
-        [2, 3, 4, 5, 7, 9].into_iter().for_each(|number| ledger.bar(version(number)));
+        for number in [2, 3, 4, 5, 7, 9] {
+            ledger.bar(version(number));
+        }
         assert_eq!([2, 3, 6, 9].map(|number| ledger.bars(&version(number))), [true, true, false, true]);
+
         ledger.begin(&"n".repeat(128), &version(9), UnixTime::MAX).may_stop_etcd = true;
         let report = Report { ledger: Some(ledger), version: Some(version(1).to_string()), ..Report::default() };
         assert!(serde_json::to_vec(&report).unwrap().len() < 950);
@@ -147,8 +154,10 @@ mod tests {
         };
         let mut ledger = Ledger::default();
         assert_eq!(objects(&ledger), [false, true, true]);
+
         ledger.begin("a", &version(1), UnixTime::EPOCH).was_healthy = false;
         assert_eq!(objects(&ledger), [false, false, true]);
+
         ledger.begin("a", &version(1), UnixTime::EPOCH).may_stop_etcd = true;
         assert_eq!(objects(&ledger), [false, true, false]);
     }
@@ -159,8 +168,11 @@ mod tests {
         let attempt = first.begin("a", &version(1), UnixTime::EPOCH).clone();
         second.begin("b", &version(1), UnixTime::EPOCH);
         second.settle();
-        [&first, &second].into_iter().for_each(|other| witness.merge(other));
+
+        witness.merge(&first);
+        witness.merge(&second);
         assert_eq!(witness.open_attempt(), Some(&attempt));
+
         first.settle();
         witness.merge(&first);
         assert_eq!(witness.open_attempt(), None);

@@ -54,13 +54,10 @@ impl Manifest {
                 bail!("it is not signed; {remedy}");
             }
             let signature = STANDARD.decode(signature).ok().and_then(|bytes| Signature::from_slice(&bytes).ok());
-            match signature.is_some_and(|signature| trusted.have_signed(signed, &signature)) {
-                true => Ok(()),
-                false => {
-                    Err(format!("its signature is not of this system's key, or its manifest was changed; {remedy}")
-                        .into())
-                }
+            if signature.is_some_and(|signature| trusted.have_signed(signed, &signature)) {
+                return Ok(());
             }
+            Err(format!("its signature is not of this system's key, or its manifest was changed; {remedy}").into())
         })
     }
 
@@ -134,7 +131,11 @@ pub struct Claim {
 impl Claim {
     /// Parses the `start` of an upgrade file.
     pub fn parse(start: &[u8]) -> Option<Claim> {
-        let mut rest = start.starts_with(FORMAT_LINE.as_bytes()).then_some(start)?;
+        if !start.starts_with(FORMAT_LINE.as_bytes()) {
+            return None;
+        }
+
+        let mut rest = start;
         take_field(&mut rest, "clusteros")?;
         let (_, architecture) = split_product(take_field(&mut rest, "product")?);
         Some(Claim { architecture, version: take_field(&mut rest, "version")?.parse().ok()? })

@@ -90,6 +90,7 @@ impl Participant {
         let untimely = || Phase::Refused("its own upgrade.window is closed, by its clock and its time zone".to_owned());
         let is_current = self.run == run;
         let is_known = self.runs.contains(&run);
+
         let phase = match act {
             RemoteAction::Restart if is_current && self.phase == Phase::Installed => {
                 self.phase = Phase::Restarting;
@@ -153,11 +154,13 @@ mod tests {
         let mut node = Participant::default();
         let old = image("1", false);
         let is_refused = |reaction| matches!(reaction, Reaction::Answer(Phase::Refused(_)));
+
         assert!(is_refused(node.handle(request("a 1", RemoteAction::Restart), &old)));
         assert!(matches!(node.handle(install("a 1"), &old), Reaction::Install { .. }));
         assert!(node.handle(install("a 1"), &old) == Reaction::Answer(Phase::Installing));
         assert!(node.handle(request("a 1", RemoteAction::Restart), &old) == Reaction::Answer(Phase::Installing));
         assert!(is_refused(node.handle(install("b 1"), &old)));
+
         node.finish(Phase::Installed);
         assert!(node.handle(install("a 1"), &old) == Reaction::Answer(Phase::Installed));
         assert!(is_refused(node.handle(request("b 1", RemoteAction::Restart), &old)));
@@ -185,8 +188,10 @@ mod tests {
         let old = image("1", true);
         node.handle(install("a 1"), &old);
         assert!(!node.abandon("a 1"));
+
         node.finish(Phase::Installed);
-        assert!(!node.abandon("b 1") && node.abandon("a 1"));
+        assert!(!node.abandon("b 1"));
+        assert!(node.abandon("a 1"));
         assert!(node.handle(request("a 1", RemoteAction::Restart), &old) != Reaction::Reboot);
     }
 

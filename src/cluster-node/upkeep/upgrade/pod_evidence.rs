@@ -26,11 +26,26 @@ pub struct Pods {
 
 /// Kubernetes on this node, at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Observation {
-    /// The number of servers that gossip shows as alive, including this node.
-    pub servers: usize,
+pub enum Observation {
+    /// This image rejects node.yaml. The state of the other servers cannot excuse that.
+    Rejected(base::Error),
+    /// node.yaml is valid, and enables k3s.
+    Enabled {
+        /// The number of servers that gossip shows as alive, including this node.
+        servers: usize,
+        /// The pods, or why the node is not known to be `Ready`.
+        pods: base::Result<Pods>,
+    },
+}
+
+impl Observation {
     /// The pods, or why the node is not known to be `Ready`.
-    pub pods: base::Result<Pods>,
+    pub fn pods(&self) -> Result<&Pods, &base::Error> {
+        match self {
+            Observation::Rejected(cause) => Err(cause),
+            Observation::Enabled { pods, .. } => pods.as_ref(),
+        }
+    }
 }
 
 /// What worked before the upgrade.
@@ -61,10 +76,10 @@ pub enum Verdict {
 impl Expectation {
     /// What `observation` shows to work; `None` if Kubernetes is broken already.
     pub fn of(observation: &Observation, probe_image: Option<String>, server_program: Option<String>) -> Option<Self> {
-        let pods = observation.pods.as_ref().ok()?;
+        let Observation::Enabled { servers, pods: Ok(pods) } = observation else { return None };
         let workloads = pods.others.iter().filter(|pod| pod.is_settled).map(|pod| pod.workload.clone()).collect();
-        let probe_image = probe_image.filter(|_| pods.has_probe);
-        Some(Expectation { server_program, servers: observation.servers, probe_image, workloads })
+        let probe_image = if pods.has_probe { probe_image } else { None };
+        Some(Expectation { server_program, servers: *servers, probe_image, workloads })
     }
 
     /// Whether k3s may start while the old image can still return. Another k3s may convert a server's data, which the
@@ -75,8 +90,8 @@ impl Expectation {
 
     /// Compares an observation with the time before. It is `None` if the owner has turned k3s off.
     pub fn assess(&self, observation: Option<&Observation>) -> Verdict {
-        let Some(Observation { servers, pods }) = observation else { return Verdict::Working };
-        let problem = match pods {
+        let Some(observation) = observation else { return Verdict::Working };
+        let problem = match observation.pods() {
             Err(cause) => format!("it was not Ready in Kubernetes: {cause}"),
             Ok(pods) if self.probe_image.is_some() && !pods.has_probe && !pods.is_full => {
                 "no new pod started on it".to_owned()
@@ -89,12 +104,15 @@ impl Expectation {
                 }
             }
         };
-        if self.servers > 0 && servers * 2 <= self.servers { Verdict::Unknown } else { Verdict::Broken(problem) }
+        match observation {
+            Observation::Enabled { servers, .. } if self.servers > 0 && servers * 2 <= self.servers => Verdict::Unknown,
+            Observation::Enabled { .. } | Observation::Rejected(_) => Verdict::Broken(problem),
+        }
     }
 }
 
 impl Verdict {
-    /// Has `judge` look at an image that was marked good without its pods. Returns whether they have now run with it.
+    /// Lets `judge` observe an image that was marked good without its pods. Returns whether they have now run with it.
     pub fn proves(&self, judge: &mut Judge, now: Time) -> bool {
         let sight = if *self == Verdict::Working { Sight::Working } else { Sight::Broken };
         judge.look(now, sight, K3S_STEADY_TIME) == judge::Verdict::Passed
@@ -113,7 +131,8 @@ mod tests {
             is_serving,
             is_settled: is_serving && workload != "crashing",
         };
-        Observation { servers: 3, pods: Ok(Pods { has_probe, is_full: false, others: pods.iter().map(pod).collect() }) }
+        let others = pods.iter().map(pod).collect();
+        Observation::Enabled { servers: 3, pods: Ok(Pods { has_probe, is_full: false, others }) }
     }
 
     #[test]
@@ -121,13 +140,16 @@ mod tests {
         let expect = |before: &Observation| Expectation::of(before, Some("pause".to_owned()), None);
         let expectation = expect(&ready(true, &[("web", true), ("broken", false), ("crashing", true)])).unwrap();
         let assess = |after: Observation| expectation.assess(Some(&after));
+
         assert_eq!(assess(ready(true, &[("broken", false), ("crashing", false), ("new", false)])), Verdict::Working);
         assert_eq!(assess(ready(true, &[("web", false), ("web", true)])), Verdict::Working);
         assert_eq!(assess(ready(false, &[])), Verdict::Broken("no new pod started on it".to_owned()));
         assert_eq!(assess(ready(true, &[("web", false)])), Verdict::Broken("its pod d/web was not ready".to_owned()));
+
         let full = Pods { is_full: true, ..Pods::default() };
-        assert_eq!(assess(Observation { servers: 3, pods: Ok(full) }), Verdict::Working);
-        let silent = |servers| Observation { servers, pods: Err("no answer".into()) };
+        assert_eq!(assess(Observation::Enabled { servers: 3, pods: Ok(full) }), Verdict::Working);
+
+        let silent = |servers| Observation::Enabled { servers, pods: Err("no answer".into()) };
         assert!(matches!([assess(silent(1)), assess(silent(2))], [Verdict::Unknown, Verdict::Broken(_)]));
         assert_eq!(expect(&silent(3)), None);
         assert_eq!(expect(&ready(false, &[])).unwrap().assess(Some(&ready(false, &[]))), Verdict::Working);

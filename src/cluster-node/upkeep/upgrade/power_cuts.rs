@@ -51,6 +51,17 @@ struct Disk {
     reported_good: u8,
 }
 
+/// An entry in the menu of a boot loader.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MenuEntry {
+    /// The version of the image that it boots.
+    version: u8,
+    /// Its remaining attempts; `None` if it is marked good.
+    left: Option<u8>,
+    /// The name of its file.
+    name: String,
+}
+
 /// The clusters of one file of an image.
 fn image(version: u8, part: Part) -> Vec<String> {
     let clusters = if part == Part::Uki { 2 } else { 1 };
@@ -76,7 +87,9 @@ impl Disk {
     fn chain(&self, first: Cluster) -> Vec<Cluster> {
         let mut chain = Vec::new();
         let mut at = first;
-        while let Some(next) = self.fat.get(&at).filter(|_| !chain.contains(&at)) {
+        while let Some(next) = self.fat.get(&at)
+            && !chain.contains(&at)
+        {
             chain.push(at);
             at = *next;
         }
@@ -117,21 +130,21 @@ impl Disk {
     }
 
     /// The entries that `grub.cfg` reads, in the form of [`Disk::menu`].
-    fn grub_menu(&self) -> Vec<(u8, Option<u8>, String)> {
+    fn grub_menu(&self) -> Vec<MenuEntry> {
         let entry = |(name, text): (String, String)| {
             let text = text.strip_prefix("# GRUB Environment Block\n")?;
             let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key));
             let left = value("tries=")?.parse().ok();
-            Some(((left != Some(0), value("order=")?.to_owned()), (value("version=")?.parse().ok()?, left, name)))
+            let rank = (left != Some(0), value("order=")?.to_owned());
+            Some((rank, MenuEntry { version: value("version=")?.parse().ok()?, left, name }))
         };
         let mut menu: Vec<_> = self.files(ENTRY_DIRECTORY).into_iter().filter_map(entry).collect();
         menu.sort();
         menu.into_iter().map(|(_, entry)| entry).collect()
     }
 
-    /// The menu of the boot loader, the default entry last: the entries whose `efi` file exists, each with the version
-    /// of that file, its remaining attempts, and its name.
-    fn menu(&self) -> Vec<(u8, Option<u8>, String)> {
+    /// The menu of the boot loader, the default entry last: the entries whose `efi` file exists.
+    fn menu(&self) -> Vec<MenuEntry> {
         if self.loader() == BootLoader::Grub {
             return self.grub_menu();
         }
@@ -142,7 +155,7 @@ impl Disk {
             let left = name.split_once('+').and_then(|(_, counter)| counter[..1].parse().ok());
             let rank = text.lines().find_map(|line| line.strip_prefix("version "))?;
             let rank = (left != Some(0), rank.trim_end_matches('~').to_owned(), !rank.ends_with('~'));
-            Some((rank, (version, left, name)))
+            Some((rank, MenuEntry { version, left, name }))
         };
         let mut menu: Vec<_> = self.files(ENTRY_DIRECTORY).into_iter().filter_map(entry).collect();
         menu.sort();
@@ -193,8 +206,10 @@ impl Machine {
             for subset in 0..1_u32 << self.unsynced.len() {
                 let mut disk = self.synced.clone();
                 let survivors = self.unsynced.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
-                survivors.for_each(|(_, write)| disk.apply(write));
-                if self.running.is_some_and(|running| !disk.menu().iter().any(|(version, ..)| *version == running)) {
+                for (_, write) in survivors {
+                    disk.apply(write);
+                }
+                if self.running.is_some_and(|running| !disk.menu().iter().any(|entry| entry.version == running)) {
                     return Err("a cut leaves the running image without an entry".to_owned());
                 }
                 after_cuts.insert(disk);
@@ -236,7 +251,9 @@ impl Machine {
                 }
                 EspAction::FreeUnlinked => {
                     for first in std::mem::take(&mut self.unlinked) {
-                        self.cached.chain(first).into_iter().for_each(|cluster| self.write(Write::Fat(cluster, None)));
+                        for cluster in self.cached.chain(first) {
+                            self.write(Write::Fat(cluster, None));
+                        }
                     }
                 }
                 EspAction::WriteImage(path, part) => self.create(&path, &image(new, part))?,
@@ -261,14 +278,14 @@ impl Machine {
     /// Does what the boot loader does, and returns the version that it boots.
     fn load(&mut self) -> Result<u8, String> {
         let menu = self.cached.menu();
-        if let Some((version, ..)) = menu.iter().find(|(version, ..)| !self.cached.has_whole_image(*version)) {
+        if let Some(MenuEntry { version, .. }) = menu.iter().find(|entry| !self.cached.has_whole_image(entry.version)) {
             return Err(format!("an entry names the damaged image {version}"));
         }
-        if !menu.iter().any(|(version, left, _)| left.is_none() && *version >= self.cached.reported_good) {
+        if !menu.iter().any(|entry| entry.left.is_none() && entry.version >= self.cached.reported_good) {
             return Err("the good image has no entry".to_owned());
         }
 
-        let (version, left, name) = menu.last().unwrap();
+        let MenuEntry { version, left, name } = menu.last().unwrap();
         if let (Some(left), BootLoader::Grub) = (left, self.cached.loader()) {
             let (cluster, _) = self.cached.directory[&format!("{ENTRY_DIRECTORY}/{name}")];
             let counted = self.cached.data[&cluster].replace(&format!("tries={left}"), &format!("tries={}", left - 1));
@@ -355,7 +372,8 @@ impl Machine {
         if next > LAST_VERSION {
             // The good image and the failed one are left, each with its entry.
             let files = self.cached.directory.len();
-            return if running == 5 && files == if self.cached.loader() == BootLoader::Grub { 9 } else { 4 } {
+            let expected = if self.cached.loader() == BootLoader::Grub { 9 } else { 4 };
+            return if running == 5 && files == expected {
                 Ok(true)
             } else {
                 Err(format!("{running} ends with {files} files"))
@@ -450,7 +468,7 @@ impl Machine {
     /// Boots until something other than `broken` runs, and ends that boot as the unit `upgrade` does.
     fn settle(&mut self, broken: Option<&Booted>) -> Booted {
         loop {
-            let (_, left, name) = self.cached.menu().pop().unwrap();
+            let MenuEntry { left, name, .. } = self.cached.menu().pop().unwrap();
             let (_, text) = self.cached.files(ENTRY_DIRECTORY).into_iter().find(|file| file.0 == name).unwrap();
             let booted =
                 (self.load().unwrap(), crate::upgrade::kernel_arguments::added(&text.replace("\narguments=", " ")));
@@ -489,7 +507,7 @@ fn after_any_power_cut_a_rollback_or_new_arguments_are_kept_only_if_they_work() 
                 for booted in [machine.settle(broken), machine.settle(broken)] {
                     assert!(booted == before || booted == *tried, "{booted:?} from {disk:?}");
                 }
-                assert!(machine.cached.menu().iter().all(|entry| entry.2 != loader.fallback_name()), "{disk:?}");
+                assert!(machine.cached.menu().iter().all(|entry| entry.name != loader.fallback_name()), "{disk:?}");
             }
         }
     }

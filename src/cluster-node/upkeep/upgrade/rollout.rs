@@ -235,7 +235,7 @@ impl Report {
 
     /// Adds the last unattended upgrade, after [`Report::running`]. `length` is `upgrade.soak`.
     pub fn add_soak(&mut self, soak: &Soak, running: &Version, length: Duration, now: UnixTime) {
-        self.soak = soak.standing(running, length, now).filter(|_| !self.on_trial);
+        self.soak = if self.on_trial { None } else { soak.standing(running, length, now) };
         // A keeper bars every version that it finds there.
         self.rolled_back.take_if(|(version, _)| soak.is_excused() && *version == soak.version.to_string());
     }
@@ -258,7 +258,7 @@ impl Report {
     /// The report without a problem that is only about the nodes in `without`.
     pub fn excused(&self, without: &[String]) -> Report {
         let is_excused = !self.unreachable.is_empty() && self.unreachable.iter().all(|name| without.contains(name));
-        Report { problem: self.problem.clone().filter(|_| !is_excused), ..self.clone() }
+        if is_excused { Report { problem: None, ..self.clone() } } else { self.clone() }
     }
 
     /// Whether the node has installed the new image.
@@ -314,9 +314,15 @@ impl Report {
 
     /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
     pub(crate) fn blocker(&self) -> Option<String> {
-        let on_trial = || "it is in a trial boot, and its checks have not passed yet".to_owned();
-        let busy = || "it is busy with another upgrade, or with cluster.yaml".to_owned();
-        self.problem.clone().or_else(|| self.on_trial.then(on_trial)).or_else(|| self.is_busy.then(busy))
+        if let Some(problem) = &self.problem {
+            Some(problem.clone())
+        } else if self.on_trial {
+            Some("it is in a trial boot, and its checks have not passed yet".to_owned())
+        } else if self.is_busy {
+            Some("it is busy with another upgrade, or with cluster.yaml".to_owned())
+        } else {
+            None
+        }
     }
 }
 
@@ -336,6 +342,13 @@ pub enum MemberState {
 impl MemberState {
     /// A member that is off, and that gossip no longer lists.
     pub const FORGOTTEN: MemberState = MemberState::Away("missing");
+
+    /// Whether it runs the image of `file`, and shows that it works.
+    fn has_soaked(&self, file: &Claim) -> bool {
+        let MemberState::Report(report) = self else { return false };
+        let is_alike = report.architecture == file.architecture && report.version == Some(file.version.to_string());
+        is_alike && report.vouches()
+    }
 
     /// Whether it answers as a server of k3s on which Kubernetes does not work.
     pub(crate) fn is_down_server(&self) -> bool {
@@ -389,6 +402,12 @@ struct Candidate {
     fitness: Fitness,
 }
 
+/// A member other than `own` that coordinates a rollout.
+fn other_coordinator<'a>(own: &str, members: &'a [(String, MemberState)]) -> Option<&'a String> {
+    let coordinates = |state: &MemberState| matches!(state, MemberState::Report(report) if report.is_coordinator);
+    members.iter().find(|(name, state)| name != own && coordinates(state)).map(|(name, _)| name)
+}
+
 /// The order for a channel. Pods have run with the `tested` files, and the machines that are `done` have theirs.
 ///
 /// No owner watches, so the machine that can best show a fault first tests each file. An agent is preferred, because
@@ -432,10 +451,7 @@ impl Plan {
             return Err(permanent(format!("--without {name}: there is no such node; 'node-agent peers' shows all")));
         }
 
-        let is_coordinator = |(name, state): &&(String, MemberState)| {
-            name != own && matches!(state, MemberState::Report(report) if report.is_coordinator)
-        };
-        if let Some((name, _)) = members.iter().find(is_coordinator) {
+        if let Some(name) = other_coordinator(own, members) {
             return Err(permanent(format!(
                 "{name} upgrades all nodes already; wait until that command has ended there"
             )));
@@ -492,11 +508,13 @@ impl Plan {
                 continue;
             };
 
-            let kubernetes_name = report.kubernetes.clone().filter(|_| !report.drains_itself);
+            let kubernetes_name = if report.drains_itself { None } else { report.kubernetes.clone() };
             let target = Target { name: name.clone(), file, kubernetes_name };
             let runs_pods = report.kubernetes.is_some() && !report.is_kubernetes_down;
             if *running == version.to_string() {
-                tested.extend(runs_pods.then_some(file));
+                if runs_pods {
+                    tested.insert(file);
+                }
                 plan.done.push(target);
                 continue;
             }
@@ -511,7 +529,7 @@ impl Plan {
             });
         }
 
-        if let Some(name) = has_pods.filter(|_| !moves_pods) {
+        if !moves_pods && let Some(name) = has_pods {
             let is_server = |state: &MemberState| matches!(state, MemberState::Report(report) if report.is_server);
             let server = members.iter().find(|(_, state)| is_server(state)).map_or("one", |(name, _)| name);
             return Err(permanent(format!(
@@ -581,9 +599,7 @@ impl Plan {
         }
 
         // A keeper is a coordinator for the seconds of each survey.
-        let has_rival = present
-            .iter()
-            .any(|(name, state)| name != own && matches!(state, MemberState::Report(report) if report.is_coordinator));
+        let has_rival = other_coordinator(own, &present).is_some();
         let mut plan = Plan::new(own, &present, files, moves_pods, without)
             .map_err(|obstacle| Obstacle { is_transient: obstacle.is_transient || has_rival, ..obstacle })?;
         plan.left_out.extend(away);
@@ -615,8 +631,8 @@ impl Plan {
         Ok(self)
     }
 
-    /// Why the owner should think twice about this plan of `--now`, with the safer way. With `--only` it risks one
-    /// machine, which is too many only if the release has had its first.
+    /// The warning about this plan of `--now`, with the safer command. With `--only` the plan risks one machine, which
+    /// gets a warning only if another has tried the release already.
     pub fn doubt(
         &self,
         members: &[(String, MemberState)],
@@ -646,13 +662,8 @@ impl Plan {
 
     /// A file of the plan that none of the `members` has soaked.
     fn untried<'a>(&self, members: &[(String, MemberState)], files: &'a [Claim]) -> Option<&'a Claim> {
-        let has_soaked = |file: &Claim, state: &MemberState| {
-            let MemberState::Report(report) = state else { return false };
-            let is_alike = report.architecture == file.architecture && report.version == Some(file.version.to_string());
-            is_alike && report.vouches()
-        };
         let mut needed = self.order.iter().filter_map(|target| files.get(target.file));
-        needed.find(|file| !members.iter().any(|(_, state)| has_soaked(file, state)))
+        needed.find(|file| !members.iter().any(|(_, state)| state.has_soaked(file)))
     }
 }
 
@@ -721,9 +732,11 @@ mod tests {
         assert_eq!(refusal(&all[2..], &two()), format!("p: {why}"));
         let twice = [file("x86_64", "2"), file("aarch64", "2"), file("x86_64", "3")];
         assert_eq!(refusal(&all, &twice), "two files are for amd64; name one for each architecture");
+
         let all = members(&[("a", node("1")), ("p", Report { is_server: true, ..arm("1") })]);
         assert_eq!(refusal(&all, &two()), format!("p, a k3s server: {why}, or leave it out by '--without p'"));
         assert_eq!(names(&Plan::new("p", &all, &two(), true, &["p".to_owned()]).unwrap()), ["a"]);
+
         // No machine reboots while one without a file is not healthy.
         let all = members(&[("a", node("1")), ("p", Report { on_trial: true, ..arm("1") })]);
         assert!(refusal(&all, &two()).starts_with("p: it is in a trial boot"));
@@ -823,18 +836,18 @@ mod tests {
     fn one_machine_may_try_a_release_unasked_unless_another_has() {
         let all = members(&[("a", node("1")), ("b", node("1"))]);
         let plan = Plan::insisting("a", &all, &two(), true, &[]).unwrap().0;
-        let doubts = |ledger: &Ledger| [false, true].map(|is_only| plan.doubt(&all, &two(), ledger, is_only).is_some());
+        let warns = |ledger: &Ledger| [false, true].map(|is_only| plan.doubt(&all, &two(), ledger, is_only).is_some());
         let [Claim { version, .. }] = two();
 
         let mut ledger = Ledger::default();
-        assert_eq!(doubts(&ledger), [true, false]);
+        assert_eq!(warns(&ledger), [true, false]);
 
         ledger.begin("a", &version, UnixTime::EPOCH);
-        assert_eq!(doubts(&ledger), [true, true]);
+        assert_eq!(warns(&ledger), [true, true]);
 
         let mut ledger = Ledger::default();
         ledger.bar(version);
-        assert_eq!(doubts(&ledger), [true, true]);
+        assert_eq!(warns(&ledger), [true, true]);
     }
 
     #[test]
@@ -874,13 +887,15 @@ mod tests {
             all.push(("c".to_owned(), MemberState::Away("failed")));
             Plan::insisting("a", &all, &two(), true, &[])
         };
+
         let (plan, excused) = insist(Report { problem: Some("no disk".to_owned()), ..node("1") }).unwrap();
         assert_eq!((names(&plan), plan.own.is_some(), plan.left_out.len()), (vec!["b"], true, 1));
         assert_eq!(excused, ["b", "c"]);
         assert!(insist(Report { on_trial: true, ..node("2") }).is_err());
 
         let unproven = |version| Report { is_unproven: true, problem: Some("no pod".to_owned()), ..node(version) };
-        assert!(insist(unproven("2")).is_err() && insist(unproven("1")).is_ok());
+        assert!(insist(unproven("2")).is_err());
+        assert_eq!(insist(unproven("1")).err(), None);
         assert_eq!(insist(node("5")).unwrap().0.done.len(), 1, "a machine that is ahead stays as it is");
     }
 
@@ -910,6 +925,7 @@ mod tests {
             Plan::new("a", &all, &two(), true, without).map(|plan| plan.others.len()).ok()
         };
         let without = ["c".to_owned()];
+
         assert_eq!(plan(cut_off(&["c"]), &without), Some(1));
         assert_eq!(plan(cut_off(&["c"]), &[]), None);
         assert_eq!(plan(cut_off(&["b", "c"]), &without), None);
@@ -934,6 +950,7 @@ mod tests {
         let alone = Report { problem: Some("no tunnel".to_owned()), ..node("2") };
         assert_eq!(alone.is_back("2"), Progress::Wait("no tunnel".to_owned()));
         assert_eq!(node("2").is_back("2"), Progress::Done);
+
         let mut back = Report::default();
         back.running(&"1".parse().unwrap(), Some(UpgradeStatus::RolledBack("2".to_owned(), "it stopped".to_owned())));
         assert!(matches!(back.is_back("2"), Progress::Stop(why) if why.ends_with("; it stopped")));
@@ -945,6 +962,7 @@ mod tests {
     fn a_report_of_another_version_is_read() {
         let read: Report = serde_json::from_str(r#"{"version": "1", "more": 1}"#).unwrap();
         assert_eq!(read, node("1"));
+
         let act = RemoteAction::Install {
             version: "0.1.0-20270101.000000".to_owned(),
             url: "http://10.0.0.1:1/x".to_owned(),

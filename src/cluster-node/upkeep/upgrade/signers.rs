@@ -113,13 +113,16 @@ mod tests {
     fn the_owner_adds_keys_or_replaces_that_of_the_image() {
         let image = || TrustedKeys::parse(&public(1)).unwrap();
         let trusted = |owner: &str| image().and(TrustedKeys::parse(owner).unwrap());
+
         assert_eq!(trusted("# only\n").keys, image().keys);
         assert_eq!(trusted(&format!("{}{PUBLIC_KEY}\r\n", public(2))).keys.len(), 3);
         for only in [format!("only\n{PUBLIC_KEY}"), format!("{PUBLIC_KEY}\r\n Only ")] {
             assert_eq!(trusted(&only).keys, TrustedKeys::parse(PUBLIC_KEY).unwrap().keys);
         }
+
         assert!(trusted("only").require_any().unwrap_err().contains("'only' and no key"));
-        assert!(TrustedKeys::parse("").unwrap().require_any().is_err() && image().require_any().is_ok());
+        assert!(TrustedKeys::parse("").unwrap().require_any().is_err());
+        assert_eq!(image().require_any(), Ok(()));
     }
 
     #[test]
@@ -134,6 +137,7 @@ mod tests {
         assert!(
             TrustedKeys::parse("-----BEGIN OPENSSH PRIVATE KEY-----").unwrap_err().to_string().contains("private key")
         );
+
         assert_eq!(misnamed(["node.yaml", "._upgrade.pub", "upgrade.pub.old"]), None);
         assert_eq!(misnamed(["node.yaml", "Upgrade.pub.txt"]), Some("Upgrade.pub.txt"));
     }

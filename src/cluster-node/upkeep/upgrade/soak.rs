@@ -100,7 +100,7 @@ impl Standing {
 pub struct Look {
     /// The time on the wall clock.
     pub now: UnixTime,
-    /// The time since the last look of this boot.
+    /// The time since the last run in this boot.
     pub elapsed: Duration,
     /// The results of the checks that passed before the upgrade.
     pub results: Results,
@@ -120,14 +120,14 @@ pub fn watched(mut before: BTreeSet<Check>) -> BTreeSet<Check> {
 pub struct Faults(BTreeMap<Check, Duration>);
 
 impl Faults {
-    /// Adds a look, and returns its first fault that has lasted for `limit`.
+    /// Adds a run of the checks, and returns its first fault that has lasted for `limit`.
     fn add<'a>(&mut self, look: &'a Look, limit: Duration) -> Option<&'a Finding> {
         self.0.retain(|check, _| look.results.0.contains_key(check));
         for (check, result) in &look.results.0 {
             let time = self.0.entry(check.clone()).or_default();
             *time = match result {
                 Ok(()) => time.saturating_sub(look.elapsed / RECOVERY_FACTOR),
-                // One slow look is no lasting fault.
+                // One slow run is no lasting fault.
                 Err(_) => *time + look.elapsed.min(limit / 2),
             };
         }
@@ -161,7 +161,7 @@ impl Soak {
         self.failures > 0 && !self.bars()
     }
 
-    /// Takes a look at the image, which runs and is marked good. `length` is `upgrade.soak`.
+    /// Takes a run of the checks. The image runs and is marked good. `length` is `upgrade.soak`.
     pub fn observe(&mut self, faults: &mut Faults, look: &Look, length: Duration) {
         if self.stage == Stage::Installed {
             self.stage = Stage::Running { ran: Duration::ZERO, earlier_crashes: look.crashes.clone() };
@@ -221,17 +221,21 @@ impl Soak {
             let remedy = obstacle.unwrap_or("this machine rolls back as soon as the cluster can spare it");
             return Some(Finding::warning(Kind::Upgrade, "soak", text, remedy));
         }
+        if running > version || now.abs_diff(*at) >= FAILURE_LISTED {
+            return None;
+        }
+
         let text = format!("rolled back from {version} to {running} during its soak: {fault}");
         let key = format!("{version} {}", at.secs());
-        (running < version && now.abs_diff(*at) < FAILURE_LISTED)
-            .then(|| Finding::event(Kind::Rollback, key, text, self.remedy()))
+        Some(Finding::event(Kind::Rollback, key, text, self.remedy()))
     }
 
     /// What follows from the rollback.
     pub fn remedy(&self) -> String {
-        match self.is_excused() {
-            true => "the cause may be another, so this machine tries once more after a day".to_owned(),
-            false => format!("the release is barred: publish a corrected one, or insist with '{INSTALL_NOW}'"),
+        if self.is_excused() {
+            "the cause may be another, so this machine tries once more after a day".to_owned()
+        } else {
+            format!("the release is barred: publish a corrected one, or insist with '{INSTALL_NOW}'")
         }
     }
 }
@@ -256,7 +260,7 @@ mod tests {
         Look { now: UnixTime::EPOCH, elapsed: MINUTE, results: Results(failed.iter().map(result).collect()), crashes }
     }
 
-    /// Looks once a minute, and returns the minute in which a soak of 30 ends.
+    /// Runs the checks once a minute, and returns the minute in which a soak of 30 ends.
     fn run(soak: &mut Soak, look: impl Fn(u64) -> Look) -> u64 {
         let mut faults = Faults::default();
         let mut ends = |minute: &u64| {
@@ -277,6 +281,7 @@ mod tests {
             let minute = run(&mut soak, |at| look(at, &[(Check::Login, fails(at))], crashes));
             (minute, soak.stage == Stage::Passed)
         };
+
         assert_eq!(end(|at| (5..10).contains(&at), &[0]), (30, true));
         assert_eq!(end(|at| at >= 29, &[]), (36, false));
         assert_eq!(end(|at| at % 2 == 0, &[]), (20, false));
@@ -294,7 +299,10 @@ mod tests {
     #[test]
     fn any_failure_gets_one_more_try_after_a_day() {
         // Each boot of the previous image finds the same rollback.
-        let in_trial = |soak: &mut Soak| [0, 5].into_iter().for_each(|at| soak.rolled_back(UnixTime::from_secs(at)));
+        let in_trial = |soak: &mut Soak| {
+            soak.rolled_back(UnixTime::from_secs(0));
+            soak.rolled_back(UnixTime::from_secs(5));
+        };
         let in_soak = |soak: &mut Soak| _ = run(soak, |at| look(at, &[(Check::Login, true)], &[]));
 
         for fail in [in_trial as fn(&mut Soak), in_soak] {
@@ -302,12 +310,14 @@ mod tests {
             fail(&mut soak);
             assert!(matches!(standing(&soak, RETRY_DELAY - SECOND), Some(Standing::Suspended(_))));
             assert!(matches!(standing(&soak, RETRY_DELAY), Some(Standing::Retry(_))));
-            assert!(!soak.bars() && soak.remedy().contains("once more"));
+            assert!(!soak.bars(), "{soak:?}");
+            assert!(soak.remedy().contains("once more"), "{}", soak.remedy());
 
             let mut soak = installed(Some(&soak));
             fail(&mut soak);
             assert_eq!(standing(&soak, RETRY_DELAY), None);
-            assert!(soak.bars() && soak.remedy().contains("--now"));
+            assert!(soak.bars(), "{soak:?}");
+            assert!(soak.remedy().contains("--now"), "{}", soak.remedy());
         }
     }
 
@@ -318,6 +328,7 @@ mod tests {
             format!(r#"{{"version":"2","stage":{stage},"failures":1}}"#)
         };
         let read = |blame: &str| serde_json::from_str::<Soak>(&stored(blame)).unwrap();
+
         assert_eq!(
             [r#""image""#, r#""cleared""#, r#"{"outside":"peer"}"#].map(|it| read(it).bars()),
             [true, false, false]

@@ -18,7 +18,9 @@ pub fn is_ed25519(id: &KeyId) -> bool {
 
 /// An id with another start.
 pub fn with_prefix(mut id: KeyId, prefix: &[u8]) -> KeyId {
-    id.iter_mut().zip(prefix).for_each(|(byte, new)| *byte = *new);
+    for (byte, new) in id.iter_mut().zip(prefix) {
+        *byte = *new;
+    }
     id
 }
 

@@ -38,8 +38,10 @@ impl SshSignature {
     /// The cause, about the file that has the signature.
     pub fn parse(text: &[u8], namespace: &str) -> Result<SshSignature, &'static str> {
         let blob = decode(text).ok_or("its SSH signature is damaged, or there are two")?;
-        let parsed = Decoder::from_bytes(&blob).ok().and_then(|mut decoder| SshSig::decode(&mut decoder).ok());
-        let parsed = parsed.ok_or("its SSH signature is damaged")?;
+        let parsed = Decoder::from_bytes(&blob)
+            .ok()
+            .and_then(|mut decoder| SshSig::decode(&mut decoder).ok())
+            .ok_or("its SSH signature is damaged")?;
         if parsed.namespace() != namespace || parsed.hash_alg() != HASH {
             return Err("its SSH signature has another namespace or hash");
         }
@@ -76,7 +78,10 @@ impl SshSignature {
 
         let mut decoder = Decoder::from_bytes(&self.signature).ok()?;
         let key = KeyData::decode(&mut decoder).ok().filter(|key| id_of(key) == Some(self.key))?;
-        let signature = Signature::decode(&mut decoder).ok().filter(|_| decoder.is_finished())?;
+        let signature = Signature::decode(&mut decoder).ok()?;
+        if !decoder.is_finished() {
+            return None;
+        }
 
         // The flags and a counter of four bytes end the signature of a hardware key.
         let is_hardware = matches!(key.algorithm(), Algorithm::SkEd25519 | Algorithm::SkEcdsaSha2NistP256);
@@ -116,12 +121,6 @@ pub fn find(tail: &[u8]) -> Option<usize> {
 /// # Errors
 /// Why it is refused, and what to do.
 pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> base::Result<()> {
-    let refused = |cause: &str| {
-        base::Error::from(format!(
-            "{cause}; append to the original file what 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY FILE' writes, or put \
-             that beside it in a channel"
-        ))
-    };
     let signature = SshSignature::parse(text, NAMESPACE).map_err(refused)?;
     if trusted.contains(&signature.key) && signature.is_valid(NAMESPACE, sha512) {
         return Ok(());
@@ -129,6 +128,14 @@ pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> base::Result
     Err(refused(
         "its SSH signature is for another file, or its key is not in upgrade.pub on the partition config \
          (on a machine without that file and without a built-in key, it must be a key that may log in)",
+    ))
+}
+
+/// The error for a signature that is refused, with the remedy.
+fn refused(cause: &str) -> base::Error {
+    base::Error::from(format!(
+        "{cause}; append to the original file what 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY FILE' writes, or put \
+         that beside it in a channel"
     ))
 }
 
@@ -168,9 +175,11 @@ ALb0DscN9WNJh1YRSigAk=
         let check = |text: &str, content: &str, keys: &str| {
             verify(text.as_bytes(), &Sha512::digest(content), &TrustedKeys::parse(keys).unwrap())
         };
+
         for text in [SIGNATURE, &SIGNATURE.replace('\n', "\r\n")] {
             assert_eq!(check(text, "content", PUBLIC_KEY), Ok(()));
         }
+
         assert!(check(SIGNATURE, "other", PUBLIC_KEY).unwrap_err().to_string().contains("for another file"));
         assert!(check(SIGNATURE, "content", &public(1)).unwrap_err().to_string().contains("not in upgrade.pub"));
         assert!(check(FOR_GIT, "content", PUBLIC_KEY).unwrap_err().to_string().contains("another namespace"));

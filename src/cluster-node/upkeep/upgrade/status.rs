@@ -97,6 +97,7 @@ mod tests {
             let running = "2".parse().unwrap();
             UpgradeStatus::of(&entries.collect::<Vec<_>>(), &running, Some(&baseline)).text(&running)
         };
+
         assert_eq!(line(&["1", "2"]), "2");
         assert_eq!(line(&["1", "2+0-3"]), "2, on trial until its checks pass");
         assert_eq!(line(&["2", "3+3"]), "2; the next start tries 3");

@@ -92,9 +92,12 @@ impl BootFacts {
     /// Classifies the boot. A trial has `timeout` to become healthy.
     pub fn classify(self, timeout: Duration) -> Boot {
         if !is_on_trial(&self.entries, &self.running) {
-            let skipped = UpgradeStatus::skipped(&self.entries, &self.running).filter(|_| self.has_loader_seen);
-            let usual = || UpgradeStatus::of(&self.entries, &self.running, self.baseline.as_ref());
-            return Boot::Ordinary(skipped.unwrap_or_else(usual));
+            if self.has_loader_seen
+                && let Some(skipped) = UpgradeStatus::skipped(&self.entries, &self.running)
+            {
+                return Boot::Ordinary(skipped);
+            }
+            return Boot::Ordinary(UpgradeStatus::of(&self.entries, &self.running, self.baseline.as_ref()));
         }
         if self.is_in_memory {
             return Boot::Uncounted;
@@ -126,7 +129,7 @@ impl Trial {
 
     /// What must work in Kubernetes before the image is marked good.
     pub fn expectation(&self) -> Option<&Expectation> {
-        self.baseline.kubernetes.as_ref().filter(|_| self.runs_k3s)
+        if self.runs_k3s { self.baseline.kubernetes.as_ref() } else { None }
     }
 
     /// Also expects what a failed release has broken. Returns the record of what this one, `running`, may break.
@@ -183,22 +186,31 @@ impl Trial {
     pub fn poll(&mut self, elapsed: Duration, health: &Health) -> Vec<TrialAction> {
         let before = self.baseline.clone();
         let must_stay = self.awaits_spare(elapsed, health.kubernetes.as_ref());
-        let end = self.judge(elapsed, health).filter(|end| !(must_stay && matches!(end, TrialAction::Reboot(_))));
-        let store = (self.baseline != before).then(|| TrialAction::StoreBaseline(Box::new(self.baseline.clone())));
-        store.into_iter().chain(end).collect()
+        let end = match self.judge(elapsed, health) {
+            Some(TrialAction::Reboot(_)) if must_stay => None,
+            end => end,
+        };
+
+        let mut actions = Vec::new();
+        if self.baseline != before {
+            actions.push(TrialAction::StoreBaseline(Box::new(self.baseline.clone())));
+        }
+        actions.extend(end);
+        actions
     }
 
     /// Whether a reboot has to wait, because a server has failed since the install and etcd now needs this one.
     fn awaits_spare(&mut self, elapsed: Duration, observation: Option<&Observation>) -> bool {
         let before = self.expectation().filter(|it| it.server_program.is_some() && it.servers > 2);
-        let Some((quorum, now)) = before.map(|it| it.servers / 2 + 1).zip(observation) else { return false };
-        if now.servers <= quorum {
+        let Some(quorum) = before.map(|it| it.servers / 2 + 1) else { return false };
+        let Some(Observation::Enabled { servers, pods }) = observation else { return false };
+        if *servers <= quorum {
             self.lacked_spare = Some(elapsed);
         }
 
         // Gossip shows a server before its etcd is up.
         let lacks_spare = self.lacked_spare.is_some_and(|last| elapsed < last + self.timeout / 2);
-        lacks_spare && now.servers >= quorum && now.pods.is_ok() && elapsed < self.timeout * TIMEOUTS_WITHOUT_SERVERS
+        lacks_spare && *servers >= quorum && pods.is_ok() && elapsed < self.timeout * TIMEOUTS_WITHOUT_SERVERS
     }
 
     /// Returns the action that ends the trial, if it is time for one.
@@ -245,14 +257,18 @@ impl Trial {
 
     fn pass(&mut self, is_steady: bool) -> Option<TrialAction> {
         self.problem = None;
-        is_steady.then(|| {
-            self.baseline.kubernetes.take_if(|_| self.runs_k3s);
-            self.baseline.checks.append(&mut self.inherited);
-            self.baseline.wrong = None;
-            self.baseline.failed = None;
-            self.baseline.has_verdict = false;
-            TrialAction::MarkGood
-        })
+        if !is_steady {
+            return None;
+        }
+
+        if self.runs_k3s {
+            self.baseline.kubernetes = None;
+        }
+        self.baseline.checks.append(&mut self.inherited);
+        self.baseline.wrong = None;
+        self.baseline.failed = None;
+        self.baseline.has_verdict = false;
+        Some(TrialAction::MarkGood)
     }
 
     fn fail(&mut self, check: Check, problem: String, is_late: bool) -> Option<TrialAction> {
@@ -436,7 +452,7 @@ pub(super) mod tests {
         let mut stored = Baseline { kubernetes: Some(expectation), ..expecting(&[Check::PodTraffic]) };
         let health = |second| {
             let (servers, has_probe) = state(second);
-            let kubernetes = Some(Observation { servers, pods: Ok(Pods { has_probe, ..Pods::default() }) });
+            let kubernetes = Some(Observation::Enabled { servers, pods: Ok(Pods { has_probe, ..Pods::default() }) });
             Health { kubernetes, ..failing(broken) }
         };
 

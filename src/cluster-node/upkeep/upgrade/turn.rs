@@ -66,13 +66,17 @@ impl Turn {
         excused: Vec<String>,
         survey: Survey<'_>,
     ) -> Turn {
-        let plan = match target.name == survey.own {
-            true => Plan { own: Some(target), ..Plan::default() },
-            false => Plan { others: vec![target], ..Plan::default() },
+        let plan = if target.name == survey.own {
+            Plan { own: Some(target), ..Plan::default() }
+        } else {
+            Plan { others: vec![target], ..Plan::default() }
         };
 
-        let witnesses = survey.reports().filter(|(name, report)| *name != survey.own && report.ledger.is_some());
-        let witnesses = witnesses.map(|(name, _)| name.clone()).collect();
+        let witnesses = survey
+            .reports()
+            .filter(|(name, report)| *name != survey.own && report.ledger.is_some())
+            .map(|(name, _)| name.clone())
+            .collect();
         Turn { attempt, plan, files, excused, witnesses }
     }
 
@@ -112,7 +116,7 @@ pub(crate) struct Troubles {
     /// Since when each member has been on trial. That may outlast a window.
     #[serde(with = "base::time::seconds")]
     on_trial_since: BTreeMap<String, UnixTime>,
-    /// That outlasts windows, too.
+    /// The wait for a spare server. It outlasts windows, too.
     no_spare: Option<SpareWait>,
     /// The members that have answered without an image. None of them can be a keeper.
     containers: BTreeSet<String>,
@@ -220,6 +224,11 @@ fn has(report: &Report, release: &Release) -> bool {
     running(report).zip(release.version_for(&report.architecture)).is_some_and(|(running, new)| running >= *new)
 }
 
+/// Whether a machine runs `release`, and has not yet shown that it works.
+fn runs_unproven(report: &Report, release: &Release) -> bool {
+    (report.on_trial || report.is_unproven) && running(report).is_some_and(|version| release.has(&version))
+}
+
 /// The remedy for a machine that a release has broken.
 pub(crate) fn way_out(node: &str) -> String {
     format!("type 'node-agent rollback' on {node}, or if it is gone for good: node-agent remove {node}")
@@ -228,10 +237,10 @@ pub(crate) fn way_out(node: &str) -> String {
 /// Why a member keeps the others from rebooting.
 fn trouble(state: &MemberState) -> Option<String> {
     match state {
-        MemberState::Report(report) => report.version.as_ref().and_then(|_| report.blocker()),
+        MemberState::Report(report) if report.version.is_some() => report.blocker(),
         MemberState::Silent => Some("it does not answer".to_owned()),
         MemberState::Away(_) => Some("it is missing".to_owned()),
-        MemberState::Stranger => None,
+        MemberState::Report(_) | MemberState::Stranger => None,
     }
 }
 
@@ -242,7 +251,7 @@ impl Troubles {
         self.failures.clear();
     }
 
-    /// Notes whether a member is a machine. A member of 0.1.0 answers without an image and without a ledger.
+    /// Records whether a member is a machine. A member of 0.1.0 answers without an image and without a ledger.
     pub fn classify(&mut self, name: &str, report: &Report) {
         if report.version.is_some() {
             self.containers.remove(name);
@@ -300,10 +309,7 @@ impl Troubles {
             return Choice::Wait;
         }
 
-        let is_doubtful = |report: &Report| {
-            (report.on_trial || report.is_unproven) && running(report).is_some_and(|version| release.has(&version))
-        };
-        if let Some((name, _)) = survey.reports().find(|(_, report)| is_doubtful(report)) {
+        if let Some((name, _)) = survey.reports().find(|(_, report)| runs_unproven(report, release)) {
             return Choice::Blocked(format!("it does not work on {name}; {}", way_out(name)));
         }
 
@@ -369,9 +375,10 @@ impl Troubles {
         }
 
         let cause = due().find_map(|(name, report)| {
-            let no_file = format!("the channel has no file for {}; add one", report.architecture);
-            let no_file = release.version_for(&report.architecture).is_none().then_some(no_file);
-            Some(format!("{name}: {}", no_file.or_else(|| left_out.remove(name))?))
+            if release.version_for(&report.architecture).is_none() {
+                return Some(format!("{name}: the channel has no file for {}; add one", report.architecture));
+            }
+            Some(format!("{name}: {}", left_out.remove(name)?))
         });
         Choice::Blocked(cause.or(plan.err().map(|obstacle| obstacle.text)).unwrap_or_default())
     }

@@ -54,18 +54,21 @@ pub fn initrd(uki: &[u8]) -> Option<&[u8]> {
 
 /// The position of a section's content in a PE file.
 fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
-    let number = |bytes: &[u8], offset: usize, length: usize| {
-        Some(bytes.get(offset..)?.get(..length)?.iter().rfold(0, |value, byte| value << 8 | usize::from(*byte)))
-    };
-    let header = file.get(number(file, 0x3c, 4)?..)?.strip_prefix(b"PE\0\0")?;
-    let count = number(header, 2, 2)?;
-    let optional_header_bytes = number(header, 16, 2)?;
+    let header = file.get(little_endian(file, 0x3c, 4)?..)?.strip_prefix(b"PE\0\0")?;
+    let count = little_endian(header, 2, 2)?;
+    let optional_header_bytes = little_endian(header, 16, 2)?;
     let mut sections = header.get(20 + optional_header_bytes..)?.chunks(SECTION_HEADER_BYTES).take(count);
     let found = sections.find(|section| section.starts_with(format!("{name:\0<8}").as_bytes()))?;
+
     // The size in memory is that of the content. The size in the file includes padding, which would break a signature.
-    let start = number(found, 20, 4)?;
-    let length = number(found, 8, 4)?.min(number(found, 16, 4)?);
+    let start = little_endian(found, 20, 4)?;
+    let length = little_endian(found, 8, 4)?.min(little_endian(found, 16, 4)?);
     Some(start..start.checked_add(length)?).filter(|range| range.end <= file.len())
+}
+
+/// Reads the number of `length` bytes at `offset`.
+fn little_endian(bytes: &[u8], offset: usize, length: usize) -> Option<usize> {
+    Some(bytes.get(offset..)?.get(..length)?.iter().rfold(0, |value, byte| value << 8 | usize::from(*byte)))
 }
 
 #[cfg(test)]

@@ -27,14 +27,18 @@ impl FromStr for Version {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Version, &'static str> {
-        let numbers = text.split(['.', '-']).map(|number| {
-            let digits = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
-            number.parse().ok().filter(|_| digits)
-        });
-        let numbers = numbers.collect::<Option<_>>().filter(|_| text.len() <= MAX_VERSION_BYTES);
-        let numbers = numbers.ok_or("a version has numbers, '.' and '-', as in 0.1.0-20261223.034700")?;
+        let invalid = "a version has numbers, '.' and '-', as in 0.1.0-20261223.034700";
+        if text.len() > MAX_VERSION_BYTES {
+            return Err(invalid);
+        }
+        let numbers = text.split(['.', '-']).map(parse_number).collect::<Option<Vec<u64>>>().ok_or(invalid)?;
         Ok(Version { text: text.to_owned(), numbers })
     }
+}
+
+/// Unlike `str::parse`, this refuses a sign.
+fn parse_number(digits: &str) -> Option<u64> {
+    if digits.bytes().all(|byte| byte.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
 impl Version {
@@ -60,12 +64,14 @@ impl Version {
 
     /// A text whose alphabetical order is that of the versions: each number follows a letter for its length.
     pub(crate) fn sort_key(&self) -> String {
-        let number = |number: &u64| {
-            let digits = number.to_string();
-            format!("{}{digits}", ('a'..='t').take(digits.len()).last().unwrap_or('a'))
-        };
-        self.numbers.iter().map(number).collect()
+        self.numbers.iter().copied().map(sortable).collect()
     }
+}
+
+/// A number after the letter for its length.
+fn sortable(number: u64) -> String {
+    let digits = number.to_string();
+    format!("{}{digits}", ('a'..='t').take(digits.len()).last().unwrap_or('a'))
 }
 
 impl Display for Version {
@@ -113,7 +119,10 @@ mod tests {
             "0.2.0-20260101.000000",
             "0.10.0-20260101.000000",
         ];
-        assert!(ordered.is_sorted_by(|a, b| read(a) < read(b) && read(a).sort_key() < read(b).sort_key()));
+
+        assert!(ordered.is_sorted_by(|a, b| read(a) < read(b)));
+        assert!(ordered.is_sorted_by(|a, b| read(a).sort_key() < read(b).sort_key()));
+
         for text in ["", "0..1", "0.1.0+3", "0.1/0", "1.0-rc1", "-1", &"1.".repeat(40)] {
             assert!(text.parse::<Version>().is_err(), "{text}");
         }

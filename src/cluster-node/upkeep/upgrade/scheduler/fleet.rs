@@ -51,12 +51,16 @@ impl Machine {
 }
 
 impl Fleet {
-    /// Notes the image of a member that has answered; `None` if it is no machine.
+    /// Records the image of a member that has answered; `None` if it is no machine.
     pub fn see(&mut self, name: &str, image: Option<Claim>) {
         match image {
-            None => _ = self.0.remove(name),
+            None => {
+                self.0.remove(name);
+            }
             Some(image) if self.0.get(name).is_some_and(|known| known.image == image) => {}
-            Some(image) => _ = self.0.insert(name.to_owned(), Machine { image, lags_since: None, window: None }),
+            Some(image) => {
+                self.0.insert(name.to_owned(), Machine { image, lags_since: None, window: None });
+            }
         }
     }
 
@@ -123,7 +127,7 @@ impl Fleet {
         if self.lacks(release) { Rollout::Waiting(lacking.collect()) } else { Rollout::Done(self.0.len()) }
     }
 
-    /// Notes which machines lag at the time `now`, which is trusted.
+    /// Records which machines lag at the time `now`, which is trusted.
     pub fn time_lags(&mut self, now: UnixTime, release: &Release, ledger: &Ledger) {
         let is_proven = self.has_proven(release, ledger);
         let newest = self.0.values().map(|machine| &machine.image.version).max().cloned();
@@ -131,9 +135,12 @@ impl Fleet {
         for machine in self.0.values_mut() {
             let offered = release.version_for(&machine.image.architecture);
             let lags = Some(&machine.image.version) < offered && Some(&machine.image.version) < newest.as_ref();
-            let since = machine.lags_since.or(is_proven.then_some(now)).filter(|_| lags);
-            // A wrong clock may have dated it ahead.
-            machine.lags_since = since.map(|since| since.min(now));
+            machine.lags_since = match machine.lags_since {
+                // A wrong clock may have dated it ahead.
+                Some(since) if lags => Some(since.min(now)),
+                None if lags && is_proven => Some(now),
+                _ => None,
+            };
         }
     }
 

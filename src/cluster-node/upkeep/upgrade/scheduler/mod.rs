@@ -41,10 +41,10 @@ use notices::ChannelFailure;
 /// The number of machines that download the releases.
 pub const KEEPERS: usize = 2;
 /// The interval between reads of the channel; after a refused file, which is large; and while the
-/// clock or the version of a machine is in doubt.
+/// clock or the version of a machine is uncertain.
 const POLL_INTERVAL: Duration = Duration::from_secs(3600);
 const REFUSED_POLL_INTERVAL: Duration = Duration::from_secs(3 * 3600);
-const DOUBTFUL_POLL_INTERVAL: Duration = Duration::from_secs(600);
+const UNCERTAIN_POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// The interval between surveys while a member is awaited, and while nothing can be done.
 const BUSY_SURVEY_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_SURVEY_INTERVAL: Duration = Duration::from_secs(20 * 60);
@@ -171,14 +171,17 @@ impl Scheduler {
     /// What is due at the time `now`.
     pub fn step(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Step {
         // The machine that has barred a release may not have booted its former image yet.
-        let offered = self.barred.as_ref().or(self.releases.last()).filter(|_| self.is_keeper());
-        let expects_rollback = offered.is_some_and(|it| it.is_barred(ledger) && !self.fleet.lacks(it));
+        let offered = self.barred.as_ref().or(self.releases.last());
+        let expects_rollback =
+            self.is_keeper() && offered.is_some_and(|it| it.is_barred(ledger) && !self.fleet.lacks(it));
         let pause = match &self.failure {
             Some(failure) if failure.is_refusal => REFUSED_POLL_INTERVAL,
-            _ if self.doubtful_polls > 0 || expects_rollback => DOUBTFUL_POLL_INTERVAL,
+            _ if self.doubtful_polls > 0 || expects_rollback => UNCERTAIN_POLL_INTERVAL,
             _ => POLL_INTERVAL,
         };
-        let poll = after(self.polled_at.filter(|_| self.channel == settings.channel), pause, now);
+        let last_poll = if self.channel == settings.channel { self.polled_at } else { None };
+        let poll = after(last_poll, pause, now);
+
         match self.next_survey(now, settings, ledger).unwrap_or(UnixTime::MAX) {
             _ if poll <= now => Step::Poll,
             survey if survey <= now => Step::Survey,
@@ -209,7 +212,7 @@ impl Scheduler {
         let due = self.release(ledger).map(|release| release.due(settings.wait).max(earliest));
         let in_window = due.and_then(|due| Some(due.max(self.next_window(settings, now, due)?.0 + stagger)));
 
-        // A spare server may come and go between two windows. The pause after a look for it must not delay a window.
+        // A spare server may come and go between two windows. The pause after a survey for it must not delay a window.
         let between = after(self.surveyed_at, POLL_INTERVAL + stagger, now).max(now);
         let has_time = in_window.is_none_or(|start| between + 2 * IDLE_SURVEY_INTERVAL <= start);
         if self.troubles.lacks_spare() && has_time { Some(between) } else { in_window }
@@ -257,11 +260,14 @@ impl Scheduler {
         self.is_keeper()
     }
 
-    /// Notes the images and the ledgers of the members that have answered, including this machine.
+    /// Records the images and the ledgers of the members that have answered, including this machine.
     pub fn learn<'a>(&mut self, reports: impl Iterator<Item = (&'a String, &'a Report)>, ledger: &mut Ledger) {
         for (name, report) in reports {
             self.troubles.classify(name, report);
-            report.ledger.iter().for_each(|other| ledger.merge(other));
+            if let Some(other) = &report.ledger {
+                ledger.merge(other);
+            }
+
             let version = report.version.as_ref().and_then(|text| text.parse::<Version>().ok());
             let image = version.clone().map(|version| Claim { architecture: report.architecture.clone(), version });
             // A machine of 0.1.0 answers a poll without an image and without a ledger.
@@ -271,8 +277,10 @@ impl Scheduler {
             }
 
             // An older image keeps no ledger.
-            let failed = report.rolled_back.as_ref().and_then(|(failed, _)| failed.parse().ok());
-            if let Some((failed, _)) = failed.zip(version).filter(|(failed, running): &(Version, _)| failed > running) {
+            let failed = report.rolled_back.as_ref().and_then(|(failed, _)| failed.parse::<Version>().ok());
+            if let Some(failed) = failed
+                && version.is_some_and(|running| failed > running)
+            {
                 ledger.bar(failed);
             }
         }
@@ -313,7 +321,8 @@ impl Scheduler {
     /// Ends a poll with the wanted files, each of which is verified and stored.
     pub fn polled(&mut self, now: Now, ledger: &Ledger, result: Result<Vec<Claim>, PollError>) {
         self.polled_at = Some(now.unix);
-        let was_wanted = std::mem::take(&mut self.recheck) == Recheck::Wanted;
+        let was_wanted = self.recheck == Recheck::Wanted;
+        self.recheck = Recheck::None;
         if was_wanted && result.is_ok() {
             self.recheck = Recheck::Done(now.unix);
             self.surveyed_at = None;
@@ -352,7 +361,9 @@ impl Scheduler {
     }
 
     fn time_lags(&mut self, now: Now, ledger: &Ledger) {
-        if let Some(release) = self.releases.last().or(self.barred.as_ref()).filter(|_| now.is_trusted()) {
+        if now.is_trusted()
+            && let Some(release) = self.releases.last().or(self.barred.as_ref())
+        {
             self.fleet.time_lags(now.unix, release, ledger);
         }
     }
@@ -446,8 +457,11 @@ impl Scheduler {
             }
             Choice::Next { target, was_healthy, may_stop_etcd, excused } => {
                 // The new attempt replaces the record of one from which the machine has not recovered.
-                let failed = open.filter(|attempt| survey.standing(attempt).and_then(Standing::excused).is_none());
-                failed.into_iter().for_each(|attempt| ledger.bar(attempt.version));
+                if let Some(failed) = open
+                    && survey.standing(&failed).and_then(Standing::excused).is_none()
+                {
+                    ledger.bar(failed.version);
+                }
 
                 let attempt = ledger.begin(&target.name, &release.files[target.file].version, now.unix);
                 attempt.was_healthy = was_healthy;

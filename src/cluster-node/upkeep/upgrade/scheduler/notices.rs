@@ -18,8 +18,8 @@ use units::logs::line::date;
 const MAX_FAILING: Duration = Duration::from_secs(3 * 3600);
 /// A channel without a new release for this many days is reported.
 const STALE_DAYS: u64 = 60;
-/// A clock is reported after this many polls in a row. It is doubtful for some minutes after a boot.
-const MAX_DOUBTFUL_POLLS: u32 = 6;
+/// A clock that is not set is reported after this many polls in a row. It is unset for some minutes after a boot.
+const MAX_UNSET_CLOCK_POLLS: u32 = 6;
 /// This many releases in a row that were replaced before a machine had proven them are reported.
 const MAX_REPLACED: u32 = 3;
 
@@ -40,6 +40,11 @@ impl ChannelFailure {
         let (PollError::Refused(cause) | PollError::Unavailable(cause)) = error;
         ChannelFailure { since: earlier.map_or(now, |it| it.since.min(now)), last: now, cause, is_refusal }
     }
+
+    fn finding(&self, severity: Severity) -> Finding {
+        let message = format!("unable to use the upgrade channel: {}", self.cause);
+        Finding::from_message(severity, Kind::Upgrade, "channel", message)
+    }
 }
 
 impl Scheduler {
@@ -50,17 +55,23 @@ impl Scheduler {
 
     /// The release that the channel offers, and how far the machines are with it. Only a keeper knows that.
     fn rollout<'a>(&'a self, ledger: &'a Ledger) -> Option<(&'a Release, Rollout<'a>)> {
-        let is_known = self.is_keeper() && self.fleet != Fleet::default();
-        let release = self.barred.as_ref().or(self.releases.last()).filter(|_| is_known)?;
+        if !self.is_keeper() || self.fleet == Fleet::default() {
+            return None;
+        }
+
+        let release = self.barred.as_ref().or(self.releases.last())?;
         Some(match self.fleet.rollout(release, ledger) {
             // The bar may be that of an architecture which no machine has any more.
             Rollout::Waiting(_) | Rollout::Trying(_) if self.barred.is_some() && self.fleet.lacks(release) => {
                 (release, Rollout::Barred)
             }
-            Rollout::Trying(attempt) if self.has_gone_back(attempt, ledger) => match release.has(&attempt.version) {
-                true => (release, Rollout::Suspended(attempt)),
-                false => (release, self.fleet.progress(release)),
-            },
+            Rollout::Trying(attempt) if self.has_gone_back(attempt, ledger) => {
+                if release.has(&attempt.version) {
+                    (release, Rollout::Suspended(attempt))
+                } else {
+                    (release, self.fleet.progress(release))
+                }
+            }
             rollout => (release, rollout),
         })
     }
@@ -83,19 +94,14 @@ impl Scheduler {
     }
 
     fn channel_fault(&self) -> Option<Finding> {
-        let unusable = |severity, failure: &ChannelFailure| {
-            let message = format!("unable to use the upgrade channel: {}", failure.cause);
-            Finding::from_message(severity, Kind::Upgrade, "channel", message)
-        };
-
         // The age is that at the last poll: a machine that was off knows nothing of the time since.
         let days = self.polled_at.zip(self.news_at).map_or(0, |(polled, news)| polled.since(news).as_secs() / 86_400);
         match &self.failure {
             Some(failure) if failure.last.since(failure.since) >= MAX_FAILING => {
-                Some(unusable(Severity::Warning, failure))
+                Some(failure.finding(Severity::Warning))
             }
             // The address is new, and may have a typo.
-            Some(failure) if self.newest.is_none() && self.barred.is_none() => Some(unusable(Severity::Note, failure)),
+            Some(failure) if self.newest.is_none() && self.barred.is_none() => Some(failure.finding(Severity::Note)),
             _ if self.is_keeper() && days >= STALE_DAYS => {
                 let text = format!("the upgrade channel has had nothing new for {days} days");
                 Some(Finding::warning(Kind::Upgrade, "stale", text, "add a release"))
@@ -127,7 +133,7 @@ impl Scheduler {
         }
     }
 
-    /// A finding for each machine that misses its turns. It is not posted while that machine is reported as missing.
+    /// A finding for each machine that misses its turns. It raises no alert while that machine is reported as missing.
     fn laggards(&self, rollout: &Rollout<'_>) -> impl Iterator<Item = Finding> {
         let first = match rollout {
             Rollout::Barred | Rollout::Suspended(_) => "publish a corrected release, and then ",
@@ -146,7 +152,7 @@ impl Scheduler {
     fn obstacle(&self, ledger: &Ledger) -> Option<Finding> {
         let is_awaited = !matches!(self.rollout(ledger), None | Some((_, Rollout::Done(_) | Rollout::Barred)));
         let (key, message) = match &self.blocked {
-            _ if self.doubtful_polls > MAX_DOUBTFUL_POLLS => {
+            _ if self.doubtful_polls > MAX_UNSET_CLOCK_POLLS => {
                 ("clock", "upgrades are blocked, because the clock may be wrong; check the time server")
             }
             Some(message) => ("blocked", message.as_str()),
