@@ -32,11 +32,14 @@ impl DataPartition {
                     .to_owned(),
             );
         }
-        self.free_bytes.is_some_and(|free| free < MIN_FREE_BYTES).then(|| {
-            "/var is full, so this node stores nothing: delete files there ('du -xh -d 3 /var' shows the large ones), or \
-             copy the disk to a larger one"
-                .to_owned()
-        })
+        if self.free_bytes.is_some_and(|free| free < MIN_FREE_BYTES) {
+            return Some(
+                "/var is full, so this node stores nothing: delete files there ('du -xh -d 3 /var' shows the large \
+                 ones), or copy the disk to a larger one"
+                    .to_owned(),
+            );
+        }
+        None
     }
 
     /// Why a missing identity must not be generated again, with a remedy; `None` if the disk is new. A new identity under
@@ -44,6 +47,10 @@ impl DataPartition {
     pub fn lost_identity(&self) -> Option<String> {
         let used = "this disk has been used before; put the file back from a backup or from /var/lost+found, or make a new \
                     node: 'rm -rf /var/lost+found/* /var/lib/cluster-os/address.json', or write clusteros.img anew";
-        self.in_memory.clone().or_else(|| (self.has_lost_files || self.has_mesh_address).then(|| used.to_owned()))
+        match &self.in_memory {
+            Some(cause) => Some(cause.clone()),
+            None if self.has_lost_files || self.has_mesh_address => Some(used.to_owned()),
+            None => None,
+        }
     }
 }

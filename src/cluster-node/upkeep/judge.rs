@@ -15,7 +15,7 @@ pub const K3S_STEADY_TIME: Duration = Duration::from_secs(60);
 /// A k3s that keeps crashing for this long has failed, without a wait for the deadline.
 const CRASHING_TIME: Duration = Duration::from_secs(60);
 
-/// The node at one look.
+/// What one observation shows of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sight {
     /// Everything works that did before the change.
@@ -32,7 +32,7 @@ pub enum Sight {
 pub enum Verdict {
     Open,
     Passed,
-    /// A later look may still pass, for a change that has no way back.
+    /// A later observation may still pass, for a change that has no way back.
     Failed,
 }
 
@@ -57,9 +57,9 @@ impl Judge {
         self.good_since = None;
     }
 
-    /// Takes a look. The node must work for `steady`, which may last beyond the deadline.
+    /// Takes an observation. The node must work for `steady`, which may last beyond the deadline.
     pub fn look(&mut self, now: Time, sight: Sight, steady: Duration) -> Verdict {
-        self.restarting_since = (sight == Sight::Crashing).then(|| self.restarting_since.unwrap_or(now));
+        self.restarting_since = if sight == Sight::Crashing { self.restarting_since.or(Some(now)) } else { None };
         self.good_since = match sight {
             Sight::Working => self.good_since.or(Some(now)),
             Sight::Unchecked => self.good_since,

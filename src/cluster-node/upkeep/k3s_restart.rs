@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::judge::{Judge, K3S_STEADY_TIME, K3S_TIMEOUT, Sight, Verdict};
 use base::Time;
 
-/// The state of k3s at one look.
+/// The state of k3s at one observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The unit is up.
@@ -44,8 +44,8 @@ impl Trial {
         Some(Trial { judge, former_pid: pid, was_ready: is_ready, pid, has_failed: false })
     }
 
-    /// The trial after this look; `None` if it is over. `is_intact` says whether all else works that did before the
-    /// restart. It is called only while k3s works.
+    /// The trial after this observation; `None` if it is over. `is_intact` says whether all else works that did
+    /// before the restart. It is called only while k3s works.
     pub fn after(mut self, state: State, now: Time, is_intact: impl FnOnce() -> bool) -> Option<Trial> {
         if let State::Up { pid, .. } = state
             && pid != self.pid

@@ -259,8 +259,7 @@ fn collect(
     urgency: Urgency,
     granted: &mut Vec<String>,
 ) -> Result<Grant, Obstacle> {
-    let judge = |quorum: Quorum| quorum.allows(urgency).then_some(Grant { stops_api: quorum.stops_api() });
-    // A rollout has judged the busy members by its survey, and may have excused some.
+    // A rollout has checked the busy members already, and may have excused some.
     let minds_busy = claim.reason != Reason::Image && urgency != Urgency::Overdue;
     let mut down = Vec::new();
 
@@ -276,14 +275,20 @@ fn collect(
         if answer.failed == Some(claim.reason) && urgency != Urgency::Overdue {
             return Err(Obstacle::Failed(member));
         }
-        down.extend(answer.is_k3s_down.then_some(member));
+        if answer.is_k3s_down {
+            down.push(member);
+        }
     }
 
-    judge(if claim.reason.stops_own_k3s() { members.quorum(&down) } else { Quorum::default() }).ok_or(Obstacle::Quorum)
+    let quorum = if claim.reason.stops_own_k3s() { members.quorum(&down) } else { Quorum::default() };
+    if !quorum.allows(urgency) {
+        return Err(Obstacle::Quorum);
+    }
+    Ok(Grant { stops_api: quorum.stops_api() })
 }
 
 /// Asks one member for its grant. A release may have been lost, so the holder is asked whether it needs the lease.
-/// One that is no member any more has no use for it.
+/// A holder that was removed from the cluster loses it.
 fn claim_at(members: &mut impl Members, member: &str, claim: &Holder) -> Option<Answer> {
     let request = Request::Claim(claim.clone());
     let answer = ask(members, member, &request)?;
@@ -308,7 +313,10 @@ fn give_back<M: Members>(members: &mut M, reason: Reason, granted: impl FnOnce(&
     });
     if was_last {
         let request = Request::Release(members.own());
-        granted(members).iter().rev().for_each(|member| drop(ask(members, member, &request)));
+        // A lost release does no harm: the next claim asks this node whether it still needs the lease.
+        for member in granted(members).iter().rev() {
+            ask(members, member, &request);
+        }
     }
 }
 

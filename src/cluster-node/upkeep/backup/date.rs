@@ -22,10 +22,13 @@ pub fn format(time: UnixTime) -> String {
     format!("{year}-{month:02}-{day:02}T{:02}:{:02}:{:02}", time / 3600 % 24, time / 60 % 60, time % 60)
 }
 
-/// The last second of a day, a minute or a second that is written as [`format()`] begins it.
+/// Parses a day, a minute or a second, and returns its last second. The text is a prefix of what [`format()`] writes.
 pub fn parse_end(text: &str) -> Option<UnixTime> {
     let text = text.strip_suffix('Z').unwrap_or(text);
-    let rest = "0000-00-00T23:59:59".get(text.len()..).filter(|_| [10, 16, 19].contains(&text.len()))?;
+    if ![10, 16, 19].contains(&text.len()) {
+        return None;
+    }
+    let rest = "0000-00-00T23:59:59".get(text.len()..)?;
     parse(&format!("{}{rest}", text.replace(' ', "T")))
 }
 

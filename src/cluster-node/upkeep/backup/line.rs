@@ -63,13 +63,16 @@ pub fn all(snapshots: &[Snapshot]) -> Vec<Line<'_>> {
     let nodes = BTreeSet::from_iter(snapshots.iter().map(|it| it.node_id.as_str()));
     let lines = Vec::from_iter(nodes.into_iter().map(|node_id| Line::of(snapshots, node_id, None)));
 
-    let is_continued = |line: &Line| {
-        let others = lines.iter().filter(|other| other.node_id != line.node_id);
-        line.snapshots.last().is_some_and(|last| others.flat_map(|other| &other.snapshots).any(|it| it.id == last.id))
-    };
-    let mut open = Vec::from_iter(lines.iter().filter(|line| !is_continued(line)).cloned());
+    let mut open = Vec::from_iter(lines.iter().filter(|line| !is_continued(line, &lines)).cloned());
     open.sort_by_key(Line::span);
     open
+}
+
+/// Whether the line of another node includes the last snapshot of `line`.
+fn is_continued(line: &Line, lines: &[Line]) -> bool {
+    let Some(last) = line.snapshots.last() else { return false };
+    let others = lines.iter().filter(|other| other.node_id != line.node_id);
+    others.flat_map(|other| &other.snapshots).any(|it| it.id == last.id)
 }
 
 /// The last position of each node.
@@ -166,7 +169,9 @@ impl<'a> Line<'a> {
             let predecessor = recorded_predecessor(all, &former.node_id);
             segments.push(Segment { node_id: former.node_id.clone(), end, predecessor });
         }
-        segments.iter().rev().for_each(|segment| line.append(all, segment));
+        for segment in segments.iter().rev() {
+            line.append(all, segment);
+        }
 
         let own = BTreeSet::from_iter(line.snapshots.iter().chain(&line.unrecorded).map(|it| &it.id));
         line.foreign = all.iter().filter(|it| !own.contains(&it.id)).collect();
@@ -323,7 +328,9 @@ mod tests {
     }
 
     fn nights(story: &mut Story, node: &str, days: &[u64]) {
-        days.iter().for_each(|day| story.run(node, *day, &[(DB, Kind::Complete)]));
+        for day in days {
+            story.run(node, *day, &[(DB, Kind::Complete)]);
+        }
     }
 
     #[test]

@@ -51,6 +51,7 @@ pub fn parse(json: &str, own_root: &str) -> Result<Vec<Snapshot>, serde_json::Er
 fn snapshot(listed: Listed) -> Option<Snapshot> {
     let tags = listed.tags?;
     let [path] = <[String; 1]>::try_from(listed.paths?).ok()?;
+    let record = if path.ends_with(SETTINGS) { Record::parse(&tags) } else { None };
 
     Some(Snapshot {
         time: date::parse_stamp(&listed.time)?,
@@ -59,7 +60,7 @@ fn snapshot(listed: Listed) -> Option<Snapshot> {
         first_id: listed.original.unwrap_or_else(|| listed.id.clone()),
         tagged: tags.iter().find_map(|tag| Kind::parse(tag)).unwrap_or_default(),
         is_legacy: !tags.iter().any(|tag| tag == FORMAT_TAG),
-        record: Record::parse(&tags).filter(|_| path.ends_with(SETTINGS)),
+        record,
         id: listed.id,
         path,
         ..Snapshot::default()

@@ -2,7 +2,7 @@
 //!
 //! Each name of a node has its own repository. Each volume, and each other source, is a snapshot of its own, so one that
 //! is busy, empty or gone has no effect on the backups of the others. A run ends with a [`record`] of its snapshots, so a
-//! killed run leaves nothing that counts as sound. The records form [`line`]s, which restores and retention follow.
+//! killed run leaves nothing that counts as valid. The records form [`line`]s, which restores and retention follow.
 
 pub mod at;
 pub mod copy;

@@ -130,7 +130,8 @@ impl<'a> Backups<'a> {
         };
         let candidates = begun.iter().filter(|(_, line)| !is_replaced(line)).cloned();
 
-        let line = line::only(candidates.collect(), "", Line::clone).map_err(|doubt| doubt.question("--from "))?;
+        let line =
+            line::only(candidates.collect(), "", Line::clone).map_err(|ambiguity| ambiguity.question("--from "))?;
         Backups::of(&line.or_else(|| lines.into_iter().next()).unwrap_or_default(), moment)
     }
 
@@ -172,12 +173,13 @@ impl<'a> Backups<'a> {
         for &source in &wanted {
             let copies = line.of_sources(|it| it.source == source);
             let best = self.best(&copies, source).or_else(|| copies.snapshots.last().copied());
-            match best.filter(|_| source.starts_with('/') && !source.contains("/..")) {
-                Some(snapshot) => {
+            let is_safe_path = source.starts_with('/') && !source.contains("/..");
+            match best {
+                Some(snapshot) if is_safe_path => {
                     items.push(Item::new(snapshot));
                     notes.extend(copies.later_copies(snapshot).into_iter().map(later_note));
                 }
-                None => notes.push(format!("{} has no backup", volume::name(source))),
+                _ => notes.push(format!("{} has no backup", volume::name(source))),
             }
         }
         // A saved disk may have volumes on it. Their own copies are the better ones, so they come first.
@@ -286,7 +288,7 @@ pub fn origin(snapshot: &Snapshot) -> String {
     format!("from {}{flaw}", snapshot.described())
 }
 
-/// The stages after the settings are in force, in their order.
+/// The stages after the settings are applied, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
@@ -346,7 +348,7 @@ impl Intent {
         (self.series != own_id).then(|| Predecessor { node_id: self.series.clone(), position })
     }
 
-    /// Notes that `restore --volume` has brought a source that was missing.
+    /// Records that `restore --volume` has brought a source that was missing.
     pub fn settle(&mut self, snapshot: &Snapshot) {
         for item in self.items.iter_mut().filter(|item| item.is_missing() && item.target == snapshot.source) {
             *item = Item { state: ItemState::Restored, ..Item::new(snapshot) };
@@ -391,10 +393,12 @@ impl Intent {
             _ if runs_k3s && !has_server => "no server of k3s is alive; start one",
             _ => return None,
         };
-        Some(match self.etcd.is_some() || !runs_k3s {
-            true => format!("{lack}; if all servers are lost, run 'node-agent restore {} --new-cluster'", self.name),
-            false => format!("{lack}; if all servers are lost, restore one of them with --new-cluster"),
-        })
+
+        if self.etcd.is_some() || !runs_k3s {
+            Some(format!("{lack}; if all servers are lost, run 'node-agent restore {} --new-cluster'", self.name))
+        } else {
+            Some(format!("{lack}; if all servers are lost, restore one of them with --new-cluster"))
+        }
     }
 }
 
@@ -419,7 +423,8 @@ mod tests {
 
         story.run("fresh", 4, &[("/mnt/media", Kind::Complete)]);
         let question = day_of(&story, Moment::LATEST).unwrap_err().to_string();
-        assert!(question.contains("--from old (") && question.contains("--from fresh ("), "{question}");
+        assert!(question.contains("--from old ("), "{question}");
+        assert!(question.contains("--from fresh ("), "{question}");
         assert_eq!([1, 3, 20].map(|day| day_of(&story, at(day)).unwrap()), [1, 1, 4]);
         assert!(day_of(&story, at(4)).is_err());
         assert!(day_of(&story, at(0)).unwrap_err().to_string().contains("name a later time"));
@@ -437,7 +442,8 @@ mod tests {
         assert_eq!(day_of(&story, Moment::LATEST), Ok(2));
 
         story.run("real", 3, &[(DB, Kind::Complete)]);
-        assert!(day_of(&story, Moment::LATEST).is_err() && day_of(&story, at(9)).is_err());
+        assert!(day_of(&story, Moment::LATEST).is_err());
+        assert!(day_of(&story, at(9)).is_err());
         assert_eq!(day_of(&story, at(1)), Ok(1));
     }
 
@@ -455,7 +461,8 @@ mod tests {
         };
 
         let (days, notes) = taken(Some(&[DB, "/new"]), 9);
-        assert!(days == [2] && notes.starts_with("/new has no backup|a/old was gone"), "{days:?} {notes}");
+        assert_eq!(days, [2]);
+        assert!(notes.starts_with("/new has no backup|a/old was gone"), "{notes}");
         assert_eq!(taken(Some(&[DB]), 1).0, [1]);
         assert_eq!(taken(None, 9), (vec![2, 1], String::new()));
     }
@@ -523,11 +530,15 @@ mod tests {
         let founding = Intent { is_new_cluster: true, ..joining.clone() };
         let node = |name: &str, is_server| [Living { name: name.to_owned(), is_server }];
 
-        assert!(joining.wait(&[], false).is_some() && joining.wait(&node("n2", false), true).is_some());
-        assert!(joining.wait(&node("n2", true), true).is_none() && founding.wait(&[], true).is_none());
+        assert!(joining.wait(&[], false).is_some());
+        assert!(joining.wait(&node("n2", false), true).is_some());
+        assert_eq!(joining.wait(&node("n2", true), true), None);
+        assert_eq!(founding.wait(&[], true), None);
         assert!(Intent { was_alone: true, ..joining.clone() }.wait(&[], true).is_some());
 
-        assert!(joining.objection(&node("N1", false)).is_some() && joining.objection(&node("n2", true)).is_none());
-        assert!(founding.objection(&node("n2", true)).is_some() && founding.objection(&node("n2", false)).is_none());
+        assert!(joining.objection(&node("N1", false)).is_some());
+        assert_eq!(joining.objection(&node("n2", true)), None);
+        assert!(founding.objection(&node("n2", true)).is_some());
+        assert_eq!(founding.objection(&node("n2", false)), None);
     }
 }

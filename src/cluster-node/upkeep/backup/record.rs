@@ -102,26 +102,29 @@ impl Record {
         let pairs = || tags.iter().filter_map(|tag| tag.split_once('='));
         let value = |wanted: &str| pairs().find(|(name, _)| *name == wanted).map(|(_, value)| value);
 
-        let predecessor = |text: &str| {
-            let mut parts = text.split(':');
-            let node_id = parts.next()?.to_owned();
-            let position =
-                Position { serial: number(parts.next()?)?, time: UnixTime::from_secs(number(parts.next()?)?) };
-            Some(Predecessor { node_id, position })
-        };
-        let saved = |(id, value): (&str, &str)| {
-            let (kind, disk_bytes) = value.split_once(':')?;
-            Some(Saved { id: id.to_owned(), kind: Kind::parse(kind)?, disk_bytes: number(disk_bytes)? })
-        };
-
         Some(Record {
             serial: number(value("run")?)?,
-            predecessor: value("after").and_then(predecessor),
+            predecessor: value("after").and_then(parse_predecessor),
             is_branch: tags.iter().any(|tag| tag == BRANCH_TAG),
             legacy_until: value("legacy").and_then(number).map_or(UnixTime::EPOCH, UnixTime::from_secs),
-            saved: pairs().filter_map(saved).collect(),
+            saved: pairs().filter_map(|(id, value)| parse_saved(id, value)).collect(),
         })
     }
+}
+
+/// Parses `ID:SERIAL:TIME`.
+fn parse_predecessor(text: &str) -> Option<Predecessor> {
+    let mut parts = text.split(':');
+    let node_id = parts.next()?.to_owned();
+    let serial = number(parts.next()?)?;
+    let time = UnixTime::from_secs(number(parts.next()?)?);
+    Some(Predecessor { node_id, position: Position { serial, time } })
+}
+
+/// Parses `KIND:BYTES` of the snapshot `id`.
+fn parse_saved(id: &str, value: &str) -> Option<Saved> {
+    let (kind, disk_bytes) = value.split_once(':')?;
+    Some(Saved { id: id.to_owned(), kind: Kind::parse(kind)?, disk_bytes: number(disk_bytes)? })
 }
 
 #[cfg(test)]

@@ -50,8 +50,9 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<
     }
 
     let mut kept = Vec::from_iter(all_series.values().flat_map(|newest_first| retained(newest_first, retention, now)));
-    let is_sound = |it: &Snapshot| matches!(Series::of(it), Series::Recorded(_, kind) if kind.has_data());
-    kept.retain(|it| is_sound(it) || is_recent(it, now) || !is_outlived(it, line, retention));
+    let is_intact = |it: &Snapshot| matches!(Series::of(it), Series::Recorded(_, kind) if kind.has_data());
+    kept.retain(|it| is_intact(it) || is_recent(it, now) || !is_outlived(it, line, retention));
+
     let kept_ids = BTreeSet::from_iter(kept.iter().map(|it| &it.id));
     let kept_runs = BTreeSet::from_iter(kept.iter().map(|it| it.position));
     let is_kept = |it: &Snapshot| kept_ids.contains(&it.id) || it.record.is_some() && kept_runs.contains(&it.position);
@@ -59,8 +60,8 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<
     own().filter(|it| !is_kept(it)).collect()
 }
 
-/// Whether so many better snapshots have followed one that may lack files that they fill each period of the retention.
-/// Its own series may get no further snapshot, and would keep it for ever.
+/// Whether a snapshot that may lack files is outlived: better ones have followed it, and fill each period of the
+/// retention. Its own series may get no further snapshot, and would then keep it for ever.
 fn is_outlived(snapshot: &Snapshot, line: &Line, retention: Retention) -> bool {
     let worth = if snapshot.position.is_some() { snapshot.kind } else { snapshot.tagged };
     let is_better = |it: &&Snapshot| it.kind.has_data() && it.kind <= worth;
@@ -158,7 +159,8 @@ mod tests {
             nights(&mut story, [wrong].into_iter().chain(1000..1200), "n", Kind::Complete, DEFAULT);
 
             let days = days(&story, Kind::Complete);
-            assert!(!days.contains(&wrong) && days.contains(&1199), "{days:?}");
+            assert!(!days.contains(&wrong), "{days:?}");
+            assert!(days.contains(&1199), "{days:?}");
         }
     }
 

@@ -121,7 +121,7 @@ pub struct Setback {
 }
 
 impl Setback {
-    /// Notes a further failure in `setback`.
+    /// Records a further failure in `setback`.
     pub fn note(setback: &mut Option<Setback>, now: UnixTime, cause: String) {
         let first = setback.as_ref().map_or(now, |earlier| earlier.first);
         *setback = Some(Setback { first, last: now, cause });
@@ -156,7 +156,7 @@ pub struct Omissions {
 }
 
 impl Omissions {
-    /// What the owner may intend is posted only once.
+    /// An omission that the owner may intend is an event, so it alerts only once.
     fn findings(&self) -> Vec<Finding> {
         let event = |key: &str, names: &[String], text: String, remedy: &str| {
             Finding::event(Kind::Backup, format!("{key} {}", names.join(" ")), text, remedy)
@@ -280,8 +280,8 @@ impl State {
 
         // 0.4.0 has counted from 1 in the repository that it made while the real one was away.
         let is_since_the_loss = |it: &&Snapshot| self.lost.is_none_or(|lost| it.time > lost);
-        let sound = all.iter().filter(|it| it.node_id == own_id && it.kind == copy::Kind::Complete);
-        let mut records = sound.filter(is_since_the_loss).filter_map(|it| it.record.as_ref());
+        let complete = all.iter().filter(|it| it.node_id == own_id && it.kind == copy::Kind::Complete);
+        let mut records = complete.filter(is_since_the_loss).filter_map(|it| it.record.as_ref());
         records.any(|record| record.serial > serial).then_some(serial)
     }
 
@@ -328,8 +328,8 @@ impl State {
         let warning = |key: &str, text: String, remedy: &str| Finding::warning(Kind::Backup, key, text, remedy);
         let mut all = Vec::new();
 
-        let interruption = (self.is_unfinished && !is_running).then_some(INTERRUPTION);
-        if let Some(cause) = interruption.or(self.failure.as_deref()) {
+        let failure = if self.is_unfinished && !is_running { Some(INTERRUPTION) } else { self.failure.as_deref() };
+        if let Some(cause) = failure {
             let remedy = "it is repeated by itself, or at once by 'node-agent backup now'";
             all.push(warning("run", format!("the last backup has failed: {cause}"), remedy));
         }
@@ -370,7 +370,9 @@ impl State {
         all.extend(self.omissions.findings());
 
         let mut live = BTreeMap::<&LiveCause, Vec<String>>::new();
-        self.live.iter().for_each(|it| live.entry(&it.cause).or_default().push(it.name.clone()));
+        for source in &self.live {
+            live.entry(&source.cause).or_default().push(source.name.clone());
+        }
         all.extend(live.into_iter().map(|(cause, names)| cause.finding(&names)));
         all
     }
@@ -387,15 +389,19 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-/// The finding of a node without the settings, given the names of its volumes in `directory`. It is posted only once,
+/// The finding of a node without the settings, given the names of its volumes in `directory`. It alerts only once,
 /// because the owner may save them in another way.
 pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Option<Finding> {
+    if volumes.is_empty() {
+        return None;
+    }
+
     let text = format!("this node makes no backup of its volumes ({})", listed(volumes));
     let remedy = match platform {
         Platform::Machine => "set backup.to and backup.password in cluster.yaml or node.yaml".to_owned(),
         Platform::Container => format!("have the host save {directory}, /etc/cluster-os and /var/lib/cluster-os"),
     };
-    (!volumes.is_empty()).then(|| Finding::event(Kind::Backup, "none", text, remedy))
+    Some(Finding::event(Kind::Backup, "none", text, remedy))
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
     let own = NodeYaml::parse(files.present);
     let old = NodeYaml::parse(&saved);
 
-    // Whoever can write to the repository can add a key there, and the owner may have removed one since. So the saved
+    // An attacker with write access to the repository can add a key, and the owner may have removed one. So the saved
     // keys stay out if a living cluster.yaml is to bring the right ones.
     let mut keys = own.login.keys.clone();
     if keys.is_empty() || shared.is_none() || is_new_cluster {
@@ -65,15 +65,22 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
         own.config.discovery.bootstrap_peers.iter().filter(|it| !seeds.contains(it)).cloned().collect::<Vec<_>>(),
     );
 
-    let unrestored = Vec::from_iter(OF_THE_COMPUTER.into_iter().chain(old.firewall.closes_ssh().then_some("firewall")));
+    let mut unrestored = OF_THE_COMPUTER.to_vec();
+    if old.firewall.closes_ssh() {
+        unrestored.push("firewall");
+    }
+
     let edited = tree::edit(&saved, |file| {
         let chosen = file.clone();
-        shared.iter().for_each(|shared| inherited::stand_in(file, shared));
+        if let Some(shared) = &shared {
+            inherited::stand_in(file, shared);
+        }
         for key in PRESENT_FIRST {
             let Some(value) = get(&present, key) else { continue };
-            match key.starts_with("roles.") && shared.is_some() && get(&chosen, key).is_none() {
-                true => inherited::set_stand_in(file, key, value),
-                false => set(file, key, value.clone()),
+            if key.starts_with("roles.") && shared.is_some() && get(&chosen, key).is_none() {
+                inherited::set_stand_in(file, key, value);
+            } else {
+                set(file, key, value.clone());
             }
         }
 
@@ -84,7 +91,9 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
         }
         for key in &unrestored {
             remove(file, key);
-            get(&present, key).into_iter().for_each(|value| set(file, key, value.clone()));
+            if let Some(value) = get(&present, key) {
+                set(file, key, value.clone());
+            }
         }
 
         set(file, "discovery.node_name", json!(name));
@@ -95,17 +104,10 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
         inherited::forget_versions(file);
     })?;
 
-    let invitation = match is_invited {
-        true => files.present.to_vec(),
-        false => {
-            let seeds = Vec::from_iter(files.manifest.seeds.iter().take(MAX_SEEDS));
-            let key = files.manifest.auth_key.as_ref().ok_or("the backup has no key of the cluster")?;
-            json!({"cluster": {"auth_key": key}, "discovery": {"bootstrap_peers": seeds}}).to_string().into_bytes()
-        }
-    };
+    let invitation = if is_invited { files.present.to_vec() } else { saved_invitation(files.manifest)? };
     let rejoining = rejoin::rejoining(&edited, &invitation)?;
 
-    // Only with `bootstrap` is a node content to be alone.
+    // Without `bootstrap`, a node that is alone gets a warning.
     let stays_alone = files.manifest.members.is_empty() && old.config.discovery.bootstrap == Some(true);
     let content = tree::edit(rejoining.as_bytes(), |file| {
         if stays_alone {
@@ -119,6 +121,13 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
         before.pointer(&path).is_some_and(|saved| after.pointer(&path) != Some(saved))
     };
     Ok(Successor { content, left_out: unrestored.into_iter().filter(differs).collect() })
+}
+
+/// An invitation with the key and the addresses that the predecessor has saved.
+fn saved_invitation(manifest: &Manifest) -> base::Result<Vec<u8>> {
+    let seeds = Vec::from_iter(manifest.seeds.iter().take(MAX_SEEDS));
+    let key = manifest.auth_key.as_ref().ok_or("the backup has no key of the cluster")?;
+    Ok(json!({"cluster": {"auth_key": key}, "discovery": {"bootstrap_peers": seeds}}).to_string().into_bytes())
 }
 
 fn sections(content: &[u8]) -> base::Result<Map<String, Value>> {
@@ -161,7 +170,8 @@ mod tests {
         assert_eq!(file.config.k3s_role(), Ok(Some(k3s_policy::Role::Server)));
         assert_eq!((file.config.discovery.node_name.as_deref(), file.config.discovery.bootstrap), (Some("n1"), None));
         assert_eq!(*file.config.cluster.auth_key.as_ref().unwrap().text(), ROTATED);
-        assert!(file.config.disks.keys().eq(["/mnt/a", "/mnt/new"]) && file.mistakes_alone().is_empty());
+        assert_eq!(Vec::from_iter(file.config.disks.keys().map(String::as_str)), ["/mnt/a", "/mnt/new"]);
+        assert_eq!(file.mistakes_alone(), []);
         assert!(file.config.backup().ok().flatten().is_some_and(|backup| backup.password == "007"));
     }
 
@@ -172,7 +182,8 @@ mod tests {
         let file = NodeYaml::parse(&content);
 
         assert_eq!(left_out, ["network", "firewall"]);
-        assert!(!file.firewall.closes_ssh() && file.config.network.is_none());
+        assert!(!file.firewall.closes_ssh(), "{:?}", file.firewall);
+        assert_eq!(file.config.network, None);
         assert_eq!(file.login.keys, [ssh_key('p'), ssh_key('s')]);
     }
 

@@ -77,11 +77,13 @@ impl Wanted<'_> {
 
     /// Another directory of the claim that the run of `chosen` has saved too, unless `chosen` is the present one.
     pub fn rival<'a>(&self, line: &Line<'a>, chosen: &Snapshot) -> Option<&'a Snapshot> {
+        if chosen.path.rsplit('/').next() == self.present {
+            return None;
+        }
+
         let is_of_that_run = |it: &Snapshot| it.node_id == chosen.node_id && it.position == chosen.position;
         let is_rival = |it: &&Snapshot| self.matches(it) && it.path != chosen.path && it.kind.has_data();
-
-        let rival = line.snapshots.iter().copied().filter(is_rival).find(|it| is_of_that_run(it));
-        rival.filter(|_| chosen.path.rsplit('/').next() != self.present)
+        line.snapshots.iter().copied().filter(is_rival).find(|it| is_of_that_run(it))
     }
 }
 
@@ -96,7 +98,7 @@ mod tests {
     const LATEST: Wanted = Wanted { name: "a/db", present: Some("pvc-1_a_db"), moment: Moment::LATEST };
 
     fn day_for(story: &Story, node: &str, wanted: &Wanted) -> base::Result<Option<u64>> {
-        let line = wanted.choose(&story.all, story.line(node)).map_err(|doubt| doubt.question("--from "))?;
+        let line = wanted.choose(&story.all, story.line(node)).map_err(|ambiguity| ambiguity.question("--from "))?;
         Ok(line.and_then(|line| wanted.in_line(&line)).map(|it| day_number(it.time)))
     }
 
@@ -120,7 +122,8 @@ mod tests {
         let line = story.line("n");
 
         let chosen = LATEST.in_line(&line).unwrap();
-        assert!(chosen.path == DB && LATEST.rival(&line, chosen).is_none());
+        assert_eq!(chosen.path, DB);
+        assert_eq!(LATEST.rival(&line, chosen), None);
 
         let anew = Wanted { present: Some("pvc-3_a_db"), ..LATEST };
         assert!(anew.rival(&line, anew.in_line(&line).unwrap()).is_some());
@@ -135,10 +138,8 @@ mod tests {
 
         story.run("new", 3, &[(DB, Kind::Complete)]);
         let question = day_for(&story, "new", &LATEST).unwrap_err().to_string();
-        assert!(
-            question.contains("--from old (1970-01-02") && question.contains("--from new (this node"),
-            "{question}"
-        );
+        assert!(question.contains("--from old (1970-01-02"), "{question}");
+        assert!(question.contains("--from new (this node"), "{question}");
         assert_eq!(day_for(&story, "new", &Wanted { moment: at(1), ..LATEST }), Ok(Some(1)));
 
         story.succeed("new", "old");

@@ -61,6 +61,14 @@ pub enum Choice {
 }
 
 impl Choice {
+    /// The choice of a machine that must change its k3s, given the result of the search in the list.
+    fn needed(release: Result<&Release, Finding>) -> Choice {
+        match release {
+            Ok(release) => Choice::Needed(release.clone()),
+            Err(lack) => Choice::Lacking(lack),
+        }
+    }
+
     /// The release that the machine takes.
     pub fn release(&self) -> Option<&Release> {
         match self {
@@ -73,15 +81,12 @@ impl Choice {
 /// Chooses. `members` asks the other nodes, which a machine at rest does not do.
 pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() -> Vec<Member>) -> Choice {
     let Situation { pinned, own, former, tried, chosen, is_server, may_found, is_calm } = situation;
-    let needed = |release: Result<&Release, Finding>| match release {
-        Ok(release) => Choice::Needed(release.clone()),
-        Err(lack) => Choice::Lacking(lack),
-    };
     let own = match (own, pinned) {
-        (Some(own), Some(pinned)) if own.minor != pinned => return needed(releases.of_minor(pinned)),
+        (Some(own), Some(pinned)) if own.minor != pinned => return Choice::needed(releases.of_minor(pinned)),
         (Some(own), _) => own,
         (None, _) => {
-            return needed(first_release(releases, pinned.or(former.map(|it| it.minor)), may_found, &members()));
+            let minor = pinned.or(former.map(|it| it.minor));
+            return Choice::needed(first_release(releases, minor, may_found, &members()));
         }
     };
 
@@ -96,9 +101,10 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
 
     // A new choice would forget the delays after failed downloads and drains, so only a failure ends this one.
     let members = members();
-    let cause = match chosen == Some(patch.binary.sha256) {
-        true => failure(patch.version, &members).map(|failure| failure.to_string()),
-        false => hold(patch.version, is_server, &members),
+    let cause = if chosen == Some(patch.binary.sha256) {
+        failure(patch.version, &members).map(|failure| failure.to_string())
+    } else {
+        hold(patch.version, is_server, &members)
     };
     cause.map_or_else(|| Choice::Patch(patch.clone()), Choice::Held)
 }
@@ -158,18 +164,19 @@ fn failure(patch: Version, members: &[Member]) -> Option<Failure> {
 
 /// Why this machine must not switch to the release `patch` now.
 pub fn hold(patch: Version, is_server: bool, members: &[Member]) -> Option<String> {
-    let living = || members.iter().filter(|member| member.is_alive);
-    let has_it = |member: &Member| member.report.is_some_and(|it| it.version >= Some(patch));
+    if let Some(failure) = failure(patch, members) {
+        return Some(failure.to_string());
+    }
 
     // A member that does not answer may be the one on which the release has failed.
-    let silent = || living().find(|member| member.report.is_none()).map(|it| format!("{} does not answer", it.name));
-    let behind = || {
-        let servers = || members.iter().filter(|member| member.is_server);
-        let is_ahead = servers().any(has_it) && living().filter(|member| member.is_server).all(has_it);
-        (!is_server && !is_ahead).then(|| format!("the servers take k3s {patch} first"))
-    };
-    let failed = failure(patch, members).map(|failure| failure.to_string());
-    failed.or_else(|| silent().map(|text| printable(&text))).or_else(behind)
+    if let Some(silent) = members.iter().find(|member| member.is_alive && member.report.is_none()) {
+        return Some(printable(&format!("{} does not answer", silent.name)));
+    }
+
+    let has_it = |member: &Member| member.report.is_some_and(|it| it.version >= Some(patch));
+    let servers = || members.iter().filter(|member| member.is_server);
+    let are_servers_ahead = servers().any(has_it) && servers().filter(|server| server.is_alive).all(has_it);
+    if is_server || are_servers_ahead { None } else { Some(format!("the servers take k3s {patch} first")) }
 }
 
 #[cfg(test)]
@@ -213,6 +220,7 @@ mod tests {
         let joiner = Situation::default();
         let founder = Situation { may_found: true, ..Situation::default() };
         let dead = Member { is_alive: false, report: None, ..server("", "") };
+
         for (situation, members, expected) in [
             (founder, vec![], "needs 1.35.5"),
             (joiner, vec![], "k3s waits for a server"),

@@ -2,7 +2,7 @@
 //! stored binaries it removes. `node-agent k3s --fetch` performs the actions.
 //!
 //! A binary is stored under its checksum, and only once it is whole and verified. A switch judges it, takes the lease,
-//! notes the checks that pass, drains, stores the [`trial::Trial`], selects, restarts and uncordons. It then expects
+//! records the checks that pass, drains, stores the [`trial::Trial`], selects, restarts and uncordons. It then expects
 //! the same checks, or goes back. From the stored trial on, each step outlives the process, so a successor completes
 //! the switch.
 
@@ -145,7 +145,9 @@ pub fn select_at_boot(
     last: Option<Checksum>,
     has_image_k3s: bool,
 ) -> Option<Checksum> {
-    let wanted = named.of(ARCHITECTURE).map(|binary| binary.sha256).filter(|_| !has_image_k3s);
-    let last = last.filter(|_| *named != K3sBinary::Unnamed || !has_image_k3s);
+    if has_image_k3s && *named == K3sBinary::Unnamed {
+        return None;
+    }
+    let wanted = if has_image_k3s { None } else { named.of(ARCHITECTURE).map(|binary| binary.sha256) };
     last.into_iter().chain(wanted).find(|binary| stored.contains(binary))
 }

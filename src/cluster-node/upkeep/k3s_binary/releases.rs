@@ -45,17 +45,21 @@ struct Download {
     sha256: Checksum,
 }
 
+impl Entry {
+    /// `None` if it has no binary for `architecture`, or an invalid version.
+    fn into_release(mut self, architecture: &str) -> Option<Release> {
+        let Download { source, sha256 } = self.binaries.remove(architecture)?;
+        let binary = Binary { source: Source::Url(source), sha256 };
+        Some(Release { version: Version::parse(&self.version)?, binary })
+    }
+}
+
 impl Releases {
     /// Parses the file; `None` unless its default has a binary for `architecture`.
     pub fn parse(content: &[u8], architecture: &str) -> Option<Releases> {
         let ListFile { default, releases } = serde_json::from_slice(content).ok()?;
-        let release = |mut entry: Entry| {
-            let Download { source, sha256 } = entry.binaries.remove(architecture)?;
-            let binary = Binary { source: Source::Url(source), sha256 };
-            Some(Release { version: Version::parse(&entry.version)?, binary })
-        };
 
-        let mut all = Vec::from_iter(releases.into_iter().filter_map(release));
+        let mut all = Vec::from_iter(releases.into_iter().filter_map(|entry| entry.into_release(architecture)));
         all.sort_by_key(|release| release.version);
         let default = all.iter().find(|release| Some(release.version) == Version::parse(&default))?.clone();
         Some(Releases { default, all })
@@ -70,9 +74,10 @@ impl Releases {
     pub fn of_minor(&self, minor: u32) -> Result<&Release, Finding> {
         self.all.iter().rfind(|release| release.version.minor == minor).ok_or_else(|| {
             let listed = Vec::from_iter(self.all.iter().map(|release| format!("1.{}", release.version.minor)));
-            let remedy = match minor > self.default.version.minor {
-                true => "upgrade the image first".to_owned(),
-                false => format!("name its file in {}", config::k3s_binary::KEY),
+            let remedy = if minor > self.default.version.minor {
+                "upgrade the image first".to_owned()
+            } else {
+                format!("name its file in {}", config::k3s_binary::KEY)
             };
             let text = format!("this image lists no k3s 1.{minor}, but {}", listed.join(", "));
             Finding::warning(Kind::K3sBinary, "this-image-lists-no-k3s-but", text, remedy)
@@ -85,11 +90,15 @@ impl Releases {
 
     /// The warning about a k3s that is older than every listed minor version. `is_listed`: the list chooses it.
     pub fn end_of_patches(&self, running: Version, is_listed: bool) -> Option<Finding> {
-        self.all.first().filter(|oldest| running.minor < oldest.version.minor)?;
+        if running.minor >= self.all.first()?.version.minor {
+            return None;
+        }
+
         let next = running.minor + 1;
-        let remedy = match is_listed && self.of_minor(next).is_ok() {
-            true => format!("set {KEY} to 1.{next} with 'node-agent config edit --all'"),
-            false => format!("replace its binary by that of the newest 1.{next}"),
+        let remedy = if is_listed && self.of_minor(next).is_ok() {
+            format!("set {KEY} to 1.{next} with 'node-agent config edit --all'")
+        } else {
+            format!("replace its binary by that of the newest 1.{next}")
         };
 
         let text = format!("k3s 1.{} gets no more security fixes", running.minor);

@@ -47,6 +47,7 @@ impl DnsOption {
         let [_, _, l0, l1, i0, i1, i2, i3, ROUTER_ADVERTISEMENT, ..] = *header else { return None };
         let option = rest.get(..usize::from(u16::from_ne_bytes([l0, l1])))?;
         let (&[kind, _, _, _, t0, t1, t2, t3], body) = option.split_first_chunk::<8>()?;
+
         let values = match kind {
             RDNSS => {
                 let servers = body.as_chunks::<16>().0.iter().map(|bytes| Ipv6Addr::from(*bytes));
@@ -55,6 +56,7 @@ impl DnsOption {
             DNSSL => domains(body),
             _ => return None,
         };
+
         let index = u32::from_ne_bytes([i0, i1, i2, i3]);
         let lifetime = Duration::from_secs(u32::from_be_bytes([t0, t1, t2, t3]).into());
         Some(DnsOption { index, lifetime, values })
@@ -70,7 +72,9 @@ fn domains(mut bytes: &[u8]) -> Vec<Value> {
     {
         if label.is_empty() {
             let name = std::mem::take(&mut labels).join(".");
-            found.extend(is_domain(&name).then_some(Value::Domain(name)));
+            if is_domain(&name) {
+                found.push(Value::Domain(name));
+            }
         } else {
             labels.push(String::from_utf8_lossy(label));
         }

@@ -31,17 +31,9 @@ pub fn assignments<'a, 'p>(
     settings: &'a [LinkSettings],
     interfaces: &'p [Interface],
 ) -> Vec<(&'p Interface, Assignment<'a>)> {
-    let named = |interface: &Interface| {
-        settings.iter().find(|setting| match &setting.of {
-            Selector::WithCarrier => false,
-            Selector::Name(name) => *name == interface.name,
-            Selector::Mac(mac) => interface.is_nic && interface.mac == Some(*mac),
-        })
-    };
-
     let with_carrier = settings.iter().find(|setting| setting.of == Selector::WithCarrier);
     let free: Vec<&Interface> =
-        interfaces.iter().filter(|interface| interface.is_nic && named(interface).is_none()).collect();
+        interfaces.iter().filter(|interface| interface.is_nic && own_settings(settings, interface).is_none()).collect();
     let chosen = match free.as_slice() {
         [only] => Some(*only),
         all => all
@@ -52,7 +44,7 @@ pub fn assignments<'a, 'p>(
     };
 
     let used = interfaces.iter().filter_map(|interface| {
-        let assignment = match (named(interface), with_carrier) {
+        let assignment = match (own_settings(settings, interface), with_carrier) {
             (Some(setting), _) => Assignment::Set(setting),
             (None, _) if !interface.is_nic => return None,
             (None, None) => Assignment::Dhcp,
@@ -63,6 +55,15 @@ pub fn assignments<'a, 'p>(
         Some((interface, assignment))
     });
     used.collect()
+}
+
+/// The settings that select `interface` by its name or its MAC address.
+fn own_settings<'a>(settings: &'a [LinkSettings], interface: &Interface) -> Option<&'a LinkSettings> {
+    settings.iter().find(|setting| match &setting.of {
+        Selector::WithCarrier => false,
+        Selector::Name(name) => *name == interface.name,
+        Selector::Mac(mac) => interface.is_nic && interface.mac == Some(*mac),
+    })
 }
 
 #[cfg(test)]

@@ -76,11 +76,15 @@ fn host(text: &str) -> Option<Ipv4Addr> {
 /// the interface.
 fn classless_routes(text: &str, own: Ipv4Addr) -> Vec<NextHop> {
     let words: Vec<&str> = text.split(' ').collect();
-    let route = |[to, via]: &[&str; 2]| {
-        let (address, prefix) = to.split_once('/')?;
-        let to = network(IpAddr::V4(address.parse().ok()?), prefix.parse().ok()?)?;
-        let via = if *via == "0.0.0.0" { None } else { Some(host(via)?).filter(|via| *via != own) };
-        Some(NextHop { to, via: via.map(IpAddr::V4) })
-    };
-    words.as_chunks().0.iter().filter_map(route).collect()
+    words.as_chunks::<2>().0.iter().filter_map(|[to, via]| classless_route(to, via, own)).collect()
+}
+
+fn classless_route(to: &str, via: &str, own: Ipv4Addr) -> Option<NextHop> {
+    let (address, prefix) = to.split_once('/')?;
+    let to = network(IpAddr::V4(address.parse().ok()?), prefix.parse().ok()?)?;
+    if via == "0.0.0.0" {
+        return Some(NextHop { to, via: None });
+    }
+    let router = host(via)?;
+    Some(NextHop { to, via: if router == own { None } else { Some(IpAddr::V4(router)) } })
 }

@@ -101,6 +101,7 @@ mod tests {
             "set the route to 10.9.0.0/16 on eth1",
             "set the default route over 10.7.0.2 on eth1, onlink",
         ];
+
         for options in
             [format!("staticroutes={routes};msstaticroutes=0.0.0.0/0 10.7.0.9"), format!("msstaticroutes={routes}")]
         {
@@ -121,6 +122,7 @@ mod tests {
         for address in ["", "0.0.0.0", "127.0.0.1", "224.0.0.1", "255.255.255.255", "10.0.0.1 x"] {
             assert_eq!(lease(&format!("ip={address}")), None);
         }
+
         let mut state = leased(
             "{}",
             "ip=10.7.0.5;mask=0;mtu=576;router=0.0.0.0;staticroutes=10.1.0.0/33 10.7.0.1 10.2.0.0/16 127.0.0.1 x;\
@@ -145,6 +147,7 @@ mod tests {
         let mut state = NetworkState::default();
         configure(&mut state, network);
         assert_eq!(converge(&mut state), ["set the MTU 9000 on eth1"], "the route waits for an address");
+
         let mut state =
             leased(network, "ip=10.7.0.5;mtu=1450;staticroutes=10.8.0.0/16 10.7.0.1;dns=10.7.0.1;ntpsrv=10.7.0.1");
         let expected = [
@@ -163,6 +166,7 @@ mod tests {
     fn a_new_file_removes_what_the_old_one_set() {
         let mut state = leased("{}", "ip=10.7.0.5;router=10.7.0.1;mtu=1450;dns=10.7.0.1;ntpsrv=10.7.0.1");
         converge(&mut state);
+
         configure(&mut state, "{address: 10.7.0.6/24}");
         let expected = [
             "set the address 10.7.0.6/24 on eth1",
@@ -172,6 +176,7 @@ mod tests {
             "set the address 10.7.0.6/24 on eth1",
         ];
         assert_eq!(converge(&mut state), expected);
+
         state.bind("eth1", lease("ip=10.7.0.5;dns=10.7.0.1").unwrap());
         assert_eq!((state.resolv_conf(), state.time_servers()), (String::new(), Vec::new()), "a late hook");
 
@@ -184,6 +189,7 @@ mod tests {
             "set the address 10.7.0.6/24 on eth1.20",
         ];
         assert_eq!(converge(&mut state), expected);
+
         configure(&mut state, "{}");
         let expected = [
             "remove the address 10.7.0.6/24 on eth1.20",
@@ -198,10 +204,12 @@ mod tests {
     fn an_expired_lease_keeps_its_address_and_is_only_a_warning() {
         let mut state = leased("{}", "ip=10.7.0.5;router=10.7.0.1;dns=10.7.0.1");
         let before = converge(&mut state);
+
         state.expire("eth1");
         state.silent.extend(["eth0".to_owned(), "eth1".to_owned()]);
         configure(&mut state, "{links: {eth7: {}}}");
         assert_eq!((converge(&mut state), state.resolv_conf()), (before, String::new()));
+
         let problems = state.problems();
         let expected = [
             "there is no link eth7, which node.yaml names; this machine has eth0 (52:54:00:00:00:02), eth1 (52:54:00:00:00:03)",
@@ -209,6 +217,7 @@ mod tests {
         ];
         assert_eq!(problems.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
         assert!(problems.iter().all(|problem| problem.severity == Severity::Warning));
+
         configure(&mut state, "{}");
         state.bind("eth1", lease("ip=10.7.0.5").unwrap());
         assert_eq!(state.problems(), []);
@@ -228,14 +237,18 @@ mod tests {
         let mut state = leased("{}", "ip=10.7.0.5");
         advertise(&mut state, &["fe80::1", "::1", "ff02::1"], u32::MAX, 0);
         assert_eq!(state.resolv_conf(), "nameserver fe80::1%eth1\n");
+
         advertise(&mut state, &["fd00::1", "fd00::2"], 60, 0);
         advertise(&mut state, &["fd00::1"], 60, 30);
         assert_eq!(state.resolv_conf(), "nameserver fd00::1\nnameserver fd00::2\n");
         assert_eq!(state.advertised.next_expiry(), Some(Time::from_secs(60)));
+
         state.advertised.expire(Time::from_secs(60));
         assert_eq!(state.resolv_conf(), "nameserver fd00::1\n");
+
         advertise(&mut state, &["fd00::1", "fe80::1"], 0, 61);
         assert_eq!((state.resolv_conf(), state.advertised.next_expiry()), (String::new(), None));
+
         for host in 1..100 {
             advertise(&mut state, &[&format!("fd00::{host}")], 60, 70);
         }

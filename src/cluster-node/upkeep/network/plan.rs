@@ -68,6 +68,7 @@ impl Plan {
                     Assignment::Pending => None,
                 },
             );
+
         Plan {
             links: links.collect(),
             dns: settings.dns.clone(),
@@ -132,9 +133,12 @@ fn missing(selector: &Selector, interfaces: &[Interface]) -> Option<String> {
         Selector::Mac(mac) if !interfaces.iter().any(|interface| interface.mac == Some(*mac)) => format_mac(mac),
         _ => return None,
     };
-    let nics = interfaces.iter().filter(|interface| interface.is_nic);
-    let nics: Vec<_> =
-        nics.map(|nic| format!("{} ({})", nic.name, nic.mac.as_ref().map(format_mac).unwrap_or_default())).collect();
+
+    let nics: Vec<_> = interfaces
+        .iter()
+        .filter(|interface| interface.is_nic)
+        .map(|nic| format!("{} ({})", nic.name, nic.mac.as_ref().map(format_mac).unwrap_or_default()))
+        .collect();
     let has = if nics.is_empty() { "no Ethernet interface".to_owned() } else { nics.join(", ") };
     Some(format!("there is no link {name}, which node.yaml names; this machine has {has}"))
 }

@@ -25,12 +25,12 @@ impl NetworkState {
     /// What the kernel should have.
     pub fn wanted(&self, interfaces: &[Interface]) -> KernelState {
         // udhcpc may also be run by hand, on any interface.
-        let unplanned = interfaces.iter().filter(|interface| self.plan.link(&interface.name).is_none());
-        let unplanned = unplanned.map(|interface| LinkPlan {
-            name: interface.name.clone(),
-            metric: BASE_METRIC.saturating_add(interface.index),
-            ..LinkPlan::default()
-        });
+        let unplanned =
+            interfaces.iter().filter(|interface| self.plan.link(&interface.name).is_none()).map(|interface| LinkPlan {
+                name: interface.name.clone(),
+                metric: BASE_METRIC.saturating_add(interface.index),
+                ..LinkPlan::default()
+            });
         let links = self.plan.links.iter().cloned().chain(unplanned);
         links.flat_map(|link| self.items(&link, self.leases.get(&link.name))).collect()
     }
@@ -40,10 +40,14 @@ impl NetworkState {
         let own = |item: Item| (link.name.clone(), item);
         let mut items: KernelState = link.vlan.iter().cloned().map(Item::Vlan).map(own).collect();
         if let Some(mtu) = link.mtu.or(lease.and_then(|lease| lease.mtu)) {
-            let parent = link.vlan.as_ref().filter(|_| mtu > ETHERNET_MTU);
-            items.extend(parent.map(|vlan| (vlan.parent.clone(), Item::Mtu(mtu))));
+            if mtu > ETHERNET_MTU
+                && let Some(vlan) = &link.vlan
+            {
+                items.push((vlan.parent.clone(), Item::Mtu(mtu)));
+            }
             items.push(own(Item::Mtu(mtu)));
         }
+
         let leased = lease.map(|lease| (IpAddr::V4(lease.address), lease.prefix));
         let addresses: Vec<Prefix> = link.addresses.iter().copied().chain(leased).collect();
         items.extend(addresses.iter().copied().map(Item::Address).map(own));
@@ -76,8 +80,8 @@ pub fn steps(owned: &KernelState, wanted: &KernelState) -> Vec<(String, Step)> {
     let is_replaced = |link: &String, item: &Item| {
         matches!(item, Item::Mtu(_)) && wanted.iter().any(|(name, item)| name == link && matches!(item, Item::Mtu(_)))
     };
-    let stale = owned.iter().rev().filter(|entry| !wanted.contains(entry) && !is_replaced(&entry.0, &entry.1));
-    let stale: Vec<_> = stale.collect();
+    let stale: Vec<_> =
+        owned.iter().rev().filter(|entry| !wanted.contains(entry) && !is_replaced(&entry.0, &entry.1)).collect();
 
     // With an interface's last address the kernel removes all its routes, also those of other programs. So the new
     // addresses come first, unless the interface is about to be created anew.

@@ -1,7 +1,7 @@
 //! The state machine of a change of node.yaml on a running machine.
 //!
 //! A command only states which file is wanted, and the unit `node-yaml` converges on it. A change that can cut the
-//! owner off is a *trial*: it is in force, but is stored only when it is confirmed. So a reboot or a power cut rolls
+//! owner off is a *trial*: it is in effect, but is stored only when it is confirmed. So a reboot or a power cut rolls
 //! it back as the timeout does, without any write.
 
 use std::collections::BTreeSet;
@@ -74,7 +74,7 @@ pub struct State {
     pub unit_problems: Vec<Finding>,
 }
 
-/// A change that is in force but not stored. It is rolled back at its deadline.
+/// A change that is in effect but not stored. It is rolled back at its deadline.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 struct UnconfirmedTrial {
     content: Vec<u8>,
@@ -103,7 +103,7 @@ pub struct SharedTrial {
     pub link: Link,
     /// Its file.
     pub layer: Layer,
-    /// What keeps it.
+    /// What must succeed for the version to stay.
     pub proof: Proof,
 }
 
@@ -139,7 +139,7 @@ pub enum NoTrial {
     None,
     /// The change has timed out.
     RolledBack,
-    /// The change is not in force yet, so the owner has not seen it work.
+    /// The change is not in effect yet, so the owner has not seen it work.
     NotActive,
     /// A unit has not applied the new addresses or the new firewall, so an SSH connection shows nothing.
     NotApplied,
@@ -156,7 +156,8 @@ pub enum Step {
     Wait(Option<Time>),
 }
 
-/// A login or an address must not come back, and a role or a binary may have changed the data of k3s.
+/// Whether `former` may replace `content` again after a failure.
+/// A removed login or address must not come back, and a role or a binary may have changed the data of k3s.
 fn is_reversible(former: &[u8], content: &[u8]) -> bool {
     !Difference::between(former, content).can_cut_off
         && changed_keys(former, content).iter().map(|key| as_written(key)).all(|key| !key.starts_with("roles."))
@@ -168,7 +169,7 @@ impl State {
         State::booted_with(content, None)
     }
 
-    /// The same, with the cluster.yaml that is in force.
+    /// The same, with the cluster.yaml that is in effect.
     pub fn booted_with(content: &[u8], shared: Option<Layer>) -> State {
         let merged = shared_config::effective(content, shared.as_ref());
         State { confirmed: content.to_vec(), shared, active: merged.clone(), merged, ..State::default() }
@@ -181,7 +182,7 @@ impl State {
         State { active: state.merged.clone(), ..state }
     }
 
-    /// Puts the SSH keys of the newest version in force. They stay if the versions are lost.
+    /// Applies the SSH keys of the newest version. They stay if the versions are lost.
     pub fn follow_keys(&mut self, history: &History) {
         let Some(head) = history.head() else { return };
         let origin = (!history.is_repaired()).then(|| Origin::of(head));
@@ -227,7 +228,7 @@ impl State {
         self.shared.as_ref()
     }
 
-    /// The cluster.yaml that is in force, or is about to be.
+    /// The cluster.yaml that is in effect, or is about to be.
     pub fn wanted_shared(&self) -> Option<&Layer> {
         self.shared_trial().map(|trial| &trial.layer).or(self.shared.as_ref())
     }
@@ -237,7 +238,7 @@ impl State {
         self.trial.as_ref()?.shared.as_ref()
     }
 
-    /// Puts a cluster.yaml in force until `deadline`. It replaces an earlier trial.
+    /// Applies a cluster.yaml until `deadline`. It replaces an earlier trial.
     pub fn begin_shared_trial(&mut self, trial: SharedTrial, deadline: Time) {
         self.trial = Some(UnconfirmedTrial { content: self.confirmed.clone(), deadline, shared: Some(trial) });
         self.is_rolled_back = false;
@@ -251,7 +252,7 @@ impl State {
         self.merge();
     }
 
-    /// Records that this cluster.yaml is stored as the one in force. That ends a trial of cluster.yaml.
+    /// Records that this cluster.yaml is stored as the one in effect. That ends a trial of cluster.yaml.
     pub fn stored_shared(&mut self, layer: Option<Layer>) {
         self.trial.take_if(|trial| trial.shared.is_some());
         self.is_newly_shared |= self.shared.is_none() && layer.is_some();
@@ -274,8 +275,10 @@ impl State {
     /// Like [`State::with_copies`]. A file that is older than cluster.yaml also loses the values that the two have in
     /// common, so that those follow later versions.
     pub fn following(&self, own: &[u8]) -> Option<Vec<u8>> {
-        let first = self.shared.as_ref().filter(|_| self.is_newly_shared);
-        let reduced = first.and_then(|layer| common_values::without(own, layer.file.as_bytes()));
+        let reduced = match &self.shared {
+            Some(layer) if self.is_newly_shared => common_values::without(own, layer.file.as_bytes()),
+            _ => None,
+        };
         self.with_copies(reduced.as_deref().unwrap_or(own)).or(reduced)
     }
 
@@ -287,14 +290,16 @@ impl State {
 
     /// Moves the end of the trial of a version that the owner has confirmed elsewhere.
     pub(super) fn prolong_following(&mut self, deadline: Time) {
-        let is_following = self.is_following();
-        self.trial.iter_mut().filter(|_| is_following).for_each(|trial| trial.deadline = deadline);
+        if self.is_following()
+            && let Some(trial) = &mut self.trial
+        {
+            trial.deadline = deadline;
+        }
     }
 
-    /// Rolls such a trial back.
+    /// Rolls back the trial of a version that the owner has confirmed elsewhere.
     pub(super) fn end_following(&mut self) -> Option<SharedTrial> {
-        let is_following = self.is_following();
-        let trial = self.trial.take_if(|_| is_following);
+        let trial = if self.is_following() { self.trial.take() } else { None };
         self.merge();
         trial?.shared
     }
@@ -359,7 +364,7 @@ impl State {
         self.trial.as_ref().is_some_and(|trial| trial.shared.is_none())
     }
 
-    /// Whether a node.yaml or a cluster.yaml does.
+    /// Whether a node.yaml or a cluster.yaml waits for its confirmation.
     pub fn awaits_confirmation(&self) -> bool {
         self.trial.is_some() && !self.is_following()
     }
@@ -384,10 +389,13 @@ impl State {
         // The owner's login proves nothing about k3s, whose settings need the lease and a trial by the checks.
         let by_owner = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
         let tried = by_owner.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
-        let only_keys = by_owner.filter(|_| self.tries_only_keys).and_then(|trial| {
-            let keys = NodeYaml::parse(trial.layer.file.as_bytes()).login.keys;
-            shared_config::with_keys(&self.effective_with(self.wanted()), &keys)
-        });
+        let only_keys = match by_owner {
+            Some(trial) if self.tries_only_keys => {
+                let keys = NodeYaml::parse(trial.layer.file.as_bytes()).login.keys;
+                shared_config::with_keys(&self.effective_with(self.wanted()), &keys)
+            }
+            _ => None,
+        };
         let merged = only_keys
             .unwrap_or_else(|| shared_config::effective(self.wanted(), tried.as_ref().or(self.wanted_shared())));
 
@@ -397,7 +405,7 @@ impl State {
         self.merged = if tries_next { merged } else { self.with_keys(merged) };
     }
 
-    /// The node.yaml that is in force, or is about to be.
+    /// The node.yaml that is in effect, or is about to be.
     pub fn wanted(&self) -> &[u8] {
         self.trial.as_ref().map_or(&self.confirmed, |trial| &trial.content)
     }
@@ -433,7 +441,7 @@ impl State {
         Ok(if difference.can_cut_off { Procedure::Try } else { Procedure::Store })
     }
 
-    /// Puts a file in force until `deadline`. It replaces an earlier trial.
+    /// Applies a file until `deadline`. It replaces an earlier trial.
     pub fn begin_trial(&mut self, content: &[u8], deadline: Time) {
         self.trial = Some(UnconfirmedTrial { content: content.to_vec(), deadline, shared: None });
         self.is_rolled_back = false;
@@ -442,9 +450,10 @@ impl State {
 
     /// The file to store for a confirmation at `now`. `connection_ticks` is the start of its SSH connection, if any.
     pub fn confirm(&self, now: Time, connection_ticks: Option<u64>) -> Result<&[u8], NoTrial> {
-        // A trial that leaves the ways to this machine as they are has nothing to show by a new connection.
+        // Only a change that can cut the owner off needs a new SSH connection as proof.
         let difference = Difference::between(&self.effective_with(&self.confirmed), &self.merged);
-        let connection_ticks = connection_ticks.filter(|_| difference.can_cut_off);
+        let connection_ticks = if difference.can_cut_off { connection_ticks } else { None };
+
         match &self.trial {
             Some(_) if self.is_following() => Err(NoTrial::None),
             Some(trial) if now >= trial.deadline => Err(NoTrial::RolledBack),
@@ -483,11 +492,13 @@ impl State {
             self.trial = None;
             self.merge();
         }
+
         if self.active != self.merged {
             let effects = Difference::between(&self.active, &self.merged).effects;
             self.due.get_or_insert_default().extend(effects);
             self.active.clone_from(&self.merged);
         }
+
         match &self.due {
             Some(effects) => Step::Activate(self.active.clone(), effects.clone()),
             None => Step::Wait(self.deadline()),
@@ -520,11 +531,12 @@ impl State {
                 let key = "the-machine-checks-a-change-of-node.yaml-and-other-changes-wait-for-that";
                 Some(note(key, "the machine checks a change of node.yaml, and other changes wait for that", ""))
             }
-            None => self.is_rolled_back.then(|| {
+            None if self.is_rolled_back => {
                 let key = "a-change-of-the-settings-was-rolled-back-because-it-was-not-confirmed-in-time";
                 let text = "a change of the settings was rolled back, because it was not confirmed in time";
-                note(key, text, "correct it, and apply it again")
-            }),
+                Some(note(key, text, "correct it, and apply it again"))
+            }
+            None => None,
         };
 
         let overrides = self.wanted_shared().and_then(|layer| origins::overrides(self.wanted(), layer));
@@ -566,6 +578,7 @@ mod tests {
         assert_eq!(state.confirm(at(0), None), Err(NoTrial::None));
         assert_eq!(state.propose(&file("firewall: {allow: [0]}")).unwrap_err().len(), 1);
         assert_eq!(state.propose(&new), Ok(Procedure::Try));
+
         state.begin_trial(&new, at(120));
         assert_eq!(state.confirm(at(0), None), Err(NoTrial::NotActive));
         assert_eq!(converge(&mut state, 0), (Some(new.clone()), Some(120)));
@@ -591,12 +604,14 @@ mod tests {
         let new = file("firewall: {allow: [80]}");
         let mut state = State::booted(&file(""));
         state.begin_trial(&new, at(120));
+
         assert!(matches!(state.next(at(0)), Step::Activate(..)));
         state.activated(None);
         assert_eq!(
             (state.confirm(at(30), Some(2900)), state.confirm(at(30), None)),
             (Err(NoTrial::NotApplied), Ok(&new[..]))
         );
+
         state.activated(Some(4000));
         assert_eq!(state.confirm(at(50), Some(2900)), Err(NoTrial::OldLogin));
         assert_eq!(state.confirm(at(50), Some(4100)), Ok(&new[..]));
@@ -609,8 +624,10 @@ mod tests {
         let mut state = State::booted(&old);
         state.begin_trial(&file("network: {mtu: 1400}"), at(120));
         converge(&mut state, 0);
+
         assert_eq!(state.propose(&file("# a comment")), Ok(Procedure::Store));
         assert_eq!(state.propose(&second), Ok(Procedure::Try));
+
         state.begin_trial(&second, at(180));
         assert_eq!(converge(&mut state, 130), (Some(second), Some(180)));
         assert_eq!(converge(&mut state, 180), (Some(old), None));
@@ -620,7 +637,8 @@ mod tests {
     fn a_risky_edit_of_the_partition_is_no_way_back() {
         let state = State::booted(&file(""));
         assert!(state.is_untried(&file("network: {address: 10.0.0.7/24}")));
-        assert!(!state.is_untried(&file("# a comment")) && !state.is_untried(&file("network: {address: wrong}")));
+        assert!(!state.is_untried(&file("# a comment")));
+        assert!(!state.is_untried(&file("network: {address: wrong}")));
     }
 
     #[test]
@@ -649,6 +667,9 @@ mod tests {
     fn a_key_of_a_later_version_is_a_warning_at_boot_and_cannot_be_applied() {
         let later = file("telemetry: true");
         let state = State::booted(&later);
-        assert!(state.problems()[0].to_string().contains("telemetry: unknown key") && state.propose(&later).is_err());
+
+        let problem = state.problems()[0].to_string();
+        assert!(problem.contains("telemetry: unknown key"), "{problem}");
+        assert!(state.propose(&later).is_err());
     }
 }

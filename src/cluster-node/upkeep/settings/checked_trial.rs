@@ -158,10 +158,11 @@ impl CheckedTrial {
             }
         }
 
-        let k3s_failure =
-            k3s_failure.as_deref().filter(|_| !self.had_k3s_failed && self.effects.contains(&Effect::K3s));
-        let regression = results.regressions(&self.checks).next();
-        let regression = regression
+        let may_have_broken_k3s = !self.had_k3s_failed && self.has_k3s_settings();
+        let k3s_failure = if may_have_broken_k3s { k3s_failure.as_deref() } else { None };
+        let regression = results
+            .regressions(&self.checks)
+            .next()
             .map(|(check, finding)| Problem { text: finding.text.clone(), may_be_external: check.may_fail_anyway() });
         let sight = match (k3s_failure, &regression) {
             (Some(_), _) => Sight::Crashing,

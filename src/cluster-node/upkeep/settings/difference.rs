@@ -155,11 +155,12 @@ pub(super) fn changed_keys(old: &[u8], new: &[u8]) -> BTreeSet<String> {
 
 /// Those of the [`changed_keys`] of two versions of cluster.yaml that need a trial.
 pub(super) fn tried_keys(old: &[u8], new: &[u8]) -> Vec<String> {
-    let is_tried = |key: &String| {
-        !consequences(key).0.is_empty()
-            || ["firewall", "login", "network", k3s_binary::KEY].iter().any(|it| key.starts_with(it))
-    };
-    changed_keys(old, new).into_iter().filter(is_tried).collect()
+    changed_keys(old, new).into_iter().filter(|key| needs_trial(key)).collect()
+}
+
+fn needs_trial(key: &str) -> bool {
+    let (effects, _) = consequences(key);
+    !effects.is_empty() || ["firewall", "login", "network", k3s_binary::KEY].iter().any(|it| key.starts_with(it))
 }
 
 /// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.
@@ -208,7 +209,9 @@ pub(super) fn flatten(path: &str, value: Value, into: &mut BTreeMap<String, Valu
             }
         }
         Value::Null => {}
-        value => drop(into.insert(path.to_owned(), value)),
+        value => {
+            into.insert(path.to_owned(), value);
+        }
     }
 }
 
@@ -267,6 +270,7 @@ mod tests {
             "x".repeat(43)
         );
         let found = Difference::between(&file("login: {password: hunter2}\nnetwork: {mtu: 1500}"), new.as_bytes());
+
         let expected = [
             "- cluster.auth_key: (not shown)",
             "+ cluster.auth_key: (not shown)",

@@ -45,15 +45,6 @@ impl Edit {
 
     /// The warning, with the remedy.
     pub fn warning(&self) -> String {
-        let copy = |file: &str, directory: &str| {
-            let path = format!("/etc/cluster-os/{directory}{file}");
-            let quoted = path.replace('\'', r"'\''");
-            format!(
-                "the edit of {path}; to keep it, type: mount -t vfat /dev/config /media && cp '{quoted}' \
-                 /media/{directory}; umount /media; initctl reload"
-            )
-        };
-
         let text = match self {
             Edit::NodeYaml => "the edit of /etc/cluster-os/node.yaml; to keep it, type: node-agent config apply \
                                /etc/cluster-os/node.yaml"
@@ -66,7 +57,7 @@ impl Edit {
                 "the edit of authorized_keys; change the keys of cluster.yaml with 'node-agent config edit --all'"
                     .to_owned()
             }
-            Edit::Unit(name) => copy(name, "units.d/"),
+            Edit::Unit(name) => unit_edit_advice(name),
             Edit::RemovedUnit(name) => format!(
                 "the removal of /etc/cluster-os/units.d/{name}; type 'mount -t vfat /dev/config /media', and remove \
                  or disable its units in /media/units.d"
@@ -79,6 +70,16 @@ impl Edit {
 
         printable(&format!("a reboot forgets {text}"))
     }
+}
+
+/// Names an edited file of `units.d`, and the commands that copy it to the partition.
+fn unit_edit_advice(file: &str) -> String {
+    let path = format!("/etc/cluster-os/units.d/{file}");
+    let quoted = path.replace('\'', r"'\''");
+    format!(
+        "the edit of {path}; to keep it, type: mount -t vfat /dev/config /media && cp '{quoted}' \
+         /media/units.d/; umount /media; initctl reload"
+    )
 }
 
 /// The keys of the file, each only once.
@@ -95,9 +96,16 @@ pub fn has_keys_of(file: &NodeYaml, authorized_keys: &str) -> bool {
 
 /// Compares the contents of `authorized_keys` and of `/etc/shadow` with the logins of `file`.
 pub fn of_logins(file: &NodeYaml, authorized_keys: &str, shadow: &str) -> Vec<Edit> {
+    let mut edits = Vec::new();
+    if !has_keys_of(file, authorized_keys) {
+        edits.push(Edit::SshKeys);
+    }
+
     let hash = shadow.lines().find_map(|line| line.strip_prefix("root:")?.split(':').next());
-    let password = (hash != file.login.password_hash.as_ref().map(|hash| hash.as_str())).then_some(Edit::Password);
-    (!has_keys_of(file, authorized_keys)).then_some(Edit::SshKeys).into_iter().chain(password).collect()
+    if hash != file.login.password_hash.as_ref().map(|hash| hash.as_str()) {
+        edits.push(Edit::Password);
+    }
+    edits
 }
 
 /// The node.yaml `content` with the keys that were appended to `authorized_keys`. `None` if there are none, or if that
@@ -109,6 +117,7 @@ pub fn with_appended_keys(content: &[u8], authorized_keys: &str) -> Option<Vec<u
     if old.is_empty() || keys.strip_prefix(old.as_slice())?.is_empty() {
         return None;
     }
+
     let edited = tree::edit(content, |file| {
         if let Some(login) = file.get_mut("login").and_then(|login| login.as_object_mut()) {
             login.insert("ssh_authorized_keys".to_owned(), json!(keys));
@@ -131,13 +140,16 @@ mod tests {
         let content = file(&format!("# a note\nlogin:\n  ssh_authorized_keys: {SSH_KEY} a"));
         let one = format!("{SSH_KEY} a\n");
         let two = format!("{SSH_KEY} a\n\n{SSH_KEY}  b: #c\r\n");
+
         let stored = with_appended_keys(&content, &two).unwrap();
         assert!(stored.starts_with(&file("# a note")));
         assert!(String::from_utf8_lossy(&stored).contains(&format!("- {SSH_KEY} a\n")));
         assert_eq!(of_logins(&NodeYaml::parse(&stored), &two, "web:x:1"), []);
+
         assert_eq!(with_appended_keys(&content, &one), None);
         assert_eq!(with_appended_keys(&stored, &two.repeat(2)), None);
         assert_eq!(of_logins(&NodeYaml::parse(&stored), &two.repeat(2), ""), []);
+
         for keys in [String::new(), format!("{SSH_KEY} b"), format!("{one}restrict {one}"), format!("{one}ssh-rsa AA")]
         {
             assert_eq!(with_appended_keys(&content, &keys), None, "{keys}");

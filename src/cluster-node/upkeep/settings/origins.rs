@@ -14,6 +14,7 @@ use findings::{Finding, Kind, Severity, key_of};
 pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option<String>) -> Vec<[String; 3]> {
     let mut file = NodeYaml::parse(&shared_config::effective(own, layer));
     let written = values(&file);
+    // The rows show what the valid variables set. An invalid one is no error of this listing.
     drop(file.apply_environment(variable));
 
     let shared = layer.map(|layer| layer.file.as_bytes()).unwrap_or_default();
@@ -56,12 +57,14 @@ pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<Finding> {
     let mut shared = written_values(layer.file.as_bytes());
     shared.retain(|key, value| key != "login.ssh_authorized_keys" && own.get(key).is_some_and(|own| own != value));
     let keys = printable(&Vec::from_iter(shared.into_keys()).join(", "));
-    (!keys.is_empty()).then(|| {
-        let key = key_of(format!("node.yaml-overrides {keys} of-cluster.yaml"));
-        let remedy = "unless you want that, delete it with 'node-agent config edit'";
-        let message = format!("node.yaml overrides {keys} of cluster.yaml; {remedy}");
-        Finding::from_message(Severity::Note, Kind::Config, key, message)
-    })
+    if keys.is_empty() {
+        return None;
+    }
+
+    let key = key_of(format!("node.yaml-overrides {keys} of-cluster.yaml"));
+    let remedy = "unless you want that, delete it with 'node-agent config edit'";
+    let message = format!("node.yaml overrides {keys} of cluster.yaml; {remedy}");
+    Some(Finding::from_message(Severity::Note, Kind::Config, key, message))
 }
 
 /// The note about the inherited values of node.yaml that cluster.yaml replaces with others.
@@ -71,9 +74,10 @@ pub fn replaced(own: &[u8], layer: &Layer) -> Option<String> {
     let is_setting = |key: &str| !key.starts_with("login") && !key.starts_with(plain(inherited::KEY));
     own.retain(|key, value| is_setting(key) && merged.get(key) != Some(value));
     let keys = printable(&Vec::from_iter(own.into_keys()).join(", "));
-    (!keys.is_empty()).then(|| {
-        format!("cluster.yaml replaces {keys} of this file; to override it, change it with 'node-agent config edit'")
-    })
+    if keys.is_empty() {
+        return None;
+    }
+    Some(format!("cluster.yaml replaces {keys} of this file; to override it, change it with 'node-agent config edit'"))
 }
 
 /// The line for a warning about a merged file, with its place in node.yaml or cluster.yaml.

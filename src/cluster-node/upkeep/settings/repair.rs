@@ -107,14 +107,17 @@ mod tests {
         for name in ["node.yaml", "repair.yaml", "._repair-pc1.yaml", &used_name("pc1")] {
             assert_eq!(target(name), None);
         }
+
         let mut machine = Machine::default();
         machine.learn(&NodeYaml::parse(&file("discovery: {node_name: PC1}\nnetwork:\n\ttab: 1")).config);
         let strangers = format!("cluster: {{auth_key: {OTHER_KEY}}}").into_bytes();
+
         assert_eq!(machine.accepts("pc1", &file("")), Ok(()));
         assert!(machine.accepts("pc2", &file("")).unwrap_err().to_string().ends_with("repair-PC1.yaml"));
         assert!(machine.accepts("pc1", &file("logn:")).unwrap_err().to_string().starts_with("line 3: logn: "));
         assert!(machine.accepts("pc1", b"").unwrap_err().to_string().contains("no auth_key"));
         assert!(machine.accepts("pc1", &strangers).unwrap_err().to_string().starts_with("its auth_key is not"));
+
         machine.keys.clear();
         assert_eq!(machine.accepts("pc1", &strangers), Ok(()));
     }

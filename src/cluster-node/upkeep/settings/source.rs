@@ -54,15 +54,12 @@ impl Display for Misnamed {
 /// The name of the file to read, and a warning about the others. Notepad saves `node.yaml.txt`, and a browser
 /// `node (1).yaml`.
 pub fn select(files: &[Listed]) -> (Option<&str>, Option<Misnamed>) {
-    let is_similar = |file: &&Listed| {
-        let name = file.name.to_ascii_lowercase();
-        name.strip_prefix("node").and_then(|rest| rest.split_once(".y")).is_some_and(|(_, end)| end.contains("ml"))
-    };
     let exact = files.iter().find(|file| file.name.eq_ignore_ascii_case(FILE));
-    let newest = files.iter().filter(is_similar).max_by_key(|file| file.modified);
+    let similar = || files.iter().filter(|file| is_similar(&file.name));
+    let newest = similar().max_by_key(|file| file.modified);
     // An editor's backup looks newer once a machine with an earlier clock has rewritten node.yaml.
     let is_backup = |file: &&Listed| [".bak", "~"].iter().any(|end| file.name.to_ascii_lowercase().ends_with(end));
-    let rival = files.iter().filter(is_similar).filter(|file| !is_backup(file)).max_by_key(|file| file.modified);
+    let rival = similar().filter(|file| !is_backup(file)).max_by_key(|file| file.modified);
 
     let warning = match (exact, newest, rival) {
         (None, Some(other), _) => Some(Misnamed::Used(other.name.clone())),
@@ -70,6 +67,12 @@ pub fn select(files: &[Listed]) -> (Option<&str>, Option<Misnamed>) {
         _ => None,
     };
     (exact.or(newest).map(|file| file.name.as_str()), warning)
+}
+
+/// Whether a file name resembles node.yaml.
+fn is_similar(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.strip_prefix("node").and_then(|rest| rest.split_once(".y")).is_some_and(|(_, end)| end.contains("ml"))
 }
 
 /// The configuration of a boot.
@@ -95,9 +98,10 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
             // An unknown key may be the wrong name of the section that is gone.
             let is_misnamed = !file.mistakes.is_empty() && last_good.is_some_and(|last| lacks_section(content, last));
             let is_valid = !is_misnamed && !file.mistakes.iter().any(Mistake::invalidates);
-            match (is_valid, file.missing_key().filter(|_| !has_key_variable)) {
-                (true, None) => return Choice { content, problem: None },
-                (true, Some(_)) => (
+            let lacks_key = !has_key_variable && file.missing_key().is_some();
+            match (is_valid, lacks_key) {
+                (true, false) => return Choice { content, problem: None },
+                (true, true) => (
                     "node.yaml-on-the-partition-config-has-no-auth_key-below-cluster".to_owned(),
                     format!("{} has no auth_key below cluster; {}", Platform::MACHINE_FILE, value::KEY_ADVICE),
                 ),
@@ -124,10 +128,11 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
 
 /// Whether `own` lacks a section of `last` that decides who reaches the machine.
 fn lacks_section(own: &[u8], last: &[u8]) -> bool {
-    let has = |content: &[u8], name: &str| {
-        tree::parse(content).is_ok_and(|file| file.get(name).is_some_and(|it| !it.is_null()))
-    };
-    ["login", "firewall", "network"].into_iter().any(|name| has(last, name) && !has(own, name))
+    ["login", "firewall", "network"].into_iter().any(|name| has_section(last, name) && !has_section(own, name))
+}
+
+fn has_section(content: &[u8], name: &str) -> bool {
+    tree::parse(content).is_ok_and(|file| file.get(name).is_some_and(|it| !it.is_null()))
 }
 
 /// Names the access that the last good file grants, and that the owner has removed from the bad one.
@@ -155,6 +160,7 @@ mod tests {
             let (name, warning) = select(&files);
             (name.map(str::to_owned), warning.is_some())
         };
+
         assert_eq!(selected(&[("NODE.YAML", 2), ("node.yml", 2)]), (Some("NODE.YAML".into()), false));
         assert_eq!(selected(&[("node.yaml", 1), ("node (1).yaml", 2)]), (Some("node.yaml".into()), true));
         assert_eq!(
@@ -205,10 +211,15 @@ mod tests {
         ] {
             let Choice { content, problem } = choose(own, Some(&last), false);
             let text = problem.unwrap().to_string();
-            assert!(content == last && text.contains(cause) && text.contains("the last good file is used"), "{text}");
+            assert_eq!(content, last, "{text}");
+            assert!(text.contains(cause), "{text}");
+            assert!(text.contains("the last good file is used"), "{text}");
+
             for last_good in [None, Some(&b"later: 1"[..])] {
                 let Choice { content, problem } = choose(own, last_good, false);
-                assert!(content == own.unwrap_or_default() && !problem.unwrap().to_string().contains("last good"));
+                let text = problem.unwrap().to_string();
+                assert_eq!(content, own.unwrap_or_default(), "{text}");
+                assert!(!text.contains("last good"), "{text}");
             }
         }
     }

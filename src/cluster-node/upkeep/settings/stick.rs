@@ -41,8 +41,8 @@ impl Record {
     }
 }
 
-/// Checks a corrected file as a repair file. Its `node_name` stands for the name of that: a file with another name may
-/// be meant for the next PC.
+/// Checks a corrected file as a repair file. Its `node_name` must name this machine: a file with another name may be
+/// meant for the next PC.
 ///
 /// # Errors
 /// The cause and the remedy.
@@ -83,8 +83,9 @@ pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
     match (0..content.len()).filter_map(replaced_at).find(is_right) {
         Some(edited) => Ok(Some(edited)),
         None => {
-            let edited =
-                tree::edit(content, |file| drop(file.insert(KEY.to_owned(), Permission::IfEmpty.word().into())))?;
+            let edited = tree::edit(content, |file| {
+                file.insert(KEY.to_owned(), Permission::IfEmpty.word().into());
+            })?;
             Ok(Some(edited))
         }
     }

@@ -86,13 +86,16 @@ mod tests {
         let third = &b"third"[..];
         let first = cuts(Partition::from([(FILE, old.to_vec())]), &writes(&[], new));
         assert_eq!(first.last(), Some(&Partition::from([(FILE, new.to_vec())])));
+
         for state in first {
             let found = effective(&state).unwrap();
             assert!([old, new].contains(&found), "{state:?}");
+
             // The power fails again while the boot recovers, or during a store that follows without a boot.
             let recovered = cuts(state.clone(), &recovery(journal(&state)));
             assert!(recovered.iter().all(|again| effective(again) == Some(found)), "{state:?}");
             assert_eq!(recovered.last(), Some(&Partition::from([(FILE, found.to_vec())])));
+
             for again in cuts(state.clone(), &writes(journal(&state), third)) {
                 assert!([Some(found), Some(third)].contains(&effective(&again)), "{again:?}");
             }

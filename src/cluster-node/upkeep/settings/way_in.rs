@@ -40,12 +40,12 @@ impl Lockout {
         }
     }
 
-    /// That of a new node.yaml.
+    /// The lockout that a new node.yaml causes.
     pub fn by_own(content: &[u8], state: &State) -> Option<Lockout> {
         Lockout::between(&state.effective_with(state.confirmed()), &state.effective_with(content))
     }
 
-    /// That of a new cluster.yaml, on this machine or on those that override nothing.
+    /// The lockout that a new cluster.yaml causes, on this machine or on those that override nothing.
     pub fn by_shared(file: &str, history: &History, state: &State) -> Option<Lockout> {
         let merged = effective(state.confirmed(), Some(&Layer::new(file)));
         let here = Lockout::between(&state.effective_with(state.confirmed()), &merged);
@@ -55,10 +55,11 @@ impl Lockout {
         })
     }
 
-    /// That of a cluster.yaml which is harmless by itself, on a machine whose node.yaml turns it into `merged`. The
-    /// author of `file` could not see that, and so has not insisted on it.
+    /// The lockout that a cluster.yaml causes only together with this machine's node.yaml, which gives `merged`. The
+    /// author of `file` could not see it, and so has not accepted it with `--force`.
     pub(super) fn by_merge(file: &str, effective: &[u8], merged: &[u8]) -> Option<Lockout> {
-        Lockout::between(effective, merged).filter(|_| Lockout::of(file.as_bytes()).is_none())
+        let lockout = Lockout::between(effective, merged)?;
+        if Lockout::of(file.as_bytes()).is_none() { Some(lockout) } else { None }
     }
 
     /// The cause, and how to correct the file.

@@ -24,7 +24,7 @@ use timers::{Timer, Timers};
 const SPARE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// How long a switch waits for a starting k3s. One that never comes up cannot drain, and may be why it is replaced.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// The interval between two looks at the facts while work remains, and at rest.
+/// The interval between two polls of the facts while work remains, and at rest.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -35,8 +35,8 @@ enum Stage {
     Idle,
     Judged,
     Leased,
-    /// The checks that pass with the old k3s are noted.
-    Noted,
+    /// The checks that pass with the old k3s are recorded.
+    Baselined,
     Drained,
     /// Nothing but the write of the trial precedes the selection.
     Cleared,
@@ -177,7 +177,7 @@ impl Keeper {
     fn advance_trial(&mut self, trial: Trial, facts: &Facts) -> Option<Trial> {
         let is_wanted = self.wanted().is_some_and(|wanted| wanted.sha256 == trial.binary);
         if facts.selected != Some(trial.binary) {
-            return Some(trial).filter(|trial| is_wanted && matches!(trial.phase, Phase::Failed(_)));
+            return if is_wanted && matches!(trial.phase, Phase::Failed(_)) { Some(trial) } else { None };
         }
 
         let observation = self.observation.get_or_insert_with(|| Observation::new(facts));
@@ -204,8 +204,10 @@ impl Keeper {
                 (is_due && runs && !facts.must_uncordon).then_some(Action::RepeatChecks)
             }
             // The owner has stopped k3s for a restore, and no switch would bring back a binary that is not named.
-            Phase::Withdrawn(_) => (is_due && facts.service == Service::Down && self.wanted().is_none())
-                .then_some(Action::GoBack(trial.previous)),
+            Phase::Withdrawn(_) if is_due && facts.service == Service::Down && self.wanted().is_none() => {
+                Some(Action::GoBack(trial.previous))
+            }
+            Phase::Withdrawn(_) => None,
         }
     }
 
@@ -218,7 +220,7 @@ impl Keeper {
         }
 
         let is_starting = facts.has_program && facts.service == Service::Starting;
-        let waiting_since = is_starting.then(|| self.preparation.waiting_since.unwrap_or(facts.elapsed));
+        let waiting_since = if is_starting { self.preparation.waiting_since.or(Some(facts.elapsed)) } else { None };
         self.preparation.waiting_since = waiting_since;
         let is_waiting = waiting_since.is_some_and(|since| facts.elapsed < since + START_TIMEOUT);
 
@@ -231,7 +233,7 @@ impl Keeper {
             // Another server may have failed during the drain, so the lease checks the quorum again.
             Stage::Judged | Stage::Drained => Some(Action::TakeLease),
             Stage::Leased => Some(Action::NoteChecks),
-            Stage::Noted => Some(Action::Drain),
+            Stage::Baselined => Some(Action::Drain),
         }
     }
 
@@ -239,10 +241,16 @@ impl Keeper {
     fn select(&mut self, binary: Checksum, facts: &Facts) -> Action {
         let Preparation { stage, before, waiting_since } = &mut self.preparation;
         let was_starting = *stage != Stage::Cleared && facts.has_run && waiting_since.is_some();
-        let noted = before.take().or_else(|| was_starting.then(BTreeSet::new));
+        let recorded = match before.take() {
+            None if was_starting => Some(BTreeSet::new()),
+            recorded => recorded,
+        };
 
-        let stuck = self.selected_trial(facts).filter(|_| facts.service != Service::Down);
-        if let Some(before) = stuck.map(|trial| trial.before.clone()).or(noted) {
+        let expected = match self.selected_trial(facts) {
+            Some(stuck) if facts.service != Service::Down => Some(stuck.before.clone()),
+            _ => recorded,
+        };
+        if let Some(before) = expected {
             self.trial = Some(Trial { binary, previous: facts.selected, before, phase: Phase::Running });
         }
 
@@ -260,7 +268,9 @@ impl Keeper {
         let needed = [pending, facts.selected, self.selected_trial(facts).and_then(|trial| trial.previous)];
         let spare = facts.stored.iter().find(|binary| !needed.contains(&Some(**binary)));
         let is_removal_due = facts.service == Service::Up && self.timers.has_expired(Timer::Remove, facts.elapsed);
-        if let Some(spare) = spare.filter(|_| must_fetch || is_removal_due) {
+        if let Some(spare) = spare
+            && (must_fetch || is_removal_due)
+        {
             return Action::Remove(*spare);
         }
 

@@ -9,7 +9,7 @@ use base::Time;
 /// Its times count from the start of the unit.
 pub(super) struct Observation {
     judge: Judge,
-    /// The unit's count of starts at the last look.
+    /// The unit's count of starts at the last poll.
     starts: u32,
     /// What the last checks have missed.
     regression: Option<String>,

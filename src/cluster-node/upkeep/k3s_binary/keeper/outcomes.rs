@@ -75,7 +75,7 @@ impl Keeper {
                 *stage = Stage::Idle;
                 self.holds_lease = false;
             }
-            Action::NoteChecks => *stage = Stage::Noted,
+            Action::NoteChecks => *stage = Stage::Baselined,
             Action::Drain => *stage = Stage::Drained,
             Action::StoreTrial => self.stored_trial.clone_from(&self.trial),
             Action::Select(_) => {

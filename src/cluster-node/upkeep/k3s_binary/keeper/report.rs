@@ -17,7 +17,11 @@ impl Failure {
 impl Keeper {
     /// The text for a trial that has failed, once it is known whether the machine goes back.
     fn trial_failure(&self, facts: &Facts) -> Option<String> {
-        let text = match &self.trial().filter(|_| !self.is_trying(facts))?.phase {
+        if self.is_trying(facts) {
+            return None;
+        }
+
+        let text = match &self.trial()?.phase {
             Phase::Running => return None,
             Phase::Failed(cause) => {
                 format!("{cause}. The previous k3s is back; see 'initctl logs k3s', and name another one in {KEY}")
@@ -74,12 +78,6 @@ impl Keeper {
     pub fn problem(&self, facts: &Facts) -> Option<Finding> {
         let progress = if facts.has_program { Severity::Note } else { Severity::Error };
         let step = |key: &str, text: &str| Some(Finding::new(progress, Kind::K3sBinary, key, text, "").waiting());
-        let unnamed = |severity| {
-            let key = format!("node.yaml-names-no-k3s-for-{ARCHITECTURE}");
-            let text = format!("node.yaml names no k3s for {ARCHITECTURE}");
-            let remedy = format!("add {KEY} with 'node-agent config edit'");
-            Some(Finding::new(severity, Kind::K3sBinary, key, text, remedy))
-        };
 
         // A machine that still runs its previous k3s does its job.
         let is_stuck = self.selected_trial(facts).is_some();
@@ -106,8 +104,8 @@ impl Keeper {
                 let remedy = "upgrade to a release, or to a build with --k3s-tools";
                 Some(Finding::new(severity, Kind::K3sBinary, "this-image-lacks-the-tools-for-k3s", text, remedy))
             }
-            (None, true) if facts.has_program || !facts.has_run => unnamed(Severity::Warning),
-            (None, _) => unnamed(Severity::Error),
+            (None, true) if facts.has_program || !facts.has_run => Some(unnamed_finding(Severity::Warning)),
+            (None, _) => Some(unnamed_finding(Severity::Error)),
             (Some(wanted), _) if facts.selected == Some(wanted.sha256) => None,
             (Some(wanted), _) if !facts.stored.contains(&wanted.sha256) => {
                 let key = key_of(format!("k3s-is-being-fetched-from-a-peer-or-from {}", wanted.source));
@@ -125,4 +123,12 @@ impl Keeper {
             }
         }
     }
+}
+
+/// The finding that node.yaml names no binary for this machine.
+fn unnamed_finding(severity: Severity) -> Finding {
+    let key = format!("node.yaml-names-no-k3s-for-{ARCHITECTURE}");
+    let text = format!("node.yaml names no k3s for {ARCHITECTURE}");
+    let remedy = format!("add {KEY} with 'node-agent config edit'");
+    Finding::new(severity, Kind::K3sBinary, key, text, remedy)
 }

@@ -79,8 +79,14 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
     facts.must_uncordon |= action == Action::Drain;
     match action {
         _ if fault.is_some() => {}
-        Action::Remove(binary) => assert!(facts.selected != Some(binary) && facts.stored.remove(&binary)),
-        Action::Fetch(_) => assert!(facts.stored.insert(keeper.wanted().unwrap().sha256) && facts.stored.len() <= 2),
+        Action::Remove(binary) => {
+            assert_ne!(facts.selected, Some(binary));
+            assert!(facts.stored.remove(&binary), "{binary} is not stored");
+        }
+        Action::Fetch(_) => {
+            assert!(facts.stored.insert(keeper.wanted().unwrap().sha256), "it is stored already");
+            assert!(facts.stored.len() <= 2, "{:?}", facts.stored);
+        }
         Action::Drain => assert!(keeper.holds_lease),
         Action::ReleaseLease => assert!(!keeper.is_trying(facts)),
         Action::Judge(_) | Action::TakeLease | Action::StoreTrial => {}
@@ -114,16 +120,20 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
     true
 }
 
-/// Runs for `seconds`, and returns the actions but those that only wait, look or release.
+/// Runs for `seconds`, and returns the actions but those that only wait, check or release.
 fn run(keeper: &mut Keeper, facts: &mut Facts, seconds: u64, fault: impl Fn(Action) -> Option<Fault>) -> Vec<Action> {
     let end = facts.elapsed + Duration::from_secs(seconds);
     let mut actions = Vec::new();
     while facts.elapsed < end {
         let action = keeper.next(facts);
         let is_wait = matches!(action, Action::Wait(_) | Action::RepeatChecks | Action::ReleaseLease);
-        actions.extend(Some(action).filter(|_| !is_wait));
+        if !is_wait {
+            actions.push(action);
+        }
         assert!(actions.len() < 1000, "it does not wait: {action:?}");
-        if !perform(keeper, facts, action, fault(action).filter(|_| !is_wait)) {
+
+        let injected = if is_wait { None } else { fault(action) };
+        if !perform(keeper, facts, action, injected) {
             break;
         }
     }
@@ -132,7 +142,8 @@ fn run(keeper: &mut Keeper, facts: &mut Facts, seconds: u64, fault: impl Fn(Acti
 
 fn error_of(keeper: &Keeper, facts: &Facts) -> String {
     let problem = keeper.problem(facts).unwrap();
-    assert!(problem.severity == Severity::Error && !problem.to_string().contains("secret"), "{problem:?}");
+    assert_eq!(problem.severity, Severity::Error, "{problem:?}");
+    assert!(!problem.to_string().contains("secret"), "{problem:?}");
     problem.to_string()
 }
 
@@ -143,6 +154,7 @@ fn peers_precede_a_url_and_follow_a_file() {
     assert_eq!(run(&mut keeper, &mut facts, 10, |_| None), []);
     assert!(error_of(&keeper, &facts).starts_with("k3s is being fetched"));
     assert!(keeper.problem(&facts).unwrap().is_waiting);
+
     facts.peers.push(PEER);
     assert_eq!(
         run(&mut keeper, &mut facts, 9999, |_| None),
@@ -183,12 +195,13 @@ fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
 
             let is_good = [NEW, OLD].contains(&binary);
             assert_eq!((facts.selected, facts.service), (Some(if is_good { binary } else { OLD }), Service::Up));
-            assert!(if is_good {
-                keeper.switch(&facts) == Switch::Done
+            if is_good {
+                assert_eq!(keeper.switch(&facts), Switch::Done);
             } else {
-                has_failed(&keeper, &facts, "is back")
-            });
-            assert!(!facts.must_uncordon && !keeper.holds_lease, "after {steps} steps");
+                assert!(has_failed(&keeper, &facts, "is back"), "{:?}", keeper.switch(&facts));
+            }
+            assert!(!facts.must_uncordon, "after {steps} steps");
+            assert!(!keeper.holds_lease, "after {steps} steps");
         }
     }
 }
@@ -215,6 +228,7 @@ fn a_full_disk_prevents_a_trial_but_not_the_way_back() {
     let full = |action| (action == Action::StoreTrial).then(|| Fault::Unwritable("full".into()));
     let mut keeper = Keeper::new(named(CRASHING));
     let mut facts = running();
+
     assert!(!run(&mut keeper, &mut facts, 600, full).contains(&Action::Select(CRASHING)));
     assert!(run(&mut keeper, &mut facts, 30, |_| None).contains(&Action::Select(CRASHING)));
     assert!(run(&mut keeper, &mut facts, 100, full).contains(&Action::GoBack(Some(OLD))));
@@ -228,11 +242,17 @@ fn a_failed_minor_version_stays_until_the_judge_lets_it_go() {
     };
     let mut keeper = Keeper::new(named(CRASHING));
     let mut facts = running();
+
     for binary in [CRASHING, OLD, CRASHING, OLD] {
         keeper = successor(&keeper, binary);
         run(&mut keeper, &mut facts, 999, judge);
-        assert!(has_failed(&keeper, &facts, "restore") && error_of(&keeper, &facts).contains("restore"));
-        assert!(facts.selected == Some(CRASHING) && facts.stored.contains(&OLD) && !keeper.holds_lease);
+
+        assert!(has_failed(&keeper, &facts, "restore"), "{:?}", keeper.switch(&facts));
+        let error = error_of(&keeper, &facts);
+        assert!(error.contains("restore"), "{error}");
+        assert_eq!(facts.selected, Some(CRASHING));
+        assert!(facts.stored.contains(&OLD), "{:?}", facts.stored);
+        assert!(!keeper.holds_lease);
     }
 
     facts.service = Service::Down;
@@ -264,10 +284,9 @@ fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
         let mut keeper = Keeper::new(named(NEW));
         let mut facts = running();
         let actions = run(&mut keeper, &mut facts, 3500, |_| Some(fault.clone()));
-        assert!(
-            actions.iter().all(|action| *action == FROM_SOURCE) && attempts.contains(&actions.len()),
-            "{actions:?}"
-        );
+
+        assert!(actions.iter().all(|action| *action == FROM_SOURCE), "{actions:?}");
+        assert!(attempts.contains(&actions.len()), "{actions:?}");
         assert!(error_of(&keeper, &facts).contains(text), "{}", error_of(&keeper, &facts));
         assert_eq!(facts, Facts { elapsed: facts.elapsed, ..running() });
 
@@ -283,10 +302,12 @@ fn a_switch_waits_for_the_confirmation_and_the_drain() {
     let mut facts = Facts { is_confirmed: false, ..running() };
     assert_eq!(run(&mut keeper, &mut facts, 100, |_| None), [FROM_SOURCE]);
     assert!(keeper.problem(&facts).unwrap().to_string().contains("config confirm"));
+
     facts.is_confirmed = true;
     let refused = run(&mut keeper, &mut facts, 500, |action| (action == Action::Drain).then(unavailable));
     assert_eq!(refused, [&SWITCH[..4], &[Action::Uncordon]].concat());
     assert!(error_of(&keeper, &facts).starts_with("unable to drain"));
+
     assert_eq!(run(&mut keeper, &mut facts, 500, |_| None), SWITCH);
     assert_eq!(keeper.problem(&facts), None);
 }
@@ -310,12 +331,15 @@ fn without_the_key_the_image_has_precedence_and_a_lost_k3s_is_an_error() {
     assert_eq!(select_at_boot(&K3sBinary::Unnamed, &[OLD].into(), Some(OLD), true), None);
     assert_eq!(select_at_boot(&K3sBinary::Unnamed, &[OLD].into(), Some(OLD), false), Some(OLD));
     assert_eq!(select_at_boot(&named(NEW), &[OLD].into(), Some(OLD), true), Some(OLD));
+
     let mut of_image = Facts { selected: None, ..running() };
     assert_eq!(run(&mut unnamed(), &mut of_image, 80_000, |_| None), []);
     assert_eq!(run(&mut unnamed(), &mut of_image, 9999, |_| None), [Action::Remove(OLD), Action::Exit]);
     assert_eq!(unnamed().problem(&of_image), None);
+
     assert_eq!(run(&mut unnamed(), &mut running(), 999, |_| None), []);
     assert_eq!([fresh(), running()].map(|facts| unnamed().problem(&facts).unwrap().severity), [Severity::Warning; 2]);
+
     assert!(error_of(&unnamed(), &Facts { has_run: true, ..fresh() }).contains("names no k3s"));
     assert!(error_of(&Keeper::new(K3sBinary::PerArchitecture(Vec::new())), &running()).contains(ARCHITECTURE));
     assert!(error_of(&Keeper::new(named(NEW)), &Facts::default()).contains("lacks the tools"));

@@ -76,8 +76,9 @@ impl Draft {
             return Err(joined(&mistakes).into());
         }
 
-        let early = history.head().is_none().then(|| common_values::changed_too_early(state.confirmed(), content));
-        if let Some(key) = early.flatten() {
+        if history.head().is_none()
+            && let Some(key) = common_values::changed_too_early(state.confirmed(), content)
+        {
             base::bail!(
                 "the first version takes {key} over from the machines' node.yaml, and cannot change it yet; save and \
                  confirm it as it was, and change it in a second version"
@@ -85,8 +86,9 @@ impl Draft {
         }
 
         let file = String::from_utf8_lossy(content).into_owned();
-        let merged = Layer::new(&file).below(state.confirmed());
-        let merged = merged.map_err(|mistakes| format!("with this machine's node.yaml: {}", joined(&mistakes)))?;
+        let merged = Layer::new(&file)
+            .below(state.confirmed())
+            .map_err(|mistakes| format!("with this machine's node.yaml: {}", joined(&mistakes)))?;
 
         // The other machines keep a version if they keep their peers, so only this trial can show a lockout.
         let closes_ssh = |content: &[u8]| NodeYaml::parse(content).firewall.closes_ssh();
@@ -146,12 +148,18 @@ impl Draft {
         let file_digest = digest_of(&file);
         let mut ended = BTreeSet::new();
         for (_, digest) in ends.into_iter().chain(untrusted) {
-            ended.extend((ended.len() < room && !digest.0.starts_with(key_tag(&file_digest))).then_some(*digest));
+            if ended.len() < room && !digest.0.starts_with(key_tag(&file_digest)) {
+                ended.insert(*digest);
+            }
         }
 
         let head = history.head();
+        let cluster_id = match head {
+            Some(head) if has_version => &head.statement.cluster,
+            _ => &cluster.id,
+        };
         let statement = Statement {
-            cluster: head.filter(|_| has_version).map_or(&cluster.id, |it| &it.statement.cluster).clone(),
+            cluster: cluster_id.clone(),
             serial: head.map_or(1, |head| head.statement.serial.saturating_add(1)),
             parent: head.map(Link::digest),
             ends: ended,

@@ -47,12 +47,18 @@ pub enum Step {
     Wait(Time),
 }
 
+/// The state of this machine against which the chains of the peers were judged.
+struct Basis {
+    head: Option<Link>,
+    cluster: Cluster,
+    trusted: BTreeSet<Key>,
+}
+
 /// The state of one run of the agent. All that must last is in the [`History`] and the [`State`].
 #[derive(Default)]
 pub struct Follower {
     contacts: BTreeMap<String, Contact>,
-    /// The newest version, the cluster and the trusted keys by which the chains of the peers were judged.
-    basis: Option<(Option<Link>, Cluster, BTreeSet<Key>)>,
+    basis: Option<Basis>,
     report: Report,
     /// When the last poll began.
     polled: Option<Time>,
@@ -88,8 +94,11 @@ impl Follower {
 
         contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL };
         let was_busy = contact.report.as_ref().is_some_and(|old| old.phase == Phase::Busy);
-        let since = contact.busy_since.filter(|_| was_busy == (report.phase == Phase::Busy));
-        contact.busy_since = (report.phase != Phase::Idle).then(|| since.unwrap_or(now));
+        contact.busy_since = match report.phase {
+            Phase::Idle => None,
+            phase if was_busy == (phase == Phase::Busy) => contact.busy_since.or(Some(now)),
+            _ => Some(now),
+        };
 
         contact.report = Some(report);
         contact.silent_since = None;
@@ -143,7 +152,9 @@ impl Follower {
 
         state.follow_keys(history);
         let reports = self.contacts.values().filter_map(|contact| contact.report.as_ref());
-        reports.filter_map(|report| report.stop.as_ref()).for_each(|stop| history.record_stop(stop));
+        for stop in reports.filter_map(|report| report.stop.as_ref()) {
+            history.record_stop(stop);
+        }
 
         let step = match self.next_fetch(history) {
             Some(peer) => Step::Fetch(peer),
@@ -157,7 +168,7 @@ impl Follower {
             },
         };
 
-        let head = history.head().filter(|_| !history.has_moved(facts.cluster)).cloned();
+        let head = history.head_in(facts.cluster).cloned();
         let stop = head.as_ref().and(history.stop()).cloned();
         let phase = self.turn.phase(state);
         let rank = Some(self.turn.rank(facts, history));
@@ -171,7 +182,9 @@ impl Follower {
             if !self.contacts.contains_key(id) {
                 self.contacts.insert(id.clone(), Contact::default());
             }
-            if let Some(contact) = self.contacts.get_mut(id).filter(|_| !peer.is_alive) {
+            if !peer.is_alive
+                && let Some(contact) = self.contacts.get_mut(id)
+            {
                 contact.due = Time::ZERO;
                 contact.unanswered_since = None;
                 contact.silent_since.get_or_insert(facts.now);
@@ -179,17 +192,23 @@ impl Follower {
         }
     }
 
-    /// Judges the peers anew when this machine's own grounds have changed, and tells them of a new version.
+    /// Judges the peers anew when the [`Basis`] has changed, and tells them of a new version.
     fn follow_basis(&mut self, facts: &Facts, history: &History, state: &State) {
         let head = history.head();
         let trusted = history.trusted(state.confirmed());
-        if self.basis.as_ref().is_some_and(|old| (old.0.as_ref(), &old.1, &old.2) == (head, facts.cluster, &trusted)) {
+        if let Some(old) = &self.basis
+            && old.head.as_ref() == head
+            && old.cluster == *facts.cluster
+            && old.trusted == trusted
+        {
             return;
         }
-        self.basis = Some((head.cloned(), facts.cluster.clone(), trusted));
+
+        self.basis = Some(Basis { head: head.cloned(), cluster: facts.cluster.clone(), trusted });
         for contact in self.contacts.values_mut() {
-            contact.refusal =
-                contact.refusal.take().filter(|_| contact.head().is_some_and(|it| !history.has_passed(it)));
+            if contact.refusal.is_some() && contact.head().is_none_or(|it| history.has_passed(it)) {
+                contact.refusal = None;
+            }
             contact.is_judged = false;
             contact.due = Time::ZERO;
         }
@@ -200,9 +219,12 @@ impl Follower {
         let is_new = |it: &Contact| {
             it.has_answered() && !it.is_judged && it.head().is_some_and(|head| !history.has_passed(head))
         };
-        if std::mem::take(&mut self.has_reports) {
+        if self.has_reports {
+            self.has_reports = false;
+
             // The newest version by a trusted key comes first: an older one may still list a key that was removed.
-            let is_trusted = |head: &Link| self.basis.as_ref().is_some_and(|(.., keys)| keys.contains(&head.signer));
+            let is_trusted =
+                |head: &Link| self.basis.as_ref().is_some_and(|basis| basis.trusted.contains(&head.signer));
             let rank = |head: &Link| (is_trusted(head) && head.is_authentic()).then_some(head.statement.serial);
             let new = self.contacts.iter().filter(|(_, contact)| is_new(contact));
             let mut ranked: Vec<_> = new.map(|(id, contact)| (contact.head().and_then(rank), Reverse(id))).collect();
@@ -235,28 +257,34 @@ impl Follower {
     pub fn view(&self, facts: &Facts, history: &History, state: &State) -> View {
         let known = || self.contacts.iter().filter_map(|(id, contact)| Some((facts.peers.get(id)?, contact)));
         let has_lasted = |since: Option<Time>, span: Duration| since.is_some_and(|since| facts.now >= since + span);
-        let rival = |(peer, contact): (&Peer, &Contact)| {
-            let refusal = contact.refusal.clone().filter(|refusal| *refusal != Refusal::Outdated)?;
-            Some(Rival { node: peer.name.clone(), version: contact.head()?.name(), refusal })
-        };
         let is_silent = |it: &Contact| {
             it.report.is_none() && it.due > Time::ZERO && has_lasted(it.unanswered_since, REPORTED_SILENCE)
         };
         let silent = known().filter(|(peer, contact)| history.head().is_some() && peer.is_alive && is_silent(contact));
 
-        // A peer that has fallen silent in its turn may come back with a failure.
-        let may_fail = |(peer, contact): &(&Peer, &Contact)| {
-            let report =
-                contact.report.as_ref().filter(|it| it.rank.is_some() && (peer.is_alive || it.phase == Phase::Busy));
-            report.is_some_and(|it| it.is_pending || it.head.as_ref() != history.head())
-        };
+        let undecided = known().filter(|(peer, contact)| may_still_fail(peer, contact, history));
+
         View {
-            undecided: known().filter(may_fail).map(|(peer, _)| peer.name.clone()).collect(),
+            undecided: undecided.map(|(peer, _)| peer.name.clone()).collect(),
             pending: history.pending().map(|link| (link.name(), self.turn.obstacle(link, facts, history, state))),
-            rivals: known().filter_map(rival).collect(),
+            rivals: known().filter_map(|(peer, contact)| rival(peer, contact)).collect(),
             silent: silent.map(|(peer, _)| peer.name.clone()).collect(),
             has_moved: history.has_moved(facts.cluster),
             is_repaired: history.is_repaired(),
         }
     }
+}
+
+/// The version of `peer` that this machine has refused, unless it is merely outdated.
+fn rival(peer: &Peer, contact: &Contact) -> Option<Rival> {
+    let refusal = contact.refusal.clone().filter(|refusal| *refusal != Refusal::Outdated)?;
+    Some(Rival { node: peer.name.clone(), version: contact.head()?.name(), refusal })
+}
+
+/// Whether `peer` may yet report a failure of the newest version.
+fn may_still_fail(peer: &Peer, contact: &Contact, history: &History) -> bool {
+    let Some(report) = &contact.report else { return false };
+    // A peer that has fallen silent in its turn may come back with a failure.
+    let takes_turns = report.rank.is_some() && (peer.is_alive || report.phase == Phase::Busy);
+    takes_turns && (report.is_pending || report.head.as_ref() != history.head())
 }

@@ -61,7 +61,7 @@ pub enum Refusal {
     },
 }
 
-/// The version that is in force.
+/// The version that is applied.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 struct InForce {
     link: Link,
@@ -131,7 +131,7 @@ impl History {
         self.in_force.as_ref().map(|it| &it.link)
     }
 
-    /// The file that is in force.
+    /// The file that is applied.
     pub fn layer(&self) -> Option<&Layer> {
         self.confirmed_part.as_ref().or(self.in_force.as_ref()).map(|it| &it.layer)
     }
@@ -141,7 +141,7 @@ impl History {
         self.confirmed_part.as_ref().or(self.in_force.as_ref()).map(|it| &it.link)
     }
 
-    /// The newest version, if it has yet to be put in force.
+    /// The newest version, if it has yet to be applied.
     pub fn pending(&self) -> Option<&Link> {
         self.head().filter(|head| !self.is_repaired && Some(*head) != self.in_force())
     }
@@ -158,7 +158,10 @@ impl History {
 
     /// The SSH keys that may log in; `None` if those of node.yaml do.
     pub fn keys(&self) -> Option<SharedKeys> {
-        let origin = Origin::of(self.head().filter(|_| !self.is_repaired)?);
+        if self.is_repaired {
+            return None;
+        }
+        let origin = Origin::of(self.head()?);
         Some(SharedKeys { origin, lines: NodeYaml::parse(self.chain.file.as_bytes()).login.keys })
     }
 
@@ -183,7 +186,7 @@ impl History {
         Origin::recorded(own).filter(|origin| cluster.lineage.contains(&origin.cluster))
     }
 
-    /// An older image takes the keys of the file in force. If they are outdated, it has to take those of node.yaml.
+    /// An older image takes the keys of the applied file. If they are outdated, it has to take those of node.yaml.
     fn withdraw_old_keys(&mut self) {
         let keys = |file: &str| NodeYaml::parse(file.as_bytes()).login.keys;
         if let Some(InForce { layer, .. }) = self.in_force.as_mut().filter(|it| it.layer.file != self.chain.file) {
@@ -191,20 +194,28 @@ impl History {
         }
     }
 
-    /// Whether the machine has left the cluster of its versions. They stay in force, so that its logins stay.
+    /// Whether the machine has left the cluster of its versions. They stay applied, so that its logins stay.
     pub fn has_moved(&self, cluster: &Cluster) -> bool {
         self.head().is_some_and(|head| !cluster.lineage.contains(&head.statement.cluster))
     }
 
-    /// How an invitation names the newest version, so that the new machine takes no older one.
-    pub fn invitation_version(&self, cluster: &Cluster) -> Option<String> {
-        self.head().filter(|_| !self.has_moved(cluster)).map(Link::full_name)
+    /// The newest version, unless it is of a cluster that the machine has left.
+    pub(super) fn head_in(&self, cluster: &Cluster) -> Option<&Link> {
+        if self.has_moved(cluster) { None } else { self.head() }
     }
 
-    /// The keys that may sign the next version. `own` is the machine's node.yaml. A key is void as soon as its removal
-    /// is known, even while that version waits for its turn.
+    /// How an invitation names the newest version, so that the new machine takes no older one.
+    pub fn invitation_version(&self, cluster: &Cluster) -> Option<String> {
+        self.head_in(cluster).map(Link::full_name)
+    }
+
+    /// The keys that may sign the next version. `own` is the machine's node.yaml. A key is invalid as soon as its
+    /// removal is known, even while that version waits for its turn.
     pub fn trusted(&self, own: &[u8]) -> BTreeSet<Key> {
-        let Some(head) = self.head().filter(|_| !self.is_repaired) else { return signers_of(own) };
+        let head = match self.head() {
+            Some(head) if !self.is_repaired => head,
+            _ => return signers_of(own),
+        };
 
         // A statement by an older machine lacks the keys of other kinds. Each step asks, so most files are not parsed.
         let file = &self.chain.file;
@@ -242,6 +253,7 @@ impl History {
         // A trial without a verdict stays with this machine if the new version has the same settings.
         let is_open = self.attempts > 0 && self.stop.is_none() && chain.file != self.chain.file;
         let must_repeat = is_open && tried_keys(self.chain.file.as_bytes(), chain.file.as_bytes()).is_empty();
+
         self.chain = chain;
         self.attempts = must_repeat.into();
         self.is_repaired = false;
@@ -279,7 +291,7 @@ impl History {
         }
     }
 
-    /// Records that an accepted version is in force.
+    /// Records that an accepted version is applied.
     pub(super) fn keep(&mut self, link: Link, layer: Layer) {
         self.in_force = Some(InForce { link, layer });
         self.attempts = 0;
@@ -287,7 +299,7 @@ impl History {
         self.withdraw_old_keys();
     }
 
-    /// Records that this part of the pending version is in force. The SSH keys stay those of [`History::keys`].
+    /// Records that this part of the pending version is applied. The SSH keys stay those of [`History::keys`].
     pub(super) fn keep_part(&mut self, link: Link, layer: Layer) {
         self.confirmed_part = Some(InForce { link, layer: Layer { replaces_keys: false, ..layer } });
     }
@@ -308,10 +320,13 @@ impl History {
 
     /// Decides whether a chain replaces the machine's own.
     fn judge(&self, chain: &Chain, cluster: &Cluster, own: &[u8], lost: Option<Origin>) -> Result<(), Refusal> {
-        let head = self.head().filter(|_| !self.has_moved(cluster));
+        let head = self.head_in(cluster);
         let max_serial = head.map_or(MAX_FIRST_SERIAL, |head| head.statement.serial.saturating_add(MAX_SERIAL_GAP));
-        let tip = chain.links.last().filter(|tip| tip.statement.serial <= max_serial && self.is_intact(chain));
-        let tip = tip.ok_or(Refusal::Invalid)?;
+        let tip = chain
+            .links
+            .last()
+            .filter(|tip| tip.statement.serial <= max_serial && self.is_intact(chain))
+            .ok_or(Refusal::Invalid)?;
 
         if tip.statement.cluster != cluster.id && head.is_none_or(|it| it.statement.cluster != tip.statement.cluster) {
             return Err(Refusal::OtherCluster);
@@ -333,14 +348,10 @@ impl History {
 
     /// Whether a chain is complete, within the limits, and authentic. A sender can leave out only its newest versions.
     fn is_intact(&self, Chain { links, file }: &Chain) -> bool {
-        let follows = |pair: &[Link]| {
-            matches!(pair, [parent, child] if child.statement.parent == Some(parent.digest())
-                && parent.statement.serial.checked_add(1) == Some(child.statement.serial))
-        };
         let is_complete = links.len() == MAX_LINKS || links.first().is_some_and(|first| first.statement.serial == 1);
         (links.len() <= MAX_LINKS && is_complete && file.len() <= MAX_FILE_BYTES)
             && links.iter().all(Link::is_well_formed)
-            && links.windows(2).all(follows)
+            && links.windows(2).all(|pair| matches!(pair, [parent, child] if is_child_of(child, parent)))
             && links.iter().all(|link| self.chain.links.contains(link) || link.is_authentic())
             && links
                 .last()
@@ -406,6 +417,7 @@ impl<'a> Offer<'a> {
             return Ok(());
         }
         let entry = self.newest_live_entry().ok_or_else(|| self.untrusted())?;
+
         let retired = self.removed_here(self.history.chain.links.iter(), head);
         let last = self.last_credible(entry, &retired);
         let removed = removed_keys(self.new_until(last).chain(self.ancestor), last);
@@ -413,6 +425,7 @@ impl<'a> Offer<'a> {
         if is_clean && (self.is_far_ahead(head) || self.removes_own_signers(&removed)) {
             return Ok(());
         }
+
         // The next version replaces this branch, so it has to repeat what the branch has ended.
         let ended = self.new_until(last).flat_map(|link| &link.statement.ends).copied();
         Err(Refusal::Concurrent { branch: self.branch().chain(ended).take(MAX_ENDED).collect(), removed })
@@ -431,8 +444,9 @@ impl<'a> Offer<'a> {
         self.entries.iter().copied().rfind(|link| link.statement.serial >= oldest && !self.history.has_passed(link))
     }
 
-    /// The last link that counts. The keys that `entry` lists may sign on from it, until a `retired` key signs. None of
-    /// them may if the own chain has ended the entry, or if a retired key has signed before it and may have added them.
+    /// The last link that is trusted. The keys that `entry` lists may sign later links, until a `retired` key signs.
+    /// They are not trusted if the own chain has ended the entry. Nor are they if a retired key has signed before the
+    /// entry, because it may have added them.
     fn last_credible(&self, entry: &'a Link, retired: &BTreeSet<Key>) -> &'a Link {
         let digest = entry.digest();
         let is_ended = self.history.chain.links.iter().any(|link| link.statement.ends.contains(&digest));
@@ -474,6 +488,11 @@ impl<'a> Offer<'a> {
     fn untrusted(&self) -> Refusal {
         Refusal::Untrusted { branch: self.branch().collect() }
     }
+}
+
+fn is_child_of(child: &Link, parent: &Link) -> bool {
+    child.statement.parent == Some(parent.digest())
+        && parent.statement.serial.checked_add(1) == Some(child.statement.serial)
 }
 
 /// The keys that one of `links` lists, and `last` does not.

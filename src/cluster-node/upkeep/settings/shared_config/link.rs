@@ -157,9 +157,13 @@ impl Statement {
     /// The text that is signed.
     pub fn text(&self) -> String {
         let Written { cluster, serial, parent, ends, signers, file } = self.clone().into();
-        let lists = parent.iter().map(|it| ("parent", it)).chain(ends.iter().map(|it| ("ends", it)));
-        let lists = lists.chain(signers.iter().map(|it| ("signer", it)));
-        let lists: String = lists.map(|(name, value)| format!("{name} {value}\n")).collect();
+        let lists: String = parent
+            .iter()
+            .map(|it| ("parent", it))
+            .chain(ends.iter().map(|it| ("ends", it)))
+            .chain(signers.iter().map(|it| ("signer", it)))
+            .map(|(name, value)| format!("{name} {value}\n"))
+            .collect();
         format!("clusteros cluster.yaml 1\ncluster {cluster}\nserial {serial}\n{lists}sha256 {file}\n")
     }
 

@@ -60,7 +60,7 @@ pub struct Report {
     /// The failure that stops its newest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<Stop>,
-    /// Whether its newest version is not in force there.
+    /// Whether its newest version is not applied there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_pending: bool,
 }

@@ -52,12 +52,16 @@ impl Stop {
     /// Whether it stops the last of `links`, which has `file`.
     pub fn applies(&self, links: &[Link], file: &str) -> bool {
         let Some(head) = links.last().map(|link| link.statement.serial) else { return false };
-        let is_retry = |pair: &[Link]| matches!(pair, [old, new] if new.statement.serial > self.serial && new.statement.file == old.statement.file);
 
         self.keys.len() <= MAX_KEYS
             && (head == self.serial || head > self.serial && !self.keys.is_empty())
-            && !links.windows(2).any(is_retry)
+            && !links.windows(2).any(|pair| matches!(pair, [old, new] if self.is_retry(old, new)))
             && self.has_all_values(file)
+    }
+
+    /// Whether the owner has signed the file of `old` again as `new`, after the failure.
+    fn is_retry(&self, old: &Link, new: &Link) -> bool {
+        new.statement.serial > self.serial && new.statement.file == old.statement.file
     }
 
     fn has_all_values(&self, file: &str) -> bool {

@@ -34,10 +34,19 @@ const MAX_ATTEMPTS: u32 = 3;
 /// A machine whose next try is this far off no longer goes first. It may be an agent whose k3s waits for the servers.
 const MAX_PRECEDENCE: Duration = Duration::from_secs(3600);
 
+/// What a [`Plan`] was made for.
+#[derive(PartialEq, Eq)]
+struct Basis {
+    version: Digest,
+    /// The confirmed node.yaml.
+    own: Vec<u8>,
+    /// The merged file that the units have.
+    effective: Vec<u8>,
+}
+
 /// The pending version on this machine.
 struct Plan {
-    /// The version, the node.yaml and the merged file for which it was made.
-    basis: (Digest, Vec<u8>, Vec<u8>),
+    basis: Basis,
     /// The new merged file and what it changes, or its mistakes.
     change: base::Result<(Vec<u8>, Difference)>,
 }
@@ -109,20 +118,27 @@ impl Turn {
     /// Its place in the order.
     pub fn rank(&self, facts: &Facts, history: &History) -> Rank {
         let lacks_kubernetes = self.wait.as_ref().is_some_and(Wait::lacks_kubernetes);
-        Rank::of(facts.k3s.filter(|_| !lacks_kubernetes), history.attempts())
+        let working_k3s = if lacks_kubernetes { None } else { facts.k3s };
+        Rank::of(working_k3s, history.attempts())
     }
 
-    /// Why the pending version `link` is not in force.
+    /// Why the pending version `link` is not applied.
     pub fn obstacle(&self, link: &Link, facts: &Facts, history: &History, state: &State) -> Obstacle {
-        let stop = history.stop().map(|stop| Obstacle::Stopped(stop.text()));
-        let postponement = state.postponement(link).map(|(_, cause)| Obstacle::Postponed(cause.to_owned()));
-        let refusal = self.wait.as_ref().and_then(|wait| wait.refusal().cloned()).map(Obstacle::Lease);
-        let is_tried = state.shared_trial().is_some_and(|trial| trial.link == *link);
-
-        (stop.or(self.mistakes.clone().map(Obstacle::Mistakes)).or(postponement))
-            .or(facts.may_roll_back.then_some(Obstacle::TrialBoot))
-            .or(refusal)
-            .unwrap_or(if is_tried { Obstacle::Trial } else { Obstacle::Turn })
+        if let Some(stop) = history.stop() {
+            Obstacle::Stopped(stop.text())
+        } else if let Some(mistakes) = &self.mistakes {
+            Obstacle::Mistakes(mistakes.clone())
+        } else if let Some((_, cause)) = state.postponement(link) {
+            Obstacle::Postponed(cause.to_owned())
+        } else if facts.may_roll_back {
+            Obstacle::TrialBoot
+        } else if let Some(refusal) = self.wait.as_ref().and_then(Wait::refusal) {
+            Obstacle::Lease(refusal.clone())
+        } else if state.shared_trial().is_some_and(|trial| trial.link == *link) {
+            Obstacle::Trial
+        } else {
+            Obstacle::Turn
+        }
     }
 
     /// Keeps a pending version that restarts nothing, and moves any other towards its trial.
@@ -136,10 +152,14 @@ impl Turn {
         let mut wait = self.wait.take();
         let now = facts.now;
         let is_free = !facts.may_roll_back && state.is_converged() && state.deadline().is_none();
-        let Some(link) = history.pending().filter(|_| is_free).cloned() else { return Need::Pause(None) };
+        if !is_free {
+            return Need::Pause(None);
+        }
+        let Some(link) = history.pending().cloned() else { return Need::Pause(None) };
         let layer = Layer::new(&history.chain().file);
 
-        let basis = (link.digest(), state.confirmed().to_vec(), state.effective().to_vec());
+        let basis =
+            Basis { version: link.digest(), own: state.confirmed().to_vec(), effective: state.effective().to_vec() };
         if self.plan.take_if(|plan| plan.basis != basis).is_some() {
             wait = None;
         }
@@ -198,9 +218,13 @@ impl Turn {
     fn follow(&mut self, mut trial: CheckedTrial, now: Time, history: &mut History, state: &mut State) -> Need {
         let is_shared = matches!(trial.subject, Subject::Shared(_));
         let is_active = if is_shared { state.is_applied() } else { state.is_converged() };
-        let examination = self.answers.examination.take();
+        let mut examination = self.answers.examination.take();
         if examination.is_some() || !is_active {
             self.next_examination = now + EXAMINATION_INTERVAL;
+        }
+        if !is_active {
+            // It shows the machine before the change.
+            examination = None;
         }
 
         if is_shared && !state.is_following() && now < trial.deadline() {
@@ -209,7 +233,7 @@ impl Turn {
                 history.forget_attempt();
             }
             state.checked_trial = Some(trial.continued(now, Subject::Rollback(None)));
-        } else if let Some(verdict) = trial.judge(now, examination.as_ref().filter(|_| is_active)) {
+        } else if let Some(verdict) = trial.judge(now, examination.as_ref()) {
             let next = conclude(&trial, verdict, now, history, state);
             state.checked_trial = next.map(|subject| trial.continued(now, subject));
         } else {
@@ -287,12 +311,17 @@ fn conclude(
 }
 
 impl Plan {
-    fn new(basis: (Digest, Vec<u8>, Vec<u8>), layer: &Layer) -> Plan {
-        let (_, own, effective) = &basis;
-        let merged = layer.below(own).map_err(|mistakes| joined(&mistakes)).and_then(|merged| {
-            Lockout::by_merge(&layer.file, effective, &merged).map_or(Ok(merged), |it| Err(it.advice().to_owned()))
-        });
-        let change = merged.map(|merged| (merged.clone(), Difference::between(effective, &merged)));
+    fn new(basis: Basis, layer: &Layer) -> Plan {
+        let change = match layer.below(&basis.own) {
+            Err(mistakes) => Err(joined(&mistakes)),
+            Ok(merged) => match Lockout::by_merge(&layer.file, &basis.effective, &merged) {
+                Some(lockout) => Err(lockout.advice().to_owned()),
+                None => {
+                    let difference = Difference::between(&basis.effective, &merged);
+                    Ok((merged, difference))
+                }
+            },
+        };
         Plan { change: change.map_err(base::Error::from), basis }
     }
 

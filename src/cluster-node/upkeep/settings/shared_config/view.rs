@@ -15,7 +15,7 @@ pub struct Rival {
     pub refusal: Refusal,
 }
 
-/// Why the newest version is not in force.
+/// Why the newest version is not applied.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Obstacle {
     /// It waits for its turn.
@@ -37,9 +37,9 @@ pub enum Obstacle {
 /// The content of `/run/appliance/config/cluster-view.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct View {
-    /// The name of the newest version and what holds it up, unless it is in force.
+    /// The name of the newest version and what holds it up, unless it is applied.
     pub pending: Option<(String, Obstacle)>,
-    /// The peers that have not reported the newest version as in force, and may yet stop it.
+    /// The peers that have not reported the newest version as applied, and may yet stop it.
     #[serde(default)]
     pub undecided: Vec<String>,
     /// The refused versions of peers.
@@ -57,8 +57,11 @@ const MAX_NAMES: usize = 5;
 
 pub(super) fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
+    if names.is_empty() {
+        return None;
+    }
     let more = if names.len() > MAX_NAMES { " and others" } else { "" };
-    (!names.is_empty()).then(|| names.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ") + more)
+    Some(names.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ") + more)
 }
 
 impl View {
@@ -85,7 +88,7 @@ impl View {
         ))
     }
 
-    /// Why the newest version is not in force here.
+    /// Why the newest version is not applied here.
     fn delay(&self) -> Option<Finding> {
         let (version, obstacle) = self.pending.as_ref()?;
         let text = |rest: &str| format!("cluster.yaml {version} {rest}");
@@ -116,42 +119,38 @@ impl View {
 
     /// What is wrong with cluster.yaml here, or holds it up.
     pub fn findings(&self) -> Vec<Finding> {
-        let unusable = self.rivals_that(|refusal| matches!(refusal, Refusal::Invalid | Refusal::OtherCluster));
-        let unusable = unusable.map(|it| format!("cluster.yaml {it} is invalid, or of another cluster; it is ignored"));
-        let silent = listed(self.silent.iter().cloned()).map(|names| {
-            format!(
-                "no answer about cluster.yaml from {names}; a machine with an older image needs an upgrade to take it"
-            )
-        });
+        let warning = |kind: Kind, key: &str, text: String| Finding::from_message(Severity::Warning, kind, key, text);
+        let mut findings = Vec::new();
 
-        let moved = self.has_moved.then(|| {
+        if let Some(text) = self.conflict() {
+            findings.push(warning(Kind::Config, "concurrent", text).cluster_wide());
+        }
+        if let Some(text) = self.distrust() {
+            findings.push(warning(Kind::Config, "refused", text).cluster_wide());
+        }
+        findings.extend(self.delay());
+
+        if let Some(rivals) = self.rivals_that(|refusal| matches!(refusal, Refusal::Invalid | Refusal::OtherCluster)) {
+            let text = format!("cluster.yaml {rivals} is invalid, or of another cluster; it is ignored");
+            findings.push(warning(Kind::SharedConfig, "invalid", text).cluster_wide());
+        }
+        if let Some(names) = listed(self.silent.iter().cloned()) {
+            let text = format!(
+                "no answer about cluster.yaml from {names}; a machine with an older image needs an upgrade to take it"
+            );
+            findings.push(warning(Kind::SharedConfig, "silent", text).with_peers(self.silent.clone()).cluster_wide());
+        }
+
+        if self.has_moved {
             let text = "cluster.yaml is of this machine's former cluster";
             let remedy = "it stays until 'node-agent config edit --all' replaces it";
-            Finding::warning(Kind::SharedConfig, "moved", text, remedy)
-        });
-        let repaired = self.is_repaired.then(|| {
+            findings.push(Finding::warning(Kind::SharedConfig, "moved", text, remedy));
+        }
+        if self.is_repaired {
             let text = "the SSH keys of a repair file replace those of cluster.yaml, until one of them signs the next \
                         version with 'node-agent config edit --all'";
-            Finding::warning(Kind::SharedConfig, "repaired", text, "")
-        });
-
-        let findings = [
-            self.conflict()
-                .map(|text| Finding::from_message(Severity::Warning, Kind::Config, "concurrent", text).cluster_wide()),
-            self.distrust()
-                .map(|text| Finding::from_message(Severity::Warning, Kind::Config, "refused", text).cluster_wide()),
-            self.delay(),
-            unusable.map(|text| {
-                Finding::from_message(Severity::Warning, Kind::SharedConfig, "invalid", text).cluster_wide()
-            }),
-            silent.map(|text| {
-                Finding::from_message(Severity::Warning, Kind::SharedConfig, "silent", text)
-                    .with_peers(self.silent.clone())
-                    .cluster_wide()
-            }),
-            moved,
-            repaired,
-        ];
-        findings.into_iter().flatten().collect()
+            findings.push(Finding::warning(Kind::SharedConfig, "repaired", text, ""));
+        }
+        findings
     }
 }

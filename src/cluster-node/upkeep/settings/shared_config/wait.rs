@@ -96,7 +96,8 @@ impl Wait {
         let is_granted = matches!(answers.lease, Some(Ok(())));
         let refusal = answers.lease.and_then(Result::err);
 
-        match mem::replace(&mut self.stage, Stage::Paused { until: now }) {
+        let stage = mem::replace(&mut self.stage, Stage::Paused { until: now });
+        match stage {
             Stage::Paused { until } if now < until => self.pause_until(until),
             Stage::Paused { .. } => self.enter(Stage::Polling, Need::Poll),
             Stage::Polling if !self.must_yield(queue) => self.enter(Stage::Claiming, queue.lease()),
@@ -134,9 +135,10 @@ impl Wait {
     }
 
     fn must_yield(&self, queue: &Queue) -> bool {
-        let own = Rank::of(queue.facts.k3s.filter(|_| !self.lacks_kubernetes), queue.history.attempts());
-        let is_patient = queue.facts.now < self.since + RANK_TIMEOUT;
-        queue.is_taken() || is_patient && queue.has_peer_before(own)
+        let working_k3s = if self.lacks_kubernetes { None } else { queue.facts.k3s };
+        let own = Rank::of(working_k3s, queue.history.attempts());
+        let respects_ranks = queue.facts.now < self.since + RANK_TIMEOUT;
+        queue.is_taken() || respects_ranks && queue.has_peer_before(own)
     }
 
     /// Pauses after a step that has not succeeded. After a refused lease, the pause is an eighth of the wait so far.
@@ -183,7 +185,7 @@ impl Queue<'_> {
         Need::Lease(if self.restarts_k3s { Reason::K3sSettings } else { Reason::Settings })
     }
 
-    /// Whether a peer has the turn, or a claim to it that no patience ends.
+    /// Whether a peer has the turn, or a claim to it that never times out.
     fn is_taken(&self) -> bool {
         self.has_busy_peer() || self.has_repeating_peer()
     }
