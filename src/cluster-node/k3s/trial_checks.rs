@@ -39,11 +39,22 @@ pub fn before_restart(paths: &Paths, run: RunChecks) -> Results {
             Some(Ok(())) | None => break,
         }
     }
+
     end(paths);
     results
 }
 
 /// Removes the pod of [`Check::NewPod`].
 pub fn end(paths: &Paths) {
-    drop(std::fs::remove_file(paths.resolve(Path::new(RESTART_MANIFEST_FILE))));
+    remove_manifest(paths, RESTART_MANIFEST_FILE);
+}
+
+/// Removes the manifest of a static pod, if it exists. kubelet then stops the pod.
+pub(crate) fn remove_manifest(paths: &Paths, manifest: &str) {
+    let path = paths.resolve(Path::new(manifest));
+    if path.exists()
+        && let Err(error) = std::fs::remove_file(&path)
+    {
+        warn!("unable to remove {}: {error}; the test pod keeps running", path.display());
+    }
 }

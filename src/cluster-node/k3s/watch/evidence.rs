@@ -1,6 +1,7 @@
 //! Observes what an upgrade needs to know of Kubernetes. [`upkeep::upgrade::pod_evidence`] judges it.
 
 use std::fs;
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::thread::sleep;
@@ -11,7 +12,7 @@ use log::{info, warn};
 use crate::installation::{enabled_role, living_servers};
 use crate::k3s_binary;
 use crate::kubernetes::{Api, deadline};
-use crate::trial_checks::{PROBE_INTERVAL, PROBE_TIMEOUT};
+use crate::trial_checks::{PROBE_INTERVAL, PROBE_TIMEOUT, remove_manifest};
 use base::bail;
 use config::Config;
 use k3s_policy::drain::objects::{Node, Pod};
@@ -23,7 +24,9 @@ use node::{Host, Paths};
 use units::logs::line::stamp;
 use upkeep::upgrade::pod_evidence::{Expectation, Observation, PodState, Pods, SETTLED_TIME};
 
-/// Runs a probe. That of an image ends when this value is dropped.
+/// Observes Kubernetes on this node, and runs the *probe*: a static pod that shows whether new pods can start.
+///
+/// Dropping the observer removes the probe of an image's trial. The probe of a k3s restart stays.
 pub struct Observer {
     paths: Paths,
     id: u64,
@@ -31,13 +34,15 @@ pub struct Observer {
     manifest: &'static str,
 }
 
-/// Removes the probe of an image, also one that a power cut has left.
+/// Removes the probe of an image's trial, even if a power cut has left it behind.
 pub fn remove_probe(paths: &Paths) {
-    drop(fs::remove_file(paths.resolve(Path::new(probe::MANIFEST_FILE))));
+    remove_manifest(paths, probe::MANIFEST_FILE);
 }
 
-/// Whether a pod has started under the k3s with this `pid`. It begins one, which stays
-/// until [`crate::trial_checks::end`]. `None` if k3s is off, has named no image for it, or has no room for it.
+/// Whether a probe has started under the k3s with this `pid`. The first call creates the probe, and
+/// [`crate::trial_checks::end`] removes it.
+///
+/// `None` if k3s is off, if containerd has no sandbox image, or if no further pod fits on the node.
 pub fn has_new_pod(paths: &Paths, pid: Option<i32>) -> Option<base::Result<bool>> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let observer = Observer {
@@ -46,9 +51,12 @@ pub fn has_new_pod(paths: &Paths, pid: Option<i32>) -> Option<base::Result<bool>
         image: Some(sandbox_image(paths)?),
         manifest: probe::RESTART_MANIFEST_FILE,
     };
-    match observer.observe()?.pods {
+
+    let observation = observer.observe()?;
+    match observation.pods() {
         Ok(pods) if pods.is_full => None,
-        pods => Some(pods.map(|pods| pods.has_probe)),
+        Ok(pods) => Some(Ok(pods.has_probe)),
+        Err(cause) => Some(Err(cause.clone())),
     }
 }
 
@@ -56,30 +64,31 @@ impl Observer {
     /// An observer whose probe has this container image. Without one it runs no probe.
     pub fn new(paths: &Paths, image: Option<String>) -> Observer {
         let mut bytes = [0; 32];
-        let id =
-            node::random(&mut bytes).map_or_else(|_| node::clock::unix_time().secs(), |()| base::text::hash(bytes));
+        let id = match node::random(&mut bytes) {
+            Ok(()) => base::text::hash(bytes),
+            Err(_) => node::clock::unix_time().secs(),
+        };
         Observer { paths: paths.clone(), id, image, manifest: probe::MANIFEST_FILE }
     }
 
     /// Kubernetes on this node; `None` if node.yaml turns k3s off.
     pub fn observe(&self) -> Option<Observation> {
-        // An image that rejects the settings has not turned k3s off. No other server is to blame for that.
-        let config = config_file::load(&self.paths).map_err(base::Error::from);
-        let config = match config.and_then(|config| config.k3s_role().map(|_| config)) {
+        let config = match valid_config(&self.paths) {
             Ok(config) => config,
-            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause) }),
+            Err(cause) => return Some(Observation::Rejected(cause)),
         };
+
         let own = usize::from(enabled_role(&config)? == Role::Server);
         let servers = own + living_servers(&self.paths).unwrap_or_default().len();
-        Some(Observation { servers, pods: self.pods(&config) })
+        Some(Observation::Enabled { servers, pods: self.pods(&config) })
     }
 
     fn pods(&self, config: &Config) -> base::Result<Pods> {
         if !supervisor::is_active("k3s") {
             bail!("k3s was not up");
         }
-        let api = Api::of_kubelet(&self.paths, config)?;
-        let api = api.ok_or("kubelet had no credentials")?;
+
+        let api = Api::of_kubelet(&self.paths, config)?.ok_or("kubelet had no credentials")?;
         let nodes = api.list::<Node>(&requests::node(&api.node), deadline())?;
         if !probe::is_ready(&nodes) {
             bail!("kubelet did not report it");
@@ -88,7 +97,7 @@ impl Observer {
 
         let is_full = probe::is_full(self.id, &nodes, &pods);
         if is_full {
-            drop(fs::remove_file(self.paths.resolve(Path::new(self.manifest))));
+            remove_manifest(&self.paths, self.manifest);
         } else {
             self.start_probe();
         }
@@ -96,16 +105,32 @@ impl Observer {
     }
 
     fn start_probe(&self) {
-        let Some(manifest) = self.image.as_ref().map(|image| probe::manifest(self.id, image)) else { return };
+        let Some(image) = &self.image else { return };
+        let manifest = probe::manifest(self.id, image);
         let path = self.paths.resolve(Path::new(self.manifest));
         if fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
             return;
         }
-        // kubelet would take a temporary file for a second pod, so the file is written in place.
-        if let Err(error) = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, manifest)) {
+
+        if let Err(error) = write_manifest(&path, &manifest) {
             warn!("unable to write {}: {error}; no pod tests this node", path.display());
         }
     }
+}
+
+/// Loads node.yaml. An invalid k3s role is an error here, and does not count as "k3s is off".
+fn valid_config(paths: &Paths) -> base::Result<Config> {
+    let config = config_file::load(paths)?;
+    config.k3s_role()?;
+    Ok(config)
+}
+
+/// Writes the file in place, because kubelet would take a temporary file for a second pod.
+fn write_manifest(path: &Path, manifest: &str) -> io::Result<()> {
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    fs::write(path, manifest)
 }
 
 impl Drop for Observer {
@@ -141,7 +166,10 @@ fn sandbox_image(paths: &Paths) -> Option<String> {
 
 /// What should work by the configuration; `None` if k3s is off, or has never run.
 pub fn implied(paths: &Paths) -> Option<Expectation> {
-    let demand = Some(k3s_binary::demand(paths)).filter(|demand| demand.is_in_use)?;
+    let demand = k3s_binary::demand(paths);
+    if !demand.is_in_use {
+        return None;
+    }
     let role = Host::new(paths).config_or_warn().and_then(enabled_role);
 
     // A k3s that is part of the image may have changed.
@@ -154,7 +182,9 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let config = config_file::or_warn(config_file::load(paths))?;
     let role = enabled_role(&config)?;
     Api::of_kubelet(paths, &config).ok()??;
-    supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;
+    if !matches!(supervisor::state("k3s"), Some(ActiveState::Active | ActiveState::Activating)) {
+        return None;
+    }
 
     let observer = Observer::new(paths, sandbox_image(paths));
     let began = Instant::now();
@@ -163,20 +193,26 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
 
     loop {
         let observation = observer.observe()?;
-        let is_full = observation.pods.as_ref().is_ok_and(|pods| pods.is_full);
+        let is_full = observation.pods().is_ok_and(|pods| pods.is_full);
         best = Expectation::of(&observation, observer.image.clone(), server_program.clone()).or(best);
+
         let has_probe = best.as_ref().is_some_and(|it| it.probe_image == observer.image);
         if has_probe || is_full || began.elapsed() >= PROBE_TIMEOUT {
-            match &best {
-                Some(_) if is_full => info!("no further pod fits on this node, so the trial boot will start none"),
-                None => warn!("this node is not Ready in Kubernetes, so the trial boot will not test Kubernetes"),
-                Some(Expectation { probe_image: None, .. }) => {
-                    warn!("no test pod has started on this node, so the trial boot will not expect one to start")
-                }
-                Some(_) => {}
-            }
+            log_gaps(best.as_ref(), is_full);
             return best.map(|best| (best, observer));
         }
         sleep(PROBE_INTERVAL);
+    }
+}
+
+/// Logs what the trial boot will not be able to test.
+fn log_gaps(expectation: Option<&Expectation>, is_full: bool) {
+    match expectation {
+        None => warn!("this node is not Ready in Kubernetes, so the trial boot will not test Kubernetes"),
+        Some(_) if is_full => info!("no further pod fits on this node, so the trial boot will start none"),
+        Some(Expectation { probe_image: None, .. }) => {
+            warn!("no test pod has started on this node, so the trial boot will not expect one to start")
+        }
+        Some(_) => {}
     }
 }
