@@ -65,7 +65,11 @@ impl LanWatch {
     /// The new address, if k3s has to restart now. It was `started` with one address, and the routes have `routed`.
     pub fn moved(&mut self, started: Option<IpAddr>, routed: Option<IpAddr>, now: Time) -> Option<IpAddr> {
         let is_due = self.restarted.is_none_or(|at| now >= at + LAN_RESTART_INTERVAL);
-        let new = routed.filter(|_| routed != started && is_due)?;
+        if !is_due || routed == started {
+            return None;
+        }
+
+        let new = routed?;
         self.restarted = Some(now);
         Some(new)
     }
@@ -80,18 +84,14 @@ mod tests {
     fn k3s_restarts_for_a_new_lan_address_but_not_for_a_lost_one() {
         let [old, new] = [1, 2].map(|last| Some([192, 168, 1, last].into()));
         let mut watch = LanWatch::default();
-        assert_eq!(
-            [
-                watch.moved(old, old, Time::from_secs(10)),
-                watch.moved(old, None, Time::from_secs(11)),
-                watch.moved(old, new, Time::from_secs(12))
-            ],
-            [None, None, new]
-        );
-        assert_eq!(
-            [watch.moved(new, old, Time::from_secs(311)), watch.moved(None, old, Time::from_secs(312))],
-            [None, old]
-        );
+
+        assert_eq!(watch.moved(old, old, Time::from_secs(10)), None);
+        assert_eq!(watch.moved(old, None, Time::from_secs(11)), None);
+        assert_eq!(watch.moved(old, new, Time::from_secs(12)), new);
+
+        // The next restart is allowed five minutes later.
+        assert_eq!(watch.moved(new, old, Time::from_secs(311)), None);
+        assert_eq!(watch.moved(None, old, Time::from_secs(312)), old);
     }
 
     #[test]
@@ -104,6 +104,7 @@ mod tests {
             }
             assert_eq!(relocation(role, Some(old), new, false), Relocation::Restart { from: old });
         }
+
         // An old database does not matter on an agent.
         assert_eq!(relocation(Role::Agent, Some(old), new, true), Relocation::Restart { from: old });
         assert_eq!(relocation(Role::Server, Some(old), new, true), Relocation::Stranded { from: old });

@@ -226,8 +226,11 @@ mod tests {
         ] {
             assert_eq!(error(code, &body.to_string()).status(), Some(status), "{body}");
         }
+
         assert!(matches!(error(401, ""), Error::Certificate(_)));
-        assert!(error(429, "").is_slow() && error(504, "").is_slow() && !error(503, "").is_slow());
+        assert!(error(429, "").is_slow());
+        assert!(error(504, "").is_slow());
+        assert!(!error(503, "").is_slow());
     }
 
     #[test]

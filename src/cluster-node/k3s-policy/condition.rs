@@ -123,11 +123,16 @@ impl Condition {
             Some(_) => Some("cordoned until its next start, or 'node-agent k3s --uncordon'"),
             None => self.cordoned.then_some("cordoned until 'kubectl uncordon'"),
         };
-        let pressures = PRESSURES.iter().filter(|(name, _)| self.pressure.iter().any(|it| it == name));
-        let text = pressures.fold(word.to_owned(), |text, (name, meaning)| format!("{text}; {name}: {meaning}"));
-        let parts =
-            [self.why.as_deref(), self.starting.as_deref(), self.drained.as_deref(), cordon].into_iter().flatten();
-        parts.fold(text, |text, part| format!("{text}; {part}"))
+
+        let mut parts = vec![word.to_owned()];
+        for (name, meaning) in PRESSURES {
+            if self.pressure.iter().any(|it| it == name) {
+                parts.push(format!("{name}: {meaning}"));
+            }
+        }
+        let details = [self.why.as_deref(), self.starting.as_deref(), self.drained.as_deref(), cordon];
+        parts.extend(details.into_iter().flatten().map(str::to_owned));
+        parts.join("; ")
     }
 }
 
@@ -148,6 +153,7 @@ mod tests {
             let conditions = json!([{"type": "DiskPressure", "status": pressure}, {"type": "Ready", "status": "True"}]);
             of(is_cordoned, &conditions).expect("a state")
         };
+
         let text = "evicting pods; DiskPressure: its disk is nearly full";
         assert_eq!(state(false, "True").problem().as_deref(), Some(text));
         assert_eq!((state(true, "False").cordoned, state(true, "False").problem()), (true, None));

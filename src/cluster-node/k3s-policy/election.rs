@@ -38,7 +38,12 @@ impl Ballot {
         let (first, vote) = tag.split_at_checked(1)?;
         let expect = first.parse().ok().filter(|expect| (1..=MAX_EXPECTED_SERVERS).contains(expect))?;
         let is_prefix = vote.len() == ID_PREFIX_CHARS && vote.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        (vote.is_empty() || is_prefix).then(|| Ballot { expect, vote: is_prefix.then(|| vote.to_owned()) })
+        let vote = match vote {
+            "" => None,
+            prefix if is_prefix => Some(prefix.to_owned()),
+            _ => return None,
+        };
+        Some(Ballot { expect, vote })
     }
 }
 

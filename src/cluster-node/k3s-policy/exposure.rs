@@ -116,6 +116,7 @@ impl Exposure {
         if was_server != Some(false) {
             holds.extend([Credential::CaKeys, Credential::Datastore, Credential::AdminKubeconfig]);
         }
+
         let api_port = match own {
             Some(Role::Server) if is_api_closed => ApiPort::Closed,
             Some(Role::Server) => ApiPort::Open,
@@ -196,7 +197,9 @@ mod tests {
         let server = Exposure::new("node3", Some(&tags("server")), Some(Role::Server), false, &["node2", "node3"]);
         let agent = Exposure::new("node4", Some(&Tags::new()), Some(Role::Server), true, &[]);
         let forgotten = Exposure::new("node5", None, Some(Role::Agent), false, &[]);
+
         assert_golden("node-agent-expel-k3s.txt", &format!("{server}\n{agent}\n{forgotten}"));
+
         let holds = [("token", Credential::Token), ("client_certificates", Credential::ClientCertificates)]
             .map(|(what, credential)| json!({"what": what, "remedy": credential.remedy()}));
         assert_eq!(

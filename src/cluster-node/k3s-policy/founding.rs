@@ -16,7 +16,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// What the node sees while gossip shows no server.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
-    /// How long it has looked.
+    /// How long it has waited.
     pub waited: Duration,
     /// How long it has had a tunnel to another member.
     pub connected: Duration,

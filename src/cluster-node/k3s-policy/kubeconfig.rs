@@ -25,22 +25,10 @@ impl Kubeconfig {
     pub fn parse(text: &str, read: impl Fn(&str) -> base::Result<Vec<u8>>) -> base::Result<Kubeconfig> {
         // The parser's message would quote the text, which has a key.
         let file: Value = serde_saphyr::from_str(text).map_err(|_| "it is not YAML")?;
-        let entry = |kind: &str, name: &Value| {
-            let mut all = file[format!("{kind}s")].as_array().into_iter().flatten();
-            all.find(|it| it["name"] == *name).map(|it| &it[kind]).ok_or_else(|| format!("it has no current {kind}"))
-        };
-        let context = entry("context", &file["current-context"])?;
-        let cluster = entry("cluster", &context["cluster"])?;
-        let user = entry("user", &context["user"])?;
+        let context = entry(&file, "context", &file["current-context"])?;
+        let cluster = entry(&file, "cluster", &context["cluster"])?;
+        let user = entry(&file, "user", &context["user"])?;
 
-        let pem = |entry: &Value, key: &str| {
-            let bytes = match (entry[format!("{key}-data")].as_str(), entry[key].as_str()) {
-                (Some(data), _) => STANDARD.decode(data).map_err(|_| format!("its {key} is not base64").into()),
-                (None, Some(path)) => read(path).context(path),
-                (None, None) => Err(format!("it has no {key}").into()),
-            };
-            bytes.map(Zeroizing::new)
-        };
         let url = cluster["server"].as_str().unwrap_or_default();
         let server = url
             .strip_prefix("https://")
@@ -48,9 +36,9 @@ impl Kubeconfig {
 
         Ok(Kubeconfig {
             server: server.ok_or("its server is not https://ADDRESS:PORT")?,
-            authority: pem(cluster, "certificate-authority")?,
-            certificate: pem(user, "client-certificate")?,
-            key: pem(user, "client-key")?,
+            authority: pem(cluster, "certificate-authority", &read)?,
+            certificate: pem(user, "client-certificate", &read)?,
+            key: pem(user, "client-key", &read)?,
         })
     }
 
@@ -79,6 +67,22 @@ users:
 "
         )
     }
+}
+
+/// The context, cluster or user with this name.
+fn entry<'a>(file: &'a Value, kind: &str, name: &Value) -> Result<&'a Value, String> {
+    let mut all = file[format!("{kind}s")].as_array().into_iter().flatten();
+    all.find(|it| it["name"] == *name).map(|it| &it[kind]).ok_or_else(|| format!("it has no current {kind}"))
+}
+
+/// The PEM that `entry` embeds as `KEY-data`, or else the content of the file that it names as `KEY`.
+fn pem(entry: &Value, key: &str, read: impl Fn(&str) -> base::Result<Vec<u8>>) -> base::Result<Zeroizing<Vec<u8>>> {
+    let bytes = match (entry[format!("{key}-data")].as_str(), entry[key].as_str()) {
+        (Some(data), _) => STANDARD.decode(data).map_err(|_| format!("its {key} is not base64"))?,
+        (None, Some(path)) => read(path).context(path)?,
+        (None, None) => return Err(format!("it has no {key}").into()),
+    };
+    Ok(Zeroizing::new(bytes))
 }
 
 #[cfg(test)]

@@ -40,14 +40,15 @@ impl Leaks {
 
     /// A finding for each node that knows `token`.
     pub fn findings(&self, token: &Token) -> Vec<Finding> {
-        let finding = |Leak { name, .. }: &Leak| {
-            let text = format!("the expelled node {name} knows the token of k3s, which still works");
-            let remedy = "follow \"Change the token\" in credentials.md";
-            Finding::warning(Kind::LeakedSecret, format!("k3s-token/{name}"), text, remedy).cluster_wide()
-        };
         let digest = digest(token);
         self.0.values().flatten().filter(|leak| leak.token_digest == digest).map(finding).collect()
     }
+}
+
+fn finding(Leak { name, .. }: &Leak) -> Finding {
+    let text = format!("the expelled node {name} knows the token of k3s, which still works");
+    let remedy = "follow \"Change the token\" in credentials.md";
+    Finding::warning(Kind::LeakedSecret, format!("k3s-token/{name}"), text, remedy).cluster_wide()
 }
 
 fn digest(token: &Token) -> String {

@@ -140,8 +140,10 @@ mod tests {
             serde_json::from_value(json!({"status": {"conditions": [ready]}})).unwrap()
         };
         let pods = [("True", 10), ("True", 21), ("False", 10)].map(pod);
+
         let states =
             workloads(&pods, "2027-01-01T00:20:00.000Z").into_iter().map(|pod| (pod.is_serving, pod.is_settled));
+
         assert_eq!(Vec::from_iter(states), [(true, true), (true, false), (false, false)]);
     }
 
@@ -153,6 +155,7 @@ mod tests {
             serde_json::from_value(json!({"metadata": metadata})).unwrap()
         };
         let pods = [("a", "Node"), ("b", "Node"), ("clusteros-probe-1", "Node"), ("c", "DaemonSet")].map(pod);
+
         assert_eq!(
             Vec::from_iter(workloads(&pods, "").into_iter().map(|pod| pod.workload)),
             ["d/a", "d/b", "DaemonSet"]

@@ -16,7 +16,11 @@ pub(super) fn split_id(name: &str) -> Option<(&str, &str)> {
 /// The cause and the remedy if Kubernetes knows a node as `old`, and k3s would now register another Node. With
 /// `with-node-id`, `id` is the content of [`NODE_ID_FILE`], which may be empty.
 pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Option<(String, String)> {
-    let new = id.map_or_else(|| name.to_owned(), |id| format!("{name}-{}", if id.is_empty() { "NEW-ID" } else { id }));
+    let new = match id {
+        None => name.to_owned(),
+        Some("") => format!("{name}-NEW-ID"),
+        Some(id) => format!("{name}-{id}"),
+    };
     if old.eq_ignore_ascii_case(&new) {
         return None;
     }
@@ -32,12 +36,13 @@ pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Optio
     };
 
     // The deletion of a server's Node also removes its member of etcd.
-    let way = match has_etcd {
-        true => format!("run 'node-agent remove {old}' after that, and set this server up as a new node"),
-        false => format!(
+    let way = if has_etcd {
+        format!("run 'node-agent remove {old}' after that, and set this server up as a new node")
+    } else {
+        format!(
             "run 'initctl stop k3s --wait && rm {KUBELET_CERTIFICATE}' here and 'k3s kubectl delete node {old}' on a \
              server, and restart this node with the new name"
-        ),
+        )
     };
 
     Some((cause, format!("{repair}; to give up that Node and its local volumes, {way}")))

@@ -105,9 +105,11 @@ mod tests {
         assert_eq!(of(None, false, &["compute", "Server"]), Ok(Some(Role::Server)));
         assert_eq!(of(None, true, &["control-plane"]), Ok(Some(Role::Server)));
         assert_eq!(of(Some(false), true, &["server"]), Ok(None));
+
         assert_eq!(role(None, false, true, &[]), Ok(Some(Role::Server)));
         // NODE_EXPECT may be set on agents, too.
         assert_eq!(role(None, false, true, &["agent".to_owned()]), Ok(Some(Role::Agent)));
+
         assert_eq!(of(None, false, &["server", "worker"]), Err("NODE_ROLES says both server and worker".into()));
         assert_eq!(
             of(None, true, &["agent"]),
@@ -119,6 +121,7 @@ mod tests {
     fn a_server_joins_an_existing_cluster() {
         let other = "10.42.0.9".parse().ok();
         let join = Start::Join("10.42.0.9".parse().expect("an address"));
+
         assert_eq!(start(Role::Server, true, false, None), Start::ClusterInit);
         assert_eq!(start(Role::Server, true, true, other), join);
         assert_eq!(start(Role::Server, true, true, None), Start::ClusterInit);

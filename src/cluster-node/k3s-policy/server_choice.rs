@@ -61,7 +61,7 @@ pub enum Decision {
 impl Choice {
     /// The number of servers in the election of the first server; `None` if this node takes no part.
     pub fn election_size(&self) -> Option<u8> {
-        self.expect.filter(|_| self.role == Role::Server && !self.has_data)
+        if self.role == Role::Server && !self.has_data { self.expect } else { None }
     }
 
     /// Decides. `shown` are the servers in gossip, each with whether it is alive. `accepting` are those of
@@ -95,7 +95,7 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Notes the result of a request. Returns whether the node should look for another server.
+    /// Records the result of a request. Returns whether the node should look for another server.
     pub fn is_long(&mut self, has_reached: bool, now: Time) -> bool {
         self.since = if has_reached { None } else { self.since.or(Some(now)) };
         self.since.is_some_and(|since| now >= since + OUTAGE_TIMEOUT)

@@ -38,15 +38,17 @@ pub fn foreign_servers(
     has_data: bool,
     living: &[(Ipv4Addr, Option<Authority>)],
 ) -> Vec<Ipv4Addr> {
-    let outside = |home: &Authority| -> Vec<Ipv4Addr> {
-        let others = living.iter().filter(|(_, authority)| authority.as_ref().is_some_and(|it| !it.is_same(home)));
-        others.map(|(server, _)| *server).collect()
-    };
-
+    let outside = |home: &Authority| servers_outside(home, living);
     let kept = own.filter(|own| has_data || outside(own).len() < living.len());
     let answers = living.iter().filter_map(|(_, authority)| authority.as_ref());
     let home = kept.or_else(|| answers.min_by_key(|it| (outside(it).len(), it.created)));
     home.map(outside).unwrap_or_default()
+}
+
+/// The servers that have answered with another CA than `home`.
+fn servers_outside(home: &Authority, living: &[(Ipv4Addr, Option<Authority>)]) -> Vec<Ipv4Addr> {
+    let others = living.iter().filter(|(_, authority)| authority.as_ref().is_some_and(|it| !it.is_same(home)));
+    others.map(|(server, _)| *server).collect()
 }
 
 /// The finding of the server `name` about the server `other`, if that is of another cluster. Both have the same text.

@@ -1,7 +1,7 @@
 //! Corrects the address of a Node whose member has another one now, as after a restore.
 //!
 //! kubelet keeps the addresses that a Node has, and leaves them to k3s's cloud controller. The controller of network
-//! policies looks earlier, finds no interface with that address, and shuts k3s down (`pkg/agent/netpol` of k3s). So the
+//! policies runs earlier, finds no interface with that address, and shuts k3s down (`pkg/agent/netpol` of k3s). So the
 //! Node has to be right before the k3s of its member starts.
 
 use std::net::Ipv4Addr;
@@ -18,27 +18,28 @@ const ANNOTATIONS: [&str; 2] = ["k3s.io/internal-ip", "alpha.kubernetes.io/provi
 
 /// The chores for all stale `nodes`. `own` is the name of this server's Node.
 pub fn corrections(nodes: &[Node], census: &Census, own: &str) -> Vec<Chore> {
-    let correct = |node: &Node| {
-        let old = node.mesh_address().filter(|_| node.metadata.deletion_timestamp.is_none())?;
-        let new = member_address(node, census, own).filter(|new| new.to_string() != old)?;
-        let text = format!("the Node {} has the address {old}: giving it {new}", node.name());
-        Some(Chore { request: readdress(node, old, new), text })
-    };
-    nodes.iter().filter_map(correct).collect()
+    nodes.iter().filter_map(|node| correction(node, census, own)).collect()
+}
+
+/// `None` if `node` has the right address, or is being deleted.
+fn correction(node: &Node, census: &Census, own: &str) -> Option<Chore> {
+    if node.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+
+    let old = node.mesh_address()?;
+    let new = member_address(node, census, own).filter(|new| new.to_string() != old)?;
+    let text = format!("the Node {} has the address {old}: giving it {new}", node.name());
+    Some(Chore { request: readdress(node, old, new), text })
 }
 
 /// The present address of the member that runs as `node`. A reinstalled machine has only the name of its predecessor.
 /// That one's removal finds the Node by its address, so the address stays.
 fn member_address(node: &Node, census: &Census, own: &str) -> Option<Ipv4Addr> {
-    let only_member = || {
-        let mut named =
-            census.hosts.iter().filter(|it| it.has_node_name(node.name()) && it.presence != Presence::Expelled);
-        named.next().filter(|_| named.next().is_none())
-    };
     let host = if node.name() == own {
         census.host(&census.own)
     } else {
-        census.owner(node.name(), &node.ipv4_addresses()).or_else(only_member)
+        census.owner(node.name(), &node.ipv4_addresses()).or_else(|| census.only_member_named(node.name()))
     };
 
     match host?.presence {

@@ -161,7 +161,10 @@ impl Transition {
 
     /// The path of the snapshot that is due before the start.
     pub fn snapshot(&self) -> Option<&'static str> {
-        self.versions().filter(|(old, new)| self.role == Role::Server && new > old)?;
+        let (old, new) = self.versions()?;
+        if self.role != Role::Server || new <= old {
+            return None;
+        }
         Some(if self.is_minor_upgrade() { MINOR_SNAPSHOT } else { PATCH_SNAPSHOT })
     }
 }
@@ -174,34 +177,33 @@ pub fn is_override(name: &str) -> bool {
 
 /// Allows what runs already or has no record, patch releases, and the next minor version with the servers first.
 pub fn judge(change: &Transition) -> Result<(), Objection> {
-    if let Some(last) = change.last.filter(|_| change.role == Role::Server) {
+    if let Some(last) = change.last
+        && change.role == Role::Server
+    {
         judge_options(change, last)?;
     }
-    change.versions().map_or(Ok(()), |(old, new)| judge_version(change, old, new))
+    match change.versions() {
+        Some((old, new)) => judge_version(change, old, new),
+        None => Ok(()),
+    }
 }
 
 fn judge_options(change: &Transition, last: Setup) -> Result<(), Objection> {
-    let refuse = |key: &'static str, option: &str, cause: &str| {
-        if change.ignored.contains(option) {
-            return Ok(());
-        }
-        let message = format!("k3s.server.{option} {cause}, or add {option} to k3s.ignore");
-        Err(Objection::Refused(Refusal { key, message }))
-    };
-
     if change.new.flannel_external_ip && !last.flannel_external_ip {
         let key = "k3s.server.flannel-external-ip-sends-the-pods-traffic-outside-the-mesh-unencrypted";
-        refuse(key, FLANNEL_EXTERNAL_IP, &format!("{FLANNEL_HARM}; remove it"))?;
+        refuse_option(change, key, FLANNEL_EXTERNAL_IP, &format!("{FLANNEL_HARM}; remove it"))?;
     }
 
     match (last.secrets_encryption, change.new.secrets_encryption, change.keys) {
-        (false, true, EncryptionKeys::Missing) => refuse(
+        (false, true, EncryptionKeys::Missing) => refuse_option(
+            change,
             "k3s.server.secrets-encryption-would-give-each-server-a-key-of-its-own-which-no-snapshot-has",
             SECRETS_ENCRYPTION,
             "would give each server a key of its own, which no snapshot has; follow k3s's procedure for a running \
              cluster, which begins with 'k3s secrets-encrypt enable'",
         ),
-        (true, false, EncryptionKeys::InUse) => refuse(
+        (true, false, EncryptionKeys::InUse) => refuse_option(
+            change,
             "k3s.server.secrets-encryption-is-needed-to-read-the-stored-Secrets",
             SECRETS_ENCRYPTION,
             "is needed to read the stored Secrets; follow k3s's procedure, which begins with 'k3s secrets-encrypt \
@@ -209,6 +211,15 @@ fn judge_options(change: &Transition, last: Setup) -> Result<(), Objection> {
         ),
         _ => Ok(()),
     }
+}
+
+/// Refuses the change of `option`, unless `k3s.ignore` names it. `key` is that of the finding.
+fn refuse_option(change: &Transition, key: &'static str, option: &str, cause: &str) -> Result<(), Objection> {
+    if change.ignored.contains(option) {
+        return Ok(());
+    }
+    let message = format!("k3s.server.{option} {cause}, or add {option} to k3s.ignore");
+    Err(Objection::Refused(Refusal { key, message }))
 }
 
 fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), Objection> {

@@ -107,22 +107,24 @@ fn uses(pod: &Pod, own: &OwnPort) -> bool {
 /// A single server gets no warning: its owner expects no redundancy.
 fn etcd(nodes: &[Node], members: &Members) -> Option<Finding> {
     let servers: Vec<&Node> = nodes.iter().filter(|node| node.metadata.labels.contains_key(ETCD_LABEL)).collect();
-    let down = servers.iter().filter(|node| !(node.is_ready() && node.has_address_in(&members.alive)));
-    let down: Vec<String> = down.map(|node| node.name().to_owned()).collect();
+    let is_up = |node: &Node| node.is_ready() && node.has_address_in(&members.alive);
+    let down: Vec<String> = servers.iter().filter(|node| !is_up(node)).map(|node| node.name().to_owned()).collect();
     let all = servers.len();
     let quorum = servers.len() / 2 + 1;
+    let up = all - down.len();
+    if all <= 1 || up > quorum {
+        return None;
+    }
+
+    let text = format!("one more failure stops Kubernetes: etcd needs {quorum} of its {all} servers, and has {up}");
     let remedy = if down.is_empty() {
         "add a third server".to_owned()
     } else {
         format!("bring back or replace {}", names(&down))
     };
-    let up = all - down.len();
-    (all > 1 && up <= quorum).then(|| {
-        let text = format!("one more failure stops Kubernetes: etcd needs {quorum} of its {all} servers, and has {up}");
-        // In a rolling reboot some server is always down, but none for long.
-        let key = down.iter().fold("spare".to_owned(), |key, name| format!("{key}/{name}"));
-        Finding::warning(Kind::Etcd, key, text, remedy)
-    })
+    // In a rolling reboot some server is always down, but none for long.
+    let key = down.iter().fold("spare".to_owned(), |key, name| format!("{key}/{name}"));
+    Some(Finding::warning(Kind::Etcd, key, text, remedy))
 }
 
 fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> {
@@ -131,14 +133,8 @@ fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> 
     }
 
     let name = node.name();
-    // A volume that is attached to the dead node also holds up the replacement of a Deployment's pod.
-    let waits = |pod: &Pod| {
-        pod.is_controlled_by("StatefulSet")
-            || (pod.is_controlled_by("ReplicaSet") && pod.claims().next().is_some())
-            || (pod.has_data() && !pod.is_finished() && !pod.belongs_to_node())
-    };
-    let waiting = pods.iter().filter(|pod| pod.spec.node_name == name && waits(pod));
-    let waiting: Vec<String> = waiting.map(Pod::name).collect();
+    let waiting: Vec<String> =
+        pods.iter().filter(|pod| pod.spec.node_name == name && waits_for_its_node(pod)).map(Pod::name).collect();
 
     (!waiting.is_empty()).then(|| {
         format!(
@@ -149,11 +145,23 @@ fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> 
     })
 }
 
+/// Whether Kubernetes cannot replace `pod` while its node is dead.
+fn waits_for_its_node(pod: &Pod) -> bool {
+    // A volume that is attached to the dead node also holds up the replacement of a Deployment's pod.
+    pod.is_controlled_by("StatefulSet")
+        || (pod.is_controlled_by("ReplicaSet") && pod.claims().next().is_some())
+        || (pod.has_data() && !pod.is_finished() && !pod.belongs_to_node())
+}
+
 fn still_out_of_service(node: &Node) -> Option<String> {
+    if node.taint(OUT_OF_SERVICE)? == UNTIL_READY || !node.is_ready() {
+        return None;
+    }
+
     let name = node.name();
-    node.taint(OUT_OF_SERVICE).filter(|value| node.is_ready() && *value != UNTIL_READY).map(|_| {
-        format!("{name} is Ready, but a taint keeps all pods away; on a server: k3s kubectl taint node {name} {OUT_OF_SERVICE}-")
-    })
+    Some(format!(
+        "{name} is Ready, but a taint keeps all pods away; on a server: k3s kubectl taint node {name} {OUT_OF_SERVICE}-"
+    ))
 }
 
 fn without_member(node: &Node, members: &Members) -> Option<String> {
@@ -181,6 +189,7 @@ fn claimed_port(objects: &Objects, members: &Members, own: &OwnPort) -> Option<S
         let mut ports = spec.ports.iter().filter(|port| port.protocol == protocol);
         ports.any(|port| port.node_port == number || (is_on_nodes && port.port == number))
     });
+
     let pods = objects.pods.iter().filter(|pod| uses(pod, own));
     let services = services.map(|service| format!("Service {}", service.metadata.qualified_name()));
     let all: Vec<String> = services.chain(pods.map(|pod| format!("pod {}", pod.name()))).collect();
@@ -191,23 +200,30 @@ fn claimed_port(objects: &Objects, members: &Members, own: &OwnPort) -> Option<S
 /// The PodDisruptionBudgets that allow no eviction even if all their pods are healthy. An operator such as Longhorn
 /// lifts the budget of its own pods when their node is cordoned, so those do not count. A single node is never drained.
 pub fn strict_budgets(Objects { nodes, pods, budgets, .. }: &Objects) -> Vec<String> {
-    let is_plain = |pod: &Pod| {
-        pod.controller().is_none() || ["ReplicaSet", "StatefulSet"].iter().any(|kind| pod.is_controlled_by(kind))
-    };
-    let covers = |budget: &Budget, pod: &Pod| {
-        pod.metadata.namespace == budget.metadata.namespace
-            && budget.spec.selector.as_ref().is_some_and(|selector| matches(selector, &pod.metadata.labels))
-    };
-    let strict = budgets.iter().filter(|budget| {
-        let (finished, live): (Vec<&Pod>, Vec<&Pod>) =
-            pods.iter().filter(|pod| covers(budget, pod)).partition(|pod| pod.is_finished());
-        // With a number in `minAvailable`, Kubernetes expects every pod with the labels. Otherwise it counts replicas.
-        let surplus = if budget.spec.min_available.is_number() { finished.len() } else { 0 };
-        let expected = budget.status.expected_pods.saturating_sub(surplus);
+    if nodes.len() <= 1 {
+        return Vec::new();
+    }
+    budgets.iter().filter(|budget| is_strict(budget, pods)).map(|budget| budget.metadata.qualified_name()).collect()
+}
 
-        nodes.len() > 1 && (1..=budget.status.desired_healthy).contains(&expected) && live.into_iter().any(is_plain)
-    });
-    strict.map(|budget| budget.metadata.qualified_name()).collect()
+fn is_strict(budget: &Budget, pods: &[Pod]) -> bool {
+    let (finished, live): (Vec<&Pod>, Vec<&Pod>) =
+        pods.iter().filter(|pod| covers(budget, pod)).partition(|pod| pod.is_finished());
+    // With a number in `minAvailable`, Kubernetes expects every pod with the labels. Otherwise it counts replicas.
+    let surplus = if budget.spec.min_available.is_number() { finished.len() } else { 0 };
+    let expected = budget.status.expected_pods.saturating_sub(surplus);
+
+    (1..=budget.status.desired_healthy).contains(&expected) && live.into_iter().any(is_plain)
+}
+
+fn covers(budget: &Budget, pod: &Pod) -> bool {
+    pod.metadata.namespace == budget.metadata.namespace
+        && budget.spec.selector.as_ref().is_some_and(|selector| matches(selector, &pod.metadata.labels))
+}
+
+/// Whether `pod` has no controller, or is a replica of a Deployment or a StatefulSet.
+fn is_plain(pod: &Pod) -> bool {
+    pod.controller().is_none() || ["ReplicaSet", "StatefulSet"].iter().any(|kind| pod.is_controlled_by(kind))
 }
 
 /// The warning about the result of [`strict_budgets`].
@@ -260,7 +276,8 @@ mod tests {
         ] {
             let nodes = servers.chars().map(|name| node(&name.to_string(), true, ETCD_LABEL)).collect();
             let text = warnings(&Objects { nodes, ..Objects::default() }, alive);
-            assert!(text.ends_with(end) && text.is_empty() == end.is_empty(), "{servers} {alive}: {text}");
+            assert!(text.ends_with(end), "{servers} {alive}: {text}");
+            assert_eq!(text.is_empty(), end.is_empty(), "{servers} {alive}: {text}");
         }
     }
 
@@ -279,6 +296,7 @@ mod tests {
         let mut objects = Objects { nodes: vec![node("b", false, "")], pods, ..Objects::default() };
         assert!(warnings(&objects, "a").contains("wait for b, which does not answer: d/x; "));
         assert_eq!(warnings(&objects, "ab"), "");
+
         objects.nodes = vec![node("b", true, "")];
         objects.nodes[0].spec.taints = from_value(json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute"}])).unwrap();
         assert!(warnings(&objects, "ab").ends_with("out-of-service-"));
@@ -354,6 +372,7 @@ mod tests {
                 budgets: vec![from_value(budget).unwrap()],
                 services: Vec::new(),
             };
+
             assert_eq!(strict_budgets(&objects).len(), expected, "{owner} {label} {desired} {nodes}");
         }
     }

@@ -28,10 +28,11 @@ pub fn enable(host: &Host, config: &Config) {
         return;
     }
 
-    let cause = check(paths, config, role).and_then(|()| switch_on(paths)).err();
-    let message = cause.map(|cause| format!("roles.k3s has no effect: {cause}"));
-    let finding = |message| Finding::from_message(Severity::Warning, Kind::K3s, "roles.k3s-has-no-effect", message);
-    publish(paths, message.map(finding));
+    let problem = check(paths, config, role).and_then(|()| switch_on(paths)).err().map(|cause| {
+        let message = format!("roles.k3s has no effect: {cause}");
+        Finding::from_message(Severity::Warning, Kind::K3s, "roles.k3s-has-no-effect", message)
+    });
+    publish(paths, problem);
 }
 
 /// Fails with the cause and the remedy if k3s cannot run here.
@@ -47,8 +48,7 @@ fn check(paths: &Paths, config: &Config, role: Role) -> base::Result<()> {
 
 fn switch_on(paths: &Paths) -> base::Result<()> {
     let switch = paths.resolve(Path::new(SWITCH_DIR)).join(VARIABLE);
-    let written = files::replace(&switch, "", false, Location::Run);
-    written
+    files::replace(&switch, "", false, Location::Run)
         .map_err(|error| format!("{}: {}", switch.display(), reason(&error)))
         .and_then(|()| supervisor::reload_table().map_err(|cause| format!("the unit table is not reloaded: {cause}")))
         .map_err(|cause| format!("{cause}; set {VARIABLE}=true").into())

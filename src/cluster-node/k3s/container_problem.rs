@@ -1,4 +1,4 @@
-//! The finding of a container that runs no k3s, or not the wanted one. A machine has that in its status document.
+//! Stores why a container runs no k3s, or the wrong one. A machine reports this in its status document instead.
 
 use std::path::Path;
 
@@ -15,8 +15,12 @@ const PROBLEM: JsonFile<Option<Finding>> =
 /// Replaces the problem, and logs a new one.
 pub(crate) fn publish(paths: &Paths, problem: Option<Finding>) {
     if PROBLEM.intact(paths).flatten() != problem {
-        problem.iter().for_each(|problem| warn!("{problem}"));
-        drop(PROBLEM.write(paths, &problem));
+        if let Some(problem) = &problem {
+            warn!("{problem}");
+        }
+        if let Err(error) = PROBLEM.write(paths, &problem) {
+            warn!("unable to write {}: {error}; the status shows an old state of k3s", PROBLEM.path(paths).display());
+        }
     }
 }
 

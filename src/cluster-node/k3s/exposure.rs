@@ -1,6 +1,6 @@
 //! Collects what this node knows of the cluster's k3s, so that `expel` can say what an expelled node still holds.
 
-use crate::installation::is_in_cluster;
+use crate::installation::{is_here, is_in_cluster};
 use config::Config;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::exposure::Exposure;
@@ -26,10 +26,17 @@ pub fn exposure(
         return None;
     }
 
-    let peers = report.iter().flat_map(|report| &report.peers);
-    let servers = peers.filter(|peer| peer.verified && peer.k3s.as_deref() == Some(Role::Server.word()));
-    let servers: Vec<&str> = servers.map(|peer| peer.name.as_str()).collect();
-    let own = config.k3s_role().ok().flatten().filter(|_| crate::installation::is_here(paths, config));
+    let servers: Vec<&str> = report
+        .iter()
+        .flat_map(|report| &report.peers)
+        .filter(|peer| peer.verified && peer.k3s.as_deref() == Some(Role::Server.word()))
+        .map(|peer| peer.name.as_str())
+        .collect();
+    let own = match config.k3s_role() {
+        Ok(Some(role)) if is_here(paths, config) => Some(role),
+        _ => None,
+    };
+
     if let Some(address) = config.roles.virtual_ip() {
         log::warn!("agents forward the API at the virtual IP {address}; close port {API_PORT} on every agent too");
     }

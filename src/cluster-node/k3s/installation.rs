@@ -15,7 +15,10 @@ use node::{Failure, Paths, files};
 
 /// The role of this node, if k3s is enabled.
 pub fn enabled_role(config: &Config) -> Option<Role> {
-    config.k3s_role().ok().flatten().filter(|_| config.is_k3s_enabled())
+    match config.k3s_role() {
+        Ok(Some(role)) if config.is_k3s_enabled() => Some(role),
+        _ => None,
+    }
 }
 
 /// Whether this node has the data of a k3s server.
@@ -43,9 +46,15 @@ pub(crate) fn living_servers(paths: &Paths) -> Option<Vec<std::net::Ipv4Addr>> {
 
 /// The id that k3s appends to the node's name; `None` without `with-node-id`. It is empty before k3s has drawn one.
 pub(crate) fn name_suffix(paths: &Paths, extra: &ExtraConfig) -> Option<String> {
-    extra.get("with-node-id").filter(|value| **value == true || **value == "true")?;
-    let file = Some(paths.resolve(Path::new(rename::NODE_ID_FILE))).filter(|it| it.parent().is_some_and(Path::exists));
-    let file = file.unwrap_or_else(|| paths.resolve(Path::new(rename::PERSISTENT_NODE_ID_FILE)));
+    let is_enabled = extra.get("with-node-id").is_some_and(|value| *value == true || *value == "true");
+    if !is_enabled {
+        return None;
+    }
+
+    let mut file = paths.resolve(Path::new(rename::NODE_ID_FILE));
+    if !file.parent().is_some_and(Path::exists) {
+        file = paths.resolve(Path::new(rename::PERSISTENT_NODE_ID_FILE));
+    }
     Some(std::fs::read_to_string(file).unwrap_or_default().trim().to_owned())
 }
 
@@ -61,11 +70,15 @@ pub(crate) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Fai
     if !nix::unistd::geteuid().is_root() {
         return Err(failed("permission denied; run as root".to_owned()));
     }
+
     let config = config_file::load(paths)?;
     let is_server = config.k3s_role() == Ok(Some(Role::Server)) && is_here(paths, &config);
-    if let Some(binary) = program().filter(|_| is_server) {
+    if let Some(binary) = program()
+        && is_server
+    {
         return Ok((config, binary));
     }
+
     let peers = Document::read(paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
     let servers = peers.iter().filter(|peer| peer.verified && peer.k3s.as_deref() == Some(Role::Server.word()));
     let names: Vec<_> = servers.map(|peer| base::text::printable(&peer.name)).collect();
@@ -85,11 +98,15 @@ pub(crate) fn extra(config: &Config, role: Role) -> &ExtraConfig {
 /// server. The caller must read `config` again before each call: k3s may be enabled after `node-agent start` has
 /// started.
 pub fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
-    let role = enabled_role(config).filter(|_| program().is_some())?;
+    let role = enabled_role(config)?;
+    program()?;
     if role::is_joinable(role, config.discovery.bootstrap == Some(true), has_data(paths)) {
         return Some(Role::Server.word().to_owned());
     }
-    config.discovery.expect.filter(|_| role == Role::Server)?;
+    if config.discovery.expect.is_none() || role != Role::Server {
+        return None;
+    }
+
     let tag = files::read(&paths.k3s_tag()).ok().flatten()?;
     let tag = tag.trim();
     (tag == Role::Server.word() || Ballot::parse(tag).is_some()).then(|| tag.to_owned())

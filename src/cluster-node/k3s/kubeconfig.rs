@@ -21,7 +21,7 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
         return Err(failed(format!("k3s has not written {ADMIN_KUBECONFIG} yet; see 'initctl status k3s'")));
     }
 
-    let shared = config.roles.virtual_ip().filter(|_| !mesh);
+    let shared = if mesh { None } else { config.roles.virtual_ip() };
     let address = match shared.map(IpAddr::V4).or_else(|| lan_address::present(&config, node.subnet)) {
         _ if mesh => IpAddr::V4(node.address),
         Some(address) => address,

@@ -19,8 +19,10 @@ use node::state::stored::K3S_LEAKS;
 
 /// The expelled nodes that know the token which this server accepts.
 pub fn leaked_token_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let is_server = config.and_then(enabled_role) == Some(Role::Server);
-    let Some(token) = token_in_use(paths).filter(|_| is_server) else { return Vec::new() };
+    if config.and_then(enabled_role) != Some(Role::Server) {
+        return Vec::new();
+    }
+    let Some(token) = token_in_use(paths) else { return Vec::new() };
 
     K3S_LEAKS.intact(paths).unwrap_or_default().findings(&token)
 }

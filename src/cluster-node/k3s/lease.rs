@@ -37,7 +37,9 @@ fn register_path(paths: &Paths) -> PathBuf {
 pub fn take(paths: &Paths, config: &Config, reason: Reason, urgency: Urgency) -> Result<Grant, Obstacle> {
     let mut cluster = Cluster::open(paths, Node::with_config(paths, config).ok());
 
-    if let Some(node) = legacy_lease::rebooting(paths, &mut cluster).filter(|_| reason != Reason::Image) {
+    if let Some(node) = legacy_lease::rebooting(paths, &mut cluster)
+        && reason != Reason::Image
+    {
         lease::release(&mut cluster, reason);
         return Err(Obstacle::Busy(node));
     }

@@ -20,21 +20,27 @@ fn read(paths: &Paths, file: &str) -> Option<String> {
     fs::read_to_string(paths.resolve(Path::new(file))).ok()
 }
 
-/// Whether k3s has had a start that the record has missed. In doubt the record counts.
+/// Whether k3s has had a start that the record has missed. Without proof of that, the record is valid.
 pub(crate) fn is_record_stale(paths: &Paths) -> bool {
     read(paths, OWN_START).is_none()
         && read(paths, SEAL).zip(read(paths, KUBELET_CERTIFICATE)).is_some_and(|(seal, present)| seal != present)
 }
 
-/// Notes a start by this version. Its certificate is not known yet.
-pub(crate) fn note_own_start(paths: &Paths) {
+/// Records a start by this version. Its certificate is not known yet.
+pub(crate) fn record_own_start(paths: &Paths) {
+    // A failure can only make the record look stale. k3s then starts unchecked, and a finding says so.
     drop(fs::remove_file(paths.resolve(Path::new(SEAL))));
-    drop(files::replace(&paths.resolve(Path::new(OWN_START)), "", false, Location::Run));
+
+    let path = paths.resolve(Path::new(OWN_START));
+    if let Err(error) = files::replace(&path, "", false, Location::Run) {
+        log::warn!("unable to write {}: {error}; check that file system", path.display());
+    }
 }
 
 /// Stores the seal, unless k3s is still starting. After a failure, the next call tries again.
 pub fn seal_record(paths: &Paths) {
-    if let Some(present) = read(paths, OWN_START).and_then(|_| read(paths, KUBELET_CERTIFICATE))
+    if read(paths, OWN_START).is_some()
+        && let Some(present) = read(paths, KUBELET_CERTIFICATE)
         && read(paths, SEAL).as_ref() != Some(&present)
         && supervisor::state("k3s") != Some(ActiveState::Activating)
     {

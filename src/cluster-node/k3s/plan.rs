@@ -41,7 +41,9 @@ impl Plan {
     ) -> Result<Plan, Failure> {
         let extra = extra(&config, role);
         let mut mistakes = configuration::mistakes(role, extra, "");
-        if let Some(binary) = binary.filter(|_| !mistakes.is_empty()) {
+        if let Some(binary) = binary
+            && !mistakes.is_empty()
+        {
             // A newer k3s may have more keys.
             mistakes = configuration::mistakes(role, extra, &subprocess::stdout_of(binary, &[role.word(), "--help"]));
         }
@@ -50,7 +52,9 @@ impl Plan {
         let values = values.iter().map(|(key, cause)| format!("k3s.{}.{key}: {cause}", role.word()));
         // Some of these values work on a server that has always been alone, and an upgrade must not stop it.
         if !check && has_data(paths) && seeds::read(paths).is_empty() {
-            values.for_each(|text| log::warn!("{text}"));
+            for text in values {
+                log::warn!("{text}");
+            }
         } else {
             mistakes.extend(values);
         }

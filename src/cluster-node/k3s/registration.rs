@@ -46,10 +46,13 @@ pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
     let path = paths.resolve(Path::new(PASSWORD_PATH));
     let mut bytes = [0; 32];
     node::random(&mut bytes).map_err(|failure| io::Error::other(failure.text))?;
+
     let is_successor = node_restore::FILE.intact(paths).is_some();
     let saved = |name| fs::read(node_restore::saved(paths, name)).ok().filter(|it| is_successor && !it.is_empty());
     let id = paths.resolve(Path::new(rename::NODE_ID_FILE));
-    if let Some(content) = saved(SAVED_ID).filter(|_| !id.exists()) {
+    if let Some(content) = saved(SAVED_ID)
+        && !id.exists()
+    {
         fs::write(id, content)?;
     }
 

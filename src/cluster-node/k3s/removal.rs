@@ -70,7 +70,7 @@ impl<'a> Server<'a> {
         files::read(&self.paths.k3s_removal_serial()).ok().flatten().and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// A full disk must not hold a removal up, and the next look tries again.
+    /// A full disk must not hold a removal up, and the next call tries again.
     fn remember(&self, serial: u64) {
         if serial > self.latest_serial() {
             drop(files::replace(&self.paths.k3s_removal_serial(), &serial.to_string(), false, Location::State));
@@ -90,6 +90,7 @@ impl<'a> Server<'a> {
         let etcd = self.etcd()?;
         let census = census()?;
         let record = record.authenticated(&census).after_restore(etcd::last_restore(self.paths));
+
         if record.signer.is_none() && record.open().next().is_some() {
             warn!(
                 "cancelling all removals: their record is outdated, or no member has signed it; repeat 'node-agent remove'"
@@ -139,12 +140,7 @@ impl<'a> Server<'a> {
     /// How far each of `ids` has left.
     fn progress(&self, census: impl Fn() -> base::Result<Census>, ids: &[NodeId]) -> base::Result<Answer> {
         let view = self.observe(self.record()?, census)?.view;
-        let departure = |id| {
-            let removal = view.record.of(id).cloned();
-            let wait = removal.as_ref().and_then(|it| view.wait(it));
-            Departure { is_gone: view.is_gone(id), removal, wait, hold: view.hold(id) }
-        };
-        Ok(Answer::Progress(ids.iter().map(departure).collect()))
+        Ok(Answer::Progress(ids.iter().map(|id| departure(&view, id)).collect()))
     }
 
     /// Stores the record that `decide` makes. The answer has the volumes of the identities `leaving`.
@@ -211,8 +207,9 @@ impl<'a> Server<'a> {
             Step::Release(names, record) => {
                 let cordoned =
                     names.iter().filter_map(|name| node(name)).filter(|it| Cordoner::Coordinator.has_marked(it));
-                let mut releases = cordoned.filter_map(|node| requests::release(node, true));
-                releases.try_for_each(|request| self.send(&request))?;
+                for request in cordoned.filter_map(|node| requests::release(node, true)) {
+                    self.send(&request)?;
+                }
                 self.store(record)
             }
             Step::Delete(name) => {
@@ -226,8 +223,12 @@ impl<'a> Server<'a> {
                 info!(
                     "k3s has not completed the deletion of the Node {name}: removing its password and its finalizers"
                 );
-                let mut requests = node(&name).into_iter().flat_map(retirement::finalize);
-                requests.try_for_each(|request| self.send_unless_gone(&request))
+                if let Some(node) = node(&name) {
+                    for request in retirement::finalize(node) {
+                        self.send_unless_gone(&request)?;
+                    }
+                }
+                Ok(())
             }
             Step::Expel(id) => {
                 if !seen.view.needs_lease() {
@@ -237,6 +238,13 @@ impl<'a> Server<'a> {
             }
         }
     }
+}
+
+/// How far the node `id` has left.
+fn departure(view: &View, id: &NodeId) -> Departure {
+    let removal = view.record.of(id).cloned();
+    let wait = removal.as_ref().and_then(|it| view.wait(it));
+    Departure { is_gone: view.is_gone(id), removal, wait, hold: view.hold(id) }
 }
 
 /// Performs a request. After an error the caller may ask another server.
@@ -276,19 +284,23 @@ fn etcd_members(paths: &Paths) -> base::Result<Option<(Vec<EtcdMember>, Ipv4Addr
     if !has_etcd(paths) || has_tombstone(paths) || report.as_ref().is_some_and(|it| it.expelled_by.is_some()) {
         return Ok(None);
     }
+
     let own = Node::load(paths)?.address;
     let asked = Server::find(&Host::new(paths)).and_then(|server| server.answering_etcd().ok());
-    let presumed = || {
-        let report = report.filter(|report| report.news.stale(clock::uptime()).is_none())?;
-        Some(presumed_members(own, &report.peers, report.missing.iter().map(|it| it.node_id.as_str())))
-    };
-    let members = asked.filter(|members| members.iter().any(|member| member.address == own)).or_else(presumed);
-    let members = members
+    if let Some(members) = asked
+        && members.iter().any(|member| member.address == own)
+    {
+        return Ok(Some((members, own)));
+    }
+
+    let report = report
+        .filter(|report| report.news.stale(clock::uptime()).is_none())
         .ok_or("the other servers may need it, and neither etcd nor node-agent answers; see 'initctl status'")?;
-    Ok(Some((members, own)))
+    let missing = report.missing.iter().map(|it| it.node_id.as_str());
+    Ok(Some((presumed_members(own, &report.peers, missing), own)))
 }
 
-/// Whether k3s has noted that this server was taken out of etcd.
+/// Whether k3s has recorded that this server was taken out of etcd.
 fn has_tombstone(paths: &Paths) -> bool {
     paths.resolve(Path::new(DATABASE_DIR)).join("etcd/tombstone").exists()
 }
@@ -296,29 +308,35 @@ fn has_tombstone(paths: &Paths) -> bool {
 /// Fails unless this node may start as `start` says. The k3s of a removed server finds a tombstone at its next
 /// start, and joins again. Its expulsion would then take a vote from the quorum.
 pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<(), Failure> {
-    let Some(api) = Api::of_admin(paths, &plan.config)?.filter(|_| has_tombstone(paths)) else { return Ok(()) };
+    let Some(api) = Api::of_admin(paths, &plan.config)? else { return Ok(()) };
+    if !has_tombstone(paths) {
+        return Ok(());
+    }
+
     let node = Node::with_config(paths, &plan.config)?;
     let own = node.identity.node_id();
 
-    let read = || {
-        let Start::Join(server) = start else {
-            return Err(Failure::internal(format!(
-                "unable to start k3s: this server has left etcd, and gossip shows no other one; trying again; to begin \
-                 a new cluster, move {DATABASE_DIR} away"
-            )));
-        };
-        let answer = api.at(*server).read(&Record::read_request(), deadline()).map_err(base::Error::from);
-        answer.and_then(|list| Record::parse(&list, 0)).map_err(|cause| {
-            Failure::internal(format!(
-                "unable to ask {server} why this server has left etcd: {cause}; trying again; to join without asking, \
-                 move {DATABASE_DIR} away"
-            ))
-        })
-    };
-
-    if node.expelled.of(own).is_some() || read()?.removes(own) {
+    if node.expelled.of(own).is_some() || read_remote_record(&api, start)?.removes(own) {
         let text = "unable to start k3s: this server was removed from the cluster; it can return only as a new node";
         return Err(Failure::configuration(text.to_owned()));
     }
     Ok(())
+}
+
+/// Reads the removals from the server that this node is about to join.
+fn read_remote_record(api: &Api, start: &Start) -> Result<Record, Failure> {
+    let Start::Join(server) = start else {
+        return Err(Failure::internal(format!(
+            "unable to start k3s: this server has left etcd, and gossip shows no other one; trying again; to begin \
+             a new cluster, move {DATABASE_DIR} away"
+        )));
+    };
+
+    let answer = api.at(*server).read(&Record::read_request(), deadline()).map_err(base::Error::from);
+    answer.and_then(|list| Record::parse(&list, 0)).map_err(|cause| {
+        Failure::internal(format!(
+            "unable to ask {server} why this server has left etcd: {cause}; trying again; to join without asking, \
+             move {DATABASE_DIR} away"
+        ))
+    })
 }

@@ -30,7 +30,7 @@ struct Restart {
     trial: Trial,
     /// The checks that have passed before the restart, and not since.
     awaited: BTreeSet<Check>,
-    /// What the first of them has said at this look.
+    /// The finding of the first of them, from the latest run.
     fault: Option<String>,
 }
 
@@ -55,7 +55,11 @@ fn observe(paths: &Paths, config: &Config) -> State {
 
 fn store(paths: &Paths, restart: Option<&Restart>) {
     let path = RESTART.path(paths);
-    if let Err(error) = restart.map_or_else(|| fs::remove_file(&path), |restart| RESTART.write(paths, restart)) {
+    let result = match restart {
+        Some(restart) => RESTART.write(paths, restart),
+        None => fs::remove_file(&path),
+    };
+    if let Err(error) = result {
         warn!("unable to write {}: {error}; check that file system", path.display());
     }
 }
@@ -73,7 +77,7 @@ pub(crate) fn begin(paths: &Paths, config: &Config, reason: Reason, checks: RunC
     Ok(trial.is_some())
 }
 
-/// Looks at k3s if there is a trial. Returns its reason, and the trial unless it is over now.
+/// Checks k3s if there is a trial. Returns its reason, and the trial unless it is over now.
 pub(crate) fn advance(paths: &Paths, config: &Config, checks: RunChecks) -> Option<(Reason, Option<Trial>)> {
     let before = RESTART.intact(paths)?;
     let mut awaited = before.awaited.clone();

@@ -55,22 +55,25 @@ pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start
     Ok(address)
 }
 
-/// Whether the config.yaml with which k3s was last started has `address` in a list, as `tls-san` is one.
+/// Whether the config.yaml with which k3s was last started has `address` in a list, such as `tls-san`.
 pub(super) fn lists(paths: &Paths, address: Ipv4Addr) -> bool {
     let text = files::read(&paths.resolve(Path::new(CONFIG_PATH))).ok().flatten();
     text.is_some_and(|text| text.contains(&format!("- \"{address}\"\n")))
 }
 
+/// The failure for an error in reading or writing config.yaml.
+fn write_failure(path: &Path, error: &io::Error) -> Failure {
+    let text = format!("unable to write {}: {error}", path.display());
+    if is_temporary(error) {
+        return Failure::internal(format!("{text}; trying again"));
+    }
+    Failure::configuration(format!("{text}; make /etc/rancher writable"))
+}
+
 /// Writes config.yaml if it has changed. Fails if the existing file was not written by this program.
 fn write_configuration(paths: &Paths, text: &str) -> Result<(), Failure> {
     let path = paths.resolve(Path::new(CONFIG_PATH));
-    let failed = |error: io::Error| {
-        let text = format!("unable to write {}: {error}", path.display());
-        if is_temporary(&error) {
-            return Failure::internal(format!("{text}; trying again"));
-        }
-        Failure::configuration(format!("{text}; make /etc/rancher writable"))
-    };
+    let failed = |error: io::Error| write_failure(&path, &error);
 
     let now = files::read(&path).map_err(failed)?;
     if now.as_ref().is_some_and(|now| !now.starts_with(HEADER) && !now.trim().is_empty()) {

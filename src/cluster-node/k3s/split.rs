@@ -47,7 +47,8 @@ pub(crate) fn foreign_servers(paths: &Paths, living: &[Ipv4Addr], is_up: impl Fn
         return Vec::new();
     }
 
-    let answers = Vec::from_iter(living.iter().map(|&server| (server, is_up(server).then(|| ask(server)).flatten())));
+    let answers: Vec<_> =
+        living.iter().map(|&server| (server, if is_up(server) { ask(server) } else { None })).collect();
     split::foreign_servers(own.as_ref(), is_bound, &answers)
 }
 
@@ -56,11 +57,11 @@ pub(crate) fn foreign_servers(paths: &Paths, living: &[Ipv4Addr], is_up: impl Fn
 pub(crate) struct SplitWatch(BTreeMap<Ipv4Addr, Authority>);
 
 impl SplitWatch {
-    /// Compares this server with the others, and publishes the finding. One of the same cluster is asked only once.
-    pub(crate) fn look(&mut self, paths: &Paths) {
+    /// Compares this server with the others, and publishes the finding. A server of the same cluster is asked once.
+    pub(crate) fn update(&mut self, paths: &Paths) {
         let finding = self.compare(paths);
         if FINDING.intact(paths).flatten() != finding {
-            // After a failure, the next look writes it again.
+            // After a failure, the next call writes it again.
             drop(FINDING.write(paths, &finding));
         }
     }
@@ -84,5 +85,8 @@ impl SplitWatch {
 
 /// The finding of a server that has seen a server of another Kubernetes cluster.
 pub fn split_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    Vec::from_iter(FINDING.intact(paths).flatten().filter(|_| config.and_then(enabled_role) == Some(Role::Server)))
+    if config.and_then(enabled_role) != Some(Role::Server) {
+        return Vec::new();
+    }
+    Vec::from_iter(FINDING.intact(paths).flatten())
 }

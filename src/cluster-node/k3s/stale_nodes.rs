@@ -24,8 +24,11 @@ pub(crate) fn corrections(
 
     let expelled = node.expelled.iter().map(|it| (it.node_id.as_str(), &it.name, Presence::Expelled));
     let peers = peers.iter().filter(|peer| peer.verified).filter_map(|peer| {
-        let address = peer.address.filter(|_| peer.status == Status::Alive.word());
-        Some((peer.node_id.as_deref()?, &peer.name, address.map_or(Presence::Away, Presence::Up)))
+        let presence = match peer.address {
+            Some(address) if peer.status == Status::Alive.word() => Presence::Up(address),
+            _ => Presence::Away,
+        };
+        Some((peer.node_id.as_deref()?, &peer.name, presence))
     });
     let missing = missing.iter().map(|it| (it.node_id.as_str(), &it.name, Presence::Away));
     // Gossip has one member for each name, so only the ledger still knows a predecessor.

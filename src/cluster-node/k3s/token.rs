@@ -37,6 +37,7 @@ pub(super) fn in_file(paths: &Paths, config: &Config) -> Result<Option<Token>, F
             "unable to read k3s.token_file: it is not an absolute path; name a file such as /var/lib/cluster-os/k3s-token",
         ));
     }
+
     let path = paths.resolve(named);
     // Container engines mount secrets as symbolic links, which `files::read` does not follow.
     let text = fs::canonicalize(&path)
@@ -57,6 +58,7 @@ fn unreadable(path: &Path, named: &Path, error: &io::Error) -> Failure {
     if is_temporary(error) {
         return Failure::internal(text(&format!("{error}; trying again")));
     }
+
     let copy = format!("no such file; copy {SERVER_TOKEN_PATH} from a server to it");
     Failure::configuration(text(&match error.kind() {
         ErrorKind::NotFound if named.starts_with("/var") => copy,

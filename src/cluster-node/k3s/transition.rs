@@ -21,7 +21,7 @@ use k3s_policy::transition::{EncryptionKeys, FLANNEL_EXTERNAL_IP, FLANNEL_HARM, 
 use k3s_policy::version::Version;
 use node::files::json::JsonFile;
 use node::state::stored::K3S_SETUP;
-use node::{Failure, Paths, notify};
+use node::{Failure, Paths, files, notify};
 
 const ENCRYPTION_KEYS: &str = "/var/lib/rancher/k3s/server/cred/encryption-config.json";
 /// Timeout for the request for one server's version.
@@ -48,15 +48,29 @@ fn has_history(paths: &Paths, role: Role) -> bool {
 
 /// What the data last ran with, if that is known.
 pub(crate) fn record(paths: &Paths) -> Option<Setup> {
-    K3S_SETUP.intact(paths).filter(|_| !legacy_starts::is_record_stale(paths))
+    let setup = K3S_SETUP.intact(paths)?;
+    if legacy_starts::is_record_stale(paths) { None } else { Some(setup) }
+}
+
+/// Removes a record that no longer describes the data.
+pub(crate) fn remove_record(paths: &Paths) {
+    let path = K3S_SETUP.path(paths);
+    if let Err(error) = files::ignore_missing(fs::remove_file(&path)) {
+        warn!("unable to remove {}: {}; check the disk", path.display(), reason(&error));
+    }
 }
 
 /// The change from the record to `version` with the options of `config`. No server is asked.
 pub(crate) fn to(paths: &Paths, config: &Config, role: Role, version: Option<Version>) -> Transition {
     let keys = fs::read_to_string(paths.resolve(Path::new(ENCRYPTION_KEYS))).unwrap_or_default();
+    let last = match record(paths) {
+        Some(setup) if has_history(paths, role) => Some(setup),
+        _ => None,
+    };
+
     Transition {
         role,
-        last: record(paths).filter(|_| has_history(paths, role)),
+        last,
         new: Setup::new(version, extra(config, role)),
         keys: EncryptionKeys::parse(&keys),
         oldest_server: None,
@@ -67,11 +81,12 @@ pub(crate) fn to(paths: &Paths, config: &Config, role: Role, version: Option<Ver
 /// Asks each other living server for its version.
 pub(crate) fn oldest_server(paths: &Paths, config: &Config) -> Option<Version> {
     let api = Api::of_kubelet(paths, config).ok()??;
-    let ask = |server| {
-        let answer: Value = api.at(server).read(&Request::get("/version"), Instant::now() + REQUEST_TIMEOUT).ok()?;
-        Version::parse(answer["gitVersion"].as_str()?)
-    };
-    living_servers(paths)?.into_iter().filter_map(ask).min()
+    living_servers(paths)?.into_iter().filter_map(|server| server_version(&api.at(server))).min()
+}
+
+fn server_version(api: &Api) -> Option<Version> {
+    let answer: Value = api.read(&Request::get("/version"), Instant::now() + REQUEST_TIMEOUT).ok()?;
+    Version::parse(answer["gitVersion"].as_str()?)
 }
 
 /// Judges a start, and changes nothing.
@@ -100,35 +115,40 @@ pub(crate) fn check(paths: &Paths, plan: &Plan) -> Result<Transition, Failure> {
 /// Saves the snapshot that is due, and records the new setup. Only a new minor version depends on these writes,
 /// because k3s has to start on a full disk, too.
 pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
-    let failed = |file: &Path, cause: String| {
-        let text = format!("unable to write {}: {cause}; check the space in /var, and the disk", file.display());
-        if change.role == Role::Server && change.is_minor_upgrade() {
-            return Err(Failure::internal(text));
-        }
-        warn!("{text}");
-        Ok(())
-    };
-
     if let Some(file) = change.snapshot().map(|file| paths.resolve(Path::new(file))) {
         match etcd::save_stopped(paths, &file) {
             Ok(true) => info!("saved a snapshot of etcd as {}", file.display()),
             Ok(false) => warn!("there is no database of etcd, so no snapshot precedes the new k3s"),
-            Err(cause) => failed(&file, cause.to_string())?,
+            Err(cause) => fail_or_warn(change, &file, &cause.to_string())?,
         }
     }
 
     // On a full disk the stale record would otherwise count again.
     if legacy_starts::is_record_stale(paths) {
-        drop(fs::remove_file(K3S_SETUP.path(paths)));
+        remove_record(paths);
     }
-    legacy_starts::note_own_start(paths);
+    legacy_starts::record_own_start(paths);
 
     let record = change.new.after(change.last.unwrap_or_default());
     if change.last != Some(record) {
-        K3S_SETUP.write(paths, &record).or_else(|error| failed(&K3S_SETUP.path(paths), reason(&error)))?;
+        K3S_SETUP
+            .write(paths, &record)
+            .or_else(|error| fail_or_warn(change, &K3S_SETUP.path(paths), &reason(&error)))?;
     }
+
+    // These two files only feed findings.
     drop(UNCHECKED.write(paths, &(change.last.is_none() && has_history(paths, change.role))));
     drop(fs::remove_file(OLDEST_SERVER.path(paths)));
+    Ok(())
+}
+
+/// Handles a failed write. It stops only a server that moves to a new minor version.
+fn fail_or_warn(change: &Transition, file: &Path, cause: &str) -> Result<(), Failure> {
+    let text = format!("unable to write {}: {cause}; check the space in /var, and the disk", file.display());
+    if change.role == Role::Server && change.is_minor_upgrade() {
+        return Err(Failure::internal(text));
+    }
+    warn!("{text}");
     Ok(())
 }
 
@@ -143,6 +163,7 @@ pub(crate) fn watch_servers(paths: &Paths, config: &Config) {
     if (OLDEST_SERVER.intact(paths).is_none() || skew(paths).is_some())
         && let Some(version) = oldest_server(paths, config)
     {
+        // After a failure, the next call asks again.
         drop(OLDEST_SERVER.write(paths, &version));
     }
 }

@@ -29,35 +29,35 @@ const TAINTS_POLICY_MINOR: u32 = 26;
 /// No replica is evicted sooner than this after a member came or went, or after another change.
 const EVICTION_DELAY: Duration = Duration::from_secs(30);
 
-/// When a server looks. The intervals grow after each change, because a new node needs minutes to become Ready.
+/// When a server checks the add-ons. The intervals grow after each change, since a new node needs minutes to be Ready.
 #[derive(Debug, Default)]
 pub struct Schedule {
     /// The mesh addresses of the living members.
     alive: BTreeSet<String>,
     last_change: Duration,
-    last_look: Duration,
+    last_round: Duration,
 }
 
 impl Schedule {
-    /// Takes the mesh addresses of the living members. If a look is due, returns the time since the last change.
+    /// Takes the mesh addresses of the living members. If a round is due, returns the time since the last change.
     pub fn due(&mut self, now: Duration, alive: &BTreeSet<String>) -> Option<Duration> {
         if *alive != self.alive {
             self.alive.clone_from(alive);
-            self.note_change(now);
+            self.record_change(now);
         }
 
         let calm = now.saturating_sub(self.last_change);
-        if now < self.last_look + (calm / 4).clamp(BUSY_INTERVAL, REST_INTERVAL) {
+        if now < self.last_round + (calm / 4).clamp(BUSY_INTERVAL, REST_INTERVAL) {
             return None;
         }
-        self.last_look = now;
+        self.last_round = now;
         Some(calm)
     }
 
-    /// Notes that a chore has succeeded.
-    pub fn note_change(&mut self, now: Duration) {
+    /// Records that a chore has succeeded.
+    pub fn record_change(&mut self, now: Duration) {
         self.last_change = now;
-        self.last_look = now;
+        self.last_round = now;
     }
 }
 
@@ -79,8 +79,11 @@ impl Addons {
     /// Decides on all nodes and the pods of `kube-system`. `alive` has the mesh addresses of the living members, and
     /// `calm` is the answer of [`Schedule::due`].
     pub fn chores(&self, nodes: Vec<Node>, pods: Vec<Pod>, alive: &BTreeSet<String>, calm: Duration) -> Vec<Chore> {
-        let away = nodes.iter().filter(|node| !node.has_address_in(alive));
-        let away = away.filter_map(|node| Some(node.mesh_address()?.to_owned())).collect();
+        let away = nodes
+            .iter()
+            .filter(|node| !node.has_address_in(alive))
+            .filter_map(|node| Some(node.mesh_address()?.to_owned()))
+            .collect();
         let view = View { nodes, pods, away, ..View::default() };
         [self.coredns(&view, calm), self.traefik(&view, calm)].into_iter().flatten().collect()
     }
@@ -177,12 +180,14 @@ fn can_double(deployment: &Deployment, view: &View) -> bool {
 /// A node that is only down or cordoned still counts, so that a reboot causes no rollout.
 fn has_one_host(deployment: &Deployment, view: &View) -> bool {
     let pod = template(deployment);
-    let is_host = |node: &&Node| {
-        let mut node = Node::clone(node);
-        node.spec.taints.retain(|taint| !taint.key.starts_with("node.kubernetes.io/"));
-        placement::suits(&pod, &node)
-    };
-    view.nodes.iter().filter(is_host).count() == 1
+    view.nodes.iter().filter(|node| suits_when_up(&pod, node)).count() == 1
+}
+
+/// Whether `node` would suit `pod` without the taints that Kubernetes itself sets.
+fn suits_when_up(pod: &Pod, node: &Node) -> bool {
+    let mut node = node.clone();
+    node.spec.taints.retain(|taint| !taint.key.starts_with("node.kubernetes.io/"));
+    placement::suits(pod, &node)
 }
 
 /// Evicts one of two replicas that came to share a node while the others were away. All servers choose the same one.

@@ -65,7 +65,9 @@ fn configure_traefik(addons: &mut Addons, manager: &str) {
 
 fn doubled() -> Addons {
     let mut addons = bundled();
-    addons.deployments.iter_mut().for_each(|it| it.spec.replicas = 2);
+    for deployment in &mut addons.deployments {
+        deployment.spec.replicas = 2;
+    }
     write(&mut addons.deployments[0].metadata, "clusteros", &json!({"f:replicas": {}}));
     configure_traefik(&mut addons, "clusteros");
     addons
@@ -118,7 +120,10 @@ fn a_deployment_that_the_owner_has_changed_stays_as_it_is() {
         ("deploy@b", json!({"f:template": {"f:spec": {}}}), false),
     ] {
         for (mut addons, names) in [(bundled(), "ab"), (doubled(), "a")] {
-            addons.deployments.iter_mut().for_each(|it| write(&mut it.metadata, manager, &fields));
+            for deployment in &mut addons.deployments {
+                write(&mut deployment.metadata, manager, &fields);
+            }
+
             assert_eq!(chores(&addons, nodes(names), Vec::new()).len(), if is_owners { 0 } else { 2 }, "{manager}");
         }
     }
@@ -148,7 +153,8 @@ fn an_addon_that_the_owner_has_configured_or_replaced_stays_as_it_is() {
     assert_eq!(left(|it| configure_traefik(it, "deploy@a")), [DOUBLE_COREDNS]);
     assert_eq!(left(|it| write(&mut it.charts[0].metadata, "kubectl-edit", &json!({"f:set": {}}))), [DOUBLE_COREDNS]);
     assert_eq!(left(|it| it.charts.clear()), [DOUBLE_COREDNS]);
-    assert!(Addons::default().are_absent() && !bundled().are_absent());
+    assert!(Addons::default().are_absent());
+    assert!(!bundled().are_absent());
 }
 
 #[test]
@@ -207,6 +213,7 @@ fn the_looks_become_rare_until_a_member_comes() {
         let times = times.step_by(5).filter(|secs| schedule.due(Duration::from_secs(*secs), &members(alive)).is_some());
         Vec::from_iter(times)
     };
+
     assert_eq!(looks(0..3000, "a")[..5], [15, 30, 45, 60, 80]);
     assert_eq!(looks(3000..9000, "a").len(), 10);
     assert_eq!(looks(9000..9035, "ab"), [9015, 9030]);

@@ -22,11 +22,12 @@ pub fn withdrawals(slices: &[EndpointSlice], node: &str) -> Vec<Request> {
 
 /// The requests that complete the deletion of the terminating ones among `pods`, whose containers must have ended.
 pub fn deletions(pods: &[Pod]) -> Vec<Request> {
-    let request = |pod: &Pod| {
-        let Metadata { namespace, name, uid, .. } = &pod.metadata;
-        Request::delete(pod_path(namespace, name), json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}))
-    };
-    pods.iter().filter(|pod| pod.is_terminating()).map(request).collect()
+    pods.iter().filter(|pod| pod.is_terminating()).map(deletion).collect()
+}
+
+fn deletion(pod: &Pod) -> Request {
+    let Metadata { namespace, name, uid, .. } = &pod.metadata;
+    Request::delete(pod_path(namespace, name), json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}))
 }
 
 #[cfg(test)]
@@ -46,6 +47,7 @@ mod tests {
         let mut slices =
             [("web", "a", true), ("web", "b", true), ("db", "a", true), ("db", "b", false)].map(slice).to_vec();
         slices.push(from_value(json!({"endpoints": null})).unwrap());
+
         assert_eq!(withdrawals(&slices, "a"), [mark_not_ready("d", "web-a")]);
     }
 }

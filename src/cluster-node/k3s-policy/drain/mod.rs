@@ -230,8 +230,11 @@ impl Drain {
                     let Some(tracked) = self.tracked.get_mut(&removal.uid) else { continue };
                     tracked.is_removed = result.is_ok() && removal.method != Method::DryRun;
                     // The deadline cuts the last request short, and its error would hide a budget's refusal.
-                    let earlier = tracked.refusal.take().filter(|_| now >= self.deadline);
-                    tracked.refusal = result.err().map(|cause| earlier.unwrap_or_else(|| cause.to_string()));
+                    tracked.refusal = match (result, tracked.refusal.take()) {
+                        (Ok(()), _) => None,
+                        (Err(_), Some(earlier)) if now >= self.deadline => Some(earlier),
+                        (Err(cause), _) => Some(cause.to_string()),
+                    };
                     tracked.asked = Some(removal.method);
                     if tracked.is_removed {
                         self.terminating_since.entry(removal.uid).or_insert(now);
@@ -248,10 +251,14 @@ impl Drain {
         if now + pause < self.deadline {
             return Action::Observe(pause);
         }
+
         // The deadline cuts the last request short, which says nothing about the API.
         let is_broken = self.last_success.is_none() || self.failures.len() > 1;
-        let cause = || self.failures.first().cloned().unwrap_or_else(|| "the time is over".to_owned());
-        Action::Finish(self.outcome(is_broken.then(cause)))
+        if !is_broken {
+            return Action::Finish(self.outcome(None));
+        }
+        let cause = self.failures.first().cloned().unwrap_or_else(|| "the time is over".to_owned());
+        Action::Finish(self.outcome(Some(cause)))
     }
 
     fn failed(&mut self, now: Duration, cause: String) -> Action {
@@ -328,12 +335,16 @@ impl Drain {
             self.terminating_since.entry(uid).or_insert(now);
         }
 
-        let running = self.residents().filter(|pod| !pod.is_terminating());
-        let running: BTreeMap<String, Pod> = running.map(|pod| (pod.metadata.uid.clone(), pod.clone())).collect();
+        let running: BTreeMap<String, Pod> = self
+            .residents()
+            .filter(|pod| !pod.is_terminating())
+            .map(|pod| (pod.metadata.uid.clone(), pod.clone()))
+            .collect();
         self.tracked.retain(|uid, tracked| {
             tracked.is_removed |= !running.contains_key(uid);
             running.contains_key(uid) || tracked.asked.is_some_and(|method| method != Method::DryRun)
         });
+
         for (uid, pod) in running {
             match self.tracked.get_mut(&uid) {
                 Some(tracked) => tracked.pod = pod,
@@ -389,16 +400,16 @@ impl Drain {
     fn extend(&mut self, now: Duration) {
         let is_late = now + POLL_INTERVAL >= self.within;
         let is_awaited = |pod: &&Pod| is_late || pod.is_controlled_by("StatefulSet");
-        // A pod may also be Terminating because of a finalizer, or of a kubelet that hangs.
-        let is_stopping = |pod: &Pod| {
-            let time = pod.grace_period().min(MAX_GRACE_PERIOD) + KILL_REPORT_TIMEOUT;
-            let since = self.terminating_since.get(&pod.metadata.uid);
-            pod.has_running_container() && since.is_some_and(|since| now < *since + time)
-        };
-
-        if self.residents().filter(is_awaited).any(is_stopping) {
+        if self.residents().filter(is_awaited).any(|pod| self.is_stopping(pod, now)) {
             self.deadline = self.deadline.max(now + REPLACEMENT_TIMEOUT).min(self.limit);
         }
+    }
+
+    /// Whether `pod` is using its grace period. It may also be Terminating because of a finalizer, or a hung kubelet.
+    fn is_stopping(&self, pod: &Pod, now: Duration) -> bool {
+        let time = pod.grace_period().min(MAX_GRACE_PERIOD) + KILL_REPORT_TIMEOUT;
+        let since = self.terminating_since.get(&pod.metadata.uid);
+        pod.has_running_container() && since.is_some_and(|since| now < *since + time)
     }
 
     /// Judges each pod that has not been removed. Returns the verdicts by uid.
@@ -457,7 +468,9 @@ impl Drain {
                 return stay(Obstacle::LocalVolume(claim.name));
             }
             nodes.retain(|node| placement::admits(&volume.node_affinity, node));
-            obstacle = obstacle.or_else(|| nodes.is_empty().then_some(Obstacle::LocalVolume(claim.name)));
+            if obstacle.is_none() && nodes.is_empty() {
+                obstacle = Some(Obstacle::LocalVolume(claim.name));
+            }
         }
 
         match nodes.into_iter().find(|node| placement::fits(pod, node, placed)) {
@@ -494,13 +507,19 @@ impl Drain {
         new.sort_by_key(|pod| !runs(pod));
         let mut removed: Vec<&Tracked> = self.removed().collect();
         removed.sort_by_key(|tracked| tracked.verdict != Verdict::Move);
-        let mut fate = |tracked: &Tracked| match new.iter().position(|pod| pod.is_sibling(&tracked.pod)) {
-            Some(at) if runs(new.remove(at)) => Fate::Moved,
-            Some(_) => Fate::Starting,
-            None if self.view.has_all_pods => Fate::Waiting,
-            None => Fate::Evicted,
-        };
-        removed.into_iter().map(|tracked| (tracked, fate(tracked))).collect()
+
+        let mut fates = Vec::new();
+        for tracked in removed {
+            let replacement = new.iter().position(|pod| pod.is_sibling(&tracked.pod)).map(|at| new.remove(at));
+            let fate = match replacement {
+                Some(pod) if runs(pod) => Fate::Moved,
+                Some(_) => Fate::Starting,
+                None if self.view.has_all_pods => Fate::Waiting,
+                None => Fate::Evicted,
+            };
+            fates.push((tracked, fate));
+        }
+        fates
     }
 
     /// Whether a replacement is still expected. If this node is the only server, nothing schedules a pod or adds it to

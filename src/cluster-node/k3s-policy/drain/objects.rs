@@ -344,6 +344,12 @@ fn is_ready(conditions: &[Condition]) -> bool {
     conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
 }
 
+/// Whether `volume` is writable and outlives its pod. Host paths are not considered.
+fn holds_data(volume: &PodVolume) -> bool {
+    volume.persistent_volume_claim.as_ref().is_some_and(|source| !source.read_only)
+        || volume.other.iter().any(|(kind, source)| !source.read_only && !GENERATED_VOLUMES.contains(&kind.as_str()))
+}
+
 impl Metadata {
     /// `NAMESPACE/NAME`.
     pub(crate) fn qualified_name(&self) -> String {
@@ -478,10 +484,6 @@ impl Pod {
 
     /// Whether it can write to a volume that outlives it. A type that is not known counts as such a volume.
     pub(crate) fn has_data(&self) -> bool {
-        let holds_data = |volume: &PodVolume| {
-            volume.persistent_volume_claim.as_ref().is_some_and(|source| !source.read_only)
-                || volume.other.iter().any(|(kind, source)| !source.read_only && !GENERATED_VOLUMES.contains(&&**kind))
-        };
         self.writable_host_path().is_some() || self.spec.volumes.iter().any(|it| holds_data(it) && self.may_write(it))
     }
 

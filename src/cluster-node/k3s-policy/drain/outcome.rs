@@ -73,7 +73,9 @@ impl Outcome {
         }
 
         let mut by_fate: BTreeMap<&Fate, Vec<String>> = BTreeMap::new();
-        self.pods.iter().for_each(|(name, fate)| by_fate.entry(fate).or_default().push(name.clone()));
+        for (name, fate) in &self.pods {
+            by_fate.entry(fate).or_default().push(name.clone());
+        }
         let mut parts: Vec<String> = self.error.iter().cloned().collect();
         parts.extend(by_fate.iter().rev().map(|(fate, pods)| format!("{}: {}", heading(fate), names(pods))));
 
@@ -82,8 +84,11 @@ impl Outcome {
             ("lost their emptyDir or ephemeral volumes", &self.scratch),
             ("still ending here", &self.terminating),
         ];
-        let lists = lists.into_iter().filter(|(_, pods)| !pods.is_empty());
-        parts.extend(lists.map(|(heading, pods)| format!("{heading}: {}", names(pods))));
+        for (heading, pods) in lists {
+            if !pods.is_empty() {
+                parts.push(format!("{heading}: {}", names(pods)));
+            }
+        }
 
         let text = match (self.is_complete(), parts.is_empty()) {
             (_, true) => format!("{node} has no pods to move"),

@@ -44,13 +44,15 @@ fn has_labels(labels: &Map, wanted: &Map) -> bool {
 
 /// Whether the node affinity of a pod or a volume allows `node`.
 pub(crate) fn admits(affinity: &NodeAffinity, node: &Node) -> bool {
-    // A term without requirements matches no node. The only field that a term may name is the node's name.
-    let matches = |term: &NodeTerm| {
-        !(term.match_expressions.is_empty() && term.match_fields.is_empty())
-            && term.match_expressions.iter().all(|it| holds(it, node.metadata.labels.get(&it.key)))
-            && term.match_fields.iter().all(|it| holds(it, Some(&node.metadata.name)))
-    };
-    affinity.required.as_ref().is_none_or(|selector| selector.node_selector_terms.iter().any(matches))
+    let Some(selector) = &affinity.required else { return true };
+    selector.node_selector_terms.iter().any(|term| term_matches(term, node))
+}
+
+/// A term without requirements matches no node. The only field that a term may name is the node's name.
+fn term_matches(term: &NodeTerm, node: &Node) -> bool {
+    !(term.match_expressions.is_empty() && term.match_fields.is_empty())
+        && term.match_expressions.iter().all(|it| holds(it, node.metadata.labels.get(&it.key)))
+        && term.match_fields.iter().all(|it| holds(it, Some(&node.metadata.name)))
 }
 
 fn holds(requirement: &Requirement, value: Option<&String>) -> bool {
@@ -113,28 +115,30 @@ pub(crate) fn thousandths(quantity: &str) -> u128 {
 }
 
 fn meets_pod_affinity(pod: &Pod, node: &Node, placed: &[Placed<'_>]) -> bool {
-    let is_near = |term: &PodTerm, other: &Node| {
-        let domain = node.metadata.labels.get(&term.topology_key);
-        domain.is_some() && domain == other.metadata.labels.get(&term.topology_key)
-    };
-    let repels = |owner: &Pod, other: &Pod, at: &Node| {
-        owner
-            .spec
-            .affinity
-            .pod_anti_affinity
-            .required
-            .iter()
-            .any(|term| is_near(term, at) && selects(term, owner, other))
-    };
+    let is_repelled = placed.iter().any(|(other, at)| repels(pod, other, node, at) || repels(other, pod, node, at));
+    !is_repelled && pod.spec.affinity.pod_affinity.required.iter().all(|term| meets_term(term, pod, node, placed))
+}
 
-    let is_met = |term: &PodTerm| {
-        let mut partners = placed.iter().filter(|(other, _)| selects(term, pod, other)).peekable();
-        // The first pod of a group that selects itself may run anywhere.
-        if partners.peek().is_none() { selects(term, pod, pod) } else { partners.any(|(_, at)| is_near(term, at)) }
-    };
+/// Whether both nodes are in the same topology domain of `term`.
+fn is_near(term: &PodTerm, node: &Node, other: &Node) -> bool {
+    let domain = node.metadata.labels.get(&term.topology_key);
+    domain.is_some() && domain == other.metadata.labels.get(&term.topology_key)
+}
 
-    !placed.iter().any(|(other, at)| repels(pod, other, at) || repels(other, pod, at))
-        && pod.spec.affinity.pod_affinity.required.iter().all(is_met)
+/// Whether the anti-affinity of `owner` forbids that it and `other` run on these two nodes.
+fn repels(owner: &Pod, other: &Pod, node: &Node, other_node: &Node) -> bool {
+    let terms = &owner.spec.affinity.pod_anti_affinity.required;
+    terms.iter().any(|term| is_near(term, node, other_node) && selects(term, owner, other))
+}
+
+/// Whether `node` satisfies one term of the affinity of `pod`.
+fn meets_term(term: &PodTerm, pod: &Pod, node: &Node, placed: &[Placed<'_>]) -> bool {
+    let mut partners = placed.iter().filter(|(other, _)| selects(term, pod, other)).peekable();
+    // The first pod of a group that selects itself may run anywhere.
+    if partners.peek().is_none() {
+        return selects(term, pod, pod);
+    }
+    partners.any(|(_, at)| is_near(term, node, at))
 }
 
 /// Whether a term of the pod `owner` selects `other`. A selector of namespaces is taken to match all of them.
@@ -174,6 +178,7 @@ mod tests {
     fn taints_need_a_toleration() {
         let taint = |effect: &str| node(&json!([{"key": "gpu", "value": "a", "effect": effect}]));
         assert!(fits(&pod("web", &json!({})), &taint("PreferNoSchedule"), &[]));
+
         for (toleration, expected) in [
             (json!({"key": "other", "operator": "Exists"}), false),
             (json!({"key": "gpu", "value": "b"}), false),

@@ -171,11 +171,15 @@ pub fn cordon(node: &Node, by: Cordoner) -> Request {
 
 /// Removes the annotations of a drain, and with `uncordon` also the cordon; `None` if there is nothing to remove.
 pub fn release(node: &Node, uncordon: bool) -> Option<Request> {
-    let all = [Cordoner::Itself, Cordoner::Coordinator];
-    let metadata = json!({"annotations": {all[0].annotation(): null, all[1].annotation(): null}});
+    let is_marked = Cordoner::Itself.has_marked(node) || Cordoner::Coordinator.has_marked(node);
+    if !uncordon && !is_marked {
+        return None;
+    }
+
+    let [own, coordinator] = [Cordoner::Itself, Cordoner::Coordinator].map(Cordoner::annotation);
+    let metadata = json!({"annotations": {own: null, coordinator: null}});
     let spec = if uncordon { json!({"unschedulable": null}) } else { json!({}) };
-    (uncordon || all.iter().any(|by| by.has_marked(node)))
-        .then(|| patch_node(node, json!({"metadata": metadata, "spec": spec})))
+    Some(patch_node(node, json!({"metadata": metadata, "spec": spec})))
 }
 
 /// Evicts or deletes a pod of `node`.
@@ -229,6 +233,7 @@ mod tests {
             assert_eq!(is_cordoned_by_drain(&node, has_marker), expected, "{annotation} {manager} {has_marker}");
         }
         assert!(!is_cordoned_by_drain(&Node::default(), true));
+
         assert_eq!(release(&cordoned("other", "kubectl"), false), None);
         let request = release(&cordoned("clusteros-drain", "kubectl"), false).unwrap();
         assert_eq!(request.body.unwrap()["spec"], json!({}));

@@ -18,7 +18,7 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The facts about `node` on which a removal decides.
 pub fn registration(node: &Node, now: UnixTime) -> Registration {
-    // The server that has noted the deletion may have a clock that is ahead.
+    // The server that has recorded the deletion may have a clock that is ahead.
     let is_overdue = |time: UnixTime| now.since(time).max(time.since(now)) > DELETION_TIMEOUT;
     let deleted = node.metadata.deletion_timestamp.as_deref();
     Registration {
@@ -60,20 +60,26 @@ pub fn volumes() -> Request {
 
 /// The `volumes` and the host paths whose data is on the nodes `leaving`, which run `pods`.
 pub fn lost_volumes(volumes: &[Volume], leaving: &[&Node], staying: &[&Node], pods: &[Pod]) -> Vec<LocalVolume> {
-    let lost = |Volume { metadata, spec }: &Volume| {
-        let fits = |nodes: &[&Node]| nodes.iter().any(|node| admits(&spec.node_affinity, node));
-        let claim = spec.claim_ref.as_ref().map(|claim| format!("{}/{}", claim.namespace, claim.name));
-        let path = spec.host_path.as_ref().or(spec.local.as_ref()).map(|source| source.path.clone());
-        // A hostPath volume need not name its node. Its data is where its pod runs.
-        let mut claims = pods.iter().flat_map(Pod::claims).map(|claim| format!("{}/{}", claim.namespace, claim.name));
-        let is_used = path.is_some() && claims.any(|used| Some(used) == claim);
-        (is_used || fits(leaving) && !fits(staying)).then(|| LocalVolume { name: metadata.name.clone(), claim, path })
-    };
+    let lost = volumes.iter().filter_map(|volume| lost_volume(volume, leaving, staying, pods));
     let directories = pods.iter().filter(|pod| !pod.belongs_to_node() && !pod.is_finished()).filter_map(|pod| {
         let path = Some(pod.writable_host_path()?.to_owned());
         Some(LocalVolume { name: format!("hostPath of {}", pod.name()), claim: None, path })
     });
-    volumes.iter().filter_map(lost).chain(directories).collect()
+    lost.chain(directories).collect()
+}
+
+/// `None` unless the data of `volume` is on one of the nodes `leaving`, which run `pods`.
+fn lost_volume(volume: &Volume, leaving: &[&Node], staying: &[&Node], pods: &[Pod]) -> Option<LocalVolume> {
+    let Volume { metadata, spec } = volume;
+    let fits = |nodes: &[&Node]| nodes.iter().any(|node| admits(&spec.node_affinity, node));
+    let claim = spec.claim_ref.as_ref().map(|claim| format!("{}/{}", claim.namespace, claim.name));
+    let path = spec.host_path.as_ref().or(spec.local.as_ref()).map(|source| source.path.clone());
+
+    // A hostPath volume need not name its node. Its data is where its pod runs.
+    let mut claims = pods.iter().flat_map(Pod::claims).map(|claim| format!("{}/{}", claim.namespace, claim.name));
+    let is_used = path.is_some() && claims.any(|used| Some(used) == claim);
+    let is_lost = is_used || fits(leaving) && !fits(staying);
+    is_lost.then(|| LocalVolume { name: metadata.name.clone(), claim, path })
 }
 
 #[cfg(test)]

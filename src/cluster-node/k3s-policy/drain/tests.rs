@@ -168,7 +168,8 @@ impl World {
         let number = self.pods[uid].app;
         let now = self.now;
         let app = self.apps[number];
-        assert!(self.pods[uid].node == Some(0) && self.pods[uid].gone_at.is_none(), "{removal:?} in {self:?}");
+        assert_eq!(self.pods[uid].node, Some(0), "{removal:?} in {self:?}");
+        assert!(self.pods[uid].gone_at.is_none(), "{removal:?} in {self:?}");
         assert_eq!(self.nodes[0], State::Cordoned);
 
         if removal.method != Method::Delete && app.min_available > 0 && self.serving(number) <= app.min_available {
@@ -185,7 +186,7 @@ impl World {
         self.deletions += usize::from(removal.method == Method::Delete);
         self.pods[uid].gone_at =
             Some(now + app.stop_time.min(removal.grace_period.map_or(u64::MAX, |it| it.as_secs())));
-        let node = target.filter(|_| matches!(app.kind, Kind::Plain | Kind::Stateful | Kind::SharedClaim));
+        let node = if matches!(app.kind, Kind::Plain | Kind::Stateful | Kind::SharedClaim) { target } else { None };
         self.pods.push(Pod { app: number, node, ready_at: now + app.start_time, gone_at: None });
 
         if self.serving(number) == 0 {
@@ -280,7 +281,8 @@ fn each_pod_is_named_with_its_fate() {
          left here (no controller): 1/1; left here (local volume local): 4/4; left here (local volume /data): 3/3; \
          evicted, and waiting for a node: 7/7; moved: 0/0, 5/5; lost their emptyDir or ephemeral volumes: 5/5"
     );
-    assert!(outcome.allows_reboot() && !outcome.is_complete());
+    assert!(outcome.allows_reboot(), "{outcome:?}");
+    assert!(!outcome.is_complete(), "{outcome:?}");
 }
 
 #[test]
@@ -296,8 +298,10 @@ fn before_a_stop_the_drain_waits_for_a_pod_in_its_grace_period() {
     ] {
         let mut world = World::new(&[State::Up], &[(App { min_available, stop_time, ..app(kind) }, &[0])]);
         let outcome = world.drain(purpose);
+
         assert_eq!(outcome.text("a").split("; deleted").next(), Some("drained a; moved: 0/0"), "{world:?}");
-        assert!(world.pods[0].gone_at == Some(end) && (end..end + 5).contains(&world.now), "{world:?}");
+        assert_eq!(world.pods[0].gone_at, Some(end), "{world:?}");
+        assert!((end..end + 5).contains(&world.now), "{world:?}");
     }
 }
 
@@ -310,6 +314,7 @@ fn nothing_else_prolongs_a_drain() {
         world.now
     };
     let slow = App { stop_time: 500, ..app(Kind::Plain) };
+
     assert_eq!(end(Purpose::Shutdown, app(Kind::Stateful), |_| ()), 4);
     assert_eq!(end(Purpose::Shutdown, App { min_available: 1, start_time: 999, ..app(Kind::Plain) }, |_| ()), 42);
     assert_eq!(end(Purpose::Maintenance, slow, |_| ()), 42);
@@ -323,10 +328,12 @@ fn nothing_else_prolongs_a_drain() {
 fn the_drain_of_a_cancelled_removal_does_not_cordon_again() {
     let mut world = World::new(&[State::Up], &[(app(Kind::Plain), &[0])]);
     let (mut drain, _) = Drain::start("a", Purpose::Removal, Duration::from_secs(45), Duration::ZERO);
+
     let actions = [State::Up, State::Cordoned, State::Up].map(|state| {
         world.nodes[0] = state;
         drain.handle(Duration::ZERO, Event::Observed(Ok(world.view())))
     });
+
     assert!(matches!(actions, [Action::Cordon(_), Action::Remove(..), Action::Finish(it)] if !it.allows_reboot()));
 }
 
@@ -336,8 +343,10 @@ fn no_pod_is_evicted_without_another_node() {
         let outcome = World::new(&[state], &[(app(Kind::Plain), &[0, 1])]).drain(Purpose::Shutdown);
         assert_eq!(fates(&outcome), [Fate::Stays(Obstacle::NoOtherNode)]);
     }
+
     let mut alone = World::new(&[], &[(app(Kind::Plain), &[0])]);
-    assert!(alone.drain(Purpose::Upgrade).is_alone && alone.nodes == [State::Up]);
+    assert!(alone.drain(Purpose::Upgrade).is_alone);
+    assert_eq!(alone.nodes, [State::Up]);
 }
 
 #[test]
@@ -359,7 +368,8 @@ fn the_deadline_does_not_hide_the_refusal_of_a_budget() {
     let mut world = World::new(&[State::Up], &[(App { min_available: 1, ..app(Kind::Plain) }, &[0])]);
     world.outage = 43..44;
     let text = world.drain(Purpose::Removal).text("a");
-    assert!(world.now == 43 && text.contains(BUDGET_REFUSAL), "{text}");
+    assert_eq!(world.now, 43, "{text}");
+    assert!(text.contains(BUDGET_REFUSAL), "{text}");
 }
 
 #[test]
@@ -384,11 +394,14 @@ fn only_a_shutdown_overrides_a_budget() {
     let world = |kind| World::new(&[State::Up], &[(App { min_available: 1, ..app(kind) }, &[0])]);
     let blocked = [Fate::Blocked(BUDGET_REFUSAL.to_owned())];
     assert_eq!(fates(&world(Kind::Plain).drain(Purpose::Maintenance)), blocked);
+
     // The reboot would also end a pod that cannot move.
     for kind in [Kind::Plain, Kind::LocalClaim] {
         let outcome = world(kind).drain(Purpose::Upgrade);
-        assert!(fates(&outcome) == blocked && !outcome.allows_reboot());
+        assert_eq!(fates(&outcome), blocked);
+        assert!(!outcome.allows_reboot(), "{outcome:?}");
     }
+
     let outcome = world(Kind::Plain).drain(Purpose::Shutdown);
     assert_eq!(outcome.text("a"), "drained a; moved: 0/0; deleted, because their eviction was refused to the end: 0/0");
 }
@@ -479,5 +492,6 @@ fn random_drains_keep_their_promises() {
         failed += usize::from(outcome.error.is_some());
     }
 
-    assert!(moved > 20 && failed > 20, "{moved} {failed}");
+    assert!(moved > 20, "{moved}");
+    assert!(failed > 20, "{failed}");
 }

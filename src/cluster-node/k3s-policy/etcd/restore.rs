@@ -9,6 +9,7 @@
 
 use std::fmt::{self, Display, Formatter};
 use std::net::Ipv4Addr;
+use std::num::ParseIntError;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -67,14 +68,10 @@ impl Mark {
     }
 
     pub fn parse(tag: &str) -> Option<Mark> {
-        let id = |text: &str| match text {
-            "" => Some(None),
-            text => u32::from_str_radix(text, 16).ok().map(|id| Some(ClusterId(id))),
-        };
         let mut parts = tag.split('.');
         // The limit leaves space for later epochs.
         let epoch = u64::from_str_radix(parts.next()?, 16).ok().filter(|epoch| *epoch < 1 << 56)?;
-        Some(Mark { epoch: Epoch(epoch), before: id(parts.next()?)?, after: id(parts.next()?)? })
+        Some(Mark { epoch: Epoch(epoch), before: parse_id(parts.next()?).ok()?, after: parse_id(parts.next()?).ok()? })
     }
 
     /// Whether the restore replaces the data of this cluster. A server that returns from an earlier cluster of the same
@@ -82,6 +79,14 @@ impl Mark {
     fn replaces(&self, cluster: ClusterId) -> bool {
         [self.before, self.after].contains(&Some(cluster))
     }
+}
+
+/// Parses one cluster id of a tag. An empty text means that the mark has none.
+fn parse_id(text: &str) -> Result<Option<ClusterId>, ParseIntError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(ClusterId(u32::from_str_radix(text, 16)?)))
 }
 
 /// The data that a restore continues with.
@@ -200,11 +205,21 @@ impl View {
     /// The latest restore that this node has yet to follow, and a server that announces it.
     fn newer(&self) -> Option<(&Server, Mark)> {
         let marks = self.servers.iter().filter_map(|server| Some((server, server.mark?)));
-        let is_due = |mark: &Mark| {
-            let is_new = Some(mark.epoch) > self.current() && Some(mark.epoch) >= self.history.awaited;
-            is_new && self.cluster.is_none_or(|cluster| mark.replaces(cluster))
-        };
-        marks.filter(|(_, mark)| is_due(mark)).max_by_key(|(_, mark)| (mark.epoch, mark.after.is_some()))
+        marks.filter(|(_, mark)| self.must_follow(mark)).max_by_key(|(_, mark)| (mark.epoch, mark.after.is_some()))
+    }
+
+    /// Whether `mark` is a later restore of this node's cluster.
+    fn must_follow(&self, mark: &Mark) -> bool {
+        let is_new = Some(mark.epoch) > self.current() && Some(mark.epoch) >= self.history.awaited;
+        is_new && self.cluster.is_none_or(|cluster| mark.replaces(cluster))
+    }
+
+    /// Whether `server` announces the completed restore of another cluster.
+    fn has_foreign_restore(&self, server: &Server) -> bool {
+        match (server.mark, self.cluster) {
+            (Some(mark), Some(cluster)) => mark.after.is_some() && !mark.replaces(cluster),
+            _ => false,
+        }
     }
 
     /// The next step of this server.
@@ -235,6 +250,7 @@ impl View {
         if let Some(cause) = intent.failures.get(usize::from(MAX_FAILURES) - 1) {
             return Step::GiveUp(cause.clone());
         }
+
         let mut others: Vec<_> = self.servers.iter().map(|server| server.address).collect();
         others.extend(&intent.servers);
         others.sort_unstable();
@@ -267,17 +283,12 @@ impl View {
                 Some(format!("k3s waits for the restored etcd on {}; see 'initctl status k3s' there", server.name))
             }
             (Step::Start, _) => {
-                let foreign = |server: &&Server| {
-                    let mark = server.mark.filter(|mark| mark.after.is_some());
-                    mark.zip(self.cluster).is_some_and(|(mark, cluster)| !mark.replaces(cluster))
-                };
-                self.servers.iter().find(foreign).map(|server| {
-                    format!(
-                        "{} has restored another Kubernetes cluster than that of this server; to keep only that one, \
-                         stop k3s here, move /var/lib/rancher/k3s/server away, and start k3s",
-                        server.name
-                    )
-                })
+                let server = self.servers.iter().find(|server| self.has_foreign_restore(server))?;
+                Some(format!(
+                    "{} has restored another Kubernetes cluster than that of this server; to keep only that one, \
+                     stop k3s here, move /var/lib/rancher/k3s/server away, and start k3s",
+                    server.name
+                ))
             }
             _ => None,
         }
@@ -393,10 +404,12 @@ mod tests {
         let first = Epoch::new(1_800_000_000, u16::MAX, [].into_iter());
         assert!(Epoch::new(1_800_000_001, 0, [].into_iter()) > first);
         assert!(Epoch::new(5, 0, [first].into_iter()) > first);
+
         for mark in [done(first.0), pending(1), Mark { before: None, ..done(2) }] {
             assert_eq!(Mark::parse(&mark.tag()), Some(mark));
             assert!(mark.tag().len() < 32);
         }
+
         for tag in ["", "1", "1.2", "x..", "1.x.", "ffffffffffffffff.1.1"] {
             assert_eq!(Mark::parse(tag), None, "{tag}");
         }
@@ -408,6 +421,7 @@ mod tests {
         let others = vec![address(1), address(2), address(9)];
         assert_eq!((own.step(), own.announcement()), (Step::SetAside(others.clone()), Some(pending(5))));
         assert_eq!(own.interruption(), Some(Epoch(5)));
+
         own.intent = Some(Intent { is_set_aside: true, failures: vec!["first".into()], ..intent(5) });
         assert_eq!(own.step(), Step::Reset(others));
 
@@ -440,9 +454,11 @@ mod tests {
         assert_eq!(own.step(), Step::Await(Epoch(5)));
         own.history.awaited = Some(Epoch(5));
         assert_eq!(own.step(), Step::Follow(own.servers[1].clone(), done(5)));
+
         // After a power cut the old etcd stays stopped, and an earlier restore is not followed.
         own.servers.pop();
-        assert!(matches!(own.step(), Step::Hold(_)) && own.warning().is_some());
+        assert!(matches!(own.step(), Step::Hold(_)));
+        assert!(own.warning().is_some());
         assert!(matches!(View { intent: Some(intent(6)), ..own }.step(), Step::SetAside(_)));
     }
 
@@ -452,6 +468,7 @@ mod tests {
         let foreign = step(OTHER, OTHER, OURS);
         assert_eq!((foreign.step(), foreign.interruption()), (Step::Start, None));
         assert!(foreign.warning().is_some_and(|text| text.starts_with("node1 has restored another")));
+
         // A rebuilt cluster gets an old snapshot; a server with a new disk gets ours; this server has no data.
         for own in [step(OURS, OTHER, OURS), step(None, OURS, OURS), step(OTHER, OTHER, None)] {
             assert_eq!(own.step(), Step::Await(Epoch(5)));
@@ -473,6 +490,7 @@ mod tests {
         for marks in [&[][..], &[None], &[Some(pending(5))], &[Some(done(5)), None], &[Some(done(5)), Some(done(4))]] {
             assert_eq!(view(marks).completed(), None);
         }
+
         let mut own = view(&[Some(done(5)), Some(done(5))]);
         assert_eq!(own.completed(), Some(done(5)));
         own.history.current = Some(done(5));
@@ -494,6 +512,7 @@ mod tests {
         for text in [made_up, r#"{"members":[]}"#, "{}", "starting"] {
             assert_eq!(Members::parse(text), None, "{text}");
         }
+
         let members = Members::parse(
             r#"{"members":[{"ID":18446744073709551615,"name":"node1-aa","peerURLs":["https://10.42.0.11:2380"]},
                 {"ID":2,"peerURLs":["https://10.42.0.2:2380"],"isLearner":true}]}"#,

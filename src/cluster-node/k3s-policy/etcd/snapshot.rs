@@ -61,8 +61,10 @@ impl Verifier {
         self.head.extend(piece.iter().take(MAGIC_OFFSET + MAGIC.len() - self.head.len()));
         self.tail.extend_from_slice(piece);
         self.has_key = self.has_key || self.tail.windows(self.key.len()).any(|part| part == self.key);
+
         let rest = self.tail.split_off(self.tail.len().saturating_sub(HASH_BYTES));
-        self.hash.update(std::mem::replace(&mut self.tail, rest));
+        self.hash.update(&self.tail);
+        self.tail = rest;
     }
 
     /// The result after the last piece.
@@ -106,7 +108,9 @@ mod tests {
         ] {
             for size in [1, 7, 4096] {
                 let mut verifier = Verifier::new(&Token::parse(token).ok().unwrap());
-                file.chunks(size).for_each(|piece| verifier.update(piece));
+                for piece in file.chunks(size) {
+                    verifier.update(piece);
+                }
                 assert_eq!(verifier.finish(), result);
             }
         }

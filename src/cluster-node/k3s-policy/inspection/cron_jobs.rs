@@ -10,7 +10,11 @@ pub(super) fn is_suspect(cron: &Workload) -> bool {
 
 /// Why the last finished run has failed. That counts while the next one runs.
 pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
-    let Workload { metadata, spec, status, .. } = Some(cron).filter(|cron| is_suspect(cron))?;
+    if !is_suspect(cron) {
+        return None;
+    }
+
+    let Workload { metadata, spec, status, .. } = cron;
     let own = jobs.iter().filter(|job| job.metadata.owner_references.iter().any(|owner| owner.uid == metadata.uid));
     let recent = own.filter(|job| Some(&job.metadata.creation_timestamp) >= status.last_successful_time.as_ref());
     let last = recent.filter_map(|job| Some((job, end(job)?))).max_by_key(|(job, _)| &job.metadata.creation_timestamp);

@@ -1,4 +1,4 @@
-//! Chooses the pods that a look reads. The API cannot select those that are not ready, and the list of all is large.
+//! Chooses the pods to inspect. The API cannot select those that are not ready, and the list of all is large.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,22 +21,20 @@ pub enum Selection {
     Node(String),
 }
 
-/// The pods that need a look.
+/// The pods that the next inspection reads.
 pub type Focus = BTreeSet<Selection>;
 
 /// A few requests whose answers contain the pods of `focus`. Each selection contributes the label that the fewest
 /// `workloads` share, and labels with one key share a request.
 pub fn requests(focus: &Focus, workloads: &[Workload]) -> Vec<Request> {
-    let users = |(key, value): &(&String, &String)| {
-        workloads.iter().filter(|it| it.spec.selector.match_labels.get(*key) == Some(*value)).count()
-    };
     let mut all = Vec::new();
     let mut values = BTreeMap::<&str, Vec<&str>>::new();
     for selection in focus {
         match selection {
             Selection::Node(name) => all.push(requests::pods_of(name)),
             Selection::Labelled(namespace, labels) => {
-                match labels.iter().filter(|it| !it.1.is_empty()).min_by_key(users) {
+                let usable = labels.iter().filter(|(_, value)| !value.is_empty());
+                match usable.min_by_key(|(key, value)| count_users(workloads, key, value)) {
                     Some((key, value)) => values.entry(key).or_default().push(value),
                     None => all.push(Request::get(format!("/api/v1/namespaces/{namespace}/pods"))),
                 }
@@ -48,4 +46,9 @@ pub fn requests(focus: &Focus, workloads: &[Workload]) -> Vec<Request> {
         all.push(Request::get(format!("/api/v1/pods?labelSelector={key}+in+({})", values.join(","))));
     }
     if all.len() > MAX_REQUESTS || focus.len() > MAX_SELECTIONS { vec![requests::pods()] } else { all }
+}
+
+/// The number of workloads whose selector has this label.
+fn count_users(workloads: &[Workload], key: &str, value: &str) -> usize {
+    workloads.iter().filter(|it| it.spec.selector.match_labels.get(key).is_some_and(|found| found == value)).count()
 }

@@ -68,14 +68,19 @@ impl HelmJobs {
 
     /// The revisions that have failed since the deployed one. Helm keeps earlier failures too.
     fn failed_revisions(&self, job: &Job) -> usize {
-        let revisions = |status: &'static str| {
-            let labels = self.releases.iter().map(|release| &release.metadata.labels);
-            let own = labels.filter(|it| it.get("name").map(String::as_str) == chart(job));
-            own.filter(move |it| it.get("status").is_some_and(|it| it == status))
-                .filter_map(|it| it.get("version")?.parse::<u64>().ok())
-        };
-        let deployed = revisions("deployed").max();
-        revisions("failed").filter(|version| Some(*version) > deployed).count()
+        let deployed = self.revisions(job, "deployed").into_iter().max();
+        self.revisions(job, "failed").into_iter().filter(|version| Some(*version) > deployed).count()
+    }
+
+    /// The revisions of the Job's release that have this status.
+    fn revisions(&self, job: &Job, status: &str) -> Vec<u64> {
+        self.releases
+            .iter()
+            .map(|release| &release.metadata.labels)
+            .filter(|labels| labels.get("name").map(String::as_str) == chart(job))
+            .filter(|labels| labels.get("status").is_some_and(|it| it == status))
+            .filter_map(|labels| labels.get("version")?.parse::<u64>().ok())
+            .collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The Lease of the server that looks at the cluster. Its renewal also shows whether etcd takes writes.
+//! The Lease of the server that inspects the cluster. Its renewal also shows whether etcd takes writes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

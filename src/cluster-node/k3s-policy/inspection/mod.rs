@@ -1,4 +1,4 @@
-//! The periodic look at the cluster: which server takes it, which pods it reads, and what is wrong with a workload.
+//! The periodic inspection of the cluster: which server runs it, which pods it reads, and which workloads are faulty.
 
 mod cron_jobs;
 pub mod focus;
@@ -13,12 +13,12 @@ use std::time::Duration;
 
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The interval between looks if `alerts.after` is `after`.
+/// The interval between inspections if `alerts.after` is `after`.
 pub fn interval(after: Duration) -> Duration {
     (after / 5).min(MAX_INTERVAL)
 }
 
-/// How long the result of a look counts. It outlasts one failed look, and is at most half of `after`.
+/// How long a result is valid. It outlasts one failed inspection, and is at most half of `after`.
 pub fn validity(after: Duration) -> Duration {
     interval(after) * 5 / 2
 }

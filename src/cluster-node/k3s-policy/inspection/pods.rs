@@ -11,7 +11,7 @@ const LONG_RUN: Duration = Duration::from_secs(600);
 /// A crash loop has ended when the container has run for twice its previous run, plus this time.
 const MARGIN: Duration = Duration::from_secs(30);
 
-/// The time of a look.
+/// The time of an inspection.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     /// In whole seconds, like the times of the API.
@@ -42,8 +42,10 @@ pub(super) fn crash_loop(pod: &Pod, moment: Moment) -> Option<Cause> {
     unfinished.chain(&pod.status.container_statuses).find_map(|container| {
         // A reboot leaves the reason `Unknown`.
         let end = container.last_state.terminated.as_ref().filter(|end| end.reason != "Unknown")?;
-        let run = moment.since(end.started_at.as_deref()).zip(moment.since(end.finished_at.as_deref()));
-        let run = run.map_or(Duration::ZERO, |(started, finished)| started.saturating_sub(finished));
+        let run = match (moment.since(end.started_at.as_deref()), moment.since(end.finished_at.as_deref())) {
+            (Some(started), Some(finished)) => started.saturating_sub(finished),
+            _ => Duration::ZERO,
+        };
 
         // The limit keeps the wait for the proof from becoming an alert by itself.
         let limit = Duration::from_secs(moment.after.as_secs() / 2).max(MARGIN.saturating_mul(2));
@@ -60,7 +62,7 @@ pub(super) fn crash_loop(pod: &Pod, moment: Moment) -> Option<Cause> {
     })
 }
 
-/// Whether a ready pod has finished its start so lately that this may be the first look since.
+/// Whether a ready pod has finished its start so recently that this may be the first inspection since.
 pub(super) fn has_just_started(pod: &Pod, moment: Moment) -> bool {
     let ready = pod.status.conditions.iter().find(|condition| condition.kind == "Ready");
     let ready_for = ready.and_then(|it| moment.since(it.last_transition_time.as_deref()));

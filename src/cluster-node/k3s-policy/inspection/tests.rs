@@ -67,6 +67,7 @@ fn a_crash_loop_counts_while_the_pod_is_ready() {
         container["restartCount"] = json!(restarts);
         container["lastState"] =
             json!({"terminated": {"reason": reason, "startedAt": ago(120), "finishedAt": ago(100)}});
+
         assert_eq!(judge(vec![set(1, 1)], &[pod], &[]).len(), count, "{restarts} {reason} {uptime}");
     }
 }
@@ -97,6 +98,7 @@ fn a_failed_run_counts_until_the_next_success() {
         "metadata": {"creationTimestamp": ago(70), "ownerReferences": [{"uid": "u"}]},
         "status": {"conditions": [{"type": "Failed", "status": "True"}]},
     })];
+
     for (success, active, jobs, count) in [(100, 1, 1, 1), (50, 1, 1, 0), (5, 0, 1, 0), (100, 1, 0, 0), (100, 0, 0, 1)]
     {
         let status =
@@ -130,6 +132,7 @@ fn the_lease_passes_on_if_its_holder_is_dead_or_idle() {
         let lease = from_value(json!({"metadata": {"resourceVersion": version}, "spec": spec})).unwrap();
         assert_eq!(candidate.claims(&lease, "b", &[alive.into()].into(), Time::from_secs(secs)), claims, "{secs}");
     }
+
     let conflict = api::Error::Status(api::Status::Conflict, String::new());
     assert_eq!(lease::refusal(&conflict), None);
 }

@@ -29,11 +29,8 @@ pub struct Workloads {
 impl Workloads {
     /// Drops those that are being deleted, or have the annotation themselves or in `namespaces`.
     pub fn exclude(&mut self, namespaces: &[Namespace]) {
-        let is_excluded = |it: &Metadata| {
-            it.deletion_timestamp.is_some() || it.annotations.get(ANNOTATION).is_some_and(|value| value == "off")
-        };
-        let excluded = namespaces.iter().map(|it| &it.metadata).filter(|it| is_excluded(it));
-        let excluded: BTreeSet<&String> = excluded.map(|it| &it.name).collect();
+        let excluded: BTreeSet<&String> =
+            namespaces.iter().filter(|it| is_excluded(&it.metadata)).map(|it| &it.metadata.name).collect();
         let counts = |it: &Metadata| !is_excluded(it) && !excluded.contains(&it.namespace);
         self.all.retain(|it| counts(&it.metadata));
         self.helm.jobs.retain(|it| counts(&it.metadata));
@@ -49,23 +46,26 @@ impl Workloads {
         self.all.iter().filter(|it| it.status.ready_replicas < wanted(it)).filter_map(selection).collect()
     }
 
-    /// The findings, and the pods that the next look has to read again. `objects` needs only the pods of the
+    /// The findings, and the pods that the next inspection has to read again. `objects` needs only the pods of the
     /// suspects, of the dead nodes, and of the previous findings.
     pub fn judge(&self, objects: &Objects, members: &Members, moment: Moment) -> (Vec<Finding>, Focus) {
-        let down = objects.nodes.iter().filter(|node| !node.is_ready() || members.has_lost(node));
-        let down: BTreeSet<&str> = down.map(|node| node.name()).collect();
-        let judge = |workload: &Workload| match workload.kind {
-            WorkloadKind::CronJob => {
-                Some(finding(workload, "has failed in its last run", &cron_jobs::failure(workload, &self.jobs)?))
-            }
-            _ => shortage(workload, &objects.pods, &down, moment),
-        };
-        let found: Vec<_> = self.all.iter().filter_map(|workload| Some((workload, judge(workload)?))).collect();
+        let down: BTreeSet<&str> = objects
+            .nodes
+            .iter()
+            .filter(|node| !node.is_ready() || members.has_lost(node))
+            .map(|node| node.name())
+            .collect();
+        let found: Vec<_> = self
+            .all
+            .iter()
+            .filter_map(|workload| Some((workload, self.fault(workload, &objects.pods, &down, moment)?)))
+            .collect();
         let focus = found.iter().filter_map(|(workload, _)| selection(workload)).collect();
 
         let mut findings: Vec<Finding> = found.into_iter().map(|(_, finding)| finding).collect();
         findings.extend(self.helm.findings(moment));
         findings.sort_by_key(|finding| finding.severity == Severity::Note);
+
         let rest = findings.split_off(findings.len().min(MAX_FINDINGS));
         if let Some(first) = rest.first() {
             let text = format!("{} more workloads have faults", rest.len());
@@ -74,6 +74,19 @@ impl Workloads {
         }
         (findings, focus)
     }
+
+    /// The finding about one workload. `down` has the names of the nodes that are dead or not Ready.
+    fn fault(&self, workload: &Workload, pods: &[Pod], down: &BTreeSet<&str>, moment: Moment) -> Option<Finding> {
+        if workload.kind != WorkloadKind::CronJob {
+            return shortage(workload, pods, down, moment);
+        }
+        let cause = cron_jobs::failure(workload, &self.jobs)?;
+        Some(finding(workload, "has failed in its last run", &cause))
+    }
+}
+
+fn is_excluded(object: &Metadata) -> bool {
+    object.deletion_timestamp.is_some() || object.annotations.get(ANNOTATION).is_some_and(|value| value == "off")
 }
 
 fn wanted(workload: &Workload) -> usize {
@@ -90,7 +103,11 @@ fn selection(Workload { kind, metadata, spec, .. }: &Workload) -> Option<Selecti
 
 /// Selectors may overlap. The name of a ReplicaSet is that of its Deployment, and a hash.
 fn owns(Workload { kind, metadata, spec, .. }: &Workload, pod: &Pod) -> bool {
-    let Some(owner) = pod.controller().filter(|_| pod.metadata.namespace == metadata.namespace) else { return false };
+    if pod.metadata.namespace != metadata.namespace {
+        return false;
+    }
+
+    let Some(owner) = pod.controller() else { return false };
     match kind {
         WorkloadKind::Deployment => {
             owner.kind == "ReplicaSet"
@@ -128,7 +145,7 @@ fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Mom
 
     let state = format!("has {ready} of {wanted} pods ready");
     let finding = finding(workload, &state, &cause.unwrap_or_else(|| uncreated(workload)));
-    // A note is not posted, so each step of a rollout restarts the wait for an alert.
+    // A note causes no alert, so each step of a rollout restarts the wait for an alert.
     Some(if makes_progress { Finding { severity: Severity::Note, ..finding } } else { finding })
 }
 

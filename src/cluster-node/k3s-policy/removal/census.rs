@@ -72,7 +72,10 @@ impl Display for Unresolved {
             return f.write_str("no member has that name or node id; 'node-agent nodes' lists the members");
         };
         write!(f, "several nodes have that name; for the running one, type 'node-agent remove {living}'")?;
-        earlier.iter().try_for_each(|id| write!(f, "; for an earlier one, type 'node-agent remove {id}'"))
+        for id in earlier {
+            write!(f, "; for an earlier one, type 'node-agent remove {id}'")?;
+        }
+        Ok(())
     }
 }
 
@@ -91,12 +94,16 @@ impl Census {
         if let Some(host) = self.hosts.iter().find(|host| host.id.as_str() == wanted) {
             return Ok(vec![host]);
         }
+
         let named = self.hosts.iter().filter(|host| host.name == wanted);
         let (expelled, members): (Vec<_>, Vec<_>) = named.partition(|host| host.presence == Presence::Expelled);
-        if let Some(living) = members.iter().find(|host| host.is_up()).filter(|_| members.len() > 1) {
+        if members.len() > 1
+            && let Some(living) = members.iter().find(|host| host.is_up())
+        {
             let earlier = members.iter().filter(|host| host.id != living.id).map(|host| host.id.clone());
             return Err(Unresolved::Ambiguous(living.id.clone(), earlier.collect()));
         }
+
         let abbreviated = Vec::from_iter(self.abbreviated(wanted));
         [members, expelled, abbreviated].into_iter().find(|hosts| !hosts.is_empty()).ok_or(Unresolved::Unknown)
     }
@@ -106,27 +113,34 @@ impl Census {
         if start.len() < MIN_ID_CHARS || self.hosts.iter().any(|host| host.name == start) {
             return None;
         }
-        let mut matching = self.hosts.iter().filter(|host| host.id.as_str().starts_with(start));
-        matching.next().filter(|_| matching.next().is_none())
+        only(self.hosts.iter().filter(|host| host.id.as_str().starts_with(start)))
     }
 
     /// The identity that has registered the Node `name` with `addresses`. A reinstalled machine has the name of its
     /// predecessor, but derives other mesh addresses from its id. In a tie the Node is that of a member.
     pub(crate) fn owner(&self, name: &str, addresses: &[Ipv4Addr]) -> Option<&Host> {
-        let attempt = |host: &Host| match host.presence {
-            Presence::Up(at) if addresses.contains(&at) => Some(0),
-            _ => (0..MAX_ATTEMPTS).find(|attempt| addresses.contains(&address(&host.id, self.subnet, *attempt))),
-        };
         let named = self.hosts.iter().filter(|host| host.has_node_name(name));
-        let matching = named.filter_map(|host| Some((attempt(host)?, host)));
+        let matching = named.filter_map(|host| Some((self.attempt(host, addresses)?, host)));
         let best = matching.min_by_key(|(attempt, host)| (*attempt, !host.is_up(), host.presence != Presence::Away));
         best.map(|(_, host)| host)
     }
 
+    /// Which address derived from the id of `host` is among `addresses`. Its present address counts as the first.
+    fn attempt(&self, host: &Host, addresses: &[Ipv4Addr]) -> Option<u32> {
+        match host.presence {
+            Presence::Up(at) if addresses.contains(&at) => Some(0),
+            _ => (0..MAX_ATTEMPTS).find(|attempt| addresses.contains(&address(&host.id, self.subnet, *attempt))),
+        }
+    }
+
     /// The identity whose Node would be called `name`; `None` if there are several.
     pub(super) fn only_named(&self, name: &str) -> Option<&Host> {
-        let mut named = self.hosts.iter().filter(|host| host.has_node_name(name));
-        named.next().filter(|_| named.next().is_none())
+        only(self.hosts.iter().filter(|host| host.has_node_name(name)))
+    }
+
+    /// Like [`Census::only_named`], without the expelled identities.
+    pub(crate) fn only_member_named(&self, name: &str) -> Option<&Host> {
+        only(self.hosts.iter().filter(|host| host.has_node_name(name) && host.presence != Presence::Expelled))
     }
 
     /// The mesh address of `id`. For an absent identity it is the first one derived from the id, unless that is taken.
@@ -136,4 +150,10 @@ impl Census {
         }
         Some(address(id, self.subnet, 0)).filter(|at| self.hosts.iter().all(|host| host.presence != Presence::Up(*at)))
     }
+}
+
+/// The single item; `None` if there is none, or more than one.
+fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    let first = items.next()?;
+    if items.next().is_some() { None } else { Some(first) }
 }

@@ -134,6 +134,14 @@ impl Display for Refusal {
     }
 }
 
+/// The identity that has registered `node`.
+fn owner_of(census: &Census, node: &Registration) -> Option<NodeId> {
+    // A node that was off while the mesh got another subnet still has its earlier address.
+    let is_outdated = !node.is_ready && !node.addresses.iter().any(|at| census.subnet.contains((*at).into()));
+    let owner = if is_outdated { census.only_named(&node.name) } else { census.owner(&node.name, &node.addresses) };
+    Some(owner?.id.clone())
+}
+
 impl View {
     /// `nodes` and `etcd` must have been read after `record`. `etcd` is empty with another datastore.
     pub fn new(mut census: Census, record: Record, nodes: Vec<Registration>, etcd: Vec<EtcdMember>) -> View {
@@ -143,14 +151,9 @@ impl View {
                 census.hosts.push(Host { id: id.clone(), name: name.clone(), presence: Presence::Expelled });
             }
         }
-        let owned = |node: Registration| {
-            // A node that was off while the mesh got another subnet still has its earlier address.
-            let is_outdated = !node.is_ready && !node.addresses.iter().any(|at| census.subnet.contains((*at).into()));
-            let owner =
-                if is_outdated { census.only_named(&node.name) } else { census.owner(&node.name, &node.addresses) };
-            Some((owner?.id.clone(), node))
-        };
-        View { nodes: nodes.into_iter().filter_map(owned).collect(), census, record, etcd }
+
+        let nodes = nodes.into_iter().filter_map(|node| Some((owner_of(&census, &node)?, node))).collect();
+        View { census, record, nodes, etcd }
     }
 
     /// The Nodes of the identity `id`.
@@ -253,16 +256,18 @@ impl View {
         }
 
         if record.performer.as_ref() != Some(own) {
-            let works = |id: &NodeId| {
-                let is_up = self.census.host(id).is_some_and(Host::is_up);
-                is_up && self.etcd_member(id).is_none_or(|member| member.is_up) && !record.removes(id)
-            };
-            let takes_over = is_stalled || !record.performer.as_ref().is_some_and(works);
+            let takes_over = is_stalled || !record.performer.as_ref().is_some_and(|id| self.can_perform(id));
             return takes_over.then(|| Step::Store(Record { performer: Some(own.clone()), ..record.clone() }));
         }
 
         // A drain may never succeed, so all other steps come first.
         record.open().filter_map(|removal| self.step(removal).ok()).min_by_key(|step| matches!(step, Step::Drain(..)))
+    }
+
+    /// Whether the server `id` is up, and stays.
+    fn can_perform(&self, id: &NodeId) -> bool {
+        let is_up = self.census.host(id).is_some_and(Host::is_up);
+        is_up && self.etcd_member(id).is_none_or(|member| member.is_up) && !self.record.removes(id)
     }
 
     /// The terminating Nodes of the identities that leave, or have left.
@@ -290,7 +295,11 @@ impl View {
 
     /// What `removal` waits for.
     pub fn wait(&self, removal: &Removal) -> Option<Wait> {
-        self.step(removal).map_or_else(Some, |step| matches!(step, Step::Drain(..)).then_some(Wait::Pods))
+        match self.step(removal) {
+            Ok(Step::Drain(..)) => Some(Wait::Pods),
+            Ok(_) => None,
+            Err(wait) => Some(wait),
+        }
     }
 
     fn step(&self, removal: &Removal) -> Result<Step, Wait> {
@@ -331,6 +340,9 @@ impl View {
     }
 
     fn check_quorum(&self, id: &NodeId) -> Result<(), Wait> {
-        self.shortfall_without([id]).filter(|_| self.is_in_quorum(id)).map_or(Ok(()), |it| Err(Wait::Quorum(it)))
+        match self.shortfall_without([id]) {
+            Some(shortfall) if self.is_in_quorum(id) => Err(Wait::Quorum(shortfall)),
+            _ => Ok(()),
+        }
     }
 }

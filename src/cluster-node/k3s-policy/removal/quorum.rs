@@ -94,7 +94,8 @@ mod tests {
             let member = |(at, &is_up)| EtcdMember { address: [10, 0, 0, at].into(), is_up, votes: true };
             is_needed(&Vec::from_iter((1..).zip(up).map(member)), [10, 0, 0, 1].into())
         };
-        assert!(first_is_needed(&[true, true, false]) && first_is_needed(&[true, true]));
+        assert!(first_is_needed(&[true, true, false]));
+        assert!(first_is_needed(&[true, true]));
         assert!(![&[true][..], &[true; 3], &[true, false, false], &[]].into_iter().any(first_is_needed));
     }
 }

@@ -83,6 +83,7 @@ impl Record {
                  configmap {NAME}', and repeat each 'node-agent remove'"
             )
         })?;
+
         let text = [SIGNATURE_LABEL, field(KEY)].concat();
         let has_signed =
             |id: &NodeId| from_hex(field("signature")).is_some_and(|it| id.has_signed(text.as_bytes(), &it));
@@ -119,8 +120,9 @@ impl Record {
     pub fn after_restore(mut self, last: Option<Epoch>) -> Record {
         if self.restore < last {
             self.restore = last;
-            let open = self.removals.iter_mut().filter(|removal| removal.stage != Stage::Done);
-            open.for_each(|removal| removal.stage = Stage::Cancelled);
+            for removal in self.removals.iter_mut().filter(|removal| removal.stage != Stage::Done) {
+                removal.stage = Stage::Cancelled;
+            }
         }
         self
     }

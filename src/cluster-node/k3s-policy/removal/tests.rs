@@ -131,7 +131,11 @@ impl World {
     }
 
     fn decide(&mut self, k: usize, is_stalled: bool) {
-        let Some(step) = self.has_api(k).then(|| self.view(k).next(is_stalled)).flatten() else { return };
+        if !self.has_api(k) {
+            return;
+        }
+
+        let Some(step) = self.view(k).next(is_stalled) else { return };
         if let Step::Delete(name) = &step {
             let mut after = self.clone();
             after.etcd.remove(&self.named(name));
@@ -145,7 +149,8 @@ impl World {
         match step {
             Step::Expel(id) => {
                 let target = self.machines.iter().position(|machine| machine.id == id).unwrap();
-                assert!(self.ordered.contains(&target) && !self.etcd.contains(&target), "{target} is still needed");
+                assert!(self.ordered.contains(&target), "{target} was to stay");
+                assert!(!self.etcd.contains(&target), "{target} is still needed");
                 self.machines[k].expelled.insert(target);
             }
             _ if !self.has_api(k) => {}
@@ -209,7 +214,9 @@ impl World {
         for k in (0..self.servers).cycle().take(50 * self.servers) {
             self.decide(k, false);
             self.perform(k, true);
-            (0..self.machines.len()).for_each(|j| self.serve(k, j));
+            for j in 0..self.machines.len() {
+                self.serve(k, j);
+            }
         }
     }
 }
@@ -224,7 +231,9 @@ fn removals_complete_and_keep_the_quorum_through_crashes_and_partitions() {
         eprintln!("seed {seed}");
         let mut world = world.clone();
         let mut rng = SplitMix64(seed);
-        (0..rng.below(600)).for_each(|_| world.random_event(&mut rng));
+        for _ in 0..rng.below(600) {
+            world.random_event(&mut rng);
+        }
 
         for machine in &mut world.machines {
             machine.is_on = true;
@@ -234,8 +243,11 @@ fn removals_complete_and_keep_the_quorum_through_crashes_and_partitions() {
         world.settle();
 
         let staying: Vec<usize> = (0..world.machines.len()).filter(|k| !world.ordered.contains(k)).collect();
-        assert!(world.nodes.keys().eq(&staying) && world.record.open().next().is_none(), "{:?}", world.record);
-        assert!(world.etcd.iter().eq(staying.iter().filter(|k| **k < world.servers)) && world.has_api(staying[0]));
+        let staying_servers: Vec<usize> = staying.iter().copied().filter(|k| *k < world.servers).collect();
+        assert_eq!(Vec::from_iter(world.nodes.keys().copied()), staying, "{:?}", world.record);
+        assert_eq!(world.record.open().next(), None);
+        assert_eq!(Vec::from_iter(world.etcd.iter().copied()), staying_servers);
+        assert!(world.has_api(staying[0]));
         assert_eq!(world.machines[staying[0]].expelled, world.ordered);
         removed_servers += (world.servers - world.etcd.len()) as u64;
     }
@@ -248,9 +260,11 @@ fn a_dead_server_leaves_before_a_living_one() {
     let mut world = World::new(3);
     world.machines[2].is_on = false;
     assert!(matches!(world.admit(0, 1), Err(Refusal::Quorum(_))));
+
     world.store(world.admit(0, 2).unwrap());
     world.store(world.admit(0, 1).unwrap());
     assert_eq!([world.admit(1, 0), world.admit(0, 0)], [Err(Refusal::Leaving), Err(Refusal::Leaving)]);
+
     world.settle();
     assert_eq!((world.etcd, &world.machines[0].expelled), ([0].into(), &[1, 2].into()));
 }
@@ -261,6 +275,7 @@ fn a_drain_that_never_ends_deletes_nothing_and_delays_no_other_removal() {
     world.machines[2].is_on = false;
     world.store(world.admit(0, 1).unwrap());
     world.store(world.admit(0, 2).unwrap());
+
     for _ in 0..10 {
         world.decide(0, false);
         world.perform(0, false);
@@ -287,10 +302,12 @@ fn repeated_drains_do_not_prolong_the_wait_for_a_silent_node() {
     };
     world.store(world.admit(0, 2).unwrap());
     world.store(world.admit(0, 3).unwrap());
+
     let draining = work(&mut world);
     world.machines[2].is_on = false;
     let silent = work(&mut world);
     let later = work(&mut world);
+
     assert_ne!(draining[0], silent[0]);
     assert_eq!(silent[0], later[0]);
     assert_ne!(silent[1], later[1], "the other server would take over");
@@ -308,11 +325,13 @@ fn the_server_that_drains_a_node_also_releases_it() {
 fn a_restore_cancels_the_removals_of_its_snapshot() {
     let mut world = World::new(1);
     let restore = Some(Epoch::new(1, 0, std::iter::empty()));
+
     for target in [1, 2] {
         world.store(world.admit(0, target).unwrap());
         world.record = world.record.clone().after_restore(restore);
         world.settle();
     }
+
     assert_eq!(world.machines[0].expelled, [2].into());
 }
 
@@ -336,13 +355,16 @@ fn a_reinstalled_machine_keeps_its_node() {
     world.machines[2].name = "Node1".to_owned();
     let [old, new] = [1, 2].map(|k| world.machines[k].clone());
     assert_eq!(world.census(0).resolve("Node1"), Err(Unresolved::Ambiguous(new.id, vec![old.id.clone()])));
+
     world.machines[0].expelled.insert(1);
     assert_eq!(world.view(0).next(false), Some(Step::Delete("node1".to_owned())));
+
     world.nodes.remove(&1);
     for is_on in [true, false] {
         world.machines[2].is_on = is_on;
         assert_eq!(world.view(0).next(false), None);
     }
+
     let owner = |name| world.census(0).owner(name, &[old.address]).map(|host| host.id.clone());
     assert_eq!([owner("node1-0a1b2c3d"), owner("node1-b"), owner("node11")], [Some(old.id.clone()), None, None]);
 }
@@ -353,7 +375,10 @@ fn an_expelled_server_still_counts_for_the_quorum() {
         [(1, 0, true), (2, 0, true), (3, 0, false), (3, 1, true), (5, 1, false), (5, 2, true)]
     {
         let mut world = World::new(servers);
-        world.machines[servers - off..servers].iter_mut().for_each(|machine| machine.is_on = false);
+        for machine in &mut world.machines[servers - off..servers] {
+            machine.is_on = false;
+        }
+
         let shortfall = Shortfall::after_expulsion(&world.members(0), world.machines[0].address);
         assert_eq!(shortfall.is_some(), is_needed, "{off} of {servers} are off");
     }
@@ -363,10 +388,14 @@ fn an_expelled_server_still_counts_for_the_quorum() {
 fn a_server_that_is_cut_off_is_not_wiped() {
     for (servers, unreachable, is_needed) in [(2, 0, true), (3, 0, false), (3, 1, true), (3, 2, true), (5, 1, false)] {
         let mut world = World::new(servers);
-        world.machines[1..=unreachable].iter_mut().for_each(|machine| machine.side = true);
+        for machine in &mut world.machines[1..=unreachable] {
+            machine.side = true;
+        }
+
         let need = Need::of(&world.members(0), world.machines[0].address, false);
         assert_eq!(need.is_some(), is_needed, "{unreachable} of {servers} are unreachable");
     }
+
     let only = World::new(1).members(0);
     assert_eq!([false, true].map(|rejoin| Need::of(&only, only[0].address, rejoin)), [None, Some(Need::OnlyServer)]);
 }
@@ -404,6 +433,7 @@ fn a_removal_is_not_done_while_etcd_counts_the_server() {
     world.nodes.remove(&2);
     world.store(world.admit(0, 2).unwrap());
     world.settle();
+
     assert_eq!(world.view(0).wait(world.record.open().next().unwrap()), Some(Wait::Registration));
 }
 
@@ -418,8 +448,11 @@ fn a_deletion_that_k3s_does_not_complete_ends_or_names_its_finalizer() {
     };
 
     assert_eq!(remove(&["wrangler.cattle.io/node"]), (false, None));
+
     let (stays, hold) = remove(&["wrangler.cattle.io/node", "example.com/disks"]);
-    assert!(stays && hold.unwrap().starts_with("the finalizer example.com/disks holds the Node node2; "));
+    let hold = hold.unwrap();
+    assert!(stays);
+    assert!(hold.starts_with("the finalizer example.com/disks holds the Node node2; "), "{hold}");
 }
 
 #[test]

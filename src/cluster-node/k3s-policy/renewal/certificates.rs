@@ -183,7 +183,8 @@ impl Certificates {
     /// Missing and damaged files are left out: the files differ between versions, and k3s reports a damaged one.
     pub fn collect(role: Role, read: impl Fn(&str) -> Option<String>) -> Certificates {
         let parse = |of_all: &[&'static str], of_servers: &[&'static str]| {
-            let files = of_all.iter().chain(of_servers.iter().filter(|_| role == Role::Server));
+            let further = if role == Role::Server { of_servers } else { &[] };
+            let files = of_all.iter().chain(further);
             files.filter_map(|file| Some(Certificate { file, validity: Validity::parse(&read(file)?)? })).collect()
         };
         Certificates { leaves: parse(AGENT_FILES, SERVER_FILES), authorities: parse(AGENT_CAS, SERVER_CAS) }
@@ -338,12 +339,14 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
         let on = |day: u64, has_restarted| {
             node.findings(midnight(day), has_restarted).iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
         };
+
         assert_eq!(on(1275, false), "");
         assert_eq!(
             on(1285, false),
             "the k3s certificate a expires in 80 days; this node restarts k3s for that in 20 days, and pods keep \
              running; to renew it now: 'initctl restart k3s'"
         );
+
         assert!(on(1305, false).contains("in 60 days; a restart of k3s is due: "));
         assert!(on(1366, true).contains("a expired 24 h ago; a restart of k3s has not renewed it yet: "));
         assert!(on(997, false).starts_with("the k3s certificate a is not valid for another 3 days; check the clocks"));

@@ -176,12 +176,20 @@ impl Renewal {
         stage: Stage,
         facts: &Facts<'_>,
     ) -> Option<Obstacle> {
-        let since = self.foreign_lock.take().filter(|(seen, _)| seen == lock).map_or(facts.since_boot, |(_, at)| at);
+        let since = match self.foreign_lock.take() {
+            Some((seen, at)) if seen == *lock => at,
+            _ => facts.since_boot,
+        };
         self.foreign_lock = Some((lock.clone(), since));
-        if let Some(name) = lock.holder.as_ref().filter(|name| servers_down.contains(name) && stage < Stage::Urgent) {
-            return Some(Obstacle::ServerDown(name.clone()));
+
+        let holder = lock.holder.clone()?;
+        if servers_down.contains(&holder) && stage < Stage::Urgent {
+            Some(Obstacle::ServerDown(holder))
+        } else if facts.since_boot.since(since) < LOCK_TIMEOUT {
+            Some(Obstacle::Locked(holder))
+        } else {
+            None
         }
-        lock.holder.clone().filter(|_| facts.since_boot.since(since) < LOCK_TIMEOUT).map(Obstacle::Locked)
     }
 }
 
@@ -191,6 +199,7 @@ fn next_attempt(&Facts { certificates, attempt, now, .. }: &Facts<'_>) -> Option
     let due = certificates.leaves.iter().map(|leaf| leaf.validity).filter(|leaf| leaf.stage(now) >= Stage::Due);
     let expiry = due.map(|leaf| leaf.not_after).max()?;
     let Some(last) = attempt else { return Some(Attempt { at: now, expiry, count: 1 }) };
+
     let failures = if expiry > last.expiry { 0 } else { last.count };
     let delay = DAY.saturating_mul(1 << failures.saturating_sub(1).min(16));
     // An attempt in the future was stored under a wrong clock, and must not block the next one until then.

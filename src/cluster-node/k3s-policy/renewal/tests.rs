@@ -32,15 +32,18 @@ struct Server {
     restarts: Vec<u64>,
 }
 
-struct Answers(bool, base::Result<Cluster>);
+struct Answers {
+    is_clock_confirmed: bool,
+    cluster: base::Result<Cluster>,
+}
 
 impl Surroundings for Answers {
     fn is_clock_confirmed(&mut self) -> bool {
-        self.0
+        self.is_clock_confirmed
     }
 
     fn cluster(&mut self) -> base::Result<Cluster> {
-        self.1.clone()
+        self.cluster.clone()
     }
 }
 
@@ -104,7 +107,8 @@ impl World {
         };
 
         let answer = if self.rng.next().is_multiple_of(10) { Err("timeout".into()) } else { Ok(cluster.clone()) };
-        match server.renewal.step(&facts, &mut Answers(server.clock_ahead_secs < 3600, answer)) {
+        let mut answers = Answers { is_clock_confirmed: server.clock_ahead_secs < 3600, cluster: answer };
+        match server.renewal.step(&facts, &mut answers) {
             Step::Idle | Step::Wait(_) => {}
             Step::Finish => server.attempt = None,
             Step::Release(lock) => drop(self.change_lock(&lock, None)),
@@ -140,9 +144,13 @@ fn servers_restart_once_and_one_at_a_time() {
         let mut world = World::new(seed);
         world.now = ISSUED + 304 * DAY_SECS;
         world.servers[1].clock_ahead_secs = seed % 2 * 1000;
+
         world.run_until(307);
         assert!(world.restarts().iter().all(|days| matches!(days, [304 | 305])), "{:?}", world.restarts());
-        assert!(world.lock.holder.is_none() && world.servers.iter().all(|server| server.attempt.is_none()));
+        assert_eq!(world.lock.holder, None);
+        for server in &world.servers {
+            assert_eq!(server.attempt, None);
+        }
     }
 }
 
@@ -181,7 +189,10 @@ fn a_file_that_is_never_renewed_does_not_delay_the_others() {
     world.servers[0].certificates.leaves.push(stale);
     world.servers[0].attempt =
         Some(Attempt { at: UnixTime::from_secs(world.now), expiry: stale.validity.not_after, count: 9 });
-    world.servers[1..].iter_mut().for_each(|server| server.certificates.leaves.clear());
+    for server in &mut world.servers[1..] {
+        server.certificates.leaves.clear();
+    }
+
     world.run_until(306);
     assert_eq!(world.restarts()[0].first(), Some(&305));
 }
@@ -193,13 +204,15 @@ fn an_agent_restarts_while_a_server_answers_or_after_the_expiry() {
         let now = UnixTime::from_secs(ISSUED + day * DAY_SECS);
         let facts =
             Facts { name: "d", role: Role::Agent, certificates: &certificates, attempt, now, since_boot: Time::ZERO };
-        Renewal::default().step(&facts, &mut Answers(true, answer))
+        Renewal::default().step(&facts, &mut Answers { is_clock_confirmed: true, cluster: answer })
     };
     let refused = || Err("refused".into());
+
     assert_eq!(step(304, None, refused()), Step::Idle);
     assert_eq!(step(360, None, refused()), Step::Wait(Obstacle::NoAnswer("refused".into())));
     assert!(matches!(step(305, None, Ok(Cluster::default())), Step::Restart { lock: None, .. }));
     assert!(matches!(step(365, None, refused()), Step::Restart { lock: None, .. }));
+
     // The clock was ten years ahead at the last attempt.
     let issued = UnixTime::from_secs(ISSUED);
     let future = Attempt { at: issued + DAY * 3650, expiry: issued + DAY * 365, count: 1 };

@@ -219,6 +219,7 @@ mod tests {
             let cgroup = Cgroup { own: own.into(), pid1: pid1.into(), kernel_root, ..Cgroup::default() };
             unit_cgroup(&cgroup).to_owned()
         };
+
         assert_eq!(seen("/init.scope", "/init.scope", false), "/k3s.service");
         assert_eq!(seen("/shell.scope", "/init.scope", false), "/shell.scope");
         assert_eq!(seen("/init.scope", "/init.scope", true), "/init.scope");

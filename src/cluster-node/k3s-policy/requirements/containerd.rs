@@ -48,8 +48,8 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
         checker.remedy(Lack::Privilege("start the container with --cap-add SYS_RESOURCE, or with --privileged"));
 
     let ours = |text: &&String| text.starts_with(HEADER);
-    let theirs = [(TEMPLATE, &containerd.template), (OLD_TEMPLATE, &containerd.old_template)];
-    let theirs = theirs.into_iter().find_map(|(path, text)| Some((path, text.as_ref().filter(|text| !ours(text))?)));
+    let templates = [(TEMPLATE, &containerd.template), (OLD_TEMPLATE, &containerd.old_template)];
+    let theirs = templates.into_iter().find_map(|(path, text)| Some((path, text.as_ref().filter(|text| !ours(text))?)));
     if theirs.is_some_and(|(_, text)| text.lines().any(|line| normalized(line) == normalized(RESTRICT_OOM_SCORE))) {
         return check.fine("containerd's template leaves the OOM score of pods unchanged");
     }

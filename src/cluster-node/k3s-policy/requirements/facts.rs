@@ -59,8 +59,8 @@ pub struct Facts {
     pub address: Option<Ipv4Addr>,
     /// The address that k3s was last started with; `None` before its first start.
     pub last_address: Option<Ipv4Addr>,
-    /// The networks of the host's other links: name, address and prefix length.
-    pub networks: Vec<(String, Ipv4Addr, u8)>,
+    /// The networks of the host's other links.
+    pub networks: Vec<Network>,
     /// The networks of pods and services.
     pub ranges: crate::settings::ranges::Ranges,
     /// Whether the kernel has a route to the services.
@@ -156,6 +156,15 @@ pub struct DataDir {
 pub struct Link {
     pub up: bool,
     pub addresses: Vec<Ipv4Addr>,
+}
+
+/// An IPv4 network to which the host is connected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Network {
+    pub interface: String,
+    /// The host's address in it.
+    pub address: Ipv4Addr,
+    pub prefix_length: u8,
 }
 
 /// The state of k3s's node password. It must be kept or lost together with the data directory.

@@ -30,6 +30,7 @@ pub(super) fn kmsg(checker: &Checker<'_>) -> Finding {
     let seen = format!("{KMSG} does not open: {}", errno(number));
     let remedy = checker
         .remedy(Lack::Privilege("start the container with --device /dev/kmsg --cap-add SYSLOG, or with --privileged"));
+
     let bind = Fix::Bind { from: "/dev/null", over: KMSG };
     // A missing device is created; if that is refused, an empty file. Anything else that cannot be opened is covered by
     // /dev/null.
@@ -58,6 +59,7 @@ pub(super) fn sysctls(checker: &Checker<'_>) -> Finding {
     if checker.facts.user_namespace {
         return check.moot("kubelet does not need them in a user namespace");
     }
+
     let unreadable = SYSCTLS.iter().find_map(|(key, _)| checker.facts.sysctl(key).err().map(|number| (key, number)));
     if let Some((key, number)) = unreadable {
         let remedy = checker.remedy(Lack::Kernel(
@@ -81,11 +83,13 @@ pub(super) fn differing(checker: &Checker<'_>, check: Check, wanted: &[(&'static
     if differ.is_empty() {
         return check.fine("the values are right");
     }
+
     let seen: Vec<_> = differ.iter().map(|(key, now, value)| format!("{key} is {now}, not {value}")).collect();
     let mut fixes: Vec<Fix> = differ.iter().map(|(key, _, value)| Fix::Sysctl { key, value }).collect();
     if covering(&checker.facts.mounts, "/proc/sys").is_some_and(Mount::read_only) {
         fixes.insert(0, Fix::Writable("/proc/sys"));
     }
+
     let commands: Vec<_> = differ.iter().map(|(key, _, value)| format!("{key}={value}")).collect();
     let remedy = checker.remedy(Lack::Sysctls(&commands.join(" ")));
     checker.todo(check, &seen.join(", "), fixes, remedy)

@@ -122,11 +122,7 @@ fn servers(text: &str) -> (Vec<IpAddr>, Vec<IpAddr>) {
 
         if let Some((_, list)) = line.split_once("ExtServers:") {
             let list = list.trim().trim_start_matches('[').trim_end_matches(']');
-            let address = |server: &str| {
-                let server = server.strip_prefix("host(").and_then(|rest| rest.strip_suffix(')')).unwrap_or(server);
-                server.parse::<IpAddr>().ok()
-            };
-            all.extend(list.split([' ', ',']).filter_map(address));
+            all.extend(list.split([' ', ',']).filter_map(external_server));
         }
     }
 
@@ -134,6 +130,12 @@ fn servers(text: &str) -> (Vec<IpAddr>, Vec<IpAddr>) {
         IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local() || v4.is_unspecified(),
         IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local() || v6.is_unspecified(),
     })
+}
+
+/// Parses one item of Docker's `ExtServers`.
+fn external_server(item: &str) -> Option<IpAddr> {
+    let address = item.strip_prefix("host(").and_then(|rest| rest.strip_suffix(')')).unwrap_or(item);
+    address.parse().ok()
 }
 
 /// iptables 1.8.0 to 1.8.4 loses rules; k3s bundles a newer version of its own.
@@ -185,14 +187,16 @@ fn node_ip(checker: &Checker<'_>) -> Finding {
 fn ranges(checker: &Checker<'_>) -> Finding {
     let check = Check(18, "ranges", Need::Should);
     let ranges = &checker.facts.ranges;
-    let overlap = checker.facts.networks.iter().find_map(|(name, network, length)| {
-        let range = ranges.both().into_iter().find(|range| range.overlaps_network(*network, *length))?;
-        Some((range, name, network, length))
+    let overlap = checker.facts.networks.iter().find_map(|network| {
+        let range =
+            ranges.both().into_iter().find(|range| range.overlaps_network(network.address, network.prefix_length))?;
+        Some((range, network))
     });
+
     match overlap {
         None => check.fine(format!("pods get {}, services {}, and no link has either", ranges.pods, ranges.services)),
-        Some((range, name, network, length)) => check.cannot(
-            format!("{range} overlaps {} of {name}", network_of(*network, *length)),
+        Some((range, network)) => check.cannot(
+            format!("{range} overlaps {} of {}", network_of(network.address, network.prefix_length), network.interface),
             "set cluster-cidr and service-cidr under k3s.server in node.yaml, the same on every server, before the first start",
         ),
     }
@@ -215,9 +219,11 @@ mod tests {
                     # Based on host file: '/etc/resolv.conf' (internal resolver)\n# ExtServers: [host(127.0.0.53) 10.0.0.2]\n";
         let (local_only, reachable) = servers(text);
         assert_eq!((local_only.len(), reachable), (2, vec!["10.0.0.2".parse().expect("an address")]));
+
         let text = "nameserver 127.0.0.11\n# ExtServers: [host(10.0.0.2) host(fd00::2)]\n";
         let expected: Vec<IpAddr> = ["10.0.0.2", "fd00::2"].map(|address| address.parse().expect("an address")).into();
         assert_eq!(servers(text).1, expected);
+
         assert_eq!(servers("nameserver fe80::1\nnameserver 192.168.1.1\n").0.len(), 1);
         assert_eq!(servers(""), (Vec::new(), Vec::new()));
     }

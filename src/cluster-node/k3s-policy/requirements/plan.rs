@@ -25,7 +25,9 @@ mod tests {
     use crate::requirements::cgroups::accept_v1;
     use crate::requirements::checker::Failures;
     use crate::requirements::containerd::{DROP_IN, OLD_TEMPLATE, TEMPLATE};
-    use crate::requirements::facts::{CHECKED_PATHS, Cgroup, ConfigFiles, DataDir, Facts, Link, Password, SYSCTLS};
+    use crate::requirements::facts::{
+        CHECKED_PATHS, Cgroup, ConfigFiles, DataDir, Facts, Link, Network, Password, SYSCTLS,
+    };
     use crate::requirements::finding::{Finding, Fix, Need, State};
     use crate::requirements::table;
     use crate::role::Role;
@@ -89,7 +91,7 @@ mod tests {
             interface: "wg0".into(),
             address: Some(address),
             last_address: Some(address),
-            networks: vec![("eth0".into(), "172.17.0.2".parse().expect("an address"), 16)],
+            networks: vec![Network { interface: "eth0".into(), address: [172, 17, 0, 2].into(), prefix_length: 16 }],
             ranges: Ranges::choose(Subnet::DEFAULT, None, None).expect("ranges"),
             routed: true,
             password: Password { exists: true, is_empty: false, has_directory: true, in_data: true, joined: true },
@@ -150,6 +152,7 @@ mod tests {
         assert_eq!(all.len(), catalog::all().count(), "a name twice");
         let items: std::collections::BTreeSet<_> = all.iter().map(|finding| finding.item).collect();
         assert_eq!(items, (1..=24).collect());
+
         for finding in all {
             assert!(matches!(finding.state, State::Fine | State::Moot), "{}: {}", finding.name, finding.seen);
         }
@@ -310,7 +313,9 @@ mod tests {
         let of = |minor| Facts { version: Some(Version { minor, patch: 0, revision: 1 }), ..facts.clone() };
         assert_eq!((obstacles(&of(34)), accept_v1(&of(34))), (Vec::new(), None));
         assert_eq!(obstacles(&of(35)), ["cgroup-v2"]);
-        assert!(accept_v1(&of(35)).is_some() && accept_v1(&facts).is_some() && accept_v1(&self::facts()).is_none());
+        assert!(accept_v1(&of(35)).is_some());
+        assert!(accept_v1(&facts).is_some());
+        assert_eq!(accept_v1(&self::facts()), None);
     }
 
     /// Writes the files of the fixes, and returns the finding after that.
@@ -360,7 +365,8 @@ mod tests {
         let mut theirs = of(36, 2);
         theirs.containerd.template = Some("version = 3\n".to_owned());
         let finding = find(&theirs, &Failures::new(), "oom-score");
-        assert!(finding.is_obstacle() && finding.remedy.is_some_and(|remedy| remedy.ends_with(TEMPLATE)));
+        assert!(finding.is_obstacle(), "{finding:?}");
+        assert!(finding.remedy.as_ref().is_some_and(|remedy| remedy.ends_with(TEMPLATE)), "{finding:?}");
         theirs.containerd = ConfigFiles { old_template: Some("version = 2\n".to_owned()), ..ConfigFiles::default() };
         let remedy = find(&theirs, &Failures::new(), "oom-score").remedy;
         assert!(remedy.is_some_and(|remedy| remedy.ends_with(OLD_TEMPLATE)));
@@ -463,6 +469,7 @@ mod tests {
         assert!(
             find(&facts, &Failures::new(), "open-files").remedy.is_some_and(|text| text.contains("--ulimit nofile="))
         );
+
         let facts = with(|facts| facts.pids_max = Some(2048));
         assert!(find(&facts, &Failures::new(), "pids").remedy.is_some_and(|text| text.contains("--pids-limit=-1")));
     }
@@ -473,19 +480,24 @@ mod tests {
         assert_eq!(find(&facts, &Failures::new(), "dns").state, State::Cannot);
         let remedy = find(&facts, &Failures::new(), "dns").remedy.unwrap_or_default();
         assert!(remedy.starts_with("set resolv-conf under k3s."), "--dns leaves Docker's resolver: {remedy}");
+
         facts.resolv_conf = Some("nameserver 127.0.0.11\n# ExtServers: [10.0.0.2]\n".into());
         let argument = "start k3s with resolv-conf: /run/cluster-os/resolv.conf";
         todo(&facts, "dns", &["write /run/cluster-os/resolv.conf", argument]);
+
         let facts = with(|facts| facts.iptables = Some("iptables v1.8.2 (nf_tables)".into()));
         todo(&facts, "iptables", &["start k3s with prefer-bundled-bin: true"]);
         let facts = with(|facts| facts.iptables = None);
         assert_eq!(find(&facts, &Failures::new(), "iptables").state, State::Fine);
+
         let remedy = "start the unit wg0 first ('node-agent wg0'), and look at 'initctl logs wg0'";
         let facts = with(|facts| facts.link = None);
         cannot(&facts, "wg0", &format!("unable to start k3s: wg0: there is no wg0; {remedy}"));
         let facts = with(|facts| facts.link = Some(Link { up: true, addresses: Vec::new() }));
         cannot(&facts, "wg0", &format!("unable to start k3s: wg0: wg0 does not have 10.42.133.224; {remedy}"));
-        let facts = with(|facts| facts.networks = vec![("eth1".into(), "10.44.7.1".parse().expect("an address"), 24)]);
+
+        let lan = Network { interface: "eth1".into(), address: [10, 44, 7, 1].into(), prefix_length: 24 };
+        let facts = with(|facts| facts.networks = vec![lan]);
         assert_eq!(find(&facts, &Failures::new(), "ranges").seen, "10.44.0.0/16 overlaps 10.44.7.0/24 of eth1");
     }
 
@@ -505,6 +517,7 @@ mod tests {
              /var/lib/rancher/k3s/server/db away here, and 'initctl restart k3s' joins it anew; where this is the only \
              one, run 'node-agent etcd restore --own-data --yes'",
         );
+
         let follows = find(&moved(Role::Agent), &Failures::new(), "node-ip");
         assert_eq!(follows.state, State::Fine);
         assert_eq!(follows.seen, "k3s used 10.42.0.9, and will use 10.42.133.224 at its next start");
@@ -564,7 +577,9 @@ mod tests {
             facts.pids_max = Some(1);
             facts.resolv_conf = None;
             facts.routed = false;
-            facts.sysctls.values_mut().for_each(|value| *value = Ok("7".into()));
+            for value in facts.sysctls.values_mut() {
+                *value = Ok("7".into());
+            }
             facts.modules.clear();
             facts.mounts = mounts::read("1 0 0:1 / / ro - overlay overlay ro\n2 1 0:2 / /run rw - tmpfs tmpfs rw\n");
             facts.cgroup.processes = 3;
@@ -594,7 +609,8 @@ mod tests {
             (NodeKind::Host, "/etc/resolv.conf", &["the container", "lab.sh", "config edit"]),
         ] {
             let text = remedies(kind);
-            assert!(text.contains(expected) && !foreign.iter().any(|word| text.contains(word)), "{kind:?}: {text}");
+            assert!(text.contains(expected), "{kind:?}: {text}");
+            assert!(!foreign.iter().any(|word| text.contains(word)), "{kind:?}: {text}");
         }
     }
 
@@ -603,8 +619,10 @@ mod tests {
         let facts = with(|facts| facts.kmsg = Err(libc::EPERM));
         let bind = Fix::Bind { from: "/dev/null", over: "/dev/kmsg" };
         let failed = Failures::from([(bind, "permission denied".into())]);
+
         let finding = find(&facts, &failed, "kmsg");
-        assert!(finding.is_obstacle() && finding.fixes.is_empty());
+        assert!(finding.is_obstacle(), "{finding:?}");
+        assert!(finding.fixes.is_empty(), "{finding:?}");
         let seen = "/dev/kmsg does not open: operation not permitted; unable to bind /dev/null over /dev/kmsg: permission denied";
         assert_eq!(finding.seen, seen);
     }

@@ -237,7 +237,8 @@ mod tests {
     fn a_newer_k3s_may_have_more_keys_and_has_lost_some() {
         let help = "OPTIONS:\n   --config FILE, -c FILE  (config)\n   --zebra value           (agent/node) Stripes\n";
         assert_eq!(check(Role::Agent, "zebra", help), Ok(()));
-        assert!(check(Role::Agent, "zebra", "").is_err() && check(Role::Agent, "token", help).is_err());
+        assert!(check(Role::Agent, "zebra", "").is_err());
+        assert!(check(Role::Agent, "token", help).is_err());
         assert_eq!(
             check(Role::Server, "no-deploy", help),
             Err("k3s has removed this key; its replacement is disable".into())
@@ -249,7 +250,10 @@ mod tests {
         for list in [COMMON_KEYS, SERVER_KEYS, AGENT_KEYS] {
             assert!(list.is_sorted());
         }
-        assert!(COMMON_KEYS.iter().all(|key| !SERVER_KEYS.contains(key) && !AGENT_KEYS.contains(key)));
+        for key in COMMON_KEYS {
+            assert!(!SERVER_KEYS.contains(key), "{key}");
+            assert!(!AGENT_KEYS.contains(key), "{key}");
+        }
         assert!(RESERVED_KEYS.iter().all(|(key, _)| COMMON_KEYS.contains(key) || SERVER_KEYS.contains(key)));
     }
 }

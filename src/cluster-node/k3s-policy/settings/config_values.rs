@@ -80,6 +80,7 @@ fn label(text: &str) -> base::Result<()> {
     let key = key.trim();
     let value = value.trim();
     pair(key, value)?;
+
     let domain = format!(".{}", key.split_once('/').map_or("", |(domain, _)| domain));
     let is_in = |domains: [&str; 2]| domains.iter().any(|suffix| domain.ends_with(suffix));
     let is_allowed = is_in([".node.kubernetes.io", ".kubelet.kubernetes.io"]) || KUBELET_LABELS.contains(&key);
@@ -99,11 +100,6 @@ fn taint(text: &str) -> base::Result<()> {
 
 /// Checks the syntax that labels and taints share.
 fn pair(key: &str, value: &str) -> base::Result<()> {
-    let is_word = |text: &str, inner: &[char]| {
-        let is_valid = |letter: char| letter.is_ascii_alphanumeric() || inner.contains(&letter);
-        !text.is_empty() && text.chars().all(is_valid) && text.trim_matches(inner) == text
-    };
-
     let name = match key.split_once('/') {
         None => key,
         Some((domain, name))
@@ -114,11 +110,25 @@ fn pair(key: &str, value: &str) -> base::Result<()> {
         Some((domain, _)) => bail!("kubelet refuses the prefix {domain:?}; write a lower-case DNS name"),
     };
 
-    let mut words = [name].into_iter().chain((!value.is_empty()).then_some(value));
-    words.find(|word| word.len() > 63 || !is_word(word, &['-', '_', '.'])).map_or(Ok(()), |word| {
-        Err(format!("kubelet refuses {word:?}; write 1 to 63 letters and digits, with '-', '_' or '.' between them")
-            .into())
-    })
+    check_word(name)?;
+    if !value.is_empty() {
+        check_word(value)?;
+    }
+    Ok(())
+}
+
+/// Checks the name or the value of a label or a taint.
+fn check_word(word: &str) -> base::Result<()> {
+    if word.len() > 63 || !is_word(word, &['-', '_', '.']) {
+        bail!("kubelet refuses {word:?}; write 1 to 63 letters and digits, with '-', '_' or '.' between them");
+    }
+    Ok(())
+}
+
+/// Whether `text` consists of letters and digits, with only the characters `inner` between them.
+fn is_word(text: &str, inner: &[char]) -> bool {
+    let is_valid = |letter: char| letter.is_ascii_alphanumeric() || inner.contains(&letter);
+    !text.is_empty() && text.chars().all(is_valid) && text.trim_matches(inner) == text
 }
 
 #[cfg(test)]

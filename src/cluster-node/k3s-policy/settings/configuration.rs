@@ -52,16 +52,19 @@ const LIST_KEYS: &[&str] = &["kubelet-arg", "tls-san"];
 /// The errors in the operator's additions, each as `KEY: CAUSE`. `help` is the help of the k3s that is installed, or
 /// empty.
 pub fn mistakes(role: Role, extra: &ExtraConfig, help: &str) -> Vec<String> {
-    let scalar = |value: &Value| matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_));
-    let fits = |value: &Value| scalar(value) || value.as_array().is_some_and(|list| list.iter().all(scalar));
-    let of_key = |(key, value): (&String, &Value)| match config_keys::check(role, key, help) {
-        Err(cause) => Some(format!("k3s.{}.{key}: {cause}", role.word())),
-        Ok(()) if !fits(value) => {
-            Some(format!("k3s.{}.{key}: neither a text, a number, true, false, nor a list of them", role.word()))
-        }
-        Ok(()) => None,
-    };
-    extra.iter().filter_map(of_key).collect()
+    extra.iter().filter_map(|(key, value)| mistake(role, key, value, help)).collect()
+}
+
+fn mistake(role: Role, key: &str, value: &Value, help: &str) -> Option<String> {
+    if let Err(cause) = config_keys::check(role, key, help) {
+        return Some(format!("k3s.{}.{key}: {cause}", role.word()));
+    }
+
+    let is_scalar = |value: &Value| matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_));
+    if is_scalar(value) || value.as_array().is_some_and(|list| list.iter().all(is_scalar)) {
+        return None;
+    }
+    Some(format!("k3s.{}.{key}: neither a text, a number, true, false, nor a list of them", role.word()))
 }
 
 /// The text of config.yaml.
@@ -153,7 +156,9 @@ fn yaml(all: &BTreeMap<String, Value>) -> String {
             Some(list) if list.is_empty() => {}
             Some(list) => {
                 text.push_str(&format!("{key}:\n"));
-                list.iter().for_each(|value| text.push_str(&format!("  - {value}\n")));
+                for value in list {
+                    text.push_str(&format!("  - {value}\n"));
+                }
             }
             None => text.push_str(&format!("{key}: {value}\n")),
         }
@@ -241,8 +246,10 @@ mod tests {
     fn a_further_server_joins_and_says_the_same_of_the_cluster() {
         let join = Start::Join("10.42.0.9".parse().expect("an address"));
         let text = written(Role::Server, &join, &[], &ExtraConfig::new());
-        assert!(text.contains("server: \"https://10.42.0.9:6443\"\n") && !text.contains("cluster-init"));
-        assert!(text.contains("cluster-cidr: \"10.44.0.0/16\"\n") && text.contains("service-cidr: \"10.43.0.0/16\"\n"));
+        assert!(text.contains("server: \"https://10.42.0.9:6443\"\n"), "{text}");
+        assert!(!text.contains("cluster-init"), "{text}");
+        assert!(text.contains("cluster-cidr: \"10.44.0.0/16\"\n"), "{text}");
+        assert!(text.contains("service-cidr: \"10.43.0.0/16\"\n"), "{text}");
     }
 
     #[test]
@@ -252,12 +259,14 @@ mod tests {
             let wanted = |line: &&str| line.starts_with("advertise-address") || line.starts_with("node-external-ip");
             text.lines().filter(wanted).collect::<Vec<_>>().join(" ").replace('"', "")
         };
+
         let mesh = "advertise-address: 10.42.133.224";
         assert_eq!(lines(json!({"node-external-ip": "203.0.113.7"})), format!("{mesh} node-external-ip: 203.0.113.7"));
         assert_eq!(
             lines(json!({"advertise-address": "10.0.0.1"})),
             "advertise-address: 10.0.0.1 node-external-ip: 192.168.1.5"
         );
+
         for none in
             [json!({"node-external-ip": []}), json!({"node-external-ip": ""}), json!({"flannel-external-ip": true})]
         {

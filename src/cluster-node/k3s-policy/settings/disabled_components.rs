@@ -22,31 +22,38 @@ pub fn named(value: &Value) -> BTreeSet<String> {
 
 /// A warning for each other server that disables other components than `own`, those of the server `node`.
 pub fn differing(node: &str, own: &BTreeSet<String>, nodes: &[Node]) -> Vec<String> {
-    let list = |names: &BTreeSet<String>| {
-        let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        format!("[{}]", names.join(", "))
-    };
-
-    let server = |other: &Node| {
-        let name = other.name();
-        let arguments: Vec<String> =
-            serde_json::from_str(other.metadata.annotations.get(ARGUMENTS_ANNOTATION)?).ok()?;
-        let is_other = name != node && arguments.first().is_some_and(|word| word == "server");
-        // k3s writes `--disable=traefik` as two words.
-        let values =
-            arguments.windows(2).filter(|pair| pair[0] == "--disable").flat_map(|pair| named(&pair[1].as_str().into()));
-        let theirs: BTreeSet<String> = values.collect();
-        (is_other && theirs != *own).then(|| {
-            format!(
+    let mut warnings = Vec::new();
+    for other in nodes.iter().filter(|other| other.name() != node) {
+        if let Some(theirs) = disabled_by(other)
+            && theirs != *own
+        {
+            let name = other.name();
+            warnings.push(format!(
                 "{name} has {KEY}: {}, and this server {KEY}: {}; a server deploys what another one disables: set the \
                  same under k3s.server in node.yaml on each server, and then run 'initctl restart k3s' there",
                 list(&theirs),
                 list(own)
-            )
-        })
-    };
+            ));
+        }
+    }
+    warnings
+}
 
-    nodes.iter().filter_map(server).collect()
+/// The components that `node` disables; `None` unless its annotation shows a server.
+fn disabled_by(node: &Node) -> Option<BTreeSet<String>> {
+    let arguments: Vec<String> = serde_json::from_str(node.metadata.annotations.get(ARGUMENTS_ANNOTATION)?).ok()?;
+    if arguments.first()? != "server" {
+        return None;
+    }
+
+    // k3s writes `--disable=traefik` as two words.
+    let options = arguments.windows(2).filter(|pair| pair[0] == "--disable");
+    Some(options.flat_map(|pair| named(&pair[1].as_str().into())).collect())
+}
+
+fn list(names: &BTreeSet<String>) -> String {
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    format!("[{}]", names.join(", "))
 }
 
 #[cfg(test)]
@@ -59,6 +66,7 @@ mod tests {
     fn a_server_that_leaves_out_other_components_is_named() {
         let own = named(&json!(["traefik", "servicelb"]));
         assert_eq!(named(&json!("servicelb, traefik")), own);
+
         let nodes = [
             ("node1", r#"["server"]"#),
             ("node2", r#"["server","--disable","servicelb,traefik","--debug","true"]"#),
@@ -68,7 +76,9 @@ mod tests {
         ];
         let node =
             |(name, arguments)| json!({"metadata": {"name": name, "annotations": {ARGUMENTS_ANNOTATION: arguments}}});
+
         let messages = differing("node1", &own, &nodes.map(|it| from_value(node(it)).unwrap()));
+
         assert_eq!(messages.len(), 1, "{messages:?}");
         let line = "node3 has disable: [traefik], and this server disable: [servicelb, traefik]; ";
         assert!(messages[0].starts_with(line), "{messages:?}");

@@ -68,9 +68,11 @@ mod tests {
         ] {
             assert!(is_withheld(name), "{name}");
         }
+
         for name in ["NOTIFY_SOCKET", "PATH", "HOME", "NO_PROXY", "CONTAINERD_HTTP_PROXY", "NODE_NAME"] {
             assert!(!is_withheld(name), "{name}");
         }
+
         assert_eq!(path("/opt/bin::/usr/bin"), "/opt/bin:/usr/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin:/bin");
     }
 }

@@ -57,33 +57,29 @@ impl Display for Range {
     }
 }
 
+/// The network for the setting `key`: the `wanted` one, or else the first of `defaults` that does not overlap the mesh.
+fn pick(mesh: Subnet, key: &str, wanted: Option<&str>, defaults: &[&str]) -> base::Result<Range> {
+    if let Some(text) = wanted {
+        let range = Range::parse(text).context(key)?;
+        if range.overlaps(mesh) {
+            bail!("{key}: {range} overlaps the mesh, {mesh}");
+        }
+        return Ok(range);
+    }
+
+    let free = defaults.iter().filter_map(|text| Range::parse(text).ok()).find(|range| !range.overlaps(mesh));
+    free.ok_or_else(|| {
+        format!("{key}: the mesh, {mesh}, overlaps every default ({}); set {key}", defaults.join(", ")).into()
+    })
+}
+
 impl Ranges {
     /// Picks the first networks that do not overlap the mesh. `pods` and `services` are the operator's choices in
     /// node.yaml. The error names the networks that overlap.
     pub fn choose(mesh: Subnet, pods: Option<&str>, services: Option<&str>) -> base::Result<Ranges> {
-        let pick = |key: &str, wanted: Option<&str>, choice: &[&str]| -> base::Result<Range> {
-            match wanted {
-                Some(text) => {
-                    let range = Range::parse(text).context(key)?;
-                    if range.overlaps(mesh) {
-                        Err(format!("{key}: {range} overlaps the mesh, {mesh}").into())
-                    } else {
-                        Ok(range)
-                    }
-                }
-                None => {
-                    let mut free = choice.iter().filter_map(|text| Range::parse(text).ok());
-                    free.find(|range| !range.overlaps(mesh)).ok_or_else(|| {
-                        format!("{key}: the mesh, {mesh}, overlaps every default ({}); set {key}", choice.join(", "))
-                            .into()
-                    })
-                }
-            }
-        };
-
         let ranges = Ranges {
-            pods: pick("cluster-cidr", pods, POD_RANGES)?,
-            services: pick("service-cidr", services, SERVICE_RANGES)?,
+            pods: pick(mesh, "cluster-cidr", pods, POD_RANGES)?,
+            services: pick(mesh, "service-cidr", services, SERVICE_RANGES)?,
         };
         if ranges.pods.overlaps(ranges.services.0) {
             bail!("cluster-cidr: {} overlaps service-cidr, {}", ranges.pods, ranges.services);
@@ -154,6 +150,7 @@ mod tests {
         assert_eq!(chosen("192.168.7.0/24", None, None), "10.42.0.0/16 10.43.0.0/16");
         assert_eq!(chosen("10.0.0.0/8", None, None), "172.28.0.0/16 172.29.0.0/16");
         assert_eq!(chosen("0.0.0.0/1", None, None), "172.28.0.0/16 172.29.0.0/16");
+
         for mesh in [Subnet::DEFAULT, "10.44.0.0/14".parse().expect("a subnet")] {
             let ranges = Ranges::choose(mesh, None, None).expect("ranges");
             assert!(ranges.both().iter().all(|range| !range.overlaps(mesh)));

@@ -29,11 +29,11 @@ const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
 /// After this time Kubernetes itself has marked the pods of a dead node as not ready.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval between looks while the pods of a dead node wait for their replacement.
+/// The interval between rounds while the pods of a dead node wait for their replacement.
 pub const URGENT_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval between looks while other work is pending.
+/// The interval between rounds while other work is pending.
 pub(crate) const BUSY_INTERVAL: Duration = Duration::from_secs(15);
-/// The interval between looks while no member comes or goes.
+/// The interval between rounds while no member comes or goes.
 pub const REST_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Reads the objects that only some pods need. `None` means that the API has not answered.
@@ -53,7 +53,7 @@ pub struct Steward {
     unwithdrawn: BTreeSet<String>,
     /// When a member last came or went.
     last_change: Duration,
-    next_look: Duration,
+    next_round: Duration,
     spread: Spread,
 }
 
@@ -66,10 +66,10 @@ impl Steward {
         self.unwithdrawn
             .retain(|address| self.lost.get(address).is_some_and(|since| now < *since + WITHDRAWAL_TIMEOUT));
 
-        let is_due = alive != self.alive || now >= self.next_look;
+        let is_due = alive != self.alive || now >= self.next_round;
         if is_due {
             // This interval applies if the API does not answer.
-            self.next_look = now + if self.lost.is_empty() { BUSY_INTERVAL } else { URGENT_INTERVAL };
+            self.next_round = now + if self.lost.is_empty() { BUSY_INTERVAL } else { URGENT_INTERVAL };
         }
         if alive != self.alive {
             self.alive = alive;
@@ -78,7 +78,7 @@ impl Steward {
         is_due
     }
 
-    /// Whether the caller has to perform [`Steward::withdrawals`] before the look, which lists all pods and is slower.
+    /// Whether the caller has to perform [`Steward::withdrawals`] before the round, which lists all pods and is slower.
     pub fn must_withdraw(&self) -> bool {
         !self.unwithdrawn.is_empty()
     }
@@ -89,14 +89,14 @@ impl Steward {
         withdrawal::chores(&dead, &living, nodes, services, slices)
     }
 
-    /// Notes that those chores have succeeded. They are not repeated, so that the server does not fight a living kubelet.
-    pub fn note_withdrawn(&mut self) {
+    /// Records that those chores have succeeded. They are not repeated, so the server does not fight a living kubelet.
+    pub fn record_withdrawal(&mut self) {
         self.unwithdrawn.clear();
     }
 
-    /// Notes that a chore of the look at `now` has failed.
-    pub fn note_failure(&mut self, now: Duration) {
-        self.next_look = self.next_look.min(now + URGENT_INTERVAL);
+    /// Records that a chore of the round at `now` has failed.
+    pub fn record_failure(&mut self, now: Duration) {
+        self.next_round = self.next_round.min(now + URGENT_INTERVAL);
     }
 
     /// Decides on a fresh view. `started` is the time zero as the API writes times. `server_arguments` are the owner's
@@ -122,15 +122,20 @@ impl Steward {
             let name = node.name();
             if node.has_address_in(&self.alive) && node.taint(OUT_OF_SERVICE) == Some(UNTIL_READY) {
                 interval = interval.min(BUSY_INTERVAL);
-                let text = format!("{name} is Ready again: removing its taint {OUT_OF_SERVICE}");
-                chores
-                    .extend(node.is_ready().then(|| Chore { request: requests::untaint(node, OUT_OF_SERVICE), text }));
+                if node.is_ready() {
+                    let text = format!("{name} is Ready again: removing its taint {OUT_OF_SERVICE}");
+                    chores.push(Chore { request: requests::untaint(node, OUT_OF_SERVICE), text });
+                }
             }
 
             let is_lost = node.mesh_address().is_some_and(|address| self.lost.contains_key(address));
             let is_dead = is_lost || (node.has_address_in(&view.away) && calm < DEFAULT_TOLERATION);
+            if !is_dead || !replaces {
+                continue;
+            }
+
             let is_stranded = |pod: &&Pod| pod.spec.node_name == name && pod.is_replaceable() && has_default_delay(pod);
-            for pod in view.pods.iter().filter(|_| is_dead && replaces).filter(is_stranded) {
+            for pod in view.pods.iter().filter(is_stranded) {
                 // Kubernetes withholds the taint if most nodes are silent, because the fault is then likely the network's.
                 let is_silent = node.taint(UNREACHABLE).is_some();
                 interval = interval.min(if is_silent { BUSY_INTERVAL } else { URGENT_INTERVAL });
@@ -144,7 +149,7 @@ impl Steward {
             }
         }
 
-        self.next_look = now + if self.must_withdraw() { URGENT_INTERVAL } else { interval };
+        self.next_round = now + if self.must_withdraw() { URGENT_INTERVAL } else { interval };
         chores
     }
 }

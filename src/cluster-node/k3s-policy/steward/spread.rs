@@ -25,7 +25,7 @@ pub(super) struct Spread {
     phase: Phase,
     /// The uids of the pods from before an outage. They are where the owner has left them, so they stay.
     settled: BTreeSet<String>,
-    /// The names of the nodes that took pods at the last look.
+    /// The names of the nodes that took pods in the last round.
     serving: BTreeSet<String>,
     /// The names of the nodes that have been off for long while the cluster worked. They are no part of an outage.
     spares: BTreeSet<String>,
@@ -38,7 +38,7 @@ enum Phase {
     Waiting,
     /// The nodes are back, and show pods from before this server's start. Either only this server has restarted, or
     /// kubelet has not yet replaced the status from before a power cut.
-    Doubting,
+    Unconfirmed,
     /// This server has been alone, and waits for the nodes.
     Deserted,
     /// Evicts the pods with these uids.
@@ -66,14 +66,14 @@ impl Spread {
             _ if is_deserted(view, &in_use) => self.phase = Phase::Deserted,
             Phase::Waiting if is_new_cluster => self.phase = Phase::Done,
             // A rolling restart has reached its next node.
-            Phase::Waiting | Phase::Doubting if has_new_drain => self.phase = Phase::Done,
-            Phase::Waiting | Phase::Doubting | Phase::Deserted if are_back(calm, view) => {
+            Phase::Waiting | Phase::Unconfirmed if has_new_drain => self.phase = Phase::Done,
+            Phase::Waiting | Phase::Unconfirmed | Phase::Deserted if are_back(calm, view) => {
                 self.phase = self.plan(calm, view, started);
             }
             _ => {}
         }
 
-        // Gossip loses a node long before Kubernetes does, so the server looks once more before any pod moves.
+        // Gossip loses a node long before Kubernetes does, so the server checks once more before any pod moves.
         if matches!(self.phase, Phase::Done) && in_use.iter().all(|node| node.is_ready() && !is_drained(node)) {
             self.settled = view.pods.iter().map(|pod| pod.metadata.uid.clone()).collect();
         }
@@ -87,18 +87,16 @@ impl Spread {
 
         // A Deployment moves one replica at a time, and only while its other replicas serve.
         let mut controllers = BTreeSet::new();
-        let is_starting = |pod: &Pod| pod.is_replaceable() && !pod.is_serving();
-        let may_move = |pod: &&Pod| {
-            (!pod.is_serving() || !view.pods.iter().any(|other| other.is_sibling(pod) && is_starting(other)))
+        let mut chores = Vec::new();
+        for pod in left {
+            if may_move(pod, view)
                 && controllers.insert(pod.controller().map(|owner| owner.uid.clone()))
-        };
-        let evict = |pod: &Pod| {
-            let node = view.node_of(pod)?;
-            let text = format!("{} got all pods while the other nodes were off: moving {}", node.name(), pod.name());
-            Some(Chore { request: requests::remove(&removal(pod, Method::Evict), node), text })
-        };
-
-        left.into_iter().filter(may_move).filter_map(evict).collect()
+                && let Some(node) = view.node_of(pod)
+            {
+                chores.push(eviction(pod, node));
+            }
+        }
+        chores
     }
 
     /// Chooses the pods to move.
@@ -110,14 +108,26 @@ impl Spread {
         let crowd = view.nodes.iter().map(pods_on).find(|pods| pods.len() * 100 >= all.len() * CROWDED_PERCENT);
         let Some(crowd) = crowd else { return Phase::Done };
         if !matches!(self.phase, Phase::Deserted) && crowd.iter().any(|pod| pod.runs_since_before(started)) {
-            return if calm < RETURN_TIMEOUT { Phase::Doubting } else { Phase::Done };
+            return if calm < RETURN_TIMEOUT { Phase::Unconfirmed } else { Phase::Done };
         }
+
         // The API lists pods by name, so the node keeps its share of each Deployment.
         let mut uids: Vec<_> = crowd.iter().map(|pod| pod.metadata.uid.clone()).enumerate().collect();
         uids.sort_by_key(|(index, _)| index % targets == 0);
         let newcomers = uids.into_iter().map(|(_, uid)| uid).filter(|uid| !self.settled.contains(uid));
         Phase::Moving(newcomers.take(crowd.len() - crowd.len().div_ceil(targets)).collect())
     }
+}
+
+/// A serving pod has to wait while a sibling is still starting.
+fn may_move(pod: &Pod, view: &View) -> bool {
+    let is_starting = |other: &Pod| other.is_replaceable() && !other.is_serving();
+    !pod.is_serving() || !view.pods.iter().any(|other| other.is_sibling(pod) && is_starting(other))
+}
+
+fn eviction(pod: &Pod, node: &Node) -> Chore {
+    let text = format!("{} got all pods while the other nodes were off: moving {}", node.name(), pod.name());
+    Chore { request: requests::remove(&removal(pod, Method::Evict), node), text }
 }
 
 fn is_drained(node: &Node) -> bool {
@@ -128,15 +138,17 @@ fn is_drained(node: &Node) -> bool {
 fn movable(view: &View) -> Vec<&Pod> {
     let running = view.pods.iter().filter(|pod| !pod.is_finished());
     let placed: Vec<Placed<'_>> = running.filter_map(|pod| Some((pod, view.node_of(pod)?))).collect();
-    let is_movable = |(pod, own): &&Placed<'_>| {
-        let mut others = view.nodes.iter().filter(|node| node.name() != own.name() && view.takes_pods(node));
-        pod.is_replaceable()
-            && view.takes_pods(own)
-            && pod.claims().next().is_none()
-            && !pod.has_scratch_volume()
-            && others.any(|node| placement::fits(pod, node, &placed))
-    };
-    placed.iter().filter(is_movable).map(|(pod, _)| *pod).collect()
+    placed.iter().filter(|(pod, own)| is_movable(pod, own, view, &placed)).map(|(pod, _)| *pod).collect()
+}
+
+/// Whether `pod`, which runs on `own`, has no data and fits on another node.
+fn is_movable(pod: &Pod, own: &Node, view: &View, placed: &[Placed<'_>]) -> bool {
+    let mut others = view.nodes.iter().filter(|node| node.name() != own.name() && view.takes_pods(node));
+    pod.is_replaceable()
+        && view.takes_pods(own)
+        && pod.claims().next().is_none()
+        && !pod.has_scratch_volume()
+        && others.any(|node| placement::fits(pod, node, placed))
 }
 
 fn names(view: &View, selects: impl Fn(&Node) -> bool) -> BTreeSet<String> {

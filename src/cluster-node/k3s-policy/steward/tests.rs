@@ -57,12 +57,16 @@ impl Lookup for Names {
     }
 }
 
-/// The last word of each chore; `None` if the server does not look.
+/// The last word of each chore; `None` if no round is due.
 fn tick(steward: &mut Steward, secs: u64, alive: &str, view: View) -> Option<String> {
     let now = Duration::from_secs(secs);
     let is_due = steward.is_due(now, alive.chars().map(String::from).collect());
-    steward.note_withdrawn();
-    let chores = is_due.then(|| steward.look(now, view, STARTED, "", &Names))?;
+    steward.record_withdrawal();
+    if !is_due {
+        return None;
+    }
+
+    let chores = steward.look(now, view, STARTED, "", &Names);
     Some(chores.iter().filter_map(|chore| chore.text.rsplit('/').next()).collect::<Vec<_>>().join(" "))
 }
 
@@ -76,13 +80,16 @@ fn at_rest() -> Steward {
 fn a_pod_is_replaced_when_gossip_and_kubernetes_have_lost_its_node() {
     let steward = &mut at_rest();
     let pods = [pod("w1", "b", BEFORE), pod("w2", "c", BEFORE)];
+
     assert_eq!(tick(steward, 595, "abc", view("", &pods)), None);
     assert_eq!(tick(steward, 600, "abc", view("b", &pods)).unwrap(), "");
     assert_eq!(tick(steward, 605, "ac", view("", &pods)).unwrap(), "");
+
     // The API does not answer in this round.
     assert!(steward.is_due(Duration::from_secs(610), steward.alive.clone()));
     assert_eq!(tick(steward, 615, "ac", view("b", &pods)).unwrap(), "w1");
     assert_eq!(tick(steward, 630, "ac", view("b", &pods[1..])).unwrap(), "");
+
     let owners = "default-unreachable-toleration-seconds=300";
     assert!(steward.look(Duration::from_secs(630), view("b", &pods), STARTED, owners, &Names).is_empty());
     assert_eq!(tick(steward, 1000, "ac", view("b", &pods[1..])), None);
@@ -106,10 +113,13 @@ fn a_server_that_outlives_all_agents_gives_their_pods_back() {
     let before = [pod("w1", "b", BEFORE), pod("x1", "a", BEFORE), pod("y1", "c", BEFORE)];
     assert_eq!(tick(steward, 5, "a", view("", &before)).unwrap(), "");
     assert_eq!(tick(steward, 60, "a", view("bc", &before)).unwrap(), "w1 y1");
+
     let after = [pod("w2", "a", AFTER), before[1].clone(), pod("y2", "a", AFTER)];
     // The nodes are Ready a moment before they lose their taints.
     let mut tainted = view("bc", &after);
-    tainted.nodes.iter_mut().for_each(|node| node.status.conditions = from_value(condition(true)).unwrap());
+    for node in &mut tainted.nodes {
+        node.status.conditions = from_value(condition(true)).unwrap();
+    }
     assert_eq!(tick(steward, 7200, "abc", tainted).unwrap(), "");
     assert_eq!(tick(steward, 7215, "abc", view("", &after)).unwrap(), "w2 y2");
 }
@@ -244,9 +254,12 @@ fn the_endpoints_of_a_lost_server_do_not_wait_for_a_controller_manager() {
 
     assert_eq!(patches(1).len(), 1, "the controller manager outlives an agent");
     let [pod, slice] = &patches(3)[..] else { panic!("{:?}", patches(3)) };
-    assert!(pod.path.contains("/pods/wb/status?") && slice.path.contains("/endpointslices/web?"), "{pod:?} {slice:?}");
+    assert!(pod.path.contains("/pods/wb/status?"), "{pod:?} {slice:?}");
+    assert!(slice.path.contains("/endpointslices/web?"), "{pod:?} {slice:?}");
+
     let operations = slice.body.as_ref().unwrap().to_string();
-    assert!(operations.contains("/endpoints/1/conditions/ready") && !operations.contains("/endpoints/0/"), "{slice:?}");
+    assert!(operations.contains("/endpoints/1/conditions/ready"), "{slice:?}");
+    assert!(!operations.contains("/endpoints/0/"), "{slice:?}");
 }
 
 #[test]
@@ -261,7 +274,7 @@ fn a_withdrawal_is_tried_for_a_minute_and_succeeds_once_for_each_loss() {
     let web = ["wa wb"];
     assert_eq!([5, 60, 65].map(|secs| withdrawn(steward, secs, "ac", 1, &web)), ["wb", "wb", ""]);
     assert_eq!([(70, "abc"), (75, "ac")].map(|(secs, alive)| withdrawn(steward, secs, alive, 1, &web)), ["", "wb"]);
-    steward.note_withdrawn();
+    steward.record_withdrawal();
     assert_eq!(withdrawn(steward, 80, "ac", 1, &web), "");
 }
 
@@ -288,12 +301,15 @@ fn pods_are_spread_once_after_all_nodes_were_off() {
     assert_eq!(tick(steward, 0, "ab", view("", &pods)).unwrap(), "");
     assert_eq!(tick(steward, 20, "abc", view("", &crowd(BEFORE))).unwrap(), "");
     assert_eq!(tick(steward, 40, "abc", view("", &pods)).unwrap(), "w2 y1");
+
     pods[1] = pod("w4", "b", AFTER);
     pods[4] = pod("y2", "c", AFTER);
     let ready = std::mem::take(&mut pods[1].status.conditions);
     assert_eq!(tick(steward, 60, "abc", view("", &pods)).unwrap(), "");
+
     pods[1].status.conditions = ready;
     assert_eq!(tick(steward, 80, "abc", view("", &pods)).unwrap(), "w3");
+
     pods[2] = pod("w5", "c", AFTER);
     assert_eq!(tick(steward, 100, "abc", view("", &pods)).unwrap(), "");
     assert_eq!(tick(steward, 700, "abc", view("", &crowd(AFTER))).unwrap(), "");
@@ -333,6 +349,7 @@ fn a_spare_that_is_off_does_not_turn_a_reboot_into_an_outage() {
     let steward = &mut at_rest();
     let old = [pod("w1", "b", AFTER), pod("x1", "a", AFTER)];
     let new = [pod("w2", "a", AFTER), old[1].clone()];
+
     for (secs, alive, view) in [
         (5, "ab", view("c", &old)),
         (5000, "ab", view("c", &old)),
@@ -350,10 +367,12 @@ fn the_first_agent_of_a_tainted_server_does_not_get_every_pod() {
     let old = [pod("w1", "b", AFTER), pod("x1", "c", BEFORE)];
     let new = [old[0].clone(), pod("x2", "b", AFTER)];
     let looks = [(60, "ab", "c", &old), (420, "ab", "c", &new), (3600, "abc", "", &new)];
+
     let moved = looks.map(|(secs, alive, silent, pods)| {
         let mut view = view(silent, pods);
         view.nodes[0].spec.taints = from_value(json!([{"key": "CriticalAddonsOnly", "effect": "NoExecute"}])).unwrap();
         tick(steward, secs, alive, view).unwrap()
     });
+
     assert_eq!(moved, ["", "", "x2"]);
 }

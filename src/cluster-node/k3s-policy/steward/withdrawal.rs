@@ -67,8 +67,11 @@ pub(super) fn chores(
     pods.retain(|_, is_spare| *is_spare);
     let mut pods = Vec::from_iter(pods.into_keys());
     let servers = Names::from_iter(servers(nodes).map(Node::name));
-    let on_servers = pods.iter().filter(|(node, ..)| servers.contains(node.as_str()));
-    let on_servers = BTreeSet::from_iter(on_servers.map(|(_, namespace, name)| (*namespace, *name)));
+    let on_servers: BTreeSet<_> = pods
+        .iter()
+        .filter(|(node, ..)| servers.contains(node.as_str()))
+        .map(|(_, namespace, name)| (*namespace, *name))
+        .collect();
     let edits = slices.iter().filter(|it| follows_pods(it, services)).filter_map(|it| edit(it, &on_servers));
 
     // Only a few requests run at once, and all apps depend on CoreDNS and Traefik.
@@ -92,8 +95,10 @@ fn follows_pods(slice: &EndpointSlice, services: &[Service]) -> bool {
 /// Marks the endpoints of `pods` in `slice`, if it has any.
 fn edit(slice: &EndpointSlice, pods: &BTreeSet<(&String, &String)>) -> Option<Chore> {
     let targets = slice.endpoints.iter().flatten().map(|it| &it.target_ref).enumerate();
-    let marked = targets.filter(|(_, it)| pods.contains(&(&it.namespace, &it.name)));
-    let marked = Vec::from_iter(marked.map(|(index, it)| (index, it.name.as_str())));
+    let marked: Vec<_> = targets
+        .filter(|(_, it)| pods.contains(&(&it.namespace, &it.name)))
+        .map(|(index, it)| (index, it.name.as_str()))
+        .collect();
 
     (!marked.is_empty()).then(|| Chore {
         request: requests::mark_endpoints(&slice.metadata, &marked),

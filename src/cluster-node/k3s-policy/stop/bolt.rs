@@ -32,19 +32,41 @@ fn size64(from: &[u8], at: usize) -> Option<usize> {
     u64::from_ne_bytes(bytes(from, at)?).try_into().ok()
 }
 
-/// The transaction, page size and root page of the meta page at `at`, if its checksum (FNV-1a) is right.
-fn meta(file: &[u8], at: usize) -> Option<(u64, usize, usize)> {
+/// A meta page. The later transaction compares as greater.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Meta {
+    transaction: u64,
+    page_size: usize,
+    /// The number of the root page.
+    root: usize,
+}
+
+/// The meta page at `at`, if its checksum (FNV-1a) is right.
+fn meta(file: &[u8], at: usize) -> Option<Meta> {
     let meta = file.get(at..)?.get(HEADER_BYTES..)?;
     let sum = base::text::hash(bytes::<META_BYTES>(meta, 0)?);
     let is_valid = bytes(meta, 0)? == MAGIC.to_ne_bytes() && bytes(meta, META_BYTES)? == sum.to_ne_bytes();
-    is_valid.then_some((u64::from_ne_bytes(bytes(meta, 48)?), size32(meta, 8)?, size64(meta, 16)?))
+    if !is_valid {
+        return None;
+    }
+    Some(Meta {
+        transaction: u64::from_ne_bytes(bytes(meta, 48)?),
+        page_size: size32(meta, 8)?,
+        root: size64(meta, 16)?,
+    })
+}
+
+/// The key of an element, and the bytes after it, where a leaf has its value. At `at` the element has the offset of the
+/// key from itself, and then the key's size.
+fn split(element: &[u8], at: usize) -> Option<(&[u8], &[u8])> {
+    element.get(size32(element, at)?..)?.split_at_checked(size32(element, at + 4)?)
 }
 
 impl<'a> Bucket<'a> {
     /// The root bucket of the last complete transaction.
     pub(super) fn open(file: &'a [u8]) -> Option<Bucket<'a>> {
         let second = size32(file, HEADER_BYTES + 8)?;
-        let (_, page_size, root) = meta(file, 0).max(meta(file, second))?;
+        let Meta { page_size, root, .. } = meta(file, 0).max(meta(file, second))?;
         Bucket { file, page_size, root: file }.at(root)
     }
 
@@ -68,11 +90,6 @@ impl<'a> Bucket<'a> {
             let kind = u16::from_ne_bytes(bytes(page, 8)?);
             let count = u16::from_ne_bytes(bytes(page, 10)?);
             let mut elements = (1..=usize::from(count)).filter_map(|number| page.get(number * HEADER_BYTES..));
-
-            // An element has the offset of its key from itself, and then the key's size. A leaf's value follows its key.
-            let split = |element: &'a [u8], at: usize| {
-                element.get(size32(element, at)?..)?.split_at_checked(size32(element, at + 4)?)
-            };
 
             match kind {
                 LEAF_PAGE => {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use libc::SIGTERM;
 use serde::Deserialize;
 
 use super::bolt::Bucket;
@@ -21,7 +22,6 @@ const MIN_SIGNAL_TIME: Duration = Duration::from_secs(2);
 const MAX_LAST_RESERVE: Duration = Duration::from_secs(5);
 /// How much earlier than a drain kubelet may learn that the API has accepted an eviction.
 const MAX_KUBELET_LEAD: Duration = Duration::from_millis(300);
-const SIGTERM: i32 = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Hook {
@@ -204,25 +204,30 @@ fn hook(annotations: &BTreeMap<String, String>) -> Option<Hook> {
         Handler::Exec { command } => Hook::Exec(command),
         Handler::Sleep { seconds } => Hook::Sleep(Duration::from_secs(seconds)),
         Handler::HttpGet { host, port, path, scheme, http_headers } => {
-            let named = |name: &str| {
-                let ports: Vec<Port> = serde_json::from_str(annotations.get("io.kubernetes.container.ports")?).ok()?;
-                ports.into_iter().find(|port| port.name.as_deref() == Some(name)).map(|port| port.container_port)
-            };
             let port = match port {
                 PortName::Number(number) => number,
-                PortName::Name(name) => name.parse().ok().or_else(|| named(&name))?,
+                PortName::Name(name) => name.parse().ok().or_else(|| named_port(annotations, &name))?,
             };
 
-            // No text of a pod may end a line of the request.
-            let escape = |byte: u8| match byte {
-                b'!'..=b'~' => char::from(byte).to_string(),
-                _ => format!("%{byte:02X}"),
-            };
             let path = format!("/{}", path.trim_start_matches('/').bytes().map(escape).collect::<String>());
             let headers = http_headers.into_iter().map(|Header { name, value }| (name, base::text::printable(&value)));
             Hook::Http(HttpGet { is_https: scheme == "HTTPS", host, port, path, headers: headers.collect() })
         }
     })
+}
+
+/// The number of the container's port with this name.
+fn named_port(annotations: &BTreeMap<String, String>, name: &str) -> Option<u16> {
+    let ports: Vec<Port> = serde_json::from_str(annotations.get("io.kubernetes.container.ports")?).ok()?;
+    ports.into_iter().find(|port| port.name.as_deref() == Some(name)).map(|port| port.container_port)
+}
+
+/// Percent-encodes a byte that is not visible ASCII. No text of a pod may end a line of the request.
+fn escape(byte: u8) -> String {
+    match byte {
+        b'!'..=b'~' => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    }
 }
 
 /// Splits a protobuf message into the contents of its first field, which has a length, and the further fields.
@@ -258,10 +263,14 @@ mod tests {
         let db = container(&json!({"exec": {"command": ["sync"]}}), "SIGINT");
         let hook = Some(Hook::Exec(vec!["sync".to_owned()]));
         let grace = Duration::from_secs(40);
-        assert_eq!(db, Container { pod: "d/db-0".to_owned(), hook, signal: 2, grace, is_last: false });
-        assert_eq!(["", "3", "SIGRTMIN+3"].map(|name| container(&json!({}), name).signal), [15, 3, 37]);
+        assert_eq!(db, Container { pod: "d/db-0".to_owned(), hook, signal: libc::SIGINT, grace, is_last: false });
+
+        let signals = ["", "3", "SIGRTMIN+3"].map(|name| container(&json!({}), name).signal);
+        assert_eq!(signals, [libc::SIGTERM, libc::SIGQUIT, base::signal::RTMIN + 3]);
+
         assert_eq!(container(&json!({"sleep": {"seconds": 3}}), "").hook, Some(Hook::Sleep(Duration::from_secs(3))));
         assert_eq!(container(&json!({"tcpSocket": {"port": 1}}), "").hook, None);
+
         let handler = json!({"httpGet": {"port": "admin", "path": "quit now\r\n", "scheme": "HTTP"}});
         let get =
             HttpGet { is_https: false, host: None, port: 9000, path: "/quit%20now%0D%0A".into(), headers: vec![] };

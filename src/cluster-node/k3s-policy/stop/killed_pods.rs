@@ -85,13 +85,9 @@ impl KilledPods {
 
     /// An event for each cause in each stop of the last day.
     pub fn findings(&self, boot: &Boot, now: UnixTime, date: impl Fn(UnixTime) -> String) -> Vec<Finding> {
-        // The clock may have been set since the boot.
-        let age = |stop: &Stop| match stop.boot == boot.id {
-            true => boot.age.saturating_sub(stop.age),
-            false => now.abs_diff(stop.at),
-        };
-        let listed = self.stops.iter().filter(|stop| age(stop) <= LISTED_TIME);
-        listed
+        self.stops
+            .iter()
+            .filter(|stop| stop.elapsed(boot, now) <= LISTED_TIME)
             .flat_map(|stop| [Cause::GracePeriod, Cause::CutShort].map(|cause| stop.finding(cause, &date(stop.at))))
             .flatten()
             .collect()
@@ -99,6 +95,11 @@ impl KilledPods {
 }
 
 impl Stop {
+    /// How long it has been listed. In the same boot the uptime counts, because the clock may have been set.
+    fn elapsed(&self, boot: &Boot, now: UnixTime) -> Duration {
+        if self.boot == boot.id { boot.age.saturating_sub(self.age) } else { now.abs_diff(self.at) }
+    }
+
     fn finding(&self, cause: Cause, date: &str) -> Option<Finding> {
         let pods: Vec<String> = self.pods.iter().filter(|(_, it)| **it == cause).map(|(pod, _)| pod.clone()).collect();
         let (word, text, remedy) = match cause {
@@ -188,7 +189,9 @@ mod tests {
     #[test]
     fn each_of_the_last_stops_has_its_own_key() {
         let mut record = KilledPods::default();
-        (0..9).for_each(|age| record.list(&boot("a", age), at(age), kills(&[("db", Cause::GracePeriod)])));
+        for age in 0..9 {
+            record.list(&boot("a", age), at(age), kills(&[("db", Cause::GracePeriod)]));
+        }
 
         let mut keys: Vec<String> = record
             .findings(&boot("a", 9), at(9), |time| time.secs().to_string())

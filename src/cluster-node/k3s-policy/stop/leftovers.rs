@@ -57,19 +57,26 @@ pub fn is_lease(name: &str, known: &str) -> bool {
 
 /// The mount points of pods and containers, in the order of unmounting. The paths are below `root`; empty for `/`.
 pub fn mounts(mounts: &[Mount], root: &str) -> Vec<String> {
-    let ours = |point: &str| {
-        let Some(point) = point.strip_prefix(root) else { return false };
-        MOUNT_PREFIXES.iter().any(|prefix| {
-            let rest = point.strip_prefix(prefix);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || prefix.ends_with('-'))
-        })
-    };
     // A later mount may cover an earlier one.
     let mut points: Vec<String> =
-        mounts.iter().rev().map(|mount| mount.point.clone()).filter(|point| ours(point)).collect();
+        mounts.iter().rev().map(|mount| mount.point.clone()).filter(|point| is_pod_mount(point, root)).collect();
     // The sort is stable: of several mounts on one mount point, the last is unmounted first.
     points.sort_by_key(|point| std::cmp::Reverse(point.matches('/').count()));
     points
+}
+
+fn is_pod_mount(point: &str, root: &str) -> bool {
+    let Some(point) = point.strip_prefix(root) else { return false };
+    MOUNT_PREFIXES.iter().any(|prefix| {
+        let rest = point.strip_prefix(prefix);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || prefix.ends_with('-'))
+    })
+}
+
+/// The chain to which an iptables rule jumps; empty if it has none.
+fn target(rule: &str) -> String {
+    let mut arguments = rule.split(' ').skip_while(|word| !matches!(*word, "-j" | "-g"));
+    arguments.nth(1).unwrap_or_default().to_owned()
 }
 
 /// The input for `iptables-restore --noflush` that removes the rules and chains of k3s's parts; empty if there are
@@ -82,10 +89,6 @@ pub fn rules(saved: &str) -> String {
         let rules: Vec<(&str, &str)> =
             table.lines().filter_map(|line| line.strip_prefix("-A ")?.split_once(' ')).collect();
 
-        let target = |rule: &str| {
-            let mut arguments = rule.split(' ').skip_while(|word| !matches!(*word, "-j" | "-g"));
-            arguments.nth(1).unwrap_or_default().to_owned()
-        };
         let of_cni: BTreeSet<String> =
             rules.iter().filter(|(_, rule)| rule.contains(CNI_NETWORK)).map(|(_, rule)| target(rule)).collect();
         let ours = |chain: &str| {
@@ -160,6 +163,7 @@ mod tests {
                     4 3 0:4 / /run/k3s/containerd/x/rootfs rw - overlay a rw\n5 2 0:5 / /run/netns/cni-1 rw - nsfs a rw\n\
                     6 2 0:6 / /run/netns/mine rw - nsfs a rw\n7 1 0:7 / /var/lib/kubelet rw - ext4 a rw\n\
                     8 7 0:8 / /var/lib/kubelet/pods/p/volumes/v rw - tmpfs a rw\n9 2 0:9 / /run/k3s-other rw - tmpfs a rw\n";
+
         let found = mounts(&read(text), "");
         assert_eq!(
             found,
@@ -187,8 +191,11 @@ mod tests {
 
     #[test]
     fn leases_of_other_networks_stay() {
-        assert!(is_lease("cbr0", "cbr0") && is_lease("cbr0-0af3-eth0", "cbr0-"));
-        assert!(!is_lease("cbr01", "cbr0") && !is_lease("podman", "cbr0") && !is_lease("bridge-1", "cbr0-"));
+        assert!(is_lease("cbr0", "cbr0"));
+        assert!(is_lease("cbr0-0af3-eth0", "cbr0-"));
+        assert!(!is_lease("cbr01", "cbr0"));
+        assert!(!is_lease("podman", "cbr0"));
+        assert!(!is_lease("bridge-1", "cbr0-"));
     }
 
     #[test]
@@ -197,10 +204,14 @@ mod tests {
         assert!(is_shim("/r/var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2 (deleted)", "/r"));
         assert!(!is_shim("/usr/bin/containerd-shim-runc-v2", ""));
         assert!(!is_shim("/var/lib/rancher/k3s/data/abc/bin/k3s", ""));
-        assert!(is_k3s("/var/lib/rancher/k3s/data/abc/bin/k3s (deleted)", "") && !is_k3s("/usr/local/bin/k3s", ""));
+
+        assert!(is_k3s("/var/lib/rancher/k3s/data/abc/bin/k3s (deleted)", ""));
+        assert!(!is_k3s("/usr/local/bin/k3s", ""));
         assert!(is_k3s("/var/lib/rancher/k3s/data/abc/bin/containerd", ""));
         assert!(!is_k3s("/usr/bin/containerd", ""));
-        assert!(is_k3s_name("k3s-agent") && !is_k3s_name("kubectl") && !is_k3s_name("containerd"));
+        assert!(is_k3s_name("k3s-agent"));
+        assert!(!is_k3s_name("kubectl"));
+        assert!(!is_k3s_name("containerd"));
         assert!(!LINKS.contains(&"wg0"));
     }
 }

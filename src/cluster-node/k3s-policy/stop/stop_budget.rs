@@ -93,13 +93,11 @@ impl ContainerLimit {
     /// for it. `None` if the budget is long enough, or if PID 1 is another program.
     pub fn of(command_line: &str) -> Option<ContainerLimit> {
         let words: Vec<&str> = command_line.split('\0').take_while(|word| *word != "--").collect();
-        words.first().filter(|program| program.ends_with("clusteros-init"))?;
+        if !words.first()?.ends_with("clusteros-init") {
+            return None;
+        }
 
-        let value = |(at, word): (usize, &&'_ str)| match word.strip_prefix("--budget")? {
-            "" => duration::parse(words.get(at + 1)?),
-            rest => duration::parse(rest.strip_prefix('=')?),
-        };
-        let budget = words.iter().enumerate().rev().find_map(value).unwrap_or(DEFAULT_CONTAINER_BUDGET);
+        let budget = (0..words.len()).rev().find_map(|at| budget_at(&words, at)).unwrap_or(DEFAULT_CONTAINER_BUDGET);
 
         let limit = (budget.saturating_sub(USUAL_DRAIN_TIME) / 2).saturating_sub(MAX_CLEANUP_RESERVE);
         (limit < MAX_GRACE_PERIOD).then_some(ContainerLimit(limit))
@@ -119,6 +117,14 @@ impl ContainerLimit {
             FULL_BUDGET.as_secs() + 5,
         );
         (!pods.is_empty()).then(|| Finding::from_message(Severity::Note, Kind::PodStop, "budget", text))
+    }
+}
+
+/// The value of the option `--budget`, if that is the word at `at`.
+fn budget_at(words: &[&str], at: usize) -> Option<Duration> {
+    match words.get(at)?.strip_prefix("--budget")? {
+        "" => duration::parse(words.get(at + 1)?),
+        rest => duration::parse(rest.strip_prefix('=')?),
     }
 }
 

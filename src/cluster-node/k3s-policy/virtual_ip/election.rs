@@ -94,8 +94,13 @@ impl Election {
 
     /// The host that has the address; `None` during an election.
     pub fn owner(&self) -> Option<Owner<'_>> {
-        let member = self.holder.as_ref().map(|(name, _)| Owner::Member(name));
-        self.assigned.map(|_| Owner::Own).or(member).or(self.foreign().map(Owner::Foreign))
+        if self.assigned.is_some() {
+            return Some(Owner::Own);
+        }
+        match &self.holder {
+            Some((name, _)) => Some(Owner::Member(name)),
+            None => self.foreign().map(Owner::Foreign),
+        }
     }
 
     fn foreign(&self) -> Option<Mac> {
@@ -105,7 +110,9 @@ impl Election {
     /// Advances the time.
     pub fn tick(&mut self, now: Time, fitness: Fitness) -> Vec<Action> {
         let mut actions = self.expire(now);
-        let has_changed = std::mem::replace(&mut self.fitness, fitness) != fitness;
+        let has_changed = self.fitness != fitness;
+        self.fitness = fitness;
+
         // An expelled node has an old key, and may not know it. It must not keep the address from its former cluster.
         let is_outsider = fitness == Fitness::Isolated && self.last_strange_bid.is_some();
         let abstains = fitness == Fitness::Leaving || is_outsider;
@@ -199,6 +206,10 @@ impl Election {
     }
 
     fn release(&mut self) -> Vec<Action> {
-        self.assigned.take().map(|_| Action::Remove).into_iter().collect()
+        if self.assigned.is_none() {
+            return Vec::new();
+        }
+        self.assigned = None;
+        vec![Action::Remove]
     }
 }

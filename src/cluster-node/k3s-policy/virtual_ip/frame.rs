@@ -90,6 +90,7 @@ impl Claim {
         let length = u8::try_from(self.name.len()).unwrap_or(u8::MAX);
         let mut frame = [&[0xff; 6][..], &self.mac, &ARP_HEADER, &ARP_REQUEST].concat();
         frame.extend([&self.mac[..], &sender, &[0; 6], &address.octets()].concat());
+
         let signed_from = frame.len();
         frame.extend([MAGIC, &[code, self.fitness as u8], &successor, &[length]].concat());
         frame.extend(self.name.bytes().take(length.into()));
@@ -104,6 +105,7 @@ impl Claim {
         let (name, rest) = rest.split_at_checked(length.into())?;
         let intent = *[Intent::Bid, Intent::Hold, Intent::Check, Intent::Pass(successor)].get(usize::from(code))?;
         let fitness = *Fitness::ALL.get(usize::from(fitness))?;
+
         let message = signed(trailer.strip_suffix(rest)?, mac, address);
         let is_valid = keyring.verify_tag(&message, rest.first_chunk()?);
         Some((Claim { mac, name: String::from_utf8_lossy(name).into_owned(), fitness, intent }, is_valid))

@@ -155,9 +155,13 @@ fn a_holder_that_hangs_crashes_or_loses_power_is_replaced_and_does_not_take_the_
                 host.expiry = 0;
             }
         }
+
         let new = lan.settle(TAKEOVER_MS);
         assert_ne!(new, old, "seed {}", lan.seed);
-        if !std::mem::take(&mut lan.hosts[old].is_hung) {
+
+        if lan.hosts[old].is_hung {
+            lan.hosts[old].is_hung = false;
+        } else {
             lan.restart(old);
         }
         assert_eq!(lan.settle(8000), new, "seed {}", lan.seed);
@@ -180,7 +184,12 @@ fn an_unfit_holder_hands_over_at_once_unless_no_node_is_fitter() {
         lan.hosts[old].fitness = Fitness::ALL[lan.rng.below(5)];
         let new = lan.settle(TICK_MS + 3 * STEP_MS);
         assert_ne!(new, old, "seed {}", lan.seed);
-        (0..lan.hosts.len()).filter(|at| *at != new).for_each(|at| lan.hosts[at].fitness = Fitness::K3sDown);
+
+        for (at, host) in lan.hosts.iter_mut().enumerate() {
+            if at != new {
+                host.fitness = Fitness::K3sDown;
+            }
+        }
         lan.settle(TICK_MS);
         lan.hosts[new].fitness = Fitness::K3sDown;
         assert_eq!(lan.settle(5000), new, "seed {}", lan.seed);
@@ -194,6 +203,7 @@ fn the_nodes_leave_the_address_to_a_foreign_host_until_it_is_gone() {
         lan.hosts[foreign].election = None;
         lan.hosts[foreign].expiry = u64::MAX;
         lan.run(8000);
+
         for _ in 0..40 {
             assert_eq!(lan.holders(0), [foreign], "seed {}", lan.seed);
             lan.run(TICK_MS);
@@ -201,6 +211,7 @@ fn the_nodes_leave_the_address_to_a_foreign_host_until_it_is_gone() {
         for election in lan.hosts.iter().flat_map(|host| &host.election) {
             assert_eq!(election.owner(), Some(Owner::Foreign(mac(foreign))), "seed {}", lan.seed);
         }
+
         lan.hosts[foreign].expiry = 0;
         lan.settle(TAKEOVER_MS);
     }
@@ -211,12 +222,18 @@ fn a_holder_with_another_key_yields_only_if_it_alone_is_isolated() {
     for (mut lan, old) in Lan::all() {
         lan.hosts[old].key = 1;
         assert_eq!(lan.settle(10_000), old, "seed {}", lan.seed);
-        lan.hosts.iter_mut().for_each(|host| host.fitness = Fitness::Isolated);
+
+        for host in &mut lan.hosts {
+            host.fitness = Fitness::Isolated;
+        }
         lan.hosts[old].fitness = Fitness::Healthy;
         lan.settle(4000);
         lan.hosts[old].fitness = Fitness::Isolated;
         assert_eq!(lan.settle(2000), old, "seed {}", lan.seed);
-        lan.hosts.iter_mut().filter(|host| host.key == 0).for_each(|host| host.fitness = Fitness::Healthy);
+
+        for host in lan.hosts.iter_mut().filter(|host| host.key == 0) {
+            host.fitness = Fitness::Healthy;
+        }
         assert_ne!(lan.settle(10_000), old, "seed {}", lan.seed);
     }
 }

@@ -85,7 +85,9 @@ impl<'a> Client<'a> {
                 }
                 Action::Remove(node, removals) => Event::Removed(in_parallel(removals, |removal| {
                     api.send(&requests::remove(removal, &node), until())?;
-                    removal.removed_pod().into_iter().for_each(|pod| record(Step::Removed(pod)));
+                    if let Some(pod) = removal.removed_pod() {
+                        record(Step::Removed(pod));
+                    }
                     Ok(())
                 })),
                 Action::Finish(outcome) => return (outcome, own),
@@ -95,9 +97,9 @@ impl<'a> Client<'a> {
     }
 
     fn observe(&mut self, until: Instant) -> Result<View, api::Error> {
-        let nodes = list(&mut self.node_readers, &requests::nodes(), until)?;
-        let refused = || api::Error::Other("no credentials of this node may list the other nodes".to_owned());
-        let nodes = nodes.ok_or_else(refused)?;
+        let Some(nodes) = list(&mut self.node_readers, &requests::nodes(), until)? else {
+            return Err(api::Error::Other("no credentials of this node may list the other nodes".to_owned()));
+        };
         let (has_all_pods, pods) = match list(&mut self.pod_readers, &requests::pods(), until)? {
             Some(pods) => (true, pods),
             None => (false, self.api.list(&requests::pods_of(&self.api.node), until)?),
@@ -106,7 +108,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Lists objects with the last of `readers`, and removes those that may not. Returns `None` if none is left.
+/// Lists objects with the last of `readers`, and drops each reader that the API forbids. `None` if none is left.
 fn list<T: DeserializeOwned>(
     readers: &mut Vec<Api>,
     request: &Request,

@@ -46,6 +46,7 @@ impl Farewell {
         if !self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
             return;
         }
+
         let needed = started.elapsed() + PROXY_DELAY;
         let end = Instant::now() + RESTORE_TIMEOUT;
         while Instant::now() < end && Instant::now() + needed < until {
@@ -91,8 +92,9 @@ impl Farewell {
     pub(crate) fn confirm_ends(&mut self, paths: &Paths, until: Instant) {
         let own_pods = |it: &Farewell, until: Instant| it.kubelet.list(&requests::pods_of(&it.kubelet.node), until);
         let Some(pods) = self.ask_servers(paths, until, own_pods) else { return };
-        if let Err(cause) = pods.and_then(|pods| for_all(farewell::deletions(&pods), |it| self.kubelet.send(it, until)))
-        {
+
+        let result = pods.and_then(|pods| for_all(farewell::deletions(&pods), |it| self.kubelet.send(it, until)));
+        if let Err(cause) = result {
             warn!("unable to report the end of the pods: {cause}; some may stay Terminating until this node is back");
         }
     }

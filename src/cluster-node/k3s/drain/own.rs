@@ -2,7 +2,6 @@
 //! credentials.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -38,12 +37,18 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let budget = stop_budget();
     let is_server = config.k3s_role() == Ok(Some(k3s_policy::Role::Server));
     let purpose = if budget.is_shutdown() { Purpose::Shutdown } else { Purpose::Maintenance };
-    let farewell = Farewell::new(paths, config).filter(|_| is_server && budget.is_shutdown());
+    let farewell = match Farewell::new(paths, config) {
+        Some(farewell) if is_server && budget.is_shutdown() => Some(farewell),
+        _ => None,
+    };
     let reserve = if farewell.is_some() { budget.withdrawal() / 2 } else { Duration::ZERO };
 
     let [within, limit] = [budget.drain(), budget.api()].map(|time| time.saturating_sub(reserve));
     let outcome = run(paths, &api, purpose, within, limit);
-    if let Some(farewell) = farewell.filter(|_| outcome.error.is_none() && !outcome.is_alone) {
+    if let Some(farewell) = farewell
+        && outcome.error.is_none()
+        && !outcome.is_alone
+    {
         let time = budget.drain().max(started.elapsed() + budget.withdrawal());
         farewell.withdraw_before_stop(started + time.min(budget.api()));
     }
@@ -75,17 +80,19 @@ fn stop_budget() -> StopBudget {
 /// Drains this node before a rollout reboots it. Returns the outcome, or `None` if there is nothing to drain. If the
 /// node must not reboot, it is uncordoned again, and the error says why.
 pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> base::Result<Option<String>> {
-    let api = Api::of_kubelet(paths, config)?;
+    let Some(api) = Api::of_kubelet(paths, config)? else { return Ok(None) };
     // If k3s-node is stopped, it has drained the node. If it is disabled, nothing would uncordon the node.
-    let Some(api) = api.filter(|_| !["k3s", "k3s-node"].into_iter().any(supervisor::is_inactive)) else {
+    if supervisor::is_inactive("k3s") || supervisor::is_inactive("k3s-node") {
         return Ok(None);
-    };
+    }
+
     let was_drained = is_marked(paths);
     let outcome = run(paths, &api, Purpose::Upgrade, within, within + DRAIN_STOP_TIMEOUT);
     let text = outcome.text(&api.node);
     if outcome.allows_reboot() {
         return Ok(Some(text));
     }
+
     if !was_drained && let Err(cause) = release(paths, &api) {
         warn!("unable to uncordon {}: {cause}; type: initctl restart k3s-node", api.node);
     }
@@ -98,28 +105,30 @@ fn run(paths: &Paths, api: &Api, purpose: Purpose, within: Duration, limit: Dura
     handover::begin(paths);
     let [within, limit] = [within, limit].map(|time| time.saturating_sub(started.elapsed()));
 
-    let record = |path: &Path, text: &str| {
-        if let Err(error) = files::replace(path, text, false, Location::State) {
-            warn!("unable to write {}: {error}; the status does not show the drain", path.display());
-        }
-    };
     let had_marker = paths.k3s_drained().exists();
     let client = Client::new(paths, api, Cordoner::Itself);
 
     // Before a stop the drain waits for the pods that it evicts, so it sees which of them kubelet kills.
-    let containers = (purpose != Purpose::Maintenance).then(|| Running::all(paths)).flatten().unwrap_or_default();
+    let containers = if purpose == Purpose::Maintenance { Vec::new() } else { Running::all(paths).unwrap_or_default() };
     let (outcome, node) = killed_pods::record(paths, &containers, purpose == Purpose::Shutdown, |reports| {
         client.drain(purpose, within, limit, |step| match step {
-            Step::Cordoning => record(&paths.k3s_cordoning(), ""),
-            Step::Cordoned => record(&paths.k3s_drained(), "a drain has begun, and has not ended"),
+            Step::Cordoning => write_marker(&paths.k3s_cordoning(), ""),
+            Step::Cordoned => write_marker(&paths.k3s_drained(), "a drain has begun, and has not ended"),
             Step::Removed(pod) => drop(reports.send(Report::Removed(pod, Instant::now()))),
         })
     });
 
     if node.is_some_and(|node| requests::is_cordoned_by_drain(&node, had_marker)) {
-        record(&paths.k3s_drained(), &outcome.text(&api.node));
+        write_marker(&paths.k3s_drained(), &outcome.text(&api.node));
     }
     outcome
+}
+
+/// Writes one of the files that record a drain. A failure is only logged.
+fn write_marker(path: &Path, text: &str) {
+    if let Err(error) = files::replace(path, text, false, Location::State) {
+        warn!("unable to write {}: {error}; the status does not show the drain", path.display());
+    }
 }
 
 /// Whether a file says that a drain may have cordoned this node.
@@ -136,7 +145,10 @@ pub fn uncordon(paths: &Paths, config: &Config) -> Result<(), Failure> {
     {
         return Err(Failure::failed(format!("unable to uncordon {}: {cause}; trying again", api.node)));
     }
-    Api::of_admin(paths, config)?.iter().for_each(|api| compare_servers(config, api));
+
+    if let Some(api) = Api::of_admin(paths, config)? {
+        compare_servers(config, &api);
+    }
     Ok(())
 }
 
@@ -153,10 +165,11 @@ fn release(paths: &Paths, api: &Api) -> base::Result<()> {
             info!("uncordoned {}", api.node);
         }
     }
-    [paths.k3s_drained(), paths.k3s_cordoning()].iter().try_for_each(|path| match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("{}: {error}", path.display()).into()),
-        _ => Ok(()),
-    })
+
+    for path in [paths.k3s_drained(), paths.k3s_cordoning()] {
+        files::ignore_missing(fs::remove_file(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    Ok(())
 }
 
 /// Warns if another server disables a different set of k3s components.
@@ -164,5 +177,7 @@ fn compare_servers(config: &Config, api: &Api) {
     let own = config.k3s.server.get(disabled_components::KEY).map(disabled_components::named).unwrap_or_default();
     // Without an answer there is nothing to compare. The next start asks again.
     let nodes = api.list(&requests::nodes(), deadline()).unwrap_or_default();
-    disabled_components::differing(&api.node, &own, &nodes).iter().for_each(|line| warn!("{line}"));
+    for line in disabled_components::differing(&api.node, &own, &nodes) {
+        warn!("{line}");
+    }
 }

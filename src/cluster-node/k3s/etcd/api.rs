@@ -54,6 +54,7 @@ pub(crate) fn probe_members(paths: &Paths, config: &Config, own: Ipv4Addr) -> Op
     } else {
         return Some(Vec::new());
     };
+
     let members = servers.into_iter().find_map(|server| peer_members(paths, server))?.addresses()?.into_iter();
     Some(members.map(|(address, votes)| EtcdMember { address, is_up: listens(address), votes }).collect())
 }

@@ -95,13 +95,16 @@ pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
     let saved = Version::parse(&std::fs::read_to_string(directory.join(SAVED_VERSION)).unwrap_or_default());
     let change = transition::to(paths, &config, Role::Server, subprocess::version(&binary));
     let change = Transition { last: Some(Setup { version: saved, ..change.new }), ..change };
-    if let Some(saved) = saved.filter(|_| judge(&change).is_err()) {
+    if let Some(saved) = saved
+        && judge(&change).is_err()
+    {
         return Err(refused(format!("its snapshot is of k3s {saved}; give this node that version")).into());
     }
 
     stage(paths, &directory.join(SAVED_SNAPSHOT), &required_token(paths, &config)?, true).map_err(refused)?;
     order(paths, &view, Source::Snapshot, saved)?;
     let Some((_, cause)) = view.history.failed else { return Ok(false) };
+    // If this restart fails, the stored intent takes effect at the next start of k3s.
     drop(supervisor::restart("k3s"));
     Err(refused(cause).into())
 }
@@ -112,6 +115,7 @@ fn order(paths: &Paths, view: &View, source: Source, version: Option<Version>) -
     // Without random bits only two restores within one second would be confused.
     let _: Result<(), _> = getrandom::fill(&mut random);
     let epoch = Epoch::new(clock::unix_time().secs(), u16::from_le_bytes(random), view.epochs());
+
     let intent = Intent {
         mark: Mark { epoch, before: view.cluster, after: None },
         source,
@@ -133,12 +137,14 @@ fn stage(paths: &Paths, file: &Path, token: &Token, keep: bool) -> base::Result<
     } else {
         Box::new(File::open(file).map_err(|error| failed(reason(&error).into()))?)
     };
+
     let mut copy = |to: &mut dyn io::Write| {
         copy_verified(&mut from, to, token).map_err(|error| reason(&error))?.map_err(base::Error::new)
     };
     if !keep {
         return copy(&mut io::sink()).map_err(failed);
     }
+
     let staged = staged_snapshot(paths);
     files::create_parent(&staged, Location::State).map_err(|error| failed(reason(&error).into()))?;
     write_new(&staged, copy).map_err(failed)

@@ -19,7 +19,7 @@ use crate::plan::Plan;
 use crate::{address_change, settings, token, transition};
 use base::logging::reason;
 use k3s_policy::facts::Facts;
-use k3s_policy::restore::{History, Intent, Mark, Server, Source, Step, Verdict, View};
+use k3s_policy::restore::{ClusterId, History, Intent, Mark, Server, Source, Step, Verdict, View};
 use k3s_policy::role::Start;
 use k3s_policy::transition::{Setup, judge};
 use k3s_policy::version::Version;
@@ -169,24 +169,8 @@ impl Unit<'_> {
         // k3s refuses a reset while its configuration has `server`.
         let own = settings::configure(self.paths, self.plan, self.facts, &Start::ClusterInit)?;
         let data = Data::new(self.paths, intent.mark.epoch);
-        let result = data
-            .prepare_reset(intent.source)
-            .map_err(|error| format!("unable to copy the data: {}", reason(&error)).into());
-        let k3s = PrivateK3s { paths: self.paths, plan: self.plan, binary: self.binary, lock: &self.lock };
-        let result = result.and_then(|()| k3s.reset(intent.source)).and_then(|()| {
-            // A current k3s also exits with 0 when it is interrupted.
-            let after = cluster(self.paths).filter(|_| data.reset_flag().exists()).ok_or("k3s has not reset etcd")?;
-            if intent.source == Source::Snapshot {
-                self.record_version(intent.version);
-            }
-            if let Err(cause) = self.allow_start().and_then(|()| k3s.correct_nodes()) {
-                warn!("unable to correct the addresses of the restored Nodes: {cause}; k3s may restart until they are");
-            }
-            data.sync().map_err(|error| format!("unable to write the data: {}", reason(&error)))?;
-            Ok(after)
-        });
 
-        match result {
+        match self.try_reset(&data, &intent) {
             Ok(after) => {
                 address_change::store(self.paths, own);
                 self.start = Some(Start::ClusterInit);
@@ -204,6 +188,29 @@ impl Unit<'_> {
         }
     }
 
+    /// Makes one attempt to reset etcd. Returns the id of the restored cluster.
+    fn try_reset(&self, data: &Data, intent: &Intent) -> base::Result<ClusterId> {
+        data.prepare_reset(intent.source).map_err(|error| format!("unable to copy the data: {}", reason(&error)))?;
+        let k3s = PrivateK3s { paths: self.paths, plan: self.plan, binary: self.binary, lock: &self.lock };
+        k3s.reset(intent.source)?;
+
+        // A current k3s also exits with 0 when it is interrupted.
+        let after = match cluster(self.paths) {
+            Some(after) if data.reset_flag().exists() => after,
+            _ => return Err("k3s has not reset etcd".into()),
+        };
+
+        if intent.source == Source::Snapshot {
+            self.record_version(intent.version);
+        }
+        if let Err(cause) = self.allow_start().and_then(|()| k3s.correct_nodes()) {
+            warn!("unable to correct the addresses of the restored Nodes: {cause}; k3s may restart until they are");
+        }
+
+        data.sync().map_err(|error| format!("unable to write the data: {}", reason(&error)))?;
+        Ok(after)
+    }
+
     /// The API writes to the data, so its start needs the same check and snapshot as that of the whole k3s.
     fn allow_start(&self) -> base::Result<()> {
         let change = transition::to(self.paths, &self.plan.config, self.plan.role, self.plan.version);
@@ -216,7 +223,7 @@ impl Unit<'_> {
 
     /// Records which k3s has written the restored data. The old record is about the data that a snapshot has replaced.
     fn record_version(&self, version: Option<Version>) {
-        drop(fs::remove_file(K3S_SETUP.path(self.paths)));
+        transition::remove_record(self.paths);
         if version.is_some() {
             // Without a record, k3s starts unchecked and says so.
             drop(K3S_SETUP.write(self.paths, &Setup::new(version, self.plan.extra())));
@@ -238,18 +245,22 @@ impl Unit<'_> {
     /// [`Verdict::Keep`] if this server is a member of the restored etcd already, as after a join with an older version.
     /// That etcd may then need this server for its quorum, without which k3s lists no members.
     fn verdict_without_quorum(&mut self, server: Ipv4Addr, own: Option<&str>) -> Option<Verdict> {
-        let members = own.and_then(|_| api::peer_members(self.paths, server));
-        let is_listed = members.is_some_and(|members| members.verdict(own) == Verdict::Keep);
-        self.listed_since = is_listed.then_some(self.listed_since.unwrap_or_else(Instant::now));
-        self.listed_since.filter(|since| since.elapsed() >= LISTED_TIME).map(|_| Verdict::Keep)
+        let is_listed = own.is_some()
+            && api::peer_members(self.paths, server).is_some_and(|members| members.verdict(own) == Verdict::Keep);
+        if !is_listed {
+            self.listed_since = None;
+            return None;
+        }
+
+        let since = self.listed_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= LISTED_TIME { Some(Verdict::Keep) } else { None }
     }
 
     fn follow(&mut self, view: View, server: &Server, mark: Mark) -> Result<(), Failure> {
         let token = token::required_token(self.paths, &self.plan.config)?;
         let data = Data::new(self.paths, mark.epoch);
         let own = data.member_name();
-        let members = api::members(server.address, &token);
-        let verdict = members.map(|members| members.verdict(own.as_deref()));
+        let verdict = api::members(server.address, &token).map(|members| members.verdict(own.as_deref()));
         let Some(verdict) = verdict.or_else(|| self.verdict_without_quorum(server.address, own.as_deref())) else {
             self.wait(&format!(
                 "waiting until the restored etcd on {} answers; see 'initctl status k3s' there",

@@ -136,7 +136,9 @@ mod tests {
         let read = |path: &str| fs::read_to_string(server.join(path)).unwrap_or_default();
 
         let files = ["db/etcd/member/wal/0", "tls/ca", "db/snapshots/a", "db/joined-1"];
-        files.iter().for_each(|path| write(path, "old"));
+        for path in files {
+            write(path, "old");
+        }
         assert!(data.prepare_reset(Source::Snapshot).is_err(), "nothing is aside yet");
 
         // The power failed after the first rename.
@@ -146,15 +148,16 @@ mod tests {
             data.prepare_reset(source).unwrap();
             assert_eq!(files.map(read), [expected, "old", "old", ""]);
             assert!(!data.reset_flag().exists());
-            ["db/etcd/member/wal/0", "tls/ca", "cred/new", "db/reset-flag"].iter().for_each(|path| write(path, "new"));
+
+            for path in ["db/etcd/member/wal/0", "tls/ca", "cred/new", "db/reset-flag"] {
+                write(path, "new");
+            }
         }
 
         for _ in 0..2 {
             data.put_back().unwrap();
-            assert_eq!(
-                (files.map(read), read("cred/new")),
-                (["old", "old", "old", ""].map(String::from), String::new())
-            );
+            assert_eq!(files.map(read), ["old", "old", "old", ""]);
+            assert_eq!(read("cred/new"), "");
         }
     }
 }

@@ -53,11 +53,13 @@ impl Follower {
 /// Restarts k3s if it runs. Returns whether PID 1 has accepted that.
 fn restart(why: &str) -> bool {
     match supervisor::try_restart("k3s") {
-        Ok(()) => info!("{why}: k3s starts again if it runs"),
+        Ok(()) => {
+            info!("{why}: k3s starts again if it runs");
+            true
+        }
         Err(cause) => {
             warn!("unable to restart k3s, although {why}: {cause}; restart it by hand");
-            return false;
+            false
         }
     }
-    true
 }

@@ -109,6 +109,7 @@ impl PrivateK3s<'_> {
     fn start(&self, mut command: Command) -> base::Result<Running> {
         let spawned = self.lock.try_clone().and_then(|lock| command.stdin(lock).stderr(Stdio::piped()).spawn());
         let mut child = spawned.map_err(|error| self.unable(&error))?;
+        // Without the pid, the next start waits for an interrupted k3s to exit, and does not kill it.
         drop(self.lock.write_all_at(child.id().to_string().as_bytes(), 0));
 
         let log = child.stderr.take();
@@ -118,17 +119,20 @@ impl PrivateK3s<'_> {
     /// Waits for the end, and returns the status and the last line of the log. The status is `None` if it took a kill.
     fn finish(&self, running: Running, timeout: Duration) -> base::Result<(Option<ExitStatus>, String)> {
         let Running { mut child, last_line } = running;
-        let mut end = || -> io::Result<Option<ExitStatus>> {
-            run::wait(&mut child, Instant::now() + timeout)?;
-            drop(self.lock.set_len(0));
-
-            let status = child.try_wait()?;
-            child.kill()?;
-            child.wait().map(|_| status)
-        };
-
-        let status = end().map_err(|error| self.unable(&error))?;
+        let status = self.wait_or_kill(&mut child, timeout).map_err(|error| self.unable(&error))?;
         Ok((status, last_line.join().unwrap_or_default()))
+    }
+
+    /// Reaps `child`. Returns `None` if it was still running after `timeout`, and was killed.
+    fn wait_or_kill(&self, child: &mut Child, timeout: Duration) -> io::Result<Option<ExitStatus>> {
+        run::wait(child, Instant::now() + timeout)?;
+        // The next holder of the lock empties the file, too.
+        drop(self.lock.set_len(0));
+
+        let status = child.try_wait()?;
+        child.kill()?;
+        child.wait()?;
+        Ok(status)
     }
 
     fn unable(&self, error: &io::Error) -> base::Error {

@@ -17,7 +17,10 @@ use upkeep::lease::Quorum;
 /// gossip does.
 pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
     let has_etcd = enabled_role(config) == Some(Role::Server) && !config.k3s.server.contains_key("datastore-endpoint");
-    let Some(report) = Document::read(paths).ok().flatten().filter(|_| has_etcd) else { return Quorum::default() };
+    let report = match Document::read(paths) {
+        Ok(Some(report)) if has_etcd => report,
+        _ => return Quorum::default(),
+    };
     let own = report.own.address;
     if !supervisor::is_active("k3s") && !listens(own) {
         return Quorum::default();
@@ -55,8 +58,9 @@ pub(crate) fn presumed_members<'a>(
     missing: impl Iterator<Item = &'a str>,
 ) -> Vec<EtcdMember> {
     let known = || peers.iter().filter(|peer| peer.verified);
-    let servers = known().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
-    let servers = servers.map(|peer| (peer.address, peer.connected && peer.status == Status::Alive.word()));
+    let servers = known()
+        .filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()))
+        .map(|peer| (peer.address, peer.connected && peer.status == Status::Alive.word()));
     let forgotten = missing.filter(|id| known().all(|peer| peer.node_id.as_deref() != Some(id)));
     let all = servers.chain(forgotten.map(|_| (None, false))).chain([(Some(own), true)]);
     all.map(|(at, is_up)| EtcdMember { address: at.unwrap_or(Ipv4Addr::UNSPECIFIED), is_up, votes: true }).collect()
@@ -81,9 +85,13 @@ mod tests {
         let is_needed = |peers: &[Peer], missing: &[&str]| {
             Need::of(&presumed_members(own, peers, missing.iter().copied()), own, false).is_some()
         };
+
         let mut peers = [peer("a", "server", "alive"), peer("b", "server", "alive"), peer("c", "agent", "failed")];
-        assert!(!is_needed(&peers, &["c"]) && !is_needed(&[], &[]));
-        assert!(is_needed(&peers, &["c", "d"]) && is_needed(&[], &["a", "b"]));
+        assert!(!is_needed(&peers, &["c"]));
+        assert!(!is_needed(&[], &[]));
+        assert!(is_needed(&peers, &["c", "d"]));
+        assert!(is_needed(&[], &["a", "b"]));
+
         peers[1] = peer("b", "server", "failed");
         assert!(is_needed(&peers, &["b", "c"]));
     }

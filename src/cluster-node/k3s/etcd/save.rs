@@ -41,19 +41,16 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
 
     let token = required_token(paths, &config)?;
     let saved = run_k3s(paths, &config, &binary).map_err(failed)?;
-    let copy = |to: &mut dyn Write| {
-        let verified = File::open(&saved).and_then(|mut from| copy_verified(&mut from, to, &token));
-        verified.map_err(|error| reason(&error))?.context(saved.display())
-    };
+    let copy =
+        |to: &mut dyn Write| copy_file(&saved, to, &token).map_err(|error| reason(&error))?.context(saved.display());
     let result = match file {
         None => copy(&mut io::sink()),
         Some(_) if is_stdout => copy(&mut io::stdout().lock()),
         Some(file) => write_new(file, copy).context(file.display()),
     };
 
-    // k3s never prunes such snapshots, so a daily backup would fill the disk.
     if file.is_some() || result.is_err() {
-        drop(fs::remove_file(&saved));
+        remove_snapshot(&saved);
     }
     result.map_err(failed)?;
     if is_stdout { Ok(()) } else { print_text(&format!("{}\n", file.unwrap_or(&saved).display())) }
@@ -71,16 +68,28 @@ pub fn save_with_token(paths: &Paths, directory: &Path) -> base::Result<()> {
 
     let saved = run_k3s(paths, &config, &binary)?;
     let copied = write_new(&directory.join(SAVED_SNAPSHOT), |to| {
-        let verified = File::open(&saved).and_then(|mut from| copy_verified(&mut from, to, &token));
-        verified.map_err(|error| reason(&error))?.map_err(base::Error::new)
+        copy_file(&saved, to, &token).map_err(|error| reason(&error))?.map_err(base::Error::new)
     });
-    drop(fs::remove_file(&saved));
+    remove_snapshot(&saved);
     copied?;
 
     let version = subprocess::stdout_of(&binary, &["--version"]);
-    [("etcd.token", token.as_str()), (SAVED_VERSION, version.as_str())].into_iter().try_for_each(|(name, text)| {
-        write_new(&directory.join(name), |to| to.write_all(text.as_bytes()).map_err(|error| reason(&error).into()))
-    })
+    for (name, text) in [("etcd.token", token.as_str()), (SAVED_VERSION, version.as_str())] {
+        write_new(&directory.join(name), |to| to.write_all(text.as_bytes()).map_err(|error| reason(&error).into()))?;
+    }
+    Ok(())
+}
+
+/// Copies the snapshot at `path`, and verifies the bytes that were copied.
+fn copy_file(path: &Path, to: &mut dyn Write, token: &Token) -> io::Result<Result<(), Defect>> {
+    copy_verified(&mut File::open(path)?, to, token)
+}
+
+/// Removes a snapshot that k3s has saved on request. k3s never prunes those, so a daily backup would fill the disk.
+fn remove_snapshot(path: &Path) {
+    if let Err(error) = files::ignore_missing(fs::remove_file(path)) {
+        log::warn!("unable to remove {}: {}; remove it by hand", path.display(), reason(&error));
+    }
 }
 
 /// Saves a snapshot while k3s does not run: etcd's format is its database, followed by the SHA-256 of that. Returns
@@ -91,17 +100,20 @@ pub(crate) fn save_stopped(paths: &Paths, file: &Path) -> base::Result<bool> {
         opened => opened.map_err(|error| format!("{DATABASE}: {}", reason(&error)))?,
     };
 
-    let mut copy = |to: &mut dyn Write| {
-        let mut sum = Sha256::new();
-        let mut piece = Vec::new();
-        while (&mut database).take(1 << 20).read_to_end(&mut piece)? > 0 {
-            sum.update(&piece);
-            to.write_all(&piece)?;
-            piece.clear();
-        }
-        to.write_all(&sum.finalize())
-    };
-    write_new(file, |to| copy(to).map_err(|error| reason(&error).into())).map(|()| true)
+    write_new(file, |to| copy_with_checksum(&mut database, to).map_err(|error| reason(&error).into()))?;
+    Ok(true)
+}
+
+/// Copies `from`, and appends the SHA-256 of its content.
+fn copy_with_checksum(from: &mut File, to: &mut dyn Write) -> io::Result<()> {
+    let mut sum = Sha256::new();
+    let mut piece = Vec::new();
+    while (&mut *from).take(1 << 20).read_to_end(&mut piece)? > 0 {
+        sum.update(&piece);
+        to.write_all(&piece)?;
+        piece.clear();
+    }
+    to.write_all(&sum.finalize())
 }
 
 /// Runs `k3s etcd-snapshot save`, and returns the path of the snapshot.
@@ -135,24 +147,30 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> base::Result<PathBu
         .map_err(|error| format!("{}: {}", binary.display(), reason(&error)))?
         .ok_or_else(|| format!("k3s did not finish in {} s; {advice}", SAVE_TIMEOUT.as_secs()))?;
 
-    let mut entries = files::entries(&directory);
-    let saved = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&format!("{name}-")));
-    saved.filter(|_| output.status.success()).map(|entry| entry.path()).ok_or_else(|| {
-        format!("{}; {advice}", printable(output.err.lines().last().unwrap_or("k3s has written no file"))).into()
-    })
+    let prefix = format!("{name}-");
+    match files::entries(&directory).find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)) {
+        Some(entry) if output.status.success() => Ok(entry.path()),
+        _ => {
+            let cause = printable(output.err.lines().last().unwrap_or("k3s has written no file"));
+            Err(format!("{cause}; {advice}").into())
+        }
+    }
 }
 
 /// Creates `path` with mode 0600. The file gets its name only when it is complete and on disk.
 pub(super) fn write_new(path: &Path, write: impl FnOnce(&mut dyn Write) -> base::Result<()>) -> base::Result<()> {
     let mut partial = path.as_os_str().to_owned();
     partial.push(".part");
+    // If a leftover stays, `create_new` fails.
     drop(fs::remove_file(&partial));
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
     let mut file = opened.map_err(|error| reason(&error))?;
+
     let result = write(&mut file).and_then(|()| {
         let renamed = file.sync_all().and_then(|()| fs::rename(&partial, path));
         renamed.and_then(|()| Ok(nix::unistd::syncfs(&file)?)).map_err(|error| reason(&error).into())
     });
+    // Only a failed write leaves this file, and the next attempt removes it, too.
     drop(fs::remove_file(&partial));
     result
 }

@@ -13,7 +13,7 @@ use k3s_policy::Role;
 use k3s_policy::restore::{ClusterId, Epoch, History, Intent, Mark, Server, View};
 use node::failure::unwritable;
 use node::files::{self, Location};
-use node::report::Document;
+use node::report::{Document, Peer};
 use node::state::stored::K3S_ETCD;
 use node::{Failure, Paths, lock};
 
@@ -27,14 +27,24 @@ pub(super) fn view(paths: &Paths, document: Option<&Document>) -> Result<View, F
     let intent = intent.map_err(|error| {
         Failure::internal(format!("unable to read {}: {error}; remove it, and restore etcd again", path.display()))
     })?;
+
     let history = K3S_ETCD.intact(paths);
-    let peers = document.iter().flat_map(|document| &document.peers);
-    let servers = peers.filter(|peer| peer.verified && peer.status == "alive").filter_map(|peer| {
-        let mark = peer.etcd.as_deref().and_then(Mark::parse);
-        let is_server = mark.is_some() || peer.k3s.as_deref() == Some(Role::Server.word());
-        Some(Server { name: peer.name.clone(), address: peer.address.filter(|_| is_server)?, mark })
-    });
-    Ok(View { history: history.unwrap_or_default(), intent, cluster: cluster(paths), servers: servers.collect() })
+    let servers = document.iter().flat_map(|document| &document.peers).filter_map(living_server).collect();
+    Ok(View { history: history.unwrap_or_default(), intent, cluster: cluster(paths), servers })
+}
+
+/// `None` unless `peer` is a verified server that is alive.
+fn living_server(peer: &Peer) -> Option<Server> {
+    if !peer.verified || peer.status != "alive" {
+        return None;
+    }
+
+    let mark = peer.etcd.as_deref().and_then(Mark::parse);
+    let is_server = mark.is_some() || peer.k3s.as_deref() == Some(Role::Server.word());
+    if !is_server {
+        return None;
+    }
+    Some(Server { name: peer.name.clone(), address: peer.address?, mark })
 }
 
 /// Like [`view`], with the last report.
@@ -51,8 +61,11 @@ pub(crate) fn last_restore(paths: &Paths) -> Option<Epoch> {
 
 /// The cluster of this server's etcd.
 pub(super) fn cluster(paths: &Paths) -> Option<ClusterId> {
-    let certificate = has_etcd(paths).then(|| fs::read(paths.resolve(Path::new(CA_CERTIFICATE))))?;
-    certificate.ok().map(|bytes| ClusterId::of(&bytes))
+    if !has_etcd(paths) {
+        return None;
+    }
+    let certificate = fs::read(paths.resolve(Path::new(CA_CERTIFICATE))).ok()?;
+    Some(ClusterId::of(&certificate))
 }
 
 pub(super) fn store(path: &Path, value: &impl Serialize) -> Result<(), Failure> {
@@ -93,7 +106,9 @@ pub(super) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Fai
 
 /// The value of this server's gossip tag for restores.
 pub fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
-    enabled_role(config).filter(|role| runs_etcd(config, *role))?;
+    if !runs_etcd(config, enabled_role(config)?) {
+        return None;
+    }
     view(paths, None).ok()?.announcement().map(|mark| mark.tag())
 }
 

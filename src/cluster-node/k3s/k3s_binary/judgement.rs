@@ -1,4 +1,4 @@
-//! Asks the judge before a start of k3s would: for a new node.yaml, and for a stored binary.
+//! Validates a new node.yaml or a stored binary in advance, by the rules that a start of k3s applies.
 
 use super::listed;
 use super::store::Store;
@@ -14,12 +14,15 @@ use node::state::config_file;
 use node::{Paths, supervisor};
 use upkeep::k3s_binary::{ARCHITECTURE, Fault};
 
-/// The change to `version` and `new`. Without a record, the k3s and the options that are in force stand for it.
+/// The change to `version` and `new`. Without a record, it starts from the running k3s and the `active` options.
 fn change(paths: &Paths, active: &Config, new: &Config, role: Role, version: Option<Version>) -> Transition {
-    let change = transition::to(paths, new, role, version);
-    let in_force = || Setup::new(version.and_then(|_| Store::new(paths).running_version()), extra(active, role));
+    let mut change = transition::to(paths, new, role, version);
     let has_run = enabled_role(active) == Some(role) && transition::has_joined(paths);
-    Transition { last: change.last.or_else(|| has_run.then(in_force)), ..change }
+    if change.last.is_none() && has_run {
+        let running = if version.is_some() { Store::new(paths).running_version() } else { None };
+        change.last = Some(Setup::new(running, extra(active, role)));
+    }
+    change
 }
 
 /// A restore needs the old binary in place. The record keeps that from starting on the new data.
@@ -45,7 +48,9 @@ pub(super) fn judge_binary(paths: &Paths, config: &Config, version: Version) -> 
 /// Why the k3s that is built into the image must not start on this node's data. A trial boot can still go back from it.
 pub fn built_in_refusal(paths: &Paths) -> Option<Finding> {
     let store = Store::new(paths);
-    transition::record(paths).filter(|_| store.selected().is_none())?;
+    if transition::record(paths).is_none() || store.selected().is_some() {
+        return None;
+    }
 
     // A trial boot may have turned k3s off by the environment, so only the file counts.
     let config = config_file::read_or_warn(paths)?.config;
@@ -69,10 +74,12 @@ fn expected_version(store: &Store, binary: &Binary) -> Option<Version> {
 fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> base::Result<Option<Version>> {
     let is_new = active.config.k3s_minor() != new.config.k3s_minor() || active.k3s_binary != new.k3s_binary;
     let running = transition::record(paths).and_then(|setup| setup.version).map(|version| version.minor);
-    let minor = new.config.k3s_minor().filter(|minor| is_new && Some(*minor) != running);
-    let Some(minor) = minor.filter(|_| new.k3s_binary == K3sBinary::Unnamed) else { return Ok(None) };
+    let Some(minor) = new.config.k3s_minor() else { return Ok(None) };
+    if !is_new || Some(minor) == running || new.k3s_binary != K3sBinary::Unnamed {
+        return Ok(None);
+    }
 
-    let releases = listed::in_force(paths, new).ok_or_else(|| {
+    let releases = listed::applicable(paths, new).ok_or_else(|| {
         format!("k3s_version needs an image with a list of k3s, and without a k3s of its own; use {KEY} instead")
     })?;
     let release = releases.of_minor(minor).map_err(|lack| lack.to_string())?;

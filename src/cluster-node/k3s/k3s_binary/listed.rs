@@ -49,12 +49,17 @@ pub(super) fn has_own_k3s(paths: &Paths) -> bool {
 }
 
 /// The list, if it chooses the k3s of a node with this node.yaml.
-pub(super) fn in_force(paths: &Paths, file: &NodeYaml) -> Option<Releases> {
-    let has_own = || match paths.platform() {
+pub(super) fn applicable(paths: &Paths, file: &NodeYaml) -> Option<Releases> {
+    let releases = read(paths)?;
+    if file.k3s_binary != K3sBinary::Unnamed {
+        return None;
+    }
+
+    let has_own = match paths.platform() {
         Platform::Machine => Store::new(paths).has_built_in(),
         Platform::Container => has_own_k3s(paths),
     };
-    read(paths).filter(|_| file.k3s_binary == K3sBinary::Unnamed && !has_own())
+    if has_own { None } else { Some(releases) }
 }
 
 /// What this node tells the others; `None` without k3s.
@@ -79,13 +84,14 @@ pub(super) fn record_failure(paths: &Paths) -> std::io::Result<()> {
 
 /// The warning about a k3s that gets no more patches.
 pub fn version_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let finding = || {
-        let running = version_report(paths, config?)?.version?;
-        let releases = read(paths)?;
-        let file = config_file::read_or_warn(paths)?;
-        releases.end_of_patches(running, in_force(paths, &file).is_some())
-    };
-    Vec::from_iter(finding())
+    Vec::from_iter(config.and_then(|config| end_of_patches(paths, config)))
+}
+
+fn end_of_patches(paths: &Paths, config: &Config) -> Option<Finding> {
+    let running = version_report(paths, config)?.version?;
+    let releases = read(paths)?;
+    let file = config_file::read_or_warn(paths)?;
+    releases.end_of_patches(running, applicable(paths, &file).is_some())
 }
 
 /// A k3s that is down would be replaced without a trial.
@@ -108,9 +114,9 @@ pub(super) struct Chooser<'a> {
 }
 
 impl<'a> Chooser<'a> {
-    /// `None` unless the list is [`in_force`].
+    /// `None` unless the list is [`applicable`].
     pub fn new(paths: &'a Paths, file: NodeYaml, ask: AskMembers) -> Option<Chooser<'a>> {
-        let releases = in_force(paths, &file)?;
+        let releases = applicable(paths, &file)?;
         Some(Chooser {
             paths,
             releases,
@@ -143,6 +149,7 @@ impl<'a> Chooser<'a> {
         let is_machine = self.paths.is_machine();
         let searched = if is_machine { clock::uptime().since(Time::ZERO) } else { self.began.elapsed() };
         let has_searched = searched >= SEARCH_PERIOD || self.peers().iter().any(|peer| peer.connected);
+
         let recorded = transition::record(self.paths).and_then(|setup| setup.version);
         let situation = Situation {
             pinned: self.config.k3s_minor(),
@@ -160,10 +167,10 @@ impl<'a> Chooser<'a> {
     /// Why the chosen patch release must wait now.
     pub fn hold(&self) -> Option<String> {
         let Choice::Patch(release) = &self.choice else { return None };
-        match is_k3s_up() {
-            true => choice::hold(release.version, self.is_server(), &self.members()),
-            false => Some("k3s is not up here".to_owned()),
+        if !is_k3s_up() {
+            return Some("k3s is not up here".to_owned());
         }
+        choice::hold(release.version, self.is_server(), &self.members())
     }
 
     fn version(&mut self, store: &Store, binary: Checksum) -> Option<Version> {
@@ -201,12 +208,14 @@ impl<'a> Chooser<'a> {
 
     fn members(&self) -> Vec<Member> {
         let mut answers = (self.ask)(self.paths);
-        let member = |peer: node::report::Peer| Member {
-            is_server: peer.k3s.as_deref() == Some(Role::Server.word()),
-            is_alive: peer.status == cluster::Status::Alive.word(),
-            report: answers.remove(&peer.name),
-            name: peer.name,
-        };
-        self.peers().into_iter().map(member).collect()
+        self.peers()
+            .into_iter()
+            .map(|peer| Member {
+                is_server: peer.k3s.as_deref() == Some(Role::Server.word()),
+                is_alive: peer.status == cluster::Status::Alive.word(),
+                report: answers.remove(&peer.name),
+                name: peer.name,
+            })
+            .collect()
     }
 }

@@ -49,15 +49,16 @@ use upkeep::lease::{Reason, Urgency};
 use upkeep::settings::change::Proof;
 use upkeep::upgrade::coordinator::DRAIN_TIMEOUT;
 
-/// The files of the facts with these names. A reboot restarts and uncordons, too.
+/// Flag files for [`Facts`]. They are volatile, because a reboot restarts k3s and uncordons the node anyway.
 const MUST_RESTART: &str = "/run/appliance/k3s-must-restart";
 const MUST_UNCORDON: &str = "/run/appliance/k3s-must-uncordon";
 /// How often the server looks for a mesh that comes up after this unit.
 const MESH_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A program that only an image with the tools for k3s has.
 const TOOL: &str = "/usr/bin/conntrack";
-/// The interval between two choices from the list, on a machine without a k3s and on any other.
-const CHOICE_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(55));
+/// The interval between two choices from the list.
+const CHOICE_INTERVAL: Duration = Duration::from_secs(55);
+const CHOICE_INTERVAL_WITHOUT_K3S: Duration = Duration::from_secs(5);
 /// What the unit works on, and how far it is.
 const REPORT: JsonFile<(Request, Switch)> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/appliance/k3s-switch.json")));
@@ -73,7 +74,8 @@ struct Request {
 impl Request {
     fn of(file: &NodeYaml) -> Request {
         let binary = file.k3s_binary.of(ARCHITECTURE).map(|binary| binary.sha256);
-        Request { binary, minor: file.config.k3s_minor().filter(|_| binary.is_none()) }
+        let minor = if binary.is_some() { None } else { file.config.k3s_minor() };
+        Request { binary, minor }
     }
 }
 
@@ -83,13 +85,18 @@ pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
     let stored = store.list();
     let last = store.last_selected();
     // Only the unit ends a trial, because the image's k3s may be too old for the data by now.
-    let on_trial = K3S_TRIAL.intact(paths).flatten().map(|trial| trial.binary);
-    let on_trial = on_trial.filter(|binary| last == Some(*binary) && stored.contains(binary));
+    let on_trial = K3S_TRIAL
+        .intact(paths)
+        .flatten()
+        .map(|trial| trial.binary)
+        .filter(|binary| last == Some(*binary) && stored.contains(binary));
     let binary = on_trial.or_else(|| k3s_binary::select_at_boot(&file.k3s_binary, &stored, last, store.has_program()));
 
+    // A full disk must not keep the selected k3s from running. The next boot selects again.
     drop(store.record(binary));
     if binary.is_some() {
         store.remove_unpacked();
+        // The unit sees a missing link, and selects the binary again.
         drop(store.link(binary));
     }
 }
@@ -132,15 +139,9 @@ pub fn switch(paths: &Paths) -> Switch {
 
     let wanted = Request::of(&config_file::read_or_warn(paths).unwrap_or_default());
     let reported = REPORT.intact(paths).filter(|(request, _)| *request == wanted).map(|(_, switch)| switch);
-    let is_off = || {
-        matches!(
-            supervisor::state("k3s-binary"),
-            Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound)
-        )
-    };
     match reported {
         Some(switch) if switch != Switch::Running => switch,
-        _ if !is_off() => Switch::Running,
+        _ if !is_unit_off() => Switch::Running,
         None if wanted == Request::default()
             || wanted.binary.is_some() && wanted.binary == Store::new(paths).selected() =>
         {
@@ -148,6 +149,10 @@ pub fn switch(paths: &Paths) -> Switch {
         }
         _ => Switch::Postponed("the unit k3s-binary does not run; type: initctl start k3s-binary".to_owned()),
     }
+}
+
+fn is_unit_off() -> bool {
+    matches!(supervisor::state("k3s-binary"), Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound))
 }
 
 /// Identifies the program `k3s`, as far as the image decides it.
@@ -194,13 +199,15 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
             Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_INTERVAL),
             action => action,
         };
+
         let (problem, switch) = match host.chooser.as_ref().map(|chooser| &chooser.choice) {
             Some(choice) => (keeper.listed_problem(&facts, choice), keeper.listed_switch(&facts, choice)),
             None => (keeper.problem(&facts), keeper.switch(&facts)),
         };
-        match is_machine {
-            true => appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(problem)),
-            false => container_problem::publish(paths, problem),
+        if is_machine {
+            appliance_status::publish(paths, &Kind::K3sBinary, Vec::from_iter(problem));
+        } else {
+            container_problem::publish(paths, problem);
         }
         host.report(switch);
 
@@ -255,9 +262,13 @@ impl Host<'_> {
 
     /// Chooses from the list if that is due, and gives another binary a new state machine.
     fn follow_list(&mut self, keeper: &mut Keeper, facts: &Facts) {
-        let interval = if facts.has_program { CHOICE_INTERVALS.1 } else { CHOICE_INTERVALS.0 };
+        let interval = if facts.has_program { CHOICE_INTERVAL } else { CHOICE_INTERVAL_WITHOUT_K3S };
         let is_due = self.chosen_at.is_none_or(|at| at.elapsed() >= interval && keeper.is_at_rest(facts));
-        let Some(chooser) = self.chooser.as_mut().filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+
+        let Some(chooser) = &mut self.chooser else { return };
         chooser.update(&self.store, keeper.trial());
         self.chosen_at = Some(Instant::now());
 
@@ -334,11 +345,14 @@ impl Host<'_> {
         let unmark = |path| fs::remove_file(self.path(path)).map_err(unwritable);
         match action {
             Action::Remove(binary) => fs::remove_file(self.store.path(binary)).map_err(unwritable),
-            Action::Fetch(origin) => self.wanted.iter().try_for_each(|wanted| self.receive(wanted, origin)),
+            Action::Fetch(origin) => match &self.wanted {
+                Some(wanted) => self.receive(wanted, origin),
+                None => Ok(()),
+            },
             Action::Judge(binary) => self.require_turn().and_then(|()| self.judge(Some(binary))),
             Action::TakeLease => {
-                let grant = lease::take(self.paths, &self.config()?, Reason::K3sBinary, Urgency::Owner);
-                let grant = grant.map_err(|obstacle| Fault::Unavailable(obstacle.to_string()))?;
+                let grant = lease::take(self.paths, &self.config()?, Reason::K3sBinary, Urgency::Owner)
+                    .map_err(|obstacle| Fault::Unavailable(obstacle.to_string()))?;
                 // The release may have failed on the machine that has had the lease until now.
                 self.require_turn().inspect_err(|_| lease::release(self.paths, Reason::K3sBinary))?;
                 if grant.stops_api {
@@ -438,8 +452,11 @@ fn open_file(path: &Path) -> base::Result<Stream> {
     let failed = |error| unreadable(&reason(&error));
     // A device or a FIFO might never end.
     let metadata = fs::metadata(path).map_err(failed)?;
-    let mut file =
-        if metadata.is_file() { File::open(path).map_err(failed)? } else { Err(unreadable("it is no file"))? };
+    if !metadata.is_file() {
+        return Err(unreadable("it is no file"));
+    }
+
+    let mut file = File::open(path).map_err(failed)?;
     Ok(Stream { total: Some(metadata.len()), read: Box::new(move |buffer| file.read(buffer).map_err(failed)) })
 }
 
@@ -447,8 +464,11 @@ fn open_file(path: &Path) -> base::Result<Stream> {
 fn open_on_partition(name: &str) -> base::Result<Stream> {
     let mut command = Command::new("/usr/bin/applianced");
     let output = command.args(["config", "read", name]).stdin(Stdio::null()).stderr(Stdio::inherit()).output();
-    let output = output.ok().filter(|output| output.status.success());
-    let content = output.ok_or_else(|| unreadable("it is missing or unreadable"))?.stdout;
+    let content = match output {
+        Ok(output) if output.status.success() => output.stdout,
+        _ => return Err(unreadable("it is missing or unreadable")),
+    };
+
     let total = Some(content.len() as u64);
     let mut content = std::io::Cursor::new(content);
     Ok(Stream { total, read: Box::new(move |buffer| content.read(buffer).map_err(|error| reason(&error).into())) })

@@ -49,7 +49,9 @@ pub(super) fn serve(paths: &Paths, store: &Store, own: Ipv4Addr, interface: &str
     let store = store.clone();
     // The keys are read for each request, because they may be rotated.
     let find = move |path: &str, client| {
-        File::open(store.path(requested(&keyring::read(&keys).ok()??, path, client, own)?)).ok()
+        let keys = keyring::read(&keys).ok()??;
+        let binary = requested(&keys, path, client, own)?;
+        File::open(store.path(binary)).ok()
     };
     server::listen((own, PORT).into(), interface, find).map(drop)
 }
@@ -65,9 +67,11 @@ mod tests {
         let [client, server, other] = [1, 2, 3].map(|last| Ipv4Addr::new(10, 42, 0, last));
         let path = request_path(&keys(&[1; 32]), binary, client, server);
         let rotating = keys(&[[2; 32], [1; 32]].concat());
+
         assert_eq!(requested(&rotating, &path, client.into(), server), Some(binary));
         assert_eq!(requested(&keys(&[2; 32]), &path, client.into(), server), None);
         assert_eq!(requested(&rotating, &path, other.into(), server), None);
+
         for path in [&path.replacen("07", "08", 1), &path[..65], &path[..66], "/../selected/00", "/", ""] {
             assert_eq!(requested(&rotating, path, client.into(), server), None, "{path}");
         }

@@ -63,7 +63,8 @@ impl Store {
 
     /// The stored binary that is the program `k3s`.
     pub fn selected(&self) -> Option<Checksum> {
-        linked(&self.program).filter(|_| self.has_program())
+        let binary = linked(&self.program)?;
+        if self.has_program() { Some(binary) } else { None }
     }
 
     /// Whether the image has a k3s of its own.
@@ -73,8 +74,11 @@ impl Store {
 
     /// The checksum of the program `k3s`, if that is the image's own.
     pub fn built_in(&self) -> Option<Checksum> {
-        let mut file = File::open(&self.program).ok().filter(|_| self.selected().is_none())?;
-        copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error).into()), &mut |_| Ok(())).ok()
+        let file = File::open(&self.program).ok()?;
+        if self.selected().is_some() {
+            return None;
+        }
+        checksum_of(file).ok()
     }
 
     /// The binary that was last selected, perhaps in an earlier boot.
@@ -116,6 +120,7 @@ impl Store {
         }
 
         let new = self.program.with_extension("new");
+        // If a leftover stays, `symlink` fails.
         drop(fs::remove_file(&new));
         symlink(self.path(binary), &new)?;
         fs::rename(new, &self.program)
@@ -123,12 +128,16 @@ impl Store {
 
     /// Removes what a power cut has left, and `binary` if the disk has damaged it.
     pub fn remove_damaged(&self, binary: Option<Checksum>) {
+        // If a leftover stays, the next fetch fails to create the file, and reports that.
         drop(fs::remove_file(self.directory.join(INCOMING)));
-        let Some((binary, mut file)) = binary.and_then(|it| Some((it, File::open(self.path(it)).ok()?))) else {
-            return;
-        };
-        if copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error).into()), &mut |_| Ok(())) != Ok(binary) {
-            drop(fs::remove_file(self.path(binary)));
+
+        let Some(binary) = binary else { return };
+        let path = self.path(binary);
+        let Ok(file) = File::open(&path) else { return };
+        if checksum_of(file) != Ok(binary)
+            && let Err(error) = fs::remove_file(&path)
+        {
+            log::warn!("unable to remove the damaged {}: {}; check the disk", path.display(), reason(&error));
         }
     }
 
@@ -141,6 +150,7 @@ impl Store {
             // k3s takes a directory with its name for complete, so it must lose that name first.
             let from = self.unpacked.join(old.to_string());
             let to = self.unpacked.join("removed");
+            // A failure only wastes space until a later call.
             drop(fs::remove_dir_all(&to));
             drop(fs::rename(from, &to).and_then(|()| fs::remove_dir_all(to)));
         }
@@ -153,6 +163,7 @@ impl Store {
             let named = fs::rename(&incoming, self.path(wanted)).and_then(|()| File::open(&self.directory)?.sync_all());
             named.map(|()| version).map_err(|error| self.unwritable(&error))
         });
+        // Only a failed fetch leaves this file, and the next start of the unit removes it, too.
         drop(fs::remove_file(incoming));
         stored
     }
@@ -160,20 +171,12 @@ impl Store {
     fn write(&self, path: &Path, mut stream: Stream, wanted: Checksum) -> Result<(), Fault> {
         let unwritable = |error: io::Error| self.unwritable(&error);
         files::create_parent(path, Location::State).map_err(unwritable)?;
-        let needs = |bytes: u64| {
-            let free = statvfs(&self.directory).map_or(u64::MAX, |it| it.blocks_available() * it.fragment_size());
-            if free >= bytes + RESERVE_BYTES {
-                return Ok(());
-            }
-            let lack = (bytes + RESERVE_BYTES - free).div_ceil(1 << 20);
-            Err(Fault::Unwritable(format!("/var lacks {lack} MB for it; delete files there, or enlarge the disk")))
-        };
-        needs(stream.total.unwrap_or_default())?;
+        self.require_space(stream.total.unwrap_or_default())?;
 
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create_new(true).mode(0o755).open(path).map_err(unwritable)?;
         let found = copy(&mut *stream.read, &mut |chunk| {
-            needs(chunk.len() as u64)?;
+            self.require_space(chunk.len() as u64)?;
             file.write_all(chunk).map_err(unwritable)
         })?;
         if found != wanted {
@@ -183,6 +186,17 @@ impl Store {
         let mut header = [0; program::HEADER_BYTES];
         file.read_at(&mut header, 0).and_then(|_| file.sync_all()).map_err(unwritable)?;
         program::obstacle(&header, ARCHITECTURE).map_or(Ok(()), |cause| Err(Fault::Unusable(cause)))
+    }
+
+    /// Fails unless the disk has room for `bytes` and the reserve.
+    fn require_space(&self, bytes: u64) -> Result<(), Fault> {
+        let free = statvfs(&self.directory).map_or(u64::MAX, |it| it.blocks_available() * it.fragment_size());
+        if free >= bytes + RESERVE_BYTES {
+            return Ok(());
+        }
+
+        let lack = (bytes + RESERVE_BYTES - free).div_ceil(1 << 20);
+        Err(Fault::Unwritable(format!("/var lacks {lack} MB for it; delete files there, or enlarge the disk")))
     }
 
     pub fn unwritable(&self, error: &io::Error) -> Fault {
@@ -202,6 +216,10 @@ fn checksums_in(directory: &Path) -> impl Iterator<Item = Checksum> {
 /// The checksum by which the target of a link is named.
 fn linked(link: &Path) -> Option<Checksum> {
     Checksum::parse(fs::read_link(link).ok()?.file_name()?.to_str()?)
+}
+
+fn checksum_of(mut file: File) -> Result<Checksum, Fault> {
+    copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error).into()), &mut |_| Ok(()))
 }
 
 /// Passes all that `read` returns to `write`. Returns its checksum.
@@ -269,9 +287,13 @@ mod tests {
         let root = scratch.path().to_owned();
         let store = Store::new(&Paths::new(root.clone()));
         let path = |byte| store.unpacked.join(Checksum([byte; 32]).to_string());
-        (1..=4).for_each(|byte| fs::create_dir_all(path(byte).join("bin")).unwrap());
+        for byte in 1..=4 {
+            fs::create_dir_all(path(byte).join("bin")).unwrap();
+        }
+
         store.remove_unpacked();
         assert_eq!(checksums_in(&store.unpacked).count(), 4);
+
         symlink(path(2), store.unpacked.join("previous")).unwrap();
         symlink(path(3), store.unpacked.join("current")).unwrap();
         store.remove_unpacked();

@@ -110,14 +110,16 @@ impl Connection {
         }
 
         let url = format!("https://{server}{}", request.path);
-        let builder = match request.method {
+        let mut builder = match request.method {
             Method::Get => self.agent.get(url).force_send_body(),
             Method::Delete => self.agent.delete(url).force_send_body(),
             Method::Post => self.agent.post(url),
             Method::Put => self.agent.put(url),
             Method::Patch(_) => self.agent.patch(url),
         };
-        let builder = self.authorization.iter().fold(builder, |builder, value| builder.header("Authorization", value));
+        if let Some(value) = &self.authorization {
+            builder = builder.header("Authorization", value);
+        }
         let builder =
             builder.content_type(request.method.content_type()).config().timeout_global(Some(timeout)).build();
 

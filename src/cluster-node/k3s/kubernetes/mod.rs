@@ -80,7 +80,11 @@ impl Api {
         kubeconfig: &'static str,
     ) -> Result<Option<Api>, Failure> {
         let has_run = paths.resolve(Path::new(kubeconfig)).exists() && program().is_some();
-        let Some(role) = role.filter(|_| has_run) else { return Ok(None) };
+        if !has_run {
+            return Ok(None);
+        }
+
+        let Some(role) = role else { return Ok(None) };
         Ok(Some(Api { paths: paths.clone(), kubeconfig, server: None, node: name(paths, config, role)? }))
     }
 

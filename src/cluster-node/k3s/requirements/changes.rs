@@ -18,10 +18,6 @@ use node::Paths;
 /// Applies the repair. Returns the log line (`None` if nothing outside this process changed), or the cause of the
 /// failure.
 pub fn perform(paths: &Paths, act: &Fix) -> base::Result<Option<String>> {
-    let describe = |error: io::Error| match error.raw_os_error() {
-        Some(number) => base::Error::from(nix::errno::Errno::from_raw(number).desc()),
-        None => error.into(),
-    };
     match act {
         Fix::Device { path, major, minor } => {
             let mode = Mode::S_IRUSR | Mode::S_IWUSR;
@@ -60,10 +56,18 @@ pub fn perform(paths: &Paths, act: &Fix) -> base::Result<Option<String>> {
     }
 }
 
+/// The text of the errno, without its number.
+fn describe(error: io::Error) -> base::Error {
+    match error.raw_os_error() {
+        Some(number) => base::Error::from(nix::errno::Errno::from_raw(number).desc()),
+        None => error.into(),
+    }
+}
+
 /// Resolves `path`. Paths in /dev, /proc and /sys stay absolute; all others are below the agent's root.
 pub fn resolve_path(paths: &Paths, path: &str) -> PathBuf {
-    let kernels = ["/dev/", "/proc/", "/sys/"].iter().any(|directory| path.starts_with(directory));
-    if kernels { PathBuf::from(path) } else { paths.resolve(Path::new(path)) }
+    let is_kernel_path = ["/dev/", "/proc/", "/sys/"].iter().any(|directory| path.starts_with(directory));
+    if is_kernel_path { PathBuf::from(path) } else { paths.resolve(Path::new(path)) }
 }
 
 /// The file in /proc/sys for a sysctl key.
@@ -121,6 +125,7 @@ fn writable(path: &str) -> base::Result<Option<String>> {
     let text = fs::read_to_string("/proc/self/mountinfo")?;
     let mounts = mounts::read(&text);
     let found = covering(&mounts, path).ok_or("it is not mounted")?;
+
     let mut flags = MsFlags::MS_REMOUNT;
     // A bind remount leaves a read-only superblock as it is. That of sysfs belongs to this network namespace.
     flags.set(MsFlags::MS_BIND, found.fstype != "sysfs" || !found.super_options.iter().any(|option| option == "ro"));
@@ -128,6 +133,7 @@ fn writable(path: &str) -> base::Result<Option<String>> {
     {
         flags.set(flag, found.has(option));
     }
+
     remount(None, &found.point, flags)?;
     Ok(Some(format!("{}: read-only -> writable", found.point)))
 }

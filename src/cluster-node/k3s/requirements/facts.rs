@@ -22,8 +22,8 @@ use crate::registration;
 use k3s_policy::advice::NodeKind;
 use k3s_policy::containerd::{DROP_IN, OLD_TEMPLATE, TEMPLATE};
 use k3s_policy::facts::{
-    CHECKED_PATHS, Cgroup, ConfigFiles, DATA_DIR, DataDir, Facts, Link, Password, ReadResult, SYSCTLS, capabilities,
-    cgroup_path, in_user_namespace,
+    CHECKED_PATHS, Cgroup, ConfigFiles, DATA_DIR, DataDir, Facts, Link, Network, Password, ReadResult, SYSCTLS,
+    capabilities, cgroup_path, in_user_namespace,
 };
 use k3s_policy::{environment, mounts, rename};
 use node::{Paths, files};
@@ -67,7 +67,7 @@ pub(super) fn inspect(
         link,
         interface,
         address: plan.address(),
-        last_address: crate::address_change::stored_address(paths).filter(|_| !crate::etcd::is_replaced(paths)),
+        last_address: last_address(paths),
         networks,
         ranges: plan.ranges,
         routed: is_routed(plan.ranges.services.first()),
@@ -92,6 +92,12 @@ pub(super) fn inspect(
         },
         arguments,
     }
+}
+
+/// The mesh address with which k3s last started; `None` if a restore is about to replace the etcd that knows it.
+fn last_address(paths: &Paths) -> Option<Ipv4Addr> {
+    let address = crate::address_change::stored_address(paths)?;
+    if crate::etcd::is_replaced(paths) { None } else { Some(address) }
 }
 
 /// The kind of this node. A command that enters a lab's node lacks PID 1's environment, so that is read too.
@@ -163,13 +169,16 @@ fn modules() -> BTreeSet<String> {
     let loaded = fs::read_to_string("/proc/modules").unwrap_or_default();
     found.extend(loaded.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned));
     found.extend(files::entries("/sys/module").map(|entry| entry.file_name().to_string_lossy().into_owned()));
+
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let builtin = fs::read_to_string(format!("/lib/modules/{}/modules.builtin", release.trim())).unwrap_or_default();
     let name = |line: &str| Some(line.rsplit('/').next()?.split('.').next()?.replace('-', "_"));
     found.extend(builtin.lines().filter_map(name));
+
     let signs =
         [("/proc/sys/net/bridge", "br_netfilter"), ("/proc/sys/net/netfilter/nf_conntrack_max", "nf_conntrack")];
     found.extend(signs.iter().filter(|(sign, _)| Path::new(sign).exists()).map(|(_, name)| (*name).to_owned()));
+
     if MODULE_SYMBOLS.iter().any(|(_, name)| !found.contains(*name)) {
         found.extend(built_in().iter().map(|name| (*name).to_owned()));
     }
@@ -198,7 +207,7 @@ fn iptables() -> Option<String> {
 }
 
 /// The state of the mesh's link, and the networks of all other links.
-fn links(interface: &str) -> (Option<Link>, Vec<(String, Ipv4Addr, u8)>) {
+fn links(interface: &str) -> (Option<Link>, Vec<Network>) {
     let mut links: BTreeMap<String, Link> = BTreeMap::new();
     let mut networks = Vec::new();
     for entry in getifaddrs().into_iter().flatten() {
@@ -207,12 +216,13 @@ fn links(interface: &str) -> (Option<Link>, Vec<(String, Ipv4Addr, u8)>) {
         let v4 = |address: Option<&nix::sys::socket::SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip());
         let Some(address) = v4(entry.address.as_ref()) else { continue };
         link.addresses.push(address);
+
         let mask = v4(entry.netmask.as_ref()).unwrap_or(Ipv4Addr::BROADCAST);
-        let length = u8::try_from(mask.to_bits().leading_ones()).unwrap_or(32);
+        let prefix_length = u8::try_from(mask.to_bits().leading_ones()).unwrap_or(32);
         // Links of k3s itself, left from an earlier start.
         let own = ["cni0", "flannel.1", "kube-ipvs0"].contains(&entry.interface_name.as_str());
         if entry.interface_name != interface && !address.is_loopback() && !own {
-            networks.push((entry.interface_name, address, length));
+            networks.push(Network { interface: entry.interface_name, address, prefix_length });
         }
     }
     (links.remove(interface), networks)
@@ -222,7 +232,7 @@ fn links(interface: &str) -> (Option<Link>, Vec<(String, Ipv4Addr, u8)>) {
 /// up, and sends nothing.
 fn is_routed(address: Ipv4Addr) -> bool {
     let looked_up = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| socket.connect((address, 443)));
-    looked_up.map_or_else(|error| error.kind() != ErrorKind::NetworkUnreachable, |()| true)
+    !looked_up.is_err_and(|error| error.kind() == ErrorKind::NetworkUnreachable)
 }
 
 /// A machine-id of 32 hexadecimal digits that is derived from the node's `id`, so no other node has it.

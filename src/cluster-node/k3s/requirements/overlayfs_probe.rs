@@ -16,17 +16,13 @@ use node::{Failure, Paths};
 pub fn probe(paths: &Paths) -> Result<base::Result<()>, Failure> {
     let data = paths.resolve(Path::new(DATA_DIR));
     let scratch = data.join(".trial");
-    // Removes what a killed start left behind.
+    // Removes what a killed start left behind. The probe also works in a directory that stays.
     umount2(&scratch.join("merged"), MntFlags::MNT_DETACH).unwrap_or_default();
     drop(fs::remove_dir_all(&scratch));
 
     let tried = attempt(&scratch);
     drop(fs::remove_dir_all(&scratch));
 
-    let cause = |error: &io::Error| match error.raw_os_error() {
-        Some(number) => Errno::from_raw(number).desc().to_owned(),
-        None => error.to_string(),
-    };
     match tried {
         Err(error) if is_temporary(&error) => Err(Failure::internal(format!(
             "unable to try overlayfs in {}: {}; trying again",
@@ -37,15 +33,25 @@ pub fn probe(paths: &Paths) -> Result<base::Result<()>, Failure> {
     }
 }
 
+/// The text of the errno, without its number.
+fn cause(error: &io::Error) -> String {
+    match error.raw_os_error() {
+        Some(number) => Errno::from_raw(number).desc().to_owned(),
+        None => error.to_string(),
+    }
+}
+
 /// Mounts the overlay below `scratch`, writes a file to it, and unmounts it.
 fn attempt(scratch: &Path) -> io::Result<()> {
     for directory in ["lower", "upper", "work", "merged"] {
         fs::create_dir_all(scratch.join(directory))?;
     }
+
     let at = |directory: &str| scratch.join(directory).display().to_string();
     let options = format!("lowerdir={},upperdir={},workdir={}", at("lower"), at("upper"), at("work"));
     let merged = scratch.join("merged");
     mount(Some("overlay"), &merged, Some("overlay"), MsFlags::empty(), Some(options.as_str()))?;
+
     // A successful mount is not enough: some file systems refuse the first write.
     let written = fs::write(merged.join("file"), "x");
     let gone = umount2(&merged, MntFlags::MNT_DETACH);

@@ -23,13 +23,13 @@ impl Plan {
         &self,
         paths: &Paths,
         overlay: Option<base::Result<()>>,
-        arguments: Vec<(&'static str, String)>,
+        mut arguments: Vec<(&'static str, String)>,
     ) -> Facts {
-        let mut arguments = arguments;
         // Values from node.yaml take precedence over automatic choices.
         for key in ["snapshotter", "resolv-conf"] {
-            let chosen = self.extra().get(key).and_then(|value| value.as_str());
-            if let Some(chosen) = chosen.filter(|_| !arguments.iter().any(|(known, _)| *known == key)) {
+            if let Some(chosen) = self.extra().get(key).and_then(|value| value.as_str())
+                && !arguments.iter().any(|(known, _)| *known == key)
+            {
                 arguments.push((key, chosen.to_owned()));
             }
         }
@@ -68,7 +68,9 @@ impl Plan {
                 };
                 match result {
                     Ok(change) => {
-                        change.iter().for_each(|change| info!("{change}"));
+                        if let Some(change) = change {
+                            info!("{change}");
+                        }
                         done.insert(act);
                     }
                     Err(cause) => drop(failed.insert(act, cause)),
@@ -82,11 +84,15 @@ impl Plan {
         }
 
         self.judge(&plan(&facts, &failed), true)?;
-        if let Some(act) = accept_v1(&facts).filter(|_| self.ignored.contains("cgroup-v2")) {
+        if let Some(act) = accept_v1(&facts)
+            && self.ignored.contains("cgroup-v2")
+        {
             let change_line = changes::perform(paths, &act).map_err(|cause| {
                 Failure::configuration(format!("unable to {act}: {cause}; without it kubelet refuses cgroup v1"))
             })?;
-            change_line.iter().for_each(|change| info!("{change}"));
+            if let Some(change) = change_line {
+                info!("{change}");
+            }
         }
         Ok(facts)
     }
@@ -124,10 +130,13 @@ impl Plan {
                 Need::May => info!("{line}"),
             }
         }
+
         let names: Vec<_> = findings.iter().filter(|found| self.stops(found)).map(|found| found.name).collect();
         let Some(text) = obstacles.pop() else { return Ok(()) };
         info!("K3S: condition: not met ({}); {} {} is not started", names.join(", "), self.role.word(), self.name);
-        obstacles.iter().for_each(|line| error!("{line}"));
+        for line in obstacles {
+            error!("{line}");
+        }
         Err(Failure { code: code(&names), text })
     }
 }

@@ -29,9 +29,11 @@ pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result
         show(paths, &plan, &plan.preview(paths), json)?;
         return transition::check(paths, &plan).map(drop);
     }
+
     let Some(binary) = binary else { return skipped(check, "there is no k3s in PATH") };
     await_restore(paths);
     log_link::link_log(paths, role);
+
     let plan = Plan::new(paths, config, role, Some(&binary), false)?;
     let facts = plan.prepare(paths)?;
     exec::start(paths, &plan, &binary, &facts)

@@ -9,7 +9,7 @@ use k3s_policy::Role;
 use k3s_policy::election::{Ballot, Server, Step, step};
 use node::failure::unwritable;
 use node::files::{self, Location};
-use node::report::Document;
+use node::report::{Document, Peer};
 use node::{Failure, Paths, notify};
 
 /// Time without a change in the set of servers before this node votes. By then each server has seen the others.
@@ -32,6 +32,7 @@ impl Election<'_> {
         let text = files::read(&path)
             .map_err(|error| Failure::internal(unable(&error.to_string(), "trying again")))?
             .map(|text| text.trim().to_owned());
+
         let mut ballot = Ballot { expect, vote: None };
         if let Some(vote) = text {
             ballot.vote = Some(vote);
@@ -40,6 +41,7 @@ impl Election<'_> {
                 return Err(Failure::configuration(unable("it names no node", next)));
             }
         }
+
         let own = Server { id: id.to_owned(), name: name.to_owned(), alive: true, ballot };
         let election = Election { paths, own, present: (Vec::new(), Instant::now()), last_reason: String::new() };
         election.publish_tag(&election.own.ballot.tag())?;
@@ -108,10 +110,11 @@ impl Election<'_> {
 
 /// The other servers that take part in the election.
 fn others(document: &Document) -> Vec<Server> {
-    let peers = document.peers.iter().filter(|peer| peer.verified);
-    let server = |peer: &node::report::Peer| {
-        let ballot = Ballot::parse(peer.k3s.as_deref()?)?;
-        Some(Server { id: peer.node_id.clone()?, name: peer.name.clone(), alive: peer.status == "alive", ballot })
-    };
-    peers.filter_map(server).collect()
+    document.peers.iter().filter(|peer| peer.verified).filter_map(voter).collect()
+}
+
+/// `None` if `peer` has published no ballot.
+fn voter(peer: &Peer) -> Option<Server> {
+    let ballot = Ballot::parse(peer.k3s.as_deref()?)?;
+    Some(Server { id: peer.node_id.clone()?, name: peer.name.clone(), alive: peer.status == "alive", ballot })
 }

@@ -34,14 +34,15 @@ impl Founding {
     /// it has no agent, or neither a network nor a join key.
     pub fn new(paths: &Paths, Plan { config, ignored, .. }: &Plan) -> Option<Founding> {
         let is_fresh = !has_data(paths) && !paths.k3s_address().exists();
-        let has_agent = || {
-            paths.peers_json().exists()
-                || matches!(supervisor::state("node-agent"), Some(ActiveState::Active | ActiveState::Activating))
-        };
         let has_join_key = matches!(config.cluster.auth_key, Some(AuthKey::Join { .. }));
 
-        let waits = is_fresh && !ignored.contains(OVERRIDE) && (has_join_key || has_network(config)) && has_agent();
-        waits.then(|| Founding {
+        let waits =
+            is_fresh && !ignored.contains(OVERRIDE) && (has_join_key || has_network(config)) && has_agent(paths);
+        if !waits {
+            return None;
+        }
+
+        Some(Founding {
             began: Instant::now(),
             connected_since: None,
             has_kubelet: false,
@@ -81,6 +82,11 @@ impl Founding {
         }
         true
     }
+}
+
+fn has_agent(paths: &Paths) -> bool {
+    paths.peers_json().exists()
+        || matches!(supervisor::state("node-agent"), Some(ActiveState::Active | ActiveState::Activating))
 }
 
 fn has_network(config: &Config) -> bool {

@@ -49,7 +49,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
     let mut choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
     let voter = choice.election_size().zip(plan.own.as_ref());
     let mut election = voter.map(|(size, (id, _))| Election::new(paths, id, &plan.name, size)).transpose()?;
-    let mut founding = plan.bootstrap.then(|| Founding::new(paths, plan)).flatten();
+    let mut founding = if plan.bootstrap { Founding::new(paths, plan) } else { None };
     let mut watch = None;
 
     loop {
@@ -72,7 +72,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
         let pause = match (choice.decide(&shown, &accepting), &mut election) {
             (Decision::Join(server), _) => {
                 store(paths, server, stored.server());
-                drop(fs::remove_file(paths.k3s_silent()));
+                clear_silent(paths);
                 return Ok(Start::Join(server));
             }
             (Decision::JoinSilent(server), _) => {
@@ -143,8 +143,10 @@ pub(super) fn wait_for(server: Ipv4Addr) {
 /// Waits until a file in the directory has been written, or until `pause` has passed.
 fn wait_for_change(watch: &Inotify, pause: Option<Duration>) {
     // Rounded up: waking a millisecond early would cause an additional read.
-    let limit = pause.map(|pause| pause.as_millis() + 1).and_then(|millis| i32::try_from(millis).ok());
-    let limit = limit.and_then(|millis| PollTimeout::try_from(millis).ok()).unwrap_or(PollTimeout::NONE);
+    let limit = pause
+        .and_then(|pause| i32::try_from(pause.as_millis() + 1).ok())
+        .and_then(|millis| PollTimeout::try_from(millis).ok())
+        .unwrap_or(PollTimeout::NONE);
     if poll(&mut [PollFd::new(watch.as_fd(), PollFlags::POLLIN)], limit).is_ok_and(|ready| ready > 0) {
         drop(watch.read_events());
     }
@@ -178,6 +180,14 @@ fn silent_servers(paths: &Paths) -> Vec<Ipv4Addr> {
     text.map(|text| text.lines().filter_map(|line| line.parse().ok()).collect()).unwrap_or_default()
 }
 
+/// Deletes the list of servers that did not answer.
+fn clear_silent(paths: &Paths) {
+    let path = paths.k3s_silent();
+    if let Err(error) = files::ignore_missing(fs::remove_file(&path)) {
+        warn!("unable to remove {}: {error}; check that file system", path.display());
+    }
+}
+
 /// Stores a server that did not answer, and adds it to the list of such servers.
 fn store_silent(paths: &Paths, server: Ipv4Addr, stored: Option<Ipv4Addr>) {
     let is_stored = store(paths, server, stored);
@@ -192,6 +202,7 @@ fn store_silent(paths: &Paths, server: Ipv4Addr, stored: Option<Ipv4Addr>) {
     if !is_stored || known.contains(&server) {
         return;
     }
+
     known.push(server);
     let text: String = known.iter().map(|address| format!("{address}\n")).collect();
     if let Err(error) = files::replace(&path, &text, false, Location::Run) {

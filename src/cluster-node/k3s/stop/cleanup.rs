@@ -63,7 +63,9 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     pods.terminate(grace, &mut left);
     remove_leftovers(paths, &mut left);
     // A StatefulSet must not start a replacement while a process or a mount of the old pod is left.
-    if let Some(mut farewell) = farewell.filter(|_| left.is_empty()) {
+    if let Some(mut farewell) = farewell
+        && left.is_empty()
+    {
         farewell.confirm_ends(paths, (started + budget.api()).min(Instant::now() + budget.withdrawal()));
     }
 
@@ -79,7 +81,9 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     }
 
     let Some(last) = left.pop() else { return Ok(()) };
-    left.iter().for_each(|what| warn!("unable to remove {what}; remove it by hand"));
+    for what in left {
+        warn!("unable to remove {what}; remove it by hand");
+    }
     Err(Failure::failed(format!("unable to remove {last}; remove it by hand")))
 }
 
@@ -104,29 +108,38 @@ fn remove_rules(paths: &Paths, tool: &str) -> base::Result<()> {
 
 /// Returns why the cleanup must not run: the pods may be the host's, or k3s is still running.
 fn refusal_reason(paths: &Paths, pods: &Pods) -> Option<String> {
-    if pods.exist() {
-        let container = facts::in_container();
-        let cgroup = facts::cgroup();
-        let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        // With cgroup v1 only the pid namespace separates the host's processes from the container's.
-        let seen = match cgroup.unified {
-            true => cgroups::foreign_pods_reason(container, &cgroup, &read(&mountinfo)),
-            false if container && facts::in_initial_pid_namespace() => {
-                Some("this container sees the processes of the host (--pid=host)".to_owned())
-            }
-            false => None,
-        };
-        if let Some(seen) = seen {
-            return Some(format!("{seen}; they may be the host's, so nothing was changed"));
-        }
+    if pods.exist()
+        && let Some(seen) = foreign_pods_reason()
+    {
+        return Some(format!("{seen}; they may be the host's, so nothing was changed"));
+    }
+
+    // Only a manual call is checked: the unit's stop command runs after PID 1 has stopped k3s, if it could.
+    let by_hand = std::env::var_os(stop_env::REASON_VARIABLE).is_none();
+    if !by_hand {
+        return None;
     }
 
     let root = root(paths);
     let named = |pid: &i32| is_k3s_name(fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim());
-    // Only a manual call is checked: the unit's stop command runs after PID 1 has stopped k3s, if it could.
-    let by_hand = std::env::var_os(stop_env::REASON_VARIABLE).is_none();
-    let running = by_hand.then(|| processes(|exe| is_k3s(exe, &root)).into_iter().find(named)).flatten()?;
+    let running = processes(|exe| is_k3s(exe, &root)).into_iter().find(named)?;
     Some(format!("k3s runs as process {running}; stop it first with 'initctl stop k3s'"))
+}
+
+/// Why the visible pods may belong to the host of this container.
+fn foreign_pods_reason() -> Option<String> {
+    let container = facts::in_container();
+    let cgroup = facts::cgroup();
+    let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    if cgroup.unified {
+        return cgroups::foreign_pods_reason(container, &cgroup, &read(&mountinfo));
+    }
+
+    // With cgroup v1 only the pid namespace separates the host's processes from the container's.
+    if container && facts::in_initial_pid_namespace() {
+        return Some("this container sees the processes of the host (--pid=host)".to_owned());
+    }
+    None
 }
 
 /// Removes the mounts and the address leases of pods that are left after a crash of the node. Nothing is changed while
@@ -139,7 +152,9 @@ pub fn clear(paths: &Paths) -> Result<(), Failure> {
     }
     let mut left = Vec::new();
     remove_leftovers(paths, &mut left);
-    left.iter().for_each(|what| warn!("unable to remove {what}, which pods left; k3s starts nevertheless"));
+    for what in left {
+        warn!("unable to remove {what}, which pods left; k3s starts nevertheless");
+    }
     Ok(())
 }
 
@@ -153,7 +168,9 @@ fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
         // Without this flag a symbolic link at the mount point would lead to a mount that is not a pod's.
         let umount = |how| umount2(point.as_str(), how | MntFlags::UMOUNT_NOFOLLOW);
         let gone = umount(MntFlags::MNT_FORCE).or_else(|_| umount(MntFlags::MNT_DETACH));
-        left.extend(gone.err().map(|errno| format!("{point}: {}", errno.desc())));
+        if let Err(errno) = gone {
+            left.push(format!("{point}: {}", errno.desc()));
+        }
     }
     if !points.is_empty() {
         info!("unmounted {} mounts of pods", points.len());
@@ -161,10 +178,10 @@ fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
 
     let directory = paths.resolve(Path::new(NAMESPACES.0));
     for entry in files::entries(directory) {
-        if entry.file_name().to_string_lossy().starts_with(NAMESPACES.1) {
-            left.extend(
-                fs::remove_file(entry.path()).err().map(|error| format!("{}: {error}", entry.path().display())),
-            );
+        if entry.file_name().to_string_lossy().starts_with(NAMESPACES.1)
+            && let Err(error) = fs::remove_file(entry.path())
+        {
+            left.push(format!("{}: {error}", entry.path().display()));
         }
     }
 
@@ -174,7 +191,9 @@ fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
             let path = entry.path();
             let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
             let gone = if is_directory { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            left.extend(gone.err().map(|error| format!("{}: {error}", path.display())));
+            if let Err(error) = gone {
+                left.push(format!("{}: {error}", path.display()));
+            }
         }
     }
 }

@@ -80,7 +80,8 @@ impl Running {
         let started = Instant::now();
         let Container { pod, grace, .. } = &self.container;
         // With a grace period of 0 kubelet runs no hook either.
-        if let Some(hook) = self.container.hook.as_ref().filter(|_| !grace.is_zero())
+        if let Some(hook) = &self.container.hook
+            && !grace.is_zero()
             && let Err(cause) = self.run_hook(paths, node, hook, started + self.container.hook_timeout(within))
         {
             let cause = base::text::printable(&cause.to_string());
@@ -121,7 +122,10 @@ impl Running {
         match hook {
             Hook::Exec(command) => self.exec(paths, command, until),
             Hook::Http(get) => {
-                let host = get.host.clone().map_or_else(|| self.address(node).map(|it| it.to_string()), Ok)?;
+                let host = match &get.host {
+                    Some(host) => host.clone(),
+                    None => self.address(node)?.to_string(),
+                };
                 http_hook::send(get, &host, until.saturating_duration_since(Instant::now()))
             }
             Hook::Sleep(time) => {
@@ -135,14 +139,17 @@ impl Running {
     fn exec(&self, paths: &Paths, arguments: &[String], until: Instant) -> base::Result<()> {
         let named = fs::read_to_string(self.bundle.join("runtime")).unwrap_or_default();
         let runtime = if named.is_empty() { "runc" } else { &named };
+
         // The parent is the shim, and k3s has unpacked runc beside it.
         let stat = fs::read(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
         let shim = ProcStat::parse(&stat).and_then(|stat| fs::read_link(format!("/proc/{}/exe", stat.parent)).ok());
         let beside = shim.as_deref().and_then(Path::parent).map(|it| format!("{}:", it.display())).unwrap_or_default();
         let path = beside + &environment::path(&std::env::var("PATH").unwrap_or_default());
+
         let mut command = Command::new(runtime);
         command.env_clear().env("PATH", path).arg("--root").arg(paths.resolve(Path::new(RUNC_ROOT)));
         command.args(["exec", &self.id]).args(arguments);
+
         match run::output(&mut command, "", until).map_err(|error| format!("{runtime}: {error}"))? {
             Some(output) if output.status.success() || !self.is_alive() => Ok(()),
             Some(output) => {
@@ -159,11 +166,17 @@ impl Running {
             return node.ok_or_else(|| "the address of this node is unknown".into());
         }
         // setns moves only the calling thread. The request comes from the node, as kubelet's would.
-        let find = move || {
-            setns(fs::File::open(namespace).ok()?, CloneFlags::CLONE_NEWNET).ok()?;
-            let mut own = nix::ifaddrs::getifaddrs().ok()?.filter(|it| it.interface_name == "eth0");
-            own.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
-        };
-        thread::spawn(find).join().ok().flatten().ok_or_else(|| "the pod has no IPv4 address".into())
+        thread::spawn(move || address_in(&namespace))
+            .join()
+            .ok()
+            .flatten()
+            .ok_or_else(|| "the pod has no IPv4 address".into())
     }
+}
+
+/// Moves the calling thread into a network namespace, and returns the IPv4 address of `eth0` there.
+fn address_in(namespace: &str) -> Option<Ipv4Addr> {
+    setns(fs::File::open(namespace).ok()?, CloneFlags::CLONE_NEWNET).ok()?;
+    let mut own = nix::ifaddrs::getifaddrs().ok()?.filter(|it| it.interface_name == "eth0");
+    own.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
 }

@@ -24,6 +24,7 @@ fn request(get: &HttpGet, host: &str) -> io::Result<()> {
     let tls = ureq::tls::TlsConfig::builder().disable_verification(true).unversioned_rustls_crypto_provider(provider);
     let config = ureq::Agent::config_builder().tls_config(tls.build()).proxy(None);
     let agent = config.max_redirects(0).http_status_as_error(false).build().new_agent();
+
     let scheme = if get.is_https { "https" } else { "http" };
     let request = agent.get(format!("{scheme}://{host}:{}{}", get.port, get.path));
     let request = get.headers.iter().fold(request, |request, (name, value)| request.header(name, value));

@@ -54,7 +54,7 @@ fn watch(paths: &Paths, containers: &[Running], is_shutdown: bool, reports: &Rec
         let exited: Vec<&Running> = alive.extract_if(.., |running| !running.is_alive()).collect();
         // A report is sent before its SIGKILL, so it is here by now.
         for report in reports.try_iter() {
-            note(report, &mut removed, &mut killed);
+            apply(report, &mut removed, &mut killed);
         }
         for Running { container, .. } in exited {
             if removed.get(&container.pod).is_some_and(|at| container.is_killed_by_kubelet(at.elapsed())) {
@@ -74,7 +74,7 @@ fn watch(paths: &Paths, containers: &[Running], is_shutdown: bool, reports: &Rec
             break;
         }
         match reports.recv_timeout(POLL_INTERVAL) {
-            Ok(report) => note(report, &mut removed, &mut killed),
+            Ok(report) => apply(report, &mut removed, &mut killed),
             Err(error) => is_over = error == RecvTimeoutError::Disconnected,
         }
     }
@@ -84,10 +84,14 @@ fn watch(paths: &Paths, containers: &[Running], is_shutdown: bool, reports: &Rec
     }
 }
 
-fn note(report: Report, removed: &mut BTreeMap<String, Instant>, killed: &mut Kills) {
+fn apply(report: Report, removed: &mut BTreeMap<String, Instant>, killed: &mut Kills) {
     match report {
-        Report::Removed(pod, at) => drop(removed.entry(pod).or_insert(at)),
-        Report::Killed(pod, cause) => drop(killed.insert(pod, cause)),
+        Report::Removed(pod, at) => {
+            removed.entry(pod).or_insert(at);
+        }
+        Report::Killed(pod, cause) => {
+            killed.insert(pod, cause);
+        }
     }
 }
 

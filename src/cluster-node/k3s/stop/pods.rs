@@ -51,7 +51,9 @@ impl Pods {
     pub fn terminate(&self, grace: Duration, left: &mut Vec<String>) {
         let cgroups = self.own_cgroups(PODS_CGROUP, left);
         let all = self.processes(&cgroups);
-        all.iter().for_each(|pid| send(*pid, Signal::SIGTERM));
+        for pid in &all {
+            send(*pid, Signal::SIGTERM);
+        }
         let until = Instant::now() + grace;
         while !self.processes(&cgroups).is_empty() && Instant::now() < until {
             sleep(POLL_INTERVAL);
@@ -64,28 +66,40 @@ impl Pods {
         left.extend(rest.into_iter().map(describe_survivor));
 
         let shims = self.shims();
-        shims.iter().for_each(|pid| send(*pid, Signal::SIGKILL));
+        for pid in &shims {
+            send(*pid, Signal::SIGKILL);
+        }
         if !shims.is_empty() {
             info!("killed {} shims of pods", shims.len());
         }
 
         let own = self.own_cgroups(K3S_OWN_CGROUP, left);
         kill_all(&own, || alive(&own, &parents()));
-        cgroups.iter().chain(&own).for_each(|cgroup| remove(cgroup, left));
+        for cgroup in cgroups.iter().chain(&own) {
+            remove(cgroup, left);
+        }
     }
 
     /// Kills each container that has a process which `selects` accepts. Returns the names of those processes.
     pub fn kill_containers(&self, selects: impl Fn(i32) -> bool) -> Vec<String> {
+        let selected = self.pod_processes().into_iter().filter(|pid| selects(*pid));
+        selected.filter_map(|pid| self.kill_container(pid)).collect()
+    }
+
+    /// Kills all processes in the cgroup of `pid`. Returns the name of that process; `None` if it has exited.
+    fn kill_container(&self, pid: i32) -> Option<String> {
         let read = |pid: i32, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
-        let all = || self.processes(&self.cgroups(PODS_CGROUP)).into_iter();
-        let kill = |pid: i32| {
-            let name = read(pid, "comm")?;
-            let cgroup = read(pid, "cgroup")?;
-            // A supervisor in the container would start the process again at once.
-            kill_all(&[], || all().filter(|other| read(*other, "cgroup").as_ref() == Some(&cgroup)).collect());
-            Some(name.trim().to_owned())
-        };
-        all().filter(|pid| selects(*pid)).filter_map(kill).collect()
+        let name = read(pid, "comm")?;
+        let cgroup = read(pid, "cgroup")?;
+
+        // A supervisor in the container would start the process again at once.
+        let shares_cgroup = |other: &i32| read(*other, "cgroup").as_ref() == Some(&cgroup);
+        kill_all(&[], || self.pod_processes().into_iter().filter(shares_cgroup).collect());
+        Some(name.trim().to_owned())
+    }
+
+    fn pod_processes(&self) -> BTreeSet<i32> {
+        self.processes(&self.cgroups(PODS_CGROUP))
     }
 
     /// The processes below the shims, and those in the cgroups of pods: if a shim was killed, its container has become
@@ -110,14 +124,15 @@ impl Pods {
     /// Like [`Pods::cgroups`], without those that have processes from outside this pid namespace. With cgroup v1
     /// several containers may have the same tree. With v2 each has its own, so such a cgroup is reported in `left`.
     fn own_cgroups(&self, name: &str, left: &mut Vec<String>) -> Vec<PathBuf> {
-        let is_own = |cgroup: &PathBuf| {
-            let own = !members(cgroup).contains(&FOREIGN_PID);
-            if !own && cgroup.join(EVENTS_FILE).exists() {
+        let mut own = Vec::new();
+        for cgroup in self.cgroups(name) {
+            if !members(&cgroup).contains(&FOREIGN_PID) {
+                own.push(cgroup);
+            } else if cgroup.join(EVENTS_FILE).exists() {
                 left.push(format!("{}: processes from outside of this container are in it", cgroup.display()));
             }
-            own
-        };
-        self.cgroups(name).into_iter().filter(is_own).collect()
+        }
+        own
     }
 }
 
@@ -143,13 +158,15 @@ fn pids() -> impl Iterator<Item = i32> {
     files::entries("/proc").filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
 }
 
-/// The parent of each process, without those that have ended and wait for their parent.
+/// The parent of each process, except for zombies.
 fn parents() -> BTreeMap<i32, i32> {
-    let parent = |pid: i32| {
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        ProcStat::parse(&stat).filter(|stat| !stat.has_exited).map(|stat| (pid, stat.parent))
-    };
-    pids().filter_map(parent).collect()
+    pids().filter_map(|pid| Some((pid, parent_of(pid)?))).collect()
+}
+
+/// `None` if the process is gone, or a zombie.
+fn parent_of(pid: i32) -> Option<i32> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    ProcStat::parse(&stat).filter(|stat| !stat.has_exited).map(|stat| stat.parent)
 }
 
 /// Kills the processes that `rest` returns, in these cgroups and elsewhere, until there are none. Returns the
@@ -161,9 +178,15 @@ fn kill_all(cgroups: &[PathBuf], rest: impl Fn() -> BTreeSet<i32>) -> BTreeSet<i
         if now.is_empty() || Instant::now() >= until {
             return now;
         }
+
         // cgroup v2 has this file since Linux 5.14. No process can escape it by a fork.
-        cgroups.iter().for_each(|cgroup| drop(fs::write(cgroup.join("cgroup.kill"), "1")));
-        now.iter().for_each(|pid| send(*pid, Signal::SIGKILL));
+        // Where the write fails, the signals below do the job.
+        for cgroup in cgroups {
+            drop(fs::write(cgroup.join("cgroup.kill"), "1"));
+        }
+        for pid in now {
+            send(pid, Signal::SIGKILL);
+        }
         sleep(POLL_INTERVAL);
     }
 }
@@ -220,8 +243,11 @@ fn remove(cgroup: &Path, left: &mut Vec<String>) {
 
 /// Calls `act` for each direct child of the cgroup.
 fn for_each_child(cgroup: &Path, mut act: impl FnMut(&Path)) {
-    let entries = files::entries(cgroup);
-    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| act(&entry.path()));
+    for entry in files::entries(cgroup) {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            act(&entry.path());
+        }
+    }
 }
 
 /// Sends a signal, ignoring ESRCH. Pid 0 stands for a process outside this pid namespace, and is skipped: `kill` would
@@ -247,14 +273,19 @@ mod tests {
         fs::write(cgroup.join("cgroup.events"), "populated 1\n").unwrap();
         fs::write(cgroup.join("burstable/cgroup.procs"), "0\n0\n").unwrap();
         let pods = Pods { trees: vec![tree.clone()], root: "/nowhere".to_owned() };
+
         let mut left = Vec::new();
         pods.terminate(Duration::ZERO, &mut left);
         assert_eq!(left, [format!("{}: processes from outside of this container are in it", cgroup.display())]);
-        assert!(!cgroup.join("cgroup.kill").exists() && pods.are_running());
+        assert!(!cgroup.join("cgroup.kill").exists());
+        assert!(pods.are_running());
+
         // With cgroup v1 they are the pods of another node, which has the same tree.
         fs::remove_file(cgroup.join("cgroup.events")).unwrap();
         left.clear();
         pods.terminate(Duration::ZERO, &mut left);
-        assert!(left.is_empty() && cgroup.join("burstable").exists() && !pods.are_running());
+        assert!(left.is_empty(), "{left:?}");
+        assert!(cgroup.join("burstable").exists());
+        assert!(!pods.are_running());
     }
 }

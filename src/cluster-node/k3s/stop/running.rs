@@ -38,7 +38,9 @@ impl Running {
     pub(crate) fn all(paths: &Paths) -> Option<Vec<Running>> {
         let bundles = files::entries(paths.resolve(Path::new(BUNDLES)));
         let mut all: Vec<Running> = bundles.filter_map(|entry| Running::find(entry.path())).collect();
-        all.first()?;
+        if all.is_empty() {
+            return None;
+        }
         all.retain(|running| !running.is_sandbox());
 
         let database = fs::read(paths.resolve(Path::new(DATABASE))).unwrap_or_default();
@@ -55,11 +57,9 @@ impl Running {
     }
 
     fn is_sandbox(&self) -> bool {
-        let spec = fs::read(self.bundle.join("config.json")).ok();
-        let spec = spec.and_then(|bytes| serde_json::from_slice::<Spec>(&bytes).ok());
-        spec.is_some_and(|spec| {
-            spec.annotations.get("io.kubernetes.cri.container-type").is_some_and(|it| it == "sandbox")
-        })
+        let Ok(bytes) = fs::read(self.bundle.join("config.json")) else { return false };
+        let Ok(spec) = serde_json::from_slice::<Spec>(&bytes) else { return false };
+        spec.annotations.get("io.kubernetes.cri.container-type").is_some_and(|it| it == "sandbox")
     }
 
     /// Whether the database has it.
@@ -78,8 +78,10 @@ impl Running {
 /// In a container: the pods whose grace period is longer than a shutdown allows.
 pub fn grace_period_findings(paths: &Paths, _: Option<&config::Config>) -> Vec<Finding> {
     let command_line = fs::read("/proc/1/cmdline").unwrap_or_default();
-    let limit = ContainerLimit::of(&String::from_utf8_lossy(&command_line));
-    let Some(limit) = limit.filter(|_| facts::in_container()) else { return Vec::new() };
+    let Some(limit) = ContainerLimit::of(&String::from_utf8_lossy(&command_line)) else { return Vec::new() };
+    if !facts::in_container() {
+        return Vec::new();
+    }
 
     let known = Running::all(paths).into_iter().flatten().filter(Running::is_known);
     Vec::from_iter(limit.finding(&known.map(|running| (running.container.pod, running.container.grace)).collect()))

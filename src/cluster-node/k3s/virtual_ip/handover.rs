@@ -31,10 +31,12 @@ fn offer(paths: &Paths, path: &Path, text: &str) {
     if !paths.virtual_ip_json().exists() {
         return;
     }
+
     let until = Instant::now() + TIMEOUT;
     if let Err(error) = files::replace(path, text, false, Location::Run) {
         return warn!("unable to write {}: {error}; the virtual IP moves after the cordon", path.display());
     }
+
     while let Some(address) = underlay::virtual_ip() {
         if Instant::now() >= until {
             return info!("the virtual IP {address} stays here until a healthy node takes it");
@@ -45,7 +47,10 @@ fn offer(paths: &Paths, path: &Path, text: &str) {
 
 /// Lets this node compete for the address again.
 pub(crate) fn end(paths: &Paths) {
-    drop(std::fs::remove_file(paths.virtual_ip_handover()));
+    let path = paths.virtual_ip_handover();
+    if let Err(error) = files::ignore_missing(std::fs::remove_file(&path)) {
+        warn!("unable to remove {}: {error}; this node keeps offering the virtual IP", path.display());
+    }
 }
 
 /// Whether this node should not hold the address. A cordon outlasts a reboot, which the file of [`begin`] does not.

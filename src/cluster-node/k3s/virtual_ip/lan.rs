@@ -29,17 +29,14 @@ impl Lan {
         let mut networks = all.iter().filter_map(|entry| {
             Some((entry, entry.address?.as_sockaddr_in()?.ip(), entry.netmask?.as_sockaddr_in()?.ip()))
         });
-        let unusable = |cause: &str, entry: &InterfaceAddress| {
-            Err(io::Error::other(format!("it is {cause} {}; set virtual_ip to a free address", entry.interface_name)))
-        };
 
         if let Some((entry, ..)) = networks.clone().find(|(_, own, _)| *own == address) {
-            return unusable("this host's own address on", entry);
+            return Err(unusable("this host's own address on", entry));
         }
         let found = networks.find(|(entry, own, mask)| is_lan(entry) && *own & *mask == address & *mask);
         let Some((entry, own, mask)) = found else { return Ok(None) };
         if [own & mask, own | !mask].contains(&address) {
-            return unusable("the network or broadcast address of", entry);
+            return Err(unusable("the network or broadcast address of", entry));
         }
 
         // An address may have a label such as `eth0:1`.
@@ -56,6 +53,11 @@ impl Lan {
             })
         }))
     }
+}
+
+/// The error for a virtual IP that already has a meaning on the interface of `entry`.
+fn unusable(cause: &str, entry: &InterfaceAddress) -> io::Error {
+    io::Error::other(format!("it is {cause} {}; set virtual_ip to a free address", entry.interface_name))
 }
 
 /// A socket for the ARP frames of one interface. No firewall of the families `inet` and `arp` sees them.

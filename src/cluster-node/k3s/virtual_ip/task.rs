@@ -40,6 +40,7 @@ pub struct Task {
 impl Task {
     /// Starts the thread; `None` if the node has no virtual IP.
     pub fn spawn(paths: &Paths, node: &Node) -> Result<Option<Task>, Failure> {
+        // If the old report stays, the next one replaces it. The file does not outlast a reboot.
         drop(std::fs::remove_file(paths.virtual_ip_json()));
         let Some(address) = node.config.roles.virtual_ip() else { return Ok(None) };
         let Some(role) = enabled_role(&node.config) else {
@@ -114,6 +115,7 @@ impl Candidate {
         if self.role == Role::Agent {
             proxy.spawn(api_proxy::serve(self.paths.clone(), api_proxy::listen(self.address)?));
         }
+
         // An agent that has crashed may have left the address.
         links.remove_virtual_ip(lan.index).await?;
         let index = lan.index;

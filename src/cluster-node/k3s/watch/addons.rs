@@ -26,7 +26,7 @@ pub async fn replicate_addons(paths: Paths) {
 struct Replicator {
     schedule: Schedule,
     started: Instant,
-    /// For the next look: the living members, and how long they have been the same.
+    /// For the next round: the living members, and how long they have been the same.
     due: Option<(BTreeSet<String>, Duration)>,
 }
 
@@ -48,14 +48,14 @@ impl Task for Replicator {
         let Some((alive, calm)) = self.due.take() else { return };
         let Some(config) = host.config_or_warn() else { return };
 
-        if admin(&host.paths, config).is_some_and(|api| look(&api, &alive, calm)) {
-            self.schedule.note_change(self.started.elapsed());
+        if admin(&host.paths, config).is_some_and(|api| reconcile(&api, &alive, calm)) {
+            self.schedule.record_change(self.started.elapsed());
         }
     }
 }
 
 /// Returns whether it has changed the cluster.
-fn look(api: &Api, alive: &BTreeSet<String>, calm: Duration) -> bool {
+fn reconcile(api: &Api, alive: &BTreeSet<String>, calm: Duration) -> bool {
     match chores(api, alive, calm) {
         Ok(chores) => !chores.is_empty() && perform(api, chores),
         Err(cause) => {

@@ -21,7 +21,9 @@ pub(super) fn is_confirmed(paths: &Paths) -> bool {
 
 /// The error if k3s is still starting here, and this node's clock is too far from those of the servers.
 pub fn clock_obstacle(paths: &Paths, config: &Config) -> Option<String> {
-    enabled_role(config).filter(|_| supervisor::state("k3s") == Some(ActiveState::Activating))?;
+    if enabled_role(config).is_none() || supervisor::state("k3s") != Some(ActiveState::Activating) {
+        return None;
+    }
     compare(paths, |peer| peer.k3s.as_deref() == Some(Role::Server.word()))?.join_obstacle()
 }
 

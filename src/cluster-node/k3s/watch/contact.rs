@@ -75,11 +75,14 @@ fn is_answer<T>(result: &Result<T, api::Error>) -> bool {
 /// The server that k3s was started with, if that is gone, and another one that answers.
 fn better_server(paths: &Paths, api: Option<&Api>) -> Option<(Ipv4Addr, Ipv4Addr)> {
     let joined = files::read(&paths.k3s_server()).ok()??.trim().parse().ok().filter(|server| !accepts(*server))?;
+    let other = living_servers(paths)?.into_iter().find(|server| *server != joined && answers(*server, api))?;
+    Some((joined, other))
+}
 
-    // A node that has never joined has no credentials.
-    let answers = |server: &Ipv4Addr| match api {
-        Some(api) => is_answer(&api.at(*server).send(&requests::read_node(&api.node), deadline())),
-        None => split::request(*server).is_ok(),
-    };
-    living_servers(paths)?.into_iter().filter(|server| *server != joined).find(answers).map(|other| (joined, other))
+/// Whether k3s on `server` answers. A node that has never joined has no credentials, and so no `api`.
+fn answers(server: Ipv4Addr, api: Option<&Api>) -> bool {
+    match api {
+        Some(api) => is_answer(&api.at(server).send(&requests::read_node(&api.node), deadline())),
+        None => split::request(server).is_ok(),
+    }
 }

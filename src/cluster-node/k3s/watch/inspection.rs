@@ -1,4 +1,4 @@
-//! Looks at the cluster, and stores the result for the health checks, which must not read all of it each time.
+//! Inspects the cluster, and stores the result for the health checks, which must not read all of it each time.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// `node-agent nodes --watch` has a server read the cluster at most this often.
 const FRESH_AGE: Duration = Duration::from_secs(15);
 
-/// The result of a look at the cluster.
+/// The result of an inspection of the cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Inspection {
     /// The kinds that were looked for. A fault of such a kind has ended unless `findings` has it.
@@ -35,7 +35,7 @@ pub struct Inspection {
     pub findings: Vec<Finding>,
 }
 
-/// What a look reads.
+/// What an inspection reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) enum Scope {
     Everything,
@@ -45,7 +45,7 @@ pub(super) enum Scope {
     NoWorkloads,
 }
 
-/// The last look of a server.
+/// The last inspection by a server.
 #[derive(Deserialize, Serialize)]
 struct Stored {
     /// Its start.
@@ -56,7 +56,7 @@ struct Stored {
     inspection: Inspection,
     /// The pods on which its findings rest.
     focus: Focus,
-    /// The finding about the last write, which only the periodic look attempts.
+    /// The finding about the last write, which only the periodic inspection attempts.
     refusal: Option<Finding>,
 }
 
@@ -92,7 +92,7 @@ pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
     let Some(reader) = Reader::find(paths, config, INSPECTION_TIMEOUT) else { return Inspection::default() };
     let refusal = STORED.intact(paths).filter(|last| last.is_younger_than(last.validity)).and_then(|last| last.refusal);
 
-    look(paths, config, &reader, Scope::Everything, refusal).unwrap_or_else(|cause| {
+    inspect(paths, config, &reader, Scope::Everything, refusal).unwrap_or_else(|cause| {
         let key = "unable-to-check-the-Kubernetes-cluster";
         let message = format!("unable to check the Kubernetes cluster: {cause}");
         let finding = Finding::from_message(Severity::Note, Kind::Kubernetes, key, message);
@@ -126,7 +126,7 @@ pub(super) fn members(paths: &Paths) -> Option<Members> {
 }
 
 /// Reads and judges the cluster. Only a server stores the result, because nothing would renew it on an agent.
-pub(super) fn look(
+pub(super) fn inspect(
     paths: &Paths,
     config: &Config,
     reader: &Reader,
@@ -137,7 +137,7 @@ pub(super) fn look(
     members.outer.extend(own_addresses(config));
     let at = clock::uptime();
 
-    let last = STORED.intact(paths).filter(|_| scope == Scope::Suspects);
+    let last = if scope == Scope::Suspects { STORED.intact(paths) } else { None };
     let moment = Moment { now: clock::unix_time(), after: config.alerts().after };
     let reading = Reading::take(reader, scope, last, &members, moment)?;
     let (inspection, focus) = reading.judge(config, &members, moment, refusal.clone());
@@ -150,7 +150,7 @@ pub(super) fn look(
     Ok(stored.inspection)
 }
 
-/// What a look has read of the cluster.
+/// What an inspection has read of the cluster.
 struct Reading {
     objects: Objects,
     /// `None` if they were not asked for.
@@ -158,7 +158,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// After a `last` look, reads only what is suspect or had a finding.
+    /// After a `last` inspection, reads only what is suspect or had a finding.
     fn take(
         reader: &Reader,
         scope: Scope,
@@ -213,9 +213,14 @@ impl Reading {
 
 fn own_addresses(config: &Config) -> Vec<String> {
     // With IPVS, one interface has the addresses of all Services.
-    let own = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|it| it.interface_name != "kube-ipvs0");
-    let own = own.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip()));
-    own.chain(config.roles.virtual_ip()).map(|address| address.to_string()).collect()
+    nix::ifaddrs::getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter(|it| it.interface_name != "kube-ipvs0")
+        .filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
+        .chain(config.roles.virtual_ip())
+        .map(|address| address.to_string())
+        .collect()
 }
 
 fn own_ports(config: &Config) -> [OwnPort; 4] {

@@ -23,14 +23,14 @@ use node::task::{self, Task};
 use node::{Host, Paths, clock};
 use units::logs::line::stamp;
 
-/// One of this many looks reads all pods.
-const LOOKS_PER_CYCLE: u32 = 10;
+/// One of this many rounds reads all pods.
+const ROUNDS_PER_CYCLE: u32 = 10;
 
 #[derive(Default)]
 struct Inspector {
     candidate: Candidate,
     is_holder: bool,
-    /// The number of looks before the next one that reads all pods.
+    /// The number of rounds before the next one that reads all pods.
     countdown: u32,
     split: SplitWatch,
 }
@@ -41,7 +41,7 @@ pub async fn inspector(paths: Paths) {
     task::repeat(paths, Rounds { inspector: Inspector::default(), alive: BTreeSet::new(), next }).await;
 }
 
-/// A look is due at `next`, or as soon as the living members differ from `alive`.
+/// A round is due at `next`, or as soon as the living members differ from `alive`.
 struct Rounds {
     inspector: Inspector,
     alive: BTreeSet<String>,
@@ -71,15 +71,15 @@ impl Task for Rounds {
         let Some(config) = host.config_or_warn() else { return };
         self.next = Instant::now() + interval(config.alerts().after);
 
-        if let Err(cause) = self.inspector.look(&host.paths, config, &self.alive) {
+        if let Err(cause) = self.inspector.run_round(&host.paths, config, &self.alive) {
             debug!("unable to check the Kubernetes cluster: {cause}");
         }
-        self.inspector.split.look(&host.paths);
+        self.inspector.split.update(&host.paths);
     }
 }
 
 impl Inspector {
-    fn look(&mut self, paths: &Paths, config: &Config, alive: &BTreeSet<String>) -> Result<(), api::Error> {
+    fn run_round(&mut self, paths: &Paths, config: &Config, alive: &BTreeSet<String>) -> Result<(), api::Error> {
         if supervisor::state("k3s").is_some_and(|state| ![ActiveState::Active, ActiveState::NotFound].contains(&state))
         {
             return Ok(());
@@ -94,9 +94,9 @@ impl Inspector {
         let claims = self.candidate.claims(&lease, &own, alive, clock::uptime());
         let renewal =
             lease::write(&lease, &own, &stamp(clock::clocks().unix().millis()), validity(config.alerts().after));
-        let written = claims.then(|| admin.send(&renewal, deadline()));
+        let written = if claims { Some(admin.send(&renewal, deadline())) } else { None };
 
-        // While no server can write, each one looks.
+        // While no server can write, each one inspects the cluster.
         let refusal = written.as_ref().and_then(|result| lease::refusal(result.as_ref().err()?));
         let is_holder = matches!(written, Some(Ok(()))) || refusal.is_some();
         if is_holder != self.is_holder {
@@ -111,9 +111,9 @@ impl Inspector {
             (false, _) => None,
         };
         if let Some(scope) = scope {
-            inspection::look(paths, config, &reader, scope, refusal)?;
+            inspection::inspect(paths, config, &reader, scope, refusal)?;
         }
-        self.countdown = self.countdown.checked_sub(1).unwrap_or(LOOKS_PER_CYCLE - 1);
+        self.countdown = self.countdown.checked_sub(1).unwrap_or(ROUNDS_PER_CYCLE - 1);
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use mesh::firewall::Host;
 use node::task::{self, Task};
 use node::{Paths, firewall};
 
-/// The interval between looks. The legacy iptables sends no events.
+/// The interval between checks. The legacy iptables sends no events.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs for ever. A warning is logged once, as long as it stays the same.
@@ -23,7 +23,7 @@ pub async fn unblock_ports(paths: Paths, host: Host) {
 
 struct Ports {
     host: Host,
-    /// The first look comes at once.
+    /// The first check comes at once.
     pause: Duration,
     logged: base::Result<bool>,
 }
@@ -31,7 +31,8 @@ struct Ports {
 impl Task for Ports {
     async fn wait(&mut self, paths: &Paths) -> node::Host {
         loop {
-            sleep(std::mem::replace(&mut self.pause, INTERVAL)).await;
+            sleep(self.pause).await;
+            self.pause = INTERVAL;
             if paths.resolve(Path::new(PROXY_KUBECONFIG)).exists() {
                 return node::Host::new(paths);
             }
@@ -39,7 +40,7 @@ impl Task for Ports {
     }
 
     fn look(&mut self, node::Host { paths, .. }: &node::Host) {
-        let outcome = look(paths, &self.host);
+        let outcome = unblock(paths, &self.host);
         match &outcome {
             _ if outcome == self.logged => {}
             Ok(true) => {
@@ -52,7 +53,8 @@ impl Task for Ports {
     }
 }
 
-fn look(paths: &Paths, host: &Host) -> base::Result<bool> {
+/// Returns whether kube-proxy blocks one of the node's own ports.
+fn unblock(paths: &Paths, host: &Host) -> base::Result<bool> {
     let [ipv4, ipv6] = iptables::TOOLS.map(|tool| iptables::run(paths, tool, "save", &["-t", "filter"], ""));
     // The kernel may lack IPv6.
     firewall::unblock(host, &(ipv4? + &ipv6.unwrap_or_default()))

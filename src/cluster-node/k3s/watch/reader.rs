@@ -28,10 +28,7 @@ impl Reader {
     pub(super) fn find(paths: &Paths, config: &Config, timeout: Duration) -> Option<Reader> {
         let kubelet = Api::of_kubelet(paths, config).ok()??;
         let admin = Api::of_admin(paths, config).ok()?;
-        let with = |file| {
-            let component = kubelet.with_credentials(file)?;
-            Some(admin.clone().unwrap_or(component))
-        };
+        let with = |file| kubelet.with_credentials(file).map(|component| admin.clone().unwrap_or(component));
         Some(Reader { proxy: with(PROXY_KUBECONFIG)?, controller: with(CONTROLLER_KUBECONFIG)?, admin, timeout })
     }
 
@@ -41,7 +38,7 @@ impl Reader {
         thread::scope(|scope| {
             let pods = with_pods.then(|| scope.spawn(|| self.controller.list(&requests::pods(), until)));
             let services = with_rest.then(|| scope.spawn(|| self.proxy.list(&requests::services(), until)));
-            let admin = self.admin.as_ref().filter(|_| with_rest);
+            let admin = if with_rest { self.admin.as_ref() } else { None };
             let budgets = admin.map(|admin| scope.spawn(move || admin.list(&requests::budgets(), until)));
 
             let nodes = self.proxy.list(&requests::nodes(), until)?;

@@ -46,13 +46,19 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
 
     // While an operator has stopped the unit k3s-pods, PID 1 keeps k3s waiting, so both units are checked.
     let condition = if state == Some(ActiveState::Inactive) || supervisor::is_inactive("k3s-pods") {
-        credentials.exists().then(Condition::off)?
+        if !credentials.exists() {
+            return None;
+        }
+        Condition::off()
     } else if is_down && let Some(why) = failures(paths) {
         // Kubernetes shows the node as Ready for another minute, and for ever if kubelet runs between the failures.
         Condition::not_ready(why)
     } else if !credentials.exists() {
         return Some(Startup::read(paths)?.first_condition(&supervisor::last_log_lines("k3s")));
-    } else if let Some(condition) = last_ready(paths, READY_CACHE_TIME).filter(|_| recent && !is_down) {
+    } else if let Some(condition) = last_ready(paths, READY_CACHE_TIME)
+        && recent
+        && !is_down
+    {
         condition
     } else {
         let answer = ask(paths, role, &Api::of_kubelet(paths, config).ok()??)?;
@@ -68,11 +74,12 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
 
 /// Whether each server is off, or runs no API. A timeout is no evidence: it may be the fault of this node.
 fn are_servers_down(paths: &Paths) -> bool {
-    let refuses = |server: Ipv4Addr| {
-        TcpStream::connect_timeout(&(server, API_PORT).into(), REFUSAL_TIMEOUT)
-            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
-    };
-    living_servers(paths).is_some_and(|all| all.into_iter().all(refuses))
+    living_servers(paths).is_some_and(|all| all.into_iter().all(refuses_connection))
+}
+
+fn refuses_connection(server: Ipv4Addr) -> bool {
+    TcpStream::connect_timeout(&(server, API_PORT).into(), REFUSAL_TIMEOUT)
+        .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// Says how the unit k3s has failed, if it has done so for good, or more than once lately.
@@ -82,6 +89,7 @@ fn failures(paths: &Paths) -> Option<String> {
     let recent =
         unit.history.iter().filter(|entry| UnixTime::from_millis(entry.at) + FAILURE_PERIOD > clock::unix_time());
     let failures: Vec<_> = recent.filter(|entry| entry.state == UnitState::Backoff).collect();
+
     let (what, why) = match failures.last() {
         _ if unit.state == UnitState::Failed => ("has failed", &unit.why),
         Some(last) if failures.len() > 1 => {
@@ -101,7 +109,8 @@ pub fn kubernetes_node(paths: &Paths, config: &Config) -> Option<(String, bool)>
 
 /// The role of this node; `None` if k3s is off, or never ran here.
 fn member_role(paths: &Paths, config: &Config) -> Option<Role> {
-    enabled_role(config).filter(|_| paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists())
+    let role = enabled_role(config)?;
+    if paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists() { Some(role) } else { None }
 }
 
 /// Asks the API for a health check.
@@ -112,8 +121,10 @@ fn ask(paths: &Paths, role: Role, api: &Api) -> Option<Condition> {
     };
 
     let lacks_server = role == Role::Agent && living_servers(paths).is_some_and(|all| all.is_empty());
-    let earlier = last_ready(paths, SLOW_API_TIME).filter(|_| !lacks_server);
-    Some(earlier.unwrap_or_else(|| Condition::unanswered(&api.node, &error, lacks_server)))
+    match last_ready(paths, SLOW_API_TIME) {
+        Some(earlier) if !lacks_server => Some(earlier),
+        _ => Some(Condition::unanswered(&api.node, &error, lacks_server)),
+    }
 }
 
 /// Reads the state of the Node, and stores it if the node is ready. Only a slow API leaves the stored state as it is.
@@ -142,5 +153,6 @@ fn last_ready(paths: &Paths, age: Duration) -> Option<Condition> {
 
 /// Deletes the stored answer, so that the next healthcheck asks k3s.
 pub(crate) fn forget(paths: &Paths) {
+    // An answer that stays expires after `SLOW_API_TIME`.
     drop(fs::remove_file(paths.k3s_ready()));
 }

@@ -24,7 +24,7 @@ use node::state::stored::K3S_RENEWAL;
 use node::{Paths, files};
 use upkeep::lease::{Reason, Urgency};
 
-/// The interval between looks at an obstacle that may last for days.
+/// The interval between checks of an obstacle that may last for days.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The findings about the certificates of k3s. Only root can read those.
@@ -48,6 +48,7 @@ pub(super) fn advance(
 ) -> (Duration, Option<String>) {
     let api = if role == Role::Server { Api::of_admin(paths, config) } else { Api::of_kubelet(paths, config) };
     let Ok(Some(api)) = api else { return (LONG_INTERVAL, None) };
+
     let certificates = certificates(paths, role);
     let now = node::clock::unix_time();
     let attempt = K3S_RENEWAL.intact(paths);
@@ -97,7 +98,9 @@ impl Performer<'_> {
     }
 
     fn restart(&self, lock: Option<&Lock>, attempt: Attempt) -> base::Result<()> {
-        lock.map_or(Ok(()), |lock| self.change(lock, Some(&self.api.node)))?;
+        if let Some(lock) = lock {
+            self.change(lock, Some(&self.api.node))?;
+        }
         let path = self.paths.k3s_renewal();
         K3S_RENEWAL.write(self.paths, &attempt).context(path.display())?;
         restart::begin(self.paths, self.config, Reason::Certificates, self.checks).map(drop)
@@ -125,8 +128,8 @@ impl Surroundings for Performer<'_> {
     }
 }
 
-/// The interval between looks while k3s starts, or a server restarts. It also precedes the first look.
+/// The interval between checks while k3s starts, or a server restarts. It also precedes the first check.
 pub(super) const SHORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The interval between looks at rest.
+/// The interval between checks at rest.
 pub(super) const LONG_INTERVAL: Duration = Duration::from_secs(3600);

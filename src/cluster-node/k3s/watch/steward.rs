@@ -36,7 +36,7 @@ pub async fn steward(paths: Paths) {
 struct Stewardship {
     steward: Steward,
     started: Instant,
-    /// When the present look became due, since `started`.
+    /// When the present round became due, since `started`.
     due_at: Duration,
     report: Option<FileWatch>,
 }
@@ -62,7 +62,7 @@ impl Task for Stewardship {
 
     fn look(&mut self, host: &Host) {
         if let Some(config) = host.config_or_warn() {
-            look(&host.paths, config, &mut self.steward, self.due_at);
+            run_round(&host.paths, config, &mut self.steward, self.due_at);
         }
     }
 }
@@ -79,13 +79,14 @@ pub(super) async fn server_or_rest(paths: &Paths) -> Option<Host> {
     None
 }
 
-fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
+fn run_round(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
     let started = stamp((clock::unix_time() - Duration::from_secs(now.as_secs())).millis());
     let api = admin(paths, config);
-    if let Some(api) = api.as_ref().filter(|_| steward.must_withdraw())
+    if let Some(api) = &api
+        && steward.must_withdraw()
         && withdrawals(api, steward).is_ok_and(|chores| perform(api, chores))
     {
-        steward.note_withdrawn();
+        steward.record_withdrawal();
     }
     let are_corrected = correct_nodes(paths, config).is_ok_and(|has_succeeded| has_succeeded);
 
@@ -97,7 +98,7 @@ fn look(paths: &Paths, config: &Config, steward: &mut Steward, now: Duration) {
         perform(&api, steward.look(now, view, &started, &arguments, &api));
     }
     if !are_corrected {
-        steward.note_failure(now);
+        steward.record_failure(now);
     }
 }
 

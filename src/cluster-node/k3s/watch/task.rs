@@ -17,9 +17,9 @@ use node::supervisor::ActiveState;
 use node::task::{self, Task};
 use node::{Host, Paths, supervisor};
 
-/// The interval between looks while k3s is stopped or has failed.
+/// The interval between checks while k3s is stopped or has failed.
 const STOPPED_INTERVAL: Duration = Duration::from_secs(60);
-/// The interval between looks during the trial of a restart.
+/// The interval between checks during the trial of a restart.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs for ever. A warning is logged once, as long as it stays the same.
@@ -30,9 +30,9 @@ pub async fn watch(paths: Paths, checks: RunChecks) {
 struct Watch {
     checks: RunChecks,
     renewal: Renewal,
-    /// The time until the next look.
+    /// The time until the next check.
     interval: Duration,
-    /// The warning of the last look.
+    /// The warning of the last check.
     logged: Option<String>,
 }
 
@@ -52,9 +52,11 @@ impl Task for Watch {
     fn look(&mut self, host: &Host) {
         let Some(config) = host.config_or_warn() else { return };
         let Some(role) = enabled_role(config) else { return };
-        let (interval, warning) = look(&host.paths, config, role, &mut self.renewal, self.checks);
+        let (interval, warning) = check(&host.paths, config, role, &mut self.renewal, self.checks);
 
-        if let Some(text) = warning.as_ref().filter(|_| warning != self.logged) {
+        if let Some(text) = &warning
+            && warning != self.logged
+        {
             warn!("{text}");
         }
         self.interval = interval;
@@ -62,8 +64,8 @@ impl Task for Watch {
     }
 }
 
-/// Returns the time until the next look, and a warning.
-fn look(
+/// Returns the time until the next check, and a warning.
+fn check(
     paths: &Paths,
     config: &Config,
     role: Role,
