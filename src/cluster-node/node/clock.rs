@@ -193,9 +193,11 @@ impl TimeStore {
         if check_plausible(now, built()).is_err() {
             return;
         }
+
         if let Err(error) = files::replace(&path, &text(now), false, Location::State)
-            && !std::mem::replace(&mut self.warned, true)
+            && !self.warned
         {
+            self.warned = true;
             warn!(
                 "unable to store the time in {}: {error}; a host without a hardware clock starts with an earlier time",
                 path.display()
@@ -213,11 +215,13 @@ pub fn restore(paths: &Paths) {
     }
 
     let path = paths.clock();
-    let stored = files::read(&path).map_err(base::Error::new);
-    let stored = stored.and_then(|text| text.map(|text| read(&text, built())).transpose()).unwrap_or_else(|cause| {
-        warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
-        None
-    });
+    let stored = files::read(&path)
+        .map_err(base::Error::new)
+        .and_then(|text| text.map(|text| read(&text, built())).transpose())
+        .unwrap_or_else(|cause| {
+            warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
+            None
+        });
 
     let now = unix_time();
     let Some((to, why)) = correction_target(now, stored, built()) else { return };
@@ -344,6 +348,7 @@ mod tests {
     fn the_clock_goes_to_the_latest_of_all_and_never_back() {
         let up = "when this node was up last";
         let built = "when this program was built";
+
         for (stored, source, expected) in [
             (None, None, None),
             (Some(NOW), Some(NOW), None),
@@ -356,6 +361,7 @@ mod tests {
             let expected = expected.map(|(to, why)| (at(to), why));
             assert_eq!(correction_target(at(NOW), stored.map(at), source.map(at)), expected, "{stored:?} {source:?}");
         }
+
         // A host without a hardware clock starts in 1970.
         assert_eq!(correction_target(at(0), Some(at(NOW)), Some(at(NOW - DAY))), Some((at(NOW), up)));
     }

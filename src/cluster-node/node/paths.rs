@@ -177,11 +177,11 @@ impl Paths {
         let supervisor = self.supervisor();
         // The services of systemd get no variables, so they are configured like a machine.
         let platform = if supervisor == Supervisor::Systemd { Platform::Machine } else { self.platform() };
-        let text = match overriding_variable(text).filter(|_| platform == Platform::Container) {
-            Some(name) => {
+        let text = match overriding_variable(text) {
+            Some(name) if platform == Platform::Container => {
                 text.replace(RESTART, &format!("then create its container anew with that {name} and its volume"))
             }
-            None => platform.advice(text),
+            _ => platform.advice(text),
         };
         supervisor.advice(&text)
     }

@@ -6,7 +6,8 @@ use crate::Paths;
 use crate::report::Document;
 use crate::state::expelled;
 
-/// The names of the nodes that were removed or expelled, unless a member has such a name now. In doubt it has none.
+/// The names of the nodes that were removed or expelled, unless a member has such a name now. Empty if the report
+/// cannot be read.
 pub fn names(paths: &Paths) -> BTreeSet<String> {
     let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
     let mut names: BTreeSet<String> = expelled.iter().map(|node| node.name.clone()).collect();

@@ -106,6 +106,7 @@ mod tests {
                 continue;
             };
             let local = listener.local_addr().unwrap();
+
             assert!(on_port(local.port()).contains(&local.ip()), "{bound}");
             assert_eq!(["127.0.0.2", "127.0.0.3", "::1"].map(|to| accepts(local.ip(), to.parse().unwrap())), serves);
         }

@@ -165,7 +165,10 @@ pub fn restart(unit: &str) -> Result<(), Error> {
 
 fn restart_by(verb: &str, unit: &str) -> Result<(), Error> {
     let is_systemd = Paths::new("/".into()).supervisor() == Supervisor::Systemd;
-    let (program, unit) = advice::service(unit).filter(|_| is_systemd).map_or((INITCTL, unit), |it| ("systemctl", it));
+    let (program, unit) = match advice::service(unit) {
+        Some(service) if is_systemd => ("systemctl", service),
+        _ => (INITCTL, unit),
+    };
     run(&mut systemctl(program, &[verb, "--no-block"], unit))
 }
 
@@ -185,6 +188,7 @@ pub fn run_job(name: &str, pause: Duration) -> Option<Result<(), Error>> {
 /// Makes PID 1 start a unit that is not up or done, which ends its delay after a failure. Does not wait for the unit.
 pub fn start_unless_up(unit: &str) {
     if let Err(Error::Refused(_)) = run(&mut initctl(INITCTL, &["status", unit])) {
+        // If this fails, the unit still starts when its delay ends.
         drop(start(unit));
     }
 }

@@ -6,7 +6,7 @@ use crate::{Host, Paths};
 
 /// A task that waits on the thread of the agent's loop, and works on another one. At rest it has no thread.
 pub trait Task: Send + 'static {
-    /// Waits until the next look is due, and makes the [`Host`] for it. It must not block.
+    /// Waits until the next run is due, and makes the [`Host`] for it. It must not block.
     fn wait(&mut self, paths: &Paths) -> impl Future<Output = Host> + Send;
 
     /// Does the work. It may block for many seconds, as a request to Kubernetes does.

@@ -99,8 +99,8 @@ fn routes(targets: &[SocketAddr]) -> impl Iterator<Item = IpAddr> {
 /// count only `with_lans`. The lookups happen when the first item is asked for.
 fn unrouted(with_lans: bool) -> impl Iterator<Item = IpAddr> {
     std::iter::once_with(move || {
-        let lans = with_lans.then(stable_lan_addresses).into_iter().flatten();
-        let (v4, v6): (Vec<_>, Vec<_>) = lans.partition(IpAddr::is_ipv4);
+        let lans = if with_lans { stable_lan_addresses() } else { Vec::new() };
+        let (v4, v6): (Vec<_>, Vec<_>) = lans.into_iter().partition(IpAddr::is_ipv4);
         v4.into_iter().chain(source(SocketAddr::new(DEFAULT_ROUTE_PROBE_V6, 9))).chain(v6)
     })
     .flatten()

@@ -77,9 +77,12 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         let invalid = |cause: &str| io::Error::new(ErrorKind::InvalidData, cause);
 
         let text = text::decode(&bytes).map_err(|_| invalid("it is not text"))?;
-        let value = serde_json::from_str(&text).map_err(|error| match error.is_eof() {
-            true => invalid("it ends too early"),
-            false => invalid(&format!("unexpected content in line {}, column {}", error.line(), error.column())),
+        let value = serde_json::from_str(&text).map_err(|error| {
+            if error.is_eof() {
+                invalid("it ends too early")
+            } else {
+                invalid(&format!("unexpected content in line {}, column {}", error.line(), error.column()))
+            }
         })?;
         if (self.is_valid)(&value) { Ok(Some(value)) } else { Err(invalid("it is altered, or of a later format")) }
     }
@@ -175,7 +178,8 @@ mod tests {
         for content in [&b""[..], b"[1,", b"\0\0\0", b"\xff\x80", b"[\"secret\"]", b"[1,2,3]"] {
             fs::write(FILE.path(&paths), content).unwrap();
             let before = FILE.finding(&paths).unwrap();
-            assert!(FILE.read(&paths).is_err() && !before.text.contains("secret"), "{before}");
+            assert!(FILE.read(&paths).is_err(), "{before}");
+            assert!(!before.text.contains("secret"), "{before}");
 
             FILE.write(&paths, &vec![2]).unwrap();
             assert_eq!(fs::read(FILE.copy(&paths)).unwrap(), content);

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use zeroize::Zeroizing;
 
+use base::logging::reason;
 use base::text;
 use sys::file::rename;
 
@@ -91,31 +92,9 @@ pub fn read_shared(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// if that fails.
 pub fn replace_shared(path: &Path, old: Option<&[u8]>, new: &[u8]) -> io::Result<()> {
     let temp_path = temp_path(path);
-    let renamed = (|| {
-        match fs::remove_file(&temp_path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+    let Err(error) = replace_by_rename(path, &temp_path, old.is_some(), new) else { return Ok(()) };
 
-        let like = old.map(|_| fs::symlink_metadata(path)).transpose()?;
-        let mode = like.as_ref().map_or(0o644, |like| like.permissions().mode() & 0o777);
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .custom_flags(libc::O_NOFOLLOW)
-            .open(&temp_path)?;
-
-        file.write_all(new)?;
-        if let Some(like) = like {
-            std::os::unix::fs::fchown(&file, Some(like.uid()), Some(like.gid()))?;
-        }
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-        file.sync_all()?;
-        fs::rename(&temp_path, path)
-    })();
-
-    let Err(error) = renamed else { return Ok(()) };
+    // Reports the first error, not one of the removal.
     drop(fs::remove_file(&temp_path));
     match (error.raw_os_error(), old) {
         (Some(libc::EBUSY | libc::EROFS | libc::EXDEV | libc::EACCES | libc::EPERM), Some(old)) => {
@@ -123,6 +102,23 @@ pub fn replace_shared(path: &Path, old: Option<&[u8]>, new: &[u8]) -> io::Result
         }
         _ => Err(error),
     }
+}
+
+/// Writes `new` to `temp_path`, and renames that to `path`. If `path` `exists`, the new file gets its mode and owner.
+fn replace_by_rename(path: &Path, temp_path: &Path, exists: bool, new: &[u8]) -> io::Result<()> {
+    ignore_missing(fs::remove_file(temp_path))?;
+
+    let former = if exists { Some(fs::symlink_metadata(path)?) } else { None };
+    let mode = former.as_ref().map_or(0o644, |former| former.permissions().mode() & 0o777);
+    let mut file = create_temp(temp_path, mode)?;
+
+    file.write_all(new)?;
+    if let Some(former) = former {
+        std::os::unix::fs::fchown(&file, Some(former.uid()), Some(former.gid()))?;
+    }
+    file.set_permissions(fs::Permissions::from_mode(mode))?;
+    file.sync_all()?;
+    fs::rename(temp_path, path)
 }
 
 /// Overwrites the file from the first byte that differs; restores `old` on an error.
@@ -170,6 +166,7 @@ pub fn create_parent(path: &Path, location: Location) -> io::Result<()> {
 
 /// Gives a file a new ctime, and changes nothing else. A trial of node.yaml waits for that from a restarted unit.
 pub fn touch(path: &Path) {
+    // If this fails, the trial says that the unit has not applied the file.
     drop(fs::metadata(path).and_then(|file| fs::set_permissions(path, file.permissions())));
 }
 
@@ -198,33 +195,12 @@ fn write(
     }
 
     let temp_path = temp_path(path);
-    match fs::remove_file(&temp_path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    ignore_missing(fs::remove_file(&temp_path))?;
 
     let mode = if secret { 0o600 } else { 0o644 };
-    let written = (|| {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .custom_flags(libc::O_NOFOLLOW)
-            .open(&temp_path)?;
-        file.write_all(bytes)?;
-        // The umask may have removed permissions.
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-        if is_persistent {
-            file.sync_all()?;
-        }
-
-        drop(file);
-        name(&temp_path)?;
-        if is_persistent {
-            File::open(parent(path))?.sync_all()?;
-        }
-        Ok(())
-    })();
+    let written = write_temp(&temp_path, bytes, mode, is_persistent)
+        .and_then(|()| name(&temp_path))
+        .and_then(|()| if is_persistent { File::open(parent(path))?.sync_all() } else { Ok(()) });
 
     if written.is_err() {
         // Reports the first error, not one of the removal.
@@ -233,24 +209,44 @@ fn write(
     written
 }
 
+/// Creates, fills and closes a temporary file. It is synced if it `is_persistent`.
+fn write_temp(temp_path: &Path, bytes: &[u8], mode: u32, is_persistent: bool) -> io::Result<()> {
+    let mut file = create_temp(temp_path, mode)?;
+    file.write_all(bytes)?;
+    // The umask may have removed permissions.
+    file.set_permissions(fs::Permissions::from_mode(mode))?;
+    if is_persistent {
+        file.sync_all()?;
+    }
+    Ok(())
+}
+
+fn create_temp(temp_path: &Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(mode).custom_flags(libc::O_NOFOLLOW).open(temp_path)
+}
+
 /// Removes temporary files of `path` that a crash left behind: they may hold a key. Leaves those of the last minute,
 /// which another process may still be writing.
 fn remove_stale_temps(path: &Path) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_temp = |entry: &fs::DirEntry| {
-        let other = entry.file_name().to_string_lossy().into_owned();
-        other
-            .strip_prefix(&format!(".{name}."))
-            .and_then(|rest| rest.strip_suffix(".new"))
-            .is_some_and(|pid| !pid.is_empty() && pid.bytes().all(|byte| byte.is_ascii_digit()))
-    };
-    let old = |entry: &fs::DirEntry| {
-        let written = entry.metadata().and_then(|known| known.modified());
-        written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age > STALE_TEMP_AGE))
-    };
-    for entry in entries(parent(path)).filter(|entry| is_temp(entry) && old(entry)) {
+    for entry in entries(parent(path)).filter(|entry| is_temp(entry, &name) && is_stale(entry)) {
+        // The next write tries again.
         drop(fs::remove_file(entry.path()));
     }
+}
+
+/// Whether the entry is a temporary file for the file `name`, of any process.
+fn is_temp(entry: &fs::DirEntry, name: &str) -> bool {
+    let other = entry.file_name().to_string_lossy().into_owned();
+    other
+        .strip_prefix(&format!(".{name}."))
+        .and_then(|rest| rest.strip_suffix(".new"))
+        .is_some_and(|pid| !pid.is_empty() && pid.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+fn is_stale(entry: &fs::DirEntry) -> bool {
+    let written = entry.metadata().and_then(|known| known.modified());
+    written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age > STALE_TEMP_AGE))
 }
 
 fn parent(path: &Path) -> &Path {
@@ -296,10 +292,20 @@ pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
+/// Removes a file that may be missing. If the file stays, logs a warning that ends with `consequence`.
+pub fn remove_or_warn(path: &Path, consequence: &str) {
+    // A read-only file system also refuses to remove a file that does not exist.
+    if let Err(error) = ignore_missing(fs::remove_file(path))
+        && fs::symlink_metadata(path).is_ok()
+    {
+        warn!("unable to remove {}: {}; {consequence}", path.display(), reason(&error));
+    }
+}
+
 /// Creates a file on the file system of `path`, which the kernel deletes when it is closed, also after a crash.
 pub fn create_unnamed(path: &Path) -> io::Result<File> {
     create_parent(path, Location::State)?;
-    // An earlier version may have left its download there.
+    // An earlier version may have left its download there. One that stays only takes space.
     drop(fs::remove_file(path));
     let path = path.with_extension(format!("{}.part", std::process::id()));
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
@@ -325,11 +331,14 @@ mod tests {
         for file in [&old, &new, &other] {
             fs::write(file, "secret").unwrap();
         }
+
         let long_ago = std::time::SystemTime::now() - 2 * super::STALE_TEMP_AGE;
         for file in [&old, &other] {
             fs::File::options().write(true).open(file).unwrap().set_modified(long_ago).unwrap();
         }
+
         replace(&path, "one", true, Location::State).unwrap();
+
         assert_eq!([&old, &new, &other].map(|file| file.exists()), [false, true, true]);
     }
 
@@ -338,15 +347,20 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("inner/file.json");
         assert!(read(&path).unwrap().is_none());
+
         create_parent(&path, Location::State).unwrap();
         assert_eq!(fs::metadata(path.parent().unwrap()).unwrap().permissions().mode() & 0o777, 0o700);
+
         create(&path, "one").unwrap();
         assert_eq!(create(&path, "two").unwrap_err().kind(), ErrorKind::AlreadyExists);
         assert_eq!(read(&path).unwrap().unwrap().as_str(), "one");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+
         replace(&path, "three", false, Location::Run).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
-        assert!(restrict_permissions(&path).unwrap() && !restrict_permissions(&path).unwrap());
+
+        assert!(restrict_permissions(&path).unwrap());
+        assert!(!restrict_permissions(&path).unwrap());
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
     }
 

@@ -21,12 +21,7 @@ impl FileWatch {
     /// Watches the directories of `files`. If that fails, [`FileWatch::changed`] never returns, and the caller's timer
     /// has to notice the changes.
     pub fn new(files: &[PathBuf]) -> FileWatch {
-        let open = || -> std::io::Result<(Inotify, Receiver)> {
-            let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-            let events = Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)?;
-            Ok((inotify, events))
-        };
-        let opened = open();
+        let opened = open_inotify();
 
         for path in files {
             // Serf writes its keyring in place. Our programs replace their files.
@@ -58,4 +53,11 @@ impl FileWatch {
         }
         pending().await
     }
+}
+
+/// Opens an inotify instance, and a second descriptor of it for tokio to read.
+fn open_inotify() -> std::io::Result<(Inotify, Receiver)> {
+    let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+    let events = Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)?;
+    Ok((inotify, events))
 }

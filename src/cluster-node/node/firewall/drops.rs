@@ -43,24 +43,66 @@ pub struct Counts {
     forward: Count,
 }
 
+/// One number of packets for each hook.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Packets {
+    input: u64,
+    forward: u64,
+}
+
+/// The counters at one moment.
+struct Sample {
+    /// The packets that have reached the host's filters.
+    arrived: Packets,
+    /// The packets that the filters have accepted.
+    passed: Packets,
+}
+
+impl Sample {
+    fn read(nftables: &Nftables) -> Option<Sample> {
+        // The counters have the order of the rules in `reset`.
+        let counters = nftables.packets(Family::Inet).ok()?;
+        let [input, input_after, udp, tcp, udp_after, tcp_after] = *counters.as_slice() else { return None };
+
+        Some(Sample {
+            arrived: Packets { input, forward: udp + tcp },
+            passed: Packets { input: input_after, forward: udp_after + tcp_after },
+        })
+    }
+}
+
+impl Count {
+    fn new(arrived: u64, passed: u64) -> Count {
+        Count { dropped: arrived.saturating_sub(passed), passed }
+    }
+
+    /// Whether the hook drops packets. One that `was_dropping` does so until a packet passes.
+    fn is_dropping(self, was_dropping: bool, min_dropped: u64) -> bool {
+        self.dropped >= min_dropped || (was_dropping && self.passed == 0)
+    }
+}
+
 impl Counts {
     /// Reads the counters; `None` without the table, or without the permission.
     pub fn read() -> Option<Counts> {
         let nftables = Nftables::open_for(TABLE).ok()?;
-        let read = || {
-            let [input, input_after, udp, tcp, udp_after, tcp_after] = nftables.packets(Family::Inet).ok()?[..] else {
-                return None;
-            };
-            Some(([input, udp + tcp], [input_after, udp_after + tcp_after]))
-        };
-        let (before, mut after) = read()?;
-        if before != after {
+        let Sample { arrived, mut passed } = Sample::read(&nftables)?;
+
+        // A missing packet may still be between the two counters.
+        if arrived != passed {
             std::thread::sleep(TRANSIT_TIME);
-            // The agent may have reset the counters meanwhile.
-            after = read().filter(|(later, _)| later.iter().zip(&before).all(|(later, first)| later >= first))?.1;
+            let later = Sample::read(&nftables)?;
+            // The agent has reset the counters meanwhile.
+            if later.arrived.input < arrived.input || later.arrived.forward < arrived.forward {
+                return None;
+            }
+            passed = later.passed;
         }
-        let count = |seen: u64, passed| Count { dropped: seen.saturating_sub(passed), passed };
-        Some(Counts { input: count(before[0], after[0]), forward: count(before[1], after[1]) })
+
+        Some(Counts {
+            input: Count::new(arrived.input, passed.input),
+            forward: Count::new(arrived.forward, passed.forward),
+        })
     }
 
     /// Whether any packet was dropped.
@@ -75,10 +117,9 @@ impl Drops {
         !self.input && !self.forward
     }
 
-    /// The state after these further packets. A finding stands until packets pass.
+    /// The state after these further packets.
     pub fn after(self, Counts { input, forward }: Counts) -> Drops {
-        let drops = |before: bool, count: Count, min| count.dropped >= min || before && count.passed == 0;
-        Drops { input: drops(self.input, input, 1), forward: drops(self.forward, forward, MIN_FORWARD_DROPS) }
+        Drops { input: input.is_dropping(self.input, 1), forward: forward.is_dropping(self.forward, MIN_FORWARD_DROPS) }
     }
 
     /// The warning for the status.
@@ -94,17 +135,19 @@ impl Drops {
 
     /// The commands that allow these packets. A node in a container cannot see which firewall its host has.
     pub fn remedy(self, interface: &str) -> String {
-        let needed = |input: String, forward: String| {
-            Vec::from_iter(self.input.then_some(input).into_iter().chain(self.forward.then_some(forward))).join(" && ")
-        };
-        let ufw = needed(
-            format!("ufw allow in on {interface}"),
-            format!("ufw route allow in on {interface} out on {interface}"),
-        );
-        let iptables = needed(
-            format!("iptables -I INPUT -i {interface} -j ACCEPT"),
-            format!("iptables -I FORWARD -i {interface} -o {interface} -j ACCEPT"),
-        );
+        let mut ufw = Vec::new();
+        let mut iptables = Vec::new();
+        if self.input {
+            ufw.push(format!("ufw allow in on {interface}"));
+            iptables.push(format!("iptables -I INPUT -i {interface} -j ACCEPT"));
+        }
+        if self.forward {
+            ufw.push(format!("ufw route allow in on {interface} out on {interface}"));
+            iptables.push(format!("iptables -I FORWARD -i {interface} -o {interface} -j ACCEPT"));
+        }
+
+        let ufw = ufw.join(" && ");
+        let iptables = iptables.join(" && ");
         format!(
             "with ufw: '{ufw}'; with firewalld: 'firewall-cmd --permanent --zone=trusted --change-interface={interface} \
              && firewall-cmd --reload'; with iptables: '{iptables}'"
@@ -112,16 +155,19 @@ impl Drops {
     }
 }
 
-/// Loads the table, with its counters at zero. Of the input it counts only the port of the summaries, because the owner
-/// may close others on purpose. The pathfinder's port tells nothing: both nodes send from it, which opens conntrack.
+/// Loads the table, with its counters at zero.
+///
+/// The input chains count only the port of the summaries, because the owner may close other ports on purpose. The
+/// pathfinder's port would prove nothing: both nodes send from it, so conntrack accepts its packets as replies.
 pub fn reset(interface: &str) -> io::Result<()> {
-    let mesh = || Interface::Named(interface.to_owned());
-    let count = |more: &[Match]| Rule { matches: [&[Match::From(mesh())], more].concat(), verdict: Verdict::Count };
-    let udp = Match::Protocol(Protocol::Udp);
+    let mesh = Interface::Named(interface.to_owned());
     let port = cluster::summary::PORT;
-    let input = vec![count(&[udp.clone(), Match::Port(port..=port)])];
-    let forward =
-        vec![count(&[Match::To(mesh()), udp]), count(&[Match::To(mesh()), Match::Protocol(Protocol::Tcp), Match::Syn])];
+    let input = vec![counter(&mesh, &[Match::Protocol(Protocol::Udp), Match::Port(port..=port)])];
+    let forward = vec![
+        counter(&mesh, &[Match::To(mesh.clone()), Match::Protocol(Protocol::Udp)]),
+        counter(&mesh, &[Match::To(mesh.clone()), Match::Protocol(Protocol::Tcp), Match::Syn]),
+    ];
+
     let chains = [
         Chain { name: ChainName::BeforeInput, rules: input.clone() },
         Chain { name: ChainName::AfterInput, rules: input },
@@ -129,6 +175,13 @@ pub fn reset(interface: &str) -> io::Result<()> {
         Chain { name: ChainName::AfterForward, rules: forward },
     ];
     Nftables::open_for(TABLE)?.recreate(Family::Inet, &chains)
+}
+
+/// A rule that counts the packets from the interface `mesh` that meet all `conditions`.
+fn counter(mesh: &Interface, conditions: &[Match]) -> Rule {
+    let mut matches = vec![Match::From(mesh.clone())];
+    matches.extend_from_slice(conditions);
+    Rule { matches, verdict: Verdict::Count }
 }
 
 /// Deletes the table. It filters nothing, so a failure is ignored.

@@ -80,6 +80,7 @@ fn condition(condition: &Match) -> Vec<Expressions> {
     let address_type = |kind: u8| {
         ipv4([fib(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_ADDRTYPE), equals(&u32::from(kind).to_ne_bytes())])
     };
+
     match condition {
         Match::From(interface) => vec![meta(MetaKey::Iifname), is_interface(interface)],
         Match::To(interface) => vec![meta(MetaKey::Oifname), is_interface(interface)],
@@ -217,6 +218,7 @@ fn verdict(verdict: Verdict) -> Vec<Expressions> {
         |register, data| Expressions::Immediate(vec![Immediate::DestinationRegister(register), Immediate::Data(data)]);
     let end = |attributes| vec![load(Register::Verdict, DataAttribute::Verdict(attributes))];
     let named = |name: &str, attributes| Expressions::Other { expression_type: name.to_owned(), attributes };
+
     match verdict {
         Verdict::Accept => end(vec![code(libc::NF_ACCEPT)]),
         Verdict::Drop => end(vec![code(libc::NF_DROP)]),

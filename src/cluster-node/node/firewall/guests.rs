@@ -35,8 +35,9 @@ impl GuestTable {
         // A recreated interface has lost the setting, although the table has stayed.
         if !filter.guests.is_empty()
             && let Err(error) = forwarding::enable(link).await
-            && !std::mem::replace(&mut self.has_warned, true)
+            && !self.has_warned
         {
+            self.has_warned = true;
             warn!(
                 "unable to forward for guests: {}; set the sysctl net.ipv4.conf.{interface}.forwarding to 1",
                 reason(&error)

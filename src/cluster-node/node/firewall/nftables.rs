@@ -89,7 +89,11 @@ impl Message<'_> {
 
     /// The outcome of a request, if this message ends one.
     fn outcome(&self) -> Option<io::Result<()>> {
-        let code = self.payload.first_chunk().filter(|_| matches!(self.kind, NLMSG_ERROR | NLMSG_DONE))?;
+        if !matches!(self.kind, NLMSG_ERROR | NLMSG_DONE) {
+            return None;
+        }
+
+        let code = self.payload.first_chunk()?;
         Some(match i32::from_ne_bytes(*code) {
             0 => Ok(()),
             code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
@@ -122,7 +126,7 @@ impl Nftables {
     }
 
     /// Replaces the chains and rules of our table of this family in one transaction. After an error the old ones are
-    /// still in force.
+    /// still loaded.
     ///
     /// A chain that exists is kept. The kernel would hook a new one in front of it before the commit, still empty, and
     /// each chain looks up the current generation by itself. So a packet could pass the new chain before the commit,

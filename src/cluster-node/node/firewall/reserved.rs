@@ -49,7 +49,8 @@ pub fn unblock(host: &Host, saved: &str) -> base::Result<bool> {
 
 /// Deletes both tables.
 pub(super) fn delete() {
-    [TABLE, UNBLOCKING_TABLE].into_iter().for_each(delete_table);
+    delete_table(TABLE);
+    delete_table(UNBLOCKING_TABLE);
 }
 
 /// A kernel that refuses the deletion has no such table.

@@ -33,7 +33,7 @@ pub struct Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mesh {
-    /// The rules are in force.
+    /// The rules are loaded.
     Closed,
     /// The kernel does not have the rules.
     Open,
@@ -91,8 +91,8 @@ impl Status {
 
     /// Whether this TCP port is closed on the outer interfaces.
     pub fn closes_tcp(&self, port: u16) -> bool {
-        let allow = self.allow.as_ref().filter(|_| self.ports_closed);
-        allow.is_some_and(|allow| !allow.iter().any(|ports| ports.includes(port, Protocol::Tcp)))
+        let Some(allow) = &self.allow else { return false };
+        self.ports_closed && !allow.iter().any(|ports| ports.includes(port, Protocol::Tcp))
     }
 
     /// Whether the health check fails. A default must not make a working node unhealthy, so the check fails only if the
@@ -119,6 +119,7 @@ mod tests {
             let allow = allow.then(|| vec![Ports::SSH]);
             Status { mesh, allow, ports_closed, cause: None, mistakes: Vec::new(), rules: 0 }
         };
+
         for (status, unhealthy, text) in [
             (status(Mesh::Closed, false, false), false, "the mesh is closed; other ports are not filtered"),
             (status(Mesh::Closed, true, true), false, "the mesh is closed; open ports: 22/tcp, gossip, WireGuard"),

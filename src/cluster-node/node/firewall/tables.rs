@@ -42,11 +42,12 @@ pub fn remove(paths: &Paths) {
     guests::delete();
     reserved::delete();
     super::drops::delete();
+
     if let Err(error) = Nftables::open().and_then(|nftables| delete(&nftables))
         && Status::recorded(paths).is_some_and(|status| status.mesh == Mesh::Closed)
     {
         log::warn!("unable to remove the firewall: {}; its rules stay in force", reason(&error));
         return;
     }
-    drop(std::fs::remove_file(paths.firewall_json()));
+    crate::files::remove_or_warn(&paths.firewall_json(), "the status may show a firewall that is gone");
 }

@@ -55,7 +55,9 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
     }
     if let Some(overlap) = &document.overlap {
         let hidden = document.peers.iter_mut().filter(|peer| !peer.connected && overlap.hides.contains(&peer.name));
-        hidden.for_each(|peer| peer.why = Some(overlap.what.clone()));
+        for peer in hidden {
+            peer.why = Some(overlap.what.clone());
+        }
     }
 
     if agent_lacks_interface || document.own.mode == Mode::word(None) {
@@ -142,20 +144,7 @@ async fn observe(document: &mut Document, now: UnixTime) -> Result<(), wg::Error
 
 /// Reads peers.json.
 pub fn read(paths: &Paths) -> Result<Document, Failure> {
-    let path = paths.peers_json();
-    let start_failure = || {
-        let text = Step::Init
-            .failure(paths)
-            .or_else(|| Step::Interface.failure(paths))
-            .or_else(|| taken_gossip_port(paths))?;
-        Some(format!("the node is not up: {}", paths.advice(&text)))
-    };
-    let failed = |cause: String| {
-        let next = disk_facts::trouble(paths)
-            .or_else(start_failure)
-            .unwrap_or_else(|| paths.advice("the node is not up: 'initctl status' says why"));
-        Failure::failed(format!("unable to read {}: {cause}; {next}", path.display()))
-    };
+    let failed = |cause: String| unreadable_report(paths, &cause);
 
     let document = Document::read(paths).map_err(|error| failed(error.to_string()))?;
     let document = document.ok_or_else(|| failed("no such file".to_owned()))?;
@@ -164,4 +153,18 @@ pub fn read(paths: &Paths) -> Result<Document, Failure> {
     } else {
         Err(failed(format!("it is of version {}, not {VERSION}", document.version)))
     }
+}
+
+/// The failure for a report that cannot be read. It also says why the node is not up, if that is known.
+fn unreadable_report(paths: &Paths, cause: &str) -> Failure {
+    let next = disk_facts::trouble(paths)
+        .or_else(|| why_not_started(paths))
+        .unwrap_or_else(|| paths.advice("the node is not up: 'initctl status' says why"));
+    Failure::failed(format!("unable to read {}: {cause}; {next}", paths.peers_json().display()))
+}
+
+fn why_not_started(paths: &Paths) -> Option<String> {
+    let text =
+        Step::Init.failure(paths).or_else(|| Step::Interface.failure(paths)).or_else(|| taken_gossip_port(paths))?;
+    Some(format!("the node is not up: {}", paths.advice(&text)))
 }

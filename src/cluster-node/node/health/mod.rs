@@ -1,4 +1,4 @@
-//! Judges this node's place in the mesh, from its last report.
+//! Evaluates this node's connection to the mesh, from its last report.
 
 pub mod current;
 pub mod start_failure;
@@ -50,10 +50,12 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
 fn of_firewall(status: &firewall::Status) -> Vec<Finding> {
     let open = if status.is_unhealthy() {
         Some(Finding::from_message(Severity::Error, Kind::Firewall, "ports", status.text()))
+    } else if status.mesh == firewall::Mesh::Open {
+        Some(Finding::from_message(Severity::Warning, Kind::Firewall, "mesh", status.text()))
     } else {
-        (status.mesh == firewall::Mesh::Open)
-            .then(|| Finding::from_message(Severity::Warning, Kind::Firewall, "mesh", status.text()))
+        None
     };
+
     let mistake =
         |mistake| Finding::from_message(Severity::Warning, Kind::Firewall, "mistake", format!("node.yaml, {mistake}"));
     open.into_iter().chain(status.mistakes.iter().map(mistake)).collect()
@@ -162,13 +164,16 @@ mod tests {
         let peer =
             ObservedPeer { key, endpoint: None, allowed: Vec::new(), keepalive: 0, psk, handshake, rx: 0, tx: 0 };
         let device = Observed { peers: vec![peer], ..Observed::default() };
+
         for outage in [None, Some(Outage::NoCommonPeer)] {
             let mut document = document();
             document.peers[0].key = Some(key.to_string());
             document.peers[0].outage = outage;
+
             document.observe("kernel", LinkStatus::default(), Some(&device), UnixTime::from_secs(1030));
             assert_eq!(document.peers[0].connected, outage.is_none());
             assert_eq!(last(&document, &Kind::Tunnel).is_some(), outage.is_some());
+
             document.name_conflict = Some("the same name".to_owned());
             document.observe("kernel", LinkStatus::default(), Some(&device), UnixTime::from_secs(1030));
             assert_eq!(document.peers[0].why.as_deref(), outage.map(|_| "the same name"));

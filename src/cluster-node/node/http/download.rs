@@ -43,6 +43,7 @@ pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut
     let unwritable =
         |error: io::Error| format!("unable to write {}: {}; nothing was changed", path.display(), reason(&error));
     let mut file = files::create_unnamed(&path).map_err(unwritable)?;
+
     let mut buffer = vec![0; 1 << 16];
     let mut done = 0;
     loop {
@@ -57,12 +58,18 @@ pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut
 /// Requests `url`. The error has cause and remedy.
 pub fn open_url(paths: &Paths, url: &str, route: Route) -> base::Result<Stream> {
     let url = Url::parse(url)?;
-    let failed = |broken| match broken {
+    let mut download = Download::start(agent(paths, url.is_https, route)?, url, route).map_err(explain_broken)?;
+    Ok(Stream {
+        total: download.total,
+        read: Box::new(move |buffer| Ok(download.read(buffer).map_err(explain_broken)?)),
+    })
+}
+
+fn explain_broken(broken: Broken) -> String {
+    match broken {
         Broken::Transfer(error) => format!("unable to download it: {}", explain(error)),
         Broken::Changed => "unable to download it: the file on the server has changed meanwhile; try again".to_owned(),
-    };
-    let mut download = Download::start(agent(paths, url.is_https, route)?, url, route).map_err(failed)?;
-    Ok(Stream { total: download.total, read: Box::new(move |buffer| Ok(download.read(buffer).map_err(failed)?)) })
+    }
 }
 
 /// A client with this node's CA certificates and proxies.
@@ -77,8 +84,8 @@ pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> base::Result
     let roots = certificates(paths).or_else(|cause| if is_https { Err(cause) } else { Ok(Vec::new()) })?;
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&roots))
-        .unversioned_rustls_crypto_provider(Arc::new(provider));
-    let tls = tls.build();
+        .unversioned_rustls_crypto_provider(Arc::new(provider))
+        .build();
 
     let configure = move |proxy| {
         Agent::config_builder()
@@ -112,11 +119,13 @@ fn proxies(paths: &Paths) -> Proxies {
 fn certificates(paths: &Paths) -> base::Result<Vec<Certificate<'static>>> {
     let fixed = [SYSTEM_CERTIFICATES, OWN_CERTIFICATES].map(|path| paths.resolve(Path::new(path)));
     let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
+
     let mut all = Vec::new();
     for path in fixed.into_iter().filter(|path| path.exists()).chain(named) {
         let unusable =
             |cause: &str| format!("unable to read CA certificates from {}: {cause}; correct that file", path.display());
         let pem = fs::read(&path).map_err(|error| unusable(&reason(&error)))?;
+
         let before = all.len();
         all.extend(parse_pem(&pem).filter_map(|item| match item {
             Ok(PemItem::Certificate(certificate)) => Some(certificate),
@@ -187,6 +196,7 @@ fn explain_tls(error: &rustls::Error) -> String {
     let rustls::Error::InvalidCertificate(error) = error else {
         return format!("TLS fails: {error}; check that the server has https on this port");
     };
+
     match error {
         CertificateError::NotValidYetContext { time, not_before } => format!(
             "this node's clock says {}, and the server's certificate is valid only from {}; set the clock",

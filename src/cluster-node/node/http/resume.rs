@@ -45,8 +45,12 @@ struct Request {
 impl Request {
     /// Requests the file from the byte `offset` on. It starts at the first URL, because that of a redirect may expire.
     fn send(&self, offset: u64) -> Result<Response<Body>, Error> {
-        let left = (self.route != Route::Environment).then(|| DOWNLOAD_TIMEOUT.checked_sub(self.began.elapsed()));
-        let left = left.map(|left| left.ok_or(Error::Timeout(Timeout::Global))).transpose()?;
+        let left = if self.route == Route::Environment {
+            None
+        } else {
+            Some(DOWNLOAD_TIMEOUT.checked_sub(self.began.elapsed()).ok_or(Error::Timeout(Timeout::Global))?)
+        };
+
         let mut request = self.agent.get(&self.url.location).config().timeout_global(left).build();
         if let Some(credentials) = &self.url.credentials {
             request = request.header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));

@@ -34,6 +34,7 @@ pub fn listen(
     // Binding the address is not enough: the kernel also accepts packets for it on other interfaces.
     setsockopt(&listener, BindToDevice, &OsString::from(interface))?;
     let address = listener.local_addr()?;
+
     thread::Builder::new().name("web".to_owned()).spawn(move || {
         // Clients are served in turn: a rollout has one at a time, and a node that waits for k3s asks another peer.
         for client in listener.incoming() {
@@ -76,13 +77,17 @@ mod tests {
         let url = serve(File::open(&path).unwrap(), Ipv4Addr::LOCALHOST, "lo").unwrap();
         fs::remove_file(&path).unwrap();
         let address = url.strip_prefix("http://").and_then(|url| url.strip_suffix("/clusteros.upgrade")).unwrap();
+
         for _ in 0..2 {
             let mut client = TcpStream::connect(address).unwrap();
             client.write_all(b"GET /clusteros.upgrade HTTP/1.1\r\nHost: node1\r\n\r\n").unwrap();
             let mut answer = Vec::new();
             client.read_to_end(&mut answer).unwrap();
+
             let end = answer.windows(4).position(|part| part == b"\r\n\r\n").unwrap() + 4;
-            assert!(answer.starts_with(b"HTTP/1.0 200 ") && answer[end..] == [7; 100_000]);
+            let (head, body) = answer.split_at(end);
+            assert!(head.starts_with(b"HTTP/1.0 200 "), "{}", String::from_utf8_lossy(head));
+            assert!(body == [7; 100_000], "a body of {} bytes differs from the file", body.len());
         }
     }
 }

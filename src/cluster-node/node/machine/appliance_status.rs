@@ -38,7 +38,10 @@ pub fn publish(paths: &Paths, kind: &Kind, problems: Vec<Finding>) {
     if known.iter().filter(|problem| problem.kind == *kind).eq(&problems) {
         return;
     }
-    problems.iter().filter(|problem| !known.contains(problem)).for_each(|problem| log::warn!("{problem}"));
+
+    for problem in problems.iter().filter(|problem| !known.contains(problem)) {
+        log::warn!("{problem}");
+    }
     if let Err(error) = update(paths, |status| status.set_problems(kind, problems)) {
         log::warn!("unable to write the status: {}; only this log has the problems", reason(&error));
     }

@@ -35,6 +35,7 @@ pub fn edit(
     let draft = config_state::directory(paths).join(format!("draft-{}.yaml", std::process::id()));
     files::replace_bytes(&draft, content, true, Location::Run).map_err(failure)?;
     let edited = edit_until_good(&draft, check);
+    // A draft that stays is in /run, and only root can read it.
     drop(fs::remove_file(&draft));
     edited
 }
@@ -67,7 +68,9 @@ fn edit_until_good(draft: &Path, check: impl Fn(&[u8]) -> Vec<Mistake>) -> Resul
             return Ok(content);
         }
 
-        mistakes.iter().for_each(|mistake| error!("{mistake}"));
+        for mistake in &mistakes {
+            error!("{mistake}");
+        }
         print_text("Edit it again? [Y/n] ")?;
         let mut answer = String::new();
         if io::stdin().read_line(&mut answer).unwrap_or(0) == 0 || answer.trim_start().starts_with(['n', 'N']) {
@@ -76,7 +79,7 @@ fn edit_until_good(draft: &Path, check: impl Fn(&[u8]) -> Vec<Mistake>) -> Resul
     }
 }
 
-/// Waits until the unit `node-yaml` has put the wanted file in force.
+/// Waits until the unit `node-yaml` has applied the wanted file.
 pub fn await_activation(paths: &Paths) -> Result<State, Failure> {
     let deadline = clock::uptime() + ACTIVATION_TIMEOUT;
     while clock::uptime() < deadline {

@@ -96,8 +96,9 @@ pub fn dmsetup(arguments: &[&str]) -> io::Result<String> {
 pub fn tool(name: &str, arguments: &[&str]) -> io::Result<String> {
     let output = Command::new(Path::new("/usr/bin").join(name)).args(arguments).stdin(Stdio::null()).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-        false => Err(io::Error::other(format!("{name}: {}", errors.lines().next().unwrap_or("it has failed")))),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    } else {
+        Err(io::Error::other(format!("{name}: {}", errors.lines().next().unwrap_or("it has failed"))))
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the present state of a machine's data partition, which [`upkeep::disk_health`] judges.
+//! Reads the present state of a machine's data partition, which [`upkeep::disk_health`] evaluates.
 
 use std::fs;
 use std::path::Path;

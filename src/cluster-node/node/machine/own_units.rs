@@ -1,4 +1,4 @@
-//! Tells the owner's files in the unit table of a machine from those of the image.
+//! Separates the owner's files in the unit table of a machine from those of the image.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -5,8 +5,11 @@ use std::fs::{self, DirEntry};
 use std::path::Path;
 use std::time::SystemTime;
 
+use log::warn;
+
 use crate::Paths;
 use crate::files::{self, Location};
+use base::logging::reason;
 
 /// Where the kernel shows the records.
 pub const MOUNT_POINT: &str = "/sys/fs/pstore";
@@ -19,8 +22,11 @@ const ARCHIVE: &str = "/var/lib/systemd/pstore";
 pub fn empty(paths: &Paths) {
     for record in files::entries(paths.resolve(Path::new(MOUNT_POINT))) {
         let copy = paths.resolve(Path::new(MOVED)).join(record.file_name());
-        drop(fs::read(record.path()).and_then(|bytes| files::replace_bytes(&copy, &bytes, true, Location::Run)));
-        drop(fs::remove_file(record.path()));
+        let copied = fs::read(record.path()).and_then(|bytes| files::replace_bytes(&copy, &bytes, true, Location::Run));
+        if let Err(error) = copied {
+            warn!("unable to copy {}: {}; this log of a crash is lost", record.path().display(), reason(&error));
+        }
+        files::remove_or_warn(&record.path(), "the firmware's store may fill up");
     }
 }
 
@@ -38,12 +44,15 @@ pub(crate) fn kernel_log(paths: &Paths, since: Option<SystemTime>) -> String {
 }
 
 fn records(directory: &Path, depth: u8) -> Vec<DirEntry> {
-    let expand = |entry: DirEntry| match depth.checked_sub(1) {
-        _ if entry.file_name().to_string_lossy().starts_with("dmesg-") => vec![entry],
-        Some(depth) => records(&entry.path(), depth),
-        None => Vec::new(),
-    };
-    files::entries(directory).flat_map(expand).collect()
+    let mut found = Vec::new();
+    for entry in files::entries(directory) {
+        if entry.file_name().to_string_lossy().starts_with("dmesg-") {
+            found.push(entry);
+        } else if depth > 0 {
+            found.extend(records(&entry.path(), depth - 1));
+        }
+    }
+    found
 }
 
 /// A record begins like `Panic#2 Part1`. The first part of a dump has its last lines.

@@ -76,7 +76,14 @@ pub fn store_or_hold(paths: &Paths, lock: &Lock, history: &History) -> io::Resul
     // An older image would take removed keys from the old file. Its inode and blocks may also be enough for the new one.
     let keys = |history: &History| history.keys().map(|keys| keys.lines);
     if HISTORY.intact(paths).is_some_and(|stored| keys(&stored) != keys(history)) {
-        drop(fs::remove_file(history_path(paths)).and_then(|()| store(paths, lock, history)));
+        let path = history_path(paths);
+        match fs::remove_file(&path) {
+            // If this fails again, the versions are still in memory.
+            Ok(()) => drop(store(paths, lock, history)),
+            Err(error) => {
+                log::warn!("unable to remove {}: {}; it has outdated SSH keys", path.display(), reason(&error))
+            }
+        }
     }
     Ok(())
 }
@@ -84,6 +91,7 @@ pub fn store_or_hold(paths: &Paths, lock: &Lock, history: &History) -> io::Resul
 /// Stores the versions that are only in memory, if the disk takes them now.
 pub fn store_held(paths: &Paths, lock: &Lock) {
     if let Some(history) = UNSTORED.intact(paths) {
+        // The versions stay in memory, and the next call tries again.
         drop(store(paths, lock, &history));
     }
 }
@@ -100,8 +108,11 @@ pub fn boot(paths: &Paths, lock: &Lock, content: &[u8]) -> State {
     let stored = history(paths);
     let mut history = stored.clone();
     history.forget_if_outdated(content);
-    if history != stored {
-        drop(store_or_hold(paths, lock, &history));
+    if history != stored
+        && let Err(error) = store_or_hold(paths, lock, &history)
+    {
+        let path = history_path(paths);
+        log::warn!("unable to write {}: {}; it keeps outdated versions", path.display(), reason(&error));
     }
     State::booted_from(content, &history)
 }

@@ -51,10 +51,12 @@ pub fn length(host: &Host) -> Duration {
     host.config_or_warn().map_or(DEFAULT_SOAK, |config| config.upgrade().soak)
 }
 
-/// The standing of this machine. It has none during a trial boot.
+/// The status of this machine's soak; `None` during a trial boot.
 pub fn standing(host: &Host) -> Option<Standing> {
     let paths = &host.paths;
     let soak = FILE.intact(paths)?.soak;
-    appliance_status::read(paths).filter(|status| !status.may_roll_back())?;
+    if appliance_status::read(paths)?.may_roll_back() {
+        return None;
+    }
     soak.standing(&RunningImage::read(paths)?.version, length(host), clock::unix_time())
 }

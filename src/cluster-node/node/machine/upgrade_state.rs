@@ -26,7 +26,7 @@ pub(crate) const SCHEDULE: JsonFile<Stored<Scheduler>> =
     JsonFile::new(Paths::upgrade_schedule, "the wait for a release begins again").valid_if(Stored::is_known);
 pub(crate) const BASELINE: JsonFile<Baseline> =
     JsonFile::new(Paths::trial, "a trial boot cannot compare with the previous image");
-/// It has a file of its own, because older images write the baseline anew.
+/// It has a file of its own, because older images overwrite the baseline.
 pub(crate) const HARM: JsonFile<Harm> =
     JsonFile::new(|paths| paths.state("upgrade-harm.json"), "no trial expects what a failed release has broken");
 
@@ -58,7 +58,7 @@ pub fn ledger(paths: &Paths) -> OwnLedger {
     LEDGER.intact(paths).map(|stored| stored.state).unwrap_or_default()
 }
 
-/// Why the ledger may lack a barred release. That lasts until the owner has removed the damaged file.
+/// Why the ledger may lack a blocked release. That lasts until the owner has removed the damaged file.
 pub fn lost_ledger(paths: &Paths) -> Option<Finding> {
     LEDGER.finding(paths)
 }
@@ -130,5 +130,5 @@ pub fn store_harm(paths: &Paths, harm: &Harm) {
 }
 
 pub fn forget_harm(paths: &Paths) {
-    drop(std::fs::remove_file(HARM.path(paths)));
+    crate::files::remove_or_warn(&HARM.path(paths), "a later trial may expect what has been given up");
 }

@@ -8,7 +8,7 @@ use log::{error, info, warn};
 
 use super::store::Store;
 use crate::state::config_file;
-use crate::wg::{Error, Link, Links};
+use crate::wg::{AssignedAddress, Error, Link, Links};
 use crate::{Failure, Paths, firewall, print_text};
 use base::logging::reason;
 use config::Part;
@@ -31,13 +31,18 @@ pub(super) async fn bring_up(paths: &Paths, links: &Links, dhcp: bool) -> Result
     if !dhcp && settings == Settings::default() {
         return Ok(());
     }
+
     let unreadable = |cause| failed("read the links", refused(cause));
     let interfaces = interfaces(links, &settings).await.map_err(unreadable)?;
     let mut store = Store::open(paths);
     store.state.set_plan(Plan::new(&settings, &interfaces, protected));
     converge(links, &mut store).await.map_err(unreadable)?;
+
     crate::files::touch(&paths.network_json());
-    store.state.problems().iter().for_each(log_problem);
+    for problem in store.state.problems() {
+        log_problem(&problem);
+    }
+
     let names = store.state.plan.links.iter().filter(|link| dhcp && link.uses_dhcp());
     print_text(&names.map(|link| format!("{}\n", link.name)).collect::<String>())
 }
@@ -102,24 +107,26 @@ pub async fn read_interfaces(links: &Links, settings: &Settings) -> io::Result<V
     all.sort_by_key(|link| link.index);
     let held = links.every_address().await?;
 
-    let with_carrier = settings.links.iter().find(|setting| setting.of == Selector::WithCarrier);
-    let has_address = |link: &Link| {
-        let Some(setting) = with_carrier else { return false };
-        let name = setting.vlan.map_or_else(|| link.name.clone(), |id| vlan_name(&link.name, id));
-        let Some(holder) = all.iter().find(|link| link.name == name) else { return false };
-        let is_wanted = |own| setting.addresses.iter().any(|(address, _)| address == own);
-        held.iter().any(|(index, own, _)| *index == holder.index && is_wanted(own))
-    };
-
     let interface = |link: &Link| Interface {
         name: link.name.clone(),
         index: link.index,
         mac: link.mac,
         is_nic: is_physical_ethernet(link),
         carrier: link.carrier,
-        has_address: has_address(link),
+        has_address: has_wanted_address(link, settings, &all, &held),
     };
     Ok(all.iter().map(interface).collect())
+}
+
+/// Whether `link`, or its VLAN, has an address of the settings for the interface with carrier.
+fn has_wanted_address(link: &Link, settings: &Settings, all: &[Link], held: &[AssignedAddress]) -> bool {
+    let Some(setting) = settings.links.iter().find(|setting| setting.of == Selector::WithCarrier) else { return false };
+    let name = setting.vlan.map_or_else(|| link.name.clone(), |id| vlan_name(&link.name, id));
+    let Some(holder) = all.iter().find(|link| link.name == name) else { return false };
+
+    held.iter()
+        .filter(|own| own.index == holder.index)
+        .any(|own| setting.addresses.iter().any(|(address, _)| *address == own.address))
 }
 
 /// Whether the interface is a wired Ethernet NIC, not a virtual or wireless one.
@@ -133,12 +140,15 @@ fn is_physical_ethernet(link: &Link) -> bool {
 pub async fn converge(links: &Links, store: &mut Store) -> io::Result<bool> {
     let wanted = store.state.wanted(&read_interfaces(links, &Settings::default()).await?);
     let steps = steps(&store.state.owned, &wanted);
+
     // Items are recorded before they are set, so that the next run removes them even if this process is killed.
     let added: Vec<_> = wanted.iter().filter(|entry| !store.state.owned.contains(entry)).cloned().collect();
     store.state.owned.extend(added);
     for link in links.all().await? {
         let has_mtu = |(name, item): &(String, Item)| *name == link.name && matches!(item, Item::Mtu(_));
-        if let Some(mtu) = link.mtu.filter(|_| wanted.iter().any(has_mtu)) {
+        if let Some(mtu) = link.mtu
+            && wanted.iter().any(has_mtu)
+        {
             store.state.original_mtus.entry(link.name).or_insert(mtu);
         }
     }
@@ -162,10 +172,13 @@ pub async fn converge(links: &Links, store: &mut Store) -> io::Result<bool> {
             }
         }
     }
+
     store.state.owned = [kept, wanted].concat();
     store.state.failures = failures;
     store.save();
-    gained.iter().for_each(|name| log_address(&store.state, name));
+    for name in &gained {
+        log_address(&store.state, name);
+    }
     Ok(!gained.is_empty())
 }
 
@@ -186,7 +199,11 @@ async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Ste
 
     match step {
         Step::Set(Item::Vlan(_)) => {
-            state.original_mtus.extend(link.mtu.filter(|_| !link.up).map(|mtu| (link.name.clone(), mtu)));
+            if !link.up
+                && let Some(mtu) = link.mtu
+            {
+                state.original_mtus.insert(link.name.clone(), mtu);
+            }
             links.set_up(link.index).await?;
         }
         Step::Remove(Item::Vlan(_)) => links.delete(link.index).await?,
@@ -199,13 +216,14 @@ async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Ste
             state.original_mtus.remove(name);
         }
         Step::Set(Item::Address((address, prefix))) => {
-            if !links.every_address().await?.contains(&(link.index, *address, *prefix)) {
+            let wanted = AssignedAddress { index: link.index, address: *address, prefix: *prefix };
+            if !links.every_address().await?.contains(&wanted) {
                 return links.add_address(link.index, *address, *prefix).await.map(|()| true);
             }
         }
         Step::Remove(Item::Address((address, prefix))) => {
             // Otherwise the kernel also removes the later addresses of that network, such as one that the servers of
-            // k3s share.
+            // k3s share. The write fails in a container whose /proc/sys is read-only.
             drop(fs::write(format!("/proc/sys/net/ipv4/conf/{name}/promote_secondaries"), "1"));
             links.remove_prefix(link.index, *address, *prefix).await?;
         }

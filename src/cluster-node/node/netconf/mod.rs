@@ -54,6 +54,7 @@ impl EnvSettings {
             None => None,
         };
         let interface = variable("NODE_INTERFACE");
+
         if address.is_none() && gateway.is_some() {
             base::bail!("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no route to it");
         }
@@ -148,11 +149,14 @@ async fn wait(links: &Links, wanted: Option<&str>) -> Result<Link, Failure> {
 /// The interface with the wanted name. Without a name, the first Ethernet interface that is physical or belongs to a
 /// container.
 fn chosen(links: Vec<Link>, wanted: Option<&str>) -> Option<Link> {
-    let fits = |link: &Link| match wanted {
+    links.into_iter().filter(|link| is_candidate(link, wanted)).min_by_key(|link| link.index)
+}
+
+fn is_candidate(link: &Link, wanted: Option<&str>) -> bool {
+    match wanted {
         Some(name) => link.name == name,
         None => link.ethernet && matches!(link.kind.as_deref(), None | Some("veth" | "macvlan" | "ipvlan")),
-    };
-    links.into_iter().filter(fits).min_by_key(|link| link.index)
+    }
 }
 
 #[cfg(test)]
@@ -200,6 +204,7 @@ mod tests {
                 format!("NODE_ADDRESS is {text:?}, which is not an IPv4 address with a prefix (10.0.0.1/24)");
             assert_eq!(env_settings(&[("NODE_ADDRESS", text)]), Err(expected.into()));
         }
+
         assert_eq!(
             env_settings(&[("NODE_ADDRESS", "10.0.0.1/24"), ("NODE_GATEWAY", "router")]),
             Err("NODE_GATEWAY is \"router\", which is not an IPv4 address".into())
@@ -221,6 +226,7 @@ mod tests {
                 link(3, "tun0", Some("tun"), false),
             ]
         };
+
         assert_eq!(chosen(links(), None).map(|link| link.name).as_deref(), Some("eth0"));
         assert_eq!(chosen(links(), Some("docker0")).map(|link| link.name).as_deref(), Some("docker0"));
         assert_eq!(chosen(links(), Some("eth9")), None);

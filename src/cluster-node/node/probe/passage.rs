@@ -1,4 +1,4 @@
-//! Tells a firewall on the path to a peer from a program that does not answer there.
+//! Distinguishes a firewall on the path to a peer from a program that does not answer there.
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;

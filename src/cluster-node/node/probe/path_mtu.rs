@@ -90,12 +90,19 @@ async fn run(mut reports: watch::Receiver<Option<Document>>, limits: watch::Send
     while reports.changed().await.is_ok() {
         let Some(document) = reports.borrow_and_update().clone() else { continue };
         let error = update(&document, &mut schedule, &mut known).await.err().map(|error| reason(&error));
-        if let Some(cause) = error.as_ref().filter(|_| error != last_error) {
+        if let Some(cause) = &error
+            && error != last_error
+        {
             warn!("unable to adapt to the MTU of the paths: {cause}; if large packets are lost, lower networking.mtu");
         }
         last_error = error;
+
         let present = known.clone().unwrap_or_default();
-        limits.send_if_modified(|last| std::mem::replace(last, present.clone()) != present);
+        limits.send_if_modified(|last| {
+            let has_changed = *last != present;
+            *last = present;
+            has_changed
+        });
     }
 }
 
@@ -139,12 +146,14 @@ async fn update(document: &Document, schedule: &mut Schedule, known: &mut Option
 /// The path to each connected peer, and the bytes sent on it. A forwarded path has the endpoint and the counter of the
 /// relay's tunnel. The peer's own endpoint changes with every round of hole punching, and carries nothing.
 fn paths(peers: &[Peer], link_mtu: u32) -> BTreeMap<Ipv4Addr, (Path, u64)> {
-    let path = |peer: &Peer| {
-        let relay = peer.via.as_ref().and_then(|name| peers.iter().find(|relay| relay.name == *name));
-        let tunnel = relay.unwrap_or(peer);
-        Some((peer.address?, (Path { endpoint: tunnel.endpoint, via: peer.via.clone(), link_mtu }, tunnel.tx)))
-    };
-    peers.iter().filter(|peer| peer.connected).filter_map(path).collect()
+    peers.iter().filter(|peer| peer.connected).filter_map(|peer| path_to(peer, peers, link_mtu)).collect()
+}
+
+/// One entry of [`paths`]; `None` for a peer without an address.
+fn path_to(peer: &Peer, peers: &[Peer], link_mtu: u32) -> Option<(Ipv4Addr, (Path, u64))> {
+    let relay = peer.via.as_ref().and_then(|name| peers.iter().find(|relay| relay.name == *name));
+    let tunnel = relay.unwrap_or(peer);
+    Some((peer.address?, (Path { endpoint: tunnel.endpoint, via: peer.via.clone(), link_mtu }, tunnel.tx)))
 }
 
 fn ipv4_limits(routes: BTreeMap<IpAddr, u32>) -> Limits {
@@ -158,7 +167,11 @@ fn routes(document: &Document, limits: &Limits) -> BTreeMap<IpAddr, u32> {
     for peer in &document.peers {
         let Some((address, mtu)) = peer.address.and_then(|address| limits.get_key_value(&address)) else { continue };
         routes.insert((*address).into(), *mtu);
-        routes.extend(peer.ula.filter(|_| document.own.ipv6).map(|to| (to.into(), ula::MIN_MTU.max(*mtu))));
+        if document.own.ipv6
+            && let Some(to) = peer.ula
+        {
+            routes.insert(to.into(), ula::MIN_MTU.max(*mtu));
+        }
     }
     routes
 }
@@ -179,6 +192,7 @@ async fn answers_from(own: Option<Ipv4Addr>, peer: Ipv4Addr) -> bool {
     let (Ok(Some(socket)), Ok(())) = (connect(own, peer).await, getrandom::fill(&mut token)) else { return false };
     let request = echo_request(0, token);
     for _ in 0..CHECK_PINGS {
+        // A ping that the kernel refuses counts as lost.
         drop(socket.send(&request).await);
         if answer(&socket, IP_HEADER_BYTES + request.len(), &[token], CHECK_INTERVAL).await.is_some() {
             return true;

@@ -1,4 +1,4 @@
-//! Tells peers the time of this node, and asks them for theirs. The datagrams travel through the tunnels, which
+//! Sends peers the time of this node, and asks them for theirs. The datagrams travel through the tunnels, which
 //! authenticate the peer. The agent only answers, so nodes at rest send nothing for this.
 
 use std::io;
@@ -27,8 +27,11 @@ pub async fn serve(server: &mut UdpServer, paths: &Paths, address: Ipv4Addr, sub
 async fn respond(paths: Paths, socket: UdpSocket, subnet: Subnet) {
     let mut buffer = [0; DATAGRAM_BYTES + 1];
     while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-        let request = buffer.get(..length).filter(|_| subnet.contains(from.ip()));
-        if let Some(reply) = request.and_then(|request| clocks::reply(request, clock::reading(&paths))) {
+        if subnet.contains(from.ip())
+            && let Some(request) = buffer.get(..length)
+            && let Some(reply) = clocks::reply(request, clock::reading(&paths))
+        {
+            // A reply that is not sent counts as lost.
             drop(socket.try_send_to(&reply, from));
         }
     }
@@ -46,15 +49,18 @@ pub async fn compare(paths: &Paths, document: Option<&Document>, limit: Duration
         Some(document) => ask(document.own.address, reachable(document), limit).await.unwrap_or_default(),
         None => Vec::new(),
     };
+
     let own = clock::reading(paths);
     let now = clock::clocks().boot();
-    let present = |Answer { name, reading, read_at }| {
-        let present = UnixTime::from_millis(reading.unix_ms) + now.since(read_at);
-        (name, Reading { unix_ms: present.millis(), ..reading })
-    };
-    let mut peers: Vec<_> = answers.into_iter().map(present).collect();
+    let mut peers: Vec<_> = answers.into_iter().map(|answer| extrapolate(answer, now)).collect();
     peers.sort_by(|one, other| one.0.cmp(&other.0));
     Comparison { own, peers }
+}
+
+/// The name of the peer, and what its clock shows at `now`.
+fn extrapolate(Answer { name, reading, read_at }: Answer, now: Time) -> (String, Reading) {
+    let present = UnixTime::from_millis(reading.unix_ms) + now.since(read_at);
+    (name, Reading { unix_ms: present.millis(), ..reading })
 }
 
 /// The clock of a peer, at a time since this node's boot.
@@ -86,7 +92,9 @@ async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> 
         let Some((nonce, reading)) = buffer.get(..length).and_then(clocks::parse_reply) else { continue };
         // An answer that is read late, because this process was not scheduled, says little about the present.
         let at = pending.iter().position(|(_, to, sent)| (*to, *sent) == (from, nonce));
-        if let Some(at) = at.filter(|_| Instant::now() <= deadline) {
+        if let Some(at) = at
+            && Instant::now() <= deadline
+        {
             let read_at = Time::from_millis(sent_at.millis().midpoint(clock::clocks().boot().millis()));
             answers.push(Answer { name: pending.swap_remove(at).0, reading, read_at });
         }

@@ -18,7 +18,9 @@ pub struct UdpServer {
 
 impl Drop for UdpServer {
     fn drop(&mut self) {
-        self.task.iter().for_each(JoinHandle::abort);
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 

@@ -13,23 +13,24 @@ const LEFT_OUT: &str = "the key was changed on a node that did not know it, so i
 /// A note for each member, since only the sender of alerts reports those that it misses. It has a date and no age,
 /// because a machine logs each change.
 pub fn findings(missing: &[Missing]) -> Vec<Finding> {
-    let warning = |Missing { name, last_seen, left, is_left_out, .. }: &Missing| {
-        let seen = match last_seen.map(clock::date) {
-            Some(date) if *left => format!("last seen {date}, when it left"),
-            Some(date) => format!("last seen {date}"),
-            None => "last seen at an unknown time".to_owned(),
-        };
-        let cause = if *is_left_out { LEFT_OUT } else { "" };
-        let message =
-            format!("{name} is missing, {seen}; {cause}if it is gone for good: node-agent remove {}", shell_word(name));
-        Finding::from_message(Severity::Note, Kind::Missing, name, message)
+    let mut findings: Vec<Finding> = missing.iter().take(MAX_NAMED).map(missing_member).collect();
+    if missing.len() > MAX_NAMED {
+        let text = format!("further missing members: {}", missing.len() - MAX_NAMED);
+        findings.push(Finding::note(Kind::Missing, "further-missing-members", text, "'node-agent nodes' lists all"));
+    }
+    findings
+}
+
+fn missing_member(Missing { name, last_seen, left, is_left_out, .. }: &Missing) -> Finding {
+    let seen = match last_seen.map(clock::date) {
+        Some(date) if *left => format!("last seen {date}, when it left"),
+        Some(date) => format!("last seen {date}"),
+        None => "last seen at an unknown time".to_owned(),
     };
-    let more = missing.len().checked_sub(MAX_NAMED).filter(|more| *more > 0);
-    let more = more.map(|more| {
-        let text = format!("further missing members: {more}");
-        Finding::note(Kind::Missing, "further-missing-members", text, "'node-agent nodes' lists all")
-    });
-    missing.iter().take(MAX_NAMED).map(warning).chain(more).collect()
+    let cause = if *is_left_out { LEFT_OUT } else { "" };
+    let message =
+        format!("{name} is missing, {seen}; {cause}if it is gone for good: node-agent remove {}", shell_word(name));
+    Finding::from_message(Severity::Note, Kind::Missing, name, message)
 }
 
 /// The warning while the absent identity `id` is a member with this node's name. No other node can report that one as
@@ -59,6 +60,7 @@ mod tests {
     fn a_name_is_quoted_and_a_long_list_is_cut() {
         let name = "Al's pc".to_owned();
         let node_id = mesh::Identity::from_seed(&[1; 32]).node_id().clone();
+
         let all = findings(&vec![
             Missing {
                 name,
@@ -70,6 +72,7 @@ mod tests {
             };
             11
         ]);
+
         let all: Vec<String> = all.iter().map(ToString::to_string).collect();
         assert!(all[0].ends_with(r"node-agent remove 'Al'\''s pc'"), "{all:?}");
         assert_eq!(all[8..], ["further missing members: 3; 'node-agent nodes' lists all"]);

@@ -233,12 +233,16 @@ impl Document {
         }
 
         // The peers refuse such a node, so its silent tunnels are no evidence of a closed port.
-        let refusal = self.expelled_by.as_ref().map(|_| "this node was expelled".to_owned());
-        let refusal = refusal.or_else(|| self.name_conflict.clone()).filter(|_| self.counts().1 == 0);
+        let refusal = if self.expelled_by.is_some() {
+            Some("this node was expelled".to_owned())
+        } else {
+            self.name_conflict.clone()
+        };
+        let is_refused = refusal.is_some() && self.counts().1 == 0;
         for peer in &mut self.peers {
             State::of(peer).word().clone_into(&mut peer.state);
             let is_silent = peer.present && peer.status == Status::Alive.word();
-            peer.why = refusal.clone().filter(|_| is_silent).or_else(|| tunnel_state::why(peer, &self.own, now));
+            peer.why = if is_refused && is_silent { refusal.clone() } else { tunnel_state::why(peer, &self.own, now) };
         }
     }
 
@@ -272,7 +276,10 @@ impl Document {
 
     /// How long this node has been searching its networks for others; `None` if it does not.
     pub fn searched(&self, uptime: Time) -> Option<String> {
-        self.alone_since.filter(|_| self.searching).map(|since| format_secs(uptime.since(since).as_secs()))
+        if !self.searching {
+            return None;
+        }
+        self.alone_since.map(|since| format_secs(uptime.since(since).as_secs()))
     }
 
     /// The number of peers, and of those that are connected.

@@ -111,7 +111,7 @@ record!(CoordinateAnswer { "Ok" => known, "Coord" => coordinate });
 impl CoordinateAnswer {
     /// The coordinate; `None` if gossip has none for this member.
     pub fn coordinate(&self) -> Option<Coordinate> {
-        Coordinate::try_from(&self.coordinate).ok().filter(|_| self.known)
+        if self.known { Coordinate::try_from(&self.coordinate).ok() } else { None }
     }
 }
 
@@ -242,12 +242,14 @@ mod tests {
         {
             let objects = transcript(text, "S<");
             assert!(!objects.is_empty(), "{name}");
+
             for object in objects {
                 for length in 0..object.len() {
                     assert_eq!(end(&object[..length]), Ok(None), "{name}");
                 }
                 assert_eq!(end(&object), Ok(Some(object.len())), "{name}");
-                assert!(read::<Header>(&object).is_ok() && members(&object).is_ok(), "{name}");
+                assert_eq!(read::<Header>(&object).err(), None, "{name}");
+                assert_eq!(members(&object).err(), None, "{name}");
             }
         }
     }
@@ -259,11 +261,14 @@ mod tests {
             assert_eq!(transcript(text, "C>")[2..].concat(), *request(command, 2, &mut [("Key", &short)]));
         }
         assert_eq!(transcript(LIST, "C>")[2..].concat(), *request("list-keys", 2, &mut []));
+
         let answer = |text: &str| keys(transcript(text, "S<").last().expect("a body")).unwrap();
         let installed = answer(INSTALL);
         assert_eq!((installed.nodes, installed.answered, installed.failed, installed.keys.len()), (2, 2, 0, 0));
+
         let listed: Vec<_> = answer(LIST).keys.into_iter().map(|(key, nodes)| (key.to_string(), nodes)).collect();
         assert_eq!(listed, [("Vk/hxhubMAAPFe+bEcR5FGmiRas2bpzCs5FfX1eQpTM=".to_owned(), 2)]);
+
         let refused = answer(REMOVE);
         assert_eq!((refused.nodes, refused.answered, refused.failed), (2, 2, 2));
         assert_eq!(refused.messages["b1"], "Removing the primary key is not allowed");
@@ -307,7 +312,9 @@ mod tests {
 
         assert_eq!((listed(&None::<u64>), listed(&7_u64)), (Ok(vec![]), Ok(vec![])));
         assert_eq!(members(b"\x81\xa7Members\xc0"), Ok(vec![]));
-        assert!(members(b"\x07").is_err() && read::<Header>(b"\x07").is_err());
+        assert!(members(b"\x07").is_err());
+        assert!(read::<Header>(b"\x07").is_err());
+
         let read = |bytes: Vec<u8>| members(&[b"\x81\xa7Members\x91", &bytes[..]].concat()).unwrap().remove(0);
         let bare = read(member(b"n\xff", vec![10, 0, 0, 1]));
         assert_eq!((bare.name.as_str(), bare.status, bare.tags.len()), ("n\u{fffd}", Status::Unknown, 0));

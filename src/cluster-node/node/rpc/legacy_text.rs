@@ -30,16 +30,15 @@ fn problem(line: &str) -> Option<Problem> {
 
 /// The failures in the error of a join, which has the format of Go's `multierror`.
 pub(super) fn join_failures(errors: &str) -> Vec<JoinFailure> {
-    let failure = |error: &str| {
-        let (target, cause) =
-            error.strip_prefix("join ").or(error.strip_prefix("resolve "))?.trim().split_once(": ")?;
-        let connected = error.starts_with("join ") && !cause.starts_with("dial ");
-        let cause =
-            cause.strip_prefix("dial tcp ").and_then(|rest| rest.split_once(": ")).map_or(cause, |(_, rest)| rest);
-        let cause = Cause::from(cause.strip_prefix("connect: ").unwrap_or(cause));
-        Some(JoinFailure { target: target.to_owned(), connected, cause })
-    };
-    errors.split("* Failed to ").filter_map(failure).collect()
+    errors.split("* Failed to ").filter_map(join_failure).collect()
+}
+
+fn join_failure(error: &str) -> Option<JoinFailure> {
+    let (target, cause) = error.strip_prefix("join ").or(error.strip_prefix("resolve "))?.trim().split_once(": ")?;
+    let connected = error.starts_with("join ") && !cause.starts_with("dial ");
+    let cause = cause.strip_prefix("dial tcp ").and_then(|rest| rest.split_once(": ")).map_or(cause, |(_, rest)| rest);
+    let cause = Cause::from(cause.strip_prefix("connect: ").unwrap_or(cause));
+    Some(JoinFailure { target: target.to_owned(), connected, cause })
 }
 
 #[cfg(test)]
@@ -50,6 +49,7 @@ mod tests {
     fn a_line_of_the_log_becomes_a_problem() {
         let at = |text: &str| text.parse().unwrap();
         let unknown_key = Some(Problem::UnknownKey(Some(at("10.0.0.3:7946"))));
+
         for (line, problem) in [
             (
                 "[WARN] memberlist: Stream refused: no key here opens it from=10.0.0.3:7946 (and 3 more like it since)",
@@ -97,9 +97,12 @@ mod tests {
             ("nowhere", false, Cause::Other("lookup nowhere: no such host".to_owned())),
         ]
         .map(|(target, connected, cause)| JoinFailure { target: target.to_owned(), connected, cause });
+
         assert_eq!(join_failures(&errors), failures);
+
         let line = format!("[WARN] agent: error joining: {}", errors.replace(['\n', '\t'], " "));
         assert_eq!(problems(&line), failures.map(Problem::JoinFailed));
+
         assert_eq!(join_failures("Authentication required"), []);
     }
 }

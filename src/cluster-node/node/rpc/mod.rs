@@ -366,6 +366,7 @@ impl Client {
     ) -> Result<Answer, Error> {
         self.seq += 1;
         let request = request(command, self.seq, fields);
+
         timeout(limit, async {
             self.stream.write_all(&request).await?;
             loop {
@@ -402,7 +403,7 @@ impl Client {
         let body = Zeroizing::new(body.to_vec());
         self.unread.drain(..size);
         self.has_event |= event;
-        if let Some(events) = self.events.as_mut().filter(|_| event) {
+        if event && let Some(events) = &mut self.events {
             events.push_back(body);
             return Ok(Some((header, Zeroizing::default())));
         }
@@ -447,10 +448,13 @@ impl Problems {
 
     /// Waits for the next record, and returns its problems, which may be none.
     pub async fn receive(&mut self) -> Result<Vec<Problem>, Error> {
-        Ok(match self.from_log {
-            true => legacy_text::problems(&self.client.event::<LogLine>().await?.log.unwrap_or_default()),
-            false => self.client.event::<ProblemRecord>().await?.problem().into_iter().collect(),
-        })
+        if self.from_log {
+            let line = self.client.event::<LogLine>().await?;
+            Ok(legacy_text::problems(&line.log.unwrap_or_default()))
+        } else {
+            let record = self.client.event::<ProblemRecord>().await?;
+            Ok(record.problem().into_iter().collect())
+        }
     }
 }
 

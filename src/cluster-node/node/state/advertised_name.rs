@@ -87,7 +87,9 @@ impl Follower {
     pub fn apply(&mut self, paths: &Paths, config: &mut Config) {
         let Some(lookup) = self.lookups.borrow().clone() else { return };
         self.warning = apply(paths, config, lookup);
-        self.warning.iter().for_each(|warning| warn!("{warning}"));
+        if let Some(warning) = &self.warning {
+            warn!("{warning}");
+        }
     }
 }
 
@@ -114,6 +116,7 @@ fn apply(paths: &Paths, config: &mut Config, lookup: Lookup) -> Option<String> {
             ));
         }
     };
+
     if address.replace(found) != Some(found) {
         let path = paths.advertised_json();
         if let Err(error) = FILE.write(paths, &Stored { name: name.clone(), address: found }) {

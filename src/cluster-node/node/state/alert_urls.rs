@@ -17,7 +17,7 @@ use findings::{Finding, Kind};
 pub(super) const FILE: JsonFile<UrlOwners> =
     JsonFile::new(|paths| paths.state("alert-urls.json"), "the URLs of a former cluster may get alerts").secret();
 
-/// The membership, if the node has a URL. In doubt it keeps its alerts.
+/// The membership, if the node has a URL. `None` if the file is unreadable or damaged, so the alerts go on.
 fn membership(paths: &Paths, alerts: &Alerts) -> Option<Stored> {
     alerts.urls().next()?;
     membership_file::read(&paths.membership()).ok()?.filter(|stored| !stored.damaged)
@@ -47,21 +47,23 @@ fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding
     let history = shared_config::history(paths);
     let shared = history.layer().map(|layer| NodeYaml::parse(layer.file.as_bytes()).config.alerts());
     let has_moved = history.layer_version().is_some_and(|link| !present.keys.contains(&link.statement.cluster));
-    let remedy_for = |url: &String| match shared.iter().flat_map(Alerts::urls).any(|shared| shared == url) {
-        true => has_moved.then(|| "set this cluster's URLs with 'node-agent config edit --all'".to_owned()),
-        false => owners.is_foreign(url, &present).then(|| {
-            format!("set this cluster's URLs, or keep the present ones with: rm {}", FILE.path(paths).display())
-        }),
-    };
 
     let mut keys = Vec::new();
     let mut remedy = None;
     for (key, url) in [("alerts.url", &mut alerts.url), ("alerts.heartbeat", &mut alerts.heartbeat)] {
-        if let Some(found) = url.as_ref().and_then(remedy_for) {
-            keys.push(key);
-            *url = None;
-            remedy = Some(found);
+        let Some(found) = url.as_ref() else { continue };
+        let is_shared = shared.iter().flat_map(Alerts::urls).any(|shared| shared == found);
+        if is_shared && has_moved {
+            remedy = Some("set this cluster's URLs with 'node-agent config edit --all'".to_owned());
+        } else if !is_shared && owners.is_foreign(found, &present) {
+            let file = FILE.path(paths);
+            remedy = Some(format!("set this cluster's URLs, or keep the present ones with: rm {}", file.display()));
+        } else {
+            continue;
         }
+
+        keys.push(key);
+        *url = None;
     }
 
     let text = format!("this node sends nothing to {} of its former cluster", keys.join(" and "));
@@ -102,7 +104,9 @@ impl Follower {
         let files = || [paths.membership(), shared_config::history_path(paths), FILE.path(paths)];
         let inputs = config.map(|config| (config.alerts(), files().map(|file| files::stamp(&file))));
 
-        if let Some(config) = config.filter(|_| inputs != self.inputs) {
+        if let Some(config) = config
+            && inputs != self.inputs
+        {
             record(paths, config);
             self.inputs = inputs;
             self.usable = usable(paths, config).0;

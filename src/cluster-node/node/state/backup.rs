@@ -26,7 +26,7 @@ pub const CHANGE_OF_PASSWORD: &str = "change that from YOUR PASSWORD with 'resti
 /// The results of the runs.
 pub const FILE: JsonFile<State> =
     JsonFile::new(|paths| paths.state("backup.json"), "the age of the last backup is unknown").secret();
-/// What the present run does. It counts only while [`is_running`].
+/// What the present run does. It is valid only while [`is_running`].
 pub const PROGRESS: JsonFile<Progress> = JsonFile::volatile(|paths| paths.runtime("backup-progress.json"));
 
 /// A step of a run.
@@ -136,15 +136,16 @@ pub fn volume_directory(config: &Config) -> &str {
 /// The directories of the volumes, in order. Hidden ones are those of restores.
 pub fn volumes(paths: &Paths, config: &Config) -> Vec<PathBuf> {
     let directories = [volume_directory(config), LOCAL_PATH_DIRECTORY].map(|it| paths.resolve(Path::new(it)));
-    let is_volume = |entry: &std::fs::DirEntry| {
-        let name = entry.file_name();
-        !name.as_encoded_bytes().starts_with(b".") && name != "lost+found" && entry.path().is_dir()
-    };
 
     let mut all = Vec::from_iter(directories.iter().flat_map(files::entries).filter(is_volume).map(|it| it.path()));
     all.sort();
     all.dedup();
     all
+}
+
+fn is_volume(entry: &std::fs::DirEntry) -> bool {
+    let name = entry.file_name();
+    !name.as_encoded_bytes().starts_with(b".") && name != "lost+found" && entry.path().is_dir()
 }
 
 /// What is ignored in the section `backup`. A misspelt `keep_daily` must not cost any backup.
@@ -162,17 +163,18 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     };
     match Settings::for_writing(paths, config) {
         Ok(Some(settings)) => {
-            // A run may begin or end between the two looks at its lock.
+            // A run may begin or end between the two tests of its lock.
             let was_running = is_running(paths);
             let mut state = settings.state(paths);
             state.omissions.downloads.retain(|stage| paths.resolve(Path::new(stage)).exists());
             let mut all =
                 state.findings(&settings.timetable(paths), clock::unix_time(), was_running || is_running(paths));
 
-            let ignored = Some(ignored_settings(paths)).filter(|ignored| !ignored.is_empty());
-            let text = ignored
-                .map(|ignored| format!("no old backup is removed until this is corrected: {}", joined(&ignored)));
-            all.extend(text.map(|text| Finding::from_message(Severity::Warning, Kind::Backup, "settings", text)));
+            let ignored = ignored_settings(paths);
+            if !ignored.is_empty() {
+                let text = format!("no old backup is removed until this is corrected: {}", joined(&ignored));
+                all.push(Finding::from_message(Severity::Warning, Kind::Backup, "settings", text));
+            }
             all
         }
         Ok(None) => {

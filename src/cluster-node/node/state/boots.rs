@@ -55,7 +55,7 @@ pub fn stop(paths: &Paths) {
 
     // A full disk must not turn a shutdown into a crash.
     if stored.is_err() && FILE.read(paths).is_ok() {
-        drop(fs::remove_file(FILE.path(paths)));
+        crate::files::remove_or_warn(&FILE.path(paths), "the next boot may report a crash");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads the node.yaml that is in force, and words its errors for this kind of node.
+//! Reads the applied node.yaml, and words its errors for this kind of node.
 //!
 //! A command, or an iteration of a loop, gets the configuration from its [`crate::Host`].
 
@@ -16,8 +16,8 @@ use findings::advice::Supervisor;
 /// Reads and parses `/etc/cluster-os/node.yaml`; `None` if it does not exist.
 pub fn read(paths: &Paths) -> Result<Option<NodeYaml>, Failure> {
     let path = paths.node_yaml();
-    let bytes = files::read_bytes(&path);
-    let bytes = bytes.map_err(|error| failure::unreadable(&path, &error, "correct it and start the node again"))?;
+    let bytes = files::read_bytes(&path)
+        .map_err(|error| failure::unreadable(&path, &error, "correct it and start the node again"))?;
     Ok(bytes.map(|bytes| NodeYaml::parse(&bytes)))
 }
 
@@ -79,13 +79,15 @@ pub fn effective(paths: &Paths, mut file: NodeYaml) -> Result<(NodeYaml, Vec<Cha
 
 /// For a caller that continues without the configuration: logs the error, unless this process has just logged the same.
 pub fn or_warn<T>(loaded: Result<T, Failure>) -> Option<T> {
+    loaded.map_err(warn_unless_repeated).ok()
+}
+
+fn warn_unless_repeated(failure: Failure) {
     static LOGGED: Mutex<String> = Mutex::new(String::new());
-    let warn = |failure: Failure| {
-        let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
-        if *logged != failure.text {
-            log::warn!("{}", failure.text);
-            *logged = failure.text;
-        }
-    };
-    loaded.map_err(warn).ok()
+
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    if *logged != failure.text {
+        log::warn!("{}", failure.text);
+        *logged = failure.text;
+    }
 }

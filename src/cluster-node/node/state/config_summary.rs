@@ -28,9 +28,10 @@ pub fn summary(name: &str, file: &NodeYaml) -> String {
         Some(Policy { allow: None, .. }) => String::new(),
     };
     let warnings: String = warnings(file).map(|line| line + "\n").collect();
-    let verdict = match file.warnings.iter().any(config::warnings::stops_k3s) {
-        true => "the node starts with it, but k3s does not",
-        false => "no mistakes",
+    let verdict = if file.warnings.iter().any(config::warnings::stops_k3s) {
+        "the node starts with it, but k3s does not"
+    } else {
+        "no mistakes"
     };
     format!("{name}: {verdict}\n{}{firewall}{warnings}", file.login.described())
 }

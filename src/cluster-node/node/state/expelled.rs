@@ -74,10 +74,13 @@ mod tests {
         let root = scratch.path().to_owned();
         let paths = Paths::new(root.clone());
         assert!(Reader::new(&paths).read().unwrap().is_empty());
+
         write(&paths, &all(&[3, 5])).unwrap();
         let by_hand = format!("{}a line of a person", std::fs::read_to_string(paths.expelled()).unwrap());
         std::fs::write(paths.expelled(), by_hand).unwrap();
+
         write(&paths, &all(&[4, 3])).unwrap();
+
         let expected = format!("{}\na line of a person\n{}\n", one(3), one(4));
         assert_eq!(std::fs::read_to_string(paths.expelled()).unwrap(), expected);
         assert_eq!(Reader::new(&paths).read(), Some(all(&[3, 4])));

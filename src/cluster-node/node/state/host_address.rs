@@ -24,8 +24,10 @@ pub fn reachable(config: &Config, subnet: Subnet) -> Option<IpAddr> {
 /// Like [`reachable`], for a running node whose host may have moved to another network. `None` while no route leads to
 /// another node.
 pub fn routed(config: &Config, subnet: Subnet, members: &[Member]) -> Option<IpAddr> {
-    let others = members.iter().map(|member| SocketAddr::new(member.addr.to_canonical(), member.port));
-    let others = others.filter(|at| can_send_to(config, at.ip()));
+    let others = members
+        .iter()
+        .map(|member| SocketAddr::new(member.addr.to_canonical(), member.port))
+        .filter(|at| can_send_to(config, at.ip()));
     let searches = config.discovery.lan == Some(true);
     underlay::routed(&peers(config), others, searches, &config.networking.interface, subnet)
 }

@@ -186,10 +186,13 @@ mod tests {
         fs::remove_dir_all(root.0.path().join("etc")).unwrap();
         clear(&root.paths()).unwrap();
         assert!(!root.0.path().join("etc").exists());
+
         let mut names = HostsFile::default();
         let local = local();
         names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
+
         let text = root.text();
-        assert!(text.starts_with("127.0.0.1\tlocalhost\n") && text.contains("\tnode1.mesh\n"), "{text}");
+        assert!(text.starts_with("127.0.0.1\tlocalhost\n"), "{text}");
+        assert!(text.contains("\tnode1.mesh\n"), "{text}");
     }
 }

@@ -19,7 +19,7 @@ const FILE: &str = "/var/lib/rancher/k3s/clusteros-ranges";
 /// The networks of the cluster; `None` if this node has not been in one. An older version has left only config.yaml.
 pub fn stored(paths: &Paths) -> Option<Ranges> {
     let has_joined = [KUBELET_CERTIFICATE, ETCD_WAL_DIR].iter().any(|file| paths.resolve(Path::new(file)).exists());
-    has_joined.then(|| read(paths, FILE).or_else(|| read(paths, CONFIG_PATH))).flatten()
+    if has_joined { read(paths, FILE).or_else(|| read(paths, CONFIG_PATH)) } else { None }
 }
 
 fn read(paths: &Paths, file: &str) -> Option<Ranges> {
@@ -28,7 +28,9 @@ fn read(paths: &Paths, file: &str) -> Option<Ranges> {
 
 /// Adds the stored networks to `config`. The firewall, invitations and k3s itself all take them from there.
 pub(super) fn recall(paths: &Paths, config: &mut Config) {
-    if let Some(ranges) = stored(paths).filter(|_| config.roles.k3s != Some(false)) {
+    if let Some(ranges) = stored(paths)
+        && config.roles.k3s != Some(false)
+    {
         ranges.keep(config.networking.subnet, &mut config.k3s.server);
     }
 }

@@ -59,19 +59,24 @@ fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
 
 /// Parses the content of the file. The error never contains a value, which may be a key.
 fn parse(text: &str) -> base::Result<Vec<Zeroizing<Vec<u8>>>> {
-    let kind = |error: serde_json::Error| match (text.trim().is_empty(), error.line(), error.column()) {
-        (true, ..) => "the file is empty".to_owned(),
-        (false, line, column) => format!("line {line}, column {column}: not a list of keys in base64"),
-    };
-    let texts: Vec<Zeroizing<String>> = serde_json::from_str(text).map_err(kind)?;
-    let key = |(at, text): (usize, &Zeroizing<String>)| {
-        config::value::gossip_key(text).map_err(|cause| format!("key {}: {cause}", at + 1))
-    };
-    let keys: Vec<Zeroizing<Vec<u8>>> = texts.iter().enumerate().map(key).collect::<Result<_, _>>()?;
+    let texts: Vec<Zeroizing<String>> = serde_json::from_str(text).map_err(|error| describe_damage(text, &error))?;
+
+    let mut keys = Vec::new();
+    for (at, text) in texts.iter().enumerate() {
+        keys.push(config::value::gossip_key(text).map_err(|cause| format!("key {}: {cause}", at + 1))?);
+    }
     if keys.is_empty() {
         return Err("it holds no key".into());
     }
     Ok(keys)
+}
+
+fn describe_damage(text: &str, error: &serde_json::Error) -> String {
+    if text.trim().is_empty() {
+        "the file is empty".to_owned()
+    } else {
+        format!("line {}, column {}: not a list of keys in base64", error.line(), error.column())
+    }
 }
 
 /// Creates the file if it does not exist. Replaces it if the configured key has changed since the file was made, and is
@@ -255,6 +260,7 @@ mod tests {
     #[test]
     fn damage_is_reported_without_a_key() {
         let key = STANDARD.encode([1; 32]);
+
         for (text, message) in [
             ("", "the file is empty"),
             ("[]", "it holds no key"),

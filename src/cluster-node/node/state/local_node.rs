@@ -121,7 +121,10 @@ impl Node {
         // The stored fingerprint may be older than a keyring that already has the configured key.
         let configured = serf_config::configured(&config);
         let holds = keyring.fingerprints().iter().any(|key| key.to_string() == configured);
-        let keyring_origin = keyring_source(paths).filter(|_| !holds).unwrap_or(configured);
+        let keyring_origin = match keyring_source(paths) {
+            Some(source) if !holds => source,
+            _ => configured,
+        };
         let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
 
         let host = host_address::reachable(&config, subnet);
@@ -386,6 +389,7 @@ mod tests {
             let failure = unreadable(Path::new("/identity.json"), &error, DAMAGE_ADVICE);
             (failure.code, failure.text.rsplit("; ").next().unwrap_or_default().to_owned())
         };
+
         for errno in [libc::EIO, libc::EMFILE, libc::ENOMEM, libc::ENOTCONN] {
             assert_eq!(outcome(Error::from_raw_os_error(errno)), (70, "trying again".to_owned()), "{errno}");
         }
@@ -405,6 +409,7 @@ mod tests {
             );
             StoredState::parse(Path::new("/address.json"), &text).unwrap()
         };
+
         assert_eq!(claim(7, 0).set_back_in(Some(7)), 0);
         assert_eq!(claim(9, 2).set_back_in(Some(7)), 2);
         assert_eq!(claim(1, 2).set_back_in(Some(u32::MAX)), 2);

@@ -59,7 +59,11 @@ pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
 /// Records that the file `expelled` may be of another cluster, if the owner has removed all other traces of that one.
 pub fn start_over(paths: &Paths, key: &[u8]) -> Result<(), Failure> {
     let is_left_over = paths.expelled().exists() && !paths.previous_membership().exists();
-    let Some(key) = Secret::new(key).filter(|_| is_left_over) else { return Ok(()) };
+    if !is_left_over {
+        return Ok(());
+    }
+    let Some(key) = Secret::new(key) else { return Ok(()) };
+
     let path = paths.membership();
     let stored = Stored::arriving(key, &Ledger::default());
     files::replace(&path, &stored.text(), true, Location::State).map_err(|error| failure::unwritable(&path, &error))

@@ -56,12 +56,12 @@ pub fn adopt(paths: &Paths, store: impl FnOnce(&[u8]) -> io::Result<()>) -> io::
 /// The finding while a restore is under way. During a download, the obstacle is that of an earlier attempt.
 pub fn finding(paths: &Paths, is_downloading: bool) -> Option<Finding> {
     let Intent { name, obstacle, .. } = unfinished(paths)?;
-    Some(match obstacle.filter(|_| !is_downloading) {
-        Some(obstacle) => {
+    Some(match obstacle {
+        Some(obstacle) if !is_downloading => {
             let message = format!("the restore of {name} waits: {obstacle}");
             Finding::from_message(Severity::Warning, Kind::Backup, "restore", message)
         }
-        None => {
+        _ => {
             let text = format!("{name} is being restored");
             Finding::warning(Kind::Backup, "restore", text, "see 'node-agent backup status'")
         }

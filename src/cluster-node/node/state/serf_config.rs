@@ -138,13 +138,16 @@ mod tests {
     #[test]
     fn the_key_of_gossip_follows_from_the_cluster_key() {
         assert_eq!(gossip_key(&config(&[7; 32])).unwrap().as_slice(), [7; 32]);
+
         let long = gossip_key(&config(&[7; 33])).unwrap();
         assert_eq!(long.len(), 32);
         assert_ne!(long.as_slice(), [7; 32]);
         assert_ne!(long, gossip_key(&config(&[7; 34])).unwrap());
+
         let mut own = config(&[7; 32]);
         own.discovery.encrypt_key = Some(vec![9; 16].into());
         assert_eq!(gossip_key(&own).unwrap().as_slice(), [9; 16]);
+
         assert_eq!(
             gossip_key(&Config::default()).unwrap_err().to_string(),
             "CLUSTER_AUTH_KEY is not set; make one with 'head -c 32 /dev/urandom | base64' and give every node of the cluster \
@@ -169,8 +172,10 @@ mod tests {
         let keyring = Path::new("/var/lib/cluster-os/keyring");
         let config = config(&[0; 32]);
         let password = rpc_password(&config).unwrap();
+
         let file =
             text(&config, &password, keyring, "node2", ([0; 4].into(), [10, 0, 0, 2].into()), &join, &tags).unwrap();
+
         assert_eq!(
             file.as_str(),
             "{\n  \"node_name\": \"node2\",\n  \"bind\": \"0.0.0.0:7946\",\n  \"advertise\": \"10.0.0.2:7946\",\n  \

@@ -36,6 +36,7 @@ pub fn link(paths: &Paths, config: &Config) -> io::Result<()> {
     let Some(file) = file.filter(|file| fs::read_link(&link).ok().as_ref() != Some(file)) else { return Ok(()) };
 
     let new = link.with_extension("new");
+    // If a leftover stays, the link fails.
     drop(fs::remove_file(&new));
     symlink(file, &new).and_then(|()| fs::rename(new, link))
 }
@@ -50,12 +51,19 @@ pub fn judge(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()> {
     let new = NodeYaml::parse(merged_node_yaml).config;
     // A node.yaml that does not load is no error here: the change may be its repair.
     let is_new = config_file::load(paths).ok().and_then(|active| active.time_zone()) != new.time_zone();
-    unknown(paths, &new).filter(|_| is_new).map_or(Ok(()), |cause| Err(cause.into()))
+    match unknown(paths, &new) {
+        Some(cause) if is_new => Err(cause.into()),
+        _ => Ok(()),
+    }
 }
 
 /// The warning of a machine that runs by UTC against its settings.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let config = config.filter(|_| paths.is_machine());
-    let text = config.and_then(|config| unknown(paths, config));
+    let Some(config) = config else { return Vec::new() };
+    if !paths.is_machine() {
+        return Vec::new();
+    }
+
+    let text = unknown(paths, config);
     Vec::from_iter(text.map(|text| Finding::from_message(Severity::Warning, Kind::Config, KEY, text)))
 }

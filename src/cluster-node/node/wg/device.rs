@@ -49,8 +49,12 @@ impl Device {
     /// process answers at the socket of that name. [`Error::Absent`] if there is neither.
     pub async fn open(name: &str) -> Result<Device, Error> {
         let links = Links::open().map_err(|cause| Error::refused("opening a netlink socket", cause))?;
-        let link = links.find(name).await.map_err(|cause| Error::refused("reading the link", cause))?;
-        let link = link.ok_or_else(|| Error::Absent(name.to_owned()))?;
+        let link = links
+            .find(name)
+            .await
+            .map_err(|cause| Error::refused("reading the link", cause))?
+            .ok_or_else(|| Error::Absent(name.to_owned()))?;
+
         let kernel = match link.kind.as_deref() {
             Some("wireguard") => {
                 let opened = Kernel::open(name).await;
@@ -302,6 +306,7 @@ mod tests {
             let observed = Observed { public_key: key.map(|byte| WgKey([byte; 32])), ..Observed::default() };
             owned("wg0", &observed, WgKey([1; 32])).map_err(|error| (error.exit_code(), error.to_string()))
         };
+
         assert_eq!(outcome(Some(1)), Ok(()));
         assert_eq!(
             outcome(Some(2)),

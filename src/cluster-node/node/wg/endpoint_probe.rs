@@ -84,7 +84,9 @@ async fn probe(
     // A host that lacks IPv4 or IPv6 cannot reach endpoints of that family.
     let v4 = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok();
     let v6 = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await.ok();
-    v6.iter().for_each(sys::socket::address::prefer_stable_source);
+    if let Some(socket) = &v6 {
+        sys::socket::address::prefer_stable_source(socket);
+    }
 
     let ahead = if mode == Mode::Kernel { KERNEL_TAI64_OFFSET } else { USERSPACE_TAI64_OFFSET };
     let mut handshakes = PendingHandshakes::new();

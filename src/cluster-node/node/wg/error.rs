@@ -158,6 +158,7 @@ mod tests {
                 "setting the address: No such file or directory",
             ),
         ];
+
         for (error, line) in lines {
             assert_eq!(error.to_string(), line);
         }

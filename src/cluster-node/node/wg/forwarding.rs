@@ -4,8 +4,11 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::{fs, io};
 
+use log::warn;
+
 use super::{Links, Settings};
 use crate::files::{self, Location};
+use base::logging::reason;
 
 const IPV6_SETTINGS: &str = "/proc/sys/net/ipv6/conf";
 
@@ -17,6 +20,7 @@ pub async fn enable(settings: &Settings) -> io::Result<()> {
     let is_on = setting.is_ok_and(|text| text.trim() == "1");
     let links = Links::open()?;
     let link = links.find(&settings.interface).await?.ok_or(io::ErrorKind::NotFound)?;
+
     // A packet leaves by the interface on which it came, which makes the kernel send ICMP redirects unless both
     // settings are off. The kernel's WireGuard turns off the same two. The redirects are only noise.
     for name in ["all", &settings.interface] {
@@ -40,12 +44,14 @@ pub async fn enable_host_ipv6(interface: &str, mark: &Path) -> io::Result<()> {
     let links = Links::open()?;
     let all = links.all().await?;
     let addresses = links.every_address().await?;
+
     let is_routed =
         |address: &IpAddr| matches!(address, IpAddr::V6(v6) if !v6.is_unicast_link_local() && !v6.is_loopback());
-    let has_network = |index: u32| addresses.iter().any(|(at, address, _)| *at == index && is_routed(address));
+    let has_network = |index: u32| addresses.iter().any(|own| own.index == index && is_routed(&own.address));
     if all.iter().filter(|link| link.name != interface && has_network(link.index)).count() > 1 {
         return Err(io::Error::other("this host would also route between its other IPv6 networks"));
     }
+
     switch_host(1)?;
     files::replace(mark, "", false, Location::Run)
 }
@@ -62,19 +68,37 @@ pub fn restore_host_ipv6(mark: &Path) -> io::Result<()> {
     fs::remove_file(mark)
 }
 
-/// Sets the host's switch. The kernel then gives every interface that role, and in that of a router deletes the default
-/// routes that it has learnt from advertisements unless accept_ra is 2. Each interface gets its former role back.
+/// Turns the host's IPv6 forwarding on or off, and then restores the setting of each interface, which the kernel
+/// overwrites. When an interface starts to forward, the kernel deletes its advertised default routes unless accept_ra
+/// is 2.
 fn switch_host(value: u8) -> io::Result<()> {
     let names = fs::read_dir(IPV6_SETTINGS)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let (routers, hosts): (Vec<_>, Vec<_>) =
         names.filter(|name| name != "all").partition(|name| is_set(name, "forwarding"));
     let listeners: Vec<&String> = hosts.iter().filter(|name| is_set(name, "accept_ra")).collect();
-    let switched = listeners.iter().try_for_each(|name| set(name, "accept_ra", 2));
-    let switched = switched.and_then(|()| set("all", "forwarding", value));
-    hosts.iter().for_each(|name| drop(set(name, "forwarding", 0)));
-    routers.iter().for_each(|name| drop(set(name, "forwarding", 1)));
-    listeners.iter().for_each(|name| drop(set(name, "accept_ra", 1)));
+
+    let switched =
+        listeners.iter().try_for_each(|name| set(name, "accept_ra", 2)).and_then(|()| set("all", "forwarding", value));
+
+    for name in &hosts {
+        restore(name, "forwarding", 0);
+    }
+    for name in &routers {
+        restore(name, "forwarding", 1);
+    }
+    for name in listeners {
+        restore(name, "accept_ra", 1);
+    }
     switched
+}
+
+/// Gives an IPv6 setting its former value, 0 or 1. A failure is harmless if the interface is gone or has that value.
+fn restore(interface: &str, setting: &str, value: u8) {
+    if let Err(error) = files::ignore_missing(set(interface, setting, value))
+        && is_set(interface, setting) != (value == 1)
+    {
+        warn!("unable to write {IPV6_SETTINGS}/{interface}/{setting}: {}; set it to {value}", reason(&error));
+    }
 }
 
 /// Whether an IPv6 setting of an interface is 1.

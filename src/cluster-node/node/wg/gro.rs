@@ -103,7 +103,9 @@ impl MergedPacket {
 
     /// The bytes to write to the device; empty if there is no packet.
     pub fn finish(&mut self) -> &[u8] {
-        if let Some(first) = self.first.filter(|_| self.count > 1) {
+        if let Some(first) = self.first
+            && self.count > 1
+        {
             self.write_headers(first);
         }
         &self.bytes
@@ -249,6 +251,7 @@ mod tests {
         if header.gso_type == 0 {
             return vec![buffer.to_vec()];
         }
+
         let (headers, data) = buffer.split_at(header.hdr_len.into());
         let ip = usize::from(header.csum_start);
         let ipv6 = header.gso_type == VIRTIO_NET_HDR_GSO_TCPV6;
@@ -256,6 +259,7 @@ mod tests {
         let parts = data.chunks(header.gso_size.into());
         let count = parts.len();
         let flags = headers[ip + TCP_FLAGS_OFFSET];
+
         let split = parts.enumerate().map(|(at, part)| {
             let flags = if at + 1 == count { flags } else { flags & !PSH };
             packet(ipv6, first + (at * usize::from(header.gso_size)) as u32, flags, part)
@@ -283,6 +287,7 @@ mod tests {
         for ipv6 in [false, true] {
             let data = |size: usize| (0..size).map(|at| (at * 31 % 251) as u8).collect::<Vec<_>>();
             let part = |sequence, flags, size| packet(ipv6, sequence, flags, &data(size));
+
             for (packets, count) in [
                 (vec![part(1, ACK, 100), part(101, ACK, 100), part(201, ACK | PSH, 33)], 1),
                 // A packet that is smaller or has PSH is the last of a merged packet.
@@ -309,6 +314,7 @@ mod tests {
         let first = packet(false, 1, ACK, &[1; 100]);
         let next = packet(false, 101, ACK, &[2; 100]);
         assert_eq!(written(&[first.clone(), next.clone()]).len(), 1);
+
         // A difference in TOS, fragmentation, TTL, protocol, addresses, ports, acknowledgement or options prevents
         // merging.
         for at in [0, 1, 6, 8, 9, 12, 19, 20, 23, 28, 31, 32, 47] {
@@ -318,6 +324,7 @@ mod tests {
             assert_eq!(written.len(), 2, "byte {at}");
             assert_eq!(written[1][VIRTIO_NET_HDR_LEN..], other[..]);
         }
+
         for short in 0..next.len() {
             assert_eq!(written(&[first.clone(), next[..short].to_vec()]).len(), 2, "{short} bytes");
         }
@@ -328,9 +335,11 @@ mod tests {
         for ipv6 in [false, true] {
             let packets = [packet(ipv6, 1, ACK, &[7; 100]), packet(ipv6, 101, ACK, &[9; 51])];
             let [buffer] = written(&packets).try_into().unwrap();
+
             let buffer = &buffer[VIRTIO_NET_HDR_LEN..];
             let ip = if ipv6 { IPV6_HEADER_BYTES } else { IPV4_HEADER_BYTES };
             assert!(ipv6 || folded(sum(&buffer[..IPV4_HEADER_BYTES])) == 0xffff);
+
             // The field contains the sum of the pseudo header. Together with the rest of the packet this gives the
             // complete sum.
             let transport = &buffer[ip..];

@@ -9,7 +9,7 @@ use std::thread;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use tokio::runtime::Builder;
 
-use super::link::Links;
+use super::link::{AssignedAddress, Links};
 use mesh::overlap::HostNetwork;
 
 /// The IPv4 addresses of every interface but `interface`, and the routes of the main table over other interfaces.
@@ -30,19 +30,19 @@ pub async fn held(interface: &str) -> io::Result<Vec<HostNetwork>> {
     let name = |index: u32| names.get(&index).cloned().unwrap_or_else(|| format!("link {index}"));
 
     let mut found = Vec::new();
-    for (index, address, length) in links.every_address().await? {
+    for AssignedAddress { index, address, prefix } in links.every_address().await? {
         if let IpAddr::V4(address) = address
             && name(index) != interface
         {
-            found.push(HostNetwork::Address(address, length, name(index)));
+            found.push(HostNetwork::Address(address, prefix, name(index)));
         }
     }
 
     for route in links.routes().await? {
-        if let Some((network, length, over)) = described(&route) {
+        if let Some(MainRoute { network, prefix, over }) = described(&route) {
             let others: Vec<String> = over.iter().map(|index| name(*index)).filter(|name| name != interface).collect();
             if over.is_empty() || !others.is_empty() {
-                found.push(HostNetwork::Route(network, length, others.into_iter().next()));
+                found.push(HostNetwork::Route(network, prefix, others.into_iter().next()));
             }
         }
     }
@@ -71,9 +71,17 @@ pub async fn diversion(peer: Ipv4Addr, interface: &str) -> io::Result<Option<Str
     Ok(link.map(|link| format!("a rule for table {table} routes the mesh over {}", link.name)))
 }
 
-/// The destination of a route in the main table, its prefix length, and the interfaces that it uses; no interface for a
-/// blackhole, unreachable or prohibit route. `None` for other routes.
-fn described(route: &RouteMessage) -> Option<(Ipv4Addr, u8, Vec<u32>)> {
+/// A route in the main table.
+#[derive(Debug, PartialEq, Eq)]
+struct MainRoute {
+    network: Ipv4Addr,
+    prefix: u8,
+    /// The indices of its interfaces. A blackhole, unreachable or prohibit route has none.
+    over: Vec<u32>,
+}
+
+/// Parses a route; `None` if it is local, for broadcasts, or in another table.
+fn described(route: &RouteMessage) -> Option<MainRoute> {
     let mut table = u32::from(route.header.table);
     let mut network = Ipv4Addr::UNSPECIFIED;
     let mut over = Vec::new();
@@ -91,16 +99,15 @@ fn described(route: &RouteMessage) -> Option<(Ipv4Addr, u8, Vec<u32>)> {
         route.header.kind,
         RouteType::Unicast | RouteType::BlackHole | RouteType::Unreachable | RouteType::Prohibit
     );
-    (leads && table == u32::from(RouteHeader::RT_TABLE_MAIN)).then_some((
-        network,
-        route.header.destination_prefix_length,
-        over,
-    ))
+    if !leads || table != u32::from(RouteHeader::RT_TABLE_MAIN) {
+        return None;
+    }
+    Some(MainRoute { network, prefix: route.header.destination_prefix_length, over })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Builder, described, holdings};
+    use super::{Builder, MainRoute, described, holdings};
     use netlink_packet_route::AddressFamily;
     use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
 
@@ -128,9 +135,14 @@ mod tests {
         let network = "10.42.7.0".parse().unwrap();
         let to = || RouteAttribute::Destination(RouteAddress::Inet(network));
         let over = RouteAttribute::Oif(3);
+
         let main = route(254, RouteType::Unicast, vec![to(), over.clone()]);
-        assert_eq!(described(&main), Some((network, 24, vec![3])));
-        assert_eq!(described(&route(254, RouteType::BlackHole, vec![to()])), Some((network, 24, vec![])));
+        assert_eq!(described(&main), Some(MainRoute { network, prefix: 24, over: vec![3] }));
+        assert_eq!(
+            described(&route(254, RouteType::BlackHole, vec![to()])),
+            Some(MainRoute { network, prefix: 24, over: vec![] })
+        );
+
         let large = vec![RouteAttribute::Table(1000), to(), over.clone()];
         for other in [
             route(255, RouteType::Local, vec![to(), over.clone()]),

@@ -137,12 +137,13 @@ impl Kernel {
 
 /// The number of bytes that the kernel gets for the operations, if the interface's name has three letters.
 pub fn weight(operations: &[Operation]) -> usize {
-    let message = |batch| {
-        let attributes = vec![WireguardAttribute::IfName("wg0".to_owned()), WireguardAttribute::Peers(batch)];
-        let payload = WireguardMessage { cmd: WireguardCmd::SetDevice, attributes };
-        NetlinkMessage::from(GenlMessage::from_payload(payload)).buffer_len()
-    };
-    batches(operations).into_iter().map(message).sum()
+    batches(operations).into_iter().map(message_bytes).sum()
+}
+
+fn message_bytes(batch: Vec<WireguardPeer>) -> usize {
+    let attributes = vec![WireguardAttribute::IfName("wg0".to_owned()), WireguardAttribute::Peers(batch)];
+    let payload = WireguardMessage { cmd: WireguardCmd::SetDevice, attributes };
+    NetlinkMessage::from(GenlMessage::from_payload(payload)).buffer_len()
 }
 
 /// Resolves WireGuard's generic netlink family id. This request loads the module.
@@ -200,6 +201,7 @@ fn batches(operations: &[Operation]) -> Vec<Vec<WireguardPeer>> {
     let mut all: Vec<Vec<WireguardPeer>> = Vec::new();
     let mut keys: Vec<WgKey> = Vec::new();
     let mut bytes = 0;
+
     for operation in operations {
         for piece in pieces(operation) {
             let size = piece.value_len() + 4;
@@ -268,18 +270,19 @@ fn peer(
 }
 
 fn allowed_ips(networks: &[(IpAddr, u8)]) -> Vec<WireguardAllowedIp> {
-    let one = |(address, prefix): &(IpAddr, u8)| {
-        let family = match address {
-            IpAddr::V4(_) => WireguardAddressFamily::Ipv4,
-            IpAddr::V6(_) => WireguardAddressFamily::Ipv6,
-        };
-        WireguardAllowedIp(vec![
-            WireguardAllowedIpAttr::Family(family),
-            WireguardAllowedIpAttr::IpAddr(*address),
-            WireguardAllowedIpAttr::Cidr(*prefix),
-        ])
+    networks.iter().map(allowed_ip).collect()
+}
+
+fn allowed_ip((address, prefix): &(IpAddr, u8)) -> WireguardAllowedIp {
+    let family = match address {
+        IpAddr::V4(_) => WireguardAddressFamily::Ipv4,
+        IpAddr::V6(_) => WireguardAddressFamily::Ipv6,
     };
-    networks.iter().map(one).collect()
+    WireguardAllowedIp(vec![
+        WireguardAllowedIpAttr::Family(family),
+        WireguardAllowedIpAttr::IpAddr(*address),
+        WireguardAllowedIpAttr::Cidr(*prefix),
+    ])
 }
 
 /// The state of the device from the answers to one request; `None` if it changed between two of them.
@@ -302,6 +305,7 @@ fn consistent_dump(answers: Vec<NetlinkMessage<GenlMessage<WireguardMessage>>>) 
 fn merge_dump(pieces: Vec<Vec<WireguardAttribute>>) -> Observed {
     let mut observed = Observed::default();
     let mut indices: BTreeMap<WgKey, usize> = BTreeMap::new();
+
     for attribute in pieces.into_iter().flatten() {
         match attribute {
             WireguardAttribute::PublicKey(key) => observed.public_key = Some(WgKey(key)),

@@ -33,6 +33,25 @@ pub struct Links {
     task: JoinHandle<()>,
 }
 
+/// An address of an interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AssignedAddress {
+    /// The index of the interface.
+    pub index: u32,
+    pub address: IpAddr,
+    pub prefix: u8,
+}
+
+impl AssignedAddress {
+    fn parse(message: &AddressMessage) -> Option<AssignedAddress> {
+        Some(AssignedAddress {
+            index: message.header.index,
+            address: local(message)?,
+            prefix: message.header.prefix_len,
+        })
+    }
+}
+
 /// An interface, as the kernel describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
@@ -229,11 +248,10 @@ impl Links {
         request.execute().try_collect().await.map_err(cause)
     }
 
-    /// All addresses of all interfaces: the index of the interface, the address, and its prefix length.
-    pub async fn every_address(&self) -> io::Result<Vec<(u32, IpAddr, u8)>> {
+    /// All addresses of all interfaces.
+    pub async fn every_address(&self) -> io::Result<Vec<AssignedAddress>> {
         let found: Vec<AddressMessage> = self.handle.address().get().execute().try_collect().await.map_err(cause)?;
-        let parse_link = |one: &AddressMessage| Some((one.header.index, local(one)?, one.header.prefix_len));
-        Ok(found.iter().filter_map(parse_link).collect())
+        Ok(found.iter().filter_map(AssignedAddress::parse).collect())
     }
 
     /// All IPv4 routes of all tables.
@@ -329,8 +347,11 @@ pub(super) fn static_route(
     via: Option<IpAddr>,
     metric: u32,
 ) -> io::Result<RouteMessage> {
-    let route = RouteMessageBuilder::<IpAddr>::new().priority(metric).output_interface(index);
-    let route = route.destination_prefix(network, prefix).map_err(io::Error::other)?;
+    let route = RouteMessageBuilder::<IpAddr>::new()
+        .priority(metric)
+        .output_interface(index)
+        .destination_prefix(network, prefix)
+        .map_err(io::Error::other)?;
     match via {
         Some(gateway) => Ok(route.gateway(gateway).map_err(io::Error::other)?.build()),
         None => Ok(route.scope(RouteScope::Link).build()),
@@ -378,6 +399,7 @@ pub(super) fn parse_link(message: &LinkMessage) -> Link {
         mac: None,
         carrier: message.header.flags.contains(LinkFlags::LowerUp),
     };
+
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::IfName(name) => link.name.clone_from(name),

@@ -38,7 +38,7 @@ pub use endpoint_probe::{EndpointProber, ProbeTarget};
 pub use error::Error;
 pub use host_routes::{diversion, held, holdings};
 pub use kernel::weight;
-pub use link::{Link, Links};
+pub use link::{AssignedAddress, Link, Links};
 pub use link_settings::Settings;
 pub use repair::repair;
 pub use up::{down, down_former, restore, up};
@@ -118,21 +118,17 @@ struct Configured {
 /// only what differs. A missing IPv6 address is not an error.
 async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured, Error> {
     let Settings { interface: name, address, prefix, .. } = settings;
-    let asked = |what: &str| {
-        let what = what.to_owned();
-        move |cause: io::Error| Error::refused(what, cause)
-    };
-
-    let link = links.find(name).await.map_err(asked("reading the link"))?.ok_or_else(|| Error::Absent(name.clone()))?;
+    let link =
+        links.find(name).await.map_err(refused_at("reading the link"))?.ok_or_else(|| Error::Absent(name.clone()))?;
     let index = link.index;
     let mut changed = Vec::new();
     if link.alias.as_deref() != Some(settings.mark().as_str()) {
-        links.set_alias(index, &settings.mark()).await.map_err(asked("marking the link"))?;
+        links.set_alias(index, &settings.mark()).await.map_err(refused_at("marking the link"))?;
         changed.push("its mark");
     }
 
     let set = links.set_address(index, *address, *prefix).await;
-    if set.map_err(asked(&format!("setting the address {address}/{prefix}")))? {
+    if set.map_err(refused_at(&format!("setting the address {address}/{prefix}")))? {
         changed.push("its address");
     }
 
@@ -140,14 +136,14 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         (Some(fixed), _) => fixed,
         (None, None) => link_settings::mtu(None),
         (None, Some(below)) => {
-            let below = links.find(below).await.map_err(asked("reading the link below"))?;
+            let below = links.find(below).await.map_err(refused_at("reading the link below"))?;
             link_settings::mtu(below.and_then(|below| below.mtu))
         }
     };
     let in_user_space = link.kind.as_deref() == Some("tun");
     let mtu = if in_user_space { mtu.min(link_settings::MAX_USERSPACE_MTU) } else { mtu };
     if link.mtu != Some(mtu) {
-        links.set_mtu(index, mtu).await.map_err(asked(&format!("setting the MTU {mtu}")))?;
+        links.set_mtu(index, mtu).await.map_err(refused_at(&format!("setting the MTU {mtu}")))?;
         changed.push("its MTU");
     }
 
@@ -155,7 +151,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         links.set_up(index).await.map_err(|cause| match cause.raw_os_error() {
             // A WireGuard interface binds its UDP port when it is brought up.
             Some(libc::EADDRINUSE) => Error::PortTaken(settings.port),
-            _ => asked("bringing the link up")(cause),
+            _ => refused_at("bringing the link up")(cause),
         })?;
         changed.push("that it is up");
     }
@@ -165,7 +161,9 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
     let lacks_ipv6 = match settings.ula {
         Some(ula) => match set_ula(links, &configured, ula).await {
             Ok(set) => {
-                changed.extend(set.then_some("its IPv6 address"));
+                if set {
+                    changed.push("its IPv6 address");
+                }
                 None
             }
             Err(cause) => Some(cause),
@@ -173,15 +171,20 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         None => None,
     };
 
-    let ula = settings.ula.filter(|_| lacks_ipv6.is_none());
+    let ula = if lacks_ipv6.is_none() { settings.ula } else { None };
     for (source, length) in [(Some(IpAddr::V4(*address)), *prefix), (ula.map(IpAddr::V6), ula::PREFIX_LENGTH)] {
         let Some(source) = source else { continue };
-        if links.restore_route(index, source, length).await.map_err(asked("setting the route of the mesh"))? {
+        if links.restore_route(index, source, length).await.map_err(refused_at("setting the route of the mesh"))? {
             changed.push("its route");
         }
     }
 
     Ok(Configured { index, changed, lacks_ipv6 })
+}
+
+/// Turns the cause of a failure into the error for the step `what`.
+fn refused_at(what: &str) -> impl FnOnce(io::Error) -> Error {
+    move |cause| Error::refused(what, cause)
 }
 
 /// Configures a new interface, and logs why it has no IPv6 address, if so. Returns the index of the interface.

@@ -55,7 +55,8 @@ fn parse(route: &RouteMessage, index: u32) -> Option<(IpAddr, u32)> {
             _ => {}
         }
     }
+
     let marks = [RouteAttribute::Oif(index), RouteAttribute::Priority(METRIC)];
     let is_ours = marks.iter().all(|mark| route.attributes.contains(mark));
-    to.zip(mtu).filter(|_| is_ours && route.header.table == RouteHeader::RT_TABLE_MAIN)
+    if is_ours && route.header.table == RouteHeader::RT_TABLE_MAIN { to.zip(mtu) } else { None }
 }

@@ -119,7 +119,7 @@ impl UdpSend for Sender {
 }
 
 impl Sender {
-    /// The source of these packets to one peer; `None` for that of the route.
+    /// The source of these packets to one peer; `None` if the route chooses it.
     fn source(&self, packets: &[(Packet, SocketAddr)]) -> Option<IpAddr> {
         let mut sources = self.sources.lock().ok()?;
         let now = Instant::now();

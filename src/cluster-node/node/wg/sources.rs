@@ -47,7 +47,7 @@ impl Sources {
         }
     }
 
-    /// Takes a packet that the library sends, also repeatedly. Returns its source; `None` for that of the route.
+    /// Takes a packet that the library sends, also repeatedly. Returns its source; `None` if the route chooses it.
     pub fn sending(&mut self, packet: &[u8], to: SocketAddr, now: Instant) -> Option<IpAddr> {
         match header(packet) {
             Some([INITIATION, sender, _]) => self.add_index(sender, now),

@@ -57,6 +57,7 @@ pub async fn apply(socket: &Path, operations: &[Operation]) -> io::Result<()> {
 /// Sets the private key, which must be clamped, and the port. `None` keeps the current one.
 pub async fn configure(socket: &Path, key: Option<&Zeroizing<[u8; 32]>>, port: Option<u16>) -> io::Result<()> {
     let mut request = Zeroizing::new("set=1\n".to_owned());
+    // A write to a string cannot fail.
     if let Some(key) = key {
         let _ = writeln!(request, "private_key={}", *Zeroizing::new(hex(&**key)));
     }
@@ -315,9 +316,14 @@ allowed_ip=fd12::4/128
     #[test]
     fn a_peer_made_anew_takes_two_requests() {
         let spec = PeerSpec { key: WgKey([1; 32]), endpoint: None, allowed: vec![], keepalive: 0, psk: Psk::none() };
+
         let made_anew = requests(&[Operation::Remove(spec.key), Operation::Add(spec)]);
+
         assert_eq!(made_anew.len(), 2);
-        assert!(made_anew.iter().all(|request| request.starts_with("set=1\n") && request.ends_with("\n\n")));
+        for request in &made_anew {
+            assert!(request.starts_with("set=1\n"), "{}", request.as_str());
+            assert!(request.ends_with("\n\n"), "{}", request.as_str());
+        }
     }
 
     #[test]
@@ -331,7 +337,9 @@ allowed_ip=fd12::4/128
                 Operation::Remove(WgKey(key))
             })
             .collect();
+
         let sizes: Vec<usize> = requests(&many).iter().map(|request| request.matches("remove=true").count()).collect();
+
         assert_eq!(sizes, [256, 256, 256, 256]);
     }
 

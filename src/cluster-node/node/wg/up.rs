@@ -82,8 +82,7 @@ async fn adopt(settings: &Settings, link: &Link) -> Result<(), Error> {
     if settings.marked(link) {
         return Ok(());
     }
-    let observed = kernel(settings).await?.dump().await;
-    let observed = observed.map_err(|cause| Error::refused("reading the device", cause))?;
+    let observed = kernel(settings).await?.dump().await.map_err(|cause| Error::refused("reading the device", cause))?;
     if observed.public_key == Some(settings.public_key()) {
         return Ok(());
     }

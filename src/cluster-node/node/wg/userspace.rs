@@ -164,7 +164,11 @@ impl ServedLink<'_> {
     /// Passes the MTU to the device, if it has changed.
     fn set_mtu(&self, mtu: Option<u32>) {
         if let Some(mtu) = mtu.and_then(|mtu| u16::try_from(mtu).ok()) {
-            self.mtu.send_if_modified(|known| std::mem::replace(known, mtu) != mtu);
+            self.mtu.send_if_modified(|known| {
+                let has_changed = *known != mtu;
+                *known = mtu;
+                has_changed
+            });
         }
     }
 
@@ -186,6 +190,7 @@ impl ServedLink<'_> {
                     return Err(Error::Refused("the link is gone".to_owned(), cause));
                 }
             }
+
             if !subscribed {
                 std::future::pending::<()>().await;
             }
