@@ -45,6 +45,7 @@ mod tests {
              alias pci:v00008086d00002922sv*sd*bc*sc*i* ahci\nalias pci:v*d*sv*sd*bc01sc06i01* any_ahci\n\
              alias usb:v0BDAp8153d[0-24]???dc* r8152\nalias platform:iTCO_wdt iTCO_wdt\nalias scsi:t-0x00* sd_mod\n",
         );
+
         for (alias, modules) in [
             ("mmc:block", &["mmc_block"][..]),
             ("mmc:blocks", &[]),

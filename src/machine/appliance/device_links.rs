@@ -47,7 +47,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Its names. That of a partition has `-partN` appended.
+    /// The names of the disk's links. A partition's link adds `-partN`.
     pub fn names(&self) -> Vec<String> {
         let model = self.model.as_deref().map(encode);
         let serial = self.serial.as_deref().map(encode);
@@ -61,21 +61,26 @@ impl Disk {
             _ => {
                 let naa = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa."));
                 let usb = self.usb.as_ref().map(|(usb, instance)| format!("{}-{instance}", usb.id()));
-                let main = self.ata_name().or_else(|| naa.filter(|_| usb.is_none()).map(|naa| format!("scsi-3{naa}")));
+                let main = match (self.ata_name(), naa) {
+                    (Some(ata), _) => Some(ata),
+                    (None, Some(naa)) if usb.is_none() => Some(format!("scsi-3{naa}")),
+                    (None, _) => None,
+                };
                 vec![main, usb, naa.map(|naa| format!("wwn-0x{naa}"))]
             }
         };
         names.into_iter().flatten().collect()
     }
 
-    /// ATA has two characters in each word, with the first one in the high byte.
     fn ata_name(&self) -> Option<String> {
-        let text = |range| {
-            let words = self.ata_page.get(IDENTIFY_OFFSET..)?.get(range)?;
-            let bytes = Vec::from_iter(<[u8]>::chunks(words, 2).flat_map(|word| word.iter().rev().copied()));
-            Some(encode(&String::from_utf8_lossy(&bytes))).filter(|text| !text.is_empty())
-        };
-        Some(format!("ata-{}_{}", text(ATA_MODEL)?, text(ATA_SERIAL)?))
+        Some(format!("ata-{}_{}", self.ata_text(ATA_MODEL)?, self.ata_text(ATA_SERIAL)?))
+    }
+
+    /// A text field of IDENTIFY DEVICE. ATA has two characters in each word, with the first one in the high byte.
+    fn ata_text(&self, range: std::ops::Range<usize>) -> Option<String> {
+        let words = self.ata_page.get(IDENTIFY_OFFSET..)?.get(range)?;
+        let bytes = Vec::from_iter(<[u8]>::chunks(words, 2).flat_map(|word| word.iter().rev().copied()));
+        Some(encode(&String::from_utf8_lossy(&bytes))).filter(|text| !text.is_empty())
     }
 }
 

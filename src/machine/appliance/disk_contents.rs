@@ -27,7 +27,7 @@ pub enum Contents {
 }
 
 impl Contents {
-    /// Judges by blkid's signature, and by the samples of a disk that has none. `disk` is `None` if it cannot be opened.
+    /// Decides by blkid's signature, or by the samples of a disk without one. `disk` is `None` if it cannot be opened.
     pub fn of(signature: Option<&str>, disk: Option<&Disk>, sample: impl FnOnce() -> Bytes) -> Contents {
         let own = disk.and_then(|disk| disk.table()?.own_contents());
         let has_node = disk.is_some_and(|disk| disk.is_bootable && disk.partition(DATA).is_some());

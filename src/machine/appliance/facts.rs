@@ -41,10 +41,11 @@ impl Facts {
 
     /// The disks whose ESP the boot loader may know by this GUID.
     pub fn disks_with_esp(&self, guid: Option<Guid>) -> Vec<&Disk> {
-        let matches = |disk: &&Disk| {
-            disk.partition(ESP).is_some_and(|esp| guid.is_some() && [Some(esp.guid), disk.grub_esp].contains(&guid))
-        };
-        self.disks.iter().filter(matches).collect()
+        let Some(guid) = guid else { return Vec::new() };
+        self.disks
+            .iter()
+            .filter(|disk| disk.partition(ESP).is_some_and(|esp| esp.guid == guid || disk.grub_esp == Some(guid)))
+            .collect()
     }
 
     /// The GUID of the data partition that a marker names.

@@ -4,16 +4,14 @@ use std::ops::Range;
 
 /// Used parts are rounded to blocks of this size, which keeps the writes large.
 const BLOCK_BYTES: u64 = 1 << 20;
-/// A larger allocation table is not read. That of the ESP has 512 KiB.
+/// A larger allocation table is not read. The ESP's table has 512 KiB.
 const MAX_TABLE_BYTES: u64 = 64 << 20;
 
 /// The byte ranges that have metadata or a part of a file; `None` if this is not FAT32. `read` gets an offset in the
 /// partition and a length.
 pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<Range<u64>>> {
     let boot_sector = read(0, 512)?;
-    let field = |offset: usize, length: usize| {
-        Some(boot_sector.get(offset..offset + length)?.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte)))
-    };
+    let field = |offset, length| little_endian(&boot_sector, offset, length);
 
     let sector_bytes = field(11, 2)?;
     let cluster_bytes = field(13, 1)? * sector_bytes;
@@ -40,6 +38,11 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
     Some(ranges)
 }
 
+/// The number in the `length` bytes at `offset`.
+pub(crate) fn little_endian(bytes: &[u8], offset: usize, length: usize) -> Option<u64> {
+    Some(bytes.get(offset..offset + length)?.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::used_ranges;
@@ -55,12 +58,15 @@ mod tests {
         start[36] = 8;
         let ranges = |start: &[u8]| used_ranges(|offset, length| Some(start[offset as usize..][..length].to_vec()));
         assert_eq!(ranges(&start), Some(vec![super::Range { start: 0, end: MIB }]));
+
         for cluster in [2, 251, 1000] {
             start[32 * 512 + cluster * 4] = 0xff;
         }
         assert_eq!(ranges(&start), Some(vec![0..MIB, 3 * MIB..4 * MIB]));
+
         start[32 * 512 + 252 * 4] = 0xff;
         assert_eq!(ranges(&start), Some(vec![0..2 * MIB, 3 * MIB..4 * MIB]));
+
         start[22] = 1;
         assert_eq!((ranges(&start), ranges(&[0; 512])), (None, None));
     }

@@ -42,23 +42,26 @@ pub fn decode(copy: Copy, sectors: u64, read: &impl Fn(u64, usize) -> Option<Vec
     let header = GPTHeader { partition_entry_lba: 0, ..header };
     let entries = header.read_partitions(&mut Cursor::new(array), SECTOR_BYTES).ok()?;
 
-    let partition = |entry: GPTPartitionEntry| Partition {
-        kind: Guid::from_disk(entry.partition_type_guid),
-        guid: Guid::from_disk(entry.unique_partition_guid),
-        start: entry.starting_lba,
-        end: entry.ending_lba.saturating_add(1),
-        attributes: entry.attribute_bits,
-        name: entry.partition_name.as_str().to_owned(),
-    };
     let used = (1..).zip(entries).filter(|(_, entry)| entry.is_used());
-    let partitions = used.map(|(number, entry)| (number, partition(entry))).collect();
+    let partitions = used.map(|(number, entry)| (number, decode_entry(&entry))).collect();
 
     let mbr = read(0, 512).unwrap_or_default();
     let is_active = MBR_STATUS_OFFSETS.iter().any(|offset| mbr.get(*offset) == Some(&MBR_ACTIVE));
     Some(Table { guid: Guid::from_disk(header.disk_guid), partitions, is_active })
 }
 
-/// The GUID of a partition as GRUB reads it: from the primary copy, without a look at the checksums.
+fn decode_entry(entry: &GPTPartitionEntry) -> Partition {
+    Partition {
+        kind: Guid::from_disk(entry.partition_type_guid),
+        guid: Guid::from_disk(entry.unique_partition_guid),
+        start: entry.starting_lba,
+        end: entry.ending_lba.saturating_add(1),
+        attributes: entry.attribute_bits,
+        name: entry.partition_name.as_str().to_owned(),
+    }
+}
+
+/// The GUID of a partition as GRUB reads it: from the primary copy, without verifying the checksums.
 pub fn unchecked_guid(number: u32, read: &impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Guid> {
     let header = read(SECTOR_BYTES, 512).filter(|header| header.starts_with(b"EFI PART"))?;
     let entries_sector = u64::from_le_bytes(*header.get(72..)?.first_chunk()?);
@@ -93,9 +96,10 @@ pub fn encode(copy: Copy, sectors: u64, table: &Table) -> base::Result<Vec<(u64,
         }
     }
 
-    match table.is_active {
-        true => GPT::write_bootable_protective_mbr_into(&mut disk, SECTOR_BYTES).map_err(invalid)?,
-        false => GPT::write_protective_mbr_into(&mut disk, SECTOR_BYTES).map_err(invalid)?,
+    if table.is_active {
+        GPT::write_bootable_protective_mbr_into(&mut disk, SECTOR_BYTES).map_err(invalid)?;
+    } else {
+        GPT::write_protective_mbr_into(&mut disk, SECTOR_BYTES).map_err(invalid)?;
     }
     gpt.write_into(&mut disk).map_err(invalid)?;
 

@@ -138,15 +138,7 @@ impl Agent {
 
     /// Reports the interfaces by name.
     pub fn interfaces(&mut self, result: base::Result<BTreeMap<String, Interface>>) {
-        let address = |(address, prefix): &(IpAddr, u32)| {
-            let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
-            json!({"ip-address": address.to_string(), "ip-address-type": family, "prefix": prefix})
-        };
-        let interface = |(name, Interface { mac, addresses }): (String, Interface)| {
-            let mac = format_mac(&mac.unwrap_or_default());
-            json!({"name": name, "hardware-address": mac, "ip-addresses": Value::from_iter(addresses.iter().map(address))})
-        };
-        self.answer(result.map(|interfaces| interfaces.into_iter().map(interface).collect()));
+        self.answer(result.map(|interfaces| interfaces.into_iter().map(interface_json).collect()));
     }
 
     /// Removes the first request from the input; `None` if it is not complete. Invalid JSON gives `Value::Null`, and is
@@ -250,6 +242,16 @@ impl Agent {
     }
 }
 
+fn interface_json((name, Interface { mac, addresses }): (String, Interface)) -> Value {
+    let mac = format_mac(&mac.unwrap_or_default());
+    json!({"name": name, "hardware-address": mac, "ip-addresses": Value::from_iter(addresses.iter().map(address_json))})
+}
+
+fn address_json((address, prefix): &(IpAddr, u32)) -> Value {
+    let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+    json!({"ip-address": address.to_string(), "ip-address-type": family, "prefix": prefix})
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Action, Agent, COMMANDS, Duration, FREEZE_TIMEOUT_SECONDS, Interface, MAX_REQUEST_BYTES};
@@ -320,12 +322,15 @@ mod tests {
     fn a_freeze_ends_by_itself_and_the_host_learns_of_it() {
         let agent = &mut Agent::default();
         assert_eq!(execute(agent, 5, "guest-fsfreeze-freeze"), "{\"return\":2}\n");
+
         // A second request must not prolong the freeze.
         assert!(execute(agent, 50, "guest-fsfreeze-freeze").contains("frozen already"));
         assert_eq!(execute(agent, 4 + FREEZE_TIMEOUT_SECONDS, "guest-fsfreeze-status"), "{\"return\":\"frozen\"}\n");
+
         assert_eq!(run(agent, 5 + FREEZE_TIMEOUT_SECONDS, b""), "EndFreeze");
         assert_eq!(execute(agent, 99, "guest-fsfreeze-status"), "{\"return\":\"thawed\"}\n");
         assert!(execute(agent, 99, "guest-fsfreeze-thaw").contains("has ended after 60 s"));
+
         execute(agent, 100, "guest-fsfreeze-freeze");
         assert_eq!(execute(agent, 101, "guest-fsfreeze-thaw"), "{\"return\":2}\n");
         assert_eq!(agent.deadline(), None);
@@ -337,10 +342,12 @@ mod tests {
         let mut with = |time: &str| {
             run(agent, 0, format!(r#"{{"execute": "guest-set-time", "arguments": {{"time": {time}}}}}"#).as_bytes())
         };
+
         assert_eq!(with("1800000000123456789"), "SetTime(Some(1800000000123))");
         for time in ["-1", "1.5", "null", "\"now\"", "1e30"] {
             assert!(with(time).contains("no number of nanoseconds"), "{time}");
         }
+
         assert_eq!(execute(agent, 0, "guest-set-time"), "SetTime(None)");
         execute(agent, 0, "guest-fsfreeze-freeze");
         assert!(execute(agent, 0, "guest-set-time").contains("thaw them first"));

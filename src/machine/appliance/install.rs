@@ -176,11 +176,10 @@ impl Install {
                 let own = facts.disk(source).and_then(Disk::table);
                 let table = self.table(facts, disk, own.ok_or_else(|| Refusal::SourceDamaged(source.clone()))?)?;
                 // Rewriting the marker could leave it empty, and the disk would then count as another's.
-                let mark = match is_resumed(facts, disk) {
-                    true => Vec::new(),
-                    false => {
-                        vec![Action::WriteMarker(Marker::Preparing, format!("{}\n", self.guids.data)), Action::Sync]
-                    }
+                let mark = if is_resumed(facts, disk) {
+                    Vec::new()
+                } else {
+                    vec![Action::WriteMarker(Marker::Preparing, format!("{}\n", self.guids.data)), Action::Sync]
                 };
                 Some((Phase::Mark(table), mark))
             }
@@ -224,7 +223,8 @@ impl Install {
 
         let mut table = own.with_guids(&self.guids);
         table.partitions.retain(|number, _| [ESP, CONFIG].contains(number) || *number == BIOS && own.bios().is_some());
-        let guid: Guid = facts.named_by(Marker::Preparing).filter(|_| is_resumed).unwrap_or(self.guids.data);
+        let resumed_guid: Option<Guid> = if is_resumed { facts.named_by(Marker::Preparing) } else { None };
+        let guid = resumed_guid.unwrap_or(self.guids.data);
 
         let start = table.data_start().ok_or_else(|| Refusal::SourceDamaged(request.source.clone()))?;
         let needed = request.data_bytes.saturating_mul(2).saturating_add(SPARE_BYTES);

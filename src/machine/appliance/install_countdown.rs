@@ -19,7 +19,7 @@ pub const WAITING_KEY: &str = "waits";
 /// What the install waits for.
 #[derive(Clone, Copy)]
 pub struct Readiness<'a> {
-    /// The node.yaml in force.
+    /// The applied node.yaml.
     pub file: &'a NodeYaml,
     /// Whether a change of it or of cluster.yaml is on trial, which the reboot would roll back.
     pub is_on_trial: bool,
@@ -63,7 +63,7 @@ pub enum Countdown {
 }
 
 impl Countdown {
-    /// The state at `now`. An interruption makes the countdown begin anew.
+    /// The state at `now`. An interruption restarts the countdown.
     pub fn next(self, now: Time, is_ready: bool) -> Countdown {
         match self {
             _ if !is_ready => Countdown::Waiting,

@@ -1,5 +1,5 @@
 //! Decides whether a boot performs `install:` of node.yaml, and chooses the disk. One file serves several PCs, so it
-//! names no disk, and a doubt ends in a refusal.
+//! names no disk, and an ambiguous choice is refused.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -22,15 +22,19 @@ pub enum Attachment {
 }
 
 impl Attachment {
-    /// Judges by the path in sysfs of the disk or of its NVMe controller, and by the disk's attributes `removable` and
+    /// Decides by the path in sysfs of the disk or of its NVMe controller, and by the disk's attributes `removable` and
     /// `device/type`.
     pub fn of(device_path: &str, is_removable: bool, kind: Option<&str>) -> Attachment {
         let passes = |start: &str| device_path.split('/').any(|part| part.starts_with(start));
-        match () {
-            () if passes("usb") => Attachment::Usb,
-            // An iSCSI disk is below its session.
-            () if is_removable || kind == Some("SD") || passes("session") || passes("virtual") => Attachment::Other,
-            () => Attachment::Internal,
+        // An iSCSI disk is below its session.
+        let is_remote = passes("session") || passes("virtual");
+
+        if passes("usb") {
+            Attachment::Usb
+        } else if is_removable || kind == Some("SD") || is_remote {
+            Attachment::Other
+        } else {
+            Attachment::Internal
         }
     }
 }
@@ -56,18 +60,23 @@ impl Boot<'_> {
     /// # Errors
     /// The cause and the remedy, if the owner would expect an install.
     pub fn installs(self, permission: Permission) -> Result<bool, &'static str> {
-        match () {
-            // The same file must not make a machine on an internal disk take its second one.
-            () if self.own_disk != Some(Attachment::Usb) => Ok(false),
-            // The mistake may be in `disks` or in the login, and the owner may have replaced the file in force.
-            () if self.has_config_fault => Err("the configuration has a fault; correct it, and reboot"),
-            // A PC with two disks would otherwise erase the second one at the boot after the first has died.
-            () if self.was_refused(permission) => {
-                Err("it was refused at an earlier boot; use 'node-agent install', or change or remove the key")
-            }
-            () if self.is_trial => Err("this is the trial boot of a new image; reboot when the trial has passed"),
-            () => Ok(true),
+        // The same file must not make a machine on an internal disk take its second one.
+        if self.own_disk != Some(Attachment::Usb) {
+            return Ok(false);
         }
+
+        // The mistake may be in `disks` or in the login, and the owner may have replaced the applied file.
+        if self.has_config_fault {
+            return Err("the configuration has a fault; correct it, and reboot");
+        }
+        // A PC with two disks would otherwise erase the second one at the boot after the first has died.
+        if self.was_refused(permission) {
+            return Err("it was refused at an earlier boot; use 'node-agent install', or change or remove the key");
+        }
+        if self.is_trial {
+            return Err("this is the trial boot of a new image; reboot when the trial has passed");
+        }
+        Ok(true)
     }
 
     /// A record of 0.3.0 names no machine, and holds for all.
@@ -328,7 +337,9 @@ mod tests {
 
             // The owner changes the setting, and boots again.
             if let Some(obstacle) = expected {
-                assert!(obstacle.to_string().contains("AHCI") && !obstacle.lasts(false) && obstacle.lasts(true));
+                assert!(obstacle.to_string().contains("AHCI"), "{obstacle}");
+                assert!(!obstacle.lasts(false), "{obstacle}");
+                assert!(obstacle.lasts(true), "{obstacle}");
                 assert_eq!(choose(&[], &devices), Err(obstacle));
             }
         }

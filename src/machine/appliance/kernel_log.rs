@@ -129,8 +129,11 @@ mod tests {
         let mut filter = Filter::new(0, Time::ZERO);
         let passed = (0..10_000).filter_map(|at| feed(&mut filter, &format!("6,{at},{at},-;chatter\n"))).count();
         assert_eq!(passed, 300);
+
         let error = feed(&mut filter, "3,10000,10000,-;I/O error\n").unwrap();
-        assert!(error.starts_with("9700 messages") && error.ends_with("] I/O error\n"), "{error}");
+        assert!(error.starts_with("9700 messages"), "{error}");
+        assert!(error.ends_with("] I/O error\n"), "{error}");
+
         assert!(feed(&mut filter, "6,10001,2100000,-;later\n").is_some());
         assert!(feed(&mut filter, "6,10002,2100001,-;too soon\n").is_none());
     }

@@ -48,7 +48,10 @@ impl Guid {
     /// Parses the usual text, in either case.
     pub fn parse(text: &str) -> Option<Guid> {
         let digits = text.trim().replace('-', "");
-        u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32).map(Guid)
+        if digits.len() != 32 {
+            return None;
+        }
+        u128::from_str_radix(&digits, 16).ok().map(Guid)
     }
 
     /// Whether every disk that is written from `clusteros.img` has this GUID, until its first boot.

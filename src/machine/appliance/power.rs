@@ -156,7 +156,10 @@ mod tests {
     #[test]
     fn only_a_press_of_the_power_key_counts() {
         assert!(has_power_key("10000000000000 0\n"));
-        assert!(!has_power_key("10000000000000\n") && !has_power_key("4000 0 0\n") && !has_power_key(""));
+        for keys in ["10000000000000\n", "4000 0 0\n", ""] {
+            assert!(!has_power_key(keys), "{keys:?}");
+        }
+
         let event = |kind: u16, code: u16, value: i32| {
             [&[7; INPUT_EVENT_BYTES - 8][..], &kind.to_ne_bytes(), &code.to_ne_bytes(), &value.to_ne_bytes()].concat()
         };

@@ -59,8 +59,13 @@ mod tests {
         let text = leaving(&first_server()).unwrap();
         let old = NodeYaml::parse(&first_server());
         let new = NodeYaml::parse(text.as_bytes());
-        assert!(!text.contains(KEY) && new.mistakes.is_empty() && !new.config.is_k3s_enabled(), "{text}");
-        assert!(new.login == old.login && new.network == old.network && new.firewall == old.firewall, "{text}");
+
+        assert!(!text.contains(KEY), "{text}");
+        assert!(new.mistakes.is_empty(), "{text}");
+        assert!(!new.config.is_k3s_enabled(), "{text}");
+        assert!(new.login == old.login, "{text}");
+        assert!(new.network == old.network, "{text}");
+        assert!(new.firewall == old.firewall, "{text}");
     }
 
     #[test]
@@ -69,9 +74,12 @@ mod tests {
             "cluster: {{auth_key: {OTHER_KEY}}}\ndiscovery: {{bootstrap_peers: ['192.0.2.2:7946']}}\n\
              k3s: {{server: {{cluster-cidr: 10.50.0.0/16}}}}"
         );
+
         let new = NodeYaml::parse(rejoining(&first_server(), invitation.as_bytes()).unwrap().as_bytes()).config;
+
         let invited = NodeYaml::parse(invitation.as_bytes()).config;
-        assert!(new.gossip_key() == invited.gossip_key() && new.k3s == invited.k3s);
+        assert!(new.gossip_key() == invited.gossip_key(), "the key differs from that in {invitation}");
+        assert!(new.k3s == invited.k3s, "k3s differs from that in {invitation}");
         assert_eq!((new.k3s_role(), new.discovery.bootstrap), (Ok(Some(Role::Server)), None));
         assert_eq!(new.discovery.bootstrap_peers, ["192.0.2.2:7946"]);
         assert_eq!(new.discovery.node_name.as_deref(), Some("007"));

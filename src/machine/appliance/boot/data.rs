@@ -26,6 +26,7 @@ impl Boot {
             let advice = "slide its switch; if it has none, it is worn out: copy it to a new one";
             return self.run_from_memory(disk, format!("{name} is read-only: {advice}"));
         }
+
         match &disk.gpt {
             // The kernel has then found no partitions.
             Some((table, Copy::Backup)) => {
@@ -160,11 +161,7 @@ impl Boot {
 
     /// Gives the data partition the space of a disk that has grown.
     fn grow(&mut self, disk: &Disk) -> Step<Outcome> {
-        let grown = disk.table().and_then(|table| {
-            let data = table.get(DATA)?;
-            let gain = table.data_limit(disk.sectors)?.saturating_sub(data.end);
-            table.with_data(disk.sectors, data.guid, DATA_NAME).filter(|_| gain > MIN_GROWTH_SECTORS)
-        });
+        let grown = disk.table().and_then(|table| grown_table(table, disk.sectors));
         match grown.and_then(|table| write_table(disk, &table).ok()) {
             Some(writes) => {
                 let news = Action::Announce("the disk has more space than before: the data takes it".to_owned());
@@ -176,4 +173,11 @@ impl Boot {
             None => self.step(DataPhase::Mount, vec![Action::Mount(disk.partition_path(DATA))]),
         }
     }
+}
+
+/// The table in which the data partition fills a disk of `sectors`; `None` if it would gain too little.
+fn grown_table(table: &Table, sectors: u64) -> Option<Table> {
+    let data = table.get(DATA)?;
+    let gain = table.data_limit(sectors)?.saturating_sub(data.end);
+    if gain > MIN_GROWTH_SECTORS { table.with_data(sectors, data.guid, DATA_NAME) } else { None }
 }

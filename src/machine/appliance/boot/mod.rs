@@ -100,9 +100,10 @@ impl Boot {
             [] => "unable to find the disk that this machine has booted from: plug it into another port".to_owned(),
             twins => {
                 let names: Vec<_> = twins.iter().map(|disk| disk.path.display().to_string()).collect();
-                let advice = match self.loader.esp.is_some_and(Guid::is_of_image) {
-                    true => "are new disks from clusteros.img: take one out for the first boot",
-                    false => "are copies of one disk: take one out, and write it anew from clusteros.img",
+                let advice = if self.loader.esp.is_some_and(Guid::is_of_image) {
+                    "are new disks from clusteros.img: take one out for the first boot"
+                } else {
+                    "are copies of one disk: take one out, and write it anew from clusteros.img"
                 };
                 format!("{} {advice}", names.join(" and "))
             }

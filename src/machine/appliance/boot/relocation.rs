@@ -172,8 +172,12 @@ impl Boot {
             Ok(stick) => stick,
             Err(end) => return end,
         };
-        let sector = stick.partition(ESP).zip(target.partition(ESP));
-        let sector = sector.map(|(from, to)| Range { from: from.offset(), to: to.offset(), bytes: SECTOR_BYTES });
+
+        let sector = stick.partition(ESP).zip(target.partition(ESP)).map(|(from, to)| Range {
+            from: from.offset(),
+            to: to.offset(),
+            bytes: SECTOR_BYTES,
+        });
         let copy = Action::CopyRanges(stick.path.clone(), target.path.clone(), sector.into_iter().collect());
         self.relocate(
             RelocationPhase::MakeBootable(target.path.clone()),

@@ -109,9 +109,10 @@ impl Section {
             // Two columns take any character, so each row makes progress.
             let (head, tail) = split_at_column(rest, self.columns.saturating_sub(width(&prefix)).max(2));
             let is_in_word = !tail.is_empty() && !tail.starts_with(' ');
-            let end = head.rfind(' ').filter(|_| is_in_word).unwrap_or(head.len());
+            let end = if is_in_word { head.rfind(' ').unwrap_or(head.len()) } else { head.len() };
             let (head, tail) = rest.split_at_checked(end).unwrap_or((rest, ""));
             self.lines.push(Line { text: format!("{prefix}{head}").trim_end().to_owned(), style });
+
             prefix = " ".repeat(indent);
             rest = tail.trim_start();
             if rest.is_empty() {

@@ -134,12 +134,16 @@ impl Facts {
     fn verdict(&self) -> Verdict {
         let has_failed_unit = self.units.iter().any(Unit::has_failed);
         let is_retrying = self.units.iter().any(|unit| unit.state == UnitState::Backoff);
-        match self.passes_check {
-            _ if self.waits_for.is_some() && !has_failed_unit => Verdict::Starting,
-            true if has_failed_unit || is_retrying || !self.warnings.is_empty() => Verdict::NeedsAttention,
-            true => Verdict::Healthy,
-            false if self.errors.is_empty() && !has_failed_unit && self.uptime < STARTUP_END => Verdict::Starting,
-            false => Verdict::Unhealthy,
+
+        if self.waits_for.is_some() && !has_failed_unit {
+            Verdict::Starting
+        } else if self.passes_check {
+            let needs_attention = has_failed_unit || is_retrying || !self.warnings.is_empty();
+            if needs_attention { Verdict::NeedsAttention } else { Verdict::Healthy }
+        } else if self.errors.is_empty() && !has_failed_unit && self.uptime < STARTUP_END {
+            Verdict::Starting
+        } else {
+            Verdict::Unhealthy
         }
     }
 
@@ -183,7 +187,9 @@ impl Facts {
             let sections = vec![self.machine(size), peers, self.units(size), self.advice(size)];
             Page::new(title.clone(), sections, keys.clone(), size)
         };
-        Some(page(self.peer_table(size))).filter(Page::is_complete).unwrap_or_else(|| page(self.peer_groups(size)))
+
+        let with_table = page(self.peer_table(size));
+        if with_table.is_complete() { with_table } else { page(self.peer_groups(size)) }
     }
 
     /// The addresses, the login and the details.
@@ -236,11 +242,7 @@ impl Facts {
     /// A row for each peer.
     fn peer_table(&self, size: Option<Size>) -> Section {
         let (mut section, peers) = self.peer_heading(size);
-        let row = |peer: &&Peer| {
-            let address = peer.address.map_or_else(|| "-".to_owned(), |address| address.to_string());
-            [printable(&peer.name), address, printable(peer.version.as_deref().unwrap_or("-")), peer.state.to_owned()]
-        };
-        let rows: Vec<[String; 4]> = peers.iter().map(row).collect();
+        let rows: Vec<[String; 4]> = peers.iter().copied().map(peer_row).collect();
         for (row, peer) in aligned(&rows, "  ").iter().zip(peers) {
             let why = peer.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
             section.add_item(peer_colour(peer.is_connected), &format!("{}{why}", row.trim_end()));
@@ -318,4 +320,10 @@ pub fn shutdown_page(name: &str, size: Size) -> Page {
 
 fn peer_colour(is_connected: bool) -> Colour {
     if is_connected { Colour::Plain } else { Colour::Yellow }
+}
+
+/// The cells of a peer's row: name, address, version and state.
+fn peer_row(peer: &Peer) -> [String; 4] {
+    let address = peer.address.map_or_else(|| "-".to_owned(), |address| address.to_string());
+    [printable(&peer.name), address, printable(peer.version.as_deref().unwrap_or("-")), peer.state.to_owned()]
 }

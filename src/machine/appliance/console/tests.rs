@@ -85,6 +85,7 @@ fn pages_are_as_recorded() {
         passes_check: false,
         ..healthy()
     };
+
     assert_golden("console/healthy.txt", &vga(&healthy()));
     assert_golden("console/thirty-peers.txt", &vga(&Facts { peers: thirty, ..healthy() }));
     assert_golden("console/starting.txt", &vga(&starting));
@@ -118,6 +119,7 @@ fn an_install_replaces_the_health() {
 fn the_first_line_has_the_colour_of_the_health() {
     let failed = vec![unit("web", UnitState::Failed, "exit 1")];
     let down = Facts { passes_check: false, ..healthy() };
+
     for (facts, start) in [
         (healthy(), "\x1b[30;42mnode-131f63 is healthy  "),
         (Facts { units: failed.clone(), ..healthy() }, "\x1b[30;43mnode-131f63 is healthy, with warnings"),
@@ -143,11 +145,15 @@ fn any_page_fits_any_screen_and_has_no_foreign_escape_sequence() {
     let mut odd = Facts { name: hostile.clone(), errors: vec![hostile.clone(), String::new()], ..troubled() };
     odd.peers = Some(vec![Peer { name: hostile.clone(), version: Some(hostile.clone()), ..lost(1) }]);
     odd.addresses.push(address(&hostile, "10.0.0.1", 8));
+
     for facts in [healthy(), troubled(), odd] {
         for (columns, rows) in [(80, 25), (100, 37), (240, 67), (40, 10), (5, 3), (1, 1)] {
             let text = facts.page(Some(Size { columns, rows })).plain();
-            assert!(text.lines().count() <= rows && text.lines().all(|line| width(line) <= columns), "{text}");
-            assert!(!text.contains('\x1b') && (columns < 40 || text.contains(" healthy")), "{text}");
+
+            assert!(text.lines().count() <= rows, "{text}");
+            assert!(text.lines().all(|line| width(line) <= columns), "{text}");
+            assert!(!text.contains('\x1b'), "{text}");
+            assert!(columns < 40 || text.contains(" healthy"), "{text}");
         }
     }
 }
@@ -178,6 +184,7 @@ fn the_passing_of_time_is_no_news() {
         passes_check: false,
         ..healthy()
     };
+
     assert_eq!(at(10, UnitState::Backoff).news(), at(40, UnitState::Starting).news());
     assert_ne!(at(10, UnitState::Backoff).news(), at(10, UnitState::Failed).news());
     assert_ne!(healthy().news(), Facts { peers: Some(vec![peer(1)]), ..healthy() }.news());

@@ -52,11 +52,14 @@ mod tests {
             examine(size, |offset, length| {
                 assert!(offset + length as u64 <= size);
                 let mut bytes = vec![0; length];
-                at.checked_sub(offset).and_then(|index| bytes.get_mut(index as usize)).into_iter().for_each(|b| *b = 1);
+                if let Some(byte) = at.checked_sub(offset).and_then(|index| bytes.get_mut(index as usize)) {
+                    *byte = 1;
+                }
                 Some(bytes)
             })
         };
         let size = 4 << 40;
+
         assert_eq!([with_byte(size, size), with_byte(MIB + 512, size)], [Bytes::Zeros; 2]);
         assert_eq!(with_byte(size, 1080), Bytes::Data);
         for at in [4096, 8 * MIB - 1, 128 * MIB + 56, 129 * MIB + 56, size / 2, size - 1] {

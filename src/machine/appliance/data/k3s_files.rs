@@ -27,11 +27,6 @@ const IMAGE_ENDINGS: [&str; 9] =
 pub fn destination(path: &str) -> Result<Option<String>, Finding> {
     let lower = path.to_ascii_lowercase();
     let has_ending = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(ending));
-    let unused = |remedy: &str| {
-        let key = key_of(format!("{path} on-the-partition-config-is-not-used"));
-        let message = printable(&format!("{path} on the partition config is not used; {remedy}"));
-        Err(Finding::from_message(Severity::Warning, Kind::K3sFiles, key, message))
-    };
 
     let (top, _) = lower.split_once('/').unwrap_or((&lower, ""));
     let (_, rest) = path.split_once('/').unwrap_or_default();
@@ -39,18 +34,24 @@ pub fn destination(path: &str) -> Result<Option<String>, Finding> {
         // macOS writes `._NAME` beside each file.
         _ if path.split('/').any(|name| name.starts_with('.')) => Ok(None),
         (REGISTRIES, "") => Ok(Some(format!("{REGISTRY_DIRECTORY}/{REGISTRIES}"))),
-        (_, "") if top.starts_with("registries") => unused("name it registries.yaml"),
+        (_, "") if top.starts_with("registries") => Err(unused_file(path, "name it registries.yaml")),
         (_, "") => Ok(None),
         ("certs", _) => Ok(Some(format!("{REGISTRY_DIRECTORY}/certs/{rest}"))),
         ("manifests", _) if has_ending(&MANIFEST_ENDINGS) => Ok(Some(format!("{MANIFEST_DIRECTORY}/{rest}"))),
-        ("manifests", _) => unused("the name of a manifest ends in .yaml, .yml or .json"),
-        ("images", _) if rest.contains('/') => unused("move it to images"),
+        ("manifests", _) => Err(unused_file(path, "the name of a manifest ends in .yaml, .yml or .json")),
+        ("images", _) if rest.contains('/') => Err(unused_file(path, "move it to images")),
         ("images", _) if has_ending(&IMAGE_ENDINGS) => {
             Ok(Some(format!("{IMAGE_DIRECTORY}/{IMAGE_PREFIX}{}", rest.to_ascii_lowercase())))
         }
-        ("images", _) => unused("the name of an archive ends in .tar, .tar.gz or .tar.zst"),
+        ("images", _) => Err(unused_file(path, "the name of an archive ends in .tar, .tar.gz or .tar.zst")),
         _ => Ok(None),
     }
+}
+
+fn unused_file(path: &str, remedy: &str) -> Finding {
+    let key = key_of(format!("{path} on-the-partition-config-is-not-used"));
+    let message = printable(&format!("{path} on the partition config is not used; {remedy}"));
+    Finding::from_message(Severity::Warning, Kind::K3sFiles, key, message)
 }
 
 /// The problem of a `registries.yaml` that is no YAML. It quotes nothing, since the file has passwords.
@@ -83,9 +84,11 @@ mod tests {
         ] {
             assert!(destination(path).unwrap().unwrap().ends_with(end), "{path}");
         }
+
         for path in ["node.yaml", "units.d/a.toml", "manifests/._a.yaml", "._registries.yaml", "images"] {
             assert_eq!(destination(path), Ok(None), "{path}");
         }
+
         for path in ["registries.yaml.txt", "registries.yml", "manifests/a.yaml.txt", "images/a.zip", "images/a/b.tar"]
         {
             assert!(destination(path).unwrap_err().to_string().starts_with(path), "{path}");
@@ -97,7 +100,9 @@ mod tests {
         for good in ["", "# none\n", "\u{feff}mirrors:\r\n  \"*\":\r\n"] {
             assert_eq!(registries_mistake(good.as_bytes()), None, "{good}");
         }
+
         let text = registries_mistake(b"configs:\n  a:\n    password: hunter2: x\n").unwrap().to_string();
-        assert!(text.contains("line 3") && !text.contains("hunter2"), "{text}");
+        assert!(text.contains("line 3"), "{text}");
+        assert!(!text.contains("hunter2"), "{text}");
     }
 }

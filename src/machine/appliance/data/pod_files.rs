@@ -6,7 +6,7 @@ use base::mounts::{self, Mount};
 use base::text::printable;
 use findings::{Finding, Kind, Severity, key_of};
 
-/// The machine, k3s or a CNI plugin writes these anew at each boot.
+/// The machine, k3s or a CNI plugin rewrites these at each boot.
 const REWRITTEN: [&str; 9] = [
     "/etc/cluster-os",
     "/etc/cni",
@@ -22,14 +22,19 @@ const REWRITTEN: [&str; 9] = [
 /// The machine's paths in memory that a container has mounted writable. `/run` and `/dev` are expected to be lost. All
 /// of `/` or `/etc` is mounted to inspect the host, and the host's own files would count as the pod's.
 pub fn volumes_in_memory(host: &[Mount], container: &[Mount]) -> Vec<String> {
-    let memory = ["/", "/tmp"].into_iter().filter_map(|path| mounts::covering(host, path));
-    let memory: Vec<&Mount> = memory.filter(|mount| matches!(mount.fstype.as_str(), "rootfs" | "tmpfs")).collect();
-    let on_host = |mount: &Mount| {
-        let own = memory.iter().find(|own| own.device == mount.device)?;
-        let path = format!("{}{}", own.point.trim_end_matches('/'), mount.root.trim_end_matches('/'));
-        Some(path).filter(|path| !matches!(path.as_str(), "" | "/etc"))
-    };
-    container.iter().filter(|mount| !mount.read_only()).filter_map(on_host).collect()
+    let memory: Vec<&Mount> = ["/", "/tmp"]
+        .into_iter()
+        .filter_map(|path| mounts::covering(host, path))
+        .filter(|mount| matches!(mount.fstype.as_str(), "rootfs" | "tmpfs"))
+        .collect();
+    container.iter().filter(|mount| !mount.read_only()).filter_map(|mount| path_on_host(&memory, mount)).collect()
+}
+
+/// The host's path of a container's mount, if that is on one of the file systems `memory`.
+fn path_on_host(memory: &[&Mount], mount: &Mount) -> Option<String> {
+    let own = memory.iter().find(|own| own.device == mount.device)?;
+    let path = format!("{}{}", own.point.trim_end_matches('/'), mount.root.trim_end_matches('/'));
+    Some(path).filter(|path| !matches!(path.as_str(), "" | "/etc"))
 }
 
 /// Whether a file that is not the image's would be missed after a reboot.
@@ -65,7 +70,9 @@ mod tests {
              7 1 0:2 / /host rw - rootfs rootfs rw\n8 1 0:2 /etc /host-etc rw - rootfs rootfs rw\n\
              9 1 0:51 / /empty rw - tmpfs tmpfs rw\n",
         );
+
         assert_eq!(volumes_in_memory(&host, &container), ["/storage/db", "/tmp/cache"]);
-        assert!(is_lost("/etc/app/db".as_ref()) && !is_lost("/etc/cni/net.d/10.conf".as_ref()));
+        assert!(is_lost("/etc/app/db".as_ref()));
+        assert!(!is_lost("/etc/cni/net.d/10.conf".as_ref()));
     }
 }

@@ -70,15 +70,18 @@ impl Applied {
         settings.extend(seed.settings.iter().map(|(setting, value)| (*setting, digest_of(value))));
         // A node.yaml that was missing for a boot is not new when it returns.
         let file = seed.file.as_deref().map(digest).or_else(|| self.file.clone());
-        let network = match seed.invalid.contains(&Setting::Network) {
-            true => self.network.clone(),
-            false => Some(seed.network.keys.digests()).filter(|digests| !digests.is_empty()),
+        let network = if seed.invalid.contains(&Setting::Network) {
+            self.network.clone()
+        } else {
+            Some(seed.network.keys.digests()).filter(|digests| !digests.is_empty())
         };
+
         // After a rollback, 0.1.0c must find the digest of its own translation.
         if network.is_some() && network == self.network {
             settings.remove(&Setting::Network);
             settings.extend(self.settings.get(&Setting::Network).map(|digest| (Setting::Network, digest.clone())));
         }
+
         Applied { file, settings, keys: seed.keys.clone(), network, unusable: seed.unusable.clone() }
     }
 }

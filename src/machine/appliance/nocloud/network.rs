@@ -74,7 +74,9 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
     }
     if links.iter().all(Link::is_unnumbered) {
         ignored.push(("the lack of DHCP".to_owned(), "no interface would have an IPv4 or a static address; give one"));
-        links.iter_mut().for_each(|link| link.has_dhcp4 = true);
+        for link in &mut links {
+            link.has_dhcp4 = true;
+        }
     }
 
     // The first interface gets the keys for which node.yaml names none.
@@ -108,8 +110,12 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
         }
     }
 
-    section.extend((!named.is_empty()).then(|| ("links".to_owned(), named.into())));
-    section.extend((!dns.is_empty()).then(|| ("dns".to_owned(), dns.into())));
+    if !named.is_empty() {
+        section.insert("links".to_owned(), named.into());
+    }
+    if !dns.is_empty() {
+        section.insert("dns".to_owned(), dns.into());
+    }
     aliases.extend(first.map(|first| (TOP.to_owned(), first)));
     Ok(Some(Translation { section: section.into(), aliases }))
 }
@@ -183,13 +189,13 @@ fn others(map: &Value, known: &[&str]) -> impl Iterator<Item = Ignored> + use<> 
 /// The address below `key`, with the netmask or the prefix length beside it.
 fn with_prefix(map: &Value, key: &str) -> Option<String> {
     let address = field(map, key)?;
-    match field(map, "netmask").or_else(|| field(map, "prefix")).filter(|_| !address.contains('/')) {
-        Some(mask) => {
-            let length = mask.parse::<std::net::Ipv6Addr>().map(|mask| mask.to_bits().leading_ones().to_string());
-            Some(format!("{address}/{}", length.unwrap_or(mask)))
-        }
-        None => Some(address),
+    if address.contains('/') {
+        return Some(address);
     }
+
+    let Some(mask) = field(map, "netmask").or_else(|| field(map, "prefix")) else { return Some(address) };
+    let length = mask.parse::<std::net::Ipv6Addr>().map(|mask| mask.to_bits().leading_ones().to_string());
+    Some(format!("{address}/{}", length.unwrap_or(mask)))
 }
 
 fn version_1(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invalid> {
@@ -269,7 +275,9 @@ fn version_2(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invali
             ignored.extend(others(route, &["to", "via", "on_link"]));
         }
         let on_link = items(entry, "routes").iter().filter(|route| is_on(route, "on-link"));
-        on_link.filter_map(|route| field(route, "via")).for_each(|router| link.add_on_link(router));
+        for router in on_link.filter_map(|route| field(route, "via")) {
+            link.add_on_link(router);
+        }
 
         ignored.extend(entry.get("nameservers").into_iter().flat_map(|servers| others(servers, &["addresses"])));
         let servers = entry.get("nameservers").map(|servers| items(servers, "addresses")).unwrap_or_default();

@@ -26,29 +26,38 @@ impl Keys {
         let links = map(top.remove("links").as_ref()).into_iter();
         let links =
             links.map(|(name, keys)| (if name.contains(':') { name.to_lowercase() } else { name }, map(Some(&keys))));
+
         let mut all: BTreeMap<_, _> = links.chain([(TOP.to_owned(), top)]).collect();
-        all.values_mut().for_each(|keys| keys.retain(|_, value| !value.is_null()));
+        for keys in all.values_mut() {
+            keys.retain(|_, value| !value.is_null());
+        }
         Keys(all)
     }
 
     pub fn section(&self) -> Value {
         let mut links = self.0.clone();
         let mut top = links.remove(TOP).unwrap_or_default();
-        top.extend((!links.is_empty()).then(|| ("links".to_owned(), json!(links))));
+        if !links.is_empty() {
+            top.insert("links".to_owned(), json!(links));
+        }
         top.into()
     }
 
     /// The digests of the keys that `network-config` can set.
     pub fn digests(&self) -> Digests {
         let mut digests = Digests::new();
-        for (link, key, value) in self.all().filter(|(_, key, _)| LINK_KEYS.contains(key) || *key == "dns") {
+        for Entry { link, key, value } in
+            self.all().filter(|entry| LINK_KEYS.contains(&entry.key) || entry.key == "dns")
+        {
             digests.entry(link.to_owned()).or_default().insert(key.to_owned(), digest_of(value));
         }
         digests
     }
 
-    fn all(&self) -> impl Iterator<Item = (&str, &str, &Value)> {
-        self.0.iter().flat_map(|(link, keys)| keys.iter().map(move |(key, value)| (link.as_str(), key.as_str(), value)))
+    fn all(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.0.iter().flat_map(|(link, keys)| {
+            keys.iter().map(move |(key, value)| Entry { link: link.as_str(), key: key.as_str(), value })
+        })
     }
 
     fn get(&self, link: &str, key: &str) -> Option<&Value> {
@@ -71,6 +80,13 @@ impl Keys {
     fn is_valid(&self) -> bool {
         NodeYaml::parse(json!({"network": self.section()}).to_string().as_bytes()).mistakes_in(Part::Network).is_empty()
     }
+}
+
+/// One key of one interface.
+struct Entry<'a> {
+    link: &'a str,
+    key: &'a str,
+    value: &'a Value,
 }
 
 /// What a volume says about the network.
@@ -96,7 +112,9 @@ impl Offer {
                 continue;
             }
             for key in LINK_KEYS.into_iter().chain((alias != TOP).then_some("dns")) {
-                aligned.take(alias, key).iter().for_each(|value| aligned.set(link, key, value));
+                if let Some(value) = aligned.take(alias, key) {
+                    aligned.set(link, key, &value);
+                }
             }
             aligned.prune(alias);
         }
@@ -115,24 +133,29 @@ impl Offer {
     /// The keys that lose against the other file of the volume, each with the cause and the remedy.
     pub fn conflicts(&self) -> Vec<(String, &'static str)> {
         let file = self.aligned(&self.file);
-        let conflict = |(link, key, value): (&str, &str, &Value)| match file.get(link, key) {
-            Some(own) if own == value || json!([own]) == *value => None,
-            _ if self.is_overridden(link, key, value) => {
-                Some((format!("{} in network-config", path(link, key)), "user-data overrides it; remove one"))
-            }
-            own => {
-                own.map(|_| (format!("{} in vendor-data", path(link, key)), "network-config overrides it; remove one"))
-            }
-        };
-        self.keys.all().filter_map(conflict).collect()
+        self.keys.all().filter_map(|entry| self.conflict(&file, entry)).collect()
+    }
+
+    /// The conflict between an entry of `network-config` and the same key in `file`, if their values differ.
+    fn conflict(&self, file: &Keys, Entry { link, key, value }: Entry<'_>) -> Option<(String, &'static str)> {
+        let own = file.get(link, key);
+        if own.is_some_and(|own| own == value || json!([own]) == *value) {
+            None
+        } else if self.is_overridden(link, key, value) {
+            Some((format!("{} in network-config", path(link, key)), "user-data overrides it; remove one"))
+        } else if own.is_some() {
+            Some((format!("{} in vendor-data", path(link, key)), "network-config overrides it; remove one"))
+        } else {
+            None
+        }
     }
 
     /// Applies what has changed since `before`. Also returns the keys of `current` that had to go, because the result
     /// would be invalid with them.
     pub fn merge(&self, current: &Keys, before: &Digests) -> (Keys, Vec<String>) {
         let mut merged = self.aligned(&self.without_withdrawn(current, before));
-        let offered = || self.keys.all().filter(|(link, key, value)| !self.is_overridden(link, key, value));
-        for (link, key, value) in offered() {
+        let offered = self.keys.all().filter(|entry| !self.is_overridden(entry.link, entry.key, entry.value));
+        for Entry { link, key, value } in offered {
             if before.get(link).and_then(|keys| keys.get(key)) != Some(&digest_of(value)) {
                 merged.set(link, key, value);
             }
@@ -141,15 +164,16 @@ impl Offer {
             return (merged, Vec::new());
         }
 
-        // An invalid section would cost every address. So it is built anew from the volume, with each key that fits.
+        // An invalid section would cost every address. So it is rebuilt from the volume, with each key that fits.
         let mut valid = self.keys.clone();
         let mut dropped = Vec::new();
-        for (link, key, value) in merged.all() {
+        for Entry { link, key, value } in merged.all() {
             let mut extended = valid.clone();
             extended.set(link, key, value);
-            match extended.is_valid() {
-                true => valid = extended,
-                false => dropped.push(path(link, key)),
+            if extended.is_valid() {
+                valid = extended;
+            } else {
+                dropped.push(path(link, key));
             }
         }
         (valid, dropped)
@@ -163,7 +187,9 @@ impl Offer {
             for (key, digest) in keys.iter().filter(|(key, _)| self.keys.get(link, key).is_none()) {
                 if kept.get(link, key).map(digest_of).as_ref() == Some(digest) {
                     kept.take(link, key);
-                    file.get(link, key).iter().for_each(|value| kept.set(link, key, value));
+                    if let Some(value) = file.get(link, key) {
+                        kept.set(link, key, value);
+                    }
                 }
             }
 
@@ -172,7 +198,7 @@ impl Offer {
             }
 
             // The interface has left the volume, so the keys of the volume's node.yaml return to their own place.
-            for (place, key, value) in self.file.all().filter(|(_, key, _)| LINK_KEYS.contains(key)) {
+            for Entry { link: place, key, value } in self.file.all().filter(|entry| LINK_KEYS.contains(&entry.key)) {
                 if kept.get(link, key).is_none_or(|own| own == value)
                     && kept.get(place, key).is_none()
                     && !self.is_settled(place, current)

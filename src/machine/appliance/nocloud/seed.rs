@@ -57,7 +57,7 @@ pub struct Seed {
     /// The settings that stay as they are, mostly because the volume has them with a mistake.
     pub(super) invalid: BTreeSet<Setting>,
     pub(super) network: Offer,
-    /// Those of `user-data` and `meta-data` that cannot be used.
+    /// Which of the files `user-data` and `meta-data` cannot be used.
     pub(super) unusable: BTreeSet<String>,
     /// Valid SSH keys.
     pub(super) keys: Vec<String>,
@@ -81,11 +81,13 @@ impl<'a> Data<'a> {
         if OTHER_FORMATS.iter().any(|format| start.starts_with(format)) {
             base::bail!("it is a script, an archive or a template; write a node.yaml or #cloud-config");
         }
+
         let tree = parse(bytes)?;
         // Some tools put that line before any user data.
         if tree.is_null() || start.starts_with(b"#cloud-config") && tree.get("cluster").is_none() {
             return Ok(Data::CloudConfig(tree));
         }
+
         let file = NodeYaml::parse(bytes);
         match (file.is_bootable(), tree.get("cluster")) {
             (true, _) => Ok(Data::Node(bytes, tree)),
@@ -144,7 +146,9 @@ impl Seed {
     }
 
     fn usable<T>(&mut self, name: &str, content: base::Result<T>) -> Option<T> {
-        self.unusable.extend(content.is_err().then(|| name.to_owned()));
+        if content.is_err() {
+            self.unusable.insert(name.to_owned());
+        }
         content.map_err(|cause| self.ignore(name, cause)).ok()
     }
 
@@ -210,12 +214,21 @@ impl Seed {
     /// Adds the keys in a text, a list or a map of these.
     fn add_keys(&mut self, keys: &Value) {
         match keys {
-            Value::Array(keys) => keys.iter().for_each(|key| self.add_keys(key)),
-            // In a list, YAML takes a key with a colon in its comment for a map.
-            Value::Object(keys) => keys.iter().for_each(|(name, key)| match name.contains(' ') {
-                true => self.add_keys(&name.as_str().into()),
-                false => self.add_keys(key),
-            }),
+            Value::Array(keys) => {
+                for key in keys {
+                    self.add_keys(key);
+                }
+            }
+            Value::Object(keys) => {
+                for (name, key) in keys {
+                    // In a list, YAML takes a key with a colon in its comment for a map.
+                    if name.contains(' ') {
+                        self.add_keys(&name.as_str().into());
+                    } else {
+                        self.add_keys(key);
+                    }
+                }
+            }
             _ => {
                 for line in text(keys).unwrap_or_default().lines() {
                     match validate(&json!({"login": {"ssh_authorized_keys": line}})) {
@@ -274,14 +287,23 @@ impl Seed {
 
         // The default user of a cloud image may do all that root may.
         self.add_keys_of(config);
-        field(config, "password").iter().for_each(|hash| self.set_password(hash));
-        items(config, "user").iter().for_each(|user| self.read_user(user, true));
-        items(config, "users").iter().for_each(|user| self.read_user(user, false));
+        if let Some(hash) = field(config, "password") {
+            self.set_password(&hash);
+        }
+        for user in items(config, "user") {
+            self.read_user(user, true);
+        }
+        for user in items(config, "users") {
+            self.read_user(user, false);
+        }
 
         let passwords = config.get("chpasswd").unwrap_or(&Value::Null);
         let lines: Vec<String> = items(passwords, "list").iter().filter_map(text).collect();
-        let listed = lines.iter().flat_map(|lines| lines.lines()).filter_map(|line| line.trim().split_once(':'));
-        let listed = listed.map(|(name, hash)| (name.to_owned(), hash.to_owned()));
+        let listed = lines
+            .iter()
+            .flat_map(|lines| lines.lines())
+            .filter_map(|line| line.trim().split_once(':'))
+            .map(|(name, hash)| (name.to_owned(), hash.to_owned()));
         let users =
             items(passwords, "users").iter().filter_map(|user| field(user, "name").zip(field(user, "password")));
         for (name, hash) in listed.chain(users) {
@@ -311,9 +333,10 @@ impl Seed {
         let may_be_root = name.is_none() || is_default || has_sudo || is_admin;
 
         if let Some(name) = name {
-            let why = match may_be_root {
-                true => "this machine has no user but root, who gets the logins; log in as root, and name root there",
-                false => "this machine has no user but root; name root to give these keys a login",
+            let why = if may_be_root {
+                "this machine has no user but root, who gets the logins; log in as root, and name root there"
+            } else {
+                "this machine has no user but root; name root to give these keys a login"
             };
             self.ignore(&format!("the user {name}"), why);
         }

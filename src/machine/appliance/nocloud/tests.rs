@@ -88,10 +88,13 @@ fn proxmox_gives_name_logins_and_addresses_and_vendor_data_the_key() {
     let user_data = proxmox("007", "me@laptop", &format!("password: {HASH}\n"));
     for (vendor_data, has_key) in [("", false), (&format!("{CLUSTER}discovery: {{node_name: all}}"), true)] {
         let mut machine = Machine::new(TEMPLATE);
+
         let file = machine.boot([&user_data, "instance-id: 12ab\n", PROXMOX_NETWORK, vendor_data]);
+
         assert_eq!((machine.ignored.as_str(), file.missing_key().is_none()), ("", has_key));
         assert_eq!((file.config.discovery.node_name.as_deref(), comments(&file)), (Some("007"), vec!["me@laptop"]));
         assert_eq!(file.login.password_hash.as_deref().unwrap(), HASH);
+
         let links =
             "'bc:24:11:00:00:01': {address: [192.168.1.10/24, 'fd00::10/64'], gateway: [192.168.1.1, 'fd00::1']}";
         // A whole node.yaml replaces the template, which names a time server.
@@ -169,6 +172,7 @@ fn a_node_of_k3s_keeps_its_name_when_the_volume_has_none_any_more() {
         let mut machine = Machine::new(CLUSTER);
         machine.boot([&proxmox("old", "me", ""), "", "", first]);
         machine.has_run_k3s = true;
+
         for _ in 0..2 {
             let file = machine.boot(["#cloud-config", "", "", later]);
             assert_eq!(file.config.discovery.node_name.as_deref(), Some(name), "{later}");
@@ -205,7 +209,9 @@ fn only_a_user_that_may_become_root_gets_its_login() {
          - {{name: bob, sudo: 'ALL=(ALL) /bin/ls', groups: users, ssh_authorized_keys: [{KEY} bob]}}\nruncmd:\n- echo\n"
     );
     let mut machine = Machine::new(TEMPLATE);
+
     let file = machine.boot([&user_data, "seedfrom: http://192.0.2.1/", "", ""]);
+
     assert_eq!((comments(&file), file.login.password_hash.is_some()), (vec!["root", "with", "cloud", "ann"], false));
     let ignored: Vec<_> = machine.ignored.lines().map(|line| line.split_once(" is ignored: ").unwrap().0).collect();
     assert_eq!(
@@ -274,7 +280,8 @@ fn both_versions_of_network_config_are_read() {
         let mut machine = Machine::new(CLUSTER);
         assert_eq!(machine.boot(["", "", &config, ""]).network, network(expected), "{config}");
         let said = machine.ignored;
-        assert!(said.starts_with(ignored) && said.is_empty() == ignored.is_empty(), "{config}: {said}");
+        assert!(said.starts_with(ignored), "{config}: {said}");
+        assert_eq!(said.is_empty(), ignored.is_empty(), "{config}: {said}");
     }
 }
 
@@ -291,7 +298,8 @@ fn unusable_user_data_costs_no_other_file_and_takes_nothing_back() {
         let mut machine = Machine::new(TEMPLATE);
         for name in ["one", "two"] {
             let file = machine.boot([user_data, &format!("local-hostname: {name}"), PROXMOX_NETWORK, CLUSTER]);
-            assert!(file.missing_key().is_none() && file.network.links.len() == 2);
+            assert!(file.missing_key().is_none(), "{}", machine.text);
+            assert_eq!(file.network.links.len(), 2);
             assert_eq!(file.config.discovery.node_name.as_deref(), Some(name));
             assert!(machine.ignored.starts_with(&format!("user-data is ignored: it {cause}")), "{}", machine.ignored);
         }
@@ -312,13 +320,17 @@ fn unusable_user_data_costs_no_other_file_and_takes_nothing_back() {
 #[test]
 fn a_machine_with_an_owner_trusts_only_its_hypervisor() {
     assert!(is_unclaimed(Some(TEMPLATE.as_bytes()), false));
-    assert!(!is_unclaimed(Some(TEMPLATE.as_bytes()), true) && !is_unclaimed(None, false));
+    assert!(!is_unclaimed(Some(TEMPLATE.as_bytes()), true));
+    assert!(!is_unclaimed(None, false));
+
     for own in [CLUSTER, &format!("login: {{ssh_authorized_keys: {KEY}}}"), &CLUSTER.replace("  ", "\t"), "clustr: {}"]
     {
         assert!(!is_unclaimed(Some(own.as_bytes()), false), "{own}");
     }
+
     let disk = Attachment { is_virtual: true, is_usb: false, is_optical: false, bytes: 4 << 20 };
-    assert!(disk.is_of_hypervisor() && Attachment { is_optical: true, bytes: 1 << 30, ..disk }.is_of_hypervisor());
+    assert!(disk.is_of_hypervisor());
+    assert!(Attachment { is_optical: true, bytes: 1 << 30, ..disk }.is_of_hypervisor());
     assert!(!Attachment { is_virtual: false, is_optical: true, ..disk }.is_of_hypervisor());
     assert!(!Attachment { is_usb: true, ..disk }.is_of_hypervisor());
     assert!(!Attachment { bytes: 1 << 30, ..disk }.is_of_hypervisor());
@@ -328,17 +340,22 @@ fn a_machine_with_an_owner_trusts_only_its_hypervisor() {
 fn the_label_is_found_in_either_case_and_place() {
     let format = |parts: &[(usize, &[u8])]| {
         let mut device = vec![0; 64 << 10];
-        parts.iter().for_each(|(at, bytes)| device[*at..at + bytes.len()].copy_from_slice(bytes));
+        for (at, bytes) in parts {
+            device[*at..at + bytes.len()].copy_from_slice(bytes);
+        }
         recognise(|offset, length| Some(device.get(offset as usize..)?.get(..length)?.to_vec()))
     };
+
     let iso = |label: &'static [u8]| format(&[(32768, b"\x01CD001"), (32808, label)]);
     assert_eq!(
         [iso(b"cidata  "), iso(b"CIDATA"), iso(b"cidata2")],
         [Some(Format::Iso9660), Some(Format::Iso9660), None]
     );
+
     // Both have sectors of 512 bytes, clusters of one sector, one reserved sector, and two tables of one sector.
     let geometry: (usize, &[u8]) = (11, &[0, 2, 1, 1, 0, 2]);
     assert_eq!(format(&[geometry, (22, &[1]), (43, b"cidata     FAT12")]), Some(Format::Fat));
+
     let fat32 =
         |entry: &'static [u8]| format(&[geometry, (36, &[1]), (44, &[3]), (71, b"NO NAME    FAT32"), (2048, entry)]);
     assert_eq!([fat32(b"CIDATA     \x08"), fat32(b"CIDATA     \x20"), format(&[])], [Some(Format::Fat), None, None]);
@@ -367,9 +384,11 @@ fn the_network_is_merged_key_by_key() {
             let mut machine = Machine::new(stored);
             assert_eq!(machine.boot([user, "", &one_card(1, 1), vendor]).network, with_card(1, 1, more));
             assert_eq!(machine.ignored, "");
+
             // The route's next hop is not in the new network.
             assert_eq!(machine.boot([user, "", &one_card(1, 2), vendor]).network, with_card(1, 2, "mtu: 9000"));
             assert!(machine.ignored.starts_with("routes of bc:24:11:00:00:01 in node.yaml is ignored"));
+
             if stored == TEMPLATE {
                 assert_eq!(machine.boot([user, "", &one_card(2, 1), vendor]).network, with_card(2, 1, more));
                 assert_eq!(machine.boot([user, "", "", vendor]).network, NodeYaml::parse(own.as_bytes()).network);
@@ -398,6 +417,7 @@ fn a_record_without_the_keys_of_the_network_still_counts() {
         record.as_object_mut().unwrap().remove("network").unwrap();
         machine.applied = serde_json::from_value(record).unwrap();
         machine.text = machine.text.replace("10.1.0.7", edit);
+
         let links = machine.boot(["", "", &later.to_lowercase(), ""]).network.links;
         assert_eq!((links.len(), links[0].addresses[0].0.to_string().as_str()), (1, expected));
     }
@@ -411,14 +431,17 @@ fn an_upgrade_alone_does_not_change_the_network() {
         let mut machine = Machine::new(&text);
         machine.applied = serde_json::from_value(serde_json::json!({"settings": settings})).unwrap();
         let files = Files { user_data: b"", meta_data: b"", network_config: config.as_bytes(), vendor_data: b"" };
+
         let mut seed = Seed::read(files);
         machine.applied.inherit_network(&mut seed);
         assert_eq!(seed.ignored.len(), 1);
+
         for _ in 0..2 {
             machine.boot(["", "", &config, ""]);
             assert_eq!(machine.text, text);
             assert_eq!(serde_json::to_value(&machine.applied).unwrap()["settings"], settings);
         }
+
         assert_eq!(machine.boot(["", "", &one_card(1, 2), ""]).network, with_card(1, 2, ""));
     }
 }

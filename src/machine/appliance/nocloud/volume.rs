@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use crate::fat::little_endian;
 use config::NodeYaml;
 
 const LABEL: &[u8] = b"cidata";
@@ -21,23 +22,23 @@ pub enum Format {
 /// The format of a device with the label `cidata` in any case; `None` for all others. `read` gets an offset and a
 /// length.
 pub fn recognise(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Format> {
-    let is_ours = |label: &[u8]| {
-        let name = label.split(|byte| *byte == 0).next().unwrap_or_default();
-        name.trim_ascii_end().eq_ignore_ascii_case(LABEL)
-    };
-    if fat_labels(&read).is_some_and(|labels| labels.iter().any(|label| is_ours(label))) {
+    if fat_labels(&read).is_some_and(|labels| labels.iter().any(|label| is_cidata(label))) {
         return Some(Format::Fat);
     }
+
     let descriptor = read(ISO_DESCRIPTOR_OFFSET, 72)?;
-    (descriptor.starts_with(b"\x01CD001") && is_ours(descriptor.get(40..)?)).then_some(Format::Iso9660)
+    (descriptor.starts_with(b"\x01CD001") && is_cidata(descriptor.get(40..)?)).then_some(Format::Iso9660)
+}
+
+fn is_cidata(label: &[u8]) -> bool {
+    let name = label.split(|byte| *byte == 0).next().unwrap_or_default();
+    name.trim_ascii_end().eq_ignore_ascii_case(LABEL)
 }
 
 /// The labels in the boot sector and in the root directory. Windows writes only the second.
 fn fat_labels(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
     let sector = read(0, 512)?;
-    let number = |offset: usize, length: usize| {
-        Some(sector.get(offset..offset + length)?.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte)))
-    };
+    let number = |offset, length| little_endian(&sector, offset, length);
 
     // FAT32 has the length of its table at offset 36, and its root directory in a cluster. Clusters count from 2.
     let (label, table_sectors, root_sector) = match number(22, 2)? {
@@ -92,7 +93,9 @@ pub fn choose(
     has_had_key: bool,
 ) -> Vec<(Volume, Result<(), &'static str>)> {
     volumes.sort_by_key(|volume| (!volume.attachment.is_of_hypervisor(), volume.device.clone()));
-    let judge = |(index, volume): (usize, Volume)| {
+
+    let mut verdicts = Vec::new();
+    for (index, volume) in volumes.into_iter().enumerate() {
         let verdict = if !volume.attachment.is_of_hypervisor() && !is_unclaimed(own, has_had_key) {
             Err("this machine is configured already; remove it, and use 'node-agent config apply'")
         } else if index > 0 {
@@ -100,9 +103,9 @@ pub fn choose(
         } else {
             Ok(())
         };
-        (volume, verdict)
-    };
-    volumes.into_iter().enumerate().map(judge).collect()
+        verdicts.push((volume, verdict));
+    }
+    verdicts
 }
 
 /// Whether a machine has no owner yet. `own` is its node.yaml, if that can be read. `has_had_key` says that it has a

@@ -47,7 +47,10 @@ impl Answer {
         let [_mode, state, _address, _stratum, _poll, reach, _age, offset, ..] = *fields.as_slice() else {
             return None;
         };
-        (reach != "0").then_some(Answer { is_selected: state == "*", offset_secs: offset.parse().ok()? })
+        if reach == "0" {
+            return None;
+        }
+        Some(Answer { is_selected: state == "*", offset_secs: offset.parse().ok()? })
     }
 
     fn agrees(&self) -> bool {
@@ -94,11 +97,13 @@ impl Attempts {
             self.restart_delay = MIN_RESTART_DELAY;
             return false;
         }
+
         if self.progress == Progress::Synchronized {
             self.progress = Progress::Starting;
         } else if age >= Some(START_PERIOD) {
             self.progress = if answers.is_empty() { Progress::Silent } else { Progress::Undecided };
         }
+
         let is_due = age.is_none_or(|age| age >= self.restart_delay && !answers.iter().any(Answer::agrees));
         if is_due {
             self.started = Some(now);

@@ -56,6 +56,7 @@ pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison)
     } else {
         None
     };
+
     let source = source.map(|text| Finding::from_message(Severity::Warning, Kind::Clock, "server", text));
     comparison.finding().into_iter().chain(source).collect()
 }
@@ -81,6 +82,7 @@ mod tests {
         let ahead = comparison(&[(3600, Source::Hardware)]);
         let outvoted = [(3600, Source::Hardware), (0, Source::Hardware)];
         let mut follower = Follower::default();
+
         assert_eq!(follower.decide(&ahead, Time::from_secs(0)), (None, BUSY_INTERVAL));
         assert_eq!(follower.decide(&comparison(&outvoted), Time::from_secs(10)).0, None);
         assert_eq!(follower.decide(&ahead, Time::from_secs(20)).0, None);
@@ -90,6 +92,7 @@ mod tests {
             None,
             "another time"
         );
+
         let (step, _) = follower.decide(&comparison(&[(7201, Source::Hardware)]), Time::from_secs(40));
         assert_eq!(step.map(|step| step.offset_ms), Some(7_201_000));
         assert_eq!(follower.decide(&comparison(&[(1, Source::Hardware)]), Time::from_secs(50)), (None, IDLE_INTERVAL));
@@ -103,6 +106,7 @@ mod tests {
             problems.iter().map(|problem| problem.text.split([';', ',']).next().unwrap().to_owned()).collect()
         };
         let servers = ["10.99.0.254".to_owned()];
+
         assert_eq!(texts(&[], Progress::Starting, &[(0, Source::Hardware)]), ["no time server is known"]);
         assert_eq!(texts(&[], Progress::Starting, &[(0, Source::Server)]), [""; 0]);
         assert_eq!(texts(&servers, Progress::Starting, &[]), [""; 0]);
