@@ -23,6 +23,7 @@ pub fn update() {
 
     // A render node gives no access to a screen. systemd's default for it is the same.
     for node in entries(Path::new("/dev/dri")).filter(|node| name_of(node).starts_with("renderD")) {
+        // The next uevent tries again.
         drop(fs::set_permissions(node, Permissions::from_mode(0o666)));
     }
 }
@@ -35,7 +36,9 @@ fn converge(directory: &Path, wanted: &Links) {
     }
 
     drop(fs::create_dir_all(directory));
-    wanted.iter().for_each(|(name, device)| drop(symlink(target(device), directory.join(name))));
+    for (name, device) in wanted {
+        drop(symlink(target(device), directory.join(name)));
+    }
 }
 
 fn name_of(path: &Path) -> String {
@@ -63,13 +66,15 @@ fn usb_of(device: &Path) -> Option<Usb> {
 }
 
 fn serial_ports() -> Links {
-    let link = |port: PathBuf| {
-        let device = fs::canonicalize(port.join("device")).ok()?;
-        let interface = inherited(&device, "bInterfaceNumber")?;
-        let number = attribute(&device, "port_number");
-        Some((usb_of(&device)?.serial_port(&interface, number.as_deref()), name_of(&port)))
-    };
-    entries(Path::new("/sys/class/tty")).filter_map(link).collect()
+    entries(Path::new("/sys/class/tty")).filter_map(serial_link).collect()
+}
+
+/// The name of the link for a serial port on USB, and the name of its device.
+fn serial_link(port: PathBuf) -> Option<(String, String)> {
+    let device = fs::canonicalize(port.join("device")).ok()?;
+    let interface = inherited(&device, "bInterfaceNumber")?;
+    let number = attribute(&device, "port_number");
+    Some((usb_of(&device)?.serial_port(&interface, number.as_deref()), name_of(&port)))
 }
 
 fn disks() -> Links {

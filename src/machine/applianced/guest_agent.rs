@@ -37,10 +37,17 @@ const MAX_UNSENT_BYTES: usize = 1 << 20;
 /// Links the agent's port, if the machine has one. The unit runs only if the link exists.
 pub fn link_port() {
     let is_ours = |port: &Path| fs::read_to_string(port.join("name")).is_ok_and(|name| name.trim_end() == PORT_NAME);
-    if let Some(port) = entries(Path::new("/sys/class/virtio-ports")).find(|port| is_ours(port)) {
-        let device = Path::new("/dev").join(port.file_name().unwrap_or_default());
-        drop(fs::create_dir_all(PORTS));
-        drop(std::os::unix::fs::symlink(device, Path::new(PORTS).join(PORT_NAME)));
+    let Some(port) = entries(Path::new("/sys/class/virtio-ports")).find(|port| is_ours(port)) else { return };
+    let device = Path::new("/dev").join(port.file_name().unwrap_or_default());
+    let link = Path::new(PORTS).join(PORT_NAME);
+
+    // If the directory is missing, the link fails, too.
+    drop(fs::create_dir_all(PORTS));
+    // An attempt to boot that has crashed may have made the link.
+    if let Err(error) = std::os::unix::fs::symlink(device, &link)
+        && error.kind() != ErrorKind::AlreadyExists
+    {
+        warn!("unable to link {}: {}; the guest agent does not run", link.display(), reason(&error));
     }
 }
 
@@ -142,8 +149,9 @@ fn perform(paths: &Paths, action: Action, agent: &mut Agent, output: &mut Vec<u8
 }
 
 fn set_time(paths: &Paths, time: Option<UnixTime>) -> base::Result<()> {
-    let to = time.or_else(|| clocks::hardware_time(paths));
-    let to = to.ok_or("unable to read the hardware clock; pass the argument 'time'")?;
+    let to = time
+        .or_else(|| clocks::hardware_time(paths))
+        .ok_or("unable to read the hardware clock; pass the argument 'time'")?;
     clocks::set(paths, to, "the hypervisor", Source::Hardware)
 }
 
@@ -160,6 +168,7 @@ fn file_systems() -> io::Result<Vec<String>> {
 fn freeze() -> base::Result<usize> {
     let points = file_systems().map_err(|error| format!("unable to list the mounts: {}", reason(&error)))?;
     let mut count = 0;
+
     for point in points.iter().rev() {
         let error = match File::open(point).and_then(|root| Ok(freeze_file_system(root.as_fd())?)) {
             Ok(()) => {
@@ -168,6 +177,7 @@ fn freeze() -> base::Result<usize> {
             }
             Err(error) => error,
         };
+
         // FAT cannot be frozen, another program may have frozen a volume, and a pod's volume may be gone by now.
         if !matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EBUSY | libc::ENOENT)) {
             thaw();
@@ -188,11 +198,6 @@ fn thaw() -> usize {
 }
 
 fn interfaces() -> base::Result<BTreeMap<String, Interface>> {
-    let ip = |address: SockaddrStorage| {
-        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
-    };
-
     let mut interfaces = BTreeMap::<String, Interface>::new();
     for entry in nix::ifaddrs::getifaddrs().map_err(|errno| format!("unable to list addresses: {}", errno.desc()))? {
         if entry.interface_name == node::underlay::VIRTUAL_IP_LABEL {
@@ -200,11 +205,16 @@ fn interfaces() -> base::Result<BTreeMap<String, Interface>> {
         }
         let interface = interfaces.entry(entry.interface_name).or_default();
         interface.mac = interface.mac.or_else(|| entry.address?.as_link_addr()?.addr());
-        let prefix = entry.netmask.and_then(ip).map(|mask| match mask {
+        let prefix = entry.netmask.and_then(ip_of).map(|mask| match mask {
             IpAddr::V4(mask) => mask.to_bits().count_ones(),
             IpAddr::V6(mask) => mask.to_bits().count_ones(),
         });
-        interface.addresses.extend(entry.address.and_then(ip).zip(prefix));
+        interface.addresses.extend(entry.address.and_then(ip_of).zip(prefix));
     }
     Ok(interfaces)
+}
+
+fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
 }

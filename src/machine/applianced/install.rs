@@ -63,6 +63,7 @@ pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
     // The messages of a unit would reach only its log.
     if std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal() {
         let problem = Finding::from_message(Severity::Warning, Kind::Install, "unable-to-install", text.clone());
+        // If this fails, the log still has the text.
         drop(appliance_status::update(paths, |status| {
             if !status.problems.contains(&problem) {
                 status.problems.push(problem);
@@ -76,7 +77,9 @@ pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
 fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), Refusal> {
     let disks = own_disks(paths)?;
     let Some(typed) = typed else {
-        pci::devices().iter().filter_map(PciDevice::obstacle).for_each(|obstacle| warn!("{obstacle}"));
+        for obstacle in pci::devices().iter().filter_map(PciDevice::obstacle) {
+            warn!("{obstacle}");
+        }
         return print_text(&list(&disks)).map_err(|failure| failure.text.into());
     };
     if was_installed(paths) {
@@ -101,7 +104,10 @@ fn own_disks(paths: &Paths) -> Result<Disks, Refusal> {
 /// removed, and a unit that installs must not take another disk then.
 pub(crate) fn was_installed(paths: &Paths) -> bool {
     let installed = Path::new("/var").join(storage::INSTALLED);
-    let Some(disks) = own_disks(paths).ok().filter(|_| installed.exists()) else { return false };
+    let Ok(disks) = own_disks(paths) else { return false };
+    if !installed.exists() {
+        return false;
+    }
 
     let own = disks.node.display();
     let installed = installed.display();
@@ -215,11 +221,14 @@ fn signature(disk: &Path) -> Option<String> {
     if output.as_ref().is_some_and(|output| output.status.code() == Some(NOTHING_FOUND) && output.stderr.is_empty()) {
         return None;
     }
+
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    let kind = |line: &'_ str| {
-        line.strip_prefix("TYPE=").or(line.starts_with("PTTYPE=").then_some(PARTITIONS)).map(str::to_owned)
-    };
-    Some(text.lines().find_map(kind).unwrap_or_else(|| "unknown".to_owned()))
+    Some(text.lines().find_map(signature_in).unwrap_or_else(|| "unknown".to_owned()))
+}
+
+/// The signature that a line of blkid's output names.
+fn signature_in(line: &str) -> Option<String> {
+    line.strip_prefix("TYPE=").or(line.starts_with("PTTYPE=").then_some(PARTITIONS)).map(str::to_owned)
 }
 
 fn size(name: &str) -> String {
@@ -239,16 +248,18 @@ pub(crate) fn describe(name: &str) -> String {
 
 /// The table of this machine's disks.
 fn list(own: &Disks) -> String {
-    let row = |disk: &str, size: &str, model: &str, contents: &str| {
-        format!("{disk:<14} {size:>10}  {model:<24} {contents}\n")
-    };
     let rows = block::names().into_iter().map(|name| {
         let disk = device(&name);
-        let contents = match [&own.boot, &own.node].contains(&&disk) {
-            true => "this system".to_owned(),
-            false => examine(name.clone()).contents.to_string(),
+        let contents = if [&own.boot, &own.node].contains(&&disk) {
+            "this system".to_owned()
+        } else {
+            examine(name.clone()).contents.to_string()
         };
-        row(&disk.to_string_lossy(), &size(&name), model(&name).as_deref().unwrap_or("-"), &contents)
+        table_row(&disk.to_string_lossy(), &size(&name), model(&name).as_deref().unwrap_or("-"), &contents)
     });
-    row("DISK", "SIZE", "MODEL", "CONTENTS") + &rows.collect::<String>()
+    table_row("DISK", "SIZE", "MODEL", "CONTENTS") + &rows.collect::<String>()
+}
+
+fn table_row(disk: &str, size: &str, model: &str, contents: &str) -> String {
+    format!("{disk:<14} {size:>10}  {model:<24} {contents}\n")
 }

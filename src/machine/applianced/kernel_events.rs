@@ -18,7 +18,7 @@ use base::logging::reason;
 use node::{Failure, supervisor};
 use sys::{Errno, Wait};
 
-/// The sequence number of the next record to log. `/run` is empty at each boot, when the numbers start anew.
+/// The sequence number of the next record to log. `/run` is empty at each boot, when the numbers restart.
 const CURSOR_FILE: &str = "/run/cluster-os/kernel-log.cursor";
 
 /// The kernel refuses a read of `/dev/kmsg` with a buffer that is smaller than the record. This size also holds a uevent.
@@ -47,12 +47,7 @@ pub fn run() -> Result<(), Failure> {
     let uevents = subscribe().map_err(|errno| failed("receive the kernel's uevents", errno.into()))?;
 
     let (loader, requests) = mpsc::channel();
-    let log = || {
-        if let Err(error) = copy_messages() {
-            warn!("unable to log /dev/kmsg: {}; 'initctl restart kernel-events' tries again", reason(&error));
-        }
-    };
-    thread::Builder::new().spawn(log).map_err(|error| failed("start a thread", error))?;
+    thread::Builder::new().spawn(log_messages).map_err(|error| failed("start a thread", error))?;
     thread::Builder::new().spawn(move || load_drivers(&requests)).map_err(|error| failed("start a thread", error))?;
 
     // A device may have appeared between the boot's last scan and the subscription.
@@ -62,7 +57,9 @@ pub fn run() -> Result<(), Failure> {
 
     loop {
         let mut wait = Wait::default();
-        buttons.descriptors().chain([uevents.as_raw_fd()]).for_each(|descriptor| wait.add(descriptor));
+        for descriptor in buttons.descriptors().chain([uevents.as_raw_fd()]) {
+            wait.add(descriptor);
+        }
         wait.sleep(None).map_err(|errno| failed("wait for events", errno.into()))?;
         let has_input = receive(&uevents, &loader).map_err(|errno| failed("receive a uevent", errno.into()))?;
         // An unplugged device is closed first, since a new one may have taken its name.
@@ -70,6 +67,13 @@ pub fn run() -> Result<(), Failure> {
         if has_input {
             buttons.scan();
         }
+    }
+}
+
+/// The thread that logs the kernel's messages.
+fn log_messages() {
+    if let Err(error) = copy_messages() {
+        warn!("unable to log /dev/kmsg: {}; 'initctl restart kernel-events' tries again", reason(&error));
     }
 }
 
@@ -87,6 +91,7 @@ fn subscribe() -> Result<OwnedFd, Errno> {
 fn receive(uevents: &OwnedFd, loader: &Sender<Load>) -> Result<bool, Errno> {
     let mut buffer = [0; MAX_MESSAGE_BYTES];
     let mut has_input = false;
+
     loop {
         match socket::recvfrom::<NetlinkAddr>(uevents.as_raw_fd(), &mut buffer) {
             // Only the kernel has the port 0.

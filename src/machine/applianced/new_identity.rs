@@ -126,11 +126,14 @@ mod tests {
         fs::write(state.join("ssh_host_key"), "second").unwrap();
 
         let backup = replace(&paths, &path, &old, &new).unwrap();
+
         assert_eq!(read(path), *new.text());
         assert_eq!(read(backup.join("identity.json")), *old.text());
         for file in ["ssh_host_key", "name", "k3s-vote"] {
-            assert!(!state.join(file).exists() && read(backup.join(file)) == "original", "{file}");
+            assert!(!state.join(file).exists(), "{file}");
+            assert_eq!(read(backup.join(file)), "original", "{file}");
         }
-        assert!(backup.join("k3s/server").exists() && state.join("keyring").exists());
+        assert!(backup.join("k3s/server").exists());
+        assert!(state.join("keyring").exists());
     }
 }

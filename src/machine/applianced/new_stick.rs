@@ -21,7 +21,7 @@ pub const UNIT: &str = "new-stick";
 const MARKER: &str = "/run/appliance/new-stick";
 /// The key of the finding.
 const KEY: &str = "new-stick";
-/// How often the unit looks at node.yaml.
+/// How often the unit checks node.yaml.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Lets the unit run if the node is on a USB disk, was not installed there, and has never run.

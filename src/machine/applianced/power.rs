@@ -81,6 +81,7 @@ impl Buttons {
             if !is_event_device || !power::has_power_key(&keys) || self.devices.contains_key(&name) {
                 continue;
             }
+
             let path = Path::new("/dev/input").join(&name);
             match OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&path) {
                 Ok(device) => drop(self.devices.insert(name, device)),

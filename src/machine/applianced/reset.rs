@@ -1,6 +1,7 @@
 //! `node-agent reset`: says what a reset destroys, orders it, and reboots. The boot wipes the machine before any unit
 //! starts, so no broken service can hold the reset up. Only this command writes the order: no peer can ask for it.
 
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -24,31 +25,29 @@ use units::unit::Goal;
 use upkeep::machine_status::Disks;
 use upkeep::upgrade::UpgradeStatus;
 
+/// A reset that has passed its checks. No install or upgrade starts while this value exists.
+struct Prepared {
+    node_yaml: String,
+    _locks: (File, File),
+}
+
 /// Performs the command. Nothing changes unless it `is_confirmed`, or the owner agrees at a terminal.
 pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Result<(), Failure> {
     let refused = |cause: base::Error| Failure::failed(format!("unable to reset this machine: {cause}"));
-    let prepare = || {
-        let locks = (lock(paths, "install.lock", "an install")?, lock(paths, "esp.lock", "an upgrade")?);
-        if !force {
-            let needed = |cause| format!("{cause}; to wipe it even if Kubernetes is lost, add --force");
-            k3s::removal::check_wipe(paths, rejoin).map_err(needed)?;
-        }
-        Ok((locks, next_node_yaml(paths, &disks(paths)?, rejoin)?))
-    };
 
-    let mut prepared = prepare().map_err(refused)?;
+    let mut prepared = prepare(paths, rejoin, force).map_err(refused)?;
     print_text(&consequences(paths, rejoin))?;
     if !is_confirmed {
         // The answer may take hours. An upgrade must not wait for it, and another server may fail meanwhile.
         drop(prepared);
         prepared = match confirm("Reset this machine?") {
-            Some(true) => prepare().map_err(refused)?,
+            Some(true) => prepare(paths, rejoin, force).map_err(refused)?,
             Some(false) => return Err(refused("it is not confirmed (nothing was changed)".into())),
             None => return Err(refused("it is not confirmed; repeat the command with --yes".into())),
         };
     }
 
-    let (_locks, node_yaml) = prepared;
+    let Prepared { node_yaml, _locks } = prepared;
     let mut storage = Storage::new(Path::new("/var"), Display::Command, Drivers::default());
     if let Err(error) = reset::order(node_yaml).iter().try_for_each(|action| storage.perform(action)) {
         // An order that was reported as failed must not wipe the machine at some later boot.
@@ -58,25 +57,39 @@ pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Resu
         };
         return Err(refused(format!("/var: {}; {next}", reason(&error)).into()));
     }
+
     // The reboot follows even if the terminal is gone.
     drop(print_text("The machine reboots now, and resets itself.\n"));
     power::request(Goal::Reboot, Urgency::Orderly)
 }
 
+/// Takes the locks, checks that the machine may be wiped, and makes its next node.yaml.
+fn prepare(paths: &Paths, rejoin: bool, force: bool) -> base::Result<Prepared> {
+    let locks = (lock(paths, "install.lock", "an install")?, lock(paths, "esp.lock", "an upgrade")?);
+    if !force {
+        let needed = |cause| format!("{cause}; to wipe it even if Kubernetes is lost, add --force");
+        k3s::removal::check_wipe(paths, rejoin).map_err(needed)?;
+    }
+    Ok(Prepared { node_yaml: next_node_yaml(paths, &disks(paths)?, rejoin)?, _locks: locks })
+}
+
 /// The machine's disks, if the next boot is sure to find and to understand the order.
 fn disks(paths: &Paths) -> base::Result<Disks> {
     let status = appliance_status::read(paths).unwrap_or_default();
-    let disks = status.disks.clone().filter(|_| status.in_memory.is_none());
-    let disks = disks.ok_or("it runs without its data partition; write its disk anew from clusteros.img")?;
+    let (Some(disks), None) = (status.disks.clone(), &status.in_memory) else {
+        base::bail!("it runs without its data partition; write its disk anew from clusteros.img");
+    };
     if disks.boot != disks.node {
         base::bail!("it has booted from the stick {}; take that out, and reboot", disks.boot.display());
     }
+
     if status
         .upgrade
         .map_or(status.is_trial_boot, |it| matches!(it, UpgradeStatus::OnTrial | UpgradeStatus::Pending(_)))
     {
         base::bail!("an upgrade is not complete; see 'node-agent status', and try again after the trial boot");
     }
+
     let install = Path::new("/var").join(Marker::Prepared.file_name());
     if install.exists() {
         base::bail!("an install is pending; reboot to complete it, or delete {}", install.display());
@@ -92,9 +105,10 @@ fn next_node_yaml(paths: &Paths, disks: &Disks, rejoin: bool) -> base::Result<St
 
 /// The output of `node-agent invite`.
 fn invitation() -> base::Result<Zeroizing<Vec<u8>>> {
-    let invited = Command::new("/usr/bin/node-agent").arg("invite").stderr(Stdio::inherit()).output();
-    let invited = invited.ok().filter(|output| output.status.success()).map(|output| output.stdout.into());
-    invited.ok_or_else(|| "it cannot invite itself; reset without --rejoin, and invite it from another node".into())
+    match Command::new("/usr/bin/node-agent").arg("invite").stderr(Stdio::inherit()).output() {
+        Ok(output) if output.status.success() => Ok(Zeroizing::new(output.stdout)),
+        _ => Err("it cannot invite itself; reset without --rejoin, and invite it from another node".into()),
+    }
 }
 
 /// What is lost, what stays, and what the owner has to do afterwards.
@@ -117,13 +131,12 @@ fn consequences(paths: &Paths, rejoin: bool) -> String {
             "This server's copy of etcd and its snapshots are lost. Kubernetes needs more than half of its servers.\n";
     }
 
-    text += match rejoin {
-        true => "The settings and further disks stay. The machine joins its cluster as a new node.\n",
-        false => {
-            "The partition config loses the cluster's key, manifests, images and all other files but units.d and \
-             upgrade.pub.\nnode.yaml keeps only login, network, firewall and kernel_arguments. Further disks keep \
-             their data.\n"
-        }
+    text += if rejoin {
+        "The settings and further disks stay. The machine joins its cluster as a new node.\n"
+    } else {
+        "The partition config loses the cluster's key, manifests, images and all other files but units.d and \
+         upgrade.pub.\nnode.yaml keeps only login, network, firewall and kernel_arguments. Further disks keep \
+         their data.\n"
     };
 
     if let Ok(node) = Node::load(paths) {

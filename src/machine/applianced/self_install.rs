@@ -29,14 +29,14 @@ const WANTED: &str = "/run/appliance/install";
 /// The value of `install` that was refused. 0.3.0 compares the whole file, so the machine is named in a second one.
 const REFUSED: &str = "/var/install-refused";
 const REFUSAL_RECORD: &str = "/var/install-refused-on";
-/// How often the unit looks at the address and at node.yaml.
+/// How often the unit checks the address and node.yaml.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lets the unit run if it is due. Returns whether it will, or the finding about an ignored key.
 pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Finding]) -> Result<bool, Box<Finding>> {
     // The boot reports the error among `config_problems`.
     let Some(permission) = config_file::load(paths).ok().and_then(|config| config.install) else { return Ok(false) };
-    let disks = status.disks.as_ref().filter(|_| status.in_memory.is_none());
+    let disks = if status.in_memory.is_none() { status.disks.as_ref() } else { None };
     let refused = last_refusal();
     let boot = Boot {
         own_disk: disks.and_then(|disks| disks.node.file_name()?.to_str()).map(attachment),
@@ -46,15 +46,19 @@ pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Findi
         is_trial: status.is_trial_boot,
     };
 
-    let ignored = |cause| {
-        Box::new(Finding::from_message(
-            Severity::Warning,
-            Kind::Install,
-            "install-has-no-effect",
-            format!("install has no effect: {cause}"),
-        ))
-    };
-    Ok(boot.installs(permission).map_err(ignored)? && fs::write(WANTED, "").is_ok())
+    if !boot.installs(permission).map_err(ignored_key)? {
+        return Ok(false);
+    }
+    if let Err(error) = fs::write(WANTED, "") {
+        warn!("unable to write {WANTED}: {}; this boot does not install", reason(&error));
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+fn ignored_key(cause: &str) -> Box<Finding> {
+    let message = format!("install has no effect: {cause}");
+    Box::new(Finding::from_message(Severity::Warning, Kind::Install, "install-has-no-effect", message))
 }
 
 fn last_refusal() -> Option<String> {
@@ -140,8 +144,9 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
     }
 
     // After a power cut the file has `if-empty`, which an earlier boot may have refused.
-    drop(fs::remove_file(REFUSED));
-    drop(fs::remove_file(REFUSAL_RECORD));
+    for path in [REFUSED, REFUSAL_RECORD] {
+        files::remove_or_warn(Path::new(path), "an interrupted install may not resume");
+    }
     publish(paths, progress(InstallStep::Writing { percent: 0 }), None);
     let prepared = job.prepare()?;
 
@@ -168,7 +173,9 @@ fn publish(paths: &Paths, progress: Option<InstallProgress>, waiting: Option<Fin
     let updated = appliance_status::update(paths, |status| {
         status.install = progress;
         if status.problems.iter().find(|problem| is_waiting(problem)) != waiting.as_ref() {
-            waiting.iter().for_each(|finding| info!("{finding}"));
+            if let Some(finding) = &waiting {
+                info!("{finding}");
+            }
             status.problems.retain(|problem| !is_waiting(problem));
             status.problems.extend(waiting);
         }
@@ -188,8 +195,11 @@ fn refuse(paths: &Paths, file: &NodeYaml, permission: Permission, refusal: Refus
 
     if lasts {
         let record = install_target::refusal_record(permission, &storage::machine_ids());
-        drop(files::replace(Path::new(REFUSAL_RECORD), &record, false, Location::State));
-        drop(files::replace(Path::new(REFUSED), permission.word(), false, Location::State));
+        for (path, text) in [(REFUSAL_RECORD, record.as_str()), (REFUSED, permission.word())] {
+            if let Err(error) = files::replace(Path::new(path), text, false, Location::State) {
+                warn!("unable to write {path}: {}; the next boot may try the install again", reason(&error));
+            }
+        }
     }
     Err(install::report(paths, &cause))
 }

@@ -66,15 +66,18 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
 fn ensure_key(path: &Path) -> io::Result<String> {
     if !fs::metadata(path).is_ok_and(|key| key.len() > 0) {
         let new = path.with_extension("new");
+        // If a leftover stays, dropbearkey fails and says so.
         drop(fs::remove_file(&new));
         dropbearkey(&["-t", "ed25519"], &new)?;
         // Later versions of dropbearkey also write the public key.
         drop(fs::remove_file(path.with_extension("new.pub")));
+
         // Without the syncs, a power loss would give the machine another key.
         File::open(&new)?.sync_all()?;
         fs::rename(&new, path)?;
         File::open(path.parent().unwrap_or(path))?.sync_all()?;
     }
+
     let public = dropbearkey(&["-y"], path)?;
     let fingerprint = public.lines().find_map(|line| line.strip_prefix("Fingerprint: "));
     fingerprint.map(str::to_owned).ok_or_else(|| io::Error::other("dropbearkey prints no fingerprint"))

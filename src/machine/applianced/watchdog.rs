@@ -47,7 +47,7 @@ fn feed() -> io::Result<()> {
     terminate.thread_block()?;
     let signals = SignalFd::new(&terminate)?;
 
-    drop(fs::remove_file(DISARM_FILE));
+    node::files::remove_or_warn(DISARM_FILE.as_ref(), "a shutdown that hangs may not reset the machine");
     let mut device = open()?;
 
     loop {

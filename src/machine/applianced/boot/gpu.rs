@@ -17,7 +17,10 @@ pub(super) fn prepare() -> Option<Finding> {
     let arguments = upkeep::upgrade::kernel_arguments::added(&fs::read_to_string("/proc/cmdline").unwrap_or_default());
     let files = fs::read_to_string(FILES).unwrap_or_default();
     if !arguments.iter().any(|argument| argument == GPU_ARGUMENT) {
-        files.lines().for_each(|file| drop(fs::remove_file(file)));
+        for file in files.lines() {
+            // A file that stays only takes memory.
+            drop(fs::remove_file(file));
+        }
         return None;
     }
     if files.is_empty() {
@@ -28,6 +31,8 @@ pub(super) fn prepare() -> Option<Finding> {
     // The image blacklists these modules, so only a modprobe without -b loads them.
     let loaded = Command::new("/usr/bin/modprobe").args(["-a", "-q"]).args(MODULES).stdin(Stdio::null()).status();
     let text = "gpu of node.yaml has no effect: the driver does not load";
-    (!loaded.is_ok_and(|status| status.success()))
-        .then(|| Finding::warning(Kind::KernelArguments, "gpu", text, "'dmesg' may say why"))
+    if loaded.is_ok_and(|status| status.success()) {
+        return None;
+    }
+    Some(Finding::warning(Kind::KernelArguments, "gpu", text, "'dmesg' may say why"))
 }

@@ -9,29 +9,34 @@ use crate::storage::Display;
 /// A step of the boot may take longer than this if it reads or writes a disk, or collects entropy. A disk controller
 /// may be silent for 3 minutes while its driver loads.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// The interval between two looks at the progress.
+/// The interval between two checks of the progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the message stays on the screen.
 const MESSAGE_TIME: Duration = Duration::from_secs(5);
 
 /// Starts the guard as a thread, which ends when this process executes PID 1.
 pub fn start() {
-    drop(Builder::new().spawn(|| {
-        let mut before = String::new();
-        let mut stalled = Duration::ZERO;
-        while stalled < STALL_TIMEOUT {
-            sleep(POLL_INTERVAL);
-            let now = progress();
-            stalled = if now == before { stalled + POLL_INTERVAL } else { Duration::ZERO };
-            before = now;
-        }
-        // The write may block: Ctrl-S on the console may be what has stopped the boot.
-        let message = "the boot has made no progress for 5 minutes: the machine reboots";
-        drop(Builder::new().spawn(|| Display::Boot.show("error", message)));
-        sleep(MESSAGE_TIME);
-        // reboot(2) would wait for the driver that hangs.
-        drop(fs::write("/proc/sysrq-trigger", "b"));
-    }));
+    // Without the thread the machine still boots.
+    drop(Builder::new().spawn(reboot_when_stalled));
+}
+
+fn reboot_when_stalled() {
+    let mut before = String::new();
+    let mut stalled = Duration::ZERO;
+    while stalled < STALL_TIMEOUT {
+        sleep(POLL_INTERVAL);
+        let now = progress();
+        stalled = if now == before { stalled + POLL_INTERVAL } else { Duration::ZERO };
+        before = now;
+    }
+
+    // The write may block: Ctrl-S on the console may be what has stopped the boot.
+    let message = "the boot has made no progress for 5 minutes: the machine reboots";
+    drop(Builder::new().spawn(|| Display::Boot.show("error", message)));
+    sleep(MESSAGE_TIME);
+
+    // reboot(2) would wait for the driver that hangs. If this write fails, nothing else is left to try.
+    drop(fs::write("/proc/sysrq-trigger", "b"));
 }
 
 /// A text that changes with each completed read, write or discard of a disk, and with each bit of entropy.

@@ -10,6 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use log::warn;
 use nix::mount::{MsFlags, mount};
 
 use crate::storage::Display;
@@ -37,7 +38,10 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
 
     // Until the child has mounted /var, nothing may create an identity there.
     let cause = "the boot has failed before the disk was mounted, and the serial port shows why; reboot";
-    drop(appliance_status::update(paths, |status| status.in_memory = Some(cause.to_owned())));
+    if let Err(error) = appliance_status::update(paths, |status| status.in_memory = Some(cause.to_owned())) {
+        let path = paths.appliance_json();
+        warn!("unable to write {}: {}; the status may miss a failed boot", path.display(), reason(&error));
+    }
     guard::start();
 
     let console_level = watchdog::ConsoleLevel::read();
@@ -48,7 +52,10 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
             "the boot has crashed twice, and the serial port shows why",
             "reboot",
         );
-        drop(appliance_status::update(paths, |status| status.problems.push(problem)));
+        if let Err(error) = appliance_status::update(paths, |status| status.problems.push(problem)) {
+            let path = paths.appliance_json();
+            warn!("unable to write {}: {}; the status misses the crashes", path.display(), reason(&error));
+        }
     }
     console_level.restore();
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use log::warn;
 use nix::mount::{MsFlags, mount, umount};
 use nix::sys::reboot::{RebootMode, reboot};
 
@@ -49,6 +50,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     let mut status = appliance_status::read(paths).unwrap_or_default();
     let mut boot = Boot::new(loader, storage::new_guids());
     if is_after_crash {
+        // The attempt that crashed may not have mounted it.
         umount(DATA).unwrap_or_default();
         boot = boot.without_writes(status.in_memory.clone().unwrap_or_default());
     }
@@ -70,7 +72,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     }
 
     let installed = Path::new("/var").join(storage::INSTALLED);
-    if let Some(disks) = status.disks.as_ref().filter(|_| status.in_memory.is_none())
+    if let Some(disks) = &status.disks
+        && status.in_memory.is_none()
         && let Err(error) = settings::reset::restore_install_record(paths, &disks.config, &installed)
     {
         let text = format!("unable to restore {} after the reset: {}; reboot", installed.display(), reason(&error));
@@ -83,9 +86,14 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     }
 
     let own = |path: &Path| status.disks.as_ref().is_some_and(|disks| disks.node == path);
-    let others = storage.facts().disks.iter().filter(|disk| !own(&disk.path));
-    let others = others.filter(|disk| disk.partition(CONFIG).is_some_and(|partition| partition.name == "config"));
-    let others: Vec<PathBuf> = others.map(|disk| disk.partition_path(CONFIG)).collect();
+    let others: Vec<PathBuf> = storage
+        .facts()
+        .disks
+        .iter()
+        .filter(|disk| !own(&disk.path))
+        .filter(|disk| disk.partition(CONFIG).is_some_and(|partition| partition.name == "config"))
+        .map(|disk| disk.partition_path(CONFIG))
+        .collect();
     let loaded = settings::load_at_boot(paths, status.disks.as_ref(), &others);
     let installs = self_install::prepare(paths, &status, &loaded.problems).unwrap_or_else(|finding| {
         status.problems.push(*finding);
@@ -97,7 +105,10 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     }
 
     // No install begins in a trial boot, so the arguments wait for the next boot.
-    if let Some(wanted) = loaded.kernel_arguments.as_ref().filter(|_| !is_after_crash && !installs) {
+    if let Some(wanted) = &loaded.kernel_arguments
+        && !is_after_crash
+        && !installs
+    {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
     // A machine that installs itself boots again. Without /var, the units would make a new identity.
@@ -116,17 +127,16 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     crate::guest_agent::link_port();
 
     let generated = generated_name();
-    nix::unistd::sethostname(loaded.node_name.unwrap_or(generated)).unwrap_or_default();
+    if let Err(errno) = nix::unistd::sethostname(loaded.node_name.unwrap_or(generated)) {
+        warn!("unable to set the host name: {}; the machine keeps the kernel's", errno.desc());
+    }
     status.runs_k3s = loaded.runs_k3s && status.in_memory.is_none();
     status.problems.extend(loaded.problems);
     status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none(), loader.is_trial));
 
     // The stored k3s is linked by now. The unit `upgrade` must see the same program, or it waits for a held k3s.
     if loader.is_trial {
-        let read = |name| fs::read_to_string(Path::new("/usr/libexec/cluster-os").join(name)).unwrap_or_default();
-        let hold =
-            if crate::upgrade::health::trial_includes_k3s(paths) { String::new() } else { read("hold-k3s.toml") };
-        drop(fs::write("/etc/cluster-os/units.d/99-trial.toml", read("trial.toml") + &hold));
+        write_trial_units(paths);
     }
 
     for problem in &status.problems {
@@ -135,6 +145,17 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     store(paths, &status)?;
     watchdog::ConsoleLevel::lower();
     Ok(())
+}
+
+/// Adds the units of a trial boot to the table.
+fn write_trial_units(paths: &Paths) {
+    let read = |name| fs::read_to_string(Path::new("/usr/libexec/cluster-os").join(name)).unwrap_or_default();
+    let hold = if crate::upgrade::health::trial_includes_k3s(paths) { String::new() } else { read("hold-k3s.toml") };
+
+    let path = "/etc/cluster-os/units.d/99-trial.toml";
+    if let Err(error) = fs::write(path, read("trial.toml") + &hold) {
+        warn!("unable to write {path}: {}; this trial boot runs with the ordinary units", reason(&error));
+    }
 }
 
 /// Gives the disk of the node its boot entry, if a stick has booted it. The move is complete by now: an earlier entry
@@ -172,10 +193,11 @@ fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[Strin
     ))
 }
 
-/// Lets a panic leave its log in EFI's variables, and takes out that of the last one. A BIOS has no such store.
+/// Lets a panic leave its log in EFI's variables, and moves the last panic's log out. A BIOS has no such store.
 fn open_pstore(paths: &Paths) {
     modprobe(&["efi_pstore"]);
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    // If the mount fails, there are no records to move.
     mount(Some("pstore"), pstore::MOUNT_POINT, Some("pstore"), flags, None::<&str>).unwrap_or_default();
     pstore::empty(paths);
 }

@@ -7,7 +7,11 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
+use log::warn;
+
 use crate::drivers::{entries, modprobe};
+use base::logging::reason;
+use node::files;
 
 /// The first watchdog of the machine.
 pub const DEVICE: &str = "/dev/watchdog";
@@ -27,6 +31,7 @@ pub fn arm() {
     } else if is_too_short(&attribute(&Path::new(CLASS).join("watchdog0"), "max_timeout")) {
         substitute_softdog();
     }
+
     let Ok(mut device) = File::options().write(true).open(DEVICE) else { return };
     // Hardware that refuses the timeout keeps its own.
     sys::machine::device::set_watchdog_timeout(device.as_fd(), TIMEOUT_SECS).unwrap_or_default();
@@ -51,10 +56,13 @@ fn is_too_short(max_timeout: &str) -> bool {
 /// Makes [`DEVICE`] the kernel's timer, or removes it. The driver stays loaded, because a Raspberry Pi reboots through it.
 fn substitute_softdog() {
     modprobe(&["softdog"]);
-    drop(fs::remove_file(DEVICE));
+    files::remove_or_warn(Path::new(DEVICE), "its short timeout may reset the machine");
+
     let softdog = entries(Path::new(CLASS)).find(|device| attribute(device, "identity") == "Software Watchdog");
-    if let Some(name) = softdog.as_deref().and_then(Path::file_name) {
-        drop(symlink(name, DEVICE));
+    if let Some(name) = softdog.as_deref().and_then(Path::file_name)
+        && let Err(error) = symlink(name, DEVICE)
+    {
+        warn!("unable to link {DEVICE}: {}; the kernel's timer does not guard this machine", reason(&error));
     }
 }
 
@@ -68,11 +76,15 @@ impl ConsoleLevel {
 
     /// Hides critical messages until [`ConsoleLevel::restore`].
     pub fn lower() {
+        // The level decides only what the console shows.
         drop(fs::write(PRINTK, "2"));
     }
 
     pub fn restore(self) {
-        drop(self.0.map(|levels| fs::write(PRINTK, levels)));
+        if let Some(levels) = self.0 {
+            // The level decides only what the console shows.
+            drop(fs::write(PRINTK, levels));
+        }
     }
 }
 

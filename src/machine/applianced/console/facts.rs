@@ -70,19 +70,19 @@ impl Inputs {
             version,
             uptime: clock::uptime(),
             addresses: self.addresses.clone(),
-            ssh_fingerprint: status.ssh_fingerprint.filter(|_| has_ssh),
+            ssh_fingerprint: if has_ssh { status.ssh_fingerprint } else { None },
             cards_without_driver: cards::without_driver(),
             has_login: self.has_login,
             access: self.access(&file),
             lacks_first_server: only_joins(&file.config) && !paths.k3s_address().exists(),
             // A unit that was stopped leaves its last step in the document.
-            install: status.install.filter(|_| self.is_installing()),
+            install: if self.is_installing() { status.install } else { None },
             details: system.map(|system| ("system", system)).into_iter().collect(),
             units: self.units.clone(),
             ..Facts::default()
         };
 
-        // The requests of a survey may take seconds, which the countdown does not have.
+        // The health checks may take seconds, which the countdown does not have.
         if facts.install.is_some() {
             return facts;
         }
@@ -115,19 +115,20 @@ fn only_joins(config: &Config) -> bool {
 fn add_findings(facts: &mut Facts, survey: &Survey) {
     let Survey { findings, report, .. } = survey;
 
-    // A node that is starting lacks its report, its peers and its k3s for a while.
-    let may_pass = |error: &Finding| {
-        error.is_waiting
-            || matches!(error.kind, Kind::Agent | Kind::Tunnel | Kind::K3s)
-            || error.kind == Kind::Mesh && ["alone", "interface", "stale"].contains(&error.key.as_str())
-            || error.kind == Kind::InvalidConfig && report.is_err()
-    };
     facts.passes_check = findings.problem().is_none();
-    facts.errors = findings.errors().filter(|error| !may_pass(error)).map(Finding::to_string).collect();
+    facts.errors = findings.errors().filter(|error| !may_pass(error, report.is_ok())).map(Finding::to_string).collect();
     // Until the agent has written a report, the units say what is missing.
-    facts.pending = findings.problem().filter(|_| facts.errors.is_empty() && report.is_ok());
+    facts.pending = if facts.errors.is_empty() && report.is_ok() { findings.problem() } else { None };
     facts.waits_for = survey.waits_for();
     facts.warnings = findings.warnings().map(Finding::to_string).collect();
+}
+
+/// Whether the error may end by itself. A node that is starting lacks its report, its peers and its k3s for a while.
+fn may_pass(error: &Finding, has_report: bool) -> bool {
+    error.is_waiting
+        || matches!(error.kind, Kind::Agent | Kind::Tunnel | Kind::K3s)
+        || error.kind == Kind::Mesh && ["alone", "interface", "stale"].contains(&error.key.as_str())
+        || error.kind == Kind::InvalidConfig && !has_report
 }
 
 fn add_report(facts: &mut Facts, document: &Document) {
@@ -135,19 +136,24 @@ fn add_report(facts: &mut Facts, document: &Document) {
     facts.details.extend(document.kubernetes.as_ref().map(|condition| ("kubernetes", condition.text())));
     let notes = node::health::notes(document, facts.uptime).into_iter();
     facts.notes.extend(notes.map(|(label, text)| (label, Platform::Machine.advice(&text))));
+
     for own in &mut facts.addresses {
         own.is_mesh = own.interface == document.own.interface;
     }
-    let peer = |peer: &report::Peer| Peer {
+
+    facts.lacks_first_server &= !document.peers.iter().any(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
+    facts.peers = Some(document.peers.iter().map(console_peer).collect());
+}
+
+fn console_peer(peer: &report::Peer) -> Peer {
+    Peer {
         name: peer.name.clone(),
         address: peer.address,
         version: peer.version.clone(),
         is_connected: peer.connected,
         state: State::of(peer).word(),
         why: peer.why.clone(),
-    };
-    facts.lacks_first_server &= !document.peers.iter().any(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
-    facts.peers = Some(document.peers.iter().map(peer).collect());
+    }
 }
 
 pub fn host_name() -> String {

@@ -116,6 +116,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
 
         if (changed.elapsed() >= LOG_DELAY || facts.install.is_some()) && logged != facts.news() {
             logged = facts.news();
+            // Standard output is the log, so a failure cannot be logged.
             drop(io::stdout().write_all(facts.page(None).plain().as_bytes()));
         }
 
@@ -123,7 +124,9 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
             Some(Ok(None)) => continue,
             // A login would hide the countdown.
             Some(Ok(Some(Key::Enter))) if has_login() && facts.install.is_none() => {
-                screen.take().into_iter().for_each(Screen::log_in);
+                if let Some(screen) = screen.take() {
+                    screen.log_in();
+                }
                 screen = Screen::open();
             }
             Some(Ok(Some(_))) => {}

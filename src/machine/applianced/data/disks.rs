@@ -222,11 +222,13 @@ impl Mounter {
         if let Some(serial) = drive.and_then(|drive| drive.serial.as_ref()) {
             record_format(serial, false)?;
         }
+
         // The owner's own unit may have mounted it elsewhere, or a pod may still have it.
         if kind != "xfs" && !storage::block::is_in_use(Path::new(device)) {
             storage::tools::check(Path::new(device))
                 .map_err(|error| format!("{device}: {}; run 'e2fsck {device}', then {RETRY}", reason(&error)))?;
         }
+
         let (driver, options) = if kind == "xfs" { (kind, "") } else { ("ext4", "errors=remount-ro") };
         let flags = MsFlags::MS_NOATIME | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         let mount_on =
@@ -242,12 +244,15 @@ impl Mounter {
             let mut is_new = self.is_new(point, wanted);
             let moved =
                 takeover::move_files(&self.paths, point, wanted, &mut is_new, |at| Ok(mount_on(device.as_ref(), at)?));
-            self.new_disks.extend(is_new.then(|| point.to_owned()));
+            if is_new {
+                self.new_disks.insert(point.to_owned());
+            }
             moved.map_err(|error| {
                 let cause = printable(&reason(&error));
                 format!("moving the files to {device} has failed: {cause}; correct that, or name another disk")
             })?;
         }
+
         match storage::mapping::mount_disk(device.as_ref(), |device| mount_on(device, point)) {
             Ok(()) => info!("mounted {device} on {point}"),
             Err(Errno::ENODEV) => base::bail!("this image has no driver for {kind}; build it with --k3s"),
@@ -327,11 +332,14 @@ fn formatting() -> io::Result<BTreeSet<String>> {
 
 /// Stores durably whether a disk is being formatted.
 fn record_format(serial: &str, is_formatting: bool) -> base::Result<()> {
-    let record = || {
-        let mut serials = formatting()?;
-        let has_changed = if is_formatting { serials.insert(serial.to_owned()) } else { serials.remove(serial) };
-        let text: String = serials.iter().map(|serial| format!("{serial}\n")).collect();
-        if has_changed { files::replace(Path::new(FORMATTING), &text, false, Location::State) } else { Ok(()) }
-    };
-    record().map_err(|error| format!("{FORMATTING}: {}; make room in /var, then {RETRY}", reason(&error)).into())
+    update_formatting(serial, is_formatting)
+        .map_err(|error| format!("{FORMATTING}: {}; make room in /var, then {RETRY}", reason(&error)).into())
+}
+
+/// Adds the serial number to [`FORMATTING`], or removes it.
+fn update_formatting(serial: &str, is_formatting: bool) -> io::Result<()> {
+    let mut serials = formatting()?;
+    let has_changed = if is_formatting { serials.insert(serial.to_owned()) } else { serials.remove(serial) };
+    let text: String = serials.iter().map(|serial| format!("{serial}\n")).collect();
+    if has_changed { files::replace(Path::new(FORMATTING), &text, false, Location::State) } else { Ok(()) }
 }

@@ -49,7 +49,10 @@ pub fn update_links() {
         entries(Path::new("/sys/block")).filter_map(|disk| link_of(&disk)).collect();
     let is_current = |link: &PathBuf| fs::read_link(link).ok().as_ref() == wanted.get(link);
     let present = entries(Path::new(LINK_DIRECTORY)).filter(|link| link.to_string_lossy().contains("-iscsi-"));
-    present.filter(|link| !is_current(link)).for_each(|link| drop(fs::remove_file(link)));
+    for link in present.filter(|link| !is_current(link)) {
+        files::remove_or_warn(&link, "it may lead to another disk");
+    }
+
     for (link, device) in wanted.iter().filter(|(link, _)| !is_current(link)) {
         if let Err(error) = fs::create_dir_all(LINK_DIRECTORY).and_then(|()| symlink(device, link)) {
             warn!("unable to link {} in {LINK_DIRECTORY}: {}; no pod finds it", device.display(), reason(&error));

@@ -8,12 +8,14 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use log::warn;
 use nix::mount::{MsFlags, mount};
 
 use base::logging::reason;
 use base::mounts::{self, Mount};
 use config::disks::{KEPT_DIRECTORIES, mount_point};
 use findings::{Finding, Kind, Severity};
+use node::files;
 
 /// The path of the kept directories on the data partition.
 const KEPT: &str = "/var/kept";
@@ -43,10 +45,14 @@ pub fn kept(path: &str) -> PathBuf {
 /// because dropbear would ignore its keys.
 fn prepare_home() -> io::Result<()> {
     fs::set_permissions(kept(HOME), fs::Permissions::from_mode(0o700))?;
+
     let link = kept(HOME).join(".ssh");
     if !link.is_symlink() {
+        // Usually there is nothing to set aside. After any other failure the link fails, too.
         drop(fs::rename(&link, kept(HOME).join(".ssh.ignored")));
-        drop(symlink("/etc/dropbear", link));
+        if let Err(error) = symlink("/etc/dropbear", &link) {
+            warn!("unable to link {}: {}; SSH ignores the keys there", link.display(), reason(&error));
+        }
     }
     Ok(())
 }
@@ -54,31 +60,34 @@ fn prepare_home() -> io::Result<()> {
 /// Binds the directories of the data partition. With links, the mount table would have other paths than node.yaml.
 pub fn bind_kept_directories() -> Vec<Finding> {
     let mounted = table();
-    let bind = |directory: &str| -> io::Result<()> {
-        fs::create_dir_all(kept(directory))?;
-        if directory == HOME {
-            prepare_home()?;
-        }
-        Ok(mount(Some(&kept(directory)), directory, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
-    };
 
     // A boot that has crashed may have mounted some.
     let missing = KEPT_DIRECTORIES
         .into_iter()
         .chain([HOME])
         .filter(|directory| !mounted.iter().any(|one| one.point == *directory));
-    let failed: Vec<_> = missing.filter_map(|directory| Some((directory, bind(directory).err()?))).collect();
+    let failed: Vec<_> = missing.filter_map(|directory| Some((directory, bind_kept(directory).err()?))).collect();
 
     let names: Vec<_> = failed.iter().map(|(directory, _)| *directory).collect();
-    let problem = |(_, error): &(&str, io::Error)| {
-        let key = format!("unable-to-keep-{}-in-{KEPT}", names.join("-"));
-        let names = names.join(", ");
-        let cause = reason(error);
-        let text =
-            format!("unable to keep {names} in {KEPT}: {cause}; files there are lost until you mend that, and reboot");
-        Finding::from_message(Severity::Warning, Kind::Disk, key, text)
-    };
-    failed.first().map(problem).into_iter().collect()
+    failed.first().map(|(_, error)| unbound_warning(&names, error)).into_iter().collect()
+}
+
+fn bind_kept(directory: &str) -> io::Result<()> {
+    fs::create_dir_all(kept(directory))?;
+    if directory == HOME {
+        prepare_home()?;
+    }
+    Ok(mount(Some(&kept(directory)), directory, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
+}
+
+/// The warning about the directories `names`, which are not bound. `error` belongs to the first one.
+fn unbound_warning(names: &[&str], error: &io::Error) -> Finding {
+    let key = format!("unable-to-keep-{}-in-{KEPT}", names.join("-"));
+    let names = names.join(", ");
+    let cause = reason(error);
+    let text =
+        format!("unable to keep {names} in {KEPT}: {cause}; files there are lost until you mend that, and reboot");
+    Finding::from_message(Severity::Warning, Kind::Disk, key, text)
 }
 
 /// The mount points that have a guard. A bind mount of a guard, as kubelet makes for a local volume, does not count:
@@ -115,13 +124,20 @@ pub fn guard(point: &str) -> io::Result<()> {
     if is_guarded(point) {
         return Ok(());
     }
+
     fs::create_dir_all(point)?;
     // The mount table would have the target of the link, which may be anywhere.
     if fs::canonicalize(point)? != Path::new(point) {
         return Err(io::Error::other("its path has a symbolic link"));
     }
+
     let marker = hiding_marker(point);
-    drop(if has_files(point) { fs::write(marker, "") } else { fs::remove_file(marker) });
+    let marked =
+        if has_files(point) { fs::write(&marker, "") } else { files::ignore_missing(fs::remove_file(&marker)) };
+    if let Err(error) = marked {
+        warn!("unable to update {}: {}; files in {point} may stay hidden", marker.display(), reason(&error));
+    }
+
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     Ok(mount(Some(GUARD_SOURCE), point, Some("tmpfs"), flags, Some("size=4k,mode=0555"))?)
 }

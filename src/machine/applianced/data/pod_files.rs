@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use super::mount_points;
 use crate::drivers::entries;
@@ -43,11 +44,7 @@ impl Volumes {
         }
 
         let built = fs::metadata(FILE_OF_IMAGE).and_then(|file| file.modified()).ok();
-        let has_files = |path: &str| {
-            files_below(Path::new(path))
-                .any(|(file, found)| found.modified().ok() != built && pod_files::is_lost(&file))
-        };
-        let used = self.pods.iter().filter(|(path, _)| has_files(path));
+        let used = self.pods.iter().filter(|(path, _)| has_lost_files(path, built));
         used.map(|(path, pod)| pod_files::warning(pod, path)).collect()
     }
 }
@@ -75,4 +72,9 @@ pub fn files_below(path: &Path) -> impl Iterator<Item = (PathBuf, std::fs::Metad
             }
         }
     })
+}
+
+/// Whether a reboot would lose a file below `path`. The image's own files have the modification time `built`.
+fn has_lost_files(path: &str, built: Option<SystemTime>) -> bool {
+    files_below(Path::new(path)).any(|(file, found)| found.modified().ok() != built && pod_files::is_lost(&file))
 }

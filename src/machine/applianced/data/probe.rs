@@ -25,18 +25,19 @@ pub struct Listed {
 
 /// The local disks. A volume of a pod, attached by iSCSI or NBD, has whatever label that pod has given it.
 pub fn list() -> Vec<Listed> {
-    let is_local = |name: &String| {
-        let is_iscsi = fs::canonicalize(directory(name)).is_ok_and(|path| path.to_string_lossy().contains("/session"));
-        !is_iscsi && !name.starts_with("nbd")
-    };
-    let listed = |name: String| {
-        let partitions = entries(&directory(&name)).filter(|path| path.join("partition").exists());
-        let mut partitions: Vec<_> =
-            partitions.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
-        partitions.sort();
-        Listed { sequence: block::number(&name, "diskseq"), name, partitions }
-    };
-    block::names().into_iter().filter(is_local).map(listed).collect()
+    block::names().into_iter().filter(|name| is_local(name)).map(with_partitions).collect()
+}
+
+fn is_local(name: &str) -> bool {
+    let is_iscsi = fs::canonicalize(directory(name)).is_ok_and(|path| path.to_string_lossy().contains("/session"));
+    !is_iscsi && !name.starts_with("nbd")
+}
+
+fn with_partitions(name: String) -> Listed {
+    let partitions = entries(&directory(&name)).filter(|path| path.join("partition").exists());
+    let mut partitions: Vec<_> = partitions.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
+    partitions.sort();
+    Listed { sequence: block::number(&name, "diskseq"), name, partitions }
 }
 
 fn directory(name: &str) -> PathBuf {
@@ -50,22 +51,24 @@ pub fn drive(Listed { name, partitions, .. }: &Listed, may_format: impl Fn(&str)
     let is_candidate = whole.signature.is_none() && partitions.is_empty() && serial.as_deref().is_some_and(may_format);
     let is_system =
         block::probe(name).is_some_and(|disk| disk.partition(CONFIG).is_some_and(|second| second.name == "config"));
-    let partitions = partitions.iter().filter(|_| !is_system).map(|name| volume(name)).collect();
+    let partitions = if is_system { Vec::new() } else { partitions.iter().map(|name| volume(name)).collect() };
     Drive { bytes: is_candidate.then(|| block::sample(name)), whole, partitions, serial, is_system }
 }
 
 /// The serial number of a virtio disk, of an NVMe or MMC device, of a SCSI or SATA disk, or of its USB enclosure.
 fn serial(name: &str) -> Option<String> {
-    let read = |path: PathBuf, skipped: usize| {
-        let text = String::from_utf8_lossy(fs::read(path).ok()?.get(skipped..)?).into_owned();
-        Some(text.trim_matches(|letter: char| letter.is_whitespace() || letter == '\0').to_owned())
-            .filter(|serial| !serial.is_empty())
-    };
     let disk = fs::canonicalize(directory(name)).ok()?;
-    read(disk.join("serial"), 0)
-        .or_else(|| read(disk.join("device/serial"), 0))
-        .or_else(|| read(disk.join("device/vpd_pg80"), VPD_HEADER_BYTES))
-        .or_else(|| read(disk.ancestors().find(|device| device.join("idVendor").exists())?.join("serial"), 0))
+    read_serial(disk.join("serial"), 0)
+        .or_else(|| read_serial(disk.join("device/serial"), 0))
+        .or_else(|| read_serial(disk.join("device/vpd_pg80"), VPD_HEADER_BYTES))
+        .or_else(|| read_serial(disk.ancestors().find(|device| device.join("idVendor").exists())?.join("serial"), 0))
+}
+
+/// The serial number in a file of sysfs, after a header of `skipped` bytes.
+fn read_serial(path: PathBuf, skipped: usize) -> Option<String> {
+    let text = String::from_utf8_lossy(fs::read(path).ok()?.get(skipped..)?).into_owned();
+    Some(text.trim_matches(|letter: char| letter.is_whitespace() || letter == '\0').to_owned())
+        .filter(|serial| !serial.is_empty())
 }
 
 /// Asks blkid. Only its clear "nothing" gives no signature: it also fails for two signatures, or for a read error.

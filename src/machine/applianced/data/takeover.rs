@@ -40,12 +40,13 @@ pub fn stage(paths: &Paths, point: &str, disk: &WantedDisk) -> Stage {
 
 /// Stores the stage of an entry durably, even if it is unchanged.
 pub fn record(paths: &Paths, point: &str, disk: &WantedDisk, stage: Stage) -> io::Result<()> {
-    let write = || {
-        let mut record = DISK_TAKEOVERS.read_for_update(paths)?.unwrap_or_default();
-        record.set(point, disk, stage);
-        DISK_TAKEOVERS.write(paths, &record)
-    };
-    write().map_err(|error| io::Error::other(format!("/var: {}", reason(&error))))
+    store_stage(paths, point, disk, stage).map_err(|error| io::Error::other(format!("/var: {}", reason(&error))))
+}
+
+fn store_stage(paths: &Paths, point: &str, disk: &WantedDisk, stage: Stage) -> io::Result<()> {
+    let mut record = DISK_TAKEOVERS.read_for_update(paths)?.unwrap_or_default();
+    record.set(point, disk, stage);
+    DISK_TAKEOVERS.write(paths, &record)
 }
 
 /// Whether the mount point has files that may be in use, and that the disk would hide.
@@ -62,21 +63,6 @@ pub fn move_files(
     is_new: &mut bool,
     mount_disk: impl FnOnce(&str) -> io::Result<()> + Send,
 ) -> io::Result<()> {
-    let from = Path::new(point);
-    let to = Path::new(DISK);
-    let mut transfer = || {
-        if stage(paths, point, disk) != Stage::Copied {
-            *is_new |= names(to)?.is_empty();
-            if !*is_new {
-                return Ok(());
-            }
-            // A full /var is to fail before the copy, and not after it.
-            record(paths, point, disk, Stage::New)?;
-            copy(from, to)?;
-            record(paths, point, disk, Stage::Copied)?;
-        }
-        finish(from, to)
-    };
     let in_namespace = || {
         fs::create_dir_all(DISK)?;
         unshare(CloneFlags::CLONE_NEWNS)?;
@@ -84,7 +70,8 @@ pub fn move_files(
         umount2(point, MntFlags::MNT_DETACH)?;
         mount_disk(DISK)?;
 
-        let result = transfer();
+        let result = transfer(paths, point, disk, is_new);
+        // The mount ends with the thread's namespace anyway.
         umount(DISK).unwrap_or_default();
         result
     };
@@ -93,6 +80,25 @@ pub fn move_files(
         let thread = std::thread::Builder::new().spawn_scoped(scope, in_namespace)?;
         thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread has failed")))
     })
+}
+
+/// The work of [`move_files`], in a namespace where `point` has no guard and the disk is on [`DISK`].
+fn transfer(paths: &Paths, point: &str, disk: &WantedDisk, is_new: &mut bool) -> io::Result<()> {
+    let from = Path::new(point);
+    let to = Path::new(DISK);
+
+    if stage(paths, point, disk) != Stage::Copied {
+        *is_new |= names(to)?.is_empty();
+        if !*is_new {
+            return Ok(());
+        }
+
+        // A full /var is to fail before the copy, and not after it.
+        record(paths, point, disk, Stage::New)?;
+        copy(from, to)?;
+        record(paths, point, disk, Stage::Copied)?;
+    }
+    finish(from, to)
 }
 
 /// The entries of a directory that are the owner's.
@@ -136,6 +142,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     check_room(from, to)?;
     let copied = tools::tool("cp", &["-aTx", &from.to_string_lossy()], &incoming).and_then(tools::succeed);
     if copied.is_err() {
+        // The next attempt removes what stays.
         drop(fs::remove_dir_all(&incoming));
     }
     copied?;

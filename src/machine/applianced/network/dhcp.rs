@@ -120,6 +120,7 @@ impl Daemon<'_> {
             // The cable may lead to another router now.
             if link.has_carrier {
                 self.clients.renew(name);
+                // Routers also advertise unasked.
                 solicit_routers(link.index).unwrap_or_default();
             }
         }
@@ -151,12 +152,17 @@ impl Daemon<'_> {
 /// The state of the NICs, and of the other interfaces that the plan uses.
 fn observe(plan: &Plan, interfaces: &[Interface]) -> BTreeMap<String, Seen> {
     let is_planned = |name: &str| plan.links.iter().any(|link| link.name == name || link.interface() == name);
-    let seen = |interface: &Interface| {
-        let changes = fs::read_to_string(format!("/sys/class/net/{}/carrier_changes", interface.name));
-        let carrier_changes = changes.ok().and_then(|text| text.trim().parse().ok());
-        (interface.name.clone(), Seen { index: interface.index, has_carrier: interface.carrier, carrier_changes })
-    };
-    interfaces.iter().filter(|interface| interface.is_nic || is_planned(&interface.name)).map(seen).collect()
+    interfaces
+        .iter()
+        .filter(|interface| interface.is_nic || is_planned(&interface.name))
+        .map(|interface| (interface.name.clone(), read_link_state(interface)))
+        .collect()
+}
+
+fn read_link_state(interface: &Interface) -> Seen {
+    let changes = fs::read_to_string(format!("/sys/class/net/{}/carrier_changes", interface.name));
+    let carrier_changes = changes.ok().and_then(|text| text.trim().parse().ok());
+    Seen { index: interface.index, has_carrier: interface.carrier, carrier_changes }
 }
 
 /// Sets the kernel's parameters of an interface. Those of IPv6 are missing if it is disabled.

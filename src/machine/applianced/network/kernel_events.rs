@@ -48,6 +48,7 @@ impl KernelEvents {
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => return Ok(KernelEvent::Links),
                 Err(error) => return Err(error),
             };
+
             let Some((&[_, _, _, _, k0, k1, ..], payload)) = message.split_first_chunk::<HEADER_BYTES>() else {
                 continue;
             };

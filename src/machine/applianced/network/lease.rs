@@ -42,7 +42,9 @@ pub fn lease(paths: &Paths, event: &str) -> Result<(), Failure> {
         let leased = store.state.leases.get(&name).map(|lease| lease.address);
         // The disk may be slow or frozen, so the lock of the state is released first.
         drop(store);
-        leased.into_iter().for_each(|address| last_address::store(paths, &name, address));
+        if let Some(address) = leased {
+            last_address::store(paths, &name, address);
+        }
         Ok(())
     })
 }

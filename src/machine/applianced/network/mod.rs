@@ -32,7 +32,11 @@ fn publish(paths: &Paths, store: &mut Store, has_new_address: bool) {
     if let Err(error) = write_if_changed(&path, &store.state.resolv_conf()) {
         warn!("unable to write {}: {}; names may not resolve", path.display(), reason(&error));
     }
-    report(paths, &Kind::Network, store.state.problems()).iter().for_each(log_problem);
+
+    for problem in report(paths, &Kind::Network, store.state.problems()) {
+        log_problem(&problem);
+    }
+
     // Without an address that unit fails, and retries with a growing delay.
     if has_new_address {
         supervisor::start_unless_up("identity");

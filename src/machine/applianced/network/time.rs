@@ -49,7 +49,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
     let mut detector = Detector::new(clocks::sample(paths));
     let mut next_poll = Instant::now();
     let mut peers = Vec::new();
-    let mut last_way = None;
+    let mut last_connectivity = None;
     let mut due = Instant::now();
 
     loop {
@@ -63,9 +63,9 @@ async fn run(paths: &Paths) -> io::Result<()> {
 
         // A new address, route or name server may lead to the servers.
         let has_address = network.owned.iter().any(|(_, item)| matches!(item, Item::Address(_)));
-        let way = Some((network.owned, fs::read(paths.resolv_conf()).ok()));
-        if way != last_way {
-            last_way = way;
+        let connectivity = Some((network.owned, fs::read(paths.resolv_conf()).ok()));
+        if connectivity != last_connectivity {
+            last_connectivity = connectivity;
             due = Instant::now();
             if chronyd.attempts.progress != Progress::Synchronized {
                 chronyd.attempts.start_over();
@@ -83,7 +83,9 @@ async fn run(paths: &Paths) -> io::Result<()> {
             // Until the machine has an address, a lease may still bring a time server.
             if has_address || document.is_some() {
                 let problems = problems(&chronyd.servers, chronyd.attempts.progress, &comparison);
-                report(paths, &Kind::Clock, problems).iter().for_each(log_problem);
+                for problem in report(paths, &Kind::Clock, problems) {
+                    log_problem(&problem);
+                }
             }
 
             let (correction, mut interval) = follower.decide(&comparison, clock::uptime());

@@ -1,4 +1,4 @@
-//! Puts a node.yaml in force: writes the files that the units read, and restarts units.
+//! Applies a node.yaml: writes the files that the units read, and restarts units.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -85,7 +85,7 @@ impl Awaited {
     }
 }
 
-/// Puts a file in force on a running machine, and adds to `awaited`. It returns when the new addresses and the new
+/// Applies a file on a running machine, and adds to `awaited`. It returns when the new addresses and the new
 /// firewall apply. A unit that hangs delays it, and a rollback, by at most [`EFFECT_TIMEOUT`].
 pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, awaited: &mut Awaited) -> io::Result<()> {
     let file = NodeYaml::parse(content);
@@ -116,8 +116,9 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     }
     if effects.contains(&Effect::Gossip)
         && let Some(name) = file.config.discovery.node_name.clone().or_else(|| generated_name(paths))
+        && let Err(errno) = nix::unistd::sethostname(name)
     {
-        nix::unistd::sethostname(name).unwrap_or_default();
+        warn!("unable to set the host name: {}; the machine keeps its former one", errno.desc());
     }
 
     let results = [(Effect::Network, paths.network_json()), (Effect::Agent, paths.firewall_json())];

@@ -1,7 +1,7 @@
 //! Applies the partition `config` at boot: node.yaml, the logins and `units.d`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::partition::{Partition, Stored, explain};
 use super::state::{self, Lock, TRIAL_MARKER};
@@ -25,22 +25,13 @@ pub struct Loaded {
     pub node_name: Option<String>,
     /// `roles.k3s`.
     pub runs_k3s: bool,
-    /// `kernel_arguments`, and that of `gpu`; `None` if the machine has no good file.
+    /// `kernel_arguments`, and the argument for `gpu`; `None` if the machine has no good file.
     pub kernel_arguments: Option<Vec<String>>,
 }
 
-/// Puts the configuration in force, as far as it can. `/var` must be mounted, or be in memory for good.
+/// Applies the configuration, as far as it can. `/var` must be mounted, or be in memory for good.
 /// `other_config_partitions` are searched for a repair file.
 pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partitions: &[PathBuf]) -> Loaded {
-    let unwritable = |error| {
-        Finding::from_message(
-            Severity::Error,
-            Kind::Config,
-            "unable-to-apply-the-configuration",
-            format!("unable to apply the configuration: {}; reboot", reason(&error)),
-        )
-    };
-
     let lock = match Lock::take(paths) {
         Ok(lock) => lock,
         Err(error) => return Loaded { problems: vec![unwritable(error)], ..Loaded::default() },
@@ -80,10 +71,19 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
     }
 }
 
+fn unwritable(error: io::Error) -> Finding {
+    Finding::from_message(
+        Severity::Error,
+        Kind::Config,
+        "unable-to-apply-the-configuration",
+        format!("unable to apply the configuration: {}; reboot", reason(&error)),
+    )
+}
+
 /// Reads the machine's own partition, after a repair if one of `others` has the file for it, and after the
 /// changes of a volume `cidata`.
 fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf]) -> State {
-    // This link is for a shell on the machine: another disk may have a partition of that name, too.
+    // Only a shell on the machine uses this link, so a failure is ignored. The name `config` is not unique.
     let link = paths.resolve(Path::new("/dev/config"));
     drop(fs::remove_file(&link));
     drop(std::os::unix::fs::symlink(device, link));

@@ -1,5 +1,5 @@
 //! A change of node.yaml that restarts k3s: takes the maintenance lease before it, and stores the former file again after
-//! a failure. The agent judges the change, and releases the lease. A server also takes it for a change of its network.
+//! a failure. The agent checks the change, and releases the lease. A server also takes it for a change of its network.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -47,8 +47,8 @@ impl Drop for UnusedLease<'_> {
 pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> Result<(), Obstacle> {
     let is_connected = working.contains(&Check::Peer) && !state.tries_node_yaml();
     // A node.yaml that does not load is no error here: the change may be its repair.
-    let Some(config) = config_file::load(paths).ok().filter(|_| is_connected) else { return Ok(()) };
-    if quorum::without_own(paths, &config, &[]).servers == 0 {
+    let Ok(config) = config_file::load(paths) else { return Ok(()) };
+    if !is_connected || quorum::without_own(paths, &config, &[]).servers == 0 {
         return Ok(());
     }
 
@@ -71,7 +71,10 @@ pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) ->
     let restarts_k3s = appliance_status::read(paths).is_some_and(|status| status.runs_k3s)
         && Difference::between(state.effective(), &state.effective_with(content)).effects.contains(&Effect::K3s);
     // A node.yaml that does not load is no error here: the change may be its repair.
-    let Some(config) = config_file::load(paths).ok().filter(|_| restarts_k3s) else { return Ok(None) };
+    let Ok(config) = config_file::load(paths) else { return Ok(None) };
+    if !restarts_k3s {
+        return Ok(None);
+    }
 
     if is_forced || !supervisor::is_active("k3s") {
         drop(lease::take(paths, &config, Reason::K3sSettings, Urgency::Overdue));
@@ -81,10 +84,13 @@ pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) ->
     Ok(Some(health::checks::examine(paths, None)))
 }
 
-/// Keeps a record on the disk for as long as the checks judge a node.yaml.
+/// Keeps a record on the disk until a node.yaml has passed or failed its checks.
 pub fn remember(paths: &Paths, state: &State) {
     let path = paths.resolve(Path::new(UNPROVEN));
-    let Some(unproven) = state.unproven() else { return drop(fs::remove_file(path)) };
+    let Some(unproven) = state.unproven() else {
+        files::remove_or_warn(&path, "a reboot may undo the change of node.yaml");
+        return;
+    };
 
     let record = Zeroizing::new(serde_json::to_vec(&unproven).unwrap_or_default());
     if files::read_bytes(&path).ok().flatten().as_ref() != Some(&record)

@@ -29,7 +29,7 @@ use upkeep::settings::origins;
 use upkeep::settings::store::Write;
 use upkeep::settings::way_in::Lockout;
 
-/// The name under which a trial keeps a node.yaml that was edited on the partition, and has never been in force.
+/// The name under which a trial keeps a node.yaml that was edited on the partition, and was never applied.
 const UNTRIED: &str = "before-trial.yaml";
 
 /// The device of this machine's partition `config`.
@@ -62,8 +62,13 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
     let stored = open(paths, &lock)?.node_yaml();
     drop(lock);
 
-    edits::warnings(paths, &state).iter().for_each(|text| warn!("{text}"));
-    stored.warning.iter().for_each(|warning| warn!("{warning}"));
+    for text in edits::warnings(paths, &state) {
+        warn!("{text}");
+    }
+    if let Some(warning) = &stored.warning {
+        warn!("{warning}");
+    }
+
     let content = stored
         .content
         .map_err(|cause| Failure::configuration(format!("{cause}; write it with 'node-agent config edit'")))?;
@@ -104,28 +109,26 @@ pub fn apply_stdin(paths: &Paths, name: &str, timeout: Duration, is_forced: bool
     apply(paths, name, &config_summary::read_all(name, io::stdin())?, timeout, is_forced)
 }
 
-/// Checks a file, shows how it differs, and asks the unit `node-yaml` to put it in force.
+/// Checks a file, shows how it differs, and asks the unit `node-yaml` to apply it.
 fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced: bool) -> Result<(), Failure> {
-    // The line numbers of mistakes must be those of the owner's text.
-    let moved = config::virtual_ip::stored_form(content).filter(|_| NodeYaml::parse(content).mistakes.is_empty());
-    let content = moved.as_deref().map_or(content, Vec::as_slice);
+    let moved = config::virtual_ip::stored_form(content);
+    let content = match &moved {
+        // A file with mistakes stays as it is, so that their line numbers match the owner's text.
+        Some(moved) if NodeYaml::parse(content).mistakes.is_empty() => moved.as_slice(),
+        _ => content,
+    };
 
     // A terminal may block, so nothing is printed under the lock: the rollback of a trial needs it.
     let (_, state) = lock_state(paths)?;
-    let propose = |state: &State| {
-        let status = appliance_status::read(paths).unwrap_or_default();
-        state.propose(content).map(|procedure| procedure.on(&status)).map_err(|mistakes| {
-            Failure::configuration(format!("unable to use {name}: {}; nothing was changed", joined(&mistakes)))
-        })
-    };
-
-    let procedure = propose(&state)?;
+    let procedure = propose(paths, &state, name, content)?;
     if let Some(cause) = misfit::find(paths, &state, content) {
         return Err(Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed")));
     }
 
     print_text(&preview(paths, &state, content, procedure, timeout))?;
-    if let Some(lockout) = Lockout::by_own(content, &state).filter(|_| !is_forced) {
+    if let Some(lockout) = Lockout::by_own(content, &state)
+        && !is_forced
+    {
         print_text(&format!("warning: this file cannot be confirmed without --force: {}\n", lockout.advice()))?;
     }
     let mirrored = state.with_copies(content).map(Zeroizing::new);
@@ -150,21 +153,26 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     let (lock, mut state) = lock_state(paths)?;
     lease.0 = (state.tries_nothing() && (before.is_some() || difference.changes_network())).then_some(paths);
     let former = Zeroizing::new(state.last_proven().to_vec());
+
     // A trial that could not be stored must not begin.
     let partition = open_writable(paths, &lock)?;
-    let procedure = propose(&state)?;
+    let procedure = propose(paths, &state, name, content)?;
     match procedure {
         Procedure::Store => store(paths, &partition, &mut state, content)?,
         Procedure::Try => {
             set_untried_aside(&partition, &state).map_err(unwritable)?;
             way_back::record(paths, state.confirmed(), content);
+            // Without the marker, a reboot still rolls back, and only omits its warning.
             drop(files::replace(&paths.resolve(Path::new(TRIAL_MARKER)), "", false, Location::State));
             state.begin_trial(content, clock::uptime() + timeout);
             state.worked_before = working;
             state.is_forced = is_forced;
         }
     }
-    before.iter().for_each(|before| state.begin_checked_trial(clock::uptime(), &former, before));
+
+    if let Some(before) = &before {
+        state.begin_checked_trial(clock::uptime(), &former, before);
+    }
     lock.publish(paths, &state).map_err(failure)?;
     drop((partition, lock));
     lease.0 = None;
@@ -175,6 +183,14 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         return Err(refusal(text.to_owned()));
     }
     print_text(if procedure == Procedure::Store { "stored, and in force\n" } else { "in force, on trial\n" })
+}
+
+/// Validates the file `name`, and decides whether it is stored at once or gets a trial.
+fn propose(paths: &Paths, state: &State, name: &str, content: &[u8]) -> Result<Procedure, Failure> {
+    let status = appliance_status::read(paths).unwrap_or_default();
+    state.propose(content).map(|procedure| procedure.on(&status)).map_err(|mistakes| {
+        Failure::configuration(format!("unable to use {name}: {}; nothing was changed", joined(&mistakes)))
+    })
 }
 
 /// Stores the confirmed file again if the owner has edited the partition by hand, or a reboot would be no rollback.
@@ -258,6 +274,7 @@ fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]
     partition.store(content).map_err(unwritable)?;
     state::keep_as_last_good(paths, content);
     state.stored(content);
+    // A marker that stays only causes a needless warning at the next boot.
     drop(fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))));
     Ok(())
 }
@@ -315,7 +332,10 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
         return print_text(&format!("confirmed, and stored; {outlook}"));
     }
 
-    if let Some(lockout) = Lockout::by_own(&content, &state).filter(|_| !is_forced && !state.is_forced) {
+    if let Some(lockout) = Lockout::by_own(&content, &state)
+        && !is_forced
+        && !state.is_forced
+    {
         let advice = lockout.advice();
         return Err(refusal(format!(
             "unable to confirm a change: {advice}, or insist with 'node-agent config confirm --force'"
@@ -337,9 +357,13 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
 /// Lets the owner edit a copy of the stored file, or of the one on trial, and applies it.
 pub fn edit(paths: &Paths, timeout: Duration, is_forced: bool) -> Result<(), Failure> {
     let (lock, state) = lock_state(paths)?;
-    let stored = open_writable(paths, &lock)?.node_yaml().content.ok().filter(|_| state.deadline().is_none());
+    let stored = open_writable(paths, &lock)?.node_yaml().content;
     drop(lock);
-    let content = stored.as_deref().map_or(state.wanted(), Vec::as_slice);
+
+    let content = match &stored {
+        Ok(stored) if state.deadline().is_none() => stored.as_slice(),
+        _ => state.wanted(),
+    };
     let edited = config_editor::edit(paths, content, |content| NodeYaml::parse(content).mistakes_alone())?;
     apply(paths, "the edited file", &edited, timeout, is_forced)
 }
@@ -365,13 +389,17 @@ pub fn update_units(paths: &Paths) -> Result<(), Failure> {
     lock.publish(paths, &state).map_err(failure)?;
     drop(lock);
 
-    edits::warnings(paths, &state).iter().for_each(|text| warn!("{text}"));
+    for text in edits::warnings(paths, &state) {
+        warn!("{text}");
+    }
     let warnings = updated.map_err(|cause| {
         Failure::configuration(format!(
             "unable to use units.d of the partition config: {cause}; the running table stays"
         ))
     })?;
-    warnings.iter().flatten().for_each(|warning| warn!("{warning}"));
+    for warning in warnings.iter().flatten() {
+        warn!("{warning}");
+    }
     crate::upgrade::health::forget_removed_units(paths);
     Ok(())
 }

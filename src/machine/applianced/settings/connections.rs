@@ -68,9 +68,14 @@ fn begun_until(ticks: u64) -> Vec<i32> {
     let units = supervisor::units();
     let server = units.iter().find(|unit| unit.name == "ssh").and_then(|unit| unit.pid);
 
-    let is_connection = |pid: &i32| {
-        let bytes = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
-        ProcStat::parse(&bytes).is_some_and(|stat| Some(stat.parent) == server && stat.start_time <= ticks)
-    };
-    files::entries("/proc").filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_connection).collect()
+    files::entries("/proc")
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|pid| is_connection(*pid, server, ticks))
+        .collect()
+}
+
+/// Whether the process is a child of `server` that started at `ticks` or before.
+fn is_connection(pid: i32, server: Option<i32>, ticks: u64) -> bool {
+    let bytes = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
+    ProcStat::parse(&bytes).is_some_and(|stat| Some(stat.parent) == server && stat.start_time <= ticks)
 }

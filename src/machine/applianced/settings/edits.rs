@@ -82,7 +82,9 @@ fn find(paths: &Paths, state: &State) -> Vec<Edit> {
     for edit in found.iter_mut().filter(|edit| **edit == Edit::SshKeys && state.has_shared_keys()) {
         *edit = Edit::SharedSshKeys;
     }
-    found.extend(is_copy_edited(paths, state).then_some(Edit::NodeYaml));
+    if is_copy_edited(paths, state) {
+        found.push(Edit::NodeYaml);
+    }
 
     let present = |directory: &str| units::read(&paths.resolve(Path::new(directory))).unwrap_or_default();
     let saved = |name: &str| units::read(&state::directory(paths).join(name)).unwrap_or_default();
@@ -121,7 +123,10 @@ pub fn warn_at_prompt(paths: &Paths) {
     let session = format!("{}\n", getsid(None).map_or(0, i32::from));
     let shown = fs::read_to_string(&record).unwrap_or_default();
     let shown = shown.strip_prefix(&session).unwrap_or_default();
-    warnings.iter().filter(|text| !shown.contains(*text)).for_each(|text| warn!("{text}"));
+    for text in warnings.iter().filter(|text| !shown.contains(*text)) {
+        warn!("{text}");
+    }
+    // Without the record, the next prompt repeats the warnings.
     drop(fs::write(record, session + &warnings.join("\n")));
 }
 
@@ -137,7 +142,7 @@ fn with_appended_keys(paths: &Paths, state: &State) -> Option<Zeroizing<Vec<u8>>
     (is_settled && !is_copy_edited(paths, state) && keys == text(paths, AUTHORIZED_KEYS)).then_some(content)
 }
 
-/// Stores the keys that were appended to `authorized_keys`, unless the partition has another file than the one in force.
+/// Stores the keys that were appended to `authorized_keys`, unless the partition has another file than the applied one.
 pub fn store_appended_keys(paths: &Paths, lock: &Lock, state: &mut State) {
     let Some(content) = with_appended_keys(paths, state) else { return };
     let Some(disks) = appliance_status::read(paths).and_then(|status| status.disks) else { return };
@@ -171,9 +176,10 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
         return Err(Failure::failed(text));
     }
 
-    let cause = match state.deadline().is_some() || state::may_roll_back(paths) {
-        true => "a change is on trial",
-        false => "authorized_keys or node.yaml has an edit that cannot be stored",
+    let cause = if state.deadline().is_some() || state::may_roll_back(paths) {
+        "a change is on trial"
+    } else {
+        "authorized_keys or node.yaml has an edit that cannot be stored"
     };
     let text = format!(
         "unable to keep the key beyond a reboot: {cause}; add the key to login.ssh_authorized_keys with 'node-agent \

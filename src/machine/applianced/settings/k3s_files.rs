@@ -27,7 +27,11 @@ const K3S_CONFIG_DIRECTORY: &str = "/etc/rancher/k3s";
 /// Updates the copies, and shows the problems in the status. If the partition cannot be read, the copies stay.
 pub fn update(paths: &Paths) {
     let status = appliance_status::read(paths).unwrap_or_default();
-    let Some(disks) = status.disks.filter(|_| status.runs_k3s) else { return };
+    if !status.runs_k3s {
+        return;
+    }
+    let Some(disks) = status.disks else { return };
+
     let mut problems = Vec::new();
     let mirrored = Lock::take(paths).and_then(|lock| mirror(&Partition::open(&lock, &disks.config)?, &mut problems));
     if let Err(error) = mirrored {

@@ -15,7 +15,7 @@ pub(super) fn find(paths: &Paths, state: &State, content: &[u8]) -> Option<Strin
     Some(Platform::Machine.advice(&cause))
 }
 
-/// Like [`find`], for a file from a stick. At the boot no file is in force yet, so a fault that the present file has too
+/// Like [`find`], for a file from a stick. At the boot no file is applied yet, so a fault that the present file has too
 /// would count as new, and keep a locked-out owner from the repair.
 pub(super) fn find_in_repair(paths: &Paths, state: &State, content: &[u8]) -> Option<String> {
     let cause = find(paths, state, content)?;

@@ -59,7 +59,9 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
         match result {
             Ok(ignored) => {
                 let key = key_of(format!("the-volume-cidata-on {device}"));
-                ignored.iter().for_each(|text| warn(&key, format!("the volume cidata on {device}: {text}")));
+                for text in ignored {
+                    warn(&key, format!("the volume cidata on {device}: {text}"));
+                }
             }
             Err(cause) => {
                 let key = key_of(format!("unable-to-use-the-volume-cidata-on {device}"));
@@ -118,15 +120,7 @@ fn read(lock: &Lock, volume: &Volume) -> base::Result<Seed> {
     };
     let mounted = mounted.map_err(|error| format!("{}; create it anew", reason(&error)))?;
 
-    let file = |name: &str| {
-        let content = match fs::symlink_metadata(mounted.path(name)) {
-            Ok(file) if file.is_file() && file.len() <= MAX_FILE_BYTES => mounted.read(name),
-            Ok(_) => Err(io::Error::other("it is no regular file of at most 1 MiB")),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        };
-        content.map_err(|error| format!("{name}: {}; create the volume anew", reason(&error)))
-    };
+    let file = |name: &str| read_file(&mounted, name);
 
     // A volume whose names are cut to 8.3 must not count as one that revokes all logins.
     let user_data =
@@ -138,6 +132,17 @@ fn read(lock: &Lock, volume: &Volume) -> base::Result<Seed> {
         network_config: &optional("network-config")?,
         vendor_data: &optional("vendor-data")?,
     }))
+}
+
+/// A file of the volume; `None` if it is missing. The error has cause and remedy.
+fn read_file(mounted: &Partition, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
+    let content = match fs::symlink_metadata(mounted.path(name)) {
+        Ok(file) if file.is_file() && file.len() <= MAX_FILE_BYTES => mounted.read(name),
+        Ok(_) => Err(io::Error::other("it is no regular file of at most 1 MiB")),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    };
+    content.map_err(|error| format!("{name}: {}; create the volume anew", reason(&error)))
 }
 
 /// Stores node.yaml, and then the record. An unchanged volume causes no write.
@@ -165,9 +170,10 @@ fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed
 
     // The image before an upgrade may have ignored this volume. The upgrade must not rename the node, or move it.
     let is_inherited = record.is_none() && state::may_roll_back(paths);
-    let merged = match is_inherited {
-        true => current.to_vec(),
-        false => nocloud::merge(current, &before, seed).context("node.yaml on the partition config has a mistake")?,
+    let merged = if is_inherited {
+        current.to_vec()
+    } else {
+        nocloud::merge(current, &before, seed).context("node.yaml on the partition config has a mistake")?
     };
     if merged != current && state::may_roll_back(paths) {
         base::bail!("it would change node.yaml during the trial boot of an image; reboot to apply it");

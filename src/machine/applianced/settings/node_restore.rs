@@ -18,15 +18,17 @@ const REPLACED: &str = "before-restore.yaml";
 
 /// Copies all files of the partition into `directory`.
 pub fn save(paths: &Paths, directory: &Path) -> Result<(), Failure> {
-    let copy_all = || {
-        let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(io::ErrorKind::NotFound)?;
-        let lock = Lock::take(paths)?;
-        let partition = Partition::open(&lock, &disks.config)?;
-        let mut names = Vec::new();
-        list(&partition, "", &mut names)?;
-        names.iter().try_for_each(|name| copy(&partition.path(name), &directory.join(name)))
-    };
-    copy_all().map_err(|error| Failure::internal(format!("unable to copy the partition config: {}", explain(&error))))
+    copy_all(paths, directory)
+        .map_err(|error| Failure::internal(format!("unable to copy the partition config: {}", explain(&error))))
+}
+
+fn copy_all(paths: &Paths, directory: &Path) -> io::Result<()> {
+    let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(io::ErrorKind::NotFound)?;
+    let lock = Lock::take(paths)?;
+    let partition = Partition::open(&lock, &disks.config)?;
+    let mut names = Vec::new();
+    list(&partition, "", &mut names)?;
+    names.iter().try_for_each(|name| copy(&partition.path(name), &directory.join(name)))
 }
 
 /// Stores the node.yaml of a restore on the partition `device`, with the predecessor's files for k3s. Its units stay

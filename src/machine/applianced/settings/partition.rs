@@ -81,10 +81,6 @@ impl Partition {
 
     /// The files of the top directory.
     pub fn list(&self) -> Vec<Listed> {
-        let listed = |entry: fs::DirEntry| {
-            let modified = entry.metadata().ok().filter(fs::Metadata::is_file)?.mtime();
-            Some(Listed { name: entry.file_name().into_string().ok()?, modified })
-        };
         files::entries(self.path("")).filter_map(listed).collect()
     }
 
@@ -149,4 +145,10 @@ pub fn explain(error: &io::Error) -> String {
         _ => "check its file system on another computer",
     };
     format!("{}; {remedy}", reason(error))
+}
+
+/// The name and the modification time of a regular file.
+fn listed(entry: fs::DirEntry) -> Option<Listed> {
+    let modified = entry.metadata().ok().filter(fs::Metadata::is_file)?.mtime();
+    Some(Listed { name: entry.file_name().into_string().ok()?, modified })
 }

@@ -39,6 +39,7 @@ pub fn repair(
     let mut warn = |key: &str, message: String| {
         problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, printable(&message)));
     };
+
     for device in others {
         let Ok(found) = Partition::open(lock, device) else { continue };
         let files = Vec::from_iter(repair_files(&found).into_iter().chain(correction(paths, &found, &mut warn)));
@@ -54,15 +55,19 @@ pub fn repair(
             }
 
             let stored = Partition::open_writable(lock, own).and_then(|own| {
-                // A full partition must not prevent the repair.
-                let backup = previous.map(|old| [Write::Remove(REPLACED), Write::Create(REPLACED, old.to_vec())]);
-                own.store(&content).inspect(|()| drop(backup.map(|writes| own.perform(&writes))))
+                own.store(&content)?;
+                if let Some(old) = previous {
+                    // A full partition must not prevent the repair.
+                    drop(own.perform(&[Write::Remove(REPLACED), Write::Create(REPLACED, old.to_vec())]));
+                }
+                Ok(())
             });
             if let Err(error) = stored {
                 let key = key_of(format!("unable-to-store {subject} on-the-partition-config"));
                 warn(&key, format!("unable to store {source} on the partition config: {}", explain(&error)));
                 continue;
             }
+
             state::keep_as_last_good(paths, &content);
             if let Err(error) = shared_config::repair(paths, lock, &content) {
                 let key = key_of(format!("the-SSH-keys-of-cluster.yaml-still-replace-those-of {subject}"));
@@ -163,17 +168,21 @@ pub fn media() -> BTreeSet<Medium> {
 /// The devices of the partitions of a medium that the GPT names `config`.
 pub fn config_partitions((disk, _): &Medium) -> Vec<PathBuf> {
     let entries = files::entries(Path::new("/sys/block").join(disk));
-    let is_config = |entry: &fs::DirEntry| {
-        let properties = fs::read_to_string(entry.path().join("uevent")).unwrap_or_default();
-        properties.lines().any(|line| line == "PARTNAME=config")
-    };
-    entries.filter(is_config).map(|entry| Path::new("/dev").join(entry.file_name())).collect()
+    entries.filter(is_config_partition).map(|entry| Path::new("/dev").join(entry.file_name())).collect()
+}
+
+fn is_config_partition(entry: &fs::DirEntry) -> bool {
+    let properties = fs::read_to_string(entry.path().join("uevent")).unwrap_or_default();
+    properties.lines().any(|line| line == "PARTNAME=config")
 }
 
 /// Records the media that need no search. A disk is searched only when it appears: a mount at a later time could get
 /// in the way of a program that partitions it.
 pub fn save_searched(lock: &Lock, media: &BTreeSet<Medium>) {
-    drop(fs::write(lock.directory().join("searched.json"), serde_json::to_vec(media).unwrap_or_default()));
+    let path = lock.directory().join("searched.json");
+    if let Err(error) = fs::write(&path, serde_json::to_vec(media).unwrap_or_default()) {
+        log::warn!("unable to write {}: {}; the disks are searched again", path.display(), reason(&error));
+    }
 }
 
 /// The media of the last [`save_searched`].

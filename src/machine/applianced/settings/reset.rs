@@ -19,7 +19,7 @@ const FILLER: &str = "zeros.tmp";
 /// The filler grows and shrinks by this much between two syncs. FAT has no journal, so a power cut may leak that space.
 const STEP_BYTES: usize = 1 << 20;
 
-/// The node.yaml that is in force. Fails if a reset could not store another one on `device`.
+/// The applied node.yaml. Fails if a reset could not store another one on `device`.
 pub fn current(paths: &Paths, device: &Path) -> base::Result<Zeroizing<Vec<u8>>> {
     let lock = Lock::take(paths).map_err(failure)?;
     let state = lock.load().map_err(failure)?;

@@ -1,4 +1,4 @@
-//! The unit `node-yaml`: puts the wanted node.yaml in force, rolls a trial back in time, and repairs from a stick that
+//! The unit `node-yaml`: applies the wanted node.yaml, rolls a trial back in time, and repairs from a stick that
 //! is plugged in. It is a unit because a change may end the session of the command that has asked for it.
 
 use std::convert::Infallible;
@@ -107,6 +107,7 @@ fn next_step(paths: &Paths, connections: &mut Connections) -> io::Result<Step> {
         lock.publish(paths, &state)?;
     }
     if before.deadline().is_some() && state.deadline().is_none() {
+        // A marker that stays only causes a warning at the next boot.
         drop(std::fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))));
     }
 
@@ -135,7 +136,7 @@ fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
     let mut problems = Vec::new();
     if let Some(content) = repair::repair(paths, lock, &disks.config, &others, &mut problems) {
         // An edit of authorized_keys may be what has locked the owner out.
-        drop(std::fs::remove_file(activation::written_keys(paths)));
+        node::files::remove_or_warn(&activation::written_keys(paths), "an edit of authorized_keys may stay");
         state.repaired(&content, &shared_config::history(paths));
     }
 

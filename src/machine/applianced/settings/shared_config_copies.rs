@@ -19,10 +19,7 @@ use upkeep::settings::difference::Difference;
 /// which a rollback must not undo.
 pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
     let is_on_trial = state.deadline().is_some() || state::may_roll_back(paths);
-    let copy = |own: &[u8]| match is_on_trial {
-        true => state.keys().filter(|keys| keys.replacing(own).is_some())?.mirrored(own).map(Zeroizing::new),
-        false => state.following(own).map(Zeroizing::new),
-    };
+    let copy = |own: &[u8]| with_copies(state, own, is_on_trial);
     let Some(content) = copy(state.confirmed()) else { return };
 
     // The previous image has a last good file of its own.
@@ -30,7 +27,9 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
     let last_good = if is_good { Some(content.clone()) } else { state::last_good(paths).and_then(|it| copy(&it)) };
     match store_on_partition(paths, lock, copy) {
         Ok(()) => {
-            last_good.iter().for_each(|content| state::replace_last_good(paths, content));
+            if let Some(content) = &last_good {
+                state::replace_last_good(paths, content);
+            }
             state.stored_copies(&content);
             info!("stored the SSH keys and settings of cluster.yaml in node.yaml");
         }
@@ -47,6 +46,15 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
                 state.file_problems.push(problem);
             }
         }
+    }
+}
+
+/// The node.yaml `own` with the copies that it lacks; `None` if there is nothing to store.
+fn with_copies(state: &State, own: &[u8], is_on_trial: bool) -> Option<Zeroizing<Vec<u8>>> {
+    if is_on_trial {
+        state.keys().filter(|keys| keys.replacing(own).is_some())?.mirrored(own).map(Zeroizing::new)
+    } else {
+        state.following(own).map(Zeroizing::new)
     }
 }
 

@@ -70,15 +70,17 @@ pub fn replace_last_good(paths: &Paths, content: &[u8]) {
     if last_good(paths).is_some_and(|kept| *kept == content) {
         return;
     }
+
     let path = paths.last_good_node_yaml();
     let reduced = Zeroizing::new(legacy_last_good::reduced(content));
-    let whole = match *reduced == content {
-        true => files::ignore_missing(fs::remove_file(whole_last_good(paths))),
-        false => files::replace_bytes(&whole_last_good(paths), content, true, Location::State),
+    let whole = if *reduced == content {
+        files::ignore_missing(fs::remove_file(whole_last_good(paths)))
+    } else {
+        files::replace_bytes(&whole_last_good(paths), content, true, Location::State)
     };
     if let Err(error) = whole.and_then(|()| files::replace_bytes(&path, &reduced, true, Location::State)) {
         // An outdated file could bring back a login that the owner has removed since.
-        drop(fs::remove_file(&path));
+        files::remove_or_warn(&path, "a boot with a bad node.yaml may use this outdated one");
         warn!("unable to write {}: {}; a boot with a bad node.yaml has no good one", path.display(), reason(&error));
     }
 }
@@ -94,11 +96,13 @@ mod tests {
         let paths = Paths::new(root.clone());
         let old = "network:\n  mtu: 1400\n";
         let new = format!("{old}  proxy: a\n  no_proxy: b\nkernel_arguments: nomodeset\n");
+
         for content in [new.as_str(), old, new.as_str()] {
             keep_as_last_good(&paths, content.as_bytes());
             assert_eq!(fs::read_to_string(paths.last_good_node_yaml()).unwrap(), old);
             assert_eq!(*last_good(&paths).unwrap(), content.as_bytes());
         }
+
         fs::write(paths.last_good_node_yaml(), "# by the older image").unwrap();
         assert_eq!(*last_good(&paths).unwrap(), b"# by the older image");
     }

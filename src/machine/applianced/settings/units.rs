@@ -9,6 +9,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use log::warn;
+
 use super::partition::Partition;
 use super::state::{self, Lock};
 use base::Context;
@@ -44,8 +46,12 @@ impl Mirror {
             table.extend(hidden.remove_entry(name));
         }
         for (name, content) in wanted.iter().filter(|(name, content)| copied.get(*name) != Some(content)) {
-            let replaced = table.insert(name.clone(), content.clone()).filter(|_| !copied.contains_key(name));
-            hidden.extend(replaced.map(|replaced| (name.clone(), replaced)));
+            let replaced = table.insert(name.clone(), content.clone());
+            if let Some(replaced) = replaced
+                && !copied.contains_key(name)
+            {
+                hidden.insert(name.clone(), replaced);
+            }
         }
         Mirror { table, copied: wanted, hidden }
     }
@@ -63,24 +69,24 @@ pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result
         write(&table, &from.table, &to.table)
     };
 
-    let found = || {
-        Ok((
-            Mirror { table: read(&table)?, copied: read(&copied)?, hidden: read(&hidden)? },
-            read(&partition.path("units.d"))?,
-        ))
-    };
-
-    let (old, wanted) = found().map_err(|error: io::Error| reason(&error))?;
+    let contents = |directory: &Path| read(directory).map_err(|error| reason(&error));
+    let old = Mirror { table: contents(&table)?, copied: contents(&copied)?, hidden: contents(&hidden)? };
+    let wanted = contents(&partition.path("units.d"))?;
     let new = old.updated(wanted);
     if new == old {
         return Ok(None);
     }
 
     let checked = change(&old, &new).map_err(|error| reason(&error).into()).and_then(|()| check());
-    checked.map(Some).inspect_err(|_| drop(change(&new, &old)))
+    if checked.is_err()
+        && let Err(error) = change(&new, &old)
+    {
+        warn!("unable to restore {}: {}; it may have a mistake until the next boot", table.display(), reason(&error));
+    }
+    checked.map(Some)
 }
 
-/// Copies the partition's files that are in force into `directory`. Returns whether there are any.
+/// Copies the partition's applied files into `directory`. Returns whether there are any.
 pub fn copy_own_units(paths: &Paths, directory: &Path) -> io::Result<bool> {
     let own = read(&state::directory(paths).join(COPIED))?;
     write(directory, &Files::new(), &own).map(|()| !own.is_empty())

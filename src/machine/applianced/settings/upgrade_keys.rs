@@ -1,4 +1,4 @@
-//! Reads `upgrade.pub` of the partition `config`. Each upgrade reads it anew, so a removed key is void at once.
+//! Reads `upgrade.pub` of the partition `config`. Each upgrade reads it again, so a removed key is invalid at once.
 
 use std::path::Path;
 use std::{fs, io};
@@ -20,9 +20,10 @@ pub fn upgrade_keys(paths: &Paths) -> base::Result<Option<String>> {
     let disks = appliance_status::read(paths).and_then(|status| status.disks);
     let device = paths.resolve(&disks.ok_or("this machine has not found its disk; see 'node-agent status'")?.config);
     // Below `--root` the partition is a directory, as the ESP is.
-    let found = match device.is_dir() {
-        true => read(&device),
-        false => Lock::take(paths).and_then(|lock| Partition::open(&lock, &device)).and_then(|it| read(&it.path(""))),
+    let found = if device.is_dir() {
+        read(&device)
+    } else {
+        Lock::take(paths).and_then(|lock| Partition::open(&lock, &device)).and_then(|it| read(&it.path("")))
     };
     found.map_err(|error| format!("unable to read {FILE} on the partition config: {}", explain(&error)))?
 }
@@ -31,9 +32,10 @@ fn read(directory: &Path) -> io::Result<base::Result<Option<String>>> {
     if let Some(text) = files::read(&directory.join(FILE))? {
         return Ok(Ok(Some(text.to_string())));
     }
-    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    let names = names.collect::<io::Result<Vec<_>>>()?;
-    Ok(signers::misnamed(names.iter().map(String::as_str)).map_or(Ok(None), |name| {
-        Err(format!("the partition config has {}, and no {FILE}; {EDIT_ADVICE}", printable(name)).into())
-    }))
+
+    let names = fs::read_dir(directory)?
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+        .collect::<io::Result<Vec<_>>>()?;
+    let Some(name) = signers::misnamed(names.iter().map(String::as_str)) else { return Ok(Ok(None)) };
+    Ok(Err(format!("the partition config has {}, and no {FILE}; {EDIT_ADVICE}", printable(name)).into()))
 }

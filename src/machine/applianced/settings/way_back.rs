@@ -45,10 +45,10 @@ pub fn record(paths: &Paths, confirmed: &[u8], trial: &[u8]) {
     }
 }
 
-/// Closes the way back if a file with another key has been stored.
+/// Forgets the recorded key if a file with another key has been stored.
 pub fn close(paths: &Paths, stored: &[u8]) {
     if recorded(paths, stored).is_none() {
-        drop(fs::remove_file(marker(paths)));
+        files::remove_or_warn(&marker(paths), "the former key may lead back to the former cluster");
     }
 }
 
@@ -57,9 +57,9 @@ pub fn close(paths: &Paths, stored: &[u8]) {
 pub fn follow(paths: &Paths, content: &[u8]) {
     let Some(key) = recorded(paths, content) else { return };
     if !has_had(&paths.membership(), &key) && has_had(&paths.previous_membership(), &key) {
-        drop(fs::remove_file(paths.membership()));
+        files::remove_or_warn(&paths.membership(), "the node may keep the key of the trial");
     }
-    drop(fs::remove_file(marker(paths)));
+    files::remove_or_warn(&marker(paths), "a later change of the key may be taken for a rollback");
 }
 
 #[cfg(test)]
@@ -73,14 +73,17 @@ mod tests {
         let paths = Paths::new(root.clone());
         let [old, new] = ["A", "Q"].map(|letter| format!("cluster: {{auth_key: {}}}", letter.repeat(44)).into_bytes());
         let join = |content| membership_file::write(&paths, &Stored::new(key_of(content).unwrap())).unwrap();
+
         for is_confirmed in [false, true] {
             join(&old);
             record(&paths, &old, &new);
             follow(&paths, &new);
             fs::rename(paths.membership(), paths.previous_membership()).unwrap();
             join(&new);
+
             close(&paths, if is_confirmed { &new } else { &old });
             follow(&paths, &old);
+
             assert_eq!(paths.membership().exists(), is_confirmed);
         }
     }

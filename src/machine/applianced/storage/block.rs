@@ -52,7 +52,7 @@ pub fn probe(name: &str) -> Option<Disk> {
     let path = PathBuf::from(format!("/dev/{name}"));
     let read = reader(&path).ok()?;
     let is_supported = number(name, "queue/logical_block_size") == SECTOR_BYTES;
-    let read = |offset, length| is_supported.then(|| read(offset, length))?;
+    let read = |offset, length| if is_supported { read(offset, length) } else { None };
     Some(Disk::probe(path, number(name, "size"), number(name, "ro") != 0, read))
 }
 

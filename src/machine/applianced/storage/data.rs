@@ -39,14 +39,15 @@ fn is_named(path: &Path, name: &str) -> bool {
 
 /// Reads the markers at the top of `data`, and whether anything else is there.
 pub fn read_markers(data: &Path, facts: &mut Facts) {
-    // A marker that cannot be read still exists, and names no disk.
-    let read = |marker: Marker| {
-        let path = data.join(marker.file_name());
-        path.exists().then(|| (marker, fs::read_to_string(path).unwrap_or_default()))
-    };
-    facts.markers = Marker::ALL.into_iter().filter_map(read).collect();
+    facts.markers = Marker::ALL.into_iter().filter_map(|marker| read_marker(data, marker)).collect();
     let names = || Marker::ALL.map(Marker::file_name).into_iter().chain(["lost+found"]);
     facts.has_state = entries(data).any(|path| !names().any(|name| is_named(&path, name)));
+}
+
+/// The marker with its text, if it exists. A marker that cannot be read still exists, and names no disk.
+fn read_marker(data: &Path, marker: Marker) -> Option<(Marker, String)> {
+    let path = data.join(marker.file_name());
+    path.exists().then(|| (marker, fs::read_to_string(path).unwrap_or_default()))
 }
 
 /// Creates the directories and links of the image's `/var` that `data` lacks. On a full disk the node runs without them.
@@ -69,18 +70,21 @@ pub fn copy_node(data: &Path, var: &Path) {
     let to = var.join(STATE);
     let listed: io::Result<Vec<_>> = fs::read_dir(&from).and_then(Iterator::collect);
     let mut is_whole = listed.is_ok();
+
     // A download would fill the memory, and so would the data of k3s that `new-identity` has set aside.
     let is_large = |name: &str| name == "upgrade.part" || name.starts_with(BACKUP_PREFIX);
     let needed = listed.into_iter().flatten().filter(|entry| !is_large(&entry.file_name().to_string_lossy()));
     for path in needed.map(|entry| entry.path()) {
         let copy = to.join(path.file_name().unwrap_or_default());
         if copy_tree(&path, &copy).is_err() {
+            // This only frees the memory of a partial copy.
             drop(fs::remove_file(&copy).or_else(|_| fs::remove_dir_all(&copy)));
             is_whole &= !VITAL_FILES.iter().any(|name| is_named(&path, name));
         }
     }
+
     if !is_whole {
-        drop(fs::remove_file(to.join("identity.json")));
+        node::files::remove_or_warn(&to.join("identity.json"), "the node may run with an old key");
     }
 }
 
@@ -169,10 +173,14 @@ fn overwrite(directory: &Path, is_recursive: bool) -> io::Result<()> {
 /// Deletes everything but the markers that say where the node has gone.
 pub fn delete(data: &Path) -> io::Result<()> {
     let stays = |path: &Path| [Marker::Installed, Marker::Machine].iter().any(|one| is_named(path, one.file_name()));
-    entries(data).filter(|path| !stays(path)).try_for_each(|path| match fs::symlink_metadata(&path)?.is_dir() {
-        true => fs::remove_dir_all(path),
-        false => fs::remove_file(path),
-    })
+    for path in entries(data).filter(|path| !stays(path)) {
+        if fs::symlink_metadata(&path)?.is_dir() {
+            fs::remove_dir_all(path)?;
+        } else {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -223,9 +231,11 @@ mod tests {
         let scratch = tree(&files.each_ref().map(String::as_str));
         let root = scratch.path().to_owned();
         fs::create_dir_all(root.join("var").join(STATE)).unwrap();
+
         copy_node(&root.join("data"), &root.join("var"));
         let copied = files.each_ref().map(|file| root.join(file.replace("data/", "var/")).exists());
         assert_eq!(copied, [true, true, true, false, false]);
+
         // A directory in the way makes the copy of the keyring fail.
         let keyring = root.join("var").join(STATE).join("keyring");
         fs::remove_file(&keyring).and_then(|()| fs::create_dir(&keyring)).unwrap();

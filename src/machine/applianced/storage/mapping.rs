@@ -32,6 +32,7 @@ pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
     mapped.or_else(|error| {
         display
             .show("warning", &format!("unable to map {}: {}; backups get no snapshot", mount.source, reason(&error)));
+        // The mapping may not exist. One that stays makes the mount fail.
         drop(dmsetup(&["remove", NAME]));
         mount_data(device, data)
     })
@@ -56,9 +57,13 @@ pub(crate) fn mount_disk(device: &Path, mount: impl Fn(&Path) -> nix::Result<()>
     let Ok(partition) = Partition::of(device) else { return mount(device) };
     let name = format!("{NAME}-{}", partition.number.replace(':', "-"));
 
-    // A pod may still use the mapping of an earlier mount, which then keeps the disk busy.
-    let earlier = Mapped::find(&name).filter(|_| dmsetup(&["remove", &name]).is_err());
-    let mounted = earlier.map_or_else(|| create(&name, device), Ok).and_then(|mapped| Ok(mount(&mapped.path())?));
+    let mapped = match Mapped::find(&name) {
+        // A pod may still use the mapping of an earlier mount, which then keeps the disk busy.
+        Some(earlier) if dmsetup(&["remove", &name]).is_err() => Ok(earlier),
+        _ => create(&name, device),
+    };
+    let mounted = mapped.and_then(|mapped| Ok(mount(&mapped.path())?));
+    // The next mount removes or reuses a mapping that stays.
     drop(dmsetup(&["remove", "--deferred", &name]));
 
     mounted.or_else(|error| {

@@ -134,25 +134,34 @@ impl Storage {
 
 /// Random GUIDs. The kernel makes these without waiting for entropy, which a virtual machine may lack for minutes.
 pub fn new_guids() -> NewGuids {
-    let random = |index: u128| {
-        let text = fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap_or_default();
-        let now = || std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-        Guid::parse(&text).unwrap_or_else(|| Guid::from_random(now() << 3 | index))
-    };
-    NewGuids { disk: random(0), esp: random(1), config: random(2), data: random(3), bios: random(4) }
+    NewGuids {
+        disk: random_guid(0),
+        esp: random_guid(1),
+        config: random_guid(2),
+        data: random_guid(3),
+        bios: random_guid(4),
+    }
+}
+
+/// Without the kernel's generator, the time and `index` make the GUID unique.
+fn random_guid(index: u128) -> Guid {
+    let text = fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap_or_default();
+    let now = || std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+    Guid::parse(&text).unwrap_or_else(|| Guid::from_random(now() << 3 | index))
 }
 
 /// The addresses of the network cards that are built in; without one, the machine's DMI UUID.
 pub fn machine_ids() -> Vec<String> {
     let read = |path: &Path| Some(fs::read_to_string(path).ok()?.trim().to_owned()).filter(|id| !id.is_empty());
-    let is_built_in = |link: &PathBuf| {
-        fs::canonicalize(link.join("device")).is_ok_and(|device| !device.to_string_lossy().contains("/usb"))
-    };
-    let cards = crate::drivers::entries(Path::new("/sys/class/net")).filter(is_built_in);
+    let cards = crate::drivers::entries(Path::new("/sys/class/net")).filter(|link| is_built_in(link));
     let addresses: Vec<String> = cards.filter_map(|link| read(&link.join("address"))).collect();
     if addresses.is_empty() {
         read(Path::new("/sys/class/dmi/id/product_uuid")).into_iter().collect()
     } else {
         addresses
     }
+}
+
+fn is_built_in(link: &Path) -> bool {
+    fs::canonicalize(link.join("device")).is_ok_and(|device| !device.to_string_lossy().contains("/usb"))
 }

@@ -90,8 +90,11 @@ impl Progress {
 }
 
 fn publish(percent: u64) {
+    // The next figure replaces one that is lost.
     drop(appliance_status::update(&Paths::new("/".into()), |status| {
-        status.install.iter_mut().for_each(|install| install.step = InstallStep::Writing { percent });
+        if let Some(install) = &mut status.install {
+            install.step = InstallStep::Writing { percent };
+        }
     }));
 }
 

@@ -43,51 +43,56 @@ pub(super) struct Esp {
 impl Esp {
     /// Mounts `device`. A directory counts as a mounted ESP, for hosts without vfat. The error names the device.
     pub fn open(paths: &Paths, device: &Path, is_writable: bool) -> base::Result<Esp> {
-        let open = || -> io::Result<Esp> {
-            let root = paths.resolve(Path::new("/run/cluster-os/esp"));
-            fs::create_dir_all(&root)?;
-            let lock = lock::take(&root.with_extension("lock"))?;
-            let arguments = kernel_arguments::added(&command_line(paths));
-            if device.is_dir() {
-                return Ok(Esp { root: device.to_owned(), is_mounted: false, arguments, _lock: lock });
-            }
-            // A killed process may have left its mount behind.
-            umount2(&root, MntFlags::empty()).unwrap_or_default();
-            let mut flags = MsFlags::MS_NOEXEC | MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
-            flags.set(MsFlags::MS_RDONLY, !is_writable);
-            mount(Some(device), &root, Some("vfat"), flags, Some(MOUNT_OPTIONS))?;
-            Ok(Esp { root, is_mounted: true, arguments, _lock: lock })
-        };
-        open().map_err(|error| format!("unable to mount the ESP {}: {}", device.display(), reason(&error)).into())
+        Esp::lock_and_mount(paths, device, is_writable)
+            .map_err(|error| format!("unable to mount the ESP {}: {}", device.display(), reason(&error)).into())
+    }
+
+    fn lock_and_mount(paths: &Paths, device: &Path, is_writable: bool) -> io::Result<Esp> {
+        let root = paths.resolve(Path::new("/run/cluster-os/esp"));
+        fs::create_dir_all(&root)?;
+        let lock = lock::take(&root.with_extension("lock"))?;
+        let arguments = kernel_arguments::added(&command_line(paths));
+        if device.is_dir() {
+            return Ok(Esp { root: device.to_owned(), is_mounted: false, arguments, _lock: lock });
+        }
+        // A killed process may have left its mount behind.
+        umount2(&root, MntFlags::empty()).unwrap_or_default();
+        let mut flags = MsFlags::MS_NOEXEC | MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
+        flags.set(MsFlags::MS_RDONLY, !is_writable);
+        mount(Some(device), &root, Some("vfat"), flags, Some(MOUNT_OPTIONS))?;
+        Ok(Esp { root, is_mounted: true, arguments, _lock: lock })
     }
 
     /// Reads the boot entries, and the names of the images.
     pub fn facts(&self) -> io::Result<EspFacts> {
-        let files = |directory: &str| -> io::Result<Vec<(String, PathBuf)>> {
-            let all = fs::read_dir(self.root.join(directory))?.collect::<io::Result<Vec<_>>>()?;
-            let files = all.into_iter().filter(|file| !file.path().is_dir());
-            Ok(files.filter_map(|file| Some((file.file_name().into_string().ok()?, file.path()))).collect())
-        };
-
         let mut facts = EspFacts { arguments: self.arguments.clone(), ..EspFacts::default() };
-        for (name, path) in files(ENTRY_DIRECTORY)? {
+        for (name, path) in self.files_in(ENTRY_DIRECTORY)? {
             if name.starts_with("clusteros-") {
                 facts.entry_files.push((name, fs::read(path)?));
             }
         }
 
-        facts.image_files = files(IMAGE_DIRECTORY)?.into_iter().map(|(name, _)| name).collect();
+        facts.image_files = self.files_in(IMAGE_DIRECTORY)?.into_iter().map(|(name, _)| name).collect();
         let script = fs::read_to_string(self.image_path("grub.cfg"));
         facts.has_old_script = script.is_ok_and(|script| legacy_grub::is_old_script(&script));
 
-        let own_line = |name: &String| {
-            let version = BootLoader::SystemdBoot.version_of_image_file(name)?;
-            let mut start = Vec::new();
-            File::open(self.image_path(name)).ok()?.take(UKI_START_BYTES).read_to_end(&mut start).ok()?;
-            Some((version, uki::command_line(&start)?))
-        };
-        facts.command_lines = facts.image_files.iter().filter_map(own_line).collect();
+        facts.command_lines = facts.image_files.iter().filter_map(|name| self.built_in_command_line(name)).collect();
         Ok(facts)
+    }
+
+    /// The names and the paths of the files in a directory of the ESP.
+    fn files_in(&self, directory: &str) -> io::Result<Vec<(String, PathBuf)>> {
+        let all = fs::read_dir(self.root.join(directory))?.collect::<io::Result<Vec<_>>>()?;
+        let files = all.into_iter().filter(|file| !file.path().is_dir());
+        Ok(files.filter_map(|file| Some((file.file_name().into_string().ok()?, file.path()))).collect())
+    }
+
+    /// The version of a UKI, and the command line that is built into it.
+    fn built_in_command_line(&self, name: &str) -> Option<(Version, String)> {
+        let version = BootLoader::SystemdBoot.version_of_image_file(name)?;
+        let mut start = Vec::new();
+        File::open(self.image_path(name)).ok()?.take(UKI_START_BYTES).read_to_end(&mut start).ok()?;
+        Some((version, uki::command_line(&start)?))
     }
 
     /// The path of a file of an image.
@@ -100,7 +105,7 @@ impl Esp {
         plans.iter().try_for_each(|plan| self.perform(&plan(&self.facts()?, running), None))
     }
 
-    /// Performs a plan. Only that of an install needs `payload`.
+    /// Performs a plan. Only an install's plan needs `payload`.
     pub fn perform(&self, plan: &[EspAction], payload: Option<&Payload<'_>>) -> io::Result<()> {
         let payload = || payload.ok_or(io::ErrorKind::InvalidInput);
         // syncfs reports only the write errors since this open.

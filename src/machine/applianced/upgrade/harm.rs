@@ -30,7 +30,7 @@ pub(super) fn record(paths: &Paths, running: &Version, failed: impl IntoIterator
 pub(super) fn forget_excused(paths: &Paths, version: &Version) {
     let Some(mut harm) = harm(paths) else { return };
     let results = health::checks::run(paths, Some(&harm.expected(version)));
-    bar_if_turned_off(paths, &harm, &results);
+    block_if_turned_off(paths, &harm, &results);
 
     harm.forget_excused(&results);
     store_harm(paths, &harm);
@@ -47,7 +47,7 @@ pub(super) fn watch(paths: &Paths) {
         if supervisor::is_shutting_down() {
             return;
         }
-        bar_if_turned_off(paths, &before, &results);
+        block_if_turned_off(paths, &before, &results);
 
         results.excuse_mistakes(false);
         let mut after = before.clone();
@@ -57,8 +57,10 @@ pub(super) fn watch(paths: &Paths) {
         // The owner or an install may have changed the file during the checks.
         if after != before && harm(paths).as_ref() == Some(&before) {
             store_harm(paths, &after);
-            if after.finding() != before.finding() {
-                after.finding().iter().for_each(|finding| warn!("{finding}"));
+            if after.finding() != before.finding()
+                && let Some(finding) = after.finding()
+            {
+                warn!("{finding}");
             }
         }
         sleep(PAUSE);
@@ -71,7 +73,8 @@ pub(super) fn watch(paths: &Paths) {
     }
 }
 
-fn bar_if_turned_off(paths: &Paths, harm: &Harm, results: &Results) {
+/// Blocks the failed release if the owner has turned off a unit that it may have broken.
+fn block_if_turned_off(paths: &Paths, harm: &Harm, results: &Results) {
     if let Some(culprit) = harm.culprit_by(results, |name| is_turned_off(paths, name)) {
         record_rollback(paths, culprit);
     }

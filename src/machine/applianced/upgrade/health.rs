@@ -22,13 +22,17 @@ pub(super) fn present(paths: &Paths, version: &Version) -> Baseline {
 /// The baseline for an upgrade to `version`. An image on trial is no measure, so its own baseline counts too.
 pub(super) fn for_upgrade(paths: &Paths, version: &Version) -> Baseline {
     let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
-    let inherited = of_running_trial(paths).filter(|_| is_on_trial).unwrap_or_default();
+    let inherited = match of_running_trial(paths) {
+        Some(baseline) if is_on_trial => baseline,
+        _ => Baseline::default(),
+    };
     if !is_on_trial {
         harm::forget_excused(paths, version);
     }
 
     // The probe runs until the checks are done, since it may be the only pod that can answer.
-    let (observed, _probe) = inherited.kubernetes.is_none().then(|| evidence::expectation(paths)).flatten().unzip();
+    let expectation = if inherited.kubernetes.is_none() { evidence::expectation(paths) } else { None };
+    let (observed, _probe) = expectation.unzip();
     let mut baseline = Baseline { kubernetes: inherited.kubernetes.or(observed), ..present(paths, version) };
     baseline.checks.extend(inherited.checks);
     baseline.own_units = inherited.own_units.or(baseline.own_units);

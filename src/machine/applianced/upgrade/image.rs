@@ -60,12 +60,17 @@ impl<'a> NewImage<'a> {
         let signatures = Signatures { manifest: String::from_utf8_lossy(parsed).into_owned(), signer };
         let mut whole = appended.map(|text| (text, Sha512::new_with_prefix(parsed)));
         let image = NewImage { manifest, signatures, paths, demand: k3s_binary::demand(paths), file, progress };
+
         let digest = |chunk: &[u8]| {
-            whole.iter_mut().for_each(|(_, digest)| digest.update(chunk));
+            if let Some((_, digest)) = &mut whole {
+                digest.update(chunk);
+            }
             Ok(())
         };
         image.read(Stage::Verify, digest).map_err(unreadable)?;
-        whole.map_or(Ok(()), |(text, digest)| ssh_signature::verify(&text, &digest.finalize(), &keys))?;
+        if let Some((text, digest)) = whole {
+            ssh_signature::verify(&text, &digest.finalize(), &keys)?;
+        }
         Ok(image)
     }
 

@@ -19,7 +19,7 @@ use upkeep::upgrade::kernel_arguments::added;
 const TRIED: &str = "/var/lib/cluster-os/tried-kernel-arguments";
 
 /// Prepares a trial of `wanted` if one is due, and returns whether the machine must reboot for it. The error says why
-/// the arguments are not in force, and what to do.
+/// the arguments are not applied, and what to do.
 pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) -> base::Result<bool> {
     if added(&command_line(paths)) == wanted {
         if !status.is_trial_boot {
@@ -61,7 +61,7 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
 
 /// Allows any arguments to be tried again.
 pub(super) fn forget_trial(paths: &Paths) {
-    drop(fs::remove_file(paths.resolve(Path::new(TRIED))));
+    files::remove_or_warn(&paths.resolve(Path::new(TRIED)), "the arguments in it get no other trial");
 }
 
 #[cfg(test)]

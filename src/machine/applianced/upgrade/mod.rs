@@ -144,6 +144,7 @@ mod tests {
                 fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
                 fs::write(root.join(path), text).unwrap();
             }
+
             let paths = Paths::new(root.to_owned());
             let disks = Disks { esp: root.join("esp"), ..Disks::default() };
             appliance_status::update(&paths, |status| status.disks = Some(disks)).unwrap();
@@ -181,15 +182,19 @@ mod tests {
         let machine = Machine::new();
         let image = vec![7; 5_000_000];
         let stages = RefCell::new(Vec::new());
+
         machine.install(&file("4", &image), &|transfer| stages.borrow_mut().push(transfer.stage)).unwrap();
+
         stages.borrow_mut().dedup();
         assert_eq!(stages.into_inner(), [Stage::Verify, Stage::Write, Stage::ReadBack]);
         assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4+3.conf"]);
         assert!(fs::read(machine.root.path().join("esp/EFI/clusteros/4.efi")).unwrap() == image);
         assert_eq!(machine.status(), Some(UpgradeStatus::Pending("4".to_owned())));
+
         let plan = machine.esp().facts().unwrap().mark_good(&"4".parse().unwrap());
         machine.esp().perform(&plan, None).unwrap();
         assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4.conf"]);
+
         assert!(
             machine.install(&file("3", b""), &drop).unwrap_err().to_string().starts_with("it is 3, older than 4, ")
         );

@@ -35,7 +35,7 @@ fn refusal(cause: impl std::fmt::Display) -> Failure {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Caller {
     Owner,
-    /// A soak, which decides itself whether the version is barred.
+    /// A soak, which decides itself whether the version is blocked.
     Soak {
         has_new_settings: bool,
     },
@@ -57,7 +57,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
 
     let is_known = caller == Caller::Soak { has_new_settings: false };
     let content = (!is_known).then(|| crate::settings::stored_node_yaml(paths));
-    // After a failed soak the owner may be unable to log in and repair the file. The trial boot judges without it.
+    // After a failed soak the owner may be unable to log in and repair the file. The trial boot decides without it.
     let content = content.filter(|content| content.is_ok() || caller == Caller::Owner);
 
     let esp = Esp::open(paths, device, true).map_err(refusal)?;
@@ -115,14 +115,15 @@ pub(super) fn discard(paths: &Paths, version: &str) -> Result<(), Failure> {
     let machine = appliance_status::read(paths).zip(RunningImage::read(paths));
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| failed(NOT_AN_APPLIANCE.into()))?;
     let esp = Esp::open(paths, status.esp_for_upgrade().map_err(failed)?, true).map_err(failed)?;
-    let discard = || {
-        if UpgradeStatus::of(&esp.facts()?.entries(), &running, None) == UpgradeStatus::Pending(version.to_owned()) {
-            esp.change(&running, &[EspFacts::discard_newer])?;
-            publish_current(paths, &esp, &running)?;
-        }
-        io::Result::Ok(())
-    };
-    discard().map_err(|error| failed(reason(&error).into()))
+    discard_if_pending(paths, &esp, &running, version).map_err(|error| failed(reason(&error).into()))
+}
+
+fn discard_if_pending(paths: &Paths, esp: &Esp, running: &Version, version: &str) -> io::Result<()> {
+    if UpgradeStatus::of(&esp.facts()?.entries(), running, None) == UpgradeStatus::Pending(version.to_owned()) {
+        esp.change(running, &[EspFacts::discard_newer])?;
+        publish_current(paths, esp, running)?;
+    }
+    Ok(())
 }
 
 /// Fails with cause and remedy unless the previous image accepts the node.yaml `content`, with all its SSH keys,
@@ -137,6 +138,7 @@ fn check_configuration(
     let root = paths.resolve(Path::new(PREVIOUS_ROOT));
     let answers = unpack_programs(esp, loader, previous, &root)
         .and_then(|()| Ok((ask_for_keys(&root, content)?, unit_mistakes(paths, &root)?)));
+    // What stays only takes memory until the next boot.
     drop(fs::remove_dir_all(&root));
     let (answer, unit_mistakes) = answers.map_err(|error| {
         format!("unable to run the programs of {previous}: {}; nothing was changed", reason(&error))

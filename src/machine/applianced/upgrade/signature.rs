@@ -15,9 +15,11 @@ use upkeep::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 /// The keys of the image and of the owner. It fails if the owner's are not known, since they may exclude the image's.
 pub(super) fn trusted_keys(paths: &Paths) -> base::Result<TrustedKeys> {
     let path = paths.resolve(Path::new("/etc/cluster-os/upgrade.pub"));
-    let image = files::read(&path).map_err(|error| reason(&error).into());
-    let image = image.and_then(|text| TrustedKeys::parse(text.as_deref().map_or("", String::as_str)));
-    let image = image.map_err(|cause| format!("{}: {cause}; build the image again", path.display()))?;
+    let image = files::read(&path)
+        .map_err(|error| reason(&error).into())
+        .and_then(|text| TrustedKeys::parse(text.as_deref().map_or("", String::as_str)))
+        .map_err(|cause| format!("{}: {cause}; build the image again", path.display()))?;
+
     let trusted = match settings::upgrade_keys(paths)? {
         Some(text) => image.and(
             TrustedKeys::parse(&text)

@@ -20,14 +20,14 @@ use upkeep::unit_checks;
 use upkeep::upgrade::soak::{Faults, Look, Soak, Stage, watched};
 use upkeep::upgrade::{Baseline, Version};
 
-/// The pause between two looks is this part of the soak, within the limits below.
-const LOOKS_PER_SOAK: u32 = 60;
+/// The pause between two observations is this fraction of the soak, within the limits below.
+const OBSERVATIONS_PER_SOAK: u32 = 60;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// Most checks fail without these units.
 const MESH_UNITS: [&str; 3] = ["wg0", "gossip", "node-agent"];
 
-/// Notes at the trial boot of `running` what the way back depends on.
+/// Records at the trial boot of `running` what a rollback depends on.
 pub(super) fn prepare(paths: &Paths, running: &Version) {
     let baseline = baseline(paths, running);
     let stored = FILE.intact(paths).filter(|record| record.soak.version == *running);
@@ -37,7 +37,7 @@ pub(super) fn prepare(paths: &Paths, running: &Version) {
     record.node_yaml = record.node_yaml.or_else(|| node_yaml_hash(paths));
     record.settings = settings_hash(paths);
 
-    // A server that was not Ready at the install has noted nothing of its k3s.
+    // A server that was not Ready at the install has recorded nothing of its k3s.
     let before = baseline.kubernetes.or_else(|| evidence::implied(paths));
     let has_other_k3s = before.is_some_and(|before| !before.allows_trial(|| k3s_binary::fingerprint(paths)));
     if has_other_k3s && !k3s_binary::has_minor_of_data(paths) {
@@ -54,7 +54,7 @@ fn legacy_record(paths: &Paths, running: &Version, baseline: &Baseline) -> Optio
         .then(|| Record::new(Soak::installed(running.clone(), None), None))
 }
 
-/// Bars the version `failed`, whose trial boots are used up, unless it gets another try.
+/// Blocks the version `failed`, whose trial boots are used up, unless it gets another try.
 pub(super) fn rolled_back(paths: &Paths, failed: &Version) {
     if let Some(mut record) = FILE.intact(paths).filter(|record| record.soak.version == *failed) {
         record.soak.rolled_back(clock::unix_time());
@@ -68,11 +68,7 @@ pub(super) fn rolled_back(paths: &Paths, failed: &Version) {
 /// Runs the unit. It ends when nothing is left to decide.
 pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
     let Some(RunningImage { version: running, .. }) = RunningImage::read(paths) else { return Ok(()) };
-    let awaits_verdict = || {
-        let status = appliance_status::read(paths).filter(|status| status.disks.is_some());
-        status.is_some_and(|status| status.may_roll_back() || status.upgrade.is_none())
-    };
-    while awaits_verdict() {
+    while awaits_verdict(paths) {
         sleep(MIN_PAUSE);
     }
 
@@ -82,6 +78,12 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
     }
     harm::watch(paths);
     Ok(())
+}
+
+/// Whether the unit `upgrade` has yet to mark the running image good, or to find that it is not on trial.
+fn awaits_verdict(paths: &Paths) -> bool {
+    let status = appliance_status::read(paths).filter(|status| status.disks.is_some());
+    status.is_some_and(|status| status.may_roll_back() || status.upgrade.is_none())
 }
 
 /// Runs the checks until the soak has a result; `None` if another process has ended it.
@@ -95,15 +97,19 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
     while record.soak.is_open() {
         sleep(pause(paths));
         let expected = expected.get_or_insert_with(|| watched(expected_checks(paths, &version)));
-        let look = look_with(paths, results(paths, &record, expected), last.elapsed());
+        let observed = observation(paths, results(paths, &record, expected), last.elapsed());
         last = Instant::now();
 
-        FILE.intact(paths).filter(|stored| stored.soak.version == version && stored.soak.is_open())?;
+        let is_still_open =
+            FILE.intact(paths).is_some_and(|stored| stored.soak.version == version && stored.soak.is_open());
+        if !is_still_open {
+            return None;
+        }
         if !is_changing(paths) && !has_stopped_mesh(paths, expected) {
             let before = record.soak.clone();
-            record.soak.observe(&mut faults, &look, soak_state::length(&Host::new(paths)));
+            record.soak.observe(&mut faults, &observed, soak_state::length(&Host::new(paths)));
             if matches!(record.soak.stage, Stage::Failed { .. }) {
-                harm::record(paths, &version, look.results.regressions(expected).map(|(check, _)| check.clone()));
+                harm::record(paths, &version, observed.results.regressions(expected).map(|(check, _)| check.clone()));
             }
 
             // The keepers wait for a success that is stored.
@@ -129,8 +135,8 @@ fn results(paths: &Paths, record: &Record, expected: &BTreeSet<Check>) -> Result
 /// Counts the crashes at once, since the next one may come before the first checks. No soak passes without those.
 fn count_crashes(paths: &Paths, record: &mut Record) {
     let mut soak = record.soak.clone();
-    let look = look_with(paths, Results::default(), Duration::ZERO);
-    soak.observe(&mut Faults::default(), &look, soak_state::length(&Host::new(paths)));
+    let observed = observation(paths, Results::default(), Duration::ZERO);
+    soak.observe(&mut Faults::default(), &observed, soak_state::length(&Host::new(paths)));
 
     if soak != record.soak && soak.stage != Stage::Passed {
         record.soak = soak;
@@ -138,7 +144,7 @@ fn count_crashes(paths: &Paths, record: &mut Record) {
     }
 }
 
-fn look_with(paths: &Paths, results: Results, elapsed: Duration) -> Look {
+fn observation(paths: &Paths, results: Results, elapsed: Duration) -> Look {
     let crashes = boots::findings(paths).into_iter().map(|crash| crash.key).collect();
     Look { now: clock::unix_time(), elapsed, results, crashes }
 }
@@ -157,7 +163,7 @@ fn expected_checks(paths: &Paths, version: &Version) -> BTreeSet<Check> {
     units.into_iter().map(Check::Unit).chain(health::checks::run(paths, None).passed()).collect()
 }
 
-/// Whether a fault may be that of another change, which has its own trial.
+/// Whether a fault may come from another change, which has its own trial.
 fn is_changing(paths: &Paths) -> bool {
     config_state::peek(paths).is_ok_and(|state| state.deadline().is_some())
         || lease::reasons(paths).iter().any(|reason| *reason != Reason::Image)
@@ -174,7 +180,9 @@ fn has_stopped_mesh(paths: &Paths, expected: &BTreeSet<Check>) -> bool {
 /// Leaves the failed image as soon as that is safe.
 fn go_back(paths: &Paths, mut record: Record) {
     let version = record.soak.version.clone();
-    record.soak.finding(&version, record.obstacle.as_deref(), clock::unix_time()).iter().for_each(|it| warn!("{it}"));
+    if let Some(finding) = record.soak.finding(&version, record.obstacle.as_deref(), clock::unix_time()) {
+        warn!("{finding}");
+    }
     if record.soak.bars() || !can_be_excused(&record) || !record.store(paths) {
         upgrade_state::record_rollback(paths, &version);
     }
@@ -210,7 +218,7 @@ fn may_reboot(paths: &Paths) -> bool {
 }
 
 fn pause(paths: &Paths) -> Duration {
-    (soak_state::length(&Host::new(paths)) / LOOKS_PER_SOAK).clamp(MIN_PAUSE, MAX_PAUSE)
+    (soak_state::length(&Host::new(paths)) / OBSERVATIONS_PER_SOAK).clamp(MIN_PAUSE, MAX_PAUSE)
 }
 
 fn baseline(paths: &Paths, version: &Version) -> Baseline {

@@ -56,11 +56,13 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
     let published = appliance_status::read(paths).and_then(|status| status.upgrade);
     let has_loader_seen = disks.boot == disks.node && matches!(published, None | Some(UpgradeStatus::Skipped(..)));
 
-    let implied = health::in_place_of_damaged(paths, &version).filter(|_| status.may_roll_back());
-    if let Some(implied) = &implied {
-        health::store_baseline(paths, implied);
-    }
-    let mut baseline = implied.or_else(|| health::stored_baseline(paths));
+    let mut baseline = match health::in_place_of_damaged(paths, &version) {
+        Some(implied) if status.may_roll_back() => {
+            health::store_baseline(paths, &implied);
+            Some(implied)
+        }
+        _ => health::stored_baseline(paths),
+    };
     if is_on_trial(&facts.entries(), &version) {
         baseline = Some(health::for_trial(paths, baseline, &version));
     }
@@ -156,7 +158,7 @@ fn run_trial(
     Ok(())
 }
 
-/// Makes and performs plans under one lock, because an install may have changed the ESP since the last look. The
+/// Makes and performs plans under one lock, because an install may have changed the ESP since it was read. The
 /// result still has that lock.
 fn change(paths: &Paths, device: &Path, running: &Version, plans: &[Plan]) -> base::Result<Esp> {
     let esp = Esp::open(paths, device, true)?;
@@ -174,6 +176,7 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
     let is_stored = paths.trial().exists();
     let mut due = trial.checks();
     let mut shown = None;
+
     loop {
         // A check may take long, and only what is seen after the timeout makes a verdict.
         let elapsed = began.elapsed();
@@ -182,7 +185,9 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
         let units = supervisor::units();
         trial.add_vanished(&mut checks, &units);
         trial.baseline().excuse_edits(&mut checks, &units, &own_units::present(paths));
-        if let Some(signatures) = trial.signatures().filter(|_| due.contains(&Check::Signature)) {
+        if let Some(signatures) = trial.signatures()
+            && due.contains(&Check::Signature)
+        {
             let product = RunningImage::read(paths).map(|image| image.product).unwrap_or_default();
             checks.0.insert(Check::Signature, signatures.check(&product, signature::trusted_keys(paths)));
         }
