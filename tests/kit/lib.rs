@@ -34,9 +34,11 @@ pub use wait::{EVENTUALLY, SOON, read, seen, seen_output, wait_until, within};
 /// environment the test fails instead.
 #[macro_export]
 macro_rules! need {
-    ($name:expr, $lack:expr) => {
+    ($lack:expr) => {
         if let Some(reason) = $lack {
-            $crate::skip::skip(&$name, reason);
+            // The path of an item begins with that of the function which has it.
+            struct Here;
+            $crate::skip::skip(std::any::type_name::<Here>().trim_end_matches("::Here"), reason);
             return;
         }
     };

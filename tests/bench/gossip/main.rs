@@ -38,7 +38,7 @@ const ROWS: &[Row] = &[
 
 #[test]
 fn ours_beside_serf() {
-    need!("ours_beside_serf", skip_reason());
+    need!(skip_reason());
     let var = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     let rounds: usize = var("BENCH_ROUNDS", "5").parse().expect("BENCH_ROUNDS is a number");
     let idle_time = Duration::from_secs(var("BENCH_REST", "30").parse().expect("BENCH_REST is a number"));

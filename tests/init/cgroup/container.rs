@@ -20,7 +20,7 @@ const STRAYS: &str = "[unit.web]\nexec = [\"sh\", \"-c\", \"setsid sh -c 'trap :
 
 #[test]
 fn the_root_is_emptied_and_units_are_inside() {
-    need!("the_root_is_emptied", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("root");
     let node = tree.node("root", WEB, "sleep 1000 &\nsleep 1000 &");
     node.wait_state("web", "up");
@@ -48,7 +48,7 @@ fn the_root_is_emptied_and_units_are_inside() {
 
 #[test]
 fn nothing_of_a_unit_survives_its_stop_or_its_end() {
-    need!("nothing_of_a_unit_survives", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("strays");
     let node = tree.node("strays", STRAYS, "");
     node.wait_state("web", "up");
@@ -75,7 +75,7 @@ fn nothing_of_a_unit_survives_its_stop_or_its_end() {
 
 #[test]
 fn a_restart_goes_into_the_cgroup_that_is_still_populated() {
-    need!("a_restart_goes_into", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("kept");
     let mut node = tree.node("kept", &format!("{STRAYS}kill = \"main\"\n"), "");
     node.wait_state("web", "up");
@@ -100,7 +100,7 @@ fn a_restart_goes_into_the_cgroup_that_is_still_populated() {
 
 #[test]
 fn cgroups_of_an_earlier_run_are_reused_or_removed() {
-    need!("cgroups_of_an_earlier_run_are_reused_or_removed", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("life");
     for name in ["web.service/below", "old.service/deep/below", "init.scope", "other"] {
         fs::create_dir_all(tree.path.join(name)).expect("a cgroup");
@@ -126,7 +126,7 @@ fn cgroups_of_an_earlier_run_are_reused_or_removed() {
 
 #[test]
 fn every_process_in_its_cgroup_may_notify_for_a_unit() {
-    need!("every_process_in_its_cgroup_may_notify_for_a_unit", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("kin");
     // The process is in its own session, so it belongs to the unit only by its cgroup.
     let unit = |name: &str, from: &str| {
@@ -147,12 +147,12 @@ fn every_process_in_its_cgroup_may_notify_for_a_unit() {
 
 #[test]
 fn a_unit_starts_in_a_cgroup_that_was_killed() {
-    need!("a_unit_starts_in_a_cgroup", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("killed");
     let directory = tree.path.join("web.service");
     fs::create_dir(&directory).expect("a cgroup");
     let kill = directory.join("cgroup.kill");
-    need!("a_unit_starts_in_a_cgroup", (!kill.exists()).then_some("this kernel is older than 5.14: no cgroup.kill"));
+    need!((!kill.exists()).then_some("this kernel is older than 5.14: no cgroup.kill"));
     fs::write(kill, "1").expect("it is killed");
 
     // A foreign process in the cgroup keeps PID 1 from removing and recreating it.
@@ -179,7 +179,7 @@ fn guest_is(tree: &Tree, pid: u32) -> bool {
 
 #[test]
 fn a_root_cgroup_is_emptied_during_a_fork_storm() {
-    need!("a_root_cgroup_is_emptied", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("storm");
     // The fork storm ends by itself, because it would slow an emulated CPU down too much.
     let storm = "for one in 1 2; do (for two in $(seq 100); do sleep 0.1 & sleep 0.02; done) & done";
@@ -200,7 +200,7 @@ fn no_strace() -> Option<String> {
 /// Tags: host
 #[test]
 fn a_kernel_that_cannot_make_a_process_inside_is_helped() {
-    need!("a_kernel_that_cannot", no_cgroup2().or_else(no_strace));
+    need!(no_cgroup2().or_else(no_strace));
     let tree = Tree::new("old");
     let directory = kit::directory("old-enter");
     let script = directory.join("strace");

@@ -14,7 +14,7 @@ use kit::{SOON, wait_until};
 
 #[test]
 fn a_unit_over_its_memory_limit_is_reported_as_out_of_memory() {
-    need!("a_unit_over_its_memory_limit", no_controllers());
+    need!(no_controllers());
     let tree = Tree::new("memory");
     let table = "[unit.hog]\nexec = [\"sh\", \"-c\", \"exec tail -c 60m /dev/zero\"]\nmemory-max = \"8M\"\nrestart = \"never\"\n";
     let node = tree.node("memory", table, "");
@@ -36,7 +36,7 @@ fn a_unit_over_its_memory_limit_is_reported_as_out_of_memory() {
 
 #[test]
 fn limits_are_set_before_the_program_runs() {
-    need!("limits_are_set_before_the_program_runs", no_controllers());
+    need!(no_controllers());
     let tree = Tree::new("knobs");
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"cd /sys/fs/cgroup/web.service && cat memory.max memory.high cpu.max \
                  cpu.weight pids.max; exec sleep 1000\"]\nmemory-max = \"64M\"\nmemory-high = \"32M\"\ncpu-max = \"25%\"\n\
@@ -68,7 +68,7 @@ fn the_io_weight_is_set() {
         drop(fs::write(tree.path.join("cgroup.subtree_control"), "+io"));
         (!tree.path.join("below/io.weight").exists()).then(|| "this kernel has no io.weight".to_owned())
     };
-    need!("a_share_of_the_disks", no_controllers().or_else(no_weight));
+    need!(no_controllers().or_else(no_weight));
 
     let tree = Tree::new("disks");
     let table =
@@ -84,7 +84,7 @@ fn the_io_weight_is_set() {
 
 #[test]
 fn no_more_processes_than_allowed() {
-    need!("no_more_processes", no_controllers());
+    need!(no_controllers());
     let tree = Tree::new("pids");
     let bomb =
         "[unit.bomb]\nexec = [\"sh\", \"-c\", \"while :; do sleep 1000 & done\"]\npids-max = 10\nrestart = \"never\"\n";
@@ -101,7 +101,7 @@ fn no_more_processes_than_allowed() {
 
 #[test]
 fn a_unit_that_creates_child_cgroups_starts_again() {
-    need!("a_unit_that_creates_child_cgroups_starts_again", no_controllers());
+    need!(no_controllers());
     let tree = Tree::new("own");
     let creates_children = "cd /sys/fs/cgroup/web.service && mkdir -p leaf && echo $$ > leaf/cgroup.procs && \
                    echo +memory +pids > cgroup.subtree_control; setsid sleep 1000 & exec sleep 1000";
@@ -119,7 +119,7 @@ fn a_unit_that_creates_child_cgroups_starts_again() {
 
 #[test]
 fn the_status_says_what_is_used() {
-    need!("the_status_says", no_controllers());
+    need!(no_controllers());
     let tree = Tree::new("usage");
     let node = tree.node(
         "usage",
@@ -158,7 +158,7 @@ impl Drop for SetOnDrop<'_> {
 
 #[test]
 fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
-    need!("foreign_processes_in_the_root_cgroup_only_delay_the_start", no_controllers());
+    need!(no_controllers());
     let tree = Tree::new("visitors");
     let procs = tree.path.join("cgroup.procs");
     let over = AtomicBool::new(false);
@@ -195,7 +195,7 @@ fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
 
 #[test]
 fn a_unit_that_leaves_child_cgroups_behind_starts_again() {
-    need!("a_unit_that_leaves_child_cgroups_behind_starts_again", no_controllers());
+    need!(no_controllers());
     // Simulates a container engine whose containers outlive it.
     let creates_children = "cd /sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup) && mkdir -p own pod && echo $$ >own/cgroup.procs && \
                    echo +memory +pids >cgroup.subtree_control && echo 77 >pod/pids.max; \
@@ -230,7 +230,7 @@ fn a_unit_that_leaves_child_cgroups_behind_starts_again() {
 
 #[test]
 fn a_restart_thaws_a_frozen_cgroup() {
-    need!("a_restart_thaws", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("frozen");
     let node = tree.node("frozen", "[unit.web]\nexec = [\"sleep\", \"1000\"]\nstop-timeout = \"100ms\"\n", "");
     node.wait_state("web", "up");

@@ -16,7 +16,7 @@ fn no_machine() -> Option<String> {
 
 #[test]
 fn the_root_holds_the_kernels_threads_alone() {
-    need!("the_root_holds", no_machine());
+    need!(no_machine());
     let root = Path::new("/sys/fs/cgroup");
     let procs = read(root, "cgroup.procs");
     let pids: Vec<&str> = procs.lines().collect();
@@ -38,7 +38,7 @@ fn the_root_holds_the_kernels_threads_alone() {
 
 #[test]
 fn units_of_a_machine_have_what_services_have_elsewhere() {
-    need!("units_of_a_machine", no_machine());
+    need!(no_machine());
     let limits = read(Path::new("/proc"), "self/limits");
     let of =
         |name: &str| limits.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().split_whitespace();

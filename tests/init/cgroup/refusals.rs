@@ -28,7 +28,7 @@ fn assert_untouched(tree: &Tree, node: &Node) {
 
 #[test]
 fn no_cgroup_namespace() {
-    need!("no_cgroup_namespace", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("host");
     let mount = "mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1";
 
@@ -54,7 +54,7 @@ fn no_cgroup_namespace() {
 
 #[test]
 fn the_hosts_tree_bind_mounted() {
-    need!("the_hosts_tree", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("bound");
     let outer = cgroup_base().expect("asked before").mount;
     // The tree is mounted on a directory that stays visible after the node's own mounts.
@@ -73,7 +73,7 @@ fn the_hosts_tree_bind_mounted() {
 
 #[test]
 fn nothing_mounted_and_version_1() {
-    need!("nothing_mounted", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("none");
 
     let node = tree.start("none", LIMITED, "--cgroup", "");
@@ -100,7 +100,7 @@ fn nothing_mounted_and_version_1() {
 
 #[test]
 fn read_only_and_mounted_anew() {
-    need!("read_only", no_cgroup2());
+    need!(no_cgroup2());
     let tree = Tree::new("ro");
     let node = tree.node("ro", PLAIN, "mount -o remount,bind,ro /sys/fs/cgroup || exit 1");
     assert_eq!(cgroup_messages(&node), [] as [&str; 0]);

@@ -353,7 +353,7 @@ fn tail(node: &Node) -> String {
 
 #[test]
 fn nothing_is_lost_in_chaos() {
-    need!("chaos", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let asked = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seconds = asked("CHAOS").unwrap_or(30);
     let seed = asked("CHAOS_SEED")

@@ -198,7 +198,7 @@ fn one(asked: &str) -> Option<Case> {
 
 #[test]
 fn whatever_call_fails_nothing_is_lost() {
-    need!("faults", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let asked = std::env::var("FAULTS").unwrap_or_default();
 
     if let Some(case) = one(&asked) {

@@ -38,7 +38,7 @@ fn attributes_of(name: &str, keys: &str) -> String {
 
 #[test]
 fn all_attributes_are_set_with_another_user() {
-    need!("all_attributes_are_set_with_another_user", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let seen = attributes_of(
         "user",
         "user = \"www\"\ngroups = [\"video\", 77]\numask = \"027\"\ncwd = \"/usr\"\nnice = 5\noom-score-adj = 300\n\
@@ -75,7 +75,7 @@ fn all_attributes_are_set_with_another_user() {
 
 #[test]
 fn setting_a_user_drops_capabilities_and_inherited_groups() {
-    need!("setting_a_user_drops_capabilities_and_inherited_groups", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     for (keys, id, home) in [
         // The same output as `id www`.
@@ -101,7 +101,7 @@ fn setting_a_user_drops_capabilities_and_inherited_groups() {
 
 #[test]
 fn root_keeps_only_the_listed_capabilities() {
-    need!("root_keeps_only_the_listed_capabilities", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let seen = attributes_of("fewer", "capabilities = [\"kill\"]");
     for line in ["uid=0(root)", "CapPrm:\t0000000000000020", "CapEff:\t0000000000000020", "CapBnd:\t0000000000000020"] {
         assert!(seen.contains(line), "{line} is not in\n{seen}");
@@ -113,7 +113,7 @@ fn root_keeps_only_the_listed_capabilities() {
 
 #[test]
 fn an_environment_file_is_read_at_each_start() {
-    need!("an_environment_file", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let text = "# words\n\nA=1\nB='two  words'\nOWN=theirs\nHOME no\n";
     let table =
         printing_unit("env-file = \"@/more.env\"\nenv = { OWN = \"mine\" }\nuser = \"www\"\nbackoff = \"50ms\"");
@@ -147,7 +147,7 @@ fn an_environment_file_is_read_at_each_start() {
 
 #[test]
 fn an_environment_file_may_have_a_mebibyte_and_be_in_utf_16() {
-    need!("an_environment_file_may", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let count = 9000;
     let lines: String = (0..count).map(|at| format!("export N{at} = \"{at}\n{}\" # {at}\n", "é".repeat(41))).collect();
     let text = format!("{lines}N0=again\n");
@@ -175,7 +175,7 @@ fn an_environment_file_may_have_a_mebibyte_and_be_in_utf_16() {
 
 #[test]
 fn every_failure_is_named_and_nothing_runs() {
-    need!("every_failure_is_named", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (keys, cause) in [
         ("user = \"no-such-name\"", "there is no user no-such-name in /etc/passwd"),
         ("group = \"no-such-name\"", "there is no group no-such-name in /etc/group"),
@@ -227,7 +227,7 @@ fn every_failure_is_named_and_nothing_runs() {
 
 #[test]
 fn a_secret_is_in_the_environment_of_its_unit_alone() {
-    need!("a_secret_is_in", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let test = "test \"$(echo \"$PASSWORD\" | tr sem xyz)\" = \"xyxazy xyydx\" && test \"$OTHER\" = theirs && echo right; exec sleep 1000";
     let table = format!(
         "[unit.web]\nexec = [\"sh\", \"-c\", {test:?}]\nuser = \"www\"\nenv-file = \"@/more.env\"\n\
@@ -265,7 +265,7 @@ fn a_secret_is_in_the_environment_of_its_unit_alone() {
 
 #[test]
 fn directories_are_created_and_symlinks_of_users_are_not_followed() {
-    need!("directories_are_created_and_symlinks_of_users_are_not_followed", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let unit = |name: &str, folders: &str| {
         format!(
             "[unit.{name}]\ntype = \"oneshot\"\nuser = \"www\"\nbackoff = \"1h\"\nfolders = [{folders}]\n\
@@ -316,14 +316,14 @@ fn directories_are_created_and_symlinks_of_users_are_not_followed() {
 
 #[test]
 fn an_optional_environment_file_may_be_absent() {
-    need!("an_optional_environment_file", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let seen = attributes_of("optional", "env-file = \"/no/such?\"");
     assert!(seen.contains("uid=0(root)"), "{seen}");
 }
 
 #[test]
 fn a_signal_goes_to_the_units_that_ask_for_it() {
-    need!("a_signal_goes", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let listens = |name: &str| {
         format!(
             "exec = [\"sh\", \"-c\", \"trap 'echo {name} heard URG' URG; trap 'echo {name} heard 43' 43; echo {name} listens; while :; do sleep 0.02; done\"]"
@@ -358,7 +358,7 @@ fn a_signal_goes_to_the_units_that_ask_for_it() {
 
 #[test]
 fn another_user_can_report_readiness() {
-    need!("another_user_can_report_readiness", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Another user may not have access to the directory of this test program, so the node gets a copy.
     let own = std::env::current_exe().expect("our own path").display().to_string();
     let launcher = with_accounts().replace("mkdir @/etc", &format!("cp {own} @/lib/speaker; mkdir @/etc"));
@@ -376,7 +376,7 @@ fn another_user_can_report_readiness() {
 
 #[test]
 fn a_unit_with_the_user_of_pid_1_needs_no_capability() {
-    need!("a_unit_with_the_user_of_pid_1", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // `docker run --user` also adds the process's own group to the supplementary groups.
     let mut node = Plan::new("same")
         .table("[unit.web]\nexec = [\"sh\", \"-c\", \"echo here as $(id -u):$(id -g); exec sleep 1000\"]\nuser = 3333\ngroup = 4444\n")
@@ -394,7 +394,7 @@ fn a_unit_with_the_user_of_pid_1_needs_no_capability() {
 
 #[test]
 fn a_refused_limit_is_logged_once_and_the_nearest_is_set() {
-    need!("a_refused_limit_is_logged_once_and_the_nearest_is_set", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let keys =
         "rlimits = { nofile = \"100:9000000000000000000\", nproc = \"unlimited\" }\nnice = -5\noom-score-adj = -900\n";
     let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", {PRINT_ATTRIBUTES:?}]\n{keys}backoff = \"50ms\"\n");
@@ -427,7 +427,7 @@ fn a_refused_limit_is_logged_once_and_the_nearest_is_set() {
 
 #[test]
 fn no_more_is_granted_than_the_kernel_has() {
-    need!("no_more_is_granted", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let raises = u64::from_str_radix(&kit::fact(std::process::id().cast_signed(), "CapEff"), 16).expect("a number")
         & 1 << 24
         != 0;
@@ -443,7 +443,7 @@ fn no_more_is_granted_than_the_kernel_has() {
 
 #[test]
 fn a_user_is_found_without_a_file_of_groups() {
-    need!("a_user_is_found", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let keys = ["user = \"www\"", "user = 3333\ngroup = 7"];
     for (keys, files) in keys.into_iter().zip(["@/etc/group", "@/etc/group @/etc/passwd"]) {
         let without = with_accounts().replace("chmod 755", &format!("rm {files}; chmod 755"));
@@ -457,7 +457,7 @@ fn a_user_is_found_without_a_file_of_groups() {
 
 #[test]
 fn a_user_may_be_in_many_groups_that_have_many_members() {
-    need!("a_user_may_be_in_many", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // 200 lines of 100 KB each. The last one has no newline.
     let many = "crowd=$(seq -s, 20000); for one in $(seq 7001 7200); do printf \"\\ng$one:x:$one:$crowd,www\"; done >>@/etc/group";
     let crowded = with_accounts().replace("chmod 755", &format!("{many}; chmod 755"));
@@ -471,7 +471,7 @@ fn a_user_may_be_in_many_groups_that_have_many_members() {
 
 #[test]
 fn refused_groups_are_logged() {
-    need!("refused_groups_are_logged", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // With `docker run --user www` the process has only the user's own group.
     let as_user = with_accounts().replacen("sh {}", "sh setpriv --reuid 3333 --regid 4444 --clear-groups {}", 1);
 

@@ -33,7 +33,7 @@ fn request(node: &Node, arguments: &[&str]) {
 /// Tags: host, guest-slow, emulated
 #[test]
 fn a_running_pid_1_takes_its_directory_back() {
-    need!("a_running_pid_1_takes_its_directory_back", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("given").table(&table()).start();
     node.wait_state("web", "up");
     let foreign_file = node.dir.join("run/cluster-os/of-a-unit");
@@ -59,7 +59,7 @@ fn a_running_pid_1_takes_its_directory_back() {
 
 #[test]
 fn a_start_takes_back_the_directories_of_earlier_ones() {
-    need!("a_start_takes_back_the_directories_of_earlier_ones", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let entrypoint = "sh -c 'mkdir -p /run/cluster-os/notify /run/cluster-os-0; touch /run/cluster-os/notify/lock; \
                       chown -R 65534 /run; chmod -R g+w /run; exec \"$@\"' sh {}";
     let node = Plan::new("third").table(&table()).started_as(entrypoint).start();
@@ -71,7 +71,7 @@ fn a_start_takes_back_the_directories_of_earlier_ones() {
 
 #[test]
 fn without_cap_chown_a_start_takes_another_directory() {
-    need!("without_cap_chown_a_start_takes_another_directory", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let entrypoint = "sh -c 'mkdir /run/cluster-os /run/cluster-os-0; chown -R 65534 /run; mount -t tmpfs none /dev/shm; \
                       exec setpriv --bounding-set -chown \"$@\"' sh {}";
     let node = Plan::new("no-chown").table(&table()).started_as(entrypoint).start();
@@ -83,7 +83,7 @@ fn without_cap_chown_a_start_takes_another_directory() {
 
 #[test]
 fn a_link_in_place_of_the_directory_is_not_followed() {
-    need!("a_link_in_place_of_the_directory_is_not_followed", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("linked").table(&table()).start();
     node.wait_state("web", "up");
     let valuable = node.dir.join("elsewhere/table/valuable");

@@ -20,7 +20,7 @@ fn status_of(name: &str, arguments: &[&str]) -> i32 {
 /// Tags: host, loop, command, guest-slow, emulated
 #[test]
 fn pid_1_exits_with_the_status_of_the_command() {
-    need!("pid_1_exits_with_the_status_of_the_command", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (arguments, status) in [
         (&["--", "true"][..], 0),
         (&["sh", "-c", "exit 7"], 7),
@@ -42,7 +42,7 @@ fn pid_1_exits_with_the_status_of_the_command() {
 /// Tags: host, loop, command, guest-slow, emulated
 #[test]
 fn a_script_that_cannot_run_is_reported_with_the_cause() {
-    need!("a_script_that_cannot_run", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let directory = kit::directory("scripts");
 
     for (text, status, cause) in [
@@ -79,7 +79,7 @@ fn a_script_that_cannot_run_is_reported_with_the_cause() {
 
 #[test]
 fn nothing_to_do_is_a_configuration_error() {
-    need!("nothing_to_do", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("nothing").start();
     assert_eq!(node.end(), 78);
     assert!(node.read("out").contains("unable to find anything to do"), "{}", node.read("out"));
@@ -88,7 +88,7 @@ fn nothing_to_do_is_a_configuration_error() {
 /// Tags: host, loop, command, guest-slow, emulated
 #[test]
 fn pid_1_adds_no_output_to_a_command() {
-    need!("pid_1_adds_no_output_to_a_command", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("quiet").arguments(&["echo", "a  b"]).start();
     assert_eq!(node.end(), 0);
     assert_eq!(node.read("out"), "a  b\n");
@@ -96,7 +96,7 @@ fn pid_1_adds_no_output_to_a_command() {
 
 #[test]
 fn it_gets_the_mask_and_the_ignored_signals_that_we_were_given() {
-    need!("it_gets_the_mask", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (launcher, key, wanted) in [
         ("env --block-signal=TERM,USR1,CHLD {}", "SigBlk", 0x1_4200),
         ("env --ignore-signal=PIPE,HUP,CHLD {}", "SigIgn", 0x1_1001),
@@ -119,7 +119,7 @@ fn it_gets_the_mask_and_the_ignored_signals_that_we_were_given() {
 
 #[test]
 fn unusual_inherited_state_is_harmless() {
-    need!("unusual_inherited_state_is_harmless", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for launcher in
         ["{} <&- >&- 2>&-", "{} <&-", "env --ignore-signal=CHLD {}", "env --block-signal {}", "env --ignore-signal {}"]
     {
@@ -130,7 +130,7 @@ fn unusual_inherited_state_is_harmless() {
 
 #[test]
 fn closed_descriptors_are_filled_before_any_is_made() {
-    need!("closed_descriptors", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let call = ["sh", "-c", "readlink /proc/self/fd/0 /proc/self/fd/2 > @/fds; sleep 1000"];
     let node = Plan::new("closed").started_as("{} <&- 2>&-").arguments(&call).start();
     node.wait_for("fds", "/dev/null\n/dev/null\n");
@@ -138,7 +138,7 @@ fn closed_descriptors_are_filled_before_any_is_made() {
 
 #[test]
 fn only_the_command_holds_the_inherited_descriptors() {
-    need!("only_the_command_holds", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let call = ["sh", "-c", "echo three >&3; echo nine >&9; exec sleep 1000"];
     let node = Plan::new("inherited").started_as("{} 3>>@/passed 9>>@/passed").arguments(&call).start();
     node.wait_for("passed", "three\nnine\n");
@@ -147,7 +147,7 @@ fn only_the_command_holds_the_inherited_descriptors() {
 
 #[test]
 fn the_stacks_of_new_processes_get_no_huge_page() {
-    need!("the_stacks_get_no_huge_page", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("huge").arguments(&["sh", "-c", "echo up >@/got; exec sleep 1000"]).start();
     node.wait_for("got", "up");
 
@@ -166,7 +166,7 @@ fn the_stacks_of_new_processes_get_no_huge_page() {
 
 #[test]
 fn it_is_no_pid_1_and_still_reaps() {
-    need!("it_is_no_pid_1", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let call = ["sh", "-c", "(sleep 0.2 &) ; sleep 0.1; exit 5"];
     let mut node = Plan::new("subreaper").not_pid_1().arguments(&call).start();
     assert_eq!(node.end(), 5);
@@ -174,7 +174,7 @@ fn it_is_no_pid_1_and_still_reaps() {
 
 #[test]
 fn every_signal_is_the_commands() {
-    need!("every_signal_is_the_commands", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "for s in HUP INT QUIT USR1 USR2 TERM PWR 37; do trap \"echo $s >> @/got\" $s; done; echo ready > @/got; while :; do sleep 0.05; done";
     let node = Plan::new("forward").arguments(&["bash", "-c", script]).start();
     node.wait_for("got", "ready");
@@ -195,7 +195,7 @@ fn every_signal_is_the_commands() {
 
 #[test]
 fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
-    need!("a_term_is_kept", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for _ in 0..20 {
         let mut node = Plan::new("early").arguments(&["sleep", "1000"]).start();
         // The program blocks signals at its entry point; tests/release.sh checks that. Earlier, during
@@ -219,7 +219,7 @@ pub fn with_config_directory(fill: &str) -> String {
 
 #[test]
 fn a_command_starts_without_a_table_but_not_with_an_invalid_one() {
-    need!("a_command_starts_without_a_table_but_not_with_an_invalid_one", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let wrong = "echo \"[unit.a]\"";
 
     for (name, fill, status) in [
@@ -239,7 +239,7 @@ fn a_command_starts_without_a_table_but_not_with_an_invalid_one() {
 /// Tags: host, loop, command, guest-slow, emulated
 #[test]
 fn orphans_get_a_term_and_a_bounded_grace() {
-    need!("orphans_get_a_term", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let polite = "trap 'sleep 0.3; echo polite >> @/got; exit' TERM; echo up >> @/got; while :; do sleep 0.05; done";
     let call = format!("(setsid sh -c \"{polite}\" &); while ! grep -q up @/got; do sleep 0.02; done; exit 3");
     let mut node = Plan::new("orphans").arguments(&["sh", "-c", &call]).start();
@@ -256,7 +256,7 @@ fn orphans_get_a_term_and_a_bounded_grace() {
 
 #[test]
 fn without_proc_it_ends_as_fast() {
-    need!("without_proc", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (script, status) in
         [("exit 3", 3), ("(setsid sleep 1000 &) ; exit 4", 4), ("(setsid sh -c 'sleep 0.2' &) ; exit 5", 5)]
     {
@@ -268,7 +268,7 @@ fn without_proc_it_ends_as_fast() {
 
 #[test]
 fn a_full_stderr_stalls_nothing() {
-    need!("a_full_stderr", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The pipe holds 65,536 bytes and is not read, so PID 1 cannot write its error.
     let fill = "sh -c 'dd if=/dev/zero bs=65536 count=1 status=none && exec \"$@\" 2>&1' sh {}";
     let mut node = Plan::new("full").output(Stdio::piped()).started_as(fill).arguments(&["no-such-program"]).start();

@@ -23,7 +23,7 @@ pub fn daemon(name: &str, before: &str, after: &str, keys: &str) -> String {
 
 #[test]
 fn a_daemon_that_replaces_itself_is_followed_by_its_pid_file() {
-    need!("a_daemon_that_replaces_itself", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let after_the_old_one = "while kill -0 $1 2>/dev/null; do sleep 0.01; done";
     let table = [
         daemon("late", after_the_old_one, "exit 0", ""),
@@ -49,7 +49,7 @@ fn a_daemon_that_replaces_itself_is_followed_by_its_pid_file() {
 
 #[test]
 fn only_a_stale_pid_file_is_removed_before_the_start() {
-    need!("only_a_stale_pid_file", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let unit = |name: &str| {
         let script = format!("cat @/{name}.pid >@/{name}.found; setsid sleep 1000 & echo $! >@/{name}.pid");
         format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {script:?}]\npid-file = \"@/{name}.pid\"\nkill = \"group\"\n")
@@ -67,7 +67,7 @@ fn only_a_stale_pid_file_is_removed_before_the_start() {
 
 #[test]
 fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
-    need!("a_program_in_the_foreground", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Like Apache, the program refuses to start while an old file exists.
     let program = "[ ! -e @/$0.pid ] || exit 9; echo $$ >@/$0.pid; exec sleep 1000";
     let unit = |name: &str, script: &str, kill: &str| {
@@ -121,7 +121,7 @@ pub fn followed(node: &kit::Node, unit: &str, file: &str, former: i32) -> i32 {
 
 #[test]
 fn a_volume_of_another_owner_is_usable_if_the_unit_can_write_to_it() {
-    need!("a_volume_of_another_owner", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let volumes = kit::directory("volumes");
     for (name, mode) in [("shared", 0o2775), ("closed", 0o755)] {
         fs::create_dir(volumes.join(name)).expect("a volume");
@@ -146,7 +146,7 @@ fn a_volume_of_another_owner_is_usable_if_the_unit_can_write_to_it() {
 
 #[test]
 fn a_probe_that_cannot_be_executed_fails_the_health_and_restarts_nothing() {
-    need!("a_probe_that_cannot_be_executed", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\nhealth = { probe = [\"@/probe\"], every = \"20ms\", timeout = \"1h\", fails = 1 }\n";
     let node = Plan::new("no-probe").table(table).start();
     node.wait_for("out", "unable to run the probe of web");

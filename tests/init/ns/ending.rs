@@ -11,7 +11,7 @@ const SLEEPER: &str = "[unit.sleeper]\nexec = [\"sh\", \"-c\", \"trap 'echo bye 
 
 #[test]
 fn every_shutdown_signal_stops_a_container() {
-    need!("every_shutdown_signal_stops_a_container", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGPWR, RTMIN + 3, RTMIN + 4] {
         let mut node = Plan::new("ends").table(SLEEPER).start();
         node.wait_for("events", "up");
@@ -24,7 +24,7 @@ fn every_shutdown_signal_stops_a_container() {
 
 #[test]
 fn a_service_that_ignores_term_is_killed() {
-    need!("a_service_that_ignores_term_is_killed", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up > @/events; while :; do sleep 1; done\"]\nstop-timeout = \"500ms\"\n";
     let mut node = Plan::new("deaf").table(table).start();
     node.wait_for("events", "up");
@@ -34,7 +34,7 @@ fn a_service_that_ignores_term_is_killed() {
 
 #[test]
 fn a_stopped_service_ends_too() {
-    need!("a_stopped_service", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("stopped").table(SLEEPER).start();
     node.wait_for("events", "up");
     node.wait_state("sleeper", "up");
@@ -48,7 +48,7 @@ fn a_stopped_service_ends_too() {
 
 #[test]
 fn a_third_term_kills_at_once() {
-    need!("a_third_term", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up > @/events; while :; do sleep 1; done\"]\nstop-timeout = \"60s\"\n";
     let mut node = Plan::new("third").table(table).start();
     node.wait_for("events", "up");
@@ -69,7 +69,7 @@ fn a_third_term_kills_at_once() {
 
 #[test]
 fn a_command_beside_a_table_ends_it() {
-    need!("a_command_beside_a_table", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let call = ["--", "sh", "-c", "grep -q up @/events && exit 6"];
     let table = format!(
         "{SLEEPER}[unit.first]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"while ! grep -q up @/events; do sleep 0.02; done\"]\n"
@@ -81,7 +81,7 @@ fn a_command_beside_a_table_ends_it() {
 
 #[test]
 fn a_fault_signal_from_another_process_has_no_effect() {
-    need!("a_fault_signal_from_another_process", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("sent").table(SLEEPER).start();
     node.wait_for("events", "up");
     for fault in [11, 6, 7, 4, 8, 5, 31] {
@@ -93,7 +93,7 @@ fn a_fault_signal_from_another_process_has_no_effect() {
 
 #[test]
 fn the_signal_selects_power_off_halt_or_reboot() {
-    need!("the_signal_selects_power_off_halt_or_reboot", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // In a pid namespace, reboot(2) kills PID 1 by SIGHUP for a reboot, and by SIGINT otherwise.
     for (signal, status) in
         [(libc::SIGPWR, 130), (RTMIN + 4, 130), (RTMIN + 3, 130), (RTMIN + 5, 129), (libc::SIGINT, 129)]
@@ -113,7 +113,7 @@ fn the_signal_selects_power_off_halt_or_reboot() {
 
 #[test]
 fn a_machine_with_a_damaged_table_starts_the_last_good_one() {
-    need!("a_machine_with_a_damaged_table", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let damage = "sh -c 'echo nonsense > @/units.toml; exec \"$@\"' sh {}";
     let keep = "sh -c 'mkdir -p /var/lib/cluster-os/last-good-table && cp @/units.toml /var/lib/cluster-os/last-good-table/000.toml && echo nonsense > @/units.toml && exec \"$@\"' sh {}";
 
@@ -134,7 +134,7 @@ fn a_machine_with_a_damaged_table_starts_the_last_good_one() {
 /// Tags: host, loop, guest, emulated
 #[test]
 fn a_service_behind_a_shell_gets_its_stop_timeout() {
-    need!("a_service_behind_a_shell_gets_its_stop_timeout", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // TERM kills the outer shell. The inner shell runs its trap.
     let behind = |name: &str, trap: &str, timeout: &str| {
         let script = format!("trap '{trap}' TERM; echo up >> @/{name}; while :; do sleep 0.02; done");

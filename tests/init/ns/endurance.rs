@@ -12,7 +12,7 @@ use kit::{EVENTUALLY, Plan, SOON, wait_until};
 /// Tags: host, loop
 #[test]
 fn twenty_thousand_orphans_leave_no_zombie() {
-    need!("twenty_thousand_orphans", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "i=0; while [ $i -lt 20000 ]; do (true &); i=$((i+1)); done; echo done > @/done; exec sleep 1000";
     let mut node = Plan::new("storm").table(&format!("[unit.storm]\nexec = [\"sh\", \"-c\", \"{script}\"]\n")).start();
     wait_until("the storm is over", EVENTUALLY, || node.read("done").contains("done"));
@@ -25,7 +25,7 @@ fn twenty_thousand_orphans_leave_no_zombie() {
 
 #[test]
 fn an_idle_pid_1_never_wakes_up() {
-    need!("an_idle_pid_1_never_wakes_up", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("idle")
         .table(
             "[unit.web]\nexec = [\"sleep\", \"1000\"]\n[unit.say]\nexec = [\"sleep\", \"1000\"]\nready = \"notify\"\n",
@@ -44,7 +44,7 @@ fn an_idle_pid_1_never_wakes_up() {
 
 #[test]
 fn a_stuck_stdout_stalls_nothing() {
-    need!("a_stuck_stdout", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.loud]\nexec = [\"sh\", \"-c\", \"yes | head -c 500000; echo over > @/over; exec sleep 1000\"]\n";
     let mut node = Plan::new("stuck").table(table).output(Stdio::piped()).start();
     node.wait_state("loud", "up");
@@ -64,7 +64,7 @@ fn a_stuck_stdout_stalls_nothing() {
 
 #[test]
 fn a_flood_of_signals_fills_no_log() {
-    need!("a_flood_of_signals", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let flood =
         "while [ ! -e @/stop ]; do kill -USR1 1; kill -USR2 1; kill -HUP 1; kill -CHLD 1; done; exec sleep 1000";
     let began = Instant::now();

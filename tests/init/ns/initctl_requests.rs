@@ -38,7 +38,7 @@ fn up(node: &Node, unit: &str) -> String {
 /// Tags: host, guest-slow, emulated
 #[test]
 fn initctl_starts_stops_and_restarts_units() {
-    need!("initctl_starts_stops_and_restarts_units", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"trap 'sleep 0.3; while [ -e @/hold ]; do sleep 0.02; done; exit' TERM; echo up >> @/events; while :; do sleep 0.02; done\"]\n\
                  [unit.side]\nexec = [\"sleep\", \"1000\"]\nbinds = [\"web\"]\n";
     let mut node = Plan::new("person").table(table).start();
@@ -101,7 +101,7 @@ fn initctl_starts_stops_and_restarts_units() {
 
 #[test]
 fn shutdown_terminates_a_command_without_a_table() {
-    need!("shutdown_terminates_a_command_without_a_table", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "trap 'echo asked; exit 3' TERM; echo ready; while :; do sleep 0.02; done";
     let mut node = Plan::new("bare").arguments(&["sh", "-c", script]).start();
     node.wait_for("out", "ready");
@@ -112,7 +112,7 @@ fn shutdown_terminates_a_command_without_a_table() {
 
 #[test]
 fn wait_reports_a_failed_start() {
-    need!("wait_reports_a_failed_start", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.crash]\nexec = [\"sh\", \"-c\", \"exit 3\"]\nready = \"notify\"\nbackoff = \"1h\"\nenabled = false\n\
                  [unit.config]\nexec = [\"sh\", \"-c\", \"exit 78\"]\npermanent-exit = [78]\nready = \"notify\"\nenabled = false\n\
                  [unit.job]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"echo x >> @/jobs\"]\n\
@@ -151,7 +151,7 @@ fn wait_reports_a_failed_start() {
 
 #[test]
 fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
-    need!("from_inside", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("inside").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
@@ -206,12 +206,12 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
     }
 
     drop(std::fs::remove_file(&copy));
-    need!("a_stranger_asks_nothing", lack);
+    need!(lack);
 }
 
 #[test]
 fn a_closed_stdout_does_not_change_the_exit_code() {
-    need!("a_closed_stdout_does_not_change_the_exit_code", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n[unit.bad]\nexec = [\"false\"]\nready = \"notify\"\nrestart = \"never\"\n";
     let node = Plan::new("enough").table(table).start();
     node.wait_state("web", "up");
@@ -234,8 +234,8 @@ fn a_closed_stdout_does_not_change_the_exit_code() {
 
 #[test]
 fn a_full_queue_is_waited_for() {
-    need!("a_full_queue", kit::no_namespaces());
-    need!("a_full_queue", Command::new("prlimit").arg("--version").output().is_err().then_some("no prlimit(1)"));
+    need!(kit::no_namespaces());
+    need!(Command::new("prlimit").arg("--version").output().is_err().then_some("no prlimit(1)"));
     // With a limit of 0 queued signals the queue is always full. The kernel still delivers USR1, since standard signals
     // need no entry in the queue.
     let node = Plan::new("full")
@@ -269,7 +269,7 @@ fn a_full_queue_is_waited_for() {
 /// Tags: host, guest-slow, emulated
 #[test]
 fn reexec_waits_for_the_new_program() {
-    need!("reexec_waits_for_the_new_program", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("reexec").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("web", "up");
     let pid = node.pid.to_string();
@@ -286,7 +286,7 @@ fn reexec_waits_for_the_new_program() {
 
 #[test]
 fn it_waits_where_no_inotify_instance_is_left() {
-    need!("it_waits_where", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let init = kit::public_init();
     let initctl = init.with_file_name("initctl").display().to_string();
     let script = format!(

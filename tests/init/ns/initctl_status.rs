@@ -17,7 +17,7 @@ pub fn initctl(arguments: &[&str]) -> (Option<i32>, String, String) {
 
 #[test]
 fn status_is_current_and_is_not_printed_to_the_log() {
-    need!("status_is_current_and_is_not_printed_to_the_log", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("asked").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
@@ -42,7 +42,7 @@ fn status_is_current_and_is_not_printed_to_the_log() {
 
 #[test]
 fn metrics_are_those_of_the_units() {
-    need!("metrics", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n\
                  [unit.bad]\nexec = [\"sh\", \"-c\", \"exit 3\"]\nrestart = \"never\"\n\
                  [unit.spare]\nexec = [\"true\"]\nenabled = false\n";
@@ -73,7 +73,7 @@ fn metrics_are_those_of_the_units() {
 
 #[test]
 fn status_fails_for_an_unhealthy_node() {
-    need!("status_fails_for_an_unhealthy_node", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let program = format!("/no/such/program/{}", "long".repeat(20));
     let table = format!("[unit.a]\nexec = [\"{program}\"]\n[unit.b]\nexec = [\"sleep\", \"9\"]\nneeds = [\"a\"]\n");
     let node = Plan::new("unwell").table(&table).start();
@@ -90,7 +90,7 @@ fn status_fails_for_an_unhealthy_node() {
 
 #[test]
 fn logs_are_read_from_outside_and_outlive_the_node() {
-    need!("logs_are_read_from_outside", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo hello; exec sleep 1000\"]\n";
     let mut node = Plan::new("outside").table(table).start();
     node.wait_for("log/cluster-os/web.log", "hello\n");
@@ -130,7 +130,7 @@ fn logs_are_read_from_outside_and_outlive_the_node() {
 
 #[test]
 fn status_shows_the_history_of_a_unit() {
-    need!("status_shows_the_history_of_a_unit", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "[ -e @/been ] && { echo second; exec sleep 1000; }; : >@/been; echo first; exit 7";
     let table = format!(
         "[unit.a]\nexec = [\"sleep\", \"1000\"]\n[unit.web]\nexec = [\"sh\", \"-c\", \"{script}\"]\nready = \"notify\"\nneeds = [\"a\"]\n"
@@ -170,7 +170,7 @@ fn status_shows_the_history_of_a_unit() {
 
 #[test]
 fn status_watch_reports_the_end_of_the_node() {
-    need!("status_watch", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("watched").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("web", "up");
 
@@ -196,7 +196,7 @@ fn status_watch_reports_the_end_of_the_node() {
 
 #[test]
 fn the_status_of_a_unit_shows_lines_of_this_node_alone() {
-    need!("the_status_of_a_unit_shows", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let old = "sh -c 'mkdir @/log/cluster-os && echo 2020-01-01T00:00:00.000Z earlier >@/log/cluster-os/web.log && exec \"$@\"' sh {}";
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo today; exec sleep 1000\"]\n";
     let node = Plan::new("today").table(table).started_as(old).start();

@@ -29,7 +29,7 @@ fn ask(node: &Node, arguments: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn jobs_run_at_their_times() {
-    need!("jobs_run", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = [
         job("often", "schedule = \"every 1s\"", "echo often >>@/events; until [ -e @/go ]; do sleep 0.05; done"),
         job("bad", "schedule = \"every 1s\"", "exit 3"),
@@ -88,8 +88,8 @@ fn jobs_run_at_their_times() {
 
 #[test]
 fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
-    need!("times_are_those", kit::no_namespaces());
-    need!("times_are_those", (!Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists()).then_some("no tzdata"));
+    need!(kit::no_namespaces());
+    need!((!Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists()).then_some("no tzdata"));
     let at_five = |name: &str, keys: &str| job(name, &format!("schedule = \"0 5 * * *\"\n{keys}"), "true");
     let table =
         [at_five("node", ""), at_five("own", "time-zone = \"XYZ-2\""), at_five("typo", "time-zone = \"Asia/Tokio\"")];
@@ -113,7 +113,7 @@ fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
 /// Tags: host, loop, guest, emulated
 #[test]
 fn jobs_run_without_a_writable_run() {
-    need!("jobs_run_without", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let user = "setpriv --reuid=12345 --regid=0 --clear-groups --pdeathsig=KILL";
 
     for (name, prepare, user, directory) in [
@@ -139,7 +139,7 @@ fn jobs_run_without_a_writable_run() {
 
 #[test]
 fn background_tasks_outlive_their_run_unless_kill_is_written() {
-    need!("background_tasks", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let task = |name: &str| {
         format!("(until [ -e @/go ]; do sleep 0.05; done; echo {name} >>@/events) & echo run-{name} >>@/events")
     };
@@ -163,7 +163,7 @@ fn background_tasks_outlive_their_run_unless_kill_is_written() {
 
 #[test]
 fn catch_up_repeats_a_run_that_a_shutdown_has_cut_off_and_no_other() {
-    need!("catch_up_repeats", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let yearly = "schedule = \"0 0 1 1 *\"\ncatch-up = true";
     let until = |name: &str, file: &str| format!("echo {name} >>@/events; until [ -e @/{file} ]; do sleep 0.05; done");
     let table = [
@@ -201,7 +201,7 @@ fn catch_up_repeats_a_run_that_a_shutdown_has_cut_off_and_no_other() {
 
 #[test]
 fn give_up_counts_failed_runs() {
-    need!("give_up_counts", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The second run succeeds, which resets the count of failures.
     let fails = |name: &str, first: &str| {
         format!("echo {name} >>@/events; runs=$(grep -c {name} @/events); {first}; [ $runs = 2 ] || exit 3")
@@ -227,7 +227,7 @@ fn give_up_counts_failed_runs() {
 
 #[test]
 fn a_service_waits_for_the_first_run_only() {
-    need!("a_service_waits_for", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let yearly = "schedule = \"0 0 1 1 *\"";
     let fetch = "until [ -e @/go ]; do sleep 0.05; done; echo fetch >>@/events; [ ! -e @/fail ]";
     let table = [
@@ -285,7 +285,7 @@ fn a_service_waits_for_the_first_run_only() {
 
 #[test]
 fn an_upgrade_renews_jobd_and_another_initctl_is_named() {
-    need!("an_upgrade_renews_jobd", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let programs = kit::directory("programs");
     let built = kit::init().with_file_name("");
     let install = |name: &str| {
@@ -319,7 +319,7 @@ fn an_upgrade_renews_jobd_and_another_initctl_is_named() {
 
 #[test]
 fn jobd_waits_quietly_for_a_slow_pid_1() {
-    need!("jobd_waits_quietly_for_a_slow_pid_1", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = format!(
         "until [ -e @/go ]; do sleep 0.05; done; rm /run/cluster-os/status.json; \
          {} jobd >>@/events 2>&1 & sleep 3; kill $! && echo waits >>@/events; exec sleep 600",

@@ -17,7 +17,7 @@ const BELOW_AN_INIT: &str = "\"$@\"; exit;";
 
 #[test]
 fn lines_go_where_the_table_says() {
-    need!("lines_go_where_the_table_says", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let echo_exec = |what: &str| format!("exec = [\"sh\", \"-c\", \"echo {what}; exec sleep 1000\"]\n");
     let table = format!(
         "[unit.kept]\n{}[unit.straight]\nlog = \"inherit\"\n{}[unit.silent]\nlog = \"none\"\n\
@@ -65,7 +65,7 @@ fn with_own_dev(more: &str) -> String {
 
 #[test]
 fn messages_of_syslog_are_lines() {
-    need!("messages_of_syslog", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.greets]\ntype = \"oneshot\"\nuser = \"nobody\"\n\
                  exec = [\"sh\", \"-c\", \"logger -t greeter hello\"]\n\
                  [unit.floods]\ntype = \"oneshot\"\nneeds = [\"greets\"]\n\
@@ -83,7 +83,7 @@ fn messages_of_syslog_are_lines() {
 
 #[test]
 fn a_syslog_daemon_takes_over_the_clients() {
-    need!("a_syslog_daemon_takes_over", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // logger keeps its connection. The init runs below another one.
     let client = "while :; do echo tick; sleep 0.1; done | logger -t mail";
     let table = format!("[unit.mail]\nexec = [\"sh\", \"-c\", {client:?}]\n");
@@ -103,7 +103,7 @@ fn a_syslog_daemon_takes_over_the_clients() {
 
 #[test]
 fn a_stalled_logd_fails_the_status() {
-    need!("a_stalled_logd_fails", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.talks]\nexec = [\"sh\", \"-c\", \"while :; do echo line; sleep 0.2; done\"]\n";
     let node = Plan::new("stalled").table(table).start();
     node.wait_for("out", "talks | line");
@@ -118,7 +118,7 @@ fn a_stalled_logd_fails_the_status() {
 
 #[test]
 fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
-    need!("a_slow_reader_fails_no_status", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let (mut reader, writer) = std::io::pipe().expect("a pipe");
     let table = "[unit.burst]\ntype = \"oneshot\"\nexec = [\"dd\", \"if=@/lines\", \"bs=4000\", \"status=none\"]\nenabled = false\n";
     let mut node = Plan::new("slow-reader").table(table).arguments(&["--budget=2s"]).output(writer.into()).start();
@@ -155,7 +155,7 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
 
 #[test]
 fn a_slow_reader_misses_no_line_at_a_restart_of_logd() {
-    need!("a_slow_reader_misses_no_line", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let (mut reader, writer) = std::io::pipe().expect("a pipe");
     let script = "trap 'echo goodbye; exit' TERM; seq -f 'line %094.0f' 1200; sleep 1000 & wait";
     let table = format!("[unit.burst]\nexec = [\"sh\", \"-c\", \"{script}\"]\n");
@@ -189,7 +189,7 @@ fn a_slow_reader_misses_no_line_at_a_restart_of_logd() {
 
 #[test]
 fn an_orphan_that_keeps_writing_does_not_prolong_a_shutdown() {
-    need!("an_orphan_that_keeps_writing", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Without `/proc`, PID 1 cannot find the orphan, so logd never gets to the end of its pipe.
     let orphan = "(setsid sh -c 'while :; do echo line; sleep 0.05; done' &); exec sleep 1000";
     let table = format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{orphan}\"]\n");
@@ -201,7 +201,7 @@ fn an_orphan_that_keeps_writing_does_not_prolong_a_shutdown() {
 
 #[test]
 fn a_fifo_in_place_of_a_log_does_not_block_initctl() {
-    need!("a_fifo_in_place_of_a_log", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("fifo").table("[unit.a]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_for("log/cluster-os/init.log", "a is up");
     node.wait_state("a", "up");
@@ -215,7 +215,7 @@ fn a_fifo_in_place_of_a_log_does_not_block_initctl() {
 
 #[test]
 fn a_message_of_syslog_waits_for_a_slow_logd() {
-    need!("a_message_of_syslog_waits", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let directory = kit::directory("slow-logd");
     let program = directory.join("clusteros-init");
     kit::copy_program(kit::init(), &program);
@@ -238,7 +238,7 @@ fn a_message_of_syslog_waits_for_a_slow_logd() {
 
 #[test]
 fn syslog_does_not_block_while_logd_cannot_start() {
-    need!("syslog_does_not_block", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let directory = kit::directory("no-logd");
     let program = directory.join("clusteros-init");
     kit::copy_program(kit::init(), &program);
@@ -251,7 +251,7 @@ fn syslog_does_not_block_while_logd_cannot_start() {
 
 #[test]
 fn a_line_of_a_background_task_outlasts_its_job() {
-    need!("a_line_of_a_background_task", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let job = "type = \"oneshot\"\nschedule = \"0 0 1 1 *\"\nrun-at-start = true\nlog = { prefix = false }";
     // `clock` leaves no task, so its partial line times out. By then that of `api` would have timed out, too.
     let table = format!(
@@ -268,7 +268,7 @@ fn a_line_of_a_background_task_outlasts_its_job() {
 
 #[test]
 fn the_socket_of_syslog_outlives_logd_and_a_reexec() {
-    need!("the_socket_of_syslog_outlives", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.mail]\nexec = [\"sh\", \"-c\", \"ls -i /dev/log; logger -t mail sent; exec sleep 1000\"]\n";
     let node = Plan::new("kept-syslog").table(table).started_as(&with_own_dev("")).start();
     node.wait_for("out", "syslog | mail: sent\n");
@@ -288,7 +288,7 @@ fn the_socket_of_syslog_outlives_logd_and_a_reexec() {
 
 #[test]
 fn a_line_without_prefix_ends_at_its_newline_or_with_its_process() {
-    need!("a_line_without_prefix_ends", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The partial line of `clock` is the later one, so when it times out, that of `api` would have, too.
     let table = "[unit.api]\ntype = \"oneshot\"\nlog = { prefix = false }\nexec = [\"sh\", \"-c\", \
                  \"printf begun; touch @/begun; until [ -e @/go ]; do sleep 0.05; done; echo ' and ended'; printf last\"]\n\
@@ -307,7 +307,7 @@ fn a_line_without_prefix_ends_at_its_newline_or_with_its_process() {
 
 #[test]
 fn with_json_every_line_from_start_to_exit_is_an_object() {
-    need!("with_json_every_line", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo hello; exec sleep 1000\"]\n";
     let mut node = Plan::new("json").table(table).started_as("env CLUSTEROS_LOG=json {}").start();
     node.wait_for("out", "\"unit\":\"web\",\"message\":\"hello\"}\n");
@@ -326,7 +326,7 @@ fn with_json_every_line_from_start_to_exit_is_an_object() {
 
 #[test]
 fn a_socket_of_another_log_service_is_left_alone() {
-    need!("a_socket_of_another", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo hello; exec sleep 1000\"]\n";
     let link = with_own_dev("ln -s /run/journal /dev/log &&");
     let node = Plan::new("other-syslog").table(table).started_as(&link).start();
@@ -337,7 +337,7 @@ fn a_socket_of_another_log_service_is_left_alone() {
 
 #[test]
 fn a_partial_line_before_a_crash_is_a_separate_line() {
-    need!("a_partial_line_before_a_crash_is_a_separate_line", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo listening; [ -e @/again ] && exec sleep 1000; touch @/again; printf fatal; exit 1\"]\n";
     let node = Plan::new("words").table(table).start();
     wait_until("it speaks again", SOON, || node.read("out").matches("web  | listening").count() == 2);
@@ -352,7 +352,7 @@ pub const COUNTER: &str =
 
 #[test]
 fn a_killed_logd_costs_no_line() {
-    need!("a_killed_logd_costs_no_line", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Four kills are enough, since each one increases the delay before logd is restarted.
     let mut node = Plan::new("costless").table(COUNTER).output(std::process::Stdio::null()).start();
     let size = |node: &kit::Node| {
@@ -392,7 +392,7 @@ fn a_killed_logd_costs_no_line() {
 
 #[test]
 fn every_user_may_open_its_output_by_name() {
-    need!("every_user_may_open", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("named")
         .table("[unit.web]\nexec = [\"sh\", \"-c\", \"echo out >/dev/stdout; echo error >/dev/stderr; exec sleep 1000\"]\nuser = 3333\ngroup = 55\n")
         .start();
@@ -402,7 +402,7 @@ fn every_user_may_open_its_output_by_name() {
 
 #[test]
 fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
-    need!("o_nonblock_of_another_process", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // dd sets O_NONBLOCK on an open file that it shares with other processes, and does not reset it.
     let dd = ["dd", "if=/dev/null", "oflag=nonblock", "status=none"];
     let record_flags = "flags=$(grep flags /proc/$$/fdinfo/1); echo $flags >> @";
@@ -425,7 +425,7 @@ fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
 /// Tags: host
 #[test]
 fn among_many_units_each_command_writes_into_its_own_log() {
-    need!("among_many_units", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // From 128 units on, PID 1 moves their descriptors to high numbers (`MIN_UNITS_FOR_HIGH_FDS`). This count tests
     // that.
     const COUNT: usize = 130;
@@ -458,7 +458,7 @@ fn among_many_units_each_command_writes_into_its_own_log() {
 
 #[test]
 fn a_failed_exec_of_logd_is_logged_on_the_console() {
-    need!("a_failed_exec_of_logd_is_logged_on_the_console", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let directory = kit::directory("mute");
     let program = directory.join("clusteros-init");
     kit::copy_program(kit::init(), &program);
@@ -480,7 +480,7 @@ fn logged_lines(node: &kit::Node, options: &[&str]) -> Vec<String> {
 
 #[test]
 fn previous_shows_only_the_lines_of_the_previous_process() {
-    need!("previous_shows_only_the_lines_of_the_previous_process", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The third process writes nothing. Each process exits at once, so that the next one may write
     // in the same millisecond.
     let script = "echo x >> @/n; n=$(wc -l < @/n); [ $n = 3 ] || { echo $n begins; printf \\\"$n ends\\\"; }; [ $n -lt 5 ] && exit 3; exec sleep 1000";
@@ -505,7 +505,7 @@ fn previous_shows_only_the_lines_of_the_previous_process() {
 
 #[test]
 fn a_silent_process_has_no_lines() {
-    need!("a_silent_process", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "echo x >> @/n; n=$(wc -l < @/n); [ $n = 2 ] || echo $n; [ $n -lt 3 ] && exit 3; exec sleep 1000";
     let node = Plan::new("silent").table(&format!("[unit.web]\nexec = [\"sh\", \"-c\", \"{script}\"]\n")).start();
     node.wait_for("log/cluster-os/web.log", "Z 3\n");
@@ -515,7 +515,7 @@ fn a_silent_process_has_no_lines() {
 
 #[test]
 fn where_the_pipe_is_full_the_next_process_begins_a_line() {
-    need!("where_the_pipe_is_full", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let long = "7".repeat(500);
     let table = format!(
         "[unit.web]\nexec = [\"sh\", \"-c\", \"echo START; exec yes {long}\"]\nbackoff = \"1ms\"\nlog = {{ size = \"1G\", keep = 0 }}\n"
@@ -550,7 +550,7 @@ fn where_the_pipe_is_full_the_next_process_begins_a_line() {
 
 #[test]
 fn nodes_that_share_a_log_directory_keep_their_own_lines() {
-    need!("nodes_that_share_a_log_directory_keep_their_own_lines", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let shared = kit::directory("shared");
     let start = |name: &str| {
         let script = format!("for i in $(seq 20000); do echo {name} $i; done; exec sleep 1000");
@@ -588,7 +588,7 @@ fn nodes_that_share_a_log_directory_keep_their_own_lines() {
 
 #[test]
 fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
-    need!("a_process_that_holds", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table =
         "[unit.web]\nexec = [\"sleep\", \"1000\"]\nfinish = [\"true\"]\n[unit.other]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("held").table(table).start();

@@ -49,7 +49,7 @@ fn assert_only_own_descriptors(node: &Node) {
 
 #[test]
 fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
-    need!("a_thousand_units", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The usual soft limit in a container. PID 1 and logd raise their own, but the units must not inherit that.
     let limited = "sh -c 'ulimit -Sn 1024; exec \"$0\" \"$@\"' {}";
     let mut node = Plan::new("many").table(&table()).arguments(LONG_BUDGET).started_as(limited).start();
@@ -93,7 +93,7 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
 
 #[test]
 fn a_thousand_units_start_once_each_although_pid_1_crashes() {
-    need!("a_thousand_units_start_once_each_although_pid_1_crashes", no_fault_injection());
+    need!(no_fault_injection());
     let mut node = Plan::new("breaking").table(&table()).arguments(&[LONG_BUDGET, &["--drill"]].concat()).start();
 
     // PID 1 crashes by a signal, and then twice directly after a fork.
@@ -122,7 +122,7 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
 #[test]
 fn a_unit_on_a_hanging_disk_delays_no_other_unit() {
     let no_fuse = || (!std::path::Path::new("/dev/fuse").exists()).then_some("there is no /dev/fuse");
-    need!("a_unit_on_a_hanging_disk", kit::no_namespaces().or_else(no_fuse));
+    need!(kit::no_namespaces().or_else(no_fuse));
     // Mounts a FUSE file system whose server never answers.
     let hang = "sh -c 'mkdir @/disk && exec 3<>/dev/fuse && \
                 mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 disk @/disk || exit; \
@@ -141,7 +141,7 @@ fn a_unit_on_a_hanging_disk_delays_no_other_unit() {
 
 #[test]
 fn a_shutdown_interrupts_the_start_of_a_thousand_units() {
-    need!("a_shutdown_interrupts_the_start_of_a_thousand_units", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("hurried").table(&table()).arguments(LONG_BUDGET).start();
     wait_until("some have begun", SOON, || kit::children(node.pid).len() > 10);
 
@@ -158,7 +158,7 @@ fn a_shutdown_interrupts_the_start_of_a_thousand_units() {
 
 #[test]
 fn many_units_run_where_few_files_may_be_open() {
-    need!("many_units_run", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // A container without the capability to raise its own limit.
     let limited =
         "sh -c 'ulimit -Sn 1024; ulimit -Hn 1024; exec setpriv --bounding-set=-sys_resource \"$0\" \"$@\"' {}";

@@ -20,7 +20,7 @@ fn speaking(name: &str) -> String {
 
 #[test]
 fn two_instances_share_a_runtime_directory() {
-    need!("two_instances_share_a_runtime_directory", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let init = kit::init().display().to_string();
     // The second instance is like another container on the same volume: it has its own pid namespace and the same /run.
     let other = format!(
@@ -75,7 +75,7 @@ fn two_instances_share_a_runtime_directory() {
 
 #[test]
 fn another_users_pid_1_has_a_status_of_its_own() {
-    need!("another_users_pid_1", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let init = kit::public_init().display().to_string();
     let other = format!(
         "[unit.other]\nexec = [\"unshare\", \"--pid\", \"--fork\", \"--kill-child\", \"--mount-proc\", \"setpriv\", \"--reuid=65534\", \
@@ -112,7 +112,7 @@ fn another_users_pid_1_has_a_status_of_its_own() {
 
 #[test]
 fn the_files_of_a_node_under_another_init_stay_while_it_runs() {
-    need!("the_files_of_a_node_under_another_init_stay", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (locker, stays) in [("flock --no-fork /run/cluster-os/agent.lock", true), ("", false)] {
         let start = format!(
             "sh -c 'mkdir /run/cluster-os; touch /run/cluster-os/agent.lock /run/cluster-os/serf.json; exec {locker} \"$@\"' sh {{}}"
@@ -127,7 +127,7 @@ fn the_files_of_a_node_under_another_init_stay_while_it_runs() {
 
 #[test]
 fn a_missing_runtime_directory_is_logged_with_a_remedy() {
-    need!("a_missing_runtime_directory_is_logged_with_a_remedy", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Simulates an image in which root has run a node before, and in which this user can write nowhere.
     let left = "sh -c 'mkdir /run/cluster-os; for at in /dev/shm /tmp; do mount -o bind,ro $at $at; done; \
                 exec setpriv --reuid=65534 --regid=65534 --clear-groups \"$@\"' sh {}";
@@ -151,7 +151,7 @@ fn a_missing_runtime_directory_is_logged_with_a_remedy() {
 
 #[test]
 fn a_removed_runtime_directory_is_created_again() {
-    need!("a_removed_runtime_directory_is_created_again", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("cleaned").table(&speaking("gossip")).start();
     node.wait_state("gossip", "up");
     let before = node.unit_pid("gossip");
@@ -186,7 +186,7 @@ fn a_removed_runtime_directory_is_created_again() {
 
 #[test]
 fn a_unit_can_notify_without_an_inode_for_its_socket() {
-    need!("a_unit_can_notify_without_an_inode_for_its_socket", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The limit of four inodes suffices for the root, the directory of PID 1, the directory of the sockets, and the
     // lock.
     let full = "sh -c 'mount -t tmpfs -o nr_inodes=4 none /run && exec \"$@\"' sh {}";
@@ -225,7 +225,7 @@ fn default_table(table: &str) -> String {
 
 #[test]
 fn only_pid_1_reads_the_table_by_itself() {
-    need!("only_pid_1_reads", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let init = kit::init().display().to_string();
     let table = format!("[unit.again]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec {init} -- sleep 1000\"]\n");
     let script =
@@ -244,7 +244,7 @@ fn only_pid_1_reads_the_table_by_itself() {
 
 #[test]
 fn below_another_init_any_user_runs_the_default_table_or_is_warned() {
-    need!("below_another_init_any_user", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let public = kit::public_init();
     let init = public.display();
     let initctl = public.with_file_name("initctl").display().to_string();
@@ -275,7 +275,7 @@ fn below_another_init_any_user_runs_the_default_table_or_is_warned() {
 
 #[test]
 fn a_table_does_not_start_itself() {
-    need!("a_table_does_not_start_itself", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let init = kit::init().display().to_string();
     let again = format!("[unit.again]\nexec = [\"{init}\", \"--units\", \"@/units.toml\"]\nrestart = \"never\"\n");
     let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
@@ -293,7 +293,7 @@ fn a_table_does_not_start_itself() {
 
 #[test]
 fn the_default_table_does_not_start_itself_without_a_writable_run() {
-    need!("the_default_table_does_not_start_itself", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let init = kit::init().display().to_string();
     let again = format!(
         "[unit.again]\nexec = [\"{init}\", \"--units\", \"/etc/cluster-os/units.toml\"]\nrestart = \"never\"\n"
@@ -315,7 +315,7 @@ fn the_default_table_does_not_start_itself_without_a_writable_run() {
 
 #[test]
 fn an_entrypoint_runs_the_table_that_it_has_written_and_not_that_of_pid_1() {
-    need!("an_entrypoint_runs_the_table", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let init = kit::init().display().to_string();
     let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
     let run =
@@ -335,7 +335,7 @@ fn an_entrypoint_runs_the_table_that_it_has_written_and_not_that_of_pid_1() {
 
 #[test]
 fn children_from_before_are_left_alone() {
-    need!("children_from_before", no_fault_injection());
+    need!(no_fault_injection());
     let shell = "sh -c 'sleep 1000 & echo $! >@/before; exec \"$@\"' sh {}";
 
     for (signal, times, status) in [(libc::SIGUSR2, 1, 0), (RTMAX, 1, 0), (RTMAX, 4, 70)] {

@@ -50,19 +50,19 @@ fn units_work_on(version: &str) {
 
 #[test]
 fn units_work_on_linux_4_18() {
-    need!("units_work_on_linux_4_18", kit::no_namespaces());
+    need!(kit::no_namespaces());
     units_work_on("4.18");
 }
 
 #[test]
 fn units_work_on_linux_5_4() {
-    need!("units_work_on_linux_5_4", kit::no_namespaces());
+    need!(kit::no_namespaces());
     units_work_on("5.4");
 }
 
 #[test]
 fn units_work_on_linux_5_15() {
-    need!("units_work_on_linux_5_15", kit::no_namespaces());
+    need!(kit::no_namespaces());
     units_work_on("5.15");
 }
 
@@ -78,7 +78,7 @@ fn limited(limits: &str, keys: &str) -> Node {
 
 #[test]
 fn another_limit_marks_a_daemon_if_the_first_is_taken() {
-    need!("another_limit_marks_a_daemon", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (limits, keys) in [("--rttime=1000000", ""), ("--rss=1000000", "rlimits = { rttime = 1000000 }")] {
         let node = limited(limits, keys);
         let daemon = followed(&node, "d", "d.pid", 0);
@@ -89,7 +89,7 @@ fn another_limit_marks_a_daemon_if_the_first_is_taken() {
 
 #[test]
 fn a_daemon_that_cannot_be_marked_is_refused() {
-    need!("a_daemon_that_cannot_be_marked", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = limited("--rttime=1000000 --rss=1000000 --locks=1000", "");
     node.wait_for("out", "unable to follow the pid-file of d: there are no cgroups");
     node.wait_for("out", "unable to follow or stop programs that go into the background");
@@ -100,7 +100,7 @@ fn a_daemon_that_cannot_be_marked_is_refused() {
 
 #[test]
 fn no_message_spoils_the_snapshot() {
-    need!("no_message_spoils_the_snapshot", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let unit = python(
         "say('MAINPID=1\\nMAINPID=2147483647\\nWATCHDOG_USEC=%d\\nREADY=1\\nRELOADING=1' % (2**64 - 1))\n\
          say('STOPPING=1\\nEXTEND_TIMEOUT_USEC=%d\\nSTATUS=odd\"\\\\\\0\\x7f\\ufeff\\uffff' % (2**64 - 1)); time.sleep(1000)",

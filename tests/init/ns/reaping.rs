@@ -40,7 +40,7 @@ fn the_probe_finds_kernel_reaping_since_linux_6_16() {
 
 #[test]
 fn the_kernel_reaps_unless_the_loop_is_chosen() {
-    need!("the_kernel_reaps", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.a]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("reaps").table(table).start();
     node.wait_state("a", "up");
@@ -53,7 +53,7 @@ fn the_kernel_reaps_unless_the_loop_is_chosen() {
 /// Tags: host, loop, command, guest
 #[test]
 fn the_kernel_reaps_for_a_command_unless_orphans_are_logged() {
-    need!("the_kernel_reaps_for_a_command", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "trap 'exit 7' USR1; echo up >@/got; while :; do sleep 1000 & wait; done";
     // With `-w` or `-vvv` PID 1 logs each orphan, so it has to reap them itself.
     for (option, logs_orphans) in [("--", false), ("-w", true), ("-vvv", true)] {
@@ -72,7 +72,7 @@ fn the_kernel_reaps_for_a_command_unless_orphans_are_logged() {
 
 #[test]
 fn the_loop_reaps_a_daemon_without_a_pidfd() {
-    need!("the_loop_reaps_a_daemon_without_a_pidfd", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/starts; sleep 1000 &\"]\n";
     let node = Plan::new("reaps-daemon").table(table).started_as("env CLUSTEROS_REAP=loop {}").start();
     node.wait_for("out", "a goes on as process");
@@ -91,7 +91,7 @@ fn the_loop_reaps_a_daemon_without_a_pidfd() {
 /// Tags: host
 #[test]
 fn an_orphan_costs_nothing() {
-    need!("an_orphan_costs_nothing", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let storm = "while [ ! -e @/go ]; do sleep 0.01; done; i=0; while [ $i -lt 2000 ]; do (true &); i=$((i+1)); done; echo done > @/done; exec sleep 1000";
     let node = Plan::new("free").table(&format!("[unit.storm]\nexec = [\"sh\", \"-c\", \"{storm}\"]\n")).start();
     node.wait_state("storm", "up");
@@ -111,7 +111,7 @@ fn an_orphan_costs_nothing() {
 
 #[test]
 fn unusual_exits_are_reported_exactly() {
-    need!("unusual_exits_are_reported_exactly", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let exec = kit::notify_service::exec_of(&std::env::current_exe().expect("our own path"))
         .replace("notify_service", "reaping::odd");
     let unit = |name: &str, odd: &str| {
@@ -143,16 +143,13 @@ fn odd() {
 /// Tags: host
 #[test]
 fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
-    need!("a_pid_that_is_reused_early", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Where PID 1 reaps, a zombie keeps its pid until PID 1 has handled the exit.
     if is_loop_mode() || !supports_kernel_reaping() {
         return;
     }
     let last = "/proc/sys/kernel/ns_last_pid";
-    need!(
-        "a_pid_that_is_reused_early",
-        (!fs::exists(last).unwrap_or(false)).then_some("this kernel has no ns_last_pid")
-    );
+    need!((!fs::exists(last).unwrap_or(false)).then_some("this kernel has no ns_last_pid"));
 
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n[unit.b]\nexec = [\"sh\", \"-c\", \"echo b >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n";
     let mut node = Plan::new("again").table(table).start();

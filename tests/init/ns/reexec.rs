@@ -33,7 +33,7 @@ fn table() -> String {
 
 #[test]
 fn a_reexec_keeps_processes_and_descriptors() {
-    need!("a_reexec_keeps_processes_and_descriptors", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("renewal").table(&table()).start();
     for unit in ["sleeper", "speaker", "talker", "logd"] {
         node.wait_state(unit, "up");
@@ -84,7 +84,7 @@ pub fn no_fault_injection() -> Option<&'static str> {
 
 #[test]
 fn every_fault_is_survived() {
-    need!("every_fault_is_survived", no_fault_injection());
+    need!(no_fault_injection());
     // PID 1 survives three faults within five minutes, but not a fourth.
     for drills in INJECTED_FAULTS.chunks(3) {
         let mut node = Plan::new("fault").table(&table()).arguments(&["--drill"]).start();
@@ -118,7 +118,7 @@ fn every_fault_is_survived() {
 
 #[test]
 fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
-    need!("the_fourth_fault", no_fault_injection());
+    need!(no_fault_injection());
     let table = "[unit.sleeper]\nexec = [\"sh\", \"-c\", \"trap 'echo bye >> @/events; exit' TERM; echo up >> @/events; while :; do sleep 0.02; done\"]\n\
                  [unit.parent]\nexec = [\"sh\", \"-c\", \"while :; do (true &); sleep 0.05; done\"]\n\
                  [unit.talker]\nexec = [\"sh\", \"-c\", \"while :; do echo a line; echo x >> @/spoken; sleep 0.02; done\"]\n";
@@ -159,7 +159,7 @@ fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
 /// Tags: host, loop, command
 #[test]
 fn a_wrapped_command_outlives_every_fault() {
-    need!("a_wrapped_command_outlives", no_fault_injection());
+    need!(no_fault_injection());
     let script = "trap 'echo hup >> @/got' HUP; trap 'echo usr1 >> @/got' USR1; trap 'exit 7' INT; \
                   echo ready >> @/got; while :; do sleep 0.02; done";
     let start = || {
@@ -202,7 +202,7 @@ fn a_wrapped_command_outlives_every_fault() {
 /// Tags: host, loop, command
 #[test]
 fn a_fault_ends_neither_a_pause_nor_a_shutdown() {
-    need!("a_fault_ends_neither_a_pause", no_fault_injection());
+    need!(no_fault_injection());
     let crash = |node: &Node| {
         node.signal(RTMAX - 1);
         node.wait_for("out", "it had broken (signal 11)");
@@ -266,7 +266,7 @@ fn patched(program: &[u8], from: &str, to: &str) -> Vec<u8> {
 
 #[test]
 fn a_reexec_is_refused_unless_the_new_program_can_resume() {
-    need!("a_reexec_is_refused_unless_the_new_program_can_resume", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let directory = programs("refused");
     let path = directory.join("clusteros-init");
     // Only the debug build has its version as one string that can be patched.
@@ -314,7 +314,7 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
 
 #[test]
 fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
-    need!("a_fault_in_the_middle", no_fault_injection());
+    need!(no_fault_injection());
     let mut node = Plan::new("middle").table(&table()).arguments(&["--drill"]).start();
     for unit in ["sleeper", "speaker", "talker", "logd"] {
         node.wait_state(unit, "up");
@@ -346,7 +346,7 @@ fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
 
 #[test]
 fn a_fault_right_after_an_exit_is_survived() {
-    need!("a_fault_right_after_an_exit_is_survived", no_fault_injection());
+    need!(no_fault_injection());
     let wait = "while ! [ -e @/go ]; do sleep 0.02; done";
     let job = format!("[unit.job]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"{wait}\"]\n");
     let silent =
@@ -376,7 +376,7 @@ fn a_fault_right_after_an_exit_is_survived() {
 
 #[test]
 fn a_machine_reexecs_with_unknown_kernel_arguments() {
-    need!("a_machine_reexecs_with_unknown_kernel_arguments", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("words").table(&table()).arguments(&["--mode", "appliance", "splash", "-b"]).start();
     node.wait_state("sleeper", "up");
     node.signal(libc::SIGUSR2);
@@ -385,7 +385,7 @@ fn a_machine_reexecs_with_unknown_kernel_arguments() {
 
 #[test]
 fn what_a_reload_left_behind_is_not_forgotten() {
-    need!("what_a_reload_left_behind", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let deaf = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo deaf >@/deaf; while :; do sleep 0.05; done\"]\nstop-timeout = \"3s\"\n";
     let mut node = Plan::new("behind").table(&format!("{}{deaf}", table())).start();
     for unit in ["sleeper", "speaker", "deaf", "logd"] {

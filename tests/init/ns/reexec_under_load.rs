@@ -66,7 +66,7 @@ fn lines(node: &Node, unit: &str) -> u64 {
 
 #[test]
 fn a_thousand_reexecs_under_load_lose_nothing() {
-    need!("a_thousand_reexecs_under_load_lose_nothing", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("thousand").table(&table()).output(std::process::Stdio::null()).start();
     let lasting = ["quiet", "one", "two", "speaker", "logd"];
     for unit in lasting {

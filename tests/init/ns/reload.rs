@@ -51,7 +51,7 @@ fn names(node: &Node) -> Vec<String> {
 /// Tags: host, guest-slow, emulated
 #[test]
 fn a_reload_applies_only_the_differences() {
-    need!("a_reload_applies_only_the_differences", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let all = |names: &[&str]| names.iter().map(|name| unit(name, "")).collect::<String>();
     let mut node = Plan::new("differs").table(&all(&["a", "b", "c"])).start();
     for name in ["a", "b", "c", "logd"] {
@@ -106,7 +106,7 @@ fn a_reload_applies_only_the_differences() {
 
 #[test]
 fn an_invalid_table_is_reported_and_changes_nothing() {
-    need!("an_invalid_table_is_reported_and_changes_nothing", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("bad").table(&unit("a", "")).start();
     node.wait_state("a", "up");
     let pid = node.unit_pid("a");
@@ -142,7 +142,7 @@ fn an_invalid_table_is_reported_and_changes_nothing() {
 
 #[test]
 fn an_empty_table_is_named_as_the_cause() {
-    need!("an_empty_table", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("emptied").table(&unit("web", "")).start();
     node.wait_state("web", "up");
     reload(&node, "# all gone\n");
@@ -152,7 +152,7 @@ fn an_empty_table_is_named_as_the_cause() {
 /// Tags: host
 #[test]
 fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
-    need!("a_thousand_reloads", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let speaker = "[unit.speaker]\nexec = [\"sh\", \"-c\", \"i=0; while :; do i=$((i+1)); echo line $i; [ $((i % 500)) != 0 ] || sleep 0.01; done\"]\nlog = { size = \"1G\" }\n";
     let table = |turn: u32| match turn % 4 {
         0 => speaker.to_owned(),
@@ -205,7 +205,7 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
 
 #[test]
 fn requests_and_crashes_meanwhile_are_not_lost() {
-    need!("requests_meanwhile", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = |turn: u32| {
         let crash = "[unit.crash]\nexec = [\"sh\", \"-c\", \"exit 1\"]\nbackoff = \"1ms..5ms\"\n";
         let first = unit("first", &format!("stop-timeout = \"{}s\"", 9 + turn % 2));
@@ -246,7 +246,7 @@ fn requests_and_crashes_meanwhile_are_not_lost() {
 
 #[test]
 fn a_read_only_run_is_no_hindrance() {
-    need!("a_read_only_run", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("read-only")
         .table(&unit("a", ""))
         .started_as("sh -c 'mount -o remount,ro,bind /run && exec \"$@\"' sh {}")
@@ -266,7 +266,7 @@ fn a_read_only_run_is_no_hindrance() {
 
 #[test]
 fn a_reload_in_a_shutdown_is_refused() {
-    need!("a_reload_in_a_shutdown", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let deaf = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up >> @/starts; until [ -e @/go ]; do sleep 0.02; done\"]\nstop-timeout = \"10m\"\n";
     let mut node = Plan::new("refused").table(deaf).arguments(kit::LONG_BUDGET).start();
     node.wait_for("starts", "up");
@@ -281,7 +281,7 @@ fn a_reload_in_a_shutdown_is_refused() {
 #[cfg(feature = "ctl")]
 #[test]
 fn initctl_plans_and_performs_a_reload() {
-    need!("initctl_plans_and_performs_a_reload", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let all = |names: &[&str]| names.iter().map(|name| unit(name, "")).collect::<String>();
     let node = Plan::new("person-reloads").table(&all(&["a", "b", "c", "idle"])).start();
     for name in ["a", "b", "c", "idle", "logd"] {
@@ -352,7 +352,7 @@ c     removed           removed from the table
 
 #[test]
 fn hup_is_for_the_unit_that_asks_for_it() {
-    need!("hup_is_for_the_unit", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let web = "trap 'echo hup >>@/got' HUP; echo up >>@/got; while :; do sleep 0.02; done";
     let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", \"{web}\"]\nforward = [\"HUP\"]\n");
     let mut node = Plan::new("hup").table(&table).start();
@@ -377,7 +377,7 @@ fn hup_is_for_the_unit_that_asks_for_it() {
 
 #[test]
 fn a_unit_that_ends_during_a_reload_costs_no_other_unit_a_process() {
-    need!("ends_during_a_reload", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let web = unit("web", "");
     let worker = "trap 'echo asked >> @/asked; exit' TERM; echo works >> @/works; while :; do sleep 0.05; done";
     let db = format!("[unit.db]\nexec = [\"sh\", \"-c\", \"({worker}) & wait\"]\n");
@@ -414,7 +414,7 @@ fn a_unit_that_ends_during_a_reload_costs_no_other_unit_a_process() {
 
 #[test]
 fn a_stopping_service_keeps_its_notify_socket_after_a_reload() {
-    need!("a_stopping_service_keeps_its_notify_socket_after_a_reload", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "import os, signal, socket, time
 def say(text): socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(text, os.environ['NOTIFY_SOCKET'])
 def end(*_):
@@ -443,7 +443,7 @@ while True: time.sleep(1000)";
 #[cfg(feature = "ctl")]
 #[test]
 fn a_table_that_is_mounted_by_itself_and_replaced_outside_is_named() {
-    need!("a_table_that_is_mounted", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mount = "cp @/units.toml @/outside.toml && mount --bind @/outside.toml @/units.toml && exec \"$0\" \"$@\"";
     let node = Plan::new("mounted").table(&unit("a", "")).started_as(&format!("sh -c '{mount}' {{}}")).start();
     node.wait_state("a", "up");

@@ -30,7 +30,7 @@ fn wait_counts(node: &Node, taken: u64, refused: u64) {
 /// Tags: host
 #[test]
 fn a_thousand_requests_at_once_lose_none() {
-    need!("a_thousand_requests", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table: String = ('a'..='j').map(|name| format!("[unit.{name}]\nexec = [\"sleep\", \"1000\"]\n")).collect();
     let mut node = Plan::new("burst").table(&table).start();
     for unit in 'a'..='j' {
@@ -65,7 +65,7 @@ fn a_thousand_requests_at_once_lose_none() {
 
 #[test]
 fn what_is_no_request_of_this_table_is_refused() {
-    need!("what_is_no_request", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("stale").table(TWO_UNITS).start();
     node.wait_state("b", "up");
     node.wait_state("logd", "up");
@@ -99,7 +99,7 @@ fn what_is_no_request_of_this_table_is_refused() {
 
 #[test]
 fn a_shutdown_refuses_what_comes_after_it() {
-    need!("a_shutdown_refuses", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let deaf = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up > @/events; until [ -e @/go ]; do sleep 0.02; done\"]\nstop-timeout = \"10m\"\n";
     let mut node = Plan::new("late")
         .table(&format!("{deaf}[unit.off]\nexec = [\"sleep\", \"1000\"]\nenabled = false\n"))

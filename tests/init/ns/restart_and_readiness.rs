@@ -16,7 +16,7 @@ use kit::{Plan, SOON, wait_until};
 
 #[test]
 fn giving_up_leaves_the_others_alone() {
-    need!("giving_up_leaves", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.crash]\nexec = [\"sh\", \"-c\", \"echo run >> @/runs; exit 7\"]\nbackoff = \"20ms\"\n\
                  give-up = { after = 3 }\n[unit.other]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("gave-up").table(table).start();
@@ -40,7 +40,7 @@ fn giving_up_leaves_the_others_alone() {
 
 #[test]
 fn giving_up_ends_the_container_with_the_status_of_the_unit() {
-    need!("giving_up_ends", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (what, arguments, then, status) in [
         ("exit 9", &[][..], "shutdown", 9),
         ("kill -SEGV $$", &[], "reboot", 139),
@@ -58,7 +58,7 @@ fn giving_up_ends_the_container_with_the_status_of_the_unit() {
 
 #[test]
 fn a_service_that_does_not_answer_any_more_is_started_again() {
-    need!("a_service_that_does_not_answer", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\nlog = \"none\"\n\
                  health = { probe = [\"test\", \"!\", \"-e\", \"@/ill\"], every = \"20ms\", fails = 3 }\n\
                  [unit.blind]\nexec = [\"sleep\", \"1000\"]\nhealth = { probe = [\"/no/such\"], every = \"20ms\", fails = 1 }\n";
@@ -86,7 +86,7 @@ fn a_service_that_does_not_answer_any_more_is_started_again() {
 
 #[test]
 fn a_reload_signal_and_rewritten_signals_arrive() {
-    need!("a_reload_signal", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"trap 'echo heard HUP' HUP; trap 'echo heard USR1' USR1; \
                  trap 'echo heard WINCH' WINCH; trap 'echo heard URG' URG; echo listens; while :; do sleep 0.02; done\"]\n\
                  reload-signal = \"HUP\"\nforward = [\"WINCH\", \"URG\", \"RTMIN+9\"]\nrewrite = { WINCH = \"USR1\", RTMIN+9 = \"drop\" }\n"
@@ -117,7 +117,7 @@ const RECORDING_FINISH: &str = "finish = [\"sh\", \"-c\", \"echo $UNIT $SERVICE_
 
 #[test]
 fn a_finish_command_learns_what_happened() {
-    need!("a_finish_command_learns", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = format!(
         "[unit.bad]\nexec = [\"sh\", \"-c\", \"exit 3\"]\nrestart = \"never\"\n{RECORDING_FINISH}\
          [unit.good]\nexec = [\"true\"]\nrestart = \"never\"\n{RECORDING_FINISH}\
@@ -148,7 +148,7 @@ fn a_finish_command_learns_what_happened() {
 
 #[test]
 fn a_finish_command_that_hangs_is_killed() {
-    need!("a_finish_command_that_hangs", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo run >> @/runs; exec sleep 1000\"]\nbackoff = \"20ms\"\n\
                  finish = [\"sleep\", \"1000\"]\nstop-timeout = \"200ms\"\n";
     let mut node = Plan::new("finish-hangs").table(table).start();
@@ -167,7 +167,7 @@ fn a_finish_command_that_hangs_is_killed() {
 
 #[test]
 fn the_watchdog_ends_silent_units_alone() {
-    need!("the_watchdog_ends_silent_units", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let exec = notify_service::exec();
     let record_watchdog = "[\"sh\", \"-c\", \"echo $$ $WATCHDOG_PID $WATCHDOG_USEC > @/told; exec sleep 1000\"]";
     let table = format!(
@@ -206,7 +206,7 @@ fn the_watchdog_ends_silent_units_alone() {
 
 #[test]
 fn a_newline_on_a_descriptor_is_readiness() {
-    need!("a_newline_on_a_descriptor", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let fd = |number: u8, what: &str| {
         format!("exec = [\"bash\", \"-c\", \"{what}\"]\nready = \"fd:{number}\"\nbackoff = \"1h\"\n")
     };
@@ -245,7 +245,7 @@ fn a_newline_on_a_descriptor_is_readiness() {
 
 #[test]
 fn a_probe_makes_ready_and_does_not_outlive_its_unit() {
-    need!("a_probe_makes_ready", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.a]\nexec = [\"sleep\", \"1000\"]\nuser = 3333\ngroup = 3333\nenv = { OWN = \"x\" }\n\
                  ready = { probe = [\"sh\", \"-c\", \"echo probed $OWN $(id -u); test -e @/go\"], every = \"20ms\" }\n\
                  [unit.after]\nexec = [\"sleep\", \"1000\"]\nneeds = [\"a\"]\n\
@@ -281,7 +281,7 @@ fn a_probe_makes_ready_and_does_not_outlive_its_unit() {
 
 #[test]
 fn descriptors_that_units_pass_do_not_block_pid_1() {
-    need!("descriptors_that_units_pass", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let exec = notify_service::exec();
     let argv = exec.trim_start_matches('[').trim_end_matches(']');
     // The units pass their sockets while PID 1 is stopped, so PID 1 holds the last reference to each when it continues.
@@ -334,7 +334,7 @@ fn is_stopped_in_ppoll(pid: i32) -> bool {
 
 #[test]
 fn a_pause_of_pid_1_trips_no_watchdog() {
-    need!("a_pause_of_pid_1_trips_no_watchdog", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let exec = notify_service::exec();
     let unit = |name: &str| {
         format!(

@@ -27,7 +27,7 @@ fn programs(name: &str) -> PathBuf {
 
 #[test]
 fn children_from_before_the_start_are_left_alone() {
-    need!("children_from_before_the_start", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let other = "sh -c 'sleep 1000 & echo $! >@/other; exec \"$@\"' sh {}";
     let mut node =
         Plan::new("sibling").not_pid_1().started_as(other).arguments(&["sh", "-c", "sleep 1000 & exit 3"]).start();
@@ -120,7 +120,7 @@ fn run_restricted(name: &str, launcher: &str, errors: &[&str], pid_1: bool) {
 
 #[test]
 fn each_missing_feature_is_logged_once() {
-    need!("each_missing_feature_is_logged_once", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (name, launcher, errors) in RESTRICTIONS {
         run_restricted(name, launcher, errors, true);
     }
@@ -128,13 +128,13 @@ fn each_missing_feature_is_logged_once() {
 
 #[test]
 fn a_table_needs_no_pid_1() {
-    need!("a_table_needs_no_pid_1", kit::no_namespaces());
+    need!(kit::no_namespaces());
     run_restricted("pid-7", "{}", &[], false);
 }
 
 #[test]
 fn a_command_is_wrapped_all_the_same() {
-    need!("a_command_is_wrapped", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let directory = programs("wrap");
     for (name, launcher, _) in RESTRICTIONS {
         let call = ["sh", "-c", "(sleep 0.1 &) ; exit 5"];
@@ -147,7 +147,7 @@ fn a_command_is_wrapped_all_the_same() {
 
 #[test]
 fn a_container_may_refuse_clone3() {
-    need!("a_container_may_refuse", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let own = std::env::current_exe().expect("our own path");
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo hello; exec sleep 1000\"]\nuser = 65534\ngroup = 65534\n";
     let mut node = Plan::new("clone3").table(table).started_as(&refusing("clone3", &own)).start();
@@ -160,7 +160,7 @@ fn a_container_may_refuse_clone3() {
 
 #[test]
 fn plain_calls_replace_quicker_ones_that_are_refused() {
-    need!("plain_calls_replace_quicker_ones_that_are_refused", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let own = std::env::current_exe().expect("our own path");
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo hello; exec sleep 1000\"]\n";
     let mut node = Plan::new("plain").table(table).started_as(&refusing("quicker", &own)).start();
@@ -172,7 +172,7 @@ fn plain_calls_replace_quicker_ones_that_are_refused() {
 
 #[test]
 fn a_forbidden_fork_is_not_tried_again() {
-    need!("a_forbidden_fork_is_not_tried_again", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let forbidden = refusing("clone", &std::env::current_exe().expect("our own path"));
     let plan = || Plan::new("forbidden").started_as(&forbidden);
     let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n";
@@ -188,7 +188,7 @@ fn a_forbidden_fork_is_not_tried_again() {
 
 #[test]
 fn a_fault_is_survived_without_execveat() {
-    need!("a_fault_is_survived_without_execveat", no_fault_injection());
+    need!(no_fault_injection());
     let refused = refusing("execveat", &std::env::current_exe().expect("our own path"));
     let mut node = Plan::new("execveat").started_as(&refused).arguments(&["--drill", "sleep", "1000"]).start();
     node.wait_idle();

@@ -125,13 +125,13 @@ impl Fixture {
 /// Tags: host, command, guest
 #[test]
 fn without_a_table_every_signal_does_what_the_golden_table_says() {
-    need!("without_a_table_every_signal", kit::no_namespaces());
+    need!(kit::no_namespaces());
     check_modes([Mode::Command, Mode::Pause]);
 }
 
 #[test]
 fn with_a_table_every_signal_does_what_the_golden_table_says() {
-    need!("with_a_table_every_signal", kit::no_namespaces());
+    need!(kit::no_namespaces());
     check_modes([Mode::Container, Mode::Appliance]);
 }
 

@@ -14,7 +14,7 @@ fn read_slowly(mut output: PipeReader) {
 
 #[test]
 fn only_a_probe_that_can_write_times_out() {
-    need!("only_a_probe_that_can_write_times_out", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let flood = "exec = [\"yes\", \"a line of an ordinary length, which is written again and again\"]";
     // It prints more than a pipe holds, so it cannot end between two reads.
     let prints = "probe = [\"seq\", \"100000\"], every = \"2s\", timeout = \"500ms\"";

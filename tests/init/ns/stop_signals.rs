@@ -43,7 +43,7 @@ fn end_after_the_sweep(node: &mut Node) {
 
 #[test]
 fn a_server_behind_a_shell_gets_only_the_stop_signal() {
-    need!("a_server_behind_a_shell_gets_only_the_stop_signal", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (options, sent, expected) in [
         (&[][..], libc::SIGTERM, "TERM\n"),
         (&[], libc::SIGQUIT, "QUIT\n"),
@@ -64,7 +64,7 @@ fn a_server_behind_a_shell_gets_only_the_stop_signal() {
 /// Tags: host, loop, guest-slow, emulated
 #[test]
 fn the_server_of_a_command_beside_a_table_gets_one_signal() {
-    need!("the_server_of_a_command_beside_a_table_gets_one_signal", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let plan = Plan::new("beside").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n");
     let mut node = start(plan, kit::LONG_BUDGET, IN_THE_GROUP);
 
@@ -77,7 +77,7 @@ fn the_server_of_a_command_beside_a_table_gets_one_signal() {
 
 #[test]
 fn members_that_the_stop_signal_has_missed_get_term() {
-    need!("members_that_the_stop_signal_has_missed_get_term", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = format!(
         "{IN_THE_GROUP}
          sh @/script deaf &
@@ -95,7 +95,7 @@ fn members_that_the_stop_signal_has_missed_get_term() {
 
 #[test]
 fn a_quit_that_the_command_outlives_is_no_stop() {
-    need!("a_quit_that_the_command_outlives_is_no_stop", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = format!("{IN_THE_GROUP}\n trap 'sleep 3; exit' QUIT; echo up >@/shell.up");
     let mut node = start(Plan::new("outlived"), &["--kill-after", "2s"], &script);
     node.wait_for("shell.up", "up");
@@ -110,7 +110,7 @@ const REFUSAL: &str = "operation not permitted; a process of another user needs 
 
 #[test]
 fn a_refused_signal_to_the_command_is_logged_once() {
-    need!("a_refused_signal_to_the_command_is_logged_once", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let arguments = ["--kill-after", "10ms", "setpriv", "--reuid=65534", "sh", "-c", "echo up; exec sleep 1000"];
     let mut node = Plan::new("refused").started_as(WITHOUT_CAP_KILL).arguments(&arguments).start();
     node.wait_for("out", "up");
@@ -127,7 +127,7 @@ fn a_refused_signal_to_the_command_is_logged_once() {
 /// Tags: host, loop, guest-slow
 #[test]
 fn a_refused_signal_to_a_unit_is_logged_once() {
-    need!("a_refused_signal_to_a_unit_is_logged_once", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.web]\nexec = [\"sleep\", \"1000\"]\nuser = 65534\ngroup = 65534\nstop-timeout = \"10ms\"\n";
     let mut node =
         Plan::new("refused").table(table).started_as(WITHOUT_CAP_KILL).arguments(&["--budget", "1s"]).start();

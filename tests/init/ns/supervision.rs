@@ -13,7 +13,7 @@ use kit::{EVENTUALLY, Plan, SOON, wait_until};
 
 #[test]
 fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
-    need!("notify_from_cgroup_accepts_all_processes_of_a_unit", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Units without their own cgroup: a process belongs to the unit if it is in its process group.
     let unit = |name: &str, start: &str, from: &str| {
         let exec = notify_service::exec().replacen(
@@ -43,7 +43,7 @@ fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
 
 #[test]
 fn units_start_in_order_and_stop_in_reverse() {
-    need!("units_start_in_order", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let service = |name: &str| {
         format!(
             "exec = [\"sh\", \"-c\", \"trap 'sleep 0.1; echo stop {name} >> @/events; exit' TERM; echo start {name} >> @/events; while :; do sleep 0.02; done\"]"
@@ -72,7 +72,7 @@ fn units_start_in_order_and_stop_in_reverse() {
 
 #[test]
 fn ready_counts_from_the_main_process_alone() {
-    need!("ready_counts", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let speaker = notify_service::exec();
     let forger = "@/run/cluster-os/notify/quiet.sock".replace("@/run", "/run");
     let table = format!(
@@ -101,7 +101,7 @@ fn ready_counts_from_the_main_process_alone() {
 #[cfg(feature = "ctl")]
 #[test]
 fn a_service_that_a_command_starts_in_the_background_runs_until_its_unit_is_stopped() {
-    need!("a_service_that_a_command", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The command exits when its service is ready, like pg_ctl.
     let script = "setsid sh -c 'echo > @/$0; exec sleep 1000' $1 & until [ -e @/$1 ]; do sleep 0.02; done";
     let unit = |name: &str, kind: &str| {
@@ -126,7 +126,7 @@ fn a_service_that_a_command_starts_in_the_background_runs_until_its_unit_is_stop
 
 #[test]
 fn what_a_script_starts_with_an_ampersand_is_the_service() {
-    need!("what_a_script_starts", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The shell exits when its background job runs. That program is not named in `exec`.
     let script = "sleep 1000 & until [ \"$(cat /proc/$!/comm)\" = sleep ]; do :; done";
     let unit = |name: &str, limit: &str| {
@@ -145,7 +145,7 @@ fn what_a_script_starts_with_an_ampersand_is_the_service() {
 
 #[test]
 fn a_daemon_is_followed_by_its_pid_file() {
-    need!("a_daemon_is_followed_by", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The program exits before its daemon writes the pid file. The daemon's name does not match the command.
     let daemon = "setsid sh -c 'sleep 0.3; echo $$ > @/daemon.pid; exec tail -f /dev/null' & sleep 1000 & exit 0";
     let unit = |name: &str, exec: &str| {
@@ -178,7 +178,7 @@ fn a_daemon_is_followed_by_its_pid_file() {
 
 #[test]
 fn a_daemon_gets_its_stop_signal_where_a_pidfd_cannot_signal_a_group() {
-    need!("a_daemon_gets_its_stop_signal", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let daemon = "setsid sh -c 'echo $$ > @/daemon.pid; exec sleep 1000' & exit 0";
     let table = format!("[unit.daemon]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/daemon.pid\"\n");
     let refusing = refusing("pidfd_send_signal", &std::env::current_exe().expect("our own path"));
@@ -191,7 +191,7 @@ fn a_daemon_gets_its_stop_signal_where_a_pidfd_cannot_signal_a_group() {
 
 #[test]
 fn a_daemon_with_a_pid_file_is_ready_by_probe_or_descriptor() {
-    need!("a_daemon_with_a_pid_file_is_ready_by_probe_or_descriptor", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let unit = |name: &str, ready: &str, then: &str| {
         let daemon = format!("setsid sh -c 'echo $$ > @/{name}.pid; {then} exec tail -f /dev/null' & exit 0");
         format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/{name}.pid\"\nready = {ready}\n")
@@ -219,7 +219,7 @@ fn a_daemon_with_a_pid_file_is_ready_by_probe_or_descriptor() {
 
 #[test]
 fn a_stop_ends_a_daemon_that_is_still_starting() {
-    need!("a_stop_ends_a_daemon", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Two cases: the program is in the foreground and has not written its pid, or it starts a daemon and keeps running.
     let variants = [
         ("here", "echo > @/NAME.pid; exec tail -f @/NAME.pid"),
@@ -260,7 +260,7 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
 
 #[test]
 fn a_daemon_is_followed_through_every_change() {
-    need!("a_daemon_is_followed_through", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The pid file first names an exited process, then no process, and then the daemon.
     let daemon = "setsid sh -c 'true & wait; echo $! > @/d.pid; sleep 0.05; : > @/d.pid; sleep 0.05; printf \"  %s \\n\\n\" $$ > @/d.pid; exec tail -f /dev/null' & exit 0";
     let table = format!("[unit.d]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/d.pid\"\n");
@@ -302,7 +302,7 @@ fn a_daemon_is_followed_through_every_change() {
 /// Tags: host, loop
 #[test]
 fn daemons_that_fork_twice_run_once_each() {
-    need!("daemons_that_fork_twice", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The forks and exits happen while PID 1 searches for the processes that each main process has left.
     let script = "import os, sys, time\nif os.fork(): os._exit(0)\nos.setsid()\nif os.fork(): os._exit(0)\n\
                   made = os.open('@/made', os.O_WRONLY | os.O_APPEND | os.O_CREAT)\nos.write(made, b'x\\n'); time.sleep(1000)";
@@ -324,7 +324,7 @@ fn daemons_that_fork_twice_run_once_each() {
 
 #[test]
 fn a_session_that_is_left_is_no_service() {
-    need!("a_session_that_is_left", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The same behaviour as sshd, which exits with 0 when an administrator sends it TERM.
     let script = "signal.signal(signal.SIGTERM, lambda *_: os._exit(0))\nif os.fork() == 0:\n  os.setsid(); open('@/session', 'w').write(str(os.getpid())); time.sleep(1000)\n\
                   while not os.path.exists('@/session') or not open('@/session').read(): time.sleep(0.01)\nsay('READY=1'); time.sleep(1000)";
@@ -351,7 +351,7 @@ pub fn python(script: &str) -> String {
 
 #[test]
 fn a_daemon_can_notify_after_changing_its_user() {
-    need!("a_daemon_can_notify_after_changing_its_user", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let dropped = python("os.setgid(65534); os.setuid(65534); say('READY=1'); time.sleep(1000)");
     let node = Plan::new("dropped").table(&format!("[unit.d]\n{dropped}")).start();
     node.wait_state("d", "up");
@@ -359,7 +359,7 @@ fn a_daemon_can_notify_after_changing_its_user() {
 
 #[test]
 fn a_new_main_process_is_followed() {
-    need!("a_new_main_process", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "say('READY=1'); new = os.fork()\nif new == 0:\n  while not os.path.exists('@/end'): time.sleep(0.01)\n  os._exit(3)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % new)"));
 
@@ -378,7 +378,7 @@ fn a_new_main_process_is_followed() {
 
 #[test]
 fn the_exit_status_of_an_unreaped_main_process_is_known() {
-    need!("the_exit_status_of_an_unreaped_main_process_is_known", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "say('READY=1'); new = os.fork()\nif new == 0:\n  while not os.path.exists('@/end'): time.sleep(0.01)\n  os._exit(78)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % new); time.sleep(1000)"));
     let node = Plan::new("unreaped").table(&format!("[unit.web]\n{unit}permanent-exit = [78]\n")).start();
@@ -393,7 +393,7 @@ fn the_exit_status_of_an_unreaped_main_process_is_known() {
 /// Tags: host, loop
 #[test]
 fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
-    need!("the_exit_status_of_a_main_process_is_known_without_ptrace_access", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "os.setgid(65534); os.setuid(65534); say('READY=1'); new = os.fork()\nif new == 0:\n  while not os.path.exists('@/end'): time.sleep(0.01)\n  os._exit(78)\nsay('MAINPID=%d' % new)\n";
     let unit = python(&format!(
         "{script}os.waitid(os.P_PID, new, os.WEXITED | os.WNOWAIT); time.sleep(0.2); os.waitpid(new, 0); time.sleep(1000)"
@@ -415,7 +415,7 @@ fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
 
 #[test]
 fn a_daemon_is_followed_also_where_a_stop_leaves_others_alone() {
-    need!("a_daemon_is_followed", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script =
         "setsid sh -c 'echo $$ >> @/made; exec sleep 1000' & until [ -s @/made ]; do sleep 0.02; done; sleep 1";
     let unit = |name: &str, kill: &str| {
@@ -439,7 +439,7 @@ fn a_daemon_is_followed_also_where_a_stop_leaves_others_alone() {
 #[cfg(feature = "ctl")]
 #[test]
 fn a_process_group_ends_whose_leader_another_process_has_made() {
-    need!("a_process_group_ends", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The leader of the process group ignores the stop signal. The main process is in its group.
     let script = "import signal\nsay('READY=1'); read, write = os.pipe()\nif os.fork() == 0:\n  os.setsid(); signal.signal(15, signal.SIG_IGN); new = os.fork()\n  if new == 0: signal.signal(15, signal.SIG_DFL)\n  else: os.write(write, str(new).encode())\n  time.sleep(1000)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % int(os.read(read, 9)))"));
@@ -457,7 +457,7 @@ fn a_process_group_ends_whose_leader_another_process_has_made() {
 
 #[test]
 fn an_old_main_process_that_stays_is_asked_to_end() {
-    need!("an_old_main_process", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The new main process leaves the process group after it was named. The old one stays as its
     // parent, and never reaps it.
     let script = "say('READY=1'); new = os.fork()\nif new == 0:\n  while not os.path.exists('@/go'): time.sleep(0.01)\n  os.setsid(); open('@/gone', 'w').close()\n  time.sleep(1000)\n";
@@ -475,7 +475,7 @@ fn an_old_main_process_that_stays_is_asked_to_end() {
 
 #[test]
 fn a_daemon_can_report_readiness_before_its_parent_exits() {
-    need!("a_daemon_can_report_readiness_before_its_parent_exits", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "read, write = os.pipe()\nif os.fork() == 0:\n  os.setsid(); say('READY=1'); os.write(write, b'.'); time.sleep(1000)\n";
     let unit = python(&format!("{script}os.read(read, 1)"));
     let node = Plan::new("early").table(&format!("[unit.d]\n{unit}")).start();
@@ -485,7 +485,7 @@ fn a_daemon_can_report_readiness_before_its_parent_exits() {
 
 #[test]
 fn the_manager_of_the_node_is_notified() {
-    need!("the_manager_of_the_node_is_notified", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().to_owned();
     let path = dir.join("socket");
@@ -518,7 +518,7 @@ fn the_manager_of_the_node_is_notified() {
 
 #[test]
 fn a_program_that_is_not_there_waits_in_backoff() {
-    need!("a_program_that_is_not_there", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("absent")
         .table("[unit.a]\nexec = [\"/no/such\"]\n[unit.b]\nexec = [\"sleep\", \"9\"]\nneeds = [\"a\"]\n")
         .start();
@@ -529,7 +529,7 @@ fn a_program_that_is_not_there_waits_in_backoff() {
 
 #[test]
 fn a_killed_unit_is_restarted() {
-    need!("a_killed_unit_is_restarted", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let talker = "[unit.talker]\nexec = [\"sh\", \"-c\", \"while :; do echo line; sleep 0.05; done\"]\n";
     let node = Plan::new("killed").table(talker).start();
 
@@ -555,7 +555,7 @@ fn a_killed_unit_is_restarted() {
 
 #[test]
 fn a_bad_table_starts_nothing() {
-    need!("a_bad_table", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table =
         "[unit.good]\nexec = [\"touch\", \"@/started\"]\n[unit.bad]\nexek = [\"x\"]\nneeds = [\"absent-unit\"]\n";
     let mut node = Plan::new("bad").table(table).start();
@@ -568,7 +568,7 @@ fn a_bad_table_starts_nothing() {
 
 #[test]
 fn usr1_writes_the_status_and_prints_it() {
-    need!("usr1", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = Plan::new("usr1").table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
@@ -580,7 +580,7 @@ fn usr1_writes_the_status_and_prints_it() {
 
 #[test]
 fn the_runtime_directory_is_made_anew_and_links_are_not_followed() {
-    need!("the_runtime_directory", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let precious = kit::directory("precious");
     std::fs::write(precious.join("kept"), "x").expect("a file");
     let link = format!(
@@ -611,7 +611,7 @@ fn release_thief(node: &kit::Node) {
 /// `/run` is like a Kubernetes volume: world-writable without the sticky bit.
 #[test]
 fn other_users_cannot_replace_the_directories_of_pid_1() {
-    need!("other_users_cannot_replace_the_directories_of_pid_1", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.thief]\nuser = 65534\ngroup = 65534\nexec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done; \
                  for to in run log; do mv @/$to/cluster-os @/$to/x || \
                  echo refused; done; ln -s / /run/cluster-os/status.new || echo refused; exec sleep 1000\"]\n";
@@ -635,7 +635,7 @@ fn other_users_cannot_replace_the_directories_of_pid_1() {
 /// The same on a file system such as CIFS, where permissions cannot prevent that.
 #[test]
 fn a_symlink_that_replaces_our_directory_is_not_followed() {
-    need!("a_symlink_that_replaces_our_directory_is_not_followed", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.thief]\nuser = 65534\ngroup = 65534\nexec = [\"sh\", \"-c\", \"cd @/ && until [ -e go ]; do sleep 0.01; done; mv run/cluster-os run/ours && \
                  mv log/cluster-os log/ours && ln -s @/precious run/cluster-os && ln -s @/precious log/cluster-os && echo moved; \
                  exec sleep 1000\"]\n";
@@ -664,7 +664,7 @@ fn a_symlink_that_replaces_our_directory_is_not_followed() {
 
 #[test]
 fn it_pins_no_mount() {
-    need!("it_pins_no_mount", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.plain]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("pins").table(table).started_as("sh -c 'cd @/ && exec \"$@\"' sh {}").start();
     node.wait_state("plain", "up");
@@ -675,7 +675,7 @@ fn it_pins_no_mount() {
 
 #[test]
 fn the_message_of_an_ended_process_counts() {
-    need!("the_message_of_an_ended_process", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let exec = notify_service::exec();
     let argv = exec.trim_start_matches('[').trim_end_matches(']');
     let table = format!(

@@ -41,7 +41,7 @@ fn error(program: &str, code: i32, text: &str) -> Outcome {
 
 #[test]
 fn systemctl_and_journalctl_work_on_a_node() {
-    need!("systemctl_and_journalctl_work_on_a_node", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let web = "exec 2>/dev/null; trap 'echo bye; exit' TERM; echo hello; while :; do sleep 0.02; done";
     let table = format!(
         "[unit.web]\ndescription = \"what people see\"\nexec = [\"sh\", \"-c\", \"{web}\"]\n\
@@ -150,7 +150,7 @@ fn systemctl_and_journalctl_work_on_a_node() {
 
 #[test]
 fn the_names_work_as_links_and_other_users_may_query() {
-    need!("the_names_work_as_links_and_other_users_may_query", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut node = Plan::new("links").table("[unit.node-agent]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("node-agent", "up");
     node.wait_state("logd", "up");
@@ -192,12 +192,12 @@ fn the_names_work_as_links_and_other_users_may_query() {
     assert_eq!(run_from_outside(&node, "systemctl poweroff"), plain(0, ""));
     assert_eq!(node.end(), 0);
     drop(fs::remove_dir_all(directory));
-    need!("a_stranger_may_look", lack);
+    need!(lack);
 }
 
 #[test]
 fn the_end_of_the_start_can_be_waited_for() {
-    need!("the_end_of_the_start", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.job]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done\"]\n\
                  [unit.web]\nexec = [\"sleep\", \"1000\"]\nneeds = [\"job\"]\n";
     let node = Plan::new("over").table(table).start();

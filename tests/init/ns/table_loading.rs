@@ -9,7 +9,7 @@ use kit::{Plan, SOON, wait_until};
 
 #[test]
 fn a_table_that_hangs_does_not_keep_it_from_ending() {
-    need!("a_table_that_hangs", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let pipe = "sh -c 'mkfifo @/pipe && exec \"$@\"' sh {}";
     let mut node = Plan::new("hangs").started_as(pipe).arguments(&["--units", "@/pipe"]).start();
     wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
@@ -31,7 +31,7 @@ fn a_table_that_hangs_does_not_keep_it_from_ending() {
 
 #[test]
 fn a_machine_without_a_table_starts_the_last_good_or_the_built_in_one() {
-    need!("a_machine_without_a_table_starts_the_last_good_or_the_built_in_one", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let kept = "sh -c 'mkdir -p /var/lib/cluster-os/last-good-table && echo \"[unit.web]\nexec = [\\\"sleep\\\", \\\"1000\\\"]\" \
                 >/var/lib/cluster-os/last-good-table/000.toml && exec \"$@\"' sh {}";
     let node = Plan::new("had").started_as(kept).arguments(&["--mode", "appliance"]).start();

@@ -22,7 +22,7 @@ fn queue_request(node: &Node, unit: u16, wish: Operation, generation: u64) {
 
 #[test]
 fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
-    need!("logd_is_upgraded_with_pid_1_and_loses_no_line", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let directory = programs("upgrade");
     let init = directory.join("clusteros-init");
     let logd = directory.join("logd");
@@ -75,7 +75,7 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
 /// Tags: host, loop, guest-slow
 #[test]
 fn a_unit_keeps_its_original_stop_command_over_reload_and_reexec() {
-    need!("a_unit_keeps_its_original_stop_command_over_reload_and_reexec", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = |word: &str| {
         format!(
             "[unit.mount]\ntype = \"oneshot\"\nexec = [\"true\"]\nfinish = [\"true\"]\n\

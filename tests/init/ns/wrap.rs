@@ -47,7 +47,7 @@ fn descendant(of: i32, inner: i32) -> Option<i32> {
 
 #[test]
 fn signals_go_to_the_group_or_to_the_command_alone() {
-    need!("signals_go_to_the_group", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (launcher, options, group) in [
         ("{}", &[][..], true),
         ("{}", &["-g"], true),
@@ -63,7 +63,7 @@ fn signals_go_to_the_group_or_to_the_command_alone() {
 
 #[test]
 fn a_cont_wakes_all_that_a_terminal_has_stopped() {
-    need!("a_cont_wakes", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for options in [&["-c"][..], &["-g"]] {
         let node = start_parent_and_child("{}", options);
         let parent = *kit::children(node.pid).first().expect("the command");
@@ -85,7 +85,7 @@ const MASTER: &str = "trap 'echo told >> @/got' TERM
 
 #[test]
 fn under_the_name_of_another_init_signals_go_where_that_one_sends_them() {
-    need!("under_the_name_of_another_init", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (name, option, finishes) in [
         ("tini", "--", true),
         ("docker-init", "--", true),
@@ -108,7 +108,7 @@ fn under_the_name_of_another_init_signals_go_where_that_one_sends_them() {
 
 #[test]
 fn signals_are_rewritten_and_dropped() {
-    need!("signals_are_rewritten", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let node = start_parent_and_child("{}", &["-r", "HUP:0", "-rUSR1:SIGRTMIN+3", "--rewrite", "15:2"]);
     for (signal, expected) in [
         (libc::SIGHUP, None),
@@ -129,7 +129,7 @@ fn signals_are_rewritten_and_dropped() {
 
 #[test]
 fn exit_statuses_are_mapped() {
-    need!("exit_statuses", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (options, script, status) in [
         (&["-e", "7", "-e3"][..], "exit 7", 0),
         (&["-e", "7", "-e3"], "exit 3", 0),
@@ -150,7 +150,7 @@ fn exit_statuses_are_mapped() {
 
 #[test]
 fn kill_after_kills_a_command_that_ignores_term() {
-    need!("kill_after_kills_a_command_that_ignores_term", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let deaf = "trap '' TERM; echo up > @/got; while :; do sleep 0.02; done";
     let polite = "trap 'echo bye > @/bye; sleep 0.1; exit 7' INT; echo up > @/got; while :; do sleep 0.02; done";
 
@@ -179,7 +179,7 @@ fn kill_after_kills_a_command_that_ignores_term() {
 
 #[test]
 fn kill_after_is_also_the_time_of_the_children_of_a_shell() {
-    need!("kill_after_is_also_the_time", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // Without the option, the first server would be killed, and the second would finish.
     let nodes = [("60s", 6, "bye\n"), ("300ms", 4, "")].map(|(limit, seconds, expected)| {
         let server = format!(
@@ -200,7 +200,7 @@ fn kill_after_is_also_the_time_of_the_children_of_a_shell() {
 
 #[test]
 fn the_server_of_a_killed_shell_still_gets_its_grace() {
-    need!("the_server_of_a_killed_shell", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The server ends only after the shell, whose pid is its first argument.
     let server = "trap '' TERM; echo up > @/got; while kill -0 $0; do sleep 0.02; done; echo bye > @/bye";
     let arguments = ["--kill-after", "300ms", "sh", "-c", "trap '' TERM; sh -c \"$0\" $$; echo ended", server];
@@ -213,7 +213,7 @@ fn the_server_of_a_killed_shell_still_gets_its_grace() {
 
 #[test]
 fn the_exit_of_the_parent_sends_the_chosen_signal() {
-    need!("the_exit_of_the_parent_sends_the_chosen_signal", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let script = "trap 'echo bye >> @/got; exit 0' USR1; echo up >> @/got; while :; do sleep 0.02; done";
     let node = Plan::new("orphaned").not_pid_1().arguments(&["-pUSR1", "sh", "-c", script]).start();
     node.wait_for("got", "up");
@@ -224,7 +224,7 @@ fn the_exit_of_the_parent_sends_the_chosen_signal() {
 
 #[test]
 fn the_verbosity_selects_the_log_lines() {
-    need!("the_verbosity_selects_the_log_lines", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let reaped = "an orphan, pid";
     let ending = "shutting down to exit";
     let passing = "passing CONT on to pid";
@@ -258,7 +258,7 @@ fn the_verbosity_selects_the_log_lines() {
 
 #[test]
 fn a_pause_reaps_until_it_is_told_to_end() {
-    need!("a_pause", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for signal in [libc::SIGTERM, libc::SIGINT] {
         let mut node = Plan::new("pause").arguments(&["-P"]).start();
         wait_until("it waits", SOON, || node.fact("State").starts_with('S') && node.fact("SigBlk").starts_with('f'));
@@ -286,7 +286,7 @@ fn a_pause_reaps_until_it_is_told_to_end() {
 /// Tags: host, loop, guest-slow
 #[test]
 fn a_table_takes_no_options_of_a_command() {
-    need!("a_table_takes_no_options", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let table = "[unit.one]\nexec = [\"sh\", \"-c\", \"echo ran > @/events; exec sleep 1000\"]\n";
 
     for option in ["-g", "-c", "-e7", "-rTERM:INT", "-pTERM", "-w", "-P"] {
@@ -309,7 +309,7 @@ fn a_table_takes_no_options_of_a_command() {
 /// Tags: host, loop
 #[test]
 fn clusteros_wrap_names_the_program_for_a_table() {
-    need!("clusteros_wrap_names_the_program", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let wrap = kit::beside_init("clusteros-wrap");
     let table = "[unit.one]\nexec = [\"touch\", \"@/ran\"]\n";
     let in_image = with_config_directory("touch units.toml");
@@ -349,7 +349,7 @@ fn the_version_depends_on_the_program_name() {
 
 #[test]
 fn docker_runs_it_as_its_init() {
-    need!("docker_runs_it", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let dir = kit::directory("docker");
     let init = dir.join("docker-init");
     kit::copy_program(kit::init(), &init);
@@ -360,7 +360,7 @@ fn docker_runs_it_as_its_init() {
 
 #[test]
 fn sockets_passed_to_us_are_the_commands() {
-    need!("sockets_passed_to_us", kit::no_namespaces());
+    need!(kit::no_namespaces());
     for (given, script) in [
         ("LISTEN_PID=1 LISTEN_PIDFDID=5", "[ $LISTEN_PID = $$ ] && [ $LISTEN_FDS = 1 ] && [ -z \"$LISTEN_PIDFDID\" ]"),
         ("LISTEN_PID=77 LISTEN_PIDFDID=5", "[ $LISTEN_PID = 77 ] && [ $LISTEN_PIDFDID = 5 ]"),
@@ -373,7 +373,7 @@ fn sockets_passed_to_us_are_the_commands() {
 
 #[test]
 fn a_term_is_not_lost_while_the_command_is_made() {
-    need!("a_term_is_not_lost", kit::no_namespaces());
+    need!(kit::no_namespaces());
     // The signal is sent at different moments, from before the fork until the command runs.
     for step in 0..60 {
         let mut node = Plan::new("window").arguments(&["sleep", "1000"]).start();
@@ -394,7 +394,7 @@ fn a_term_is_not_lost_while_the_command_is_made() {
 #[test]
 fn a_terminals_keys_reach_the_command() {
     let lack = Command::new("script").arg("--version").output().is_err().then_some("no script(1), of bsdutils");
-    need!("a_terminals_keys", lack);
+    need!(lack);
     let dir = kit::directory("terminal");
     let at = dir.display();
     let got = || std::fs::read_to_string(dir.join("got")).unwrap_or_default();

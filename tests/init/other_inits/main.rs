@@ -27,12 +27,9 @@ fn chosen() -> Vec<&'static Peer> {
 
 #[test]
 fn each_suite_is_answered_as_its_init_does() {
-    need!("each_suite", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let suites = [&tini::SUITE, &dumb_init::SUITE, &catatonit::SUITE];
-    need!(
-        "each_suite",
-        (!suites.iter().any(|suite| asked_for(suite.name))).then_some("UNDER_TEST names no other init")
-    );
+    need!((!suites.iter().any(|suite| asked_for(suite.name))).then_some("UNDER_TEST names no other init"));
 
     let answers: Vec<(String, Vec<String>)> = std::thread::scope(|scope| {
         let run = |suite: &'static Suite| scope.spawn(|| suite.run());
@@ -47,13 +44,13 @@ fn each_suite_is_answered_as_its_init_does() {
 #[test]
 fn the_peers_are_installed() {
     let missing: Vec<_> = PEERS.iter().filter(|peer| peer.path().is_none()).map(|peer| peer.name).collect();
-    need!("the_peers", (!missing.is_empty()).then(|| format!("not installed: {}", missing.join(", "))));
+    need!((!missing.is_empty()).then(|| format!("not installed: {}", missing.join(", "))));
 }
 
 #[test]
 fn every_probe_of_every_peer() {
-    need!("every_probe", kit::no_namespaces());
-    need!("every_probe", probe::no_strace());
+    need!(kit::no_namespaces());
+    need!(probe::no_strace());
     let peers = chosen();
     assert!(!peers.is_empty(), "UNDER_TEST names no init that is installed");
 

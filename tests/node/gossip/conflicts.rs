@@ -8,7 +8,7 @@ use kit::{EVENTUALLY, directory, wait_until};
 
 #[test]
 fn the_later_of_two_agents_with_one_name_exits() {
-    need!("the_later_of_two_agents_with_one_name_exits", no_serf());
+    need!(no_serf());
     use Program::{Ours, Serf};
 
     let dir = directory("conflict");
@@ -31,10 +31,7 @@ fn the_later_of_two_agents_with_one_name_exits() {
 /// Tags: only-gossipd
 #[test]
 fn a_crashed_member_may_return_at_another_address() {
-    kit::need!(
-        "a_crashed_member_may_return_at_another_address",
-        std::env::var_os("UNDER_TEST").map(|_| "`serf agent` never accepts the new address")
-    );
+    kit::need!(std::env::var_os("UNDER_TEST").map(|_| "`serf agent` never accepts the new address"));
 
     let dir = directory("elsewhere");
     let mut agents = cluster(&dir, &[Program::Ours; 3], |_| {});

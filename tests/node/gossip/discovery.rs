@@ -44,7 +44,7 @@ impl Drop for Host {
 
 #[test]
 fn a_node_finds_the_others_of_its_network() {
-    need!("a_node_finds_the_others_of_its_network", no_network().or(no_serf().map(str::to_owned)));
+    need!(no_network().or(no_serf().map(str::to_owned)));
     let ours = env!("CARGO_BIN_EXE_gossipd");
     let searching = &*format!("{ours} -retry-join=255.255.255.255");
 

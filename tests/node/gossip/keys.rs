@@ -12,7 +12,7 @@ const LONG_KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 #[test]
 fn keys_are_rotated_from_either_side() {
-    need!("keys_are_rotated_from_either_side", no_serf());
+    need!(no_serf());
     use Program::{Ours, Serf};
 
     let dir = directory("keys");
@@ -62,7 +62,7 @@ fn keys_are_rotated_from_either_side() {
 
 #[test]
 fn a_failed_write_of_the_keyring_is_reported() {
-    need!("a_failed_write_of_the_keyring_is_reported", no_serf());
+    need!(no_serf());
     use Program::{Ours, Serf};
 
     let root = directory("unkept");
@@ -95,7 +95,7 @@ fn a_failed_write_of_the_keyring_is_reported() {
 
 #[test]
 fn nodes_without_the_key_cannot_join() {
-    need!("nodes_without_the_key_cannot_join", no_serf());
+    need!(no_serf());
     use Program::{Ours, Serf};
 
     let dir = directory("stranger");

@@ -24,7 +24,7 @@ fn scripts(dir: &Path, configuration: &mut Json) {
 
 /// Runs a cluster of these programs from start to end. With an empty `key` its packets are not encrypted.
 fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
-    need!(test, no_serf());
+    need!(no_serf());
     let dir = directory(test);
     let key = key.to_owned();
     let mut agents = cluster(&dir, programs, |configuration| {
@@ -144,7 +144,7 @@ fn a_cluster_with_a_short_key() {
 
 #[test]
 fn members_gone_for_long_are_forgotten() {
-    need!("members_gone_for_long_are_forgotten", no_serf());
+    need!(no_serf());
     use Program::{Ours, Serf};
 
     let dir = directory("reap");
@@ -172,7 +172,7 @@ fn members_gone_for_long_are_forgotten() {
 
 #[test]
 fn a_monitor_shows_lines_as_they_come() {
-    need!("a_monitor_shows_lines_as_they_come", no_serf());
+    need!(no_serf());
 
     let dir = directory("monitor");
     let ours = Agent::start(&dir, Program::Ours, "ours", |_| {});
@@ -197,7 +197,7 @@ fn a_monitor_shows_lines_as_they_come() {
 
 #[test]
 fn an_agent_rejoins_through_its_snapshot() {
-    need!("an_agent_rejoins_through_its_snapshot", no_serf());
+    need!(no_serf());
 
     let dir = directory("snapshot");
     let stays = Agent::start(&dir, Program::Serf, "stays", |_| {});

@@ -154,7 +154,7 @@ fn is_long_run() -> bool {
 
 #[test]
 fn loss_delay_and_reordering_split_no_cluster() {
-    need!("lossy::loss_delay_and_reordering", no_netem());
+    need!(no_netem());
 
     let clusters = clusters("loss", 1, false);
     let began = Instant::now();
@@ -200,7 +200,7 @@ fn loss_delay_and_reordering_split_no_cluster() {
 
 #[test]
 fn a_split_network_becomes_one_cluster_again() {
-    need!("lossy::a_split_network", no_networks());
+    need!(no_networks());
 
     let clusters = clusters("split", 11, is_long_run());
     let began = Instant::now();

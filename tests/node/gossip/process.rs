@@ -13,7 +13,7 @@ use kit::{EVENTUALLY, directory, wait_until};
 
 #[test]
 fn signals_mean_what_they_mean_to_serf() {
-    need!("signals_mean_what_they_mean_to_serf", no_serf());
+    need!(no_serf());
     use Program::{Ours, Serf};
 
     let dir = directory("signals");
@@ -35,7 +35,7 @@ fn signals_mean_what_they_mean_to_serf() {
 
 #[test]
 fn a_hangup_changes_tags() {
-    need!("a_hangup_changes_tags", no_serf());
+    need!(no_serf());
     let dir = directory("hangup");
     let ours = Agent::start(&dir, Program::Ours, "ours", |configuration| configuration["tags"] = json!({"v": "1"}));
     assert_eq!(ours.tags("ours").get("v").map(String::as_str), Some("1"));
@@ -46,7 +46,7 @@ fn a_hangup_changes_tags() {
 
 #[test]
 fn a_seed_that_comes_late_is_joined() {
-    need!("a_seed_that_comes_late_is_joined", no_serf());
+    need!(no_serf());
 
     let dir = directory("late");
     let mut seed = Agent::prepare(&dir, Program::Serf, "seed", |_| {});

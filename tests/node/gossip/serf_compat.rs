@@ -31,7 +31,7 @@ fn run(dir: &std::path::Path, program: Program, arguments: &[String]) -> Running
 
 #[test]
 fn a_seed_that_was_joined_is_not_asked_again() {
-    need!("a_seed_that_was_joined_is_not_asked_again", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("joined-{program:?}"));
@@ -64,7 +64,7 @@ fn a_seed_that_was_joined_is_not_asked_again() {
 
 #[test]
 fn a_target_without_a_port_has_that_of_the_node() {
-    need!("a_target_without_a_port_has_that_of_the_node", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("port-{program:?}"));
@@ -86,7 +86,7 @@ fn a_target_without_a_port_has_that_of_the_node() {
 
 #[test]
 fn empty_and_zero_stand_for_the_default() {
-    need!("empty_and_zero_stand_for_the_default", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("empty-{program:?}"));
@@ -130,7 +130,7 @@ fn empty_and_zero_stand_for_the_default() {
 
 #[test]
 fn a_host_may_be_named_and_either_option_takes_a_directory() {
-    need!("a_host_may_be_named_and_either_option_takes_a_directory", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("named-{program:?}"));
@@ -161,7 +161,7 @@ fn a_host_may_be_named_and_either_option_takes_a_directory() {
 
 #[test]
 fn the_log_is_output_and_usr1_prints_counters() {
-    need!("the_log_is_output_and_usr1_prints_counters", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("counters-{program:?}"));
@@ -190,7 +190,7 @@ fn the_log_is_output_and_usr1_prints_counters() {
 
 #[test]
 fn a_hangup_changes_what_signals_do() {
-    need!("a_hangup_changes_what_signals_do", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("leaves-{program:?}"));
@@ -212,7 +212,7 @@ fn a_hangup_changes_what_signals_do() {
 
 #[test]
 fn a_script_that_fails_gives_no_answer() {
-    need!("a_script_that_fails_gives_no_answer", no_serf());
+    need!(no_serf());
     let dir = directory("fails");
     let agents = cluster(&dir, &BOTH, |configuration| {
         configuration["event_handlers"] = json!(["query:load=echo high; exit 3", "query:name=echo mine"]);
@@ -224,7 +224,7 @@ fn a_script_that_fails_gives_no_answer() {
 
 #[test]
 fn filters_have_go_syntax() {
-    need!("filters_have_go_syntax", no_serf());
+    need!(no_serf());
 
     let dir = directory("filters");
     let agents = cluster(&dir, &BOTH, |configuration| configuration["tags"] = json!({"v": "1.2", "at": "Köln"}));
@@ -249,7 +249,7 @@ fn filters_have_go_syntax() {
 
 #[test]
 fn a_line_that_a_crash_cut_off_is_not_read() {
-    need!("a_line_that_a_crash_cut_off_is_not_read", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("cut-{program:?}"));
@@ -266,7 +266,7 @@ fn a_line_that_a_crash_cut_off_is_not_read() {
 
 #[test]
 fn tags_that_cannot_be_saved_are_not_set() {
-    need!("tags_that_cannot_be_saved_are_not_set", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("tags-{program:?}"));
@@ -289,7 +289,7 @@ fn tags_that_cannot_be_saved_are_not_set() {
 
 #[test]
 fn a_key_may_have_line_breaks_and_unused_bits() {
-    need!("a_key_may_have_line_breaks_and_unused_bits", no_serf());
+    need!(no_serf());
 
     let dir = directory("base64");
     // The last base64 character has two padding bits, which are not part of the key.
@@ -308,7 +308,7 @@ fn a_key_may_have_line_breaks_and_unused_bits() {
 
 #[test]
 fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
-    need!("a_response_that_is_too_long_may_be_followed_by_a_shorter_one", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("long-{program:?}"));
@@ -358,7 +358,7 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
 
 #[test]
 fn events_from_before_a_join_are_no_cause_for_a_warning() {
-    need!("events_from_before_a_join_are_no_cause_for_a_warning", no_serf());
+    need!(no_serf());
 
     for program in BOTH {
         let dir = directory(&format!("old-{program:?}"));
@@ -392,7 +392,7 @@ fn events_from_before_a_join_are_no_cause_for_a_warning() {
 /// Tags: only-gossipd
 #[test]
 fn a_member_that_is_back_joins() {
-    need!("a_member_that_is_back_joins", no_serf());
+    need!(no_serf());
 
     let dir = directory("back");
     let events = dir.join("events");
@@ -444,7 +444,7 @@ fn names_can_be_restricted() {
         }
 
         wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
-        need!("names_can_be_restricted", no_serf());
+        need!(no_serf());
 
         for (other, taken) in [("good", true), ("not_good", false)] {
             let other = Agent::start(&dir, Ours, other, |_| {});
@@ -486,10 +486,7 @@ echo "$shown"
 
 #[test]
 fn a_host_advertises_its_private_address_and_binds_any_of_an_interface() {
-    need!(
-        "a_host_advertises_its_private_address_and_binds_any_of_an_interface",
-        no_network().or(no_serf().map(str::to_owned))
-    );
+    need!(no_network().or(no_serf().map(str::to_owned)));
 
     for program in [&["serf", "agent"][..], &[env!("CARGO_BIN_EXE_gossipd")]] {
         for (arguments, shown) in [

@@ -39,7 +39,7 @@ macro_rules! both {
 
             $(#[test]
             fn $name() {
-                need!(concat!("serf::", stringify!($name)), no_serf());
+                need!(no_serf());
                 super::$name(Program::Serf);
             })*
         }

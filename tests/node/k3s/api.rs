@@ -33,7 +33,7 @@ fn set_node(sandbox: &Sandbox, is_cordoned: bool, conditions: &Value) {
 /// that. The other server is on the second page of the list.
 #[test]
 fn servers_that_leave_out_different_parts_are_named() {
-    need!("api::servers_that_leave_out_different_parts", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = server("packaged");
     let yaml = sandbox.text("etc/cluster-os/node.yaml");
     sandbox.write("etc/cluster-os/node.yaml", &format!("{yaml}k3s:\n  server:\n    disable: [traefik]\n"));
@@ -54,7 +54,7 @@ fn servers_that_leave_out_different_parts_are_named() {
 
 #[test]
 fn the_status_has_the_state_in_kubernetes() {
-    need!("api::the_status_has_the_state", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = server("state");
     let ready = json!([{"type": "Ready", "status": "True"}]);
     let broken = json!([{"type": "Ready", "status": "False", "reason": "KubeletNotReady", "message": "no CNI"}]);
@@ -92,7 +92,7 @@ fn the_status_has_the_state_in_kubernetes() {
 
 #[test]
 fn a_slow_answer_does_not_make_a_ready_node_wrong() {
-    need!("api::a_slow_answer", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = server("slow");
     sandbox.write(KUBELET, &kubeconfig("kubelet"));
     assert_eq!(state(&sandbox), json!({"ready": true}));
@@ -112,7 +112,7 @@ fn a_slow_answer_does_not_make_a_ready_node_wrong() {
 
 #[test]
 fn an_error_names_the_address_and_the_cause() {
-    need!("api::an_error_names_the_address", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = server("errors");
     let good = kubeconfig("kubelet");
     let why = |sandbox: &Sandbox, credentials: &str| {

@@ -50,7 +50,7 @@ fn pid(sandbox: &Sandbox, file: &str) -> i32 {
 
 #[test]
 fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
-    need!("container::it_is_up_when_it_says_so", no_cgroup2());
+    need!(no_cgroup2());
 
     let name = "ends";
     let shell = Sandbox::new("ends-files", &[]);
@@ -121,7 +121,7 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
 
 #[test]
 fn a_slow_end_is_waited_for() {
-    need!("container::a_slow_end_is_waited_for", no_cgroup2());
+    need!(no_cgroup2());
 
     let (sandbox, table) = sandbox("slow", &[("STAND_IN_END", "1500")], &[]);
     let tree = Tree::new("slow");
@@ -142,7 +142,7 @@ fn a_slow_end_is_waited_for() {
 /// A k3s that is switched off is not a failure, so there is no retry.
 #[test]
 fn a_node_that_runs_no_k3s_says_so_and_stays() {
-    need!("container::a_node_that_runs_no_k3s", no_cgroup2());
+    need!(no_cgroup2());
     let (sandbox, table) = sandbox("off", &[("NODE_K3S_ENABLED", "false")], &[]);
     let tree = Tree::new("off");
     let mut node = node(&sandbox, &tree, "off", &table, "");
@@ -156,7 +156,7 @@ fn a_node_that_runs_no_k3s_says_so_and_stays() {
 /// Tests what `node-agent k3s --down` removes, and what it leaves: wg0, and leases of other networks.
 #[test]
 fn down_takes_away_what_pods_leave() {
-    need!("container::down_takes_away", no_cgroup2());
+    need!(no_cgroup2());
 
     let mut sandbox = Sandbox::new("down", &[("NODE_BOOTSTRAP", "true")]);
     let tree = Tree::new("down");

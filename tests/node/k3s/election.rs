@@ -236,7 +236,7 @@ fn peers(k3s_tag: &str) -> String {
 /// Tags: host, guest-slow
 #[test]
 fn a_server_votes_once_and_begins_with_the_votes_of_all() {
-    need!("election::a_server_votes_once", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let sandbox = Sandbox::new("expect", &[("NODE_EXPECT", "3")]);
     let vote = "var/lib/cluster-os/k3s-vote";
@@ -268,7 +268,7 @@ fn a_server_votes_once_and_begins_with_the_votes_of_all() {
 /// Tags: host, guest-slow
 #[test]
 fn a_server_joins_the_cluster_that_there_is() {
-    need!("election::a_server_joins", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = Sandbox::new("expect-late", &[("NODE_EXPECT", "3")]);
     sandbox.serve_api();
     sandbox.write("run/cluster-os/peers.json", &peers("server"));

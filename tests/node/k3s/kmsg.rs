@@ -23,7 +23,7 @@ fn sandbox(name: &str, before: String) -> Sandbox {
 
 #[test]
 fn not_there() {
-    need!("kmsg::not_there", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = sandbox("enoent", dev("mode=755", ""));
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
@@ -34,7 +34,7 @@ fn not_there() {
 /// If no device can be created, an empty file suffices for kubelet.
 #[test]
 fn not_there_and_no_device_can_be_made() {
-    need!("kmsg::not_there_and_no_device_can_be_made", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = sandbox("enoent-mknod", dev("mode=755", ""));
     sandbox.wrapper = "setpriv --bounding-set=-mknod".to_owned();
     let result = sandbox.run(&["k3s"]);
@@ -46,7 +46,7 @@ fn not_there_and_no_device_can_be_made() {
 /// The device exists on a mount that forbids devices.
 #[test]
 fn denied() {
-    need!("kmsg::denied", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = sandbox("eacces", dev("mode=755,nodev", "mknod /dev/kmsg c 1 11"));
     let result = sandbox.run(&["k3s", "--check"]);
     assert!(result.out.contains("/dev/kmsg does not open: permission denied\n"), "{}", result.out);
@@ -63,9 +63,9 @@ fn denied() {
 /// Tags: host
 #[test]
 fn not_permitted() {
-    need!("kmsg::not_permitted", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let restricted = std::fs::read_to_string("/proc/sys/kernel/dmesg_restrict").unwrap_or_default();
-    need!("kmsg::not_permitted", (restricted.trim() != "1").then_some("kernel.dmesg_restrict is not 1"));
+    need!((restricted.trim() != "1").then_some("kernel.dmesg_restrict is not 1"));
     let mut sandbox = sandbox("eperm", dev("mode=755", "mknod /dev/kmsg c 1 11"));
     sandbox.wrapper = "setpriv --bounding-set=-syslog".to_owned();
     let result = sandbox.run(&["k3s", "--check"]);
@@ -78,7 +78,7 @@ fn not_permitted() {
 /// Mounts are refused, so node-agent tells the operator what to do.
 #[test]
 fn denied_without_the_right_to_mount() {
-    need!("kmsg::denied_without_the_right_to_mount", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("eacces-bare", dev("mode=755,nodev", "mknod /dev/kmsg c 1 11"));
     sandbox.wrapper = "setpriv --bounding-set=-sys_admin".to_owned();

@@ -87,7 +87,7 @@ fn nothing_left(sandbox: &Sandbox, node: &Node, tree: &Tree) {
 
 #[test]
 fn a_shutdown_leaves_nothing_on_cgroup_v2() {
-    need!("life::a_shutdown_leaves_nothing", no_cgroup2());
+    need!(no_cgroup2());
     of_a_server("life", 15);
 }
 
@@ -119,7 +119,7 @@ pub fn of_a_server(name: &str, budget: u64) {
 /// A drain that hangs, a slow k3s and pods that ignore TERM cannot exceed the time limit.
 #[test]
 fn a_drain_that_hangs_is_bounded() {
-    need!("life::a_drain_that_hangs_is_bounded", no_cgroup2());
+    need!(no_cgroup2());
 
     let sandbox = sandbox("hangs", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1000")]);
     sandbox.write("api.sh", "case $2 in /api/v1/nodes?limit=*) exit 99 ;; esac");
@@ -145,7 +145,7 @@ fn a_drain_that_hangs_is_bounded() {
 /// The shutdown of the node also terminates the pods of a k3s that was stopped earlier, or that does not start again.
 #[test]
 fn pods_that_k3s_left_end_with_the_node() {
-    need!("life::pods_that_k3s_left_end_with_the_node", no_cgroup2());
+    need!(no_cgroup2());
 
     let sandbox = sandbox("left", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_MISLED", "1")]);
     let tree = Tree::new("left");
@@ -172,7 +172,7 @@ fn pods_that_k3s_left_end_with_the_node() {
 /// failure, and k3s is restarted.
 #[test]
 fn a_second_term_is_a_failure_of_its_own() {
-    need!("life::a_second_term_is_a_failure_of_its_own", no_cgroup2());
+    need!(no_cgroup2());
 
     let sandbox = sandbox("twice", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1500")]);
     let tree = Tree::new("twice");

@@ -11,7 +11,7 @@ use kit::need;
 
 #[test]
 fn kubelets_gates_are_open() {
-    need!("machine::kubelets_gates_are_open", no_controllers());
+    need!(no_controllers());
 
     let (sandbox, table) = sandbox("gates", &[("STAND_IN_PREFLIGHT", "1")], &[]);
     let tree = Tree::new("gates");
@@ -41,7 +41,7 @@ fn kubelets_gates_are_open() {
 
 #[test]
 fn a_refusal_is_final_and_says_what_to_do() {
-    need!("machine::a_refusal_is_final", no_controllers());
+    need!(no_controllers());
 
     // The container sees the host's cgroup tree, as when /sys/fs/cgroup of the host is mounted into it.
     let (sandbox, table) = sandbox("host-tree", &[], &[]);
@@ -63,7 +63,7 @@ fn a_refusal_is_final_and_says_what_to_do() {
 
 #[test]
 fn values_that_cannot_be_set_are_set_on_the_host() {
-    need!("machine::values_that_cannot_be_set", no_controllers());
+    need!(no_controllers());
 
     let file = "/proc/sys/vm/overcommit_memory";
     let before = std::fs::read_to_string(file).expect("read");
@@ -93,7 +93,7 @@ fn values_that_cannot_be_set_are_set_on_the_host() {
 /// Without clusteros-init as PID 1, the container's root cgroup is not emptied.
 #[test]
 fn a_root_cgroup_with_processes_is_refused() {
-    need!("machine::a_root_cgroup_with_processes", no_controllers());
+    need!(no_controllers());
 
     let (mut sandbox, _) = sandbox("crowded", &[], &[]);
     let tree = Tree::new("crowded");
@@ -120,7 +120,7 @@ fn a_root_cgroup_with_processes_is_refused() {
 /// because an emulated CPU is slow.
 #[test]
 fn a_server_ends_and_nothing_is_left() {
-    need!("machine::a_server_ends", no_controllers());
+    need!(no_controllers());
     crate::life::of_a_server("whole-life", 60);
 }
 
@@ -128,11 +128,8 @@ fn a_server_ends_and_nothing_is_left() {
 /// clock.
 #[test]
 fn a_clock_before_its_time_is_set() {
-    need!("machine::a_clock_before_its_time", no_controllers());
-    need!(
-        "machine::a_clock_before_its_time",
-        std::env::var_os("OWN_MACHINE").is_none().then_some("the clock is not ours")
-    );
+    need!(no_controllers());
+    need!(std::env::var_os("OWN_MACHINE").is_none().then_some("the clock is not ours"));
 
     let set = |seconds: u64| {
         let status = std::process::Command::new("date").args(["-u", "-s", &format!("@{seconds}")]).status();
@@ -158,7 +155,7 @@ fn a_clock_before_its_time_is_set() {
 /// A host that delegates fewer controllers than k3s needs.
 #[test]
 fn a_controller_that_is_not_there_is_named() {
-    need!("machine::a_controller_that_is_not_there", no_controllers());
+    need!(no_controllers());
 
     let (sandbox, table) = sandbox("few", &[], &[]);
     let host = Tree::new("few");

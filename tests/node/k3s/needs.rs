@@ -34,7 +34,7 @@ fn starts(sandbox: &Sandbox) {
 
 #[test]
 fn wg0_that_is_down_or_has_another_address() {
-    need!("needs::wg0", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("wg0");
     let link = sandbox.link();
@@ -56,7 +56,7 @@ fn wg0_that_is_down_or_has_another_address() {
 /// k3s starts without a default route. The log names a remedy, and that remedy works.
 #[test]
 fn a_network_without_a_default_route() {
-    need!("needs::default_route", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("route");
     let result = sandbox.run(&["k3s"]);
@@ -75,7 +75,7 @@ fn a_network_without_a_default_route() {
 /// Some operators mount a volume with `noexec`.
 #[test]
 fn a_data_directory_that_nothing_runs_from() {
-    need!("needs::data_dir", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("data");
     let at = |options: &str| {
@@ -100,7 +100,7 @@ fn a_data_directory_that_nothing_runs_from() {
 
 #[test]
 fn a_name_that_kubernetes_does_not_take() {
-    need!("needs::node_name", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = sandbox("name");
     sandbox.set("NODE_NAME", "node-");
     let result = sandbox.run(&["k3s"]);
@@ -115,7 +115,7 @@ fn a_name_that_kubernetes_does_not_take() {
 /// The data directory was kept but /etc was lost, as in a container that has a volume only for the data.
 #[test]
 fn a_password_that_was_lost() {
-    need!("needs::node_password", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = sandbox("password");
     sandbox.write("var/lib/rancher/k3s/agent/client-kubelet.crt", "");
     refused(
@@ -129,7 +129,7 @@ fn a_password_that_was_lost() {
 
 #[test]
 fn a_password_that_a_power_cut_has_emptied() {
-    need!("needs::a_password_that_a_power_cut_has_emptied", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let sandbox = sandbox("empty-password");
     let path = "etc/rancher/node/password";
@@ -147,7 +147,7 @@ fn a_password_that_a_power_cut_has_emptied() {
 /// A new container reuses the old volume. The symlink to the node password was lost with the old container.
 #[test]
 fn a_password_that_was_kept_with_the_data() {
-    need!("needs::a_password_that_was_kept_with_the_data", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = sandbox("kept-password");
     sandbox.write("var/lib/rancher/k3s/agent/client-kubelet.crt", "");
     sandbox.write("var/lib/rancher/k3s/node/password", "secret");
@@ -158,7 +158,7 @@ fn a_password_that_was_kept_with_the_data() {
 /// On a full disk the overlayfs probe is inconclusive, so it must not change k3s's configuration.
 #[test]
 fn a_disk_that_is_full_is_tried_again() {
-    need!("needs::a_disk_that_is_full", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("full");
     for (directory, line) in [
@@ -186,7 +186,7 @@ fn a_disk_that_is_full_is_tried_again() {
 /// A host with cgroup v1, alone or in hybrid mode, causes exactly one error and no follow-up errors.
 #[test]
 fn cgroups_of_version_1() {
-    need!("needs::cgroup_v2", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("cgroups");
     sandbox.before = "mount -t tmpfs tmpfs /sys/fs/cgroup || exit 98\n".to_owned();
@@ -215,7 +215,7 @@ fn cgroups_of_version_1() {
 /// Without CAP_SYS_RESOURCE runc starts no pod, unless containerd is configured not to lower the OOM score.
 #[test]
 fn a_host_that_gives_no_oom_scores() {
-    need!("needs::oom_score", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("oom");
     sandbox.wrapper = "setpriv --bounding-set=-sys_resource".to_owned();
@@ -248,10 +248,10 @@ const FLAGS: &str = "start the container with --device /dev/kmsg --cap-add SYSLO
 /// for the container, and these suffice.
 #[test]
 fn kmsg_by_the_flags_of_docker_run() {
-    need!("needs::kmsg", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let restricted = std::fs::read_to_string("/proc/sys/kernel/dmesg_restrict").unwrap_or_default();
-    need!("needs::kmsg", (restricted.trim() != "1").then_some("kernel.dmesg_restrict is not 1"));
+    need!((restricted.trim() != "1").then_some("kernel.dmesg_restrict is not 1"));
 
     let mut sandbox = sandbox("kmsg");
     let node = "mknod /dev/kmsg c 1 11";

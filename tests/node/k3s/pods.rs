@@ -78,7 +78,7 @@ fn living(sandbox: &Sandbox) -> Vec<i32> {
 
 #[test]
 fn pods_end_with_every_tree_of_version_1() {
-    need!("pods::pods_end_with_every_tree_of_version_1", kit::no_namespaces().or_else(no_trees));
+    need!(kit::no_namespaces().or_else(no_trees));
 
     // One process exits on SIGTERM, and one does not. A third has left the pod's cgroups, and can be found only through
     // its shim.
@@ -106,7 +106,7 @@ fn pods_end_with_every_tree_of_version_1() {
 /// Leftovers of a crash are not removed while a pod runs, also if its shim was killed.
 #[test]
 fn a_pod_without_its_shim_is_seen() {
-    need!("pods::a_pod_without_its_shim_is_seen", kit::no_namespaces().or_else(no_trees));
+    need!(kit::no_namespaces().or_else(no_trees));
     let (sandbox, _trees) =
         sandbox("seen", "setsid sh -c '. ./enter; exec sleep 1000000' >/dev/null 2>&1 &\nentered 1");
     let result = sandbox.run(&["k3s", "--clear"]);

@@ -22,7 +22,7 @@ fn refused_with(sandbox: &Sandbox, code: i32) -> Vec<String> {
 
 #[test]
 fn without_the_mesh_nothing_is_changed() {
-    need!("refusals::without_the_mesh_nothing_is_changed", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = Sandbox::new("no-wg0", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.wg0 = false;
     assert_eq!(
@@ -34,7 +34,7 @@ fn without_the_mesh_nothing_is_changed() {
 
 #[test]
 fn a_server_whose_etcd_knows_another_address() {
-    need!("refusals::a_server_whose_etcd_knows_another_address", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("moved", &[("NODE_BOOTSTRAP", "true")]);
     assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
@@ -66,7 +66,7 @@ fn a_server_whose_etcd_knows_another_address() {
 
 #[test]
 fn a_name_that_overrides_nothing() {
-    need!("refusals::a_name_that_overrides_nothing", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = Sandbox::new("ignore", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.set("NODE_K3S_IGNORE", "kmgs");
     assert_eq!(
@@ -79,7 +79,7 @@ fn a_name_that_overrides_nothing() {
 
 #[test]
 fn a_misspelt_key_in_node_yaml() {
-    need!("refusals::a_misspelt_key_in_node_yaml", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let sandbox = Sandbox::new("key", &[("NODE_BOOTSTRAP", "true")]);
     let yaml = sandbox.text("etc/cluster-os/node.yaml");
@@ -100,7 +100,7 @@ fn a_misspelt_key_in_node_yaml() {
 
 #[test]
 fn two_roles_at_once() {
-    need!("refusals::two_roles_at_once", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = Sandbox::new("roles", &[("NODE_BOOTSTRAP", "true"), ("NODE_ROLES", "compute,worker")]);
     assert_eq!(
         refused(&sandbox),
@@ -113,7 +113,7 @@ fn two_roles_at_once() {
 
 #[test]
 fn a_foreign_configuration_is_left_alone() {
-    need!("refusals::a_foreign_configuration_is_left_alone", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = Sandbox::new("theirs", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.write("etc/rancher/k3s/config.yaml", "token: mine\n");
     let result = sandbox.run(&["k3s"]);
@@ -126,7 +126,7 @@ fn a_foreign_configuration_is_left_alone() {
 
 #[test]
 fn no_k3s_is_said_and_is_no_failure() {
-    need!("refusals::no_k3s_is_said_and_is_no_failure", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("off", &[("NODE_K3S_ENABLED", "no")]);
     for arguments in [&["k3s"][..], &["k3s", "--check"]] {
@@ -146,7 +146,7 @@ fn no_k3s_is_said_and_is_no_failure() {
 
 #[test]
 fn to_check_changes_nothing() {
-    need!("refusals::to_check_changes_nothing", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("check", &[("NODE_BOOTSTRAP", "true")]);
     let before = files(&sandbox.root);
@@ -169,7 +169,7 @@ fn to_check_changes_nothing() {
 
 #[test]
 fn values_that_cannot_work() {
-    need!("refusals::values_that_cannot_work", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let sandbox = Sandbox::new("values", &[("NODE_BOOTSTRAP", "true")]);
     let values = "flannel-backend: host-gw, https-listen-port: 7443, node-label: [node-role.kubernetes.io/worker=true]";
     sandbox.write("etc/cluster-os/node.yaml", &format!("k3s: {{server: {{{values}}}}}"));
@@ -183,7 +183,7 @@ fn values_that_cannot_work() {
 
 #[test]
 fn a_node_that_kubernetes_knows_by_another_name() {
-    need!("refusals::a_node_that_kubernetes_knows_by_another_name", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("renamed", &[("NODE_BOOTSTRAP", "true")]);
     let certificate = "var/lib/rancher/k3s/agent/client-kubelet.crt";
@@ -216,7 +216,7 @@ fn a_node_that_kubernetes_knows_by_another_name() {
 
 #[test]
 fn the_ranges_of_a_cluster_do_not_move() {
-    need!("refusals::the_ranges_of_a_cluster_do_not_move", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let config = "etc/rancher/k3s/config.yaml";
     // A machine loses the first file at each boot, and an older version has not written the second.

@@ -15,7 +15,7 @@ const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b
 
 #[test]
 fn the_first_server() {
-    need!("start::the_first_server", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("server", &[("NODE_BOOTSTRAP", "true")]);
     let theirs = [
@@ -94,7 +94,7 @@ fn waiting(name: &str) -> (Sandbox, Child) {
 
 #[test]
 fn an_agent_waits_for_a_server_and_keeps_it() {
-    need!("start::an_agent_waits_for_a_server_and_keeps_it", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let (sandbox, mut child) = waiting("agent");
     // Gossip first shows a member that is not a server, and then a server.
@@ -122,7 +122,7 @@ fn an_agent_waits_for_a_server_and_keeps_it() {
 /// After an address collision this node has changed its address while it waited. k3s must get the new one.
 #[test]
 fn an_address_that_was_given_up_is_not_told_to_k3s() {
-    need!("start::an_address_that_was_given_up", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let (sandbox, mut child) = waiting("moved");
     let kept = sandbox.text("var/lib/cluster-os/address.json");
     sandbox.write("var/lib/cluster-os/address.json", &kept.replace("\"attempt\": 0", "\"attempt\": 1"));
@@ -136,7 +136,7 @@ fn an_address_that_was_given_up_is_not_told_to_k3s() {
 /// for each other.
 #[test]
 fn only_a_server_that_is_in_a_cluster_can_be_joined() {
-    need!("start::only_a_server_that_is_in_a_cluster", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let sandbox = Sandbox::new("further", &[("NODE_ROLES", "server"), ("NODE_K3S_ENABLED", "true")]);
     let shows = || sandbox.text("run/cluster-os/serf.json").contains("\"k3s\": \"server\"");
@@ -154,7 +154,7 @@ fn only_a_server_that_is_in_a_cluster_can_be_joined() {
 
 #[test]
 fn a_first_server_that_lost_its_disk_joins_the_others() {
-    need!("start::a_first_server_that_lost_its_disk_joins_the_others", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("lost", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.serve_api();
@@ -190,7 +190,7 @@ fn a_first_server_that_lost_its_disk_joins_the_others() {
 /// the operator has to confirm this by removing a file.
 #[test]
 fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
-    need!("start::a_server_that_is_gone_for_good", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("gone", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.serve_api();
@@ -231,7 +231,7 @@ fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
 /// A killed node leaves address leases of pods that no longer exist. They are removed, unless any pod is still running.
 #[test]
 fn what_an_end_without_order_left_is_taken_away() {
-    need!("start::what_an_end_without_order_left", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = Sandbox::new("clear", &[("NODE_BOOTSTRAP", "true")]);
     let lease = "var/lib/cni/networks/cbr0/10.44.0.2";
     let data = sandbox.path("var/lib/rancher/k3s/data/abc/bin").display().to_string();
@@ -267,7 +267,7 @@ fn what_an_end_without_order_left_is_taken_away() {
 /// both must stay.
 #[test]
 fn its_lines_have_the_names_that_they_had() {
-    need!("start::its_lines_have_the_names", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("lines", &[("NODE_BOOTSTRAP", "true")]);
     let [server, agent] = ["server", "agent"].map(|role| sandbox.path(&format!("var/log/cluster-os/k3s-{role}.log")));
@@ -299,7 +299,7 @@ fn its_lines_have_the_names_that_they_had() {
 /// A joining server exits at once if its target is not ready, and the initial servers all start at the same time.
 #[test]
 fn a_server_waits_until_the_other_one_has_started() {
-    need!("start::a_server_waits_until_the_other_one", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("early", &[("NODE_ROLES", "server")]);
     sandbox.serve_api();
@@ -321,7 +321,7 @@ fn a_server_waits_until_the_other_one_has_started() {
 /// Further servers: embedded etcd accepts them only if their cluster settings are the same as the first server's.
 #[test]
 fn a_further_server_joins_the_server_that_gossip_shows() {
-    need!("start::a_further_server_joins", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let yaml = |sandbox: &Sandbox| sandbox.text("etc/rancher/k3s/config.yaml");
     let first = Sandbox::new("first", &[("NODE_BOOTSTRAP", "true"), ("NODE_ROLES", "server,storage")]);
@@ -368,7 +368,7 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
 
 #[test]
 fn a_server_says_so_in_gossip() {
-    need!("start::a_server_says_so_in_gossip", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let variables = [("NODE_BOOTSTRAP", "true"), ("NODE_K3S_ENABLED", "true")];
     let mut sandbox = Sandbox::new("tag", &variables);
@@ -397,7 +397,7 @@ fn no_user_namespaces() -> Option<&'static str> {
 /// and not retried for ever.
 #[test]
 fn in_a_user_namespace_kubelet_is_told_so() {
-    need!("start::in_a_user_namespace", no_user_namespaces());
+    need!(no_user_namespaces());
 
     let mut sandbox = Sandbox::new("userns", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.before = "echo 0 >/proc/sys/net/ipv4/conf/all/forwarding\n".to_owned();
@@ -424,10 +424,10 @@ fn in_a_user_namespace_kubelet_is_told_so() {
 /// Without a volume for k3s, its data is on the container's overlayfs, on which another overlayfs cannot be mounted.
 #[test]
 fn on_overlayfs_another_snapshotter_is_chosen() {
-    need!("start::on_overlayfs", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
-    need!("start::on_overlayfs", (!filesystems.contains("\toverlay\n")).then_some("no overlayfs"));
+    need!((!filesystems.contains("\toverlay\n")).then_some("no overlayfs"));
 
     let mut sandbox = Sandbox::new("overlay", &[("NODE_BOOTSTRAP", "true")]);
     let at = sandbox.path("disk").display().to_string();

@@ -37,7 +37,7 @@ fn started(sandbox: &Sandbox) -> String {
 
 #[test]
 fn the_token_file_counts_as_editors_and_k3s_write_it() {
-    need!("token::the_token_file_counts_as_editors_and_k3s_write_it", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let sandbox = server("token-file", &format!("/{TOKEN_FILE}"));
     let full = format!("K10{}::server:s3cret-3\n", "ab".repeat(32));
@@ -54,7 +54,7 @@ fn the_token_file_counts_as_editors_and_k3s_write_it() {
 
 #[test]
 fn a_token_file_that_cannot_be_used_stops_only_k3s() {
-    need!("token::a_token_file_that_cannot_be_used_stops_only_k3s", kit::no_namespaces());
+    need!(kit::no_namespaces());
 
     let copy = "no such file; copy /var/lib/rancher/k3s/server/token from a server to it";
     let write = "write only the token into it, as /var/lib/rancher/k3s/server/token on a server has it";
@@ -88,7 +88,7 @@ fn a_token_file_that_cannot_be_used_stops_only_k3s() {
 
 #[test]
 fn a_pinned_token_outlasts_the_cluster_key_and_reaches_a_new_node() {
-    need!("token::a_pinned_token_outlasts_the_cluster_key_and_reaches_a_new_node", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut sandbox = server("token-pinned", "");
     let old = started(&sandbox);
     sandbox.set("CLUSTER_AUTH_KEY", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");

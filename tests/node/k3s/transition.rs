@@ -55,7 +55,7 @@ fn is_refused(sandbox: &mut Sandbox, version: &str, settings: &str, remedy: &str
 
 #[test]
 fn a_server_moves_by_one_minor_version_after_a_snapshot() {
-    need!("transition::a_server_moves_by_one_minor_version", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut server = node("versions", true);
     assert_eq!(refusal(&mut server, "1.33.4", ""), None);
     is_refused(&mut server, "1.36.2", "", "skips a minor version");
@@ -81,7 +81,7 @@ fn a_server_moves_by_one_minor_version_after_a_snapshot() {
 
 #[test]
 fn harmful_options_start_only_on_data_without_a_record() {
-    need!("transition::harmful_options", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut server = node("options", true);
     assert_eq!(refusal(&mut server, "1.35.1", ""), None);
     is_refused(&mut server, "1.35.1", "k3s: {server: {secrets-encryption: true}}", "k3s secrets-encrypt enable");
@@ -101,7 +101,7 @@ fn harmful_options_start_only_on_data_without_a_record() {
 
 #[test]
 fn an_agent_starts_a_new_minor_version_only_after_its_server() {
-    need!("transition::an_agent_starts_a_new_minor_version", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut agent = node("agent", false);
     agent.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     agent.write("etc/rancher/node/password", "secret");
@@ -121,7 +121,7 @@ fn an_agent_starts_a_new_minor_version_only_after_its_server() {
 
 #[test]
 fn a_proxy_serves_image_pulls_and_not_the_mesh() {
-    need!("transition::a_proxy_serves_image_pulls", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut server = node("proxy", true);
     let variables = |server: &mut Sandbox, settings| {
         assert_eq!(refusal(server, "1.35.1", settings), None);
@@ -146,7 +146,7 @@ fn a_proxy_serves_image_pulls_and_not_the_mesh() {
 
 #[test]
 fn k3s_gets_no_empty_list_and_no_name_server_with_a_zone() {
-    need!("transition::k3s_gets_no_empty_list", kit::no_namespaces());
+    need!(kit::no_namespaces());
     let mut server = node("input", true);
     server.write("etc/resolv.conf", "nameserver 192.0.2.1\nnameserver fe80::1%eth0\n");
     assert_eq!(refusal(&mut server, "1.35.1", "k3s: {server: {node-taint: []}}"), None);

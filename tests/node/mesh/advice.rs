@@ -29,7 +29,7 @@ fn drop_input(node: &RunningNode, rule: &str) {
 
 #[test]
 fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
-    need!("a_host_firewall_is_named", no_nat());
+    need!(no_nat());
 
     let mut cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     all_reach_each_other(&cluster.nodes());
@@ -65,7 +65,7 @@ fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
 #[test]
 #[ignore = "takes a minute"]
 fn the_routing_table_of_a_vpn_is_named() {
-    need!("the_routing_table_of_a_vpn_is_named", no_nat());
+    need!(no_nat());
     let cluster = Cluster::new(2);
     for command in ["link add vpn0 up type bridge", "route add 10.0.0.0/8 dev vpn0 table 52", "rule add lookup 52"] {
         cluster[2].node.namespace.run(&format!("ip {command}"));
@@ -82,7 +82,7 @@ fn the_routing_table_of_a_vpn_is_named() {
 
 #[test]
 fn the_advice_about_udp_ends_when_udp_passes() {
-    need!("the_advice_about_udp_ends", no_nat());
+    need!(no_nat());
     let cluster = Cluster::new(2);
     let advice = "answers gossip over TCP, but not over UDP";
     drop_input(&cluster[2], "udp dport 7946");
@@ -94,7 +94,7 @@ fn the_advice_about_udp_ends_when_udp_passes() {
 
 #[test]
 fn a_node_that_its_peer_keeps_declaring_failed_fails_the_check() {
-    need!("a_node_that_its_peer_keeps_declaring_failed", no_nat());
+    need!(no_nat());
 
     let mut cluster = Cluster::new(2);
     cluster[2].agent.end();
@@ -125,7 +125,7 @@ fn a_node_that_its_peer_keeps_declaring_failed_fails_the_check() {
 
 #[test]
 fn a_node_that_refuses_all_members_fails_the_check() {
-    need!("a_node_that_refuses_all_members", no_wireguard());
+    need!(no_wireguard());
     let one = Node::new();
     let mut two = Node::new();
     one.namespace.wire(&two.namespace);
@@ -137,7 +137,7 @@ fn a_node_that_refuses_all_members_fails_the_check() {
 
 #[test]
 fn two_homes_with_the_same_name_and_address_are_told_so() {
-    need!("two_homes_with_the_same_name", no_nat());
+    need!(no_nat());
 
     let internet = Internet::new();
     let homes = [1, 2].map(|number| internet.home(number, Nat::KeepsPorts));
@@ -156,7 +156,7 @@ fn two_homes_with_the_same_name_and_address_are_told_so() {
 
 #[test]
 fn the_status_says_why_the_node_has_not_come_up() {
-    need!("the_status_says_why", no_wireguard());
+    need!(no_wireguard());
 
     let node = Node::new();
     let names = |command: &str, cause: &str| {

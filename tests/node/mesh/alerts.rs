@@ -30,7 +30,7 @@ impl Receiver {
 
 #[test]
 fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
-    need!("a_sender_that_loses_its_power", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(3);
     let receiver = Receiver::start(cluster.router.namespace());
@@ -71,7 +71,7 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
 
 #[test]
 fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
-    need!("the_only_sender_says_that_its_posts_fail", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(1);
     let receiver = Receiver::start(cluster.router.namespace());
@@ -102,7 +102,7 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
 
 #[test]
 fn alerts_test_posts_and_names_each_failure_without_the_url() {
-    need!("alerts_test_posts", no_network());
+    need!(no_network());
 
     let node = Node::new();
     let receiver = Receiver::start(&node.namespace);

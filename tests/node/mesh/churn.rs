@@ -338,7 +338,7 @@ fn number(name: &str, default: u64) -> u64 {
 
 #[test]
 fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
-    need!("nodes_without_changes_lose_no_packet", no_wireguard().or_else(no_loss));
+    need!(no_wireguard().or_else(no_loss));
     let seed = number("CHURN_SEED", now());
     let nodes = u8::try_from(number("CHURN_NODES", 6)).expect("62 ports are half of them");
     let span = Duration::from_secs(30).max(Duration::from_secs(60 * number("CHURN_MINUTES", 0)));

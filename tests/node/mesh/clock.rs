@@ -73,10 +73,7 @@ fn kill_and_delete_clock_file(two: RunningNode) -> Node {
 /// The kernel refuses a handshake with an older timestamp than the last one of the same key.
 #[test]
 fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
-    need!(
-        "a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds",
-        no_kernel_wireguard().or_else(no_machine)
-    );
+    need!(no_kernel_wireguard().or_else(no_machine));
     let clock = Clock::new();
     clock.set(DAY);
     let (one, two) = pair();
@@ -125,10 +122,7 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
 /// The clock of a running node is set back so far that the saved time is behind, too.
 #[test]
 fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_seconds() {
-    need!(
-        "a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_seconds",
-        no_kernel_wireguard().or_else(no_machine)
-    );
+    need!(no_kernel_wireguard().or_else(no_machine));
 
     let clock = Clock::new();
     clock.set(DAY);
@@ -153,7 +147,7 @@ fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_second
 /// Tags: host
 #[test]
 fn a_host_that_starts_anew_is_reached_in_user_space_too() {
-    need!("a_host_that_starts_anew_is_reached_in_user_space_too", no_wireguard());
+    need!(no_wireguard());
     let (one, two) = pair();
     let mut node = two.end();
     node.boot_id = Some("0badcafe-0000-4000-8000-000000000000\n");
@@ -167,7 +161,7 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
 /// Tags: host
 #[test]
 fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
-    need!("a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts", no_wireguard());
+    need!(no_wireguard());
 
     let log_for_clock_file = |text: &str| {
         let node = Node::new();
@@ -208,7 +202,7 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
 /// Tags: host, guest
 #[test]
 fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
-    need!("a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status", no_wireguard());
+    need!(no_wireguard());
     let one = Node::new();
     let two = Node::new();
     one.namespace.wire(&two.namespace);

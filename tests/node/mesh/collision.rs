@@ -109,7 +109,7 @@ fn sees(running: &RunningNode, count: usize) -> bool {
 
 #[test]
 fn three_that_have_one_address_settle_it_and_remember() {
-    need!("three_that_have_one_address_settle_it_and_remember", no_wireguard());
+    need!(no_wireguard());
     settled_and_remembered();
 }
 
@@ -179,7 +179,7 @@ fn settled_and_remembered() -> Duration {
 /// on its id. The other node keeps all connections.
 #[test]
 fn traffic_goes_on_while_one_of_two_moves() {
-    need!("traffic_goes_on_while_one_of_two_moves", no_wireguard());
+    need!(no_wireguard());
     for smaller_first in [true, false] {
         moves_under_traffic(smaller_first);
     }
@@ -245,7 +245,7 @@ fn moves_under_traffic(smaller_first: bool) {
 
 #[test]
 fn a_new_node_leaves_its_address_to_a_member_that_is_shut_down() {
-    need!("a_new_node_leaves_its_address_to_a_member_that_is_shut_down", no_wireguard());
+    need!(no_wireguard());
     let ([member, newcomer, _], shared) = colliding_identities(100);
     let router = Router::new();
     let start = |identity: &Identity, number| {
@@ -270,7 +270,7 @@ fn a_new_node_leaves_its_address_to_a_member_that_is_shut_down() {
 
 #[test]
 fn a_cloned_identity_is_named_on_every_node() {
-    need!("a_cloned_identity_is_named_on_every_node", no_wireguard());
+    need!(no_wireguard());
 
     let router = Router::new();
     let cloned = Identity::from_seed(&[0x44; 32]);

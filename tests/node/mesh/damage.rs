@@ -29,7 +29,7 @@ fn change_barriers(text: &str) -> String {
 
 #[test]
 fn a_node_with_a_damaged_file_decides_nothing_until_a_peer_has_supplied_the_rest() {
-    need!("a_node_with_a_damaged_file_decides_nothing", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(3);
     cluster.run(1, &["keys", "rotate"]);
     let key = cluster.converge(&[1, 2, 3], &[]);
@@ -52,7 +52,7 @@ fn a_node_with_a_damaged_file_decides_nothing_until_a_peer_has_supplied_the_rest
 
 #[test]
 fn an_expulsion_holds_if_its_statement_is_damaged_on_all_nodes() {
-    need!("an_expulsion_holds_if_its_statement_is_damaged_on_all_nodes", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(3);
     cluster.expel(1, 3);
     cluster.converge(&[1, 2], &[3]);
@@ -68,7 +68,7 @@ fn an_expulsion_holds_if_its_statement_is_damaged_on_all_nodes() {
 #[test]
 fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
     let no_strace = || Command::new("strace").arg("-V").output().is_err().then(|| "no strace".to_owned());
-    need!("a_new_key_comes_from_the_kernel_when_it_is_needed", no_wireguard().or_else(no_strace));
+    need!(no_wireguard().or_else(no_strace));
 
     let cluster = Cluster::new(1);
     let pid = cluster[1].agent.0.id().to_string();
@@ -89,7 +89,7 @@ fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
 
 #[test]
 fn a_damaged_address_file_is_set_aside_and_shown() {
-    need!("a_damaged_address_file_is_set_aside_and_shown", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(1);
     let file = cluster.path(1, "address.json");
     let node = cluster.power_off(1);

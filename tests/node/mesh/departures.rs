@@ -12,7 +12,7 @@ use kit::{EVENTUALLY, wait_until};
 
 #[test]
 fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
-    need!("one_command_expels_the_nodes_that_left_and_none_that_failed", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(4);
     assert!(cluster.run(1, &["expel", "--left"]).contains("no member has left"));
     let left = [3, 4].map(|number| cluster.shut_down(number));
@@ -38,7 +38,7 @@ fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
 
 #[test]
 fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
-    need!("an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again", no_wireguard());
+    need!(no_wireguard());
 
     let mut worker = Node::new();
     worker.ephemeral = "true";
@@ -83,7 +83,7 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
 
 #[test]
 fn a_killed_ephemeral_node_is_no_fault_and_only_its_expulsion_changes_the_key() {
-    need!("a_killed_ephemeral_node_is_no_fault", no_wireguard());
+    need!(no_wireguard());
     let nodes = ["", "true", "true"].map(|ephemeral| {
         let mut node = Node::new();
         node.ephemeral = ephemeral;

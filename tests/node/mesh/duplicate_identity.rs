@@ -24,7 +24,7 @@ fn await_reason(running: &RunningNode, name: &str, text: &str) {
 
 #[test]
 fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
-    need!("a_copied_disk_is_named_on_every_node", no_wireguard());
+    need!(no_wireguard());
 
     let router = Router::new();
     let identity = Identity::from_seed(&[0x45; 32]);
@@ -85,7 +85,7 @@ fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
 
 #[test]
 fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
-    need!("a_copied_disk_has_no_tunnels", no_wireguard());
+    need!(no_wireguard());
 
     let router = Router::new();
     let identity = Identity::from_seed(&[0x46; 32]);

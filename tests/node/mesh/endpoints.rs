@@ -23,7 +23,7 @@ const HANDSHAKE_RETRY: Duration = Duration::from_secs(5);
 
 #[test]
 fn a_handshake_to_all_endpoints_finds_the_peer() {
-    need!("a_handshake_to_all_endpoints_finds_the_peer", no_wireguard());
+    need!(no_wireguard());
     let one = Node::new();
     let two = Node::new();
     one.namespace.wire(&two.namespace);
@@ -77,7 +77,7 @@ fn no_dnat() -> Option<String> {
 /// Tags: host
 #[test]
 fn a_node_behind_port_forwarding_is_found_before_its_last_endpoint_is_tried() {
-    need!("behind_a_box_that_passes_on_a_node_is_found", no_wireguard().or_else(no_dnat));
+    need!(no_wireguard().or_else(no_dnat));
 
     let router = Router::new();
     router.rule(&dnat_rules()).expect("rules");

@@ -93,7 +93,7 @@ fn costs(cluster: &Cluster) -> [f64; 3] {
 #[test]
 #[ignore = "it takes a quarter of an hour"]
 fn a_thousand_ephemeral_nodes_leave_nothing_behind() {
-    need!("a_thousand_ephemeral_nodes_leave_nothing_behind", no_wireguard());
+    need!(no_wireguard());
     let count: usize = std::env::var("EPHEMERAL_NODES").map_or(1000, |text| text.parse().expect("a number"));
     let cluster = Cluster::new(2);
     let before = costs(&cluster);

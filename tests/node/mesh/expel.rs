@@ -59,7 +59,7 @@ fn expelled_from_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
 
 #[test]
 fn a_stolen_node_is_out_for_good() {
-    need!("a_stolen_node_is_out_for_good", no_wireguard());
+    need!(no_wireguard());
     let router = Router::new();
     let mut running_nodes = three(&router, Node::new());
     let names: Vec<String> = running_nodes.iter().map(|running| running.node.interface.clone()).collect();
@@ -151,7 +151,7 @@ fn a_stolen_node_is_out_for_good() {
 
 #[test]
 fn the_address_of_a_node_that_was_expelled_is_not_asked_any_more() {
-    need!("the_address_of_a_node_that_was_expelled", no_wireguard());
+    need!(no_wireguard());
 
     let (one, two) = pair();
     let seed = "192.0.2.2:7946\n";

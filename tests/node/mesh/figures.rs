@@ -57,7 +57,7 @@ fn skip_reason() -> Option<String> {
 
 #[test]
 fn ours_beside_wg_and_wg_quick() {
-    need!("ours_beside_wg_and_wg_quick", skip_reason());
+    need!(skip_reason());
 
     let rounds = env_or("BENCH_ROUNDS", "1");
     let mut rounds =

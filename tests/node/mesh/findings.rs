@@ -45,7 +45,7 @@ fn passes_check(machine: &Machine) -> bool {
 /// Many kinds need disks or Kubernetes, so this test publishes its findings as a machine's own units do.
 #[test]
 fn every_kind_reaches_status_nodes_metrics_and_a_post() {
-    need!("every_kind_reaches_status_nodes_metrics_and_a_post", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [site.plan(1).settings(&site.alerts()).start(), site.plan(2).start()];
     let [sender, faulty] = &machines;
@@ -87,7 +87,7 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
 
 #[test]
 fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
-    need!("broken_apps_leave_the_node_healthy", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let plan = |number| site.plan(number).container().settings(&site.alerts());
     let machines = [plan(1).start(), plan(2).units(BROKEN_APPS).start()];
@@ -118,7 +118,7 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
 /// Tags: long
 #[test]
 fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
-    need!("a_single_node_reports_its_own_faults", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let node = site.plan(1).container().settings(&site.alerts()).start();
     eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
@@ -141,7 +141,7 @@ fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
 /// Tags: long
 #[test]
 fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
-    need!("a_blocked_port_makes_one_post", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [1, 2, 3, 4].map(|number| site.plan(number).container().settings(&site.alerts()).start());
     connected(&machines);
@@ -169,7 +169,7 @@ fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
 /// Tags: long
 #[test]
 fn the_warnings_of_a_machine_are_posted() {
-    need!("the_warnings_of_a_machine_are_posted", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let sender = site.plan(1).settings(&site.alerts()).start();
     eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
@@ -196,7 +196,7 @@ fn the_warnings_of_a_machine_are_posted() {
 /// Tags: last-release
 #[test]
 fn this_version_and_the_last_release_post_each_others_faults() {
-    need!("this_version_and_the_last_release_post_each_others_faults", no_machines().or_else(no_releases));
+    need!(no_machines().or_else(no_releases));
     let last = image::with_programs(&LAST.and_then(programs).expect("the releases"));
 
     for old in [1, 2] {

@@ -62,7 +62,7 @@ fn set_key(machine: &Machine, key: &str) {
 
 #[test]
 fn each_kind_is_in_the_status_in_nodes_and_in_a_post() {
-    need!("each_kind_is_in_the_status", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [site.plan(1).settings(&site.alerts()).at_boot(DISKS).at_boot(PANIC).start(), site.plan(2).start()];
     let [machine, stolen] = &machines;
@@ -98,7 +98,7 @@ fn each_kind_is_in_the_status_in_nodes_and_in_a_post() {
 /// Tags: long
 #[test]
 fn a_reboot_is_no_crash_and_keeps_a_failed_job_and_a_read_only_disk_hides_nothing() {
-    need!("a_reboot_is_no_crash", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let job = "[unit.backup]\ntype = 'oneshot'\nexec = ['test', '-e', '/var/works']\nschedule = '0 0 29 2 *'";
     let node = site.plan(1).container().units(job).start();
@@ -138,7 +138,7 @@ fn a_reboot_is_no_crash_and_keeps_a_failed_job_and_a_read_only_disk_hides_nothin
 /// Tags: long
 #[test]
 fn a_damaged_ledger_stops_the_channel_until_the_owner_removes_it() {
-    need!("a_damaged_ledger_stops_the_channel", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).settings(&site.channel("0s")).start();
     machine.settles_on("1");
@@ -161,7 +161,7 @@ fn a_damaged_ledger_stops_the_channel_until_the_owner_removes_it() {
 /// Tags: long
 #[test]
 fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
-    need!("a_machine_that_has_left_sends_nothing", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let with_urls =
         |number, path: &str| site.plan(number).settings(&site.alerts().replace("', ", &format!("{path}', ")));

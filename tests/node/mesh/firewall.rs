@@ -201,7 +201,7 @@ fn firewall_status(running: &RunningNode) -> Value {
 /// Tags: host, guest
 #[test]
 fn a_neighbour_cannot_reach_the_mesh_addresses() {
-    need!("a_neighbour_cannot_reach_the_mesh_addresses", no_firewall());
+    need!(no_firewall());
 
     let site = Site::with("");
     let address = site.node.address;
@@ -225,7 +225,7 @@ fn a_neighbour_cannot_reach_the_mesh_addresses() {
 /// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_send_through_a_node_into_the_mesh() {
-    need!("a_neighbour_cannot_send_through_a_node_into_the_mesh", no_firewall());
+    need!(no_firewall());
     let site = Site::with("");
     // A veth stands in for the tunnel, whose far end would drop the packet for its source address.
     let member = lan(site.host(), "tunnel", "198.51.100");
@@ -238,7 +238,7 @@ fn a_neighbour_cannot_send_through_a_node_into_the_mesh() {
 /// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
-    need!("a_neighbour_cannot_resolve_the_mesh_address_by_arp", no_firewall());
+    need!(no_firewall());
 
     let mut site = Site::new();
     let _pod = bridged(site.host(), "cni0", "10.44.0");
@@ -256,7 +256,7 @@ fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
 /// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
-    need!("a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod", no_firewall());
+    need!(no_firewall());
 
     let site = Site::with("");
     let _pod = bridged(site.host(), "cni0", "10.44.0");
@@ -277,7 +277,7 @@ fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
 /// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
-    need!("a_neighbour_cannot_reach_pods_services_or_vxlan", no_firewall());
+    need!(no_firewall());
 
     let site = Site::with("");
     let host = site.host();
@@ -301,7 +301,7 @@ fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
 
 #[test]
 fn a_neighbour_cannot_reach_configured_ranges() {
-    need!("a_neighbour_cannot_reach_configured_ranges", no_firewall());
+    need!(no_firewall());
 
     let site = Site::with("  subnet: 172.20.0.0/14\nk3s:\n  server: {service-cidr: 10.96.0.0/12}\n");
     let info: Value = serde_json::from_slice(&site.node.run(&["info", "--json"]).stdout).expect("JSON");
@@ -323,7 +323,7 @@ fn a_neighbour_cannot_reach_configured_ranges() {
 /// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
-    need!("a_neighbour_cannot_reach_a_port_that_is_not_allowed", no_firewall());
+    need!(no_firewall());
 
     let site = Site::with("firewall: {allow: [22, 53/udp, 80, 8000-8999, 30000-30099]}\n");
     let host = site.host();
@@ -362,7 +362,7 @@ fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
 /// Tags: host, guest-slow
 #[test]
 fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
-    need!("an_empty_list_passes_dhcp_icmp_discovery_and_replies", no_firewall());
+    need!(no_firewall());
 
     let site = Site::with("firewall: {allow: []}\n");
     let host = site.host();
@@ -386,7 +386,7 @@ fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
 /// Tags: host, guest-slow
 #[test]
 fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
-    need!("nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open", no_firewall());
+    need!(no_firewall());
 
     let one = Node::new();
     let two = Node::new();
@@ -413,7 +413,7 @@ fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
 
 #[test]
 fn containers_and_trusted_interfaces_keep_working() {
-    need!("containers_and_trusted_interfaces_keep_working", no_firewall());
+    need!(no_firewall());
 
     let (running, neighbour) = start_node("firewall: {allow: 8080, trust: virbr*}\n");
     let host = &running.node.namespace;
@@ -433,7 +433,7 @@ fn containers_and_trusted_interfaces_keep_working() {
 
 #[test]
 fn a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out() {
-    need!("a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out", no_firewall());
+    need!(no_firewall());
 
     let site = Site::with("roles: {k3s: true}\nfirewall: {allow: [22]}\n");
     let host = site.host();
@@ -460,7 +460,7 @@ fn a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out() {
 
 #[test]
 fn a_router_without_k3s_still_forwards_to_a_lan_within_the_ranges() {
-    need!("a_router_without_k3s_still_forwards_to_a_lan_within_the_ranges", no_firewall());
+    need!(no_firewall());
     let (running, neighbour) = start_node("");
     let behind = lan(&running.node.namespace, "lan1", "10.43.7");
     wait_until("the route", EVENTUALLY, || connects(&neighbour, at("10.43.7.2", 80), &behind, 80));
@@ -469,7 +469,7 @@ fn a_router_without_k3s_still_forwards_to_a_lan_within_the_ranges() {
 
 #[test]
 fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
-    need!("the_tables_are_restored_after_every_change_and_removed_with_the_interface", no_firewall());
+    need!(no_firewall());
     let (mut running, neighbour) = start_node("firewall: {allow: [22, 30000-32767]}\n");
     let host = &running.node.namespace;
     let whole = tables(host);
@@ -526,7 +526,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
 
 #[test]
 fn a_neighbour_cannot_slip_through_a_restart() {
-    need!("a_neighbour_cannot_slip_through_a_restart", no_firewall());
+    need!(no_firewall());
 
     let (mut running, neighbour) = start_node("firewall: {allow: [22]}\n");
     let sink = running.node.namespace.bind(|| UdpSocket::bind(at("0.0.0.0", 9)));
@@ -567,7 +567,7 @@ fn a_neighbour_cannot_slip_through_a_restart() {
 
 #[test]
 fn false_removes_the_tables() {
-    need!("false_removes_the_tables", no_firewall());
+    need!(no_firewall());
     let (mut running, neighbour) = start_node("");
     assert_eq!(firewall_status(&running)["mesh"], "closed");
     running.reconfigure(NODE, "firewall: false\n");
@@ -580,7 +580,7 @@ fn false_removes_the_tables() {
 
 #[test]
 fn a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh() {
-    need!("a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh", no_firewall());
+    need!(no_firewall());
 
     let (running, neighbour) = start_node("firewall:\n  allow: [80, 22/tpc]\n");
     let host = &running.node.namespace;
@@ -603,7 +603,7 @@ fn a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh() {
 
 #[test]
 fn a_long_list_is_loaded() {
-    need!("a_long_list_is_loaded", no_firewall());
+    need!(no_firewall());
     let ports: Vec<String> = (0..500).map(|index| (10_000 + 2 * index).to_string()).collect();
     let site = Site::with(&format!("firewall: {{allow: [{}]}}\n", ports.join(", ")));
     assert!(site.accepts(NODE, 10_998));
@@ -612,7 +612,7 @@ fn a_long_list_is_loaded() {
 
 #[test]
 fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
-    need!("status_says_that_the_mesh_is_open_if_the_kernel_refuses", no_firewall());
+    need!(no_firewall());
     let node = Node::new();
     let _neighbour = neighbour_of(&node);
     // Only the process that owns a table may change it.
@@ -645,7 +645,7 @@ fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
 /// Tags: host, guest-slow
 #[test]
 fn no_service_takes_a_port_of_the_node() {
-    need!("no_service_takes_a_port_of_the_node", no_firewall());
+    need!(no_firewall());
 
     for firewall in ["false", "{allow: [22]}"] {
         let mut site = Site::new();
@@ -686,7 +686,7 @@ fn no_service_takes_a_port_of_the_node() {
 /// Tags: host, guest-slow
 #[test]
 fn reserved_ports_pass_a_stateful_firewall() {
-    need!("reserved_ports_pass_a_stateful_firewall", no_firewall());
+    need!(no_firewall());
 
     for firewall in ["false", "{allow: [7946]}"] {
         let mut site = Site::new();

@@ -17,7 +17,7 @@ fn zone(hours: i32) -> Vec<u8> {
 
 #[test]
 fn the_first_cluster_yaml_takes_over_what_the_machines_have_in_common() {
-    need!("first_evening::the_first_cluster_yaml", no_machines());
+    need!(no_machines());
     let site = Site::new();
     for (name, hours) in [("Tokyo", 9), ("Dubai", 4)] {
         fs::write(site.shared.join(name), zone(hours)).expect("a zone");
@@ -55,7 +55,7 @@ fn the_first_cluster_yaml_takes_over_what_the_machines_have_in_common() {
 
 #[test]
 fn the_forwarded_agent_signs_a_local_upgrade_file_and_no_download() {
-    need!("first_evening::the_forwarded_agent_signs", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).start());
     connected(&machines);

@@ -170,7 +170,7 @@ fn check((mistake, cause, notice): Case) {
 /// Tags: long
 #[test]
 fn a_mistake_is_named_on_its_node_fails_no_other_and_leaves_no_trace() {
-    need!("a_mistake_is_named_on_its_node", no_machines());
+    need!(no_machines());
 
     thread::scope(|scope| {
         for lane in 0..PARALLEL_CLUSTERS {
@@ -181,14 +181,14 @@ fn a_mistake_is_named_on_its_node_fails_no_other_and_leaves_no_trace() {
 
 #[test]
 fn a_newcomer_without_its_interface_fails_no_other_node() {
-    need!("a_newcomer_without_its_interface", no_machines());
+    need!(no_machines());
     check((Mistake::Interface, "is there already", "no path to n3"));
 }
 
 /// Tags: long
 #[test]
 fn a_k3s_that_never_comes_up_is_first_starting_and_then_wrong() {
-    need!("a_k3s_that_never_comes_up", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let [first] = containers(&site);
 
@@ -211,7 +211,7 @@ fn a_k3s_that_never_comes_up_is_first_starting_and_then_wrong() {
 
 #[test]
 fn a_node_that_was_stopped_or_has_left_says_so() {
-    need!("a_node_that_was_stopped_or_has_left", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let [first, second] = containers(&site);
 
@@ -231,7 +231,7 @@ fn a_node_that_was_stopped_or_has_left_says_so() {
 
 #[test]
 fn a_member_whose_name_another_host_has_taken_is_named() {
-    need!("a_member_whose_name_another_host_has_taken", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let [first, second] = containers(&site);
     let info: Value = serde_json::from_str(&second.run("node-agent info --json")).expect("JSON");

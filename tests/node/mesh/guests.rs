@@ -40,7 +40,7 @@ fn admitted(cluster: &Cluster, number: u8) -> usize {
 
 #[test]
 fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
-    need!("a_guest_reaches_the_nodes_and_nothing_of_their_own", no_laptop().or_else(no_firewall));
+    need!(no_laptop().or_else(no_firewall));
     let mut cluster = Cluster::new(1);
     let file = cluster.run(1, &["guest", "add", "laptop"]);
     assert!(!file.contains(&cluster.keyring(1)[0]), "{file}");
@@ -94,7 +94,7 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
 
 #[test]
 fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
-    need!("a_guest_survives_changes_of_the_cluster_until_it_is_removed", no_laptop().or_else(no_firewall));
+    need!(no_laptop().or_else(no_firewall));
     let mut cluster = Cluster::new(3);
     // A node is in the file only if it has answered.
     let is_complete = |list: Value| list["waiting"] == json!([]) && list["away"] == json!([]);
@@ -129,7 +129,7 @@ fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
 
 #[test]
 fn a_guest_whose_gateway_is_gone_is_reported_and_the_advice_renews_it() {
-    need!("a_guest_whose_gateway_is_gone_is_reported", no_laptop().or_else(no_firewall));
+    need!(no_laptop().or_else(no_firewall));
     let mut cluster = Cluster::new(2);
     let file = cluster.run(1, &["guest", "add", "laptop"]);
     cluster.run(1, &["leave"]);
@@ -151,7 +151,7 @@ fn a_guest_whose_gateway_is_gone_is_reported_and_the_advice_renews_it() {
 /// The agent checks the device at each link event, and turns forwarding on at each check.
 #[test]
 fn forwarding_that_is_on_causes_no_link_event() {
-    need!("forwarding_that_is_on_causes_no_link_event", no_network());
+    need!(no_network());
     let node = Node::new();
     let settings = Settings { interface: "lo".to_owned(), ..node.stranger() };
     node.namespace.enter(|| {

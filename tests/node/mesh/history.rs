@@ -36,7 +36,7 @@ pub fn compact(cluster: &Cluster, number: u8) {
 
 #[test]
 fn the_rotations_of_a_cluster_with_the_same_first_key_do_not_follow_its_nodes() {
-    need!("the_rotations_of_a_cluster_with_the_same_first_key_do_not_follow_its_nodes", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(1);
     let [first, second, last] = [(); 3].map(|()| cluster.add(Node::new(), Gossip::Ours));
@@ -59,7 +59,7 @@ fn the_rotations_of_a_cluster_with_the_same_first_key_do_not_follow_its_nodes() 
 
 #[test]
 fn expulsions_do_not_follow_an_invited_node() {
-    need!("expulsions_do_not_follow_an_invited_node", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(2);
     let inviter = cluster.add(Node::with_key(NEW.1), Gossip::Ours);
     cluster.expel(1, 2);
@@ -72,7 +72,7 @@ fn expulsions_do_not_follow_an_invited_node() {
 
 #[test]
 fn expulsions_follow_a_cluster_to_a_new_configured_key() {
-    need!("expulsions_follow_a_cluster_to_a_new_configured_key", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(3);
     cluster.expel(1, 3);
     restart_with(&mut cluster, 1, NEW.1);
@@ -84,7 +84,7 @@ fn expulsions_follow_a_cluster_to_a_new_configured_key() {
 
 #[test]
 fn a_compacted_record_serves_a_node_that_was_off_a_new_node_and_an_expelled_one() {
-    need!("a_compacted_record_serves_a_node_that_was_off_a_new_node_and_an_expelled_one", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(4);
     let name = cluster.name(3).to_owned();
@@ -111,7 +111,7 @@ fn a_compacted_record_serves_a_node_that_was_off_a_new_node_and_an_expelled_one(
 
 #[test]
 fn a_cluster_that_still_uses_the_common_first_key_survives_its_invited_nodes_and_says_what_to_do() {
-    need!("a_cluster_that_still_uses_the_common_first_key_survives_its_invited_nodes", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(2);
     let inviter = cluster.add(Node::new(), Gossip::Ours);

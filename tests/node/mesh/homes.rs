@@ -151,7 +151,7 @@ fn guest_file(node: &RunningNode, nodes: &[&RunningNode]) -> String {
 
 #[test]
 fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
-    need!("a_server_and_two_homes_reach_each_other", no_nat().or_else(no_laptop));
+    need!(no_nat().or_else(no_laptop));
 
     let cluster = TwoHomes::start([Nat::KeepsPorts; 2], 2);
     let started = Instant::now();
@@ -195,7 +195,7 @@ fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
 
 #[test]
 fn a_relay_carries_key_changes_and_is_replaced_when_it_fails() {
-    need!("a_relay_carries_key_changes", no_nat());
+    need!(no_nat());
     let TwoHomes { internet, homes: _homes, server, mut inner } = TwoHomes::start([Nat::RandomPorts; 2], 1);
     takes_path(&inner[0], &inner[1], Some(&server));
     inner[0].restart_agent();
@@ -229,7 +229,7 @@ fn a_relay_carries_key_changes_and_is_replaced_when_it_fails() {
 
 #[test]
 fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_packets() {
-    need!("a_server_behind_one_to_one_nat", no_nat());
+    need!(no_nat());
 
     let internet = Internet::new();
     let cloud = internet.home(10, Nat::OneToOne);
@@ -266,7 +266,7 @@ fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_pac
 
 #[test]
 fn a_closed_port_of_wireguard_is_named_on_both_sides_of_the_router() {
-    need!("a_closed_port_of_wireguard_is_named", no_nat());
+    need!(no_nat());
 
     let internet = Internet::new();
     let home = internet.home(1, Nat::KeepsPorts);

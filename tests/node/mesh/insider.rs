@@ -143,7 +143,7 @@ fn attempts(victim: &RunningNode) -> Vec<Attempt> {
 
 #[test]
 fn the_clusters_key_alone_gives_no_access_to_a_member() {
-    need!("the_clusters_key_alone_gives_no_access_to_a_member", no_wireguard());
+    need!(no_wireguard());
     let router = Router::new();
     let running_nodes = three(&router, Node::new());
     let [victim, others @ ..] = &running_nodes;
@@ -212,7 +212,7 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
 
 #[test]
 fn without_the_clusters_key_nothing_gets_in() {
-    need!("without_the_clusters_key_nothing_gets_in", no_wireguard());
+    need!(no_wireguard());
 
     let router = Router::new();
     let running_nodes = three(&router, Node::new());

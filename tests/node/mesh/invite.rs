@@ -100,7 +100,7 @@ impl Guest {
 
 #[test]
 fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
-    need!("after_a_rotation_an_invitation_joins_the_mesh_and_k3s", no_wireguard());
+    need!(no_wireguard());
     let router = Router::new();
     let variables = format!(
         "CLUSTER_AUTH_KEY={KEY}\nNODE_BOOTSTRAP=true\nNODE_K3S_ENABLED=true\nNODE_SUBNET=10.77.0.0/16\nSERF_BIND_PORT=7000\n\

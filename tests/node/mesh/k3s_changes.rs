@@ -127,7 +127,7 @@ fn first_to_try<'a>(site: &Site, machines: &'a [Machine], version: &str) -> &'a 
 
 #[test]
 fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
-    need!("k3s_changes::a_broken_k3s_stops_at_the_first_server", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = cluster(&site, ["server"; 3]);
 
@@ -151,7 +151,7 @@ fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
 
 #[test]
 fn a_k3s_that_starts_no_pod_goes_back_and_reaches_no_second_machine() {
-    need!("k3s_changes::a_k3s_that_starts_no_pod", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = cluster(&site, ["server", "agent"]);
     let agent = "/var/lib/rancher/k3s/agent";
@@ -203,7 +203,7 @@ fn boots_into(machine: &Machine, version: &str) {
 
 #[test]
 fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first() {
-    need!("k3s_changes::the_list_of_the_image_brings_k3s", no_machines());
+    need!(no_machines());
     let site = Site::new();
     list(&site, &[FIRST]);
     let server = with_list(&site, 1, "server");
@@ -235,7 +235,7 @@ fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first(
 
 #[test]
 fn a_broken_patch_release_of_the_list_stops_at_the_first_server() {
-    need!("k3s_changes::a_broken_patch_release_of_the_list", no_machines());
+    need!(no_machines());
     let site = Site::new();
     list(&site, &[FIRST]);
     let machines = [1, 2].map(|number| with_list(&site, number, "server"));
@@ -267,7 +267,7 @@ fn a_broken_patch_release_of_the_list_stops_at_the_first_server() {
 
 #[test]
 fn a_trial_outlasts_a_power_cut() {
-    need!("k3s_changes::a_trial_outlasts_a_power_cut", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = cluster(&site, ["server", "agent"]);
 
@@ -283,7 +283,7 @@ fn a_trial_outlasts_a_power_cut() {
 
 #[test]
 fn the_server_goes_first_and_skips_no_minor_version() {
-    need!("k3s_changes::the_server_goes_first", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let [server, agent] = cluster(&site, ["server", "agent"]);
 
@@ -306,7 +306,7 @@ fn the_server_goes_first_and_skips_no_minor_version() {
 
 #[test]
 fn an_agent_waits_for_a_server_that_overrides_the_binary() {
-    need!("k3s_changes::an_agent_waits_for_a_server", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let mut server = plan(&site, 1, "server");
     let own = naming(&site, FIRST);
@@ -322,7 +322,7 @@ fn an_agent_waits_for_a_server_that_overrides_the_binary() {
 
 #[test]
 fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
-    need!("k3s_changes::a_reinstalled_first_server_joins", no_machines());
+    need!(no_machines());
     let site = Site::new();
     naming(&site, FIRST);
     let machines = [plan(&site, 1, "server").at_boot(WIPE).start(), plan(&site, 2, "server").start()];
@@ -343,7 +343,7 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
 
 #[test]
 fn a_reinstalled_first_server_waits_for_a_server_that_gossip_has_forgotten() {
-    need!("k3s_changes::a_reinstalled_first_server_waits", no_machines());
+    need!(no_machines());
     let site = Site::new();
     naming(&site, FIRST);
     let machines = [plan(&site, 1, "server").at_boot(WIPE), plan(&site, 2, "server"), site.plan(3)].map(Plan::start);
@@ -376,7 +376,7 @@ fn reboot(machine: &Machine) {
 
 #[test]
 fn a_first_server_with_a_join_key_or_seeds_waits_for_its_cluster() {
-    need!("k3s_changes::a_first_server_with_a_join_key", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let first = founder(&site, 1).start();
     awaits(&first, FIRST);
@@ -404,7 +404,7 @@ fn a_first_server_with_a_join_key_or_seeds_waits_for_its_cluster() {
 
 #[test]
 fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
-    need!("k3s_changes::a_second_kubernetes", no_machines());
+    need!(no_machines());
     let [old_ca, new_ca] =
         [include_str!("../k3s/client-kubelet.crt"), include_str!("../k3s/client-kubelet-with-id.crt")];
     let site = Site::new();
@@ -441,7 +441,7 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
 
 #[test]
 fn a_record_that_has_missed_a_start_refuses_nothing() {
-    need!("k3s_changes::a_record_that_has_missed_a_start", no_machines());
+    need!(no_machines());
     let site = Site::new();
     naming(&site, "1.36.1");
     let machine = founder(&site, 1).at_boot("[ ! -e shared/newer ] || ln -sf /shared/1.36.1 usr/bin/k3s").start();
@@ -462,7 +462,7 @@ fn a_record_that_has_missed_a_start_refuses_nothing() {
 
 #[test]
 fn an_image_whose_own_k3s_is_refused_is_rolled_back() {
-    need!("k3s_changes::an_image_whose_own_k3s_is_refused", no_machines());
+    need!(no_machines());
     let site = Site::new();
     naming(&site, "1.36.1");
     let machine = founder(&site, 1).start();
@@ -485,7 +485,7 @@ fn moves(machine: &Machine) {
 
 #[test]
 fn a_restart_after_which_no_login_works_is_told() {
-    need!("k3s_changes::a_restart_after_which_no_login_works", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = founder(&site, 1).start();
     awaits(&machine, FIRST);
@@ -505,7 +505,7 @@ fn a_restart_after_which_no_login_works_is_told() {
 
 #[test]
 fn a_failed_restart_for_a_new_address_is_told_and_stops_the_next_node() {
-    need!("k3s_changes::a_failed_restart_for_a_new_address", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [founder(&site, 1), plan(&site, 2, "agent")].map(|plan| plan.settings(&site.alerts()).start());
     let [server, agent] = &machines;

@@ -19,7 +19,7 @@ use kit::{EVENTUALLY, wait_until};
 
 #[test]
 fn running_it_again_changes_nothing() {
-    need!("running_it_again_changes_nothing", no_kernel_wireguard());
+    need!(no_kernel_wireguard());
 
     let one = Node::new();
     let two = Node::new();
@@ -50,7 +50,7 @@ fn running_it_again_changes_nothing() {
 
 #[test]
 fn a_foreign_link_is_left_alone() {
-    need!("a_foreign_link_is_left_alone", no_kernel_wireguard());
+    need!(no_kernel_wireguard());
 
     let node = Node::new();
     assert!(node.up_as(&node.stranger()).is_ok());
@@ -69,7 +69,7 @@ fn a_foreign_link_is_left_alone() {
 /// The kernel clamps a private key, so a comparison with the unclamped one would always show a difference.
 #[test]
 fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
-    need!("the_own_key_as_the_kernel_keeps_it_is_no_new_one", no_kernel_wireguard());
+    need!(no_kernel_wireguard());
 
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two));
@@ -99,7 +99,7 @@ fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
 
 #[test]
 fn a_port_that_another_has_leaves_the_one_that_was() {
-    need!("a_port_that_another_has_leaves_the_one_that_was", no_kernel_wireguard());
+    need!(no_kernel_wireguard());
     let node = Node::new();
     let (_agent, _) = node.up();
     let _taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51999")).expect("the port");
@@ -111,7 +111,7 @@ fn a_port_that_another_has_leaves_the_one_that_was() {
 /// To delete an interface, the kernel needs about 12 ms for each peer that it still has.
 #[test]
 fn taking_a_link_down_costs_less_than_deleting_it() {
-    need!("taking_a_link_down_costs_less_than_deleting_it", no_kernel_wireguard());
+    need!(no_kernel_wireguard());
     const DELETED_PEERS: u32 = 100;
 
     let took = |peers: u32, end: &dyn Fn(&Node)| {
@@ -187,10 +187,7 @@ fn module(arguments: &[&str]) -> bool {
 
 #[test]
 fn a_kernel_that_learns_wireguard_takes_over_when_the_unit_restarts() {
-    need!(
-        "a_kernel_that_learns_wireguard_takes_over_when_the_unit_restarts",
-        no_kernel_wireguard().or_else(no_machine)
-    );
+    need!(no_kernel_wireguard().or_else(no_machine));
 
     let module = Module::remove();
     let (one, two) = repair::pair();

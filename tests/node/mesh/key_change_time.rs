@@ -16,7 +16,7 @@ fn number(name: &str, default: u8) -> u8 {
 
 #[test]
 fn a_change_of_the_key() {
-    need!("a_change_of_the_key", no_wireguard());
+    need!(no_wireguard());
 
     let nodes = number("BENCH_NODES", 2);
     let rounds = number("BENCH_ROUNDS", 1);

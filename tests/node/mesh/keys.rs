@@ -223,21 +223,21 @@ fn the_key_changes(second: Gossip) {
 /// Tags: host, guest
 #[test]
 fn the_clusters_key_changes_and_nothing_is_lost() {
-    need!("the_clusters_key_changes_and_nothing_is_lost", no_wireguard());
+    need!(no_wireguard());
     the_key_changes(Gossip::Ours);
 }
 
 /// Tags: host
 #[test]
 fn the_clusters_key_changes_beside_serf() {
-    need!("the_clusters_key_changes_beside_serf", no_wireguard().or_else(no_serf));
+    need!(no_wireguard().or_else(no_serf));
     the_key_changes(Gossip::Serf);
 }
 
 /// Tags: host
 #[test]
 fn a_key_change_that_would_lock_a_node_out_is_refused() {
-    need!("a_key_change_that_would_lock_a_node_out_is_refused", no_wireguard());
+    need!(no_wireguard());
     let cluster = cluster(Gossip::Ours);
     let [one, two] = &cluster;
     let run_keys = |arguments: &[&str]| {
@@ -279,7 +279,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
 
 #[test]
 fn a_key_that_a_node_could_not_keep_is_not_used() {
-    need!("a_key_that_a_node_could_not_keep_is_not_used", no_wireguard());
+    need!(no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
     wait_until("records with the key", EVENTUALLY, || listed(one) == [row(OLD.0, 2, 2)]);
     // The new keyring file cannot be created, as on a full disk.
@@ -308,7 +308,7 @@ fn a_key_that_a_node_could_not_keep_is_not_used() {
 
 #[test]
 fn an_unknown_member_gets_no_key() {
-    need!("an_unknown_member_gets_no_key", no_wireguard());
+    need!(no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
     wait_until("records with the key", EVENTUALLY, || listed(one) == [row(OLD.0, 2, 2)]);
     // This member has the cluster's key but runs no node-agent.
@@ -338,7 +338,7 @@ fn an_unknown_member_gets_no_key() {
 
 #[test]
 fn a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing() {
-    need!("a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing", no_wireguard());
+    need!(no_wireguard());
 
     let [one, two] = &cluster(Gossip::Ours);
     let keyring =

@@ -65,7 +65,7 @@ fn start_node(switch: &Switch, number: u8, join: &'static str) -> RunningNode {
 
 #[test]
 fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
-    need!("the_first_node_of_a_network_says_that_it_searches", no_wireguard());
+    need!(no_wireguard());
 
     let switch = Switch::new(ROUTER);
     let first = start_node(&switch, 1, "lan");
@@ -118,7 +118,7 @@ fn all_reconnected(running_nodes: &[RunningNode]) -> bool {
 
 #[test]
 fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
-    need!("nodes_whose_addresses_all_change_at_once", no_wireguard());
+    need!(no_wireguard());
     let (_switch, running_nodes) = renumbered("lan");
     let began = Instant::now();
     // Gossip accepts a failed node at a new address only after 30 s. If discovery runs before that, its next round is a
@@ -131,7 +131,7 @@ fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
 
 #[test]
 fn nodes_whose_addresses_all_change_at_once_say_what_to_type() {
-    need!("nodes_whose_addresses_all_change_at_once_say_what_to_type", no_wireguard());
+    need!(no_wireguard());
 
     let (_switch, running_nodes) = renumbered("");
     let advice = "; if they have other addresses now: 'node-agent join ADDRESS', or NODE_JOIN=lan on one network\n";

@@ -62,7 +62,7 @@ fn says(machine: &Machine, text: &str) {
 /// Tags: host
 #[test]
 fn a_wrong_option_stops_at_the_first_machine_and_no_change_of_keys_brings_it_back() {
-    need!("a_wrong_option_stops_at_the_first_machine", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let [agent, server] = start(&site, ["compute", "server"]);
 
@@ -86,7 +86,7 @@ fn a_wrong_option_stops_at_the_first_machine_and_no_change_of_keys_brings_it_bac
 
 #[test]
 fn a_stopped_version_outlasts_a_power_cut_and_is_tried_again_on_request() {
-    need!("a_stopped_version_outlasts_a_power_cut", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let [server] = start(&site, ["server"]);
     share(&site, &server, &["a"], "tpyo");
@@ -105,7 +105,7 @@ fn a_stopped_version_outlasts_a_power_cut_and_is_tried_again_on_request() {
 
 #[test]
 fn a_wrong_option_in_node_yaml_is_rolled_back_in_spite_of_a_power_cut() {
-    need!("a_wrong_option_in_node_yaml_is_rolled_back", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let [server] = start(&site, ["server"]);
     server.run("(cat /config/node.yaml; echo 'k3s: {agent: {snapshotter: tpyo}}') | node-agent config apply -");
@@ -122,7 +122,7 @@ fn a_wrong_option_in_node_yaml_is_rolled_back_in_spite_of_a_power_cut() {
 
 #[test]
 fn no_server_restarts_while_one_of_three_is_off() {
-    need!("no_server_restarts_while_one_of_three_is_off", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = start(&site, ["server"; 3]);
     machines[2].power_off();

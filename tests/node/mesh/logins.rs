@@ -60,7 +60,7 @@ fn boots_with_only_b(site: &Site, machine: &Machine) {
 
 #[test]
 fn a_spare_rsa_key_removes_a_lost_key_and_its_session_behind_an_unusable_setting() {
-    need!("a_spare_rsa_key_removes_a_lost_key", no_machines());
+    need!(no_machines());
     let site = Site::new();
     site.laptop.run("rm b b.pub && ssh-keygen -q -t rsa -b 2048 -N '' -C b -f b");
     let machines = [site.plan(1).start(), site.plan(2).settings("network: {address: 203.0.113.2/24}").start()];
@@ -93,7 +93,7 @@ fn a_spare_rsa_key_removes_a_lost_key_and_its_session_behind_an_unusable_setting
 
 #[test]
 fn a_file_that_leaves_no_way_in_needs_force() {
-    need!("a_file_that_leaves_no_way_in_needs_force", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [site.plan(1).start()];
     let [machine] = &machines;
@@ -112,7 +112,7 @@ fn a_file_that_leaves_no_way_in_needs_force() {
 
 #[test]
 fn an_unchanged_version_is_confirmed_at_once_and_damage_does_not_empty_it() {
-    need!("an_unchanged_version_is_confirmed_at_once", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [site.plan(1).start()];
     let [machine] = &machines;
@@ -143,7 +143,7 @@ fn an_unchanged_version_is_confirmed_at_once_and_damage_does_not_empty_it() {
 /// Tags: long
 #[test]
 fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
-    need!("a_machine_that_cannot_store_a_version", no_machines());
+    need!(no_machines());
     let read_only =
         "mount --bind /var/lib/cluster-os /var/lib/cluster-os && mount -o remount,bind,ro /var/lib/cluster-os";
     for fault in ["! touch $(seq 2000 | sed 's|^|/var/|')", read_only] {
@@ -175,7 +175,7 @@ fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
 /// Tags: long
 #[test]
 fn the_owner_replaces_a_key_on_a_machine_with_a_full_disk() {
-    need!("the_owner_replaces_a_key_on_a_machine_with_a_full_disk", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).start());
     let [full, other] = &machines;
@@ -198,7 +198,7 @@ fn the_owner_replaces_a_key_on_a_machine_with_a_full_disk() {
 /// Tags: long
 #[test]
 fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
-    need!("a_firewall_under_which_the_peers_are_lost", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).start());
     let [first, second] = &machines;
@@ -228,7 +228,7 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
 /// Tags: released
 #[test]
 fn a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs_and_keeps_new_keys_after_a_rollback() {
-    need!("a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs", no_machines().or_else(no_releases));
+    need!(no_machines().or_else(no_releases));
     let site = Site::new();
     site.laptop.run("ssh-keygen -q -t ecdsa -N '' -C c -f c");
     let mut plan = site.plan(2).settings("network: {address: 203.0.113.2/24}");

@@ -27,7 +27,7 @@ pub fn restart_with(cluster: &mut Cluster, number: u8, key: &str) {
 
 #[test]
 fn an_expulsion_outlives_its_command_and_its_node() {
-    need!("an_expulsion_outlives_its_command_and_its_node", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(4);
     // Only node 2 learns of the expulsion before node 1 loses power.
@@ -51,7 +51,7 @@ fn an_expulsion_outlives_its_command_and_its_node() {
 
 #[test]
 fn commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has() {
-    need!("commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has", no_wireguard());
+    need!(no_wireguard());
 
     let cluster = Cluster::new(5);
     // The partition hides the two expulsions from each other, so each sends its new key to the node that the other
@@ -71,7 +71,7 @@ fn commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has() {
 
 #[test]
 fn a_node_without_its_agent_is_named_and_catches_up() {
-    need!("a_node_without_its_agent_is_named_and_catches_up", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(4);
     cluster[2].agent.end();
     assert!(cluster.refused(2, &["keys", "rotate"]).contains("node-agent does not run; "));
@@ -102,7 +102,7 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
 
 #[test]
 fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
-    need!("a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(4);
     // The stolen node 3 shares a partition with node 4. There the attacker creates a new identity with the old key.
     cluster.cut(&[3, 4, 5]);
@@ -131,7 +131,7 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
 
 #[test]
 fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gone() {
-    need!("a_node_that_was_off_returns_at_another_address", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(2);
     let name = cluster.name(2).to_owned();
@@ -155,7 +155,7 @@ fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gon
 
 #[test]
 fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
-    need!("two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(4);
     cluster.cut(&[3, 4]);
     cluster.expel(1, 3);
@@ -177,7 +177,7 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
 
 #[test]
 fn a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it() {
-    need!("a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(2);
     let name = cluster.name(2).to_owned();
@@ -200,7 +200,7 @@ fn a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it() {
 
 #[test]
 fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
-    need!("a_configured_key_replaces_the_stored_one_only_if_it_is_new", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(1);
     cluster.run(1, &["keys", "rotate"]);
@@ -234,7 +234,7 @@ fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
 
 #[test]
 fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
-    need!("a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(2);
     cluster.run(1, &["keys", "rotate"]);
@@ -259,7 +259,7 @@ fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
 
 #[test]
 fn a_node_that_cannot_write_takes_the_key_and_stores_it_later() {
-    need!("a_node_that_cannot_write_takes_the_key_and_stores_it_later", no_wireguard());
+    need!(no_wireguard());
 
     let cluster = Cluster::new(4);
 
@@ -287,7 +287,7 @@ fn a_node_that_cannot_write_takes_the_key_and_stores_it_later() {
 
 #[test]
 fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
-    need!("a_serf_agent_holds_up_the_new_key_and_the_status_names_it", no_wireguard().or_else(no_serf));
+    need!(no_wireguard().or_else(no_serf));
     let mut cluster = Cluster::of([Gossip::Ours, Gossip::Serf, Gossip::Ours].map(|gossip| (Node::new(), gossip)));
     let blocked = format!("{}, which cannot be given the key in secret", cluster.name(2));
     let output = cluster.refused(1, &["expel", cluster.name(3)]);
@@ -313,7 +313,7 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
 
 #[test]
 fn a_node_that_was_away_during_the_steps_by_hand_returns() {
-    need!("a_node_that_was_away_during_the_steps_by_hand_returns", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(3);
     let name = cluster.name(3).to_owned();
@@ -333,7 +333,7 @@ fn a_node_that_was_away_during_the_steps_by_hand_returns() {
 
 #[test]
 fn a_new_configured_key_is_not_undone_by_a_node_that_keeps_the_old_one() {
-    need!("a_new_configured_key_is_not_undone_by_a_node_that_keeps_the_old_one", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(3);
     cluster.run(1, &["keys", "rotate"]);
     for number in [1, 2] {
@@ -346,7 +346,7 @@ fn a_new_configured_key_is_not_undone_by_a_node_that_keeps_the_old_one() {
 
 #[test]
 fn a_first_node_with_an_empty_disk_learns_that_its_key_is_superseded() {
-    need!("a_first_node_with_an_empty_disk_learns_that_its_key_is_superseded", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(2);
     cluster.run(1, &["keys", "rotate"]);
     let node = cluster.power_off(1);

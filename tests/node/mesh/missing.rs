@@ -30,7 +30,7 @@ fn with_own_hosts(test: fn(&Path)) {
 
 #[test]
 fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key() {
-    need!("a_home_finds_its_server", no_nat());
+    need!(no_nat());
     with_own_hosts(|hosts| {
         fs::write(hosts, format!("{SERVER} server.example\n")).expect("a name");
         let internet = Internet::new();
@@ -65,7 +65,7 @@ fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key
 
 #[test]
 fn a_missing_member_is_a_warning_with_its_time_until_it_is_removed() {
-    need!("a_missing_member_is_a_warning", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(3);
     assert!(cluster.run(1, &["metrics"]).contains("\nclusteros_mesh_missing_members 0\n"));
     let name = cluster.name(3).to_owned();

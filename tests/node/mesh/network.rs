@@ -22,7 +22,7 @@ fn stderr_and_code(output: &Output) -> (String, Option<i32>) {
 
 #[test]
 fn it_waits_for_the_interface_and_does_nothing_twice() {
-    need!("it_waits_for_the_interface_and_does_nothing_twice", no_network());
+    need!(no_network());
 
     let node = Node::new();
     let other = Namespace::new();
@@ -48,7 +48,7 @@ fn it_waits_for_the_interface_and_does_nothing_twice() {
 
 #[test]
 fn a_gateway_beside_the_network_is_a_mistake() {
-    need!("a_gateway_beside_the_network_is_a_mistake", no_network());
+    need!(no_network());
     let node = Node::new();
     let other = Namespace::new();
     node.namespace.wire(&other);
@@ -60,7 +60,7 @@ fn a_gateway_beside_the_network_is_a_mistake() {
 
 #[test]
 fn the_gateway_of_a_rented_server_is_in_another_network() {
-    need!("the_gateway_of_a_rented_server_is_in_another_network", no_network());
+    need!(no_network());
 
     let node = Node::new();
     let other = Namespace::new();
@@ -81,13 +81,13 @@ fn the_gateway_of_a_rented_server_is_in_another_network() {
 
 #[test]
 fn without_an_address_only_lo_comes_up() {
-    need!("without_an_address_only_lo_comes_up", no_network());
+    need!(no_network());
     assert_eq!(stderr_and_code(&network(&Node::new(), &[])), (String::new(), Some(0)));
 }
 
 #[test]
 fn an_address_to_announce_may_come_late() {
-    need!("an_address_to_announce_may_come_late", no_network());
+    need!(no_network());
 
     let node = Node::new();
     let other = Namespace::new();

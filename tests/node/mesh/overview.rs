@@ -37,7 +37,7 @@ fn row(cluster: &Cluster, number: u8, wanted: impl Fn(&Value) -> bool) -> Value 
 
 #[test]
 fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
-    need!("every_node_is_shown_or_named", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(2);
     wait_until("both are healthy", EVENTUALLY, || cluster[1].cli(&["nodes"]).0 == Some(0));
     let other = row(&cluster, 2, |row| row["healthy"] == true);
@@ -85,7 +85,7 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
 
 #[test]
 fn a_node_with_a_slow_health_check_is_healthy_at_the_first_call() {
-    need!("a_node_with_a_slow_health_check_is_healthy", no_wireguard());
+    need!(no_wireguard());
     let cluster = Cluster::new(1);
     wait_until("it is healthy", EVENTUALLY, || cluster[1].cli(&["nodes"]).0 == Some(0));
 
@@ -115,7 +115,7 @@ fn encodings(secret: &[u8]) -> Vec<String> {
 
 #[test]
 fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
-    need!("the_archive_for_a_bug_report_has_no_key", no_wireguard());
+    need!(no_wireguard());
 
     let cluster = Cluster::new(2);
     cluster.run(1, &["keys", "rotate"]);
@@ -201,7 +201,7 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
 
 #[test]
 fn a_member_that_stays_off_after_a_power_cut_of_all_is_listed() {
-    need!("a_member_that_stays_off", no_wireguard());
+    need!(no_wireguard());
 
     let mut cluster = Cluster::new(2);
     let is_stored = || kit::read(cluster.path(1, "membership.json")).is_ok_and(|text| text.contains(cluster.name(2)));

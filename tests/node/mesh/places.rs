@@ -16,7 +16,7 @@ use kit::{EVENTUALLY, wait_until};
 
 #[test]
 fn a_node_that_is_out_of_touch_changes_the_key_only_by_force_and_who_is_left_out_stays_visible() {
-    need!("a_node_that_is_out_of_touch_changes_the_key_only_by_force", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(3);
     let [returning, dead] = [2, 3].map(|number| cluster.power_off(number));
     let new = cluster.add(Node::new(), Gossip::Ours);
@@ -51,7 +51,7 @@ fn a_node_that_is_out_of_touch_changes_the_key_only_by_force_and_who_is_left_out
 
 #[test]
 fn a_node_without_its_files_stays_in_a_rebuilt_cluster_when_its_former_one_calls() {
-    need!("a_node_without_its_files_stays_in_a_rebuilt_cluster", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(2);
     cluster.run(2, &["keys", "rotate"]);
     let rebuilt = cluster.add(Node::new(), Gossip::Ours);
@@ -70,7 +70,7 @@ fn a_node_without_its_files_stays_in_a_rebuilt_cluster_when_its_former_one_calls
 
 #[test]
 fn an_original_that_was_shut_down_takes_its_identity_back_from_a_copy() {
-    need!("an_original_that_was_shut_down_takes_its_identity_back", no_wireguard());
+    need!(no_wireguard());
     let identity = Identity::from_seed(&[0x47; 32]);
     let mut cluster = Cluster::of([Node::new(), Node::of(&identity)].map(|node| (node, Gossip::Ours)));
     wait_until("the original is settled", EVENTUALLY, || cluster[2].is_settled());
@@ -87,7 +87,7 @@ fn an_original_that_was_shut_down_takes_its_identity_back_from_a_copy() {
 
 #[test]
 fn a_node_that_is_restored_from_a_backup_is_back_although_its_clock_is_behind_its_last_record() {
-    need!("a_node_that_is_restored_from_a_backup_is_back", no_wireguard());
+    need!(no_wireguard());
     let mut cluster = Cluster::new(2);
     let file = cluster.path(2, "address.json");
 

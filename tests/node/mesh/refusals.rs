@@ -32,10 +32,7 @@ fn without_the_capability() {
     let before = ["setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin"];
     let tried = Command::new(before[0]).args(&before[1..]).arg("true").output();
     let able = tried.is_ok_and(|output| output.status.success());
-    need!(
-        "without_the_capability",
-        no_network().or_else(|| (!able).then(|| "no setpriv(1) that drops capabilities".to_owned()))
-    );
+    need!(no_network().or_else(|| (!able).then(|| "no setpriv(1) that drops capabilities".to_owned())));
 
     let node = Node::new();
     let output = through(&node, &before);
@@ -46,7 +43,7 @@ fn without_the_capability() {
 /// Tags: host
 #[test]
 fn without_a_tun_device() {
-    need!("without_a_tun_device", no_wireguard());
+    need!(no_wireguard());
     let node = Node::new();
     for (options, cause) in [("ro", "No such file or directory"), ("nodev", "Permission denied")] {
         let hide = |flag: &str| {
@@ -68,7 +65,7 @@ fn without_a_tun_device() {
 
 #[test]
 fn with_a_taken_port() {
-    need!("with_a_taken_port", no_wireguard());
+    need!(no_wireguard());
 
     let node = Node::new();
     let taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51820")).expect("the port");
@@ -94,7 +91,7 @@ fn with_a_taken_port() {
 
 #[test]
 fn a_link_that_is_not_ours() {
-    need!("a_link_that_is_not_ours", no_network());
+    need!(no_network());
 
     let node = Node::new();
     node.namespace.enter(|| {
@@ -131,7 +128,7 @@ fn assert_overlap(node: &Node, clash: &str) {
 
 #[test]
 fn a_mesh_that_overlaps_the_host() {
-    need!("a_mesh_that_overlaps_the_host", no_wireguard());
+    need!(no_wireguard());
     let node = Node::new();
     let other = kit::network::Namespace::new();
     node.namespace.wire(&other);
@@ -216,7 +213,7 @@ fn a_mesh_that_overlaps_the_host() {
 
 #[test]
 fn a_mesh_that_overlaps_what_k3s_gives_to_pods() {
-    need!("a_mesh_that_overlaps_what_k3s_gives_to_pods", no_network());
+    need!(no_network());
 
     let node = Node::new();
     let path = node.root.join("etc/cluster-os/node.yaml");

@@ -62,7 +62,7 @@ fn lists(cluster: &Cluster, at: u8, name: &str, field: &str, value: bool) {
 /// Tags: last-release
 #[test]
 fn this_version_and_the_last_release_carry_traffic_while_each_rotates_and_expels() {
-    need!("this_version_and_the_last_release_carry_traffic", no_releases());
+    need!(no_releases());
     let cluster = cluster(&[THIS, LAST, THIS, LAST]);
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
 
@@ -87,7 +87,7 @@ fn this_version_and_the_last_release_carry_traffic_while_each_rotates_and_expels
 /// Tags: last-release
 #[test]
 fn this_version_and_the_last_release_list_each_other_and_notice_dead_nodes() {
-    need!("this_version_and_the_last_release_list_each_other", no_releases());
+    need!(no_releases());
     let mut cluster = cluster(&[THIS, LAST, THIS, LAST]);
     lists(&cluster, 1, cluster.name(4), "healthy", true);
     lists(&cluster, 2, cluster.name(3), "healthy", true);
@@ -106,7 +106,7 @@ fn this_version_and_the_last_release_list_each_other_and_notice_dead_nodes() {
 /// Tags: last-release
 #[test]
 fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
-    need!("a_node_of_the_last_release_is_upgraded_and_rolled_back", no_releases());
+    need!(no_releases());
     let mut cluster = cluster(&[LAST, LAST, LAST]);
     cluster.expel(1, 3);
 
@@ -133,7 +133,7 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
 
 #[test]
 fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
-    need!("nodes_of_every_version_take_part_in_a_rotation_by_any_of_them", no_releases());
+    need!(no_releases());
     let mut cluster = cluster(&[THIS, V0_1_0A, V0_1_0B, V0_1_0C, V0_2_0, V0_3_0, LAST, THIS]);
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
     let mut keys = vec![OLD.1.to_owned()];
@@ -155,7 +155,7 @@ fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
 
 #[test]
 fn a_node_of_0_1_0b_takes_part_in_an_expulsion_and_makes_one() {
-    need!("a_node_of_0_1_0b_takes_part_in_an_expulsion_and_makes_one", no_releases());
+    need!(no_releases());
     let cluster = cluster(&[THIS, V0_1_0B, THIS, V0_1_0B, THIS, V0_1_0B]);
     cluster.expel(1, 3);
     cluster.converge(&[1, 2, 4, 5, 6], &[3]);
@@ -169,7 +169,7 @@ fn a_node_of_0_1_0b_takes_part_in_an_expulsion_and_makes_one() {
 
 #[test]
 fn a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded() {
-    need!("a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded", no_releases());
+    need!(no_releases());
     let mut cluster = cluster(&[THIS, V0_1_0A, THIS, THIS]);
     let stderr = cluster.refused(1, &["expel", cluster.name(3)]);
     assert!(stderr.contains(&format!("waits for {}, ", cluster.name(2))), "{stderr}");
@@ -181,7 +181,7 @@ fn a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded() {
 
 #[test]
 fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_through_a_roll_back() {
-    need!("an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade", no_releases());
+    need!(no_releases());
 
     let mut cluster = cluster(&[V0_1_0B, V0_1_0B, V0_1_0B]);
     cluster[2].agent.end();
@@ -205,7 +205,7 @@ fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_thro
 
 #[test]
 fn a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation_returns_by_its_upgrade() {
-    need!("a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation", no_releases());
+    need!(no_releases());
 
     let mut cluster = cluster(&[THIS, V0_1_0B, THIS, THIS]);
     cluster.run(1, &["keys", "rotate"]);
@@ -223,7 +223,7 @@ fn a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation_returns_by_its_upg
 
 #[test]
 fn nodes_of_0_1_0c_join_rotate_and_expel() {
-    need!("nodes_of_0_1_0c_join_rotate_and_expel", no_releases());
+    need!(no_releases());
 
     let mut cluster = cluster(&[THIS, V0_1_0C, THIS, V0_1_0C]);
     cluster.expel(1, 4);
@@ -244,7 +244,7 @@ fn nodes_of_0_1_0c_join_rotate_and_expel() {
 
 #[test]
 fn nodes_that_are_rolled_back_to_0_1_0c_open_their_files() {
-    need!("nodes_that_are_rolled_back_to_0_1_0c_open_their_files", no_releases());
+    need!(no_releases());
 
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
@@ -265,7 +265,7 @@ fn nodes_that_are_rolled_back_to_0_1_0c_open_their_files() {
 
 #[test]
 fn nodes_of_0_1_0c_work_with_a_compacted_record() {
-    need!("nodes_of_0_1_0c_work_with_a_compacted_record", no_releases());
+    need!(no_releases());
 
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
@@ -293,7 +293,7 @@ fn nodes_of_0_1_0c_work_with_a_compacted_record() {
 
 #[test]
 fn a_node_that_misses_a_compaction_and_returns_as_0_1_0c_follows_rotates_and_expels() {
-    need!("a_node_that_misses_a_compaction_and_returns_as_0_1_0c", no_releases());
+    need!(no_releases());
 
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.expel(1, 3);
@@ -325,7 +325,7 @@ fn a_node_that_misses_a_compaction_and_returns_as_0_1_0c_follows_rotates_and_exp
 
 #[test]
 fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
-    need!("guests_and_an_expulsion_outlast_key_changes_during_a_rollback", no_releases());
+    need!(no_releases());
 
     let mut cluster = cluster(&[THIS, THIS, THIS]);
     cluster.run(1, &["guest", "add", "laptop"]);
@@ -344,7 +344,7 @@ fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
 
 #[test]
 fn a_key_and_a_node_from_before_the_upgrade_stay_out() {
-    need!("a_key_and_a_node_from_before_the_upgrade_stay_out", no_releases());
+    need!(no_releases());
     let mut cluster = cluster(&[V0_1_0B, V0_1_0B]);
     cluster.run(1, &["keys", "rotate"]);
     let lost = cluster.power_off(2);
@@ -363,7 +363,7 @@ fn a_key_and_a_node_from_before_the_upgrade_stay_out() {
 
 #[test]
 fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_it() {
-    need!("an_older_node_that_is_off_holds_up_a_rotation", no_releases());
+    need!(no_releases());
 
     let mut cluster = cluster(&[THIS, V0_1_0B]);
     let mut older = cluster.power_off(2);
@@ -386,7 +386,7 @@ fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_i
 
 #[test]
 fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
-    need!("every_disk_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
+    need!(no_releases());
 
     let mut node = Node::new();
     node.ephemeral = "true";
@@ -407,7 +407,7 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
 
 #[test]
 fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
-    need!("a_rollback_accepts_the_stored_form_of_a_virtual_ip", no_releases());
+    need!(no_releases());
 
     for version in [V0_1_0B, V0_1_0C] {
         let mut node = Node::new();

@@ -76,7 +76,7 @@ pub fn is_connected(one: &RunningNode, two: &RunningNode) -> bool {
 
 #[test]
 fn an_address_stays_when_one_before_it_goes() {
-    need!("an_address_stays_when_one_before_it_goes", no_network());
+    need!(no_network());
 
     let one = Namespace::new();
     let two = Namespace::new();
@@ -98,7 +98,7 @@ fn an_address_stays_when_one_before_it_goes() {
 
 #[test]
 fn what_is_changed_by_hand_is_put_right() {
-    need!("what_is_changed_by_hand_is_put_right", no_wireguard());
+    need!(no_wireguard());
     let (one, two) = pair();
     repairs_link(&one, &two);
     follows_underlay_mtu(&one);
@@ -251,7 +251,7 @@ fn recreates_link(one: &RunningNode, two: &RunningNode) {
 
 #[test]
 fn a_route_that_comes_to_hide_a_peer_is_named() {
-    need!("a_route_that_comes_to_hide_a_peer_is_named", no_wireguard());
+    need!(no_wireguard());
 
     let (one, two) = pair();
     let healthy = || one.cli(&["status", "--check"]).0 == Some(0);

@@ -38,7 +38,7 @@ fn watched(running: &RunningNode, began: Instant, end: Instant) -> (usize, Vec<S
 
 #[test]
 fn nodes_at_rest_are_healthy_at_every_second() {
-    need!("nodes_at_rest_are_healthy_at_every_second", no_wireguard());
+    need!(no_wireguard());
     let minutes = std::env::var("REST_MINUTES").map_or(4, |text| text.parse().expect("REST_MINUTES is a number"));
     let router = Router::new();
     let mut running_nodes = Vec::new();

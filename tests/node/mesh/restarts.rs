@@ -16,7 +16,7 @@ const OTHER_KEY: &str = "HxwdHhscGRoXGBUWExQREg8QDQ4LDAkKBwgFBgMEAQI=";
 
 #[test]
 fn a_second_agent_touches_nothing() {
-    need!("a_second_agent_touches_nothing", no_wireguard());
+    need!(no_wireguard());
     let node = RunningNode::start(Node::new(), "192.0.2.1");
     let socket = || {
         let file = fs::metadata(node.node.root.join("run/cluster-os/agent.sock"));
@@ -34,7 +34,7 @@ fn a_second_agent_touches_nothing() {
 
 #[test]
 fn a_new_key_outlasts_a_restart_of_the_agent_alone() {
-    need!("a_new_key_outlasts_a_restart_of_the_agent_alone", no_nat());
+    need!(no_nat());
     let mut cluster = Cluster::new(1);
     let new = cluster.add(Node::with_key(OTHER_KEY), Gossip::Ours);
     wait_until("its state", EVENTUALLY, || cluster.path(new, "membership.json").exists());
@@ -53,7 +53,7 @@ fn a_new_key_outlasts_a_restart_of_the_agent_alone() {
 /// Up to 0.3.0, an agent stored the configured key as a former one, and the next `init` confirmed that.
 #[test]
 fn a_key_that_was_recorded_but_never_used_is_applied() {
-    need!("a_key_that_was_recorded_but_never_used", no_wireguard());
+    need!(no_wireguard());
     let running = RunningNode::start(Node::new(), "192.0.2.1");
     let state = running.node.root.join("var/lib/cluster-os");
     wait_until("its state", EVENTUALLY, || state.join("membership.json").exists());

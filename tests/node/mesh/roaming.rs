@@ -56,14 +56,14 @@ fn gossip_address(running: &RunningNode, name: &str) -> Option<IpAddr> {
 
 #[test]
 fn a_host_at_another_address_is_back_by_itself_and_no_tunnel_is_made_anew() {
-    need!("a_host_at_another_address_is_back_by_itself", no_wireguard());
+    need!(no_wireguard());
     a_host_moves(false);
 }
 
 /// Tags: host
 #[test]
 fn a_host_at_another_address_is_back_although_packets_are_lost() {
-    need!("a_host_at_another_address_is_back_although_packets_are_lost", no_wireguard().or_else(no_loss));
+    need!(no_wireguard().or_else(no_loss));
     a_host_moves(true);
 }
 
@@ -132,7 +132,7 @@ fn a_host_moves(lossy: bool) {
 
 #[test]
 fn a_host_whose_uplink_is_away_for_a_moment_stays_where_it_is() {
-    need!("a_host_whose_uplink_is_away_for_a_moment_stays_where_it_is", no_wireguard());
+    need!(no_wireguard());
 
     let router = Router::new();
     let [one, away] = [1, 2].map(|port| {
@@ -159,7 +159,7 @@ fn a_host_whose_uplink_is_away_for_a_moment_stays_where_it_is() {
 /// A router may announce its IPv6 network before the DHCP lease for IPv4 arrives.
 #[test]
 fn a_host_that_has_only_ipv6_at_first_is_shown_where_its_gossip_listens_later() {
-    need!("a_host_that_has_only_ipv6_at_first", no_wireguard());
+    need!(no_wireguard());
 
     let node = Node::new();
     bridge(&node, "2001:db8::1", 64);
@@ -177,7 +177,7 @@ fn a_host_that_has_only_ipv6_at_first_is_shown_where_its_gossip_listens_later() 
 
 #[test]
 fn a_host_that_was_told_its_new_address_is_heard_there_as_soon_as_its_agent_runs() {
-    need!("a_host_that_was_told_its_new_address", no_wireguard());
+    need!(no_wireguard());
 
     let router = Router::new();
     let [one, mut moved] = [1, 2].map(|port| {
@@ -223,7 +223,7 @@ fn gossip_log(running: &RunningNode) -> String {
 
 #[test]
 fn an_address_that_was_given_by_hand_is_the_hands_to_change() {
-    need!("an_address_that_was_given_by_hand_is_the_hands_to_change", no_wireguard());
+    need!(no_wireguard());
 
     let router = Router::new();
     let node = Node::new();
@@ -247,7 +247,7 @@ fn an_address_that_was_given_by_hand_is_the_hands_to_change() {
 /// The address of a lost node now belongs to a node of another cluster.
 #[test]
 fn an_address_where_a_stranger_is_now_is_asked_rarely() {
-    need!("an_address_where_a_stranger_is_now_is_asked_rarely", no_wireguard());
+    need!(no_wireguard());
 
     let router = Router::new();
     let [one, two, third] = three(&router, Node::new());

@@ -245,7 +245,7 @@ fn line(of: &RunningNode) -> String {
 /// Tags: host, guest
 #[test]
 fn a_node_joins_has_a_name_and_leaves() {
-    need!("a_node_joins_has_a_name_and_leaves", no_wireguard());
+    need!(no_wireguard());
     let one = Node::new();
     let two = Node::new();
     one.namespace.wire(&two.namespace);
@@ -299,7 +299,7 @@ fn a_node_joins_has_a_name_and_leaves() {
 
 #[test]
 fn a_setting_that_is_taken_back_makes_no_old_record() {
-    need!("a_setting_that_is_taken_back", no_wireguard());
+    need!(no_wireguard());
 
     let one = Node::new();
     let two = Node::new();

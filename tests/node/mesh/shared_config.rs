@@ -25,7 +25,7 @@ fn follow(cluster: &Cluster, numbers: &[u8], names: &str) {
 
 #[test]
 fn machines_get_a_second_key_and_lose_the_first() {
-    need!("machines_get_a_second_key_and_lose_the_first", no_wireguard());
+    need!(no_wireguard());
     let container = Node::new();
     let laptop = Laptop::new(container.root.join("laptop"));
     let machine = |names: &[&str]| {

@@ -24,7 +24,7 @@ fn time_for(bytes: usize) -> Duration {
 
 #[test]
 fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
-    need!("a_link_delays_what_fits_its_queue_and_drops_the_rest", no_limits());
+    need!(no_limits());
     let near = Namespace::new();
     let far = Namespace::new();
     near.wire(&far);
@@ -60,7 +60,7 @@ fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
 
 #[test]
 fn a_node_joins_and_sends_a_stream_over_a_slow_uplink() {
-    need!("a_node_joins_and_sends_a_stream_over_a_slow_uplink", no_nat().or_else(no_limits));
+    need!(no_nat().or_else(no_limits));
     let internet = Internet::new();
     let home = internet.home(20, Nat::KeepsPorts);
     let uplink = Link::limit(home.namespace(), "wire", UPLINK);

@@ -48,7 +48,7 @@ fn sent(from: &Node, to: &Node, address: IpAddr, data: &[u8]) -> Vec<u8> {
 
 #[test]
 fn streams_arrive_whole_in_both_directions() {
-    need!("streams_arrive_whole_in_both_directions", no_wireguard());
+    need!(no_wireguard());
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two), "no connectivity");
     let [first, second] = [7, 8].map(|seed| bytes(seed, STREAM_BYTES));
@@ -61,7 +61,7 @@ fn streams_arrive_whole_in_both_directions() {
 
 #[test]
 fn datagrams_stay_apart_whatever_their_size() {
-    need!("datagrams_stay_apart_whatever_their_size", no_wireguard());
+    need!(no_wireguard());
 
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two), "no connectivity");

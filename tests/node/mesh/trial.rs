@@ -59,7 +59,7 @@ pub fn rolls_back(machine: &Machine, version: &str, check: Check) -> String {
 
 #[test]
 fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial() {
-    need!("a_login_is_tested_without_a_trace", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let mut plan = site.plan(1).units(WEB).units(
         "[unit.broken]\ntype = 'oneshot'\nexec = ['false']\n\
@@ -95,7 +95,7 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
 /// Tags: long
 #[test]
 fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_back() {
-    need!("an_image_that_drops_the_owners_units", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).settings(&site.channel("3d")).units(&format!("{WEB}\nneeds = ['ssh']")).start();
 
@@ -120,7 +120,7 @@ fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_
 /// Tags: long
 #[test]
 fn an_image_may_rename_its_units_but_not_disable_what_the_owner_uses() {
-    need!("an_image_may_rename_its_units", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let mut plan = site.plan(1).units(&format!("{WEB}\nneeds = ['storage']"));
     plan.image = image_unit("storage", true);
@@ -147,7 +147,7 @@ fn an_image_may_rename_its_units_but_not_disable_what_the_owner_uses() {
 /// Tags: long
 #[test]
 fn what_an_image_has_spoilt_fails_the_next_one_until_the_owner_gives_it_up() {
-    need!("what_an_image_has_spoilt_fails_the_next_one", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).units("unit.web.exec = ['sh', '-c', '[ ! -e /var/spoilt ] && exec sleep 9999']").start();
     let web = || Check::Unit("web".to_owned());
@@ -171,7 +171,7 @@ fn what_an_image_has_spoilt_fails_the_next_one_until_the_owner_gives_it_up() {
 /// Tags: long
 #[test]
 fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_baseline() {
-    need!("an_image_that_breaks_logins_or_services", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).units(WEB).start();
 
@@ -197,7 +197,7 @@ fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_ba
 /// Tags: long
 #[test]
 fn an_image_that_loses_its_peers_or_its_channel_is_rolled_back() {
-    need!("an_image_that_loses_its_peers_or_its_channel", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [site.plan(1).settings(&site.channel("3d")).start(), site.plan(2).container().start()];
     let filter = |hook, rule| {

@@ -30,7 +30,7 @@ fn join(one: Node, two: Node) -> (Node, Node, [crate::namespaces::Agent; 2], Str
 
 #[test]
 fn two_nodes_reach_each_other_and_nothing_is_done_twice() {
-    need!("two_nodes_reach_each_other_and_nothing_is_done_twice", no_wireguard());
+    need!(no_wireguard());
     let (one, two, [mut first, _second], notification) = pair();
     let mode = one.with_device(async |device| device.mode());
     match mode {
@@ -69,7 +69,7 @@ fn pings(one: &Node, two: &Node) {
 /// Tags: host
 #[test]
 fn a_preshared_key_changes_and_the_session_goes_on() {
-    need!("a_preshared_key_changes_and_the_session_goes_on", no_wireguard());
+    need!(no_wireguard());
 
     let (one, two, _agents, _) = pair();
     let to = |node: &Node, endpoint: &str, psk: &Psk| PeerSpec { psk: psk.clone(), ..node.peer(endpoint) };
@@ -131,7 +131,7 @@ fn wg_agrees(one: &Node, two: &Node) {
 
 #[test]
 fn a_changed_peer_keeps_its_session() {
-    need!("a_changed_peer_keeps_its_session", no_wireguard());
+    need!(no_wireguard());
 
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two));
@@ -162,7 +162,7 @@ fn a_changed_peer_keeps_its_session() {
 
 #[test]
 fn an_endpoint_that_moved_stays_where_it_was_heard() {
-    need!("an_endpoint_that_moved_stays_where_it_was_heard", no_wireguard());
+    need!(no_wireguard());
 
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two));
@@ -185,17 +185,14 @@ fn an_endpoint_that_moved_stays_where_it_was_heard() {
 
 #[test]
 fn without_ipv6_below_all_is_the_same() {
-    need!("without_ipv6_below_all_is_the_same", no_wireguard());
+    need!(no_wireguard());
 
     let one = Node::new();
     let two = Node::new();
 
     for node in [&one, &two] {
         let off = node.namespace.enter(|| std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1"));
-        need!(
-            "without_ipv6_below_all_is_the_same",
-            off.err().map(|error| format!("no way to switch IPv6 off: {error}"))
-        );
+        need!(off.err().map(|error| format!("no way to switch IPv6 off: {error}")));
     }
 
     let (one, two, agents, _) = join(one, two);
@@ -212,7 +209,7 @@ fn without_ipv6_below_all_is_the_same() {
 
 #[test]
 fn a_link_in_user_space_is_no_larger_than_its_packets() {
-    need!("a_link_in_user_space_is_no_larger_than_its_packets", no_wireguard());
+    need!(no_wireguard());
 
     let node = Node::new();
     let file = node.root.join("etc/cluster-os/node.yaml");
@@ -230,7 +227,7 @@ fn a_link_in_user_space_is_no_larger_than_its_packets() {
 
 #[test]
 fn an_address_moves_between_peers_and_stays() {
-    need!("an_address_moves_between_peers_and_stays", no_wireguard());
+    need!(no_wireguard());
 
     let node = Node::new();
     let (_agent, _) = node.up();
@@ -273,7 +270,7 @@ pub fn many(count: u32) -> Vec<PeerSpec> {
 
 #[test]
 fn many_peers_come_and_go() {
-    need!("many_peers_come_and_go", no_wireguard());
+    need!(no_wireguard());
 
     let node = Node::new();
     let (_agent, _) = node.up();
@@ -295,7 +292,7 @@ fn many_peers_come_and_go() {
 
 #[test]
 fn down_leaves_nothing_and_has_nothing_to_say() {
-    need!("down_leaves_nothing_and_has_nothing_to_say", no_wireguard());
+    need!(no_wireguard());
 
     let node = Node::new();
     let (mut agent, _) = node.up();
@@ -314,7 +311,7 @@ fn down_leaves_nothing_and_has_nothing_to_say() {
 
 #[test]
 fn a_device_that_went_away_is_absent() {
-    need!("a_device_that_went_away_is_absent", no_wireguard());
+    need!(no_wireguard());
     let node = Node::new();
     let (mut agent, _) = node.up();
     let error = node.with_device(async |device| {
@@ -327,7 +324,7 @@ fn a_device_that_went_away_is_absent() {
 
 #[test]
 fn a_change_of_the_link_wakes() {
-    need!("a_change_of_the_link_wakes", no_wireguard());
+    need!(no_wireguard());
     let node = Node::new();
     let woken = node.namespace.enter(|| {
         crate::namespaces::block_on(async {
@@ -342,7 +339,7 @@ fn a_change_of_the_link_wakes() {
 /// Tags: host
 #[test]
 fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
-    need!("the_process_in_user_space_ends_when_told_and_when_it_lost_its_link", no_wireguard());
+    need!(no_wireguard());
     let node = Node::new();
     for signal in [libc::SIGTERM, libc::SIGINT] {
         let (mut agent, _) = node.up_in_user_space();
@@ -383,7 +380,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
 
 #[test]
 fn down_takes_the_names_away_also_where_the_file_is_mounted() {
-    need!("down_takes_the_names_away_also_where_the_file_is_mounted", no_network());
+    need!(no_network());
     let node = Node::new();
     let path = node.root.join("etc/hosts");
     let theirs = b"127.0.0.1 localhost\n\xff of others\n";

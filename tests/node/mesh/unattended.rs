@@ -24,7 +24,7 @@ pub fn is_refused(site: &Site, key: &str, machine: &Machine) -> bool {
 
 #[test]
 fn only_the_owners_key_logs_in_also_after_cluster_yaml_has_replaced_it() {
-    need!("only_the_owners_key_logs_in", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).start());
     let [first, second] = &machines;
@@ -53,7 +53,7 @@ fn only_the_owners_key_logs_in_also_after_cluster_yaml_has_replaced_it() {
 /// Tags: long
 #[test]
 fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
-    need!("a_good_release_is_kept", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).settings(&site.alerts()).settings(&site.channel("0s")).start();
     let ssh = |script| succeeded(script, site.ssh("a", &machine, script));
@@ -83,7 +83,7 @@ fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
 
 #[test]
 fn an_upgrade_replaces_the_programs_of_another_directory() {
-    need!("an_upgrade_replaces_the_programs_of_another_directory", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let tested = image::tested_programs();
     for name in ["clusteros-init", "initctl", "gossipd", "node-agent", "applianced"] {
@@ -109,7 +109,7 @@ fn an_upgrade_replaces_the_programs_of_another_directory() {
 
 #[test]
 fn an_edit_tries_its_new_addresses_and_a_wrong_one_is_a_finding() {
-    need!("an_edit_tries_its_new_addresses", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).start();
     eventually("a logs in", || logs_in(&site, "a", &machine));
@@ -135,7 +135,7 @@ fn an_edit_tries_its_new_addresses_and_a_wrong_one_is_a_finding() {
 /// Tags: long
 #[test]
 fn a_failed_test_post_is_repeated_and_is_no_alert_once_it_has_arrived() {
-    need!("a_failed_test_post_is_repeated", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).start();
     eventually("a logs in", || logs_in(&site, "a", &machine));
@@ -158,7 +158,7 @@ fn a_failed_test_post_is_repeated_and_is_no_alert_once_it_has_arrived() {
 /// Tags: long
 #[test]
 fn a_muted_shutdown_hides_no_death_and_the_removal_leaves_no_alert() {
-    need!("a_muted_shutdown_hides_no_death", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).settings(&site.alerts()).start());
     let [first, second] = &machines;

@@ -59,7 +59,7 @@ fn shows(running: &RunningNode, address: &str) {
 
 #[test]
 fn full_size_packets_pass_a_path_that_silently_drops_them() {
-    need!("full_size_packets_pass_a_path_that_silently_drops_them", no_nat());
+    need!(no_nat());
     let [one, two] = pair(["", "192.0.2.1"]);
     // A veth drops what exceeds the MTU of its receiving end by more than four bytes, and sends no ICMP.
     change(&two, async |links, wire| links.set_mtu(wire, 1400).await);
@@ -97,7 +97,7 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
 
 #[test]
 fn the_hosts_ipv6_forwarding_is_turned_off_again_unless_another_program_has_set_it() {
-    need!("the_hosts_ipv6_forwarding_is_turned_off_again", no_wireguard());
+    need!(no_wireguard());
 
     let [node, _other] = pair(["", ""]);
     let mark = node.root.join("ipv6-forwarding");
@@ -119,7 +119,7 @@ fn the_hosts_ipv6_forwarding_is_turned_off_again_unless_another_program_has_set_
 
 #[test]
 fn hosts_with_only_ipv6_need_no_setting() {
-    need!("hosts_with_only_ipv6_need_no_setting", no_wireguard());
+    need!(no_wireguard());
     let [one, two] = pair(["lan", "lan"]);
     renumber(&one, "192.0.2.1", "2001:db8::1");
     renumber(&two, "192.0.2.2", "2001:db8::2");
@@ -132,7 +132,7 @@ fn hosts_with_only_ipv6_need_no_setting() {
 
 #[test]
 fn nodes_without_a_default_route_find_each_other_after_renumbering() {
-    need!("nodes_without_a_default_route_find_each_other", no_wireguard());
+    need!(no_wireguard());
     let [one, two] = pair(["lan", "lan"]).map(|node| RunningNode::start(node, ""));
     connected(&[&one, &two]);
     renumber(&one.node, "192.0.2.1", "203.0.113.1");
@@ -144,7 +144,7 @@ fn nodes_without_a_default_route_find_each_other_after_renumbering() {
 
 #[test]
 fn a_node_follows_the_address_of_its_dns_name() {
-    need!("a_node_follows_the_address_of_its_dns_name", no_wireguard());
+    need!(no_wireguard());
     let [one, two] = pair(["", "192.0.2.1"]);
     change(&two, async |links, wire| links.add_address(wire, [192, 0, 2, 3].into(), 24).await);
     change(&two, async |links, wire| links.add_address(wire, [192, 0, 2, 4].into(), 24).await);
@@ -174,7 +174,7 @@ fn a_node_follows_the_address_of_its_dns_name() {
 
 #[test]
 fn a_node_that_started_before_its_uplink_leaves_the_bridge_of_its_containers() {
-    need!("a_node_that_started_before_its_uplink", no_nat());
+    need!(no_nat());
     let node = Node::new();
     for command in ["link add docker0 up type bridge", "address add 172.17.0.1/16 dev docker0"] {
         node.namespace.run(&format!("ip {command}"));
@@ -190,7 +190,7 @@ fn a_node_that_started_before_its_uplink_leaves_the_bridge_of_its_containers() {
 
 #[test]
 fn an_invitation_has_both_versions_of_ip() {
-    need!("an_invitation_has_both_versions_of_ip", no_nat());
+    need!(no_nat());
     let [one, _two] = pair(["", ""]);
     one.namespace.run("ip address add 2001:db8::1/64 dev wire nodad");
     let one = RunningNode::start(one, "");

@@ -132,7 +132,7 @@ fn follow(machines: &[Machine], (mut command, log): (Process, PathBuf)) -> (Opti
 
 #[test]
 fn machines_are_upgraded_one_after_another() {
-    need!("machines_are_upgraded_one_after_another", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let directory = &site.shared;
     kit::write_program(directory.join("k3s"), kit::fake_k3s(API));

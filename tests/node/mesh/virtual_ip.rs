@@ -143,7 +143,7 @@ fn ip(namespace: &Namespace, arguments: &str) {
 
 #[test]
 fn the_address_outlasts_a_hang_a_lost_carrier_a_partition_and_an_exit() {
-    need!("the_address_outlasts_a_hang_a_lost_carrier_a_partition_and_an_exit", no_wireguard());
+    need!(no_wireguard());
     let site = Site::start(&["server", "agent"]);
     let _kubelet = Server::kubelet(&site.nodes[0].node);
     site.expect_holder(0, "only one kubelet runs");
@@ -177,7 +177,7 @@ fn the_address_outlasts_a_hang_a_lost_carrier_a_partition_and_an_exit() {
 
 #[test]
 fn an_agent_forwards_the_api_until_it_is_drained_or_expelled() {
-    need!("an_agent_forwards_the_api_until_it_is_drained_or_expelled", no_wireguard());
+    need!(no_wireguard());
     let site = Site::start(&["server", "server", "agent"]);
     let _kubelet = Server::kubelet(&site.nodes[2].node);
     site.expect_holder(2, "only one kubelet runs");
@@ -215,7 +215,7 @@ fn an_agent_forwards_the_api_until_it_is_drained_or_expelled() {
 
 #[test]
 fn a_foreign_host_keeps_the_address_and_no_node_announces_it() {
-    need!("a_foreign_host_keeps_the_address_and_no_node_announces_it", no_wireguard());
+    need!(no_wireguard());
     let site = Site::start(&["agent"]);
     site.expect_holder(0, "the start");
     ip(&site.switch.0, "address add 192.0.2.50/24 dev switch");

@@ -16,7 +16,7 @@ const FIRST_STEP: Duration = Duration::from_millis(2);
 
 #[test]
 fn a_neighbour_cannot_slip_through_a_reload() {
-    need!("a_neighbour_cannot_slip_through_a_reload", no_firewall());
+    need!(no_firewall());
 
     let (running, neighbour) = start_node("firewall: {allow: [22]}\n");
     let host = &running.node.namespace;
@@ -79,7 +79,7 @@ fn stop_in_a_load(running: &RunningNode) {
 
 #[test]
 fn during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them() {
-    need!("during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them", no_firewall());
+    need!(no_firewall());
 
     // Each interface is a rule in both tables, so their loads take a while.
     let trusted = Vec::from_iter((0..300).map(|number| format!("vm{number}"))).join(", ");

@@ -50,7 +50,7 @@ fn gets_gossip(node: &RunningNode, rule: &str) {
 
 #[test]
 fn a_server_replies_from_its_floating_address() {
-    need!("a_server_replies_from_its_floating_address", no_nat());
+    need!(no_nat());
 
     let internet = Internet::new();
     let server = Node::new();
@@ -92,13 +92,13 @@ fn a_server_replies_from_its_floating_address() {
 
 #[test]
 fn a_late_lease_takes_gossip_from_the_second_card() {
-    need!("a_late_lease_takes_gossip_from_the_second_card", no_nat());
+    need!(no_nat());
     a_lease_comes_late(true);
 }
 
 #[test]
 fn a_late_lease_without_a_router_takes_gossip_too() {
-    need!("a_late_lease_without_a_router", no_nat());
+    need!(no_nat());
     a_lease_comes_late(false);
 }
 
@@ -121,7 +121,7 @@ fn a_lease_comes_late(has_router: bool) {
 
 #[test]
 fn two_nodes_move_to_their_second_network_when_the_first_fails() {
-    need!("two_nodes_move_to_their_second_network", no_nat());
+    need!(no_nat());
 
     let internet = Internet::new();
     let one = Node::new();
@@ -143,7 +143,7 @@ fn two_nodes_move_to_their_second_network_when_the_first_fails() {
 
 #[test]
 fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address_is_announced() {
-    need!("a_node_with_both_ip_versions_connects_nodes_with_one", no_nat());
+    need!(no_nat());
 
     let internet = Internet::new();
     let both = Node::new();
@@ -177,7 +177,7 @@ fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address
 
 #[test]
 fn a_node_that_moves_to_the_lan_of_a_peer_gets_a_direct_tunnel() {
-    need!("a_node_that_moves_to_the_lan_of_a_peer", no_nat());
+    need!(no_nat());
     let cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     let [one, other] = &cluster.inner[..] else { unreachable!() };
     takes_path(one, other, Some(&cluster.server));
@@ -189,7 +189,7 @@ fn a_node_that_moves_to_the_lan_of_a_peer_gets_a_direct_tunnel() {
 /// The node is back before its former address has failed, and the others' gossip reaches it through the mesh.
 #[test]
 fn a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there() {
-    need!("a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there", no_nat());
+    need!(no_nat());
 
     let TwoHomes { internet: _internet, homes: _homes, server, mut inner } = TwoHomes::start([Nat::KeepsPorts; 2], 1);
     all_reach_each_other(&[&server, &inner[0], &inner[1]]);

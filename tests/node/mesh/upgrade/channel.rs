@@ -66,7 +66,7 @@ fn run_until(machines: &[Machine], what: &str, holds: impl Fn(&[Machine]) -> boo
 
 #[test]
 fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run() {
-    need!("a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let directory = &site.shared;
     kit::write_program(directory.join("k3s"), kit::fake_k3s(&[API, K3S].concat()));
@@ -138,7 +138,7 @@ answer() {
 /// Tags: long
 #[test]
 fn a_full_node_starts_no_probe_and_its_soak_watches_its_workloads() {
-    need!("a_full_node_starts_no_probe", no_machines());
+    need!(no_machines());
     let site = Site::new();
     kit::write_program(site.shared.join("k3s"), kit::fake_k3s(&[API, FULL_K3S].concat()));
     let channel = site.channel("0s").replace("soak: 0s", "soak: 60s");

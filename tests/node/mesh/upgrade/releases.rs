@@ -34,7 +34,7 @@ fn start(site: &Site, wait: &str) -> Machine {
 
 #[test]
 fn each_reading_of_a_channel_checks_its_index_its_file_and_the_signer() {
-    need!("each_reading_of_a_channel_checks_its_index_its_file_and_the_signer", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = start(&site, "3d");
     let file = |name: &str| site.shared.join(name);
@@ -63,7 +63,7 @@ fn each_reading_of_a_channel_checks_its_index_its_file_and_the_signer() {
 
 #[test]
 fn a_replaced_release_makes_room_and_too_many_are_reported() {
-    need!("a_replaced_release_makes_room_and_too_many_are_reported", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = start(&site, "3d");
     // Above the reserve of 256 MiB there is room for one release.
@@ -79,7 +79,7 @@ fn a_replaced_release_makes_room_and_too_many_are_reported() {
 
 #[test]
 fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
-    need!("a_barred_release_stays_in_the_status", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).settings(&site.channel("3d")).start());
     let first = &machines[0];
@@ -101,7 +101,7 @@ fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
 
 #[test]
 fn the_owner_upgrades_one_machine_which_soaks_and_is_warned_before_all() {
-    need!("the_owner_upgrades_one_machine_which_soaks", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let channel = site.channel("3d").replace("soak: 0s", "soak: 1h").replace("* * * * *", "0 0 29 2 *");
     let machines = [1, 2].map(|number| site.plan(number).settings(&channel).start());
@@ -125,7 +125,7 @@ fn the_owner_upgrades_one_machine_which_soaks_and_is_warned_before_all() {
 /// Tags: long
 #[test]
 fn a_machine_is_not_upgraded_in_the_window_of_another() {
-    need!("a_machine_is_not_upgraded_in_the_window_of_another", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let open = site.channel("0s");
     let closed = open.replace("* * * * *", "0 0 29 2 *");
@@ -147,7 +147,7 @@ fn a_machine_is_not_upgraded_in_the_window_of_another() {
 /// Tags: long
 #[test]
 fn a_release_that_is_replaced_after_the_last_hourly_reading_is_not_installed() {
-    need!("a_release_that_is_replaced_after_the_last_hourly_reading_is_not_installed", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = start(&site, "20s");
 
@@ -161,7 +161,7 @@ fn a_release_that_is_replaced_after_the_last_hourly_reading_is_not_installed() {
 /// Tags: long
 #[test]
 fn an_image_is_removed_if_the_process_of_its_rollout_dies() {
-    need!("an_image_is_removed_if_the_process_of_its_rollout_dies", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machine = start(&site, "0s");
     // This lock holds the rollout between its install and its reboot.
@@ -179,7 +179,7 @@ fn an_image_is_removed_if_the_process_of_its_rollout_dies() {
 /// Tags: long
 #[test]
 fn the_owners_command_reads_the_channel_while_a_survey_is_due_and_on_any_machine() {
-    need!("the_owners_command_reads_the_channel_while_a_survey_is_due", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = [1, 2, 3].map(|number| site.plan(number).settings(&site.channel("0s")).start());
     connected(&machines);
@@ -196,7 +196,7 @@ fn the_owners_command_reads_the_channel_while_a_survey_is_due_and_on_any_machine
 /// Tags: released
 #[test]
 fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
-    need!("an_older_machine_that_cannot_verify_a_release_is_named", no_machines().or_else(no_releases));
+    need!(no_machines().or_else(no_releases));
     let site = Site::new();
     site.laptop.run("ssh-keygen -q -t ecdsa -N '' -f nist");
     let mut keeper = site.plan(1).settings(&site.channel("3d"));

@@ -40,7 +40,7 @@ fn begin_soak<'a>(site: &Site, machines: &'a [Machine], version: &str) -> &'a Ma
 
 #[test]
 fn a_release_that_loses_gossip_late_is_rolled_back_and_a_good_one_spreads_after_its_soak() {
-    need!("a_release_that_loses_gossip_late_is_rolled_back", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = start(&site, [1, 2]);
 
@@ -59,7 +59,7 @@ fn a_release_that_loses_gossip_late_is_rolled_back_and_a_good_one_spreads_after_
 
 #[test]
 fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the_second_try() {
-    need!("an_outage_during_the_soak_bars_no_release", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let channel = site.channel("0s").replace("soak: 0s", "soak: 40s");
     let sync = "[unit.sync]\nexec = ['sh', '-c', 'while [ ! -e /shared/nas-is-off ]; do sleep 1; done; exit 1']";
@@ -81,7 +81,7 @@ fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the
 
 #[test]
 fn a_machine_that_keeps_crashing_in_the_soak_rolls_back() {
-    need!("a_machine_that_keeps_crashing_in_the_soak_rolls_back", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let machines = start(&site, [1]);
     let machine = begin_soak(&site, &machines, "2");
@@ -99,7 +99,7 @@ fn a_machine_that_keeps_crashing_in_the_soak_rolls_back() {
 
 #[test]
 fn a_held_release_is_barred_when_the_owner_installs_another() {
-    need!("a_held_release_is_barred_when_the_owner_installs_another", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let [machine] = start(&site, [1]);
     let is_barred = || machine.run("cat /var/lib/cluster-os/upgrade-ledger.json").contains(r#""barred":["2"]"#);
@@ -116,7 +116,7 @@ fn a_held_release_is_barred_when_the_owner_installs_another() {
 
 #[test]
 fn the_owners_mistakes_in_units_fail_no_soak() {
-    need!("the_owners_mistakes_in_units_fail_no_soak", no_machines());
+    need!(no_machines());
     let site = Site::new();
     let channel = site.channel("0s").replace("soak: 0s", "soak: 40s");
     let units = "unit.web.exec = ['sleep', '9999']\nunit.db.exec = ['sleep', '8888']";
@@ -134,13 +134,13 @@ fn the_owners_mistakes_in_units_fail_no_soak() {
 
 #[test]
 fn a_release_that_has_spoilt_data_is_barred_when_the_owner_gives_that_up() {
-    need!("a_release_that_has_spoilt_data_is_barred", no_machines());
+    need!(no_machines());
     assert_bars_spoiling_release(GIVE_UP);
 }
 
 #[test]
 fn a_release_that_has_spoilt_data_is_barred_when_the_owner_stops_the_service() {
-    need!("a_release_that_has_spoilt_data_is_barred_when_the_owner_stops", no_machines());
+    need!(no_machines());
     assert_bars_spoiling_release("initctl stop web");
 }
 
