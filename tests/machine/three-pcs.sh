@@ -114,7 +114,7 @@ a_mistake_erases_nothing() {
 the_surviving_disk_is_kept() {
     save_the_stick && truncate -s 8G "$run/dying-disk" || return
     switch_on 1 stick -drive "if=virtio,format=raw,file=$run/dying-disk" && gets_to_show 1 'has 2 internal disks' && pull_the_plug 1 || return
-    switch_on 1 stick && gets_to_show 1 'refused at an earlier boot' && within "$generous" slowly on_pc 1 systemctl is-active node-agent || return
+    switch_on 1 stick && gets_to_show 1 'refused at an earlier boot' 'this stick joins no cluster' && within "$generous" slowly on_pc 1 true || return
     pull_the_plug 1 && restore_the_stick && rm "$home/.ssh/known_hosts" && has_its_old_table
 }
 has_lost_its_table() { ! has_its_old_table; }

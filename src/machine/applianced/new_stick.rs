@@ -14,9 +14,11 @@ use findings::{Finding, Kind};
 use node::machine::appliance_status;
 use node::state::{boots, config_file};
 use node::{Failure, Paths};
+use units::control::UnitStatus;
+use units::unit::UnitState;
 use upkeep::machine_status::ApplianceStatus;
 
-pub const UNIT: &str = "new-stick";
+const UNIT: &str = "new-stick";
 /// The unit runs only if the boot has created this file.
 const MARKER: &str = "/run/appliance/new-stick";
 /// The key of the finding.
@@ -24,14 +26,24 @@ const KEY: &str = "new-stick";
 /// How often the unit checks node.yaml.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Lets the unit run if the node is on a USB disk, was not installed there, and has never run.
-pub fn prepare(paths: &Paths, status: &ApplianceStatus) -> io::Result<()> {
+/// Lets the unit run if the node is on a USB disk, was not installed there, and has never run. Returns whether it will
+/// hold the node back.
+pub fn prepare(paths: &Paths, status: &ApplianceStatus) -> io::Result<bool> {
     let disk = status.disks.as_ref().and_then(|disks| disks.node.file_name()?.to_str());
     let is_stick = disk.is_some_and(|name| self_install::attachment(name) == Attachment::Usb);
     let is_installed = Path::new("/var").join(storage::INSTALLED).exists();
     let has_run = [boots::FILE.path(paths), paths.last_seen(), paths.k3s_address()].iter().any(|path| path.exists());
 
-    if is_stick && !is_installed && !has_run { fs::write(MARKER, "") } else { Ok(()) }
+    if !is_stick || is_installed || has_run {
+        return Ok(false);
+    }
+    fs::write(MARKER, "")?;
+    Ok(wants_install(paths))
+}
+
+/// Whether the agent waits for this unit. No trial can be judged meanwhile.
+pub fn holds_node(units: &[UnitStatus]) -> bool {
+    units.iter().any(|unit| unit.name == UNIT && matches!(unit.state, UnitState::Waiting | UnitState::Starting))
 }
 
 /// Returns when node.yaml no longer asks for an install. An install ends this unit by its reboot.

@@ -100,14 +100,16 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         false
     });
 
-    if let Err(error) = new_stick::prepare(paths, &status) {
+    let is_held = new_stick::prepare(paths, &status).unwrap_or_else(|error| {
         Display::Boot.show("warning", &format!("unable to keep this stick out of the cluster: {}", reason(&error)));
-    }
+        false
+    });
 
-    // No install begins in a trial boot, so the arguments wait for the next boot.
+    // No install begins in a trial boot, and no trial passes without gossip. So the arguments wait for the next boot.
     if let Some(wanted) = &loaded.kernel_arguments
         && !is_after_crash
         && !installs
+        && !is_held
     {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }

@@ -18,7 +18,7 @@ use node::files::{self, FileStamp, Location, stamp};
 use node::machine::appliance_status;
 use node::state::time_zone;
 use node::supervisor::{self, Request};
-use units::unit::{JOBD, Reason, UnitState};
+use units::unit::{JOBD, Reason};
 use upkeep::settings::difference::Effect;
 
 /// The SSH keys of root. They are in memory, so that no state of the disk prevents a login. `/root/.ssh` is a link to
@@ -93,7 +93,7 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     let table = supervisor::units();
     let is_disabled =
         |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
-    let is_new_stick = table.iter().any(|unit| unit.name == new_stick::UNIT && unit.state == UnitState::Starting);
+    let is_new_stick = new_stick::holds_node(&table);
     let units = |chosen: &[Effect]| -> Vec<&str> {
         let all = chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied();
         // Without the unit `dhcp`, the unit `network` sets the static addresses.

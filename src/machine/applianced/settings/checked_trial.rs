@@ -10,6 +10,7 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
+use crate::new_stick;
 use base::logging::reason;
 use findings::{Finding, Kind, Severity};
 use k3s::etcd::quorum;
@@ -72,7 +73,7 @@ pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) ->
         && Difference::between(state.effective(), &state.effective_with(content)).effects.contains(&Effect::K3s);
     // A node.yaml that does not load is no error here: the change may be its repair.
     let Ok(config) = config_file::load(paths) else { return Ok(None) };
-    if !restarts_k3s {
+    if !restarts_k3s || new_stick::holds_node(&supervisor::units()) {
         return Ok(None);
     }
 
