@@ -221,6 +221,9 @@ stop_and_start() {
     cp "$file" "$scratch/settings" || return
     sed -i 's/^discovery:/&\n  node_name: kitchen/' "$file" || return
 
+    on_host "$pc" systemctl start clusteros-node || return
+    ! on_host "$pc" grep kitchen /run/cluster-os/serf.json || because "the start of a running node applies a part" || return
+
     on_host "$pc" systemctl stop clusteros-node || return
     refuses 'node-agent does not run' on_host "$pc" node-agent status --check || return
     on_host "$pc" systemctl start clusteros-node || return

@@ -58,7 +58,7 @@ const CASES: [Case; 14] = [
     (Mistake::Setting("discovery: {", "discovery: ["), "node.yaml", ""),
     (Mistake::K3sToken, "401 Unauthorized", ""),
     (Mistake::Setting("113.1]", "113.9]"), "unable to join 203.0.113.9", ""),
-    (Mistake::Setting("[203.0.113.1]", "['203.0.113.1:7947']"), "7947: connection refused", ""),
+    (Mistake::Setting("[203.0.113.1]", "['203.0.113.1:7947']"), "asking 203.0.113.1:7947", ""),
     (Mistake::TakenTcpPort(7946), "has its port 7946", ""),
     (Mistake::TakenUdpPort(7946), "has its port 7946", ""),
     (Mistake::TakenUdpPort(51820), "51820", "no path to n3"),
