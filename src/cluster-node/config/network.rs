@@ -1,6 +1,8 @@
 //! `network:` of node.yaml: the addresses of the machine itself. `networking:` is the mesh.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
 
 use crate::reader::{Field, Fields, Reader};
 use crate::{Invalid, value};
@@ -174,23 +176,17 @@ fn next_hop(text: &str, destination: IpAddr, of: &LinkSettings) -> Result<IpAddr
     if is_static { router(via, of) } else { Ok(via) }
 }
 
-/// Parses the destination of a route: a network, or the address of one host.
+/// Parses the destination of a route: a network, or the address of one host. An IPv4 prefix may be a netmask.
 fn destination(text: &str) -> Result<(IpAddr, u8), Invalid> {
-    let invalid = || Invalid::from(format!("{text:?} is not a network, such as 10.7.0.0/16"));
-    let (address, prefix) = text.split_once('/').map_or((text, None), |(address, prefix)| (address, Some(prefix)));
-    let address: IpAddr = address.parse().map_err(|_| invalid())?;
-    let prefix = match prefix {
-        None if address.is_ipv4() => Some(32),
-        None => Some(128),
-        Some(prefix) => prefix_length(prefix, address),
+    let Ok(to) = text.parse::<IpNetwork>() else {
+        return Err(format!("{text:?} is not a network, such as 10.7.0.0/16").into());
     };
 
-    match prefix.and_then(|prefix| network(address, prefix)).ok_or_else(invalid)? {
-        (start, prefix) if start != address => {
-            Err(Invalid::new(format!("{text} has host bits set"), format!("write {start}/{prefix}")))
-        }
-        to => Ok(to),
+    let (start, prefix) = (to.network(), to.prefix());
+    if start != to.ip() {
+        return Err(Invalid::new(format!("{text} has host bits set"), format!("write {start}/{prefix}")));
     }
+    Ok((start, prefix))
 }
 
 fn time_server(text: &str) -> Result<String, Invalid> {
@@ -220,27 +216,22 @@ fn selector(text: &str) -> Result<Selector, Invalid> {
     }
 }
 
-/// Parses `ADDRESS/PREFIX`; `None` for the word `dhcp`.
+/// Parses `ADDRESS/PREFIX`; `None` for the word `dhcp`. An IPv4 prefix may be a netmask.
 fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
     if text.eq_ignore_ascii_case("dhcp") {
         return Ok(None);
     }
 
-    let Some((address, prefix)) = text.split_once('/') else {
-        return Err(match text.parse::<IpAddr>() {
-            Ok(_) => Invalid::new(
-                format!("{text} has no prefix"),
-                format!("write {text}/24 if the netmask is 255.255.255.0, or /32 if it is 255.255.255.255"),
-            ),
-            Err(_) => format!("{text:?} is not an address with a prefix, such as 192.168.1.10/24").into(),
-        });
+    if text.parse::<IpAddr>().is_ok() {
+        return Err(Invalid::new(
+            format!("{text} has no prefix"),
+            format!("write {text}/24 if the netmask is 255.255.255.0, or /32 if it is 255.255.255.255"),
+        ));
+    }
+    let (address, prefix) = match text.parse::<IpNetwork>() {
+        Ok(cidr) if cidr.prefix() > 0 => (cidr.ip(), cidr.prefix()),
+        _ => return Err(format!("{text:?} is not an address with a prefix, such as 192.168.1.10/24").into()),
     };
-
-    let invalid = || format!("{text:?} is not an address with a prefix, such as 192.168.1.10/24");
-    let address: IpAddr = address.parse().map_err(|_| invalid())?;
-    let max_prefix = if address.is_ipv4() { 32 } else { 128 };
-    let prefix =
-        prefix_length(prefix, address).filter(|length| (1..=max_prefix).contains(length)).ok_or_else(invalid)?;
 
     if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         return Err(format!("{address} cannot be the address of a link").into());
@@ -255,24 +246,6 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
     }
 
     Ok(Some((address, prefix)))
-}
-
-/// Parses what follows the slash after `address`: a number, or for IPv4 also a netmask.
-fn prefix_length(text: &str, address: IpAddr) -> Option<u8> {
-    match text.parse::<u8>() {
-        Ok(length) => Some(length),
-        Err(_) if address.is_ipv4() => netmask(text),
-        Err(_) => None,
-    }
-}
-
-/// The prefix length of a netmask such as 255.255.255.0.
-fn netmask(text: &str) -> Option<u8> {
-    let bits = text.parse::<Ipv4Addr>().ok()?.to_bits();
-    if bits.leading_ones() + bits.trailing_zeros() != 32 {
-        return None;
-    }
-    u8::try_from(bits.leading_ones()).ok()
 }
 
 /// Parses a gateway of an interface that has these addresses.
@@ -302,7 +275,7 @@ fn router(router: IpAddr, of: &LinkSettings) -> Result<IpAddr, Invalid> {
 
 #[cfg(test)]
 mod tests {
-    use super::{LinkSettings, Route, Selector, Settings};
+    use super::{IpAddr, LinkSettings, Route, Selector, Settings};
     use crate::{NodeYaml, Part};
 
     fn parse(text: &str) -> Result<Settings, Vec<String>> {
@@ -389,8 +362,8 @@ mod tests {
             assert!(!links[0].reaches(links[0].gateways[0]));
         }
 
-        assert_eq!(super::netmask("255.255.240.0"), Some(20));
-        assert_eq!(super::netmask("255.0.255.0"), None);
+        assert_eq!(super::destination("10.0.0.0/255.255.240.0").ok(), Some((IpAddr::from([10, 0, 0, 0]), 20)));
+        assert_eq!(super::destination("10.0.0.0/255.0.255.0").ok(), None);
     }
 
     #[test]

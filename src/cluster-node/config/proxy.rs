@@ -6,6 +6,7 @@ use crate::reader::{Field, Reader};
 use crate::{Invalid, value};
 use base::text::pattern::matches_pattern;
 use base::url::Url;
+use mesh::address::parse_cidr;
 use mesh::peers::network;
 
 /// The proxies as they are written. A URL may have a password, so there is no `Debug`.
@@ -137,17 +138,10 @@ fn covers(exception: &str, host: &str) -> bool {
     let Ok(address) = host.parse::<IpAddr>() else {
         return host.strip_suffix(&exception).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
     };
-    match exception.split_once('/') {
-        Some((start, prefix)) => is_in_network(address, start, prefix),
+    match parse_cidr(&exception) {
+        Some((start, prefix)) => network(address, prefix) == network(start, prefix),
         None => exception.parse() == Ok(address),
     }
-}
-
-/// Whether `address` is in the network `start/prefix`. An invalid network contains no address.
-fn is_in_network(address: IpAddr, start: &str, prefix: &str) -> bool {
-    let Ok(start) = start.parse::<IpAddr>() else { return false };
-    let Ok(prefix) = prefix.parse::<u8>() else { return false };
-    network(start, prefix).is_some_and(|range| network(address, prefix) == Some(range))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
+use ipnetwork::IpNetwork;
 use sha2::{Digest, Sha256};
 
 use crate::identity::NodeId;
@@ -71,15 +72,23 @@ impl FromStr for Subnet {
     type Err = NotASubnet;
 
     fn from_str(text: &str) -> Result<Subnet, NotASubnet> {
-        let (network, length) = text.split_once('/').ok_or(NotASubnet)?;
-        let network: Ipv4Addr = network.parse().map_err(|_| NotASubnet)?;
-        let length: u8 = length.parse().map_err(|_| NotASubnet)?;
+        let Some((IpAddr::V4(network), length @ 1..=30)) = parse_cidr(text) else { return Err(NotASubnet) };
         let subnet = Subnet { network: network.to_bits(), length };
-        if !(1..=30).contains(&length) || subnet.network & !subnet.mask() != 0 {
+        if subnet.network & !subnet.mask() != 0 {
             return Err(NotASubnet);
         }
         Ok(subnet)
     }
+}
+
+/// Parses `ADDRESS/LENGTH`, and keeps the host bits. Unlike `ipnetwork`, it refuses a netmask and a bare address.
+pub fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
+    let (_, length) = text.split_once('/')?;
+    if length.contains('.') {
+        return None;
+    }
+    let cidr: IpNetwork = text.parse().ok()?;
+    Some((cidr.ip(), cidr.prefix()))
 }
 
 /// The address of `id` in `subnet`. Attempt 0 is ClusterOS's formula: the first four bytes of the id's SHA-256,

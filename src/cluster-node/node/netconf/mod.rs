@@ -6,7 +6,7 @@ mod apply;
 mod store;
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use log::info;
@@ -18,6 +18,7 @@ pub use store::Store;
 use crate::wg::{Changes, Error, Link, Links};
 use crate::{Failure, Paths, runtime};
 use apply::{failed, refused};
+use mesh::address::parse_cidr;
 
 /// Timeout for an interface to appear. A USB or virtual one takes a few seconds after boot.
 const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,9 +65,10 @@ impl EnvSettings {
 
 /// Parses `ADDRESS/PREFIX`.
 fn with_prefix(text: &str) -> Option<(Ipv4Addr, u8)> {
-    let (address, prefix) = text.split_once('/')?;
-    let prefix = prefix.parse().ok().filter(|prefix| (1..=32).contains(prefix))?;
-    Some((address.parse().ok()?, prefix))
+    match parse_cidr(text)? {
+        (IpAddr::V4(address), prefix @ 1..=32) => Some((address, prefix)),
+        _ => None,
+    }
 }
 
 /// Configures `lo`, then the interface of the environment, or those of node.yaml.

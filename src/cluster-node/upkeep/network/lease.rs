@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::{NextHop, is_domain, is_unicast};
 use super::plan::default_route;
+use mesh::address::parse_cidr;
 use mesh::peers::network;
 
 /// udhcpc's names of the options that it does not request by default: 42, 26, 119, 121 and 249.
@@ -80,8 +81,8 @@ fn classless_routes(text: &str, own: Ipv4Addr) -> Vec<NextHop> {
 }
 
 fn classless_route(to: &str, via: &str, own: Ipv4Addr) -> Option<NextHop> {
-    let (address, prefix) = to.split_once('/')?;
-    let to = network(IpAddr::V4(address.parse().ok()?), prefix.parse().ok()?)?;
+    let (address, prefix) = parse_cidr(to).filter(|(address, _)| address.is_ipv4())?;
+    let to = network(address, prefix)?;
     if via == "0.0.0.0" {
         return Some(NextHop { to, via: None });
     }
