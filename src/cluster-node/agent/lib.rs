@@ -1,5 +1,5 @@
-//! `node-agent`: the main loop of a node, and the owner's commands. [`mesh`] and [`cluster`] make the decisions, and
-//! [`node`] has the files and devices.
+//! `node-agent`: the main loop of a node, and the owner's commands. [`mesh`] and [`cluster`] make the decisions,
+//! [`node`] has the files, and [`network`] the devices.
 //!
 //! `node-agent start` (`event_loop`) is level-triggered. It wakes at each gossip event, at each change of the interface,
 //! and every minute, and compares the whole membership with the whole device. [`cluster::Reconciler`] decides;

@@ -133,7 +133,7 @@ fn advertised(node: &Node) -> Result<IpAddr, Failure> {
 
 /// The error of a node that has no address to announce.
 fn no_address(node: &Node) -> Failure {
-    let holdings = node::wg::holdings(&node.config.networking.interface).unwrap_or_default();
+    let holdings = network::wg::holdings(&node.config.networking.interface).unwrap_or_default();
     if let Some(clash) = mesh::overlap::overlap(node.subnet, &holdings) {
         return Failure::internal(format!(
             "unable to find an address outside of the mesh {}: {clash}; give that network another range, or choose \

@@ -5,8 +5,8 @@ use crate::checks;
 use cluster::alerts::post::test_text;
 use config::{Config, NodeYaml};
 use findings::{Finding, Kind, Severity};
+use network::report::Document;
 use node::machine::appliance_status;
-use node::report::Document;
 use node::{Failure, Paths, http, print_text};
 
 const KEY_PREFIX: &str = "new-url/";

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use base::Time;
 use findings::Finding;
+use network::probe::peer_clocks;
+use network::report::Document;
 use node::files::{self, Location};
-use node::probe::peer_clocks;
-use node::report::Document;
 use node::{Paths, clock, runtime};
 
 /// Timeout for the time of the peers. It is short, because peers of older versions never answer.

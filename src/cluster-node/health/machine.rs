@@ -3,6 +3,7 @@
 use crate::addresses;
 use config::Config;
 use findings::{Finding, Kind};
+use network::removed;
 use node::machine::image::RunningImage;
 use node::machine::{appliance_status, shared_config, soak_state, upgrade_state};
 use node::state::membership_file;
@@ -54,7 +55,7 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let settings = upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths));
     let Some(settings) = settings else { return Vec::new() };
 
-    upgrade_state::scheduler(paths).findings(&settings, &upgrade_state::ledger(paths).ledger)
+    upgrade_state::scheduler(paths, removed::names).findings(&settings, &upgrade_state::ledger(paths).ledger)
 }
 
 /// A key of node.yaml with which an expelled node can make a repair stick.

@@ -9,11 +9,12 @@ use config::Config;
 use findings::{Finding, Findings, Kind, Severity};
 use k3s::inspection::{self, Inspection};
 use k3s_policy::condition::Condition;
-use node::health::current::current_report;
-use node::health::start_failure::Step;
+use network::connection::current::current_report;
+use network::firewall;
+use network::report::Document;
 use node::machine::image;
-use node::report::Document;
-use node::{Failure, Host, Paths, clock, firewall};
+use node::start_failure::Step;
+use node::{Failure, Host, Paths, clock};
 
 /// A health check compares the clocks at least this often.
 const MAX_CLOCKS_AGE: Duration = Duration::from_secs(240);
@@ -109,7 +110,8 @@ impl Survey {
             // If the configuration does not load, the node may be a bootstrap node, so being alone is no error.
             let is_bootstrap = config.ok().is_none_or(|config| config.discovery.bootstrap == Some(true));
             let reword = |it: Finding| Finding { text: paths.advice(&it.text), remedy: paths.advice(&it.remedy), ..it };
-            findings.extend(node::health::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
+            findings
+                .extend(network::connection::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
 
             let failure = Step::Interface.failure(paths);
             if failure.is_some_and(|failure| document.findings.iter().any(|it| it.to_string() == failure)) {
@@ -150,7 +152,7 @@ impl Survey {
         };
         let Some(problem) = self.findings.problem() else {
             let document = self.report.as_ref().map_err(Failure::clone)?;
-            return Ok(with_warnings(paths.advice(&node::health::summary(document, clock::uptime()))));
+            return Ok(with_warnings(paths.advice(&network::connection::summary(document, clock::uptime()))));
         };
 
         let code = match self.findings.errors().next().map(|error| &error.kind) {

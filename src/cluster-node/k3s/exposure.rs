@@ -6,8 +6,8 @@ use k3s_policy::configuration::API_PORT;
 use k3s_policy::exposure::Exposure;
 use k3s_policy::{Role, TAG};
 use mesh::record::Tags;
+use network::report::Document;
 use node::Paths;
-use node::report::Document;
 
 /// What the expelled node `name` still holds of Kubernetes; `None` if the cluster does not run k3s.
 ///

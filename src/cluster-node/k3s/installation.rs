@@ -9,7 +9,7 @@ use k3s_policy::election::Ballot;
 use k3s_policy::ranges::Range;
 use k3s_policy::{Role, environment, rename, role};
 use mesh::Subnet;
-use node::report::Document;
+use network::report::Document;
 use node::state::config_file;
 use node::{Failure, Paths, files};
 

@@ -9,7 +9,8 @@ use crate::kubernetes::{ADMIN_KUBECONFIG, read_kubeconfig};
 use crate::{lan_address, settings, virtual_ip};
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::kubeconfig::Kubeconfig;
-use node::{Failure, Node, Paths, firewall, print_text};
+use network::firewall;
+use node::{Failure, Node, Paths, print_text};
 
 /// Prints the kubeconfig for the virtual IP, or else for this server's LAN address. With `mesh` it is for the server's
 /// mesh address.

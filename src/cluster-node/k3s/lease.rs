@@ -10,13 +10,14 @@ use crate::etcd::quorum;
 use crate::{legacy_lease, restart};
 use base::Time;
 use config::Config;
+use network::removed;
+use network::report::Document;
 use node::files::json::JsonFile;
 use node::machine::appliance_status;
-use node::report::Document;
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
 use node::upgrade_queries::Queries;
-use node::{Node, Paths, clock, lock, removed};
+use node::{Node, Paths, clock, lock};
 use upkeep::lease::{self, Answer, Grant, Members, Obstacle, Quorum, Reason, Register, Request, Urgency};
 use upkeep::upgrade::rollout::{self, RemoteAction, Report};
 

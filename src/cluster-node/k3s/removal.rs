@@ -29,8 +29,8 @@ use k3s_policy::removal::record::Record;
 use k3s_policy::removal::{Refusal, Step, View};
 use k3s_policy::role::Start;
 use mesh::NodeId;
+use network::report::Document;
 use node::files::{self, Location};
-use node::report::Document;
 use node::{Failure, Host, Node, Paths, clock};
 use upkeep::lease::{Reason, Urgency};
 

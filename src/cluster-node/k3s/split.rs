@@ -16,9 +16,9 @@ use k3s_policy::api::{self, Request};
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::facts::DATA_DIR;
 use k3s_policy::split::{self, Authority};
+use network::report::Document;
 use node::Paths;
 use node::files::json::JsonFile;
-use node::report::Document;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const FINDING: JsonFile<Option<Finding>> =

@@ -6,7 +6,7 @@ use config::Config;
 use k3s_policy::drain::objects;
 use k3s_policy::drain::requests::Chore;
 use k3s_policy::removal::census::{Census, Host, Presence};
-use node::report::Document;
+use network::report::Document;
 use node::state::membership_file;
 use node::{Node, Paths};
 

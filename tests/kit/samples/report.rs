@@ -1,9 +1,9 @@
 //! A report of `node-agent start`, for the unit tests of several crates.
 
 use base::UnixTime;
-use node::report::staleness::Freshness;
-use node::report::tunnel_state::{State, why};
-use node::report::{Document, Own, Peer, VERSION};
+use network::report::staleness::Freshness;
+use network::report::tunnel_state::{State, why};
+use network::report::{Document, Own, Peer, VERSION};
 
 /// A document with three other nodes: one connected, one failed, one refused.
 pub fn document() -> Document {

@@ -18,7 +18,8 @@ const PURE: &[&str] = &[
     "upkeep",
 ];
 /// The crates that perform what the pure ones decide.
-const WITH_IO: &[&str] = &["agent", "applianced", "gossipd", "health", "initctl", "k3s", "logd", "node", "pid1", "sys"];
+const WITH_IO: &[&str] =
+    &["agent", "applianced", "gossipd", "health", "initctl", "k3s", "logd", "network", "node", "pid1", "sys"];
 /// Directories without I/O inside a crate that otherwise does I/O.
 const PURE_DIRECTORIES: &[&str] = &["src/init/initctl/display/", "src/init/initctl/picture/"];
 

@@ -9,10 +9,10 @@ use zeroize::Zeroizing;
 
 use config::Config;
 use config::auth_key::AuthKey;
+use network::report::Document;
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::config_state;
-use node::report::Document;
 use node::state::stored::K3S_SETUP;
 use node::state::{host_address, keyring, seeds};
 use upkeep::backup::node_restore::{MANIFEST, Manifest};

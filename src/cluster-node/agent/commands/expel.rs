@@ -20,7 +20,8 @@ use k3s_policy::removal::messages::{Answer, Request};
 use k3s_policy::removal::quorum::{EtcdMember, Shortfall};
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
-use node::{Failure, Host, Paths, firewall, print_json, print_text};
+use network::firewall;
+use node::{Failure, Host, Paths, print_json, print_text};
 
 const API_PORT: u16 = 6443;
 /// How long the command waits for a server to delete a Node, and how often it asks.

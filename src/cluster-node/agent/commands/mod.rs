@@ -33,8 +33,9 @@ use crate::event_loop;
 use arguments::{Command, CommandLine, KeysAction, KeysArgs, UpgradeArgs};
 use cli::{Invocation, help};
 use keys::{Origin, Step, rotation};
-use node::health::start_failure;
-use node::{Failure, Host, Paths, netconf, print_text};
+use network::netconf;
+use node::start_failure;
+use node::{Failure, Host, Paths, print_text};
 use status::{View, metrics};
 use upgrade::rollout;
 

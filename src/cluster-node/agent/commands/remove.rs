@@ -22,7 +22,7 @@ use k3s_policy::removal::census::{Census, Presence};
 use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
 use k3s_policy::removal::record::Stage;
 use mesh::NodeId;
-use node::health::current;
+use network::connection::current;
 use node::{Failure, Host, Paths, confirm, print_json, print_text};
 
 /// Interval between requests for the progress.

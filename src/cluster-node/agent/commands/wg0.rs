@@ -6,12 +6,13 @@ use base::stop_env::{REASON_VARIABLE, Reason};
 use config::Networking;
 use mesh::firewall::ports::Protocol;
 use mesh::overlap;
-use node::health::start_failure::Step;
-use node::report::Document;
+use network::firewall;
+use network::report::Document;
+use network::wg::Presence;
+use network::wg::link_settings::Settings;
+use node::start_failure::Step;
 use node::state::{config_file, hosts};
-use node::wg::Presence;
-use node::wg::link_settings::Settings;
-use node::{Failure, Node, Paths, clock, firewall, runtime};
+use node::{Failure, Node, Paths, clock, runtime};
 
 /// `node-agent wg0`; if `down`, `node-agent wg0 --down`. `userspace`: WireGuard in user space is requested.
 pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure> {
@@ -20,11 +21,11 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     let settings = Settings::of(&node);
 
     if down {
-        node::wg::down(&settings)?;
+        network::wg::down(&settings)?;
         // Pods and listening sockets outlive a restart of the unit, so their rules do, too.
         if std::env::var(REASON_VARIABLE).as_deref() != Ok(Reason::Restart.word()) {
             firewall::remove(paths);
-            if let Err(error) = node::wg::forwarding::restore_host_ipv6(&paths.ipv6_forwarding_mark()) {
+            if let Err(error) = network::wg::forwarding::restore_host_ipv6(&paths.ipv6_forwarding_mark()) {
                 log::warn!(
                     "unable to turn off IPv6 forwarding: {}; set the sysctl net.ipv6.conf.all.forwarding to 0",
                     base::logging::reason(&error)
@@ -44,17 +45,17 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     Step::Interface.record(paths, None);
     let record = |failure: &Failure| Step::Interface.record(paths, Some(failure));
     if let Ok(Some(last)) = Document::read(paths) {
-        node::wg::down_former(&settings, &last.own.interface, &last.own.node_id);
+        network::wg::down_former(&settings, &last.own.interface, &last.own.node_id);
     }
     check_overlap(&node).inspect_err(record)?;
     clock::restore(paths);
 
     // Load the firewall rules before the interface gets its address. Skip them if another program owns the interface.
-    if runtime()?.block_on(node::wg::presence(&settings)).ok() != Some(Presence::Foreign) {
+    if runtime()?.block_on(network::wg::presence(&settings)).ok() != Some(Presence::Foreign) {
         firewall::load(paths, &node, &file);
     }
     k3s::free_port(paths, Protocol::Udp, (Ipv6Addr::UNSPECIFIED, node.config.networking.listen_port).into());
-    node::wg::up(&settings, userspace).inspect_err(record)
+    network::wg::up(&settings, userspace).inspect_err(record)
 }
 
 /// Fails if a network of this host or of k3s overlaps the mesh subnet. A node with an established mesh address
@@ -70,7 +71,7 @@ fn check_overlap(node: &Node) -> Result<(), Failure> {
         )));
     }
 
-    let holdings = node::wg::holdings(interface).unwrap_or_else(|cause| {
+    let holdings = network::wg::holdings(interface).unwrap_or_else(|cause| {
         log::warn!(
             "unable to read the addresses and routes of this host: {cause}; what overlaps the mesh is not found"
         );

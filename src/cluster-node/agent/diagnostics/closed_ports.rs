@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::reasons::{MAX_REASONS_PER_KIND, Port, Reason, ReasonKind, Reasons};
 use cluster::{Member, Status};
 use gossip::problem::Problem;
-use node::report::Document;
+use network::report::Document;
 
 /// The timeout of a connection, and the pause before the next one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Follows the counters of [`node::firewall::drops`], and gives those of one other node a packet to count.
+//! Follows the counters of [`network::firewall::drops`], and gives those of one other node a packet to count.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -6,9 +6,9 @@ use std::time::Duration;
 use log::warn;
 
 use base::Time;
-use node::firewall::drops::{self, Counts, Drops};
-use node::firewall::{Mesh, Status};
-use node::report::Document;
+use network::firewall::drops::{self, Counts, Drops};
+use network::firewall::{Mesh, Status};
+use network::report::Document;
 use node::{Paths, clock};
 
 /// The minimum interval between two test packets to one peer. The agent reports at least once a minute.

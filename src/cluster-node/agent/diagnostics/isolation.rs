@@ -8,7 +8,7 @@ use std::time::Duration;
 use base::Time;
 use cluster::{Member, Refusal, Roster, Status};
 use mesh::record::RecordError;
-use node::report::Peer;
+use network::report::Peer;
 
 /// The start of the problem's text. Its cause follows.
 pub(crate) const DECLARED_FAILED: &str = "the other nodes keep declaring this one failed";

@@ -7,8 +7,8 @@ use super::reasons::{Reason, ReasonKind};
 use base::UnixTime;
 use cluster::pathfinder::is_private;
 use cluster::{Member, Status};
-use node::report::Document;
-use node::report::tunnel_state::FIRST_HANDSHAKE_GRACE;
+use network::report::Document;
+use network::report::tunnel_state::FIRST_HANDSHAKE_GRACE;
 
 /// Replaces the advice about gossip's UDP port by that about WireGuard's. `port` is this node's WireGuard port.
 pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &[Member], port: u16, now: UnixTime) {

@@ -14,9 +14,9 @@ use crate::{gossip_client, own_record};
 use cluster::membership as machine;
 use cluster::reconciler::{Action, Event, Host};
 use config::Config;
-use node::probe::peer_clocks;
+use network::probe::peer_clocks;
+use network::wg::{self, Changes, Mode, Settings};
 use node::state::{host_address, seeds, stored};
-use node::wg::{self, Changes, Mode, Settings};
 use node::{Node, clock, underlay};
 
 impl Agent<'_> {

@@ -18,12 +18,12 @@ use k3s_policy::address_change::LanWatch;
 use mesh::keyring::Fingerprint;
 use mesh::overlap::Overlap;
 use mesh::record::Tags;
-use node::firewall::GuestTable;
-use node::probe::path_mtu;
-use node::probe::udp_server::UdpServer;
+use network::firewall::GuestTable;
+use network::probe::path_mtu;
+use network::probe::udp_server::UdpServer;
+use network::wg::{Changes, Settings};
 use node::state::hosts::HostsFile;
 use node::state::{advertised_name, expelled, keyring, serf_config};
-use node::wg::{Changes, Settings};
 use node::{Host, Node, Paths, clock};
 
 /// The reconciler, and the files, sockets and tasks with which its actions are performed.

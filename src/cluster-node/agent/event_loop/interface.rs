@@ -10,9 +10,9 @@ use mesh::WgKey;
 use mesh::device_cache::{apply_operations, carry_over_handshakes, force_keepalives, restore_endpoints};
 use mesh::endpoints::has_live_session;
 use mesh::peers::{Observed, Operation};
+use network::wg::{self, Device, EndpointProber, Mode, ProbeTarget, Settings};
 use node::clock::{self, HandshakeTimeCorrection};
 use node::supervisor;
-use node::wg::{self, Device, EndpointProber, Mode, ProbeTarget, Settings};
 
 /// Number of device reads at which every peer is sent a packet after this host's address has changed. A peer sends to
 /// the source address of the last packet that it received. One packet may be lost, and the next would only be the

@@ -23,11 +23,11 @@ use agent::{Agent, End};
 use cluster::membership::Setup;
 use cluster::reconciler::Event;
 use findings::advice::Supervisor;
+use network::report::Document;
+use network::wg::{self, Changes, Settings};
 use node::files::watch::FileWatch;
 use node::files::{Location, create_parent};
-use node::report::Document;
 use node::state::{boots, stored};
-use node::wg::{self, Changes, Settings};
 use node::{Failure, Node, Paths, clock, lock, runtime, supervisor};
 
 /// A child of a killed agent holds the lock until its exec.
@@ -84,7 +84,7 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
     let runtime = runtime()?;
     runtime.spawn(k3s::watch(paths.clone(), health::checks::run));
     let _virtual_ip = k3s::virtual_ip::Task::spawn(paths, &node)?;
-    runtime.spawn(k3s::unblock_ports(paths.clone(), node::firewall::host(&node)));
+    runtime.spawn(k3s::unblock_ports(paths.clone(), network::firewall::host(&node)));
     runtime.spawn(upgrade::task::run(paths.clone()));
     runtime.spawn(crate::backup::task::run(paths.clone()));
     runtime.spawn(k3s::keep_contact(paths.clone()));
@@ -124,7 +124,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
         FileWatch::new(&[paths.keyring(), paths.expelled(), paths.k3s_tag(), paths.k3s_restore(), paths.k3s_etcd()]);
     let mut clock_steps = FileWatch::new(&[paths.clock_json()]);
 
-    let _firewall = node::firewall::Watcher::spawn(paths, node);
+    let _firewall = network::firewall::Watcher::spawn(paths, node);
     let mut agent = Agent::new(paths, node, &interface, setup, sender);
     let mut follower =
         tokio::spawn(gossip_client::follow(agent.own(), agent.detours.subscribe(), agent.events.clone()));

@@ -11,9 +11,9 @@ use base::Time;
 use findings::{Finding, Kind, Severity};
 use mesh::keyring::Fingerprint;
 use mesh::overlap::Overlap;
+use network::report::Document;
+use network::wg::{self, Mode};
 use node::files::{self, Location};
-use node::report::Document;
-use node::wg::{self, Mode};
 use node::{Paths, clock, notify};
 
 /// Minimum interval between probes of the hosts that call this node with another key.

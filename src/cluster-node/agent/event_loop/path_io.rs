@@ -15,7 +15,7 @@ use base::Time;
 use base::logging::reason;
 use cluster::pathfinder::{MAX_MESSAGE_BYTES, Message, PORT};
 use cluster::reconciler::Event;
-use node::wg::{Settings, forwarding};
+use network::wg::{Settings, forwarding};
 use node::{Paths, clock};
 
 /// The socket for the messages, and the state of forwarding.

@@ -12,8 +12,8 @@ use cluster::{Member, Original, Status};
 use findings::advice::RESTART;
 use findings::connection::severity_of_isolation;
 use findings::{Finding, Kind, Severity};
-use node::report::staleness::Freshness;
-use node::report::{Document, missing};
+use network::report::staleness::Freshness;
+use network::report::{Document, missing};
 use node::{Paths, clock, sockets, underlay};
 
 /// For this long after a key change, gossip's reports of a closed UDP port are ignored.

@@ -6,8 +6,8 @@ use cluster::Status;
 use cluster::membership::{Command, NodeProgress, Progress, Reach, Refused, Standing};
 use k3s_policy::removal::census::{Census, Host, Presence};
 use mesh::NodeId;
-use node::health::current;
-use node::report::Peer;
+use network::connection::current;
+use network::report::Peer;
 use node::{Node, Paths};
 
 /// Asks the running agent. Fails if this node is not a member.

@@ -14,8 +14,8 @@ use k3s_policy::Role;
 use k3s_policy::removal::Refusal;
 use k3s_policy::removal::messages::{Answer, Request};
 use mesh::{NodeId, WgKey};
-use node::health::current;
-use node::report::Peer;
+use network::connection::current;
+use network::report::Peer;
 use node::{Node, Paths, random, runtime, supervisor};
 
 /// Interval between the repetitions of a request on which a server works.

@@ -12,7 +12,7 @@ use crate::envelope::{self, Envelope, Nonce};
 use base::UnixTime;
 use k3s_policy::removal::messages::{Answer, Request};
 use mesh::Identity;
-use node::report::Document;
+use network::report::Document;
 use node::{Paths, clock};
 
 /// A request is valid for this long, and is remembered for as long. So a replayed one is not performed again.

@@ -7,7 +7,7 @@ use crate::envelope::{self, Nonce, Question};
 use base::text::printable;
 use cluster::{Member, Status};
 use mesh::{Identity, WgKey};
-use node::report::{self, Document};
+use network::report::{self, Document};
 use node::{Paths, random};
 use upkeep::settings::shared_config::peers::{Peer, Request, Response};
 

@@ -13,8 +13,8 @@ use super::own::{self, Stage};
 use cluster::alerts::message;
 use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT, Summary};
 use mesh::Subnet;
+use network::probe::udp_server::UdpServer;
 use node::Paths;
-use node::probe::udp_server::UdpServer;
 use node::state::keyring;
 
 /// A summary of this age is sent without collecting another one.

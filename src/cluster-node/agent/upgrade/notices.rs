@@ -3,6 +3,7 @@
 use super::report::{lack_of_proof, running_image, unproven};
 use config::Config;
 use findings::{Finding, Kind};
+use network::removed;
 use node::machine::soak_state;
 use node::machine::upgrade_state::{ledger, lost_ledger, scheduler};
 use node::{Host, Paths, clock};
@@ -41,7 +42,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     let Some(settings) = settings(paths, config) else { return own.collect() };
     let line = match lost_ledger(paths) {
         Some(_) => format!("{}: this machine has lost the list of barred releases, and begins none", settings.channel),
-        None => scheduler(paths).line(clock::unix_time(), &settings, &ledger),
+        None => scheduler(paths, removed::names).line(clock::unix_time(), &settings, &ledger),
     };
     let of_channel = findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string);
     [line].into_iter().chain(own).chain(of_channel).collect()

@@ -70,7 +70,7 @@ impl Peers<'_> {
     /// The same, with the dead members that gossip has forgotten, as it does after a day.
     pub fn all_members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
         let mut members = self.members()?;
-        for missing in node::health::current::read(self.paths)?.missing {
+        for missing in network::connection::current::read(self.paths)?.missing {
             if members.iter().all(|(name, _)| *name != missing.name) {
                 members.push((missing.name, MemberState::FORGOTTEN));
             }

@@ -15,6 +15,7 @@ use super::reboot::undo_drain;
 use super::report::{has_disk, running_image, unproven};
 use base::Time;
 use k3s::evidence::Observer;
+use network::removed;
 use node::files::watch::FileWatch;
 use node::machine::{soak_state, upgrade_state};
 use node::{Host, Paths, clock, supervisor, task};
@@ -88,8 +89,11 @@ impl Task {
             return;
         };
 
-        let step =
-            upgrade_state::scheduler(paths).step(clock::unix_time(), &settings, &upgrade_state::ledger(paths).ledger);
+        let step = upgrade_state::scheduler(paths, removed::names).step(
+            clock::unix_time(),
+            &settings,
+            &upgrade_state::ledger(paths).ledger,
+        );
         // A machine that runs without its disk would download into its memory.
         if self.command.is_none() && !matches!(step, Step::Sleep(_)) && has_disk(paths) {
             let mut command = Command::new("/proc/self/exe");

@@ -8,11 +8,11 @@ mod network;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
+pub(crate) use self::network::channel;
 use crate::{Survey, sources};
 use config::Config;
 use findings::{Finding, Findings, Kind, Severity};
 use k3s::{evidence, k3s_binary, lease, trial_checks};
-pub(crate) use network::channel;
 use node::machine::own_units;
 use node::{Host, Paths, supervisor};
 use units::control::status::UnitStatus;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use cluster::Status;
 use config::Config;
 use findings::{Finding, Kind, Severity};
+use network::connection::current;
+use network::probe::path_mtu;
 use node::Paths;
-use node::health::current;
 use node::http::{Route, open_url};
-use node::probe::path_mtu;
 use sys::socket::address::addresses;
 use upkeep::upgrade::channel::{INDEX_NAME, MAX_INDEX_BYTES, file_url, parse_index};
 

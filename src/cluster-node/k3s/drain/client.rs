@@ -13,8 +13,8 @@ use k3s_policy::drain::objects::{Claim, Node, Volume, VolumeClaim};
 use k3s_policy::drain::outcome::Outcome;
 use k3s_policy::drain::requests::{self, Cordoner};
 use k3s_policy::drain::{Action, Drain, Event, Purpose, View};
+use network::report::Document;
 use node::Paths;
-use node::report::Document;
 
 /// Since Kubernetes 1.32 kubelet may read only its own node and pods. k3s gives every node two more credentials: its
 /// controller may list all pods, and in new versions all nodes; kube-proxy may list all nodes.

@@ -5,7 +5,7 @@ use log::{info, warn};
 use super::state::{is_converging, runs_etcd, store_history, view};
 use crate::installation::enabled_role;
 use k3s_policy::restore::{Epoch, History};
-use node::report::Document;
+use network::report::Document;
 use node::{Host, supervisor};
 
 /// Restarts k3s when a restore needs that. `node-agent start` calls it with each report.

@@ -8,7 +8,7 @@ use cluster::Status;
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::removal::quorum::{EtcdMember, is_needed};
-use node::report::{Document, Peer};
+use network::report::{Document, Peer};
 use node::supervisor;
 use node::{Host, Paths};
 use upkeep::lease::Quorum;

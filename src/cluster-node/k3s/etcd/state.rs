@@ -11,9 +11,9 @@ use crate::installation::enabled_role;
 use config::Config;
 use k3s_policy::Role;
 use k3s_policy::restore::{ClusterId, Epoch, History, Intent, Mark, Server, View};
+use network::report::{Document, Peer};
 use node::failure::unwritable;
 use node::files::{self, Location};
-use node::report::{Document, Peer};
 use node::state::stored::K3S_ETCD;
 use node::{Failure, Paths, lock};
 

@@ -14,9 +14,9 @@ use findings::Finding;
 use k3s_policy::Role;
 use k3s_policy::version::Version;
 use k3s_policy::version_report::VersionReport;
+use network::report::Document;
 use node::machine::image::RunningImage;
 use node::machine::{appliance_status, config_state, soak_state};
-use node::report::Document;
 use node::state::stored::{K3S_FAILED, K3S_TRIAL};
 use node::state::{config_file, node_restore};
 use node::supervisor;
@@ -201,7 +201,7 @@ impl<'a> Chooser<'a> {
             && config_state::peek(self.paths).is_ok_and(|state| state.tries_nothing())
     }
 
-    fn peers(&self) -> Vec<node::report::Peer> {
+    fn peers(&self) -> Vec<network::report::Peer> {
         let peers = Document::read(self.paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
         peers.into_iter().filter(|peer| peer.verified).collect()
     }

@@ -7,9 +7,9 @@ use log::info;
 
 use k3s_policy::Role;
 use k3s_policy::election::{Ballot, Server, Step, step};
+use network::report::{Document, Peer};
 use node::failure::unwritable;
 use node::files::{self, Location};
-use node::report::{Document, Peer};
 use node::{Failure, Paths, notify};
 
 /// Time without a change in the set of servers before this node votes. By then each server has seen the others.

@@ -14,7 +14,7 @@ use crate::subprocess::prepare_environment;
 use crate::{address_change, etcd, leaks, readiness, registration, removal, transition};
 use k3s_policy::facts::Facts;
 use k3s_policy::role::{Role, Start};
-use node::health::start_failure;
+use node::start_failure;
 use node::{Failure, Node, Paths, notify};
 
 /// Writes the configuration of k3s and executes k3s. Returns only after an error.

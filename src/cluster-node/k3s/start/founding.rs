@@ -12,8 +12,8 @@ use cluster::membership::Standing;
 use config::Config;
 use config::auth_key::AuthKey;
 use k3s_policy::founding::{OVERRIDE, Surroundings};
-use node::probe::peer_clocks;
-use node::report::{Document, missing};
+use network::probe::peer_clocks;
+use network::report::{Document, missing};
 use node::supervisor::{self, ActiveState};
 use node::{Paths, notify};
 

@@ -20,8 +20,8 @@ use k3s_policy::api;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::role::Start;
 use k3s_policy::server_choice::{Choice, Decision, Stored, to_probe};
+use network::report::Document;
 use node::files::{self, Location};
-use node::report::Document;
 use node::{Failure, Node, Paths, notify};
 
 /// Timeout for a connection to k3s on a server. A running k3s accepts it sooner.

@@ -20,7 +20,7 @@ use base::stop_env;
 use k3s_policy::cgroups;
 use k3s_policy::leftovers::{LEASES, LINKS, NAMESPACES, is_k3s, is_k3s_name, is_lease, mounts, rules};
 use k3s_policy::stop_budget::StopBudget;
-use node::wg::Links;
+use network::wg::Links;
 use node::{Failure, Host, Paths, files};
 
 /// Upper limit of the time between TERM and KILL for processes of pods that k3s's containerd does not know.

@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use k3s_policy::Role;
 use k3s_policy::configuration::API_PORT;
+use network::report::Document;
 use node::Paths;
-use node::report::Document;
 
 /// Clients must not use up the 1,024 file descriptors of the agent, nor one client all connections.
 const MAX_CONNECTIONS: usize = 128;

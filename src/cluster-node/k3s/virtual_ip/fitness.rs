@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use k3s_policy::virtual_ip::frame::Fitness;
-use node::report::Document;
+use network::report::Document;
 use node::{Paths, clock, files};
 
 const KUBELET_HEALTH_PORT: u16 = 10248;

@@ -23,8 +23,8 @@ use k3s_policy::virtual_ip::election::{Action, Election, LIFETIME_SECS, Owner, T
 use k3s_policy::virtual_ip::frame::{Claim, Fitness, Frame};
 use k3s_policy::virtual_ip::status::{State, Status};
 use mesh::Keyring;
+use network::wg::Links;
 use node::state::keyring;
-use node::wg::Links;
 use node::{Failure, Node, Paths, clock};
 
 /// The interval at which the interfaces and the keyring are read.

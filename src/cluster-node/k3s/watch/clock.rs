@@ -6,8 +6,8 @@ use crate::installation::enabled_role;
 use cluster::clocks::Comparison;
 use config::Config;
 use k3s_policy::Role;
-use node::probe::peer_clocks;
-use node::report::{Document, Peer};
+use network::probe::peer_clocks;
+use network::report::{Document, Peer};
 use node::supervisor::ActiveState;
 use node::{Paths, runtime, supervisor};
 

@@ -18,8 +18,8 @@ use k3s_policy::inspection::workloads::{Moment, Workloads};
 use k3s_policy::steward::REST_INTERVAL;
 use k3s_policy::warnings::{self, Members, Objects, OwnPort};
 use mesh::firewall::reserved::SSH_PORT;
+use network::report::Document;
 use node::files::json::JsonFile;
-use node::report::Document;
 use node::{Paths, clock};
 
 /// Timeout for each group of requests. `node-agent status` waits for them.

@@ -17,7 +17,7 @@ use k3s_policy::api;
 use k3s_policy::inspection::lease::{self, Candidate};
 use k3s_policy::inspection::{interval, validity};
 use k3s_policy::steward::URGENT_INTERVAL;
-use node::report::Document;
+use network::report::Document;
 use node::supervisor::{self, ActiveState};
 use node::task::{self, Task};
 use node::{Host, Paths, clock};

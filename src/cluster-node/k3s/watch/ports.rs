@@ -10,8 +10,9 @@ use tokio::time::sleep;
 use crate::iptables;
 use crate::kubernetes::PROXY_KUBECONFIG;
 use mesh::firewall::Host;
+use network::firewall;
+use node::Paths;
 use node::task::{self, Task};
-use node::{Paths, firewall};
 
 /// The interval between checks. The legacy iptables sends no events.
 const INTERVAL: Duration = Duration::from_secs(10);

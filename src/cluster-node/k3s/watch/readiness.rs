@@ -18,7 +18,7 @@ use k3s_policy::configuration::API_PORT;
 use k3s_policy::drain::requests;
 use node::files;
 use node::files::json::JsonFile;
-use node::health::start_failure::Step;
+use node::start_failure::Step;
 use node::supervisor::ActiveState;
 use node::{Paths, clock, supervisor};
 use units::unit::UnitState;

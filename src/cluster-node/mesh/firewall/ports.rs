@@ -61,6 +61,12 @@ impl Ports {
     }
 }
 
+/// The ports that a list leaves open, as a clause.
+pub fn open_ports(allow: &[Ports]) -> String {
+    let listed: String = allow.iter().map(|ports| format!("{ports}, ")).collect();
+    format!("open ports: {listed}gossip, WireGuard")
+}
+
 /// Why a text is not a range of ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotPorts {

@@ -1,5 +1,6 @@
 //! Reads and writes what a node stores about upgrades: the baseline of a trial, harm, the ledger, and the schedule.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
@@ -7,7 +8,7 @@ use log::warn;
 use serde::{Deserialize, Serialize};
 
 use crate::files::json::JsonFile;
-use crate::{Paths, lock, removed};
+use crate::{Paths, lock};
 use findings::Finding;
 use upkeep::upgrade::harm::Harm;
 use upkeep::upgrade::ledger::Ledger;
@@ -90,9 +91,10 @@ pub fn record_rollback(paths: &Paths, version: &Version) {
     }
 }
 
-pub fn scheduler(paths: &Paths) -> Scheduler {
+/// The stored schedule, without the former members that `removed` names.
+pub fn scheduler(paths: &Paths, removed: fn(&Paths) -> BTreeSet<String>) -> Scheduler {
     let mut scheduler = SCHEDULE.intact(paths).map(|stored| stored.state).unwrap_or_default();
-    scheduler.forget(&removed::names(paths));
+    scheduler.forget(&removed(paths));
     scheduler
 }
 

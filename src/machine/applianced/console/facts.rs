@@ -13,10 +13,10 @@ use config::{Config, NodeYaml, Platform};
 use findings::{Finding, Findings, Kind};
 use health::{Depth, Survey};
 use k3s_policy::Role;
+use network::report::tunnel_state::State;
+use network::report::{self, Document};
 use node::files::{FileStamp, stamp};
 use node::machine::{appliance_status, image};
-use node::report::tunnel_state::State;
-use node::report::{self, Document};
 use node::state::config_file;
 use node::{Host, Paths, clock, supervisor};
 use units::unit::UnitState;
@@ -134,7 +134,7 @@ fn may_pass(error: &Finding, has_report: bool) -> bool {
 fn add_report(facts: &mut Facts, document: &Document) {
     facts.details.extend(document.firewall.as_ref().map(|firewall| ("firewall", firewall.text())));
     facts.details.extend(document.kubernetes.as_ref().map(|condition| ("kubernetes", condition.text())));
-    let notes = node::health::notes(document, facts.uptime).into_iter();
+    let notes = network::connection::notes(document, facts.uptime).into_iter();
     facts.notes.extend(notes.map(|(label, text)| (label, Platform::Machine.advice(&text))));
 
     for own in &mut facts.addresses {

@@ -5,8 +5,8 @@ use std::env;
 use log::warn;
 
 use super::{failed, last_address, publish};
-use node::netconf::{Store, converge};
-use node::wg::Links;
+use network::netconf::{Store, converge};
+use network::wg::Links;
 use node::{Failure, Paths, runtime};
 use upkeep::network::lease::Lease;
 

@@ -1,5 +1,5 @@
 //! The units `dhcp` and `time`, and udhcpc's hook `lease`. [`upkeep::network`] makes the decisions, and
-//! [`node::netconf`] changes the kernel.
+//! [`network::netconf`] changes the kernel.
 
 mod chronyd;
 mod clients;
@@ -20,8 +20,8 @@ pub use time::time;
 
 use base::logging::reason;
 use findings::{Finding, Kind};
+use network::netconf::{Store, log_problem};
 use node::machine::appliance_status;
-use node::netconf::{Store, log_problem};
 use node::{Failure, Paths, files, supervisor};
 
 /// Stores the state, and passes its name servers and problems on. The unit `time` watches the stored state.

@@ -17,10 +17,10 @@ use appliance::time::{Follower, problems};
 use base::UnixTime;
 use cluster::clocks::Source;
 use findings::Kind;
+use network::netconf::{Store, log_problem};
+use network::probe::peer_clocks;
+use network::report::Document;
 use node::files::watch::FileWatch;
-use node::netconf::{Store, log_problem};
-use node::probe::peer_clocks;
-use node::report::Document;
 use node::{Failure, Paths, clock, files, runtime};
 use upkeep::network::kernel_state::Item;
 

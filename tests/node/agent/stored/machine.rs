@@ -16,6 +16,7 @@ use clusteros_init::upkeep::upgrade::manifest::Claim;
 use clusteros_init::upkeep::upgrade::soak::{RETRY_DELAY, Soak, Stage, Standing};
 use clusteros_init::upkeep::upgrade::ssh_signature::{self, SshSignature};
 use clusteros_init::upkeep::upgrade::{Manifest, TrustedKeys, Version, channel};
+use network::removed;
 use node::state::stored;
 use sha2::{Digest, Sha256, Sha512};
 
@@ -66,7 +67,7 @@ fn an_upgrade_that_has_begun_keeps_its_state() {
         // The next reading of the channel finds the versions of the machines, and so how far the rollout is.
         let mut schedule = release.json("upgrade-schedule.json")["state"].take();
         schedule.as_object_mut().expect("a schedule").retain(|key, _| !["oldest", "rolling"].contains(&key.as_str()));
-        assert_keeps(&upgrade_state::scheduler(&paths), &schedule);
+        assert_keeps(&upgrade_state::scheduler(&paths, removed::names), &schedule);
         assert_keeps(&upgrade_state::stored_baseline(&paths), &release.json("trial.json"));
     }
 }

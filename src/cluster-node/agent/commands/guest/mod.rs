@@ -25,9 +25,10 @@ use base::render::columns;
 use base::text::printable;
 use cluster::membership::{Command, GuestLine, GuestRequest, Overview, Profile, Review};
 use mesh::{WgKey, hosts};
-use node::health::current;
-use node::report::Peer;
-use node::{Failure, Node, Paths, clock, firewall, print_json, print_text, random};
+use network::connection::current;
+use network::firewall;
+use network::report::Peer;
+use node::{Failure, Node, Paths, clock, print_json, print_text, random};
 
 /// Interval between requests to the agent while nodes have not answered.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -17,8 +17,8 @@ use config::Config;
 use config::auth_key::AuthKey;
 use invitation::Invitation;
 use mesh::other_addresses;
+use network::report::Document;
 use node::machine::shared_config;
-use node::report::Document;
 use node::state::{host_address, seeds};
 use node::{Failure, Paths, failure, files, print_text, sockets};
 

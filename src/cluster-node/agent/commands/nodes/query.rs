@@ -12,8 +12,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 use crate::summary::own::{self, Stage};
 use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT};
 use mesh::Keyring;
+use network::report::Document;
 use node::Paths;
-use node::report::Document;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timeout for a node that has answered, and whose health check has no verdict yet. A slow PC needs seconds for it.

@@ -7,10 +7,11 @@ use base::text::printable;
 use cluster::Status;
 use findings::Findings;
 use health::{Depth, Survey};
+use network::firewall;
+use network::report::tunnel_state::State;
+use network::report::{Document, Peer};
 use node::machine::image;
-use node::report::tunnel_state::State;
-use node::report::{Document, Peer};
-use node::{Failure, Host, clock, firewall, print_text};
+use node::{Failure, Host, clock, print_text};
 
 /// The name of a metric after its prefix, its help, and its value for a peer. The name of a counter ends in `_total`.
 type PeerMetric = (&'static str, &'static str, fn(&Peer) -> Option<f64>);

@@ -15,11 +15,11 @@ use base::text::printable;
 use base::{Time, UnixTime};
 use findings::{Finding, Findings, Kind, Severity};
 use health::{Depth, Survey};
-use node::health::current::current_report;
-use node::health::notes;
+use network::connection::current::current_report;
+use network::connection::notes;
+use network::report::tunnel_state::State;
+use network::report::{Document, Peer, VERSION, expelled};
 use node::machine::image;
-use node::report::tunnel_state::State;
-use node::report::{Document, Peer, VERSION, expelled};
 use node::{Failure, Host, Paths, clock, print_json, print_text};
 use picture::Mesh;
 
@@ -42,7 +42,7 @@ pub fn show(host: &Host, view: View, json: bool) -> Result<(), Failure> {
         View::Peers => {
             let mut document = current_report(&host.paths, now)?;
             let mut findings = health::local(&host.paths, None);
-            findings.extend(node::health::findings(&document, true, clock::uptime()));
+            findings.extend(network::connection::findings(&document, true, clock::uptime()));
             document.findings = findings;
             document
         }
@@ -248,8 +248,8 @@ mod tests {
 
     /// The summary of a healthy node, or its first error.
     fn mesh(document: &Document, is_bootstrap: bool, uptime: Time) -> Result<String, String> {
-        let error = node::health::findings(document, is_bootstrap, uptime).into_iter().find(Finding::is_error);
-        error.map_or_else(|| Ok(node::health::summary(document, uptime)), |error| Err(error.to_string()))
+        let error = network::connection::findings(document, is_bootstrap, uptime).into_iter().find(Finding::is_error);
+        error.map_or_else(|| Ok(network::connection::summary(document, uptime)), |error| Err(error.to_string()))
     }
 
     #[test]

@@ -10,8 +10,8 @@ use base::UnixTime;
 use base::duration::format_secs;
 use base::render::columns::{truncated, width};
 use base::render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
-use node::report::tunnel_state::State;
-use node::report::{Document, Peer};
+use network::report::tunnel_state::State;
+use network::report::{Document, Peer};
 
 /// In pixels: the margin of the picture, the height of a node's box, its padding, the space between boxes, and the
 /// height of the legend.
@@ -234,10 +234,10 @@ mod tests {
     use crate::sample_report::document;
     use base::UnixTime;
     use kit::golden::assert_golden;
-    use node::report::Peer;
+    use network::report::Peer;
 
     /// A document with a peer in every state, and a name that must be escaped in SVG.
-    fn every() -> node::report::Document {
+    fn every() -> network::report::Document {
         let mut all = document();
         let peer = all.peers[0].clone();
         let more = [
@@ -252,7 +252,7 @@ mod tests {
         ];
         all.peers.extend(more);
         for peer in &mut all.peers {
-            peer.why = node::report::tunnel_state::why(peer, &all.own, UnixTime::from_secs(1012));
+            peer.why = network::report::tunnel_state::why(peer, &all.own, UnixTime::from_secs(1012));
         }
         all
     }

@@ -10,9 +10,9 @@ use serde_json::Value;
 use super::redactor::Redactor;
 use config::auth_key::AuthKey;
 use config::{Config, value};
-use node::report::Document;
+use network::report::Document;
+use network::wg::Device;
 use node::state::{local_node, serf_config};
-use node::wg::Device;
 use node::{Paths, files, runtime};
 
 /// The password with which k3s registers this node's name.

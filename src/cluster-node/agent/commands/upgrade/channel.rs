@@ -16,10 +16,11 @@ use crate::upgrade::task::SCHEDULED_VARIABLE;
 use base::logging::reason;
 use cluster::clocks::Source;
 use k3s::lease;
+use network::probe::peer_clocks;
+use network::removed;
+use network::report::Document;
 use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::upgrade_state;
-use node::probe::peer_clocks;
-use node::report::Document;
 use node::{Failure, Host, clock, lock, print_text, runtime};
 use upkeep::lease::{Reason, Urgency};
 use upkeep::upgrade::channel::Listing;
@@ -85,7 +86,7 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
     }
 
     // The rollout lock is held from one turn to the next.
-    let mut scheduler = upgrade_state::scheduler(paths);
+    let mut scheduler = upgrade_state::scheduler(paths, removed::names);
     let mut rollout_lock = None;
     let is_typed = std::env::var_os(SCHEDULED_VARIABLE).is_none();
     let mut must_read = is_typed;

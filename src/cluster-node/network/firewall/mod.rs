@@ -18,6 +18,6 @@ mod watcher;
 pub use guests::GuestTable;
 pub use host::{cluster_networks, host, service_network};
 pub use reserved::unblock;
-pub use status::{Mesh, Status, open_ports};
+pub use status::{Mesh, Status};
 pub use tables::{load, remove};
 pub use watcher::Watcher;

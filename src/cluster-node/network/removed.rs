@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::Paths;
 use crate::report::Document;
-use crate::state::expelled;
+use node::Paths;
+use node::state::expelled;
 
 /// The names of the nodes that were removed or expelled, unless a member has such a name now. Empty if the report
 /// cannot be read.

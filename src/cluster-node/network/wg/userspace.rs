@@ -30,7 +30,7 @@ use super::link_settings::MAX_USERSPACE_MTU;
 use super::sockets::Sockets;
 use super::tun::{Reader, Tun, Writer};
 use super::{Changes, Settings, changes, uapi};
-use crate::{clock, notify};
+use node::{clock, notify};
 
 const TUN_PATH: &str = "/dev/net/tun";
 

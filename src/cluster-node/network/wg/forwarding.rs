@@ -7,8 +7,8 @@ use std::{fs, io};
 use log::warn;
 
 use super::{Links, Settings};
-use crate::files::{self, Location};
 use base::logging::reason;
+use node::files::{self, Location};
 
 const IPV6_SETTINGS: &str = "/proc/sys/net/ipv6/conf";
 

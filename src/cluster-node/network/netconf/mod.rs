@@ -16,9 +16,9 @@ pub use apply::{converge, interfaces, log_problem, read_interfaces, read_setting
 pub use store::Store;
 
 use crate::wg::{Changes, Error, Link, Links};
-use crate::{Failure, Paths, runtime};
 use apply::{failed, refused};
 use mesh::address::parse_cidr;
+use node::{Failure, Paths, runtime};
 
 /// Timeout for an interface to appear. A USB or virtual one takes a few seconds after boot.
 const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);

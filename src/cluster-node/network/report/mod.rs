@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::firewall::drops::Drops;
 use crate::wg::LinkStatus;
-use crate::{Paths, files};
 use base::duration::format_secs;
 use base::{Time, UnixTime};
 use cluster::member::claimed_id;
@@ -28,6 +27,7 @@ use mesh::endpoints::{SESSION_TIMEOUT, has_live_session};
 use mesh::overlap::Overlap;
 use mesh::peers::{Observed, ObservedPeer};
 use mesh::record::{self, Tags};
+use node::{Paths, files};
 pub use peer::{Own, Peer};
 use staleness::Freshness;
 use tunnel_state::State;

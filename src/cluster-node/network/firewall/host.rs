@@ -1,10 +1,10 @@
 //! The networks and ports of this node, from which the rules are made.
 
-use crate::Node;
 use config::Config;
 use k3s_policy::ranges::Ranges;
 use mesh::Subnet;
 use mesh::firewall::Host;
+use node::Node;
 
 /// The facts about this node, without the addresses and routes of its host.
 pub fn host(node: &Node) -> Host {

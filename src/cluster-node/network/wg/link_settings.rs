@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use zeroize::Zeroizing;
 
 use super::Link;
-use crate::state::host_address;
-use crate::{Node, underlay};
 use mesh::peers::WgKey;
+use node::state::host_address;
+use node::{Node, underlay};
 
 /// The MTU of the mesh interface, unless the underlay's is small. With WireGuard's overhead a packet fits into 1500
 /// bytes, also over IPv6.

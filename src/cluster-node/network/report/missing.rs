@@ -1,9 +1,9 @@
 //! The findings about missing members.
 
-use crate::clock;
 use cluster::sightings::Missing;
 use findings::{Finding, Kind, Severity};
 use mesh::NodeId;
+use node::clock;
 
 /// Further members are only counted, so that the console and the line of the health check stay readable.
 const MAX_NAMED: usize = 8;

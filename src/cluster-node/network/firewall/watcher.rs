@@ -16,9 +16,9 @@ use super::nftables::{self, Nftables, is_transient};
 use super::plan::{Plan, Section, configured};
 use super::{reserved, tables};
 use crate::wg::{self, Presence, Settings};
-use crate::{Node, Paths};
 use base::logging::reason;
 use mesh::firewall::Host;
+use node::{Node, Paths};
 
 /// Delay after a load. It limits the cost of a program that deletes the tables repeatedly.
 const RELOAD_DELAY: Duration = Duration::from_millis(100);
@@ -93,7 +93,7 @@ impl Task {
                     loaded = None;
                 }
                 // The virtual IP is renewed each second, and no rule depends on it.
-                changed = addresses.next(|event| !event.mentions(crate::underlay::VIRTUAL_IP_LABEL)) => drop(changed?),
+                changed = addresses.next(|event| !event.mentions(node::underlay::VIRTUAL_IP_LABEL)) => drop(changed?),
             }
         }
     }

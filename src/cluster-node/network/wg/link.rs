@@ -16,8 +16,8 @@ use netlink_sys::AsyncSocket;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVlan, LinkWireguard, RouteMessageBuilder};
 use tokio::task::JoinHandle;
 
-use crate::underlay::VIRTUAL_IP_LABEL;
 use mesh::peers::network;
+use node::underlay::VIRTUAL_IP_LABEL;
 
 /// The metric of the routes that the kernel makes with IPv6 addresses (IP6_RT_PRIO_ADDRCONF).
 const KERNEL_METRIC: u32 = 256;

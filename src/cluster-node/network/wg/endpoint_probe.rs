@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use zeroize::Zeroizing;
 
 use super::Mode;
-use crate::clock;
 use mesh::handshake::{Handshake, KERNEL_TAI64_OFFSET, RESPONSE_BYTES, USERSPACE_TAI64_OFFSET};
 use mesh::{Psk, WgKey};
+use node::clock;
 
 /// Maximum number of peers that are probed at a time. The device tries the endpoints of the others in turn.
 const MAX_PROBED_PEERS: usize = 64;

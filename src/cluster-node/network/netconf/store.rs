@@ -4,9 +4,9 @@ use std::fs::File;
 
 use log::warn;
 
-use crate::files::json::JsonFile;
-use crate::{Paths, lock};
 use base::logging::reason;
+use node::files::json::JsonFile;
+use node::{Paths, lock};
 use upkeep::network::NetworkState;
 
 const FILE: JsonFile<NetworkState> = JsonFile::volatile(Paths::network_json).written_by(serde_json::to_string_pretty);

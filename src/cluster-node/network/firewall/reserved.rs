@@ -4,8 +4,8 @@ use log::warn;
 use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 
 use super::nftables::{Nftables, cause, is_transient};
-use crate::Paths;
 use mesh::firewall::{Host, reserved, unblocking};
+use node::Paths;
 
 /// The name of the table, in the family `inet`.
 pub(super) const TABLE: &str = "clusteros-ports";

@@ -15,12 +15,12 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::clock;
 use crate::report::{Document, Peer};
 use crate::wg::Links;
 use base::logging::reason;
 use cluster::path_mtu::{Outcome, Path, Schedule, Search, Step};
 use mesh::ula;
+use node::clock;
 use sys::socket::fragmentation;
 
 /// The number of peers that are measured at the same time.

@@ -6,12 +6,12 @@ use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 
 use super::nftables::{Nftables, cause, is_transient};
 use super::status::{Mesh, Status};
-use crate::Paths;
-use crate::state::config_file;
 use config::firewall::Firewall;
 use config::{NodeYaml, Part};
 use mesh::firewall::rule::Chain;
 use mesh::firewall::{self, Host, Policy};
+use node::Paths;
+use node::state::config_file;
 
 /// `firewall:` of node.yaml, with the texts of its mistakes for the status.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -1,7 +1,6 @@
 //! Evaluates this node's connection to the mesh, from its last report.
 
 pub mod current;
-pub mod start_failure;
 
 use crate::firewall;
 use crate::report::{Document, Own, Peer, expelled, missing};

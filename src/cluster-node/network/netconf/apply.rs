@@ -7,13 +7,14 @@ use std::{fs, io};
 use log::{error, info, warn};
 
 use super::store::Store;
-use crate::state::config_file;
+use crate::firewall;
 use crate::wg::{AssignedAddress, Error, Link, Links};
-use crate::{Failure, Paths, firewall, print_text};
 use base::logging::reason;
 use config::Part;
 use config::network::{Selector, Settings};
 use findings::{Finding, Kind, Severity};
+use node::state::config_file;
+use node::{Failure, Paths, print_text};
 use upkeep::network::NetworkState;
 use upkeep::network::assignment::Interface;
 use upkeep::network::kernel_state::{Item, Route};
@@ -38,7 +39,7 @@ pub(super) async fn bring_up(paths: &Paths, links: &Links, dhcp: bool) -> Result
     store.state.set_plan(Plan::new(&settings, &interfaces, protected));
     converge(links, &mut store).await.map_err(unreadable)?;
 
-    crate::files::touch(&paths.network_json());
+    node::files::touch(&paths.network_json());
     for problem in store.state.problems() {
         log_problem(&problem);
     }

@@ -7,20 +7,20 @@ use futures_util::future::join_all;
 use log::warn;
 use tokio::time::timeout;
 
-use super::start_failure::{Step, taken_gossip_port};
 use crate::firewall::drops::Counts;
-use crate::machine::disk_facts;
 use crate::probe::passage::{self, Passage};
 use crate::report::{Document, Peer, VERSION};
-use crate::rpc::{self, Client};
-use crate::state::serf_config::Gossip;
 use crate::wg::{self, Device, LinkStatus, Mode};
-use crate::{Failure, Paths, lock, runtime};
 use base::UnixTime;
 use cluster::Status;
 use cluster::pathfinder::Outage;
 use findings::{Finding, Kind, Severity, key_of, legacy_key};
 use mesh::overlap::Overlap;
+use node::machine::disk_facts;
+use node::rpc::{self, Client};
+use node::start_failure::{Step, taken_gossip_port};
+use node::state::serf_config::Gossip;
+use node::{Failure, Paths, lock, runtime};
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -240,7 +240,7 @@ impl Changes {
 
     /// Whether the addresses and routes of an interface matter. Those of a veth change with every container.
     fn has_addresses_of(&self, name: &String) -> bool {
-        self.names.contains(name) || !crate::underlay::is_inner_interface(name) && !name.starts_with("veth")
+        self.names.contains(name) || !node::underlay::is_inner_interface(name) && !name.starts_with("veth")
     }
 
     /// Whether the event concerns a watched interface. Remembers the alias of the first watched interface.

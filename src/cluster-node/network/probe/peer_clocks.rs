@@ -10,10 +10,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::udp_server::UdpServer;
 use crate::report::Document;
-use crate::{Paths, clock};
 use base::{Time, UnixTime};
 use cluster::clocks::{self, Comparison, DATAGRAM_BYTES, Nonce, PORT, Reading};
 use mesh::Subnet;
+use node::{Paths, clock};
 
 /// The number of peers that are asked. All nodes choose the same ones, the first by name.
 const MAX_PEERS: usize = 32;

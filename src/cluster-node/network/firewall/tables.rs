@@ -7,10 +7,11 @@ use super::nftables::Nftables;
 use super::plan::{Plan, delete, section};
 use super::status::{Mesh, Status};
 use super::{guests, reserved};
-use crate::{Node, Paths, lock, wg};
+use crate::wg;
 use base::logging::reason;
 use config::NodeYaml;
 use mesh::firewall::Host;
+use node::{Node, Paths, lock};
 
 /// Loads the tables for `node-agent wg0`. If the kernel refuses, the mesh works without them, and the status says so.
 pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
@@ -49,5 +50,5 @@ pub fn remove(paths: &Paths) {
         log::warn!("unable to remove the firewall: {}; its rules stay in force", reason(&error));
         return;
     }
-    crate::files::remove_or_warn(&paths.firewall_json(), "the status may show a firewall that is gone");
+    node::files::remove_or_warn(&paths.firewall_json(), "the status may show a firewall that is gone");
 }

@@ -5,10 +5,10 @@ use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 use serde::{Deserialize, Serialize};
 
 use super::nftables::Nftables;
-use crate::Paths;
-use crate::files;
-use crate::files::json::JsonFile;
-use mesh::firewall::ports::{Ports, Protocol};
+use mesh::firewall::ports::{Ports, Protocol, open_ports};
+use node::Paths;
+use node::files;
+use node::files::json::JsonFile;
 
 const FILE: JsonFile<Status> = JsonFile::<Status>::volatile(Paths::firewall_json)
     .written_by(|status| Ok(serde_json::to_string_pretty(status)? + "\n"));
@@ -100,12 +100,6 @@ impl Status {
     pub fn is_unhealthy(&self) -> bool {
         self.allow.is_some() && !self.ports_closed
     }
-}
-
-/// The ports that a list leaves open, as a clause.
-pub fn open_ports(allow: &[Ports]) -> String {
-    let listed: String = allow.iter().map(|ports| format!("{ports}, ")).collect();
-    format!("open ports: {listed}gossip, WireGuard")
 }
 
 #[cfg(test)]

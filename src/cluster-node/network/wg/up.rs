@@ -10,7 +10,7 @@ use super::error::Error;
 use super::kernel::Kernel;
 use super::link::{Link, Links};
 use super::{Settings, changes, configure_new_link, uapi};
-use crate::{Failure, notify};
+use node::{Failure, notify};
 
 /// Timeout for the userspace process to exit. It stops its tasks within two seconds.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(4);
