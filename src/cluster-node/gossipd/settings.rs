@@ -327,7 +327,8 @@ fn parse_duration(text: &str) -> base::Result<Duration> {
         };
 
         let count: f64 = count.parse().map_err(|_| wrong())?;
-        all += Duration::try_from_secs_f64(count * seconds).map_err(|_| wrong())?;
+        let part = Duration::try_from_secs_f64(count * seconds).map_err(|_| wrong())?;
+        all = all.checked_add(part).ok_or_else(wrong)?;
         rest = next;
     }
 
@@ -345,7 +346,7 @@ mod tests {
         for (text, millis) in [("2s", 2000), ("1m30s", 90_000), ("500ms", 500), ("1.5h", 5_400_000), ("0", 0)] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for text in ["", "s", "5", "-5s", "5 s", "5x", "1e9s"] {
+        for text in ["5000000000000000h5000000000000000h", "", "s", "5", "-5s", "5 s", "5x", "1e9s"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
     }
