@@ -9,6 +9,7 @@ use super::ports::Protocol;
 use super::reserved::cluster_ports;
 use super::rule::Match::{Destination, Handshake, Port, Source, SourcePort, ToHost};
 use super::rule::{Chain, ChainName, Match, Network, Rule, Verdict};
+use crate::address::parse_cidr;
 
 /// A rule of kube-proxy that blocks new connections to a port.
 struct Block {
@@ -28,9 +29,12 @@ impl Block {
             "KUBE-PROXY-FIREWALL" => true,
             _ => return None,
         };
-        let address = match value("-d").and_then(|text| text.split_once('/')) {
-            Some((address, length)) => Some(Network { address: address.parse().ok()?, length: length.parse().ok()? }),
-            None => None,
+        let address = match value("-d") {
+            Some(text) if text.contains('/') => {
+                let (address, length) = parse_cidr(text)?;
+                Some(Network { address, length })
+            }
+            _ => None,
         };
         let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| value("-p") == Some(it.word()))?;
         Some(Block { address, protocol, port: value("--dport")?.parse().ok()?, is_outbound })

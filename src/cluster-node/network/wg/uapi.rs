@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use zeroize::{Zeroize, Zeroizing};
 
 use base::UnixTime;
 use mesh::Psk;
+use mesh::address::parse_cidr;
 use mesh::peers::{Observed, ObservedPeer, Operation, WgKey};
 
 /// The directory where the `wg` program looks for sockets.
@@ -207,11 +207,7 @@ fn read(peer: &mut ObservedPeer, name: &str, value: &str) -> io::Result<()> {
         }
         "rx_bytes" => peer.rx = number(name, value)?,
         "tx_bytes" => peer.tx = number(name, value)?,
-        "allowed_ip" => {
-            let (address, prefix) = value.split_once('/').ok_or_else(|| wrong(name))?;
-            let address: IpAddr = number(name, address)?;
-            peer.allowed.push((address, number(name, prefix)?));
-        }
+        "allowed_ip" => peer.allowed.push(parse_cidr(value).ok_or_else(|| wrong(name))?),
         // Newer versions of the protocol have further names.
         _ => {}
     }
