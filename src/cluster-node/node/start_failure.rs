@@ -1,5 +1,8 @@
 //! Keeps the error of a command that brings the node up, so that the status can name it under any supervisor.
 
+use std::io::ErrorKind;
+use std::net::UdpSocket;
+
 use crate::files::{self, Location};
 use crate::state::serf_config::Gossip;
 use crate::{Failure, Paths, sockets};
@@ -44,10 +47,18 @@ impl Step {
     }
 }
 
-/// Why gossip cannot start, if another program has one of its ports. A gossip that runs has both, so one alone is not its.
-pub fn taken_gossip_port(paths: &Paths) -> Option<String> {
+/// Why gossip cannot bind its sockets, with the remedy.
+pub fn gossip_obstacle(paths: &Paths) -> Option<String> {
     let Gossip { bind, rpc_addr, .. } = Gossip::read(paths).ok()?;
     let bind = bind?;
+
+    let address = bind.ip();
+    if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
+        let remedy = format!("correct discovery.bind_addr, {RESTART}");
+        return Some(format!("gossip cannot start: this host does not have the address {address}; {remedy}"));
+    }
+
+    // A gossip that runs has both ports, so one alone is that of another program.
     let is_port_taken = sockets::is_taken(Protocol::Tcp, bind) || sockets::is_taken(Protocol::Udp, bind);
     let is_rpc_taken = sockets::is_taken(Protocol::Tcp, rpc_addr.parse().ok()?);
 

@@ -1,4 +1,4 @@
-//! A newcomer with one ordinary mistake joins two good nodes, and an owner stops or renames a node. The status must blame
+//! A newcomer with one ordinary mistake joins two good nodes, or an owner stops a node. The status must blame
 //! the node that has the fault, and no other.
 
 use std::any::Any;
@@ -52,7 +52,7 @@ enum Mistake {
 /// A mistake, the words by which the newcomer names it, and those by which the good nodes show that they have noticed.
 type Case = (Mistake, &'static str, &'static str);
 
-const CASES: [Case; 14] = [
+const CASES: [Case; 15] = [
     (Mistake::Setting("auth_key: '", "auth_key: 'typo"), "is its cluster key the same?", "uses a key that this node"),
     (Mistake::Setting("cluster:", "#cluster:"), "CLUSTER_AUTH_KEY is not set", ""),
     (Mistake::Setting("discovery: {", "discovery: ["), "node.yaml", ""),
@@ -67,6 +67,11 @@ const CASES: [Case; 14] = [
     (Mistake::Firewall("udp dport 51820"), "is UDP port 51820 of this node open?", "no path to n3"),
     (Mistake::Firewall("udp dport 7946"), "open the port of gossip for UDP", ""),
     (Mistake::Interface, "is there already", "no path to n3"),
+    (
+        Mistake::Setting("discovery: {", "discovery: {bind_addr: 203.0.113.77, "),
+        "not have the address 203.0.113.77",
+        "",
+    ),
 ];
 
 /// A node with a mistake.

@@ -8,6 +8,7 @@ use super::isolation::Declarations;
 use base::Time;
 use base::text::printable;
 use gossip::problem::{Cause, JoinFailure, Problem};
+use node::underlay;
 
 /// A reason is valid for this long: gossip repeats a lasting problem once a minute.
 pub const REASON_LIFETIME: Duration = Duration::from_secs(130);
@@ -107,6 +108,11 @@ const OTHER_KEY_ADVICE: &str = "give the one that is to join the key of 'node-ag
 fn reason(problem: &Problem) -> Option<Reason> {
     const OTHER: &str = "another node";
     Some(match problem {
+        Problem::NameConflict(other) if underlay::own().contains(&other.ip().to_canonical()) => {
+            let text =
+                format!("the others know this node at {other}, and it announces another address: check NODE_ADVERTISE");
+            Reason::new(ReasonKind::Address, text)
+        }
         Problem::NameConflict(other) => {
             let text = format!("the machine at {other} has the same name as this one: rename one of the two");
             Reason::new(ReasonKind::Name, text)

@@ -33,6 +33,7 @@ impl Agent<'_> {
         self.follow_original();
 
         let Some(mut draft) = self.draft_report() else {
+            self.mark_former_report();
             let status = if device_failed { "waiting for wg0 and gossip" } else { "waiting for gossip" };
             return self.report_status(status.to_owned());
         };
@@ -72,6 +73,16 @@ impl Agent<'_> {
             }
         } else {
             self.outputs.hosts_are_current = false;
+        }
+    }
+
+    /// Adds the silence of gossip to the report of an earlier agent, by which the node would still pass its check.
+    fn mark_former_report(&mut self) {
+        if let Some(since) = self.reconciler.history().silent_since
+            && let Ok(Some(mut document)) = Document::read(self.paths)
+        {
+            document.news.silent = Some(since);
+            self.write_report(&document);
         }
     }
 

@@ -18,7 +18,7 @@ use findings::{Finding, Kind, Severity, key_of, legacy_key};
 use mesh::overlap::Overlap;
 use node::machine::disk_facts;
 use node::rpc::{self, Client};
-use node::start_failure::{Step, taken_gossip_port};
+use node::start_failure::{Step, gossip_obstacle};
 use node::state::serf_config::Gossip;
 use node::{Failure, Paths, lock, runtime};
 
@@ -97,7 +97,7 @@ async fn diversion(document: &Document) -> Option<Overlap> {
 }
 
 /// Adds the round-trip times from gossip. Gossip answers only root, and not during a restart, so most errors are
-/// ignored. Only a taken port is reported, and a gossip that accepts the connection but does not answer.
+/// ignored. Only an obstacle to its start is reported, and a gossip that accepts the connection but does not answer.
 async fn ask_gossip(paths: &Paths, document: &mut Document) {
     let Ok(gossip) = Gossip::read(paths) else { return };
     let is_silent = match timeout(QUERY_TIMEOUT, Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).await {
@@ -106,7 +106,7 @@ async fn ask_gossip(paths: &Paths, document: &mut Document) {
         Ok(Err(_)) => false,
     };
 
-    if let Some(message) = taken_gossip_port(paths) {
+    if let Some(message) = gossip_obstacle(paths) {
         document.findings.push(Finding::from_message(Severity::Error, Kind::Mesh, "gossip-port", message));
     } else if is_silent {
         let remedy = "run 'initctl restart gossip'";
@@ -165,6 +165,6 @@ fn unreadable_report(paths: &Paths, cause: &str) -> Failure {
 
 fn why_not_started(paths: &Paths) -> Option<String> {
     let text =
-        Step::Init.failure(paths).or_else(|| Step::Interface.failure(paths)).or_else(|| taken_gossip_port(paths))?;
+        Step::Init.failure(paths).or_else(|| Step::Interface.failure(paths)).or_else(|| gossip_obstacle(paths))?;
     Some(format!("the node is not up: {}", paths.advice(&text)))
 }

@@ -36,7 +36,7 @@ fn missing_member(Missing { name, last_seen, left, is_left_out, .. }: &Missing) 
 /// The warning while the absent identity `id` is a member with this node's name. No other node can report that one as
 /// missing, because its name is alive.
 pub fn predecessor(id: &NodeId) -> Finding {
-    let text = "another member has this node's name, and is off or shut out";
+    let text = "another member has this node's name";
     let remedy = format!("rename one of the two, or, if that one is gone for good, type: node-agent remove {id}");
     Finding::warning(Kind::Membership, id.as_str(), text, remedy)
 }

@@ -103,6 +103,15 @@ fn has_traffic_since(lost: Lost, seen: &ObservedPeer) -> bool {
     seen.rx > lost.rx || seen.handshake.is_some_and(|at| at > lost.at)
 }
 
+/// Whether `member` is gone, and its identity has another name now. Gossip lists that name for a day.
+fn is_former_name(member: &Member, local: &LocalNode, roster: &Roster) -> bool {
+    if member.status == Status::Alive {
+        return false;
+    }
+    let Some(id) = claimed_id(member) else { return false };
+    id == local.record.node_id || roster.verified().any(|peer| peer.record().node_id == id)
+}
+
 impl Document {
     /// Reads the last report; `None` if there is none.
     pub fn read(paths: &Paths) -> io::Result<Option<Document>> {
@@ -149,7 +158,7 @@ impl Document {
             .collect();
 
         let refused: BTreeMap<&str, _> = roster.refused().collect();
-        peers.extend(members.iter().filter_map(|member| {
+        peers.extend(members.iter().filter(|member| !is_former_name(member, local, roster)).filter_map(|member| {
             Some(Peer {
                 node_id: claimed_id(member).map(|id| id.to_string()),
                 reason: Some(refused.get(member.name.as_str())?.to_string()),

@@ -154,7 +154,7 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     let is_gone = |peer: &Peer| {
         let Some(id) = &peer.node_id else { return false };
         let is_absent = peer.status != Status::Alive.word();
-        removed.contains(id) || is_absent && (ephemeral.contains(id) || !peer.verified && is_renamed(&document, id))
+        removed.contains(id) || is_absent && ephemeral.contains(id)
     };
     for peer in document.peers.iter().filter(|peer| !is_gone(peer)) {
         let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
@@ -192,11 +192,6 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     let warnings = logins::warnings(paths, &nodes);
     nodes.iter_mut().filter(|row| row.is_own).for_each(|row| row.summary.warnings.extend(warnings.clone()));
     Ok(Nodes { version: 1, nodes })
-}
-
-/// Whether this node or a verified peer has `id`. After a rename without a leave, gossip lists both names.
-fn is_renamed(document: &Document, id: &str) -> bool {
-    document.own.node_id == id || document.peers.iter().any(|it| it.verified && it.node_id.as_deref() == Some(id))
 }
 
 /// The living peers that have not answered, and to which only pings pass.
