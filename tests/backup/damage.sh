@@ -24,7 +24,10 @@ xattrs() { python3 -c 'import os, sys; print(*os.listxattr(sys.argv[1]))' "$1"; 
 
 failing_disk() {
     local day id
-    configure && shoot 20k old && clock '9 days ago' && succeeds || return
+    configure || return
+    shoot 20k old || return
+    clock '9 days ago' || return
+    succeeds || return
     touch "$photos/unreadable" && chmod 0 "$photos/unreadable"
     for day in 8 7; do
         shoot 20k "wedding-$day" && clock "$day days ago"
@@ -48,23 +51,33 @@ failing_disk() {
 
 moved_and_repaired_history() {
     local former=$to/n1 to=$to
-    configure && shoot 400k first && clock '9 days ago' && succeeds || return
-    shoot 20k wedding && clock '8 days ago' && succeeds || return
+    configure || return
+    shoot 400k first || return
+    clock '9 days ago' || return
+    succeeds || return
+    shoot 20k wedding || return
+    clock '8 days ago' || return
+    succeeds || return
 
     mkdir server/new && cp -r server/n2 server/new/n1 && to+=/new
     RESTIC_FROM_PASSWORD=$password plain copy --from-repo "$former" || return
     find server/new/n1/data -type f -size +300k -delete
-    plain repair index && plain repair snapshots --forget || return
+    plain repair index || return
+    plain repair snapshots --forget || return
 
     rm "$photos/wedding.jpg" clock
-    configure && succeeds || return
+    configure || return
+    succeeds || return
     agent restore --volume default/photos --at "$(date -u -d '8 days ago' +%F)" || return
     [ -s "$photos/wedding.jpg" ]
 }
 
 flipped_bit() {
     local lost kept
-    configure 'roles: {k3s: true}' && shoot 100k {1..8} && succeeds && flip_a_bit || return
+    configure 'roles: {k3s: true}' || return
+    shoot 100k {1..8} || return
+    succeeds || return
+    flip_a_bit || return
 
     refuses "the other files are in $storage/.set-aside/" agent restore --volume default/photos || return
     has_photos "$storage/.set-aside" 7 || return
@@ -84,20 +97,31 @@ flipped_bit() {
 }
 
 repaired_volume() {
-    configure && shoot 400k cut && succeeds && shoot 20k sound && succeeds || return
+    configure || return
+    shoot 400k cut || return
+    succeeds || return
+    shoot 20k sound || return
+    succeeds || return
     find server/n1/data -type f -size +300k -delete
-    plain repair index && plain repair snapshots --forget || return
+    plain repair index || return
+    plain repair snapshots --forget || return
 
     ! restored new || return
     says 'has cut files of its backup short' findings || return
     [ ! -e "$photos" ] || because 'a pod could start on the incomplete volume' || return
 
     says 'has cut files of it short' agent restore --volume default/photos || return
-    agent backup scheduled && has_no_finding && [ -s "$photos/sound.jpg" ]
+    agent backup scheduled || return
+    has_no_finding || return
+    [ -s "$photos/sound.jpg" ]
 }
 
 many_missing_files() {
-    configure && shoot 1k sound && succeeds && shoot 40k {1..12} && succeeds || return
+    configure || return
+    shoot 1k sound || return
+    succeeds || return
+    shoot 40k {1..12} || return
+    succeeds || return
     find server/n1/data -type f -size +300k -delete
 
     refuses 'and 2 more' agent restore --volume default/photos || return
@@ -107,43 +131,68 @@ many_missing_files() {
 
 # node.yaml is the only file of the second run that the first has not saved.
 damaged_settings() {
-    configure && put "$photos" early && succeeds && put "$photos" late && succeeds || return
-    touch mark && configure '  keep_daily: 9' && succeeds || return
+    configure || return
+    put "$photos" early || return
+    succeeds || return
+    put "$photos" late || return
+    succeeds || return
+    touch mark || return
+    configure '  keep_daily: 9' || return
+    succeeds || return
     find server/n1/data -type f -newer mark -printf '%s %p\n' | sort -n | head -n 1 | cut -d ' ' -f 2 | xargs rm
 
-    computer new && replace_node || return
+    computer new || return
+    replace_node || return
     says 'taking earlier ones' agent restore n1 || return
-    starts && has_contents "$photos" late || return
+    starts || return
+    has_contents "$photos" late || return
 
-    plain repair index && plain repair snapshots --forget || return
-    computer last && replace_node || return
+    plain repair index || return
+    plain repair snapshots --forget || return
+    computer last || return
+    replace_node || return
     says 'has cut them short' agent restore n1
 }
 
 empty_snapshot_files() {
     local claim
     for claim in a b c; do put "$storage/pvc-2_default_$claim" rows; done
-    configure && put "$photos" early && succeeds && touch mark && put "$photos" late && succeeds || return
+    configure || return
+    put "$photos" early || return
+    succeeds || return
+    touch mark || return
+    put "$photos" late || return
+    succeeds || return
     find server/n1/snapshots -type f -newer mark -exec truncate -s 0 {} +
 
-    computer new && replace_node || return
+    computer new || return
+    replace_node || return
     says "5 of the repository's snapshots cannot be read" agent restore n1 || return
-    starts && has_contents "$photos" early
+    starts || return
+    has_contents "$photos" early
 }
 
 # restic reads the files again that its index has lost, and reports each as an error.
 lost_index() {
-    configure && put "$photos" photo && succeeds && rm server/n1/index/* || return
+    configure || return
+    put "$photos" photo || return
+    succeeds || return
+    rm server/n1/index/* || return
     agent backup now || return
     has_kinds _photos 'complete complete' || return
-    restored new && has_contents "$photos" photo
+    restored new || return
+    has_contents "$photos" photo
 }
 
 # After the first break, the client of SSH exits with 0, so restic takes the connection for alive.
 broken_connections() {
     local to=$sftp
-    configure && shoot 1M {1..80} && succeeds || return
-    computer new && replace_node && agent restore n1 || return
+    configure || return
+    shoot 1M {1..80} || return
+    succeeds || return
+    computer new || return
+    replace_node || return
+    agent restore n1 || return
 
     : >starts && printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
     starts || return
@@ -154,7 +203,11 @@ broken_connections() {
 # After the first connection, none lasts long enough to bring anything.
 download_that_goes_on() {
     local to=$sftp db=$storage/pvc-2_default_db said fetched
-    configure && shoot 1M {1..40} && put "$db" row && succeeds && rm "$photos"/* || return
+    configure || return
+    shoot 1M {1..40} || return
+    put "$db" row || return
+    succeeds || return
+    rm "$photos"/* || return
 
     printf 'restore %s\n' '1 25000000' '99 50000' >breaks
     ! said=$(agent restore --volume default/photos 2>&1) || return
@@ -162,7 +215,8 @@ download_that_goes_on() {
     fetched=$(find "$storage/.restoring" -name '*.jpg' | wc -l)
     rm breaks
 
-    agent backup now && agent restore --volume default/db || return
+    agent backup now || return
+    agent restore --volume default/db || return
     says 'a restore has not ended' findings || return
     has_photos "$storage/.restoring" "$fetched" || return
 
@@ -175,7 +229,11 @@ download_that_goes_on() {
 
 sparse_file_and_a_break() {
     local to=$sftp sum
-    computer small 90m && configure && shoot 24M image && truncate -s 200M "$photos/image.jpg" && succeeds || return
+    computer small 90m || return
+    configure || return
+    shoot 24M image || return
+    truncate -s 200M "$photos/image.jpg" || return
+    succeeds || return
     sum=$(md5sum <"$photos/image.jpg")
 
     echo 'restore 1 20000000' >breaks
@@ -185,7 +243,11 @@ sparse_file_and_a_break() {
 }
 
 refused_attribute() {
-    configure && put "$photos" photo && set_xattr "$photos/file" trusted.mark && succeeds && rm "$photos/file" || return
+    configure || return
+    put "$photos" photo || return
+    set_xattr "$photos/file" trusted.mark || return
+    succeeds || return
+    rm "$photos/file" || return
 
     says 'warning: its disk has refused attributes of file' without -sys_admin restore --volume default/photos || return
     has_contents "$photos" photo
@@ -193,19 +255,31 @@ refused_attribute() {
 
 attributes_of_a_disk() {
     local media=$root/mnt/media
-    new_disk "$media" && put "$media" film && set_xattr "$media" trusted.mark && configure '  disks: [/mnt/media]' && succeeds || return
+    new_disk "$media" || return
+    put "$media" film || return
+    set_xattr "$media" trusted.mark || return
+    configure '  disks: [/mnt/media]' || return
+    succeeds || return
 
-    umount "$media" && new_disk "$media" && agent restore --volume /mnt/media || return
+    umount "$media" || return
+    new_disk "$media" || return
+    agent restore --volume /mnt/media || return
     says trusted.mark xattrs "$media"
 }
 
 full_node() {
-    computer small 20m && new_disk "$root/run" && configure && shoot 20k old && succeeds && shoot 20k new || return
+    computer small 20m || return
+    new_disk "$root/run" || return
+    configure || return
+    shoot 20k old || return
+    succeeds || return
+    shoot 20k new || return
     ! cat /dev/urandom >"$root/filler" || return
 
     says 'saved default/photos' agent backup now || return
     [ -z "$(ls server/n1/locks)" ] || because 'a lock is left' || return
-    restored new && has_photos "$photos" 2
+    restored new || return
+    has_photos "$photos" 2
 }
 
 # `hold_a_lock` starts a backup of plain restic that does not end.
@@ -215,35 +289,54 @@ hold_a_lock() {
 }
 
 damaged_lock() {
-    keep_one_day && put "$photos" photo && clock '9 days ago' && succeeds && rm clock || return
+    keep_one_day || return
+    put "$photos" photo || return
+    clock '9 days ago' || return
+    succeeds || return
+    rm clock || return
     kill_a_run || return
     : >"server/n1/locks/$(echo a | sha256sum | cut -c -64)"
 
-    succeeds && has_kinds _photos complete
+    succeeds || return
+    has_kinds _photos complete
 }
 kill_a_run() {
-    mkdir "$storage/pvc-0_default_large" && truncate -s 1T "$storage/pvc-0_default_large/zeros" || return
+    mkdir "$storage/pvc-0_default_large" || return
+    truncate -s 1T "$storage/pvc-0_default_large/zeros" || return
     setsid node-agent --root "$root" backup now &
-    within 120 compgen -G 'server/n1/locks/*' && kill -KILL -- -$! || return
+    within 120 compgen -G 'server/n1/locks/*' || return
+    kill -KILL -- -$! || return
     rm -r "$storage/pvc-0_default_large"
 }
 
 failing_retention() {
     local state=$root/var/lib/cluster-os/backup.json
-    keep_one_day && put "$photos" photo && clock '9 days ago' && succeeds && rm clock && hold_a_lock || return
+    keep_one_day || return
+    put "$photos" photo || return
+    clock '9 days ago' || return
+    succeeds || return
+    rm clock || return
+    hold_a_lock || return
     succeeds || return
 
     jq '.forget_failure.first -= 2 * 86400' "$state" >earlier && cp earlier "$state"
     agent backup now || return
     says 'old backups are not removed since' findings || return
 
-    pkill -x restic && within 60 eval '! compgen -G "server/n1/locks/*"' || return
-    succeeds && has_kinds _photos 'complete complete complete'
+    pkill -x restic || return
+    within 60 eval '! compgen -G "server/n1/locks/*"' || return
+    succeeds || return
+    has_kinds _photos 'complete complete complete'
 }
 
 # The other computer has this host name, and has not ended its first backup. In this node's pid namespace its pid is free.
 namesake() {
-    keep_one_day && put "$photos" photo && clock '9 days ago' && succeeds && rm clock && hold_a_lock || return
+    keep_one_day || return
+    put "$photos" photo || return
+    clock '9 days ago' || return
+    succeeds || return
+    rm clock || return
+    hold_a_lock || return
 
     unshare --pid --fork --mount-proc node-agent --root "$root" backup now || return
     compgen -G 'server/n1/locks/*' || because 'the lock of the namesake is removed'

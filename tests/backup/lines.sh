@@ -8,147 +8,282 @@ set -uo pipefail
 watch_restic
 
 night() { put "$photos" "$1" && agent backup now; }
-volume_has() { rm "$photos/file" && agent restore --volume default/photos "${@:2}" && has_contents "$photos" "$1"; }
+
+volume_has() {
+    rm "$photos/file" || return
+    agent restore --volume default/photos "${@:2}" || return
+    has_contents "$photos" "$1"
+}
 
 rehearsal() {
     local real spare day
-    configure && real=$(node_id) && clock '9 days ago' && night before || return
-    restored spare && has_contents "$photos" before && spare=$(node_id) || return
+    configure || return
+    real=$(node_id) || return
+    clock '9 days ago' || return
+    night before || return
+    restored spare || return
+    has_contents "$photos" before || return
+    spare=$(node_id) || return
 
     for day in 8 7 6; do
-        clock "$day days ago" && computer first && night "real $day" || return
-        clock "$day days ago 1 hour" && computer spare && night spare || return
+        clock "$day days ago" || return
+        computer first || return
+        night "real $day" || return
+        clock "$day days ago 1 hour" || return
+        computer spare || return
+        night spare || return
         says "writes to the same backups (id $real)" findings || return
     done
-    volume_has spare && computer first && says "(id $spare)" findings && volume_has 'real 6' || return
+    volume_has spare || return
+    computer first || return
+    says "(id $spare)" findings || return
+    volume_has 'real 6' || return
     volume_has 'real 8' --at "$(date -u -d '8 days ago 30 minutes' +%FT%T)" || return
 
-    computer third && replace_node && refuses "--from $real (" agent restore n1 || return
-    refuses "--from $spare (" agent restore n1 --at 2999-01-01 && restored third --from "$real" && has_contents "$photos" 'real 6'
+    computer third || return
+    replace_node || return
+    refuses "--from $real (" agent restore n1 || return
+    refuses "--from $spare (" agent restore n1 --at 2999-01-01 || return
+    restored third --from "$real" || return
+    has_contents "$photos" 'real 6'
 }
 
 reinstall() {
     local former
-    configure && former=$(node_id) && night rows && computer second && configure && night fresh || return
-    refuses "--from $former (" agent restore --volume default/photos && has_contents "$photos" fresh || return
+    configure || return
+    former=$(node_id) || return
+    night rows || return
+    computer second || return
+    configure || return
+    night fresh || return
+    refuses "--from $former (" agent restore --volume default/photos || return
+    has_contents "$photos" fresh || return
 
     [ "$(agent backup list --from "$former" | awk 'NR > 1 { print $NF }' | uniq)" = "${former::8}" ] || return
-    volume_has rows --from "${former::8}" && volume_has fresh --from "$(node_id)" || return
-    computer third && replace_node && refuses "--from $former (" agent restore n1 --at "$(date -u +%F)"
+    volume_has rows --from "${former::8}" || return
+    volume_has fresh --from "$(node_id)" || return
+    computer third || return
+    replace_node || return
+    refuses "--from $former (" agent restore n1 --at "$(date -u +%F)"
 }
 
 cloned_disk() {
     local day
-    configure && clock '9 days ago' && night shared && computer clone && cp -a computers/first/. "$root" || return
+    configure || return
+    clock '9 days ago' || return
+    night shared || return
+    computer clone || return
+    cp -a computers/first/. "$root" || return
     for day in 8 7; do
-        clock "$day days ago" && computer first && night "real $day" || return
-        clock "$day days ago 1 minute" && computer clone && night stale && says 'another computer with this name' findings || return
+        clock "$day days ago" || return
+        computer first || return
+        night "real $day" || return
+        clock "$day days ago 1 minute" || return
+        computer clone || return
+        night stale || return
+        says 'another computer with this name' findings || return
     done
 
-    volume_has stale && computer first && says 'another computer with this name' findings && volume_has 'real 7' || return
+    volume_has stale || return
+    computer first || return
+    says 'another computer with this name' findings || return
+    volume_has 'real 7' || return
     volume_has 'real 8' --at "$(date -u -d '8 days ago 30 minutes' +%FT%T)" || return
-    computer new && replace_node && refuses 'several nodes had this name' agent restore n1
+    computer new || return
+    replace_node || return
+    refuses 'several nodes had this name' agent restore n1
 }
 
 expelled_node() {
     local wireguard_key
-    configure && night one && wireguard_key=$(agent info | awk '$1 == "wireguard" { print $3 }') || return
+    configure || return
+    night one || return
+    wireguard_key=$(agent info | awk '$1 == "wireguard" { print $3 }') || return
     echo "$(node_id) $wireguard_key 1798000000 n2 n1" >"$root/var/lib/cluster-os/expelled" || return
-    fails_with 'this node was expelled' && has_kinds _photos complete
+    fails_with 'this node was expelled' || return
+    has_kinds _photos complete
 }
 
 wrong_clocks() {
-    configure && clock '3 days ago' && night first && clock 'next year' && night future && clock '2 days ago' && night second || return
-    clock 2012-01-01 && night past && volume_has past && volume_has second --at "$(date -u -d '2 days ago' +%F)" || return
-    restored new && has_contents "$photos" past
+    configure || return
+    clock '3 days ago' || return
+    night first || return
+    clock 'next year' || return
+    night future || return
+    clock '2 days ago' || return
+    night second || return
+    clock 2012-01-01 || return
+    night past || return
+
+    volume_has past || return
+    volume_has second --at "$(date -u -d '2 days ago' +%F)" || return
+
+    restored new || return
+    has_contents "$photos" past
 }
 
 retained_directory() {
     local former=$storage/pvc-2_default_photos
-    configure && put "$former" former && night present || return
-    refuses 'both' agent restore --volume default/photos && agent restore --volume "$photos" && has_contents "$photos" present || return
+    configure || return
+    put "$former" former || return
+    night present || return
+    refuses 'both' agent restore --volume default/photos || return
+    agent restore --volume "$photos" || return
+    has_contents "$photos" present || return
 
-    mv "$former" "$root" && volume_has present && mv "$photos" "$storage/pvc-3_default_photos" || return
-    refuses 'two directories' agent restore --volume default/photos && agent restore --volume "$former" &&
-        has_contents "$storage/pvc-3_default_photos" former
+    mv "$former" "$root" || return
+    volume_has present || return
+    mv "$photos" "$storage/pvc-3_default_photos" || return
+    refuses 'two directories' agent restore --volume default/photos || return
+    agent restore --volume "$former" || return
+    has_contents "$storage/pvc-3_default_photos" former
 }
 
 claim_that_is_created_again() {
     local anew=$storage/pvc-2_default_photos
-    configure && night precious && put "$anew" fresh && agent restore --volume "$anew" && has_contents "$anew" precious
+    configure || return
+    night precious || return
+    put "$anew" fresh || return
+    agent restore --volume "$anew" || return
+    has_contents "$anew" precious
 }
 
 volume_of_a_dead_node() {
     local dead moved=$storage/pvc-7_default_photos
-    configure && dead=$(node_id) && night photo && computer survivor && node=n2 configure && mkdir -p "$moved" || return
-    refuses '--from names another node' agent restore --volume default/photos && says default/photos agent backup list --from n1 || return
+    configure || return
+    dead=$(node_id) || return
+    night photo || return
+    computer survivor || return
+    node=n2 configure || return
+    mkdir -p "$moved" || return
+    refuses '--from names another node' agent restore --volume default/photos || return
+    says default/photos agent backup list --from n1 || return
 
-    agent restore --volume default/photos --from n1 && has_contents "$moved" photo && rm "$moved/file" || return
-    agent restore --volume default/photos --from "n1/$dead" && has_contents "$moved" photo && refuses 'no repository' agent backup list --from n3
+    agent restore --volume default/photos --from n1 || return
+    has_contents "$moved" photo || return
+    rm "$moved/file" || return
+    agent restore --volume default/photos --from "n1/$dead" || return
+    has_contents "$moved" photo || return
+    refuses 'no repository' agent backup list --from n3
 }
 
 killed_run() {
     local id
-    configure && put "$storage/pvc-2_default_db" one && clock yesterday && night one && rm starts clock && echo 3 >fatal-start || return
-    put "$storage/pvc-2_default_db" two && ! night two && rm fatal-start && has_kinds _photos 'complete partial' && volume_has one || return
+    configure || return
+    put "$storage/pvc-2_default_db" one || return
+    clock yesterday || return
+    night one || return
+    rm starts clock || return
+    echo 3 >fatal-start || return
+    put "$storage/pvc-2_default_db" two || return
+    ! night two || return
+    rm fatal-start || return
+    has_kinds _photos 'complete partial' || return
+    volume_has one || return
     id=$(agent restore --volume default/photos | sed -n 's/.* is later, and has files; --at \([^ ]*\) .*/\1/p')
 
-    night three && has_kinds _photos 'complete partial complete' || return
+    night three || return
+    has_kinds _photos 'complete partial complete' || return
     volume_has two --at "$id"
 }
 
 # The second source stands for an upload of days.
 lost_during_the_first_upload() {
-    configure && mkdir -p "$storage/pvc-2_default_films" && truncate -s 2G "$storage/pvc-2_default_films/film" || return
-    echo 3 >fatal-start && ! night photo && rm fatal-start && restored new && has_contents "$photos" photo
+    configure || return
+    mkdir -p "$storage/pvc-2_default_films" || return
+    truncate -s 2G "$storage/pvc-2_default_films/film" || return
+    echo 3 >fatal-start || return
+    ! night photo || return
+    rm fatal-start || return
+    restored new || return
+    has_contents "$photos" photo
 }
 
 reader() {
-    configure && clock '400 days ago' && night one && rm clock "$root/var/lib/cluster-os/backup.json" || return
+    configure || return
+    clock '400 days ago' || return
+    night one || return
+    rm clock "$root/var/lib/cluster-os/backup.json" || return
     sleep 600 | plain backup --stdin &
-    within "$generous" compgen -G 'server/n1/locks/*' && configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
+    within "$generous" compgen -G 'server/n1/locks/*' || return
+    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
 
-    put "$photos" two && succeeds && has_kinds _photos 'complete complete' && volume_has two || return
+    put "$photos" two || return
+    succeeds || return
+    has_kinds _photos 'complete complete' || return
+    volume_has two || return
     [ "$(plain dump --no-lock latest --path "$photos" --tag complete "$photos/file")" = two ]
 }
 
 # The volume is `complete` once, and then in use at each backup.
 forget_of_the_manual() {
     local day writer forget db=$storage/pvc-2_default_db
-    serve --append-only && configure && put "$db" quiet && clock '300 days ago' && night first || return
+    serve --append-only || return
+    configure || return
+    put "$db" quiet || return
+    clock '300 days ago' || return
+    night first || return
     while sleep 0.02; do echo row; done >>"$db/file" &
     writer=$!
-    for day in {12..3}; do clock "$day days ago" && night "night $day" || return; done
-    kill $writer && forget=$(manual_forget) || return
+    for day in {12..3}; do
+        clock "$day days ago" || return
+        night "night $day" || return
+    done
+    kill $writer || return
+    forget=$(manual_forget) || return
 
     RESTIC_PASSWORD=$password RESTIC_REPOSITORY=server/n1 RESTIC_CACHE_DIR=cache bash -ec "$forget" || return
     [[ $(kinds _photos | wc -w) -lt 11 && $(kinds _db) == 'complete live'* && "$(kinds _photos) $(kinds _db)" != *partial* ]] ||
         because "the backups are: $(agent backup list)" || return
-    agent restore --volume default/db --at "$(date -u -d '100 days ago' +%F)" && has_contents "$db" quiet || return
-    restored new && has_contents "$photos" 'night 3'
+    agent restore --volume default/db --at "$(date -u -d '100 days ago' +%F)" || return
+    has_contents "$db" quiet || return
+    restored new || return
+    has_contents "$photos" 'night 3'
 }
 
 # `starts_at_most COUNT` makes a backup.
-starts_at_most() { rm -f starts && succeeds && { [ "$(wc -l <starts)" -le "$1" ] || because "restic was started for: $(xargs <starts)"; }; }
+starts_at_most() {
+    rm -f starts || return
+    succeeds || return
+    { [ "$(wc -l <starts)" -le "$1" ] || because "restic was started for: $(xargs <starts)"; }
+}
 
 # With the settings there are four sources. The first run creates the repository, and the last checks and prunes it.
 few_starts() {
     local volume
     for volume in a b c; do put "$storage/pvc-1_default_$volume" data || return; done
-    rm -r server/n1 && configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' && clock '9 days ago' && starts_at_most 8 || return
-    rm clock "$root/var/lib/cluster-os/backup.json" && starts_at_most 8 && grep -x prune starts
+    rm -r server/n1 || return
+    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
+    clock '9 days ago' || return
+    starts_at_most 8 || return
+    rm clock "$root/var/lib/cluster-os/backup.json" || return
+    starts_at_most 8 || return
+    grep -x prune starts
 }
 
 # 0.3.0 has saved a node, restored it, and saved the successor under the same id.
 repository_of_0_3_0() {
     local stored=$here/../data/stored/0.3.0/backup vm=$storage/pvc-2_default_vm
-    cp -r "$stored/repository/." server/n1 && computer small 50m && replace_node && agent restore n1 && starts || return
-    has_contents "$photos" second && [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
+    cp -r "$stored/repository/." server/n1 || return
+    computer small 50m || return
+    replace_node || return
+    agent restore n1 || return
+    starts || return
+    has_contents "$photos" second || return
+    [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
 
-    computer upgraded && cp -r "$stored/var" "$root" && configure && put "$vm" vm || return
-    agent restore --volume default/photos && has_contents "$photos" second || return
-    night third && has_no_finding && has_kinds _photos 'complete complete complete' && volume_has first --at 2027-01-01T16:44:40 || return
-    restored new && has_contents "$photos" third
+    computer upgraded || return
+    cp -r "$stored/var" "$root" || return
+    configure || return
+    put "$vm" vm || return
+    agent restore --volume default/photos || return
+    has_contents "$photos" second || return
+    night third || return
+    has_no_finding || return
+    has_kinds _photos 'complete complete complete' || return
+    volume_has first --at 2027-01-01T16:44:40 || return
+    restored new || return
+    has_contents "$photos" third
 }
 
 # 0.4.0 has saved a node, restored it, and saved the successor, whose record names the predecessor.
@@ -156,87 +291,149 @@ repository_of_0_4_0() {
     local stored=$here/../data/stored/0.4.0/backup vm=$storage/pvc-2_default_vm db=$storage/pvc-3_default_db
     cp -r "$stored/repository/." server/n1 || return
 
-    computer small 50m && replace_node || return
-    agent restore n1 && starts || return
+    computer small 50m || return
+    replace_node || return
+    agent restore n1 || return
+    starts || return
     has_contents "$photos" second || return
     has_contents "$db" row || return
     [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
     has_kinds _db live || return
 
-    computer upgraded && cp -r "$stored/var" "$root" && configure || return
-    put "$vm" vm && put "$db" row && night third || return
+    computer upgraded || return
+    cp -r "$stored/var" "$root" || return
+    configure || return
+    put "$vm" vm || return
+    put "$db" row || return
+    night third || return
     has_no_finding || return
     has_kinds _photos 'complete complete complete' || return
     volume_has first --at 2027-01-03T02:25:54 || return
 
-    restored new && has_contents "$photos" third
+    restored new || return
+    has_contents "$photos" third
 }
 
 # A successor goes back to the last release, or to that of ROLLBACK_TO, for a night.
 rollback() {
     local old=$RELEASES/${ROLLBACK_TO:-0.4.0}/node-agent
-    configure && night first && restored new && night second || return
-    put "$photos" third && "$old" --root "$root" backup now && rm "$photos/file" || return
-    "$old" --root "$root" restore --volume default/photos && has_contents "$photos" third || return
-    volume_has third && night fourth && has_no_finding && restored last && has_contents "$photos" fourth
+    configure || return
+    night first || return
+    restored new || return
+    night second || return
+
+    put "$photos" third || return
+    "$old" --root "$root" backup now || return
+    rm "$photos/file" || return
+    "$old" --root "$root" restore --volume default/photos || return
+    has_contents "$photos" third || return
+    volume_has third || return
+
+    night fourth || return
+    has_no_finding || return
+    restored last || return
+    has_contents "$photos" fourth
 }
 
 # `elsewhere DIRECTORY COMMAND...` runs COMMAND while DIRECTORY takes the place of the repository.
 elsewhere() {
-    mv server/n1 server/away && cp -r "$1" server/n1 && "${@:2}" || return
-    rm -r server/n1 && mv server/away server/n1
+    mv server/n1 server/away || return
+    cp -r "$1" server/n1 || return
+    "${@:2}" || return
+    rm -r server/n1 || return
+    mv server/away server/n1
 }
 
 # The newest files are `$1`, and the volume has been emptied since.
 has_one_line() {
-    agent restore --volume default/photos && has_contents "$photos" "$1" || return
-    restored last && has_contents "$photos" "$1"
+    agent restore --volume default/photos || return
+    has_contents "$photos" "$1" || return
+    restored last || return
+    has_contents "$photos" "$1"
 }
 
 destination_that_was_away() {
-    configure && night first && cp -r server/n1 server/older && night second || return
-    restored new && night third && night fourth || return
+    configure || return
+    night first || return
+    cp -r server/n1 server/older || return
+    night second || return
+    restored new || return
+    night third || return
+    night fourth || return
 
-    elsewhere server/n2 night away && night fifth && has_no_finding || return
-    elsewhere server/older night older && has_no_finding || return
-    rm "$photos/file" && agent backup now || return
+    elsewhere server/n2 night away || return
+    night fifth || return
+    has_no_finding || return
+    elsewhere server/older night older || return
+    has_no_finding || return
+    rm "$photos/file" || return
+    agent backup now || return
     ! findings | grep 'another computer' || return
     has_one_line fifth
 }
 
 destination_that_stays_older() {
-    configure && night first && cp -r server/n1 server/older && restored new && night second || return
-    rm -r server/n1 && mv server/older server/n1 || return
+    configure || return
+    night first || return
+    cp -r server/n1 server/older || return
+    restored new || return
+    night second || return
+    rm -r server/n1 || return
+    mv server/older server/n1 || return
 
-    night third && has_no_finding && has_one_line third
+    night third || return
+    has_no_finding || return
+    has_one_line third
 }
 
 # The copy of the disk keeps its new id at the new address.
 moved_repository() {
     local to=$to
-    configure && night shared && computer clone && cp -a computers/first/. "$root" || return
-    computer first && night real && computer clone && night stale || return
-    computer third && replace_node && refuses 'several nodes had this name' agent restore n1 || return
+    configure || return
+    night shared || return
+    computer clone || return
+    cp -a computers/first/. "$root" || return
+    computer first || return
+    night real || return
+    computer clone || return
+    night stale || return
+    computer third || return
+    replace_node || return
+    refuses 'several nodes had this name' agent restore n1 || return
 
     mkdir server/new && mv server/n1 server/new && to+=/new
-    computer clone && configure && night moved || return
-    computer first && configure && volume_has real
+    computer clone || return
+    configure || return
+    night moved || return
+    computer first || return
+    configure || return
+    volume_has real
 }
 
 split_by_0_4_0() {
     local old=("$RELEASES/0.4.0/node-agent" --root "$root" backup now) text
     configure || return
-    for text in first second third; do put "$photos" $text && "${old[@]}" || return; done
-    elsewhere server/n2 "${old[@]}" && rm "$photos/file" || return
+    for text in first second third; do
+        put "$photos" $text || return
+        "${old[@]}" || return
+    done
+    elsewhere server/n2 "${old[@]}" || return
+    rm "$photos/file" || return
     says 'a copy of this node' "${old[@]}" || return
 
-    agent backup now && has_one_line third
+    agent backup now || return
+    has_one_line third
 }
 
 read_only_disk() {
-    configure && night first && put "$photos" last && new_disk "$root/run" && mount -o remount,ro,bind "$root" || return
+    configure || return
+    night first || return
+    put "$photos" last || return
+    new_disk "$root/run" || return
+    mount -o remount,ro,bind "$root" || return
     agent backup now
-    restored new && has_contents "$photos" last
+    restored new || return
+    has_contents "$photos" last
 }
 
 scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \

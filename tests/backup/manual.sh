@@ -29,7 +29,8 @@ turn_backups_on() {
     password=$printed
 
     rm -r server/n1
-    configure && put "$photos" photo || return
+    configure || return
+    put "$photos" photo || return
     follow 'backup now' on_node || return
     follow 'backup list' on_node || return
     grep 'default/photos.*complete\|complete.*default/photos' <<<"$printed"
@@ -37,9 +38,12 @@ turn_backups_on() {
 
 volume_of_a_day() {
     configure || return
-    clock '2026-02-28 02:00' && night earlier || return
-    clock '2026-03-01 23:00' && night wanted || return
-    clock '2026-03-02 02:00' && night mistake || return
+    clock '2026-02-28 02:00' || return
+    night earlier || return
+    clock '2026-03-01 23:00' || return
+    night wanted || return
+    clock '2026-03-02 02:00' || return
+    night mistake || return
 
     read_guide backup 'Restore a volume or a disk'
     follow '--at 2026-03-01' on_node || return
@@ -49,8 +53,11 @@ volume_of_a_day() {
 
 volume_of_another_node() {
     local anew=$storage/pvc-7_default_photos
-    node=node2 configure && night photo || return
-    computer survivor && configure && mkdir -p "$anew" || return
+    node=node2 configure || return
+    night photo || return
+    computer survivor || return
+    configure || return
+    mkdir -p "$anew" || return
 
     read_guide backup 'Restore a volume or a disk'
     follow '--from node2' on_node || return
@@ -59,8 +66,11 @@ volume_of_another_node() {
 
 backups_of_an_earlier_computer() {
     local former before
-    configure && former=$(node_id) && night former || return
-    restored successor && night present || return
+    configure || return
+    former=$(node_id) || return
+    night former || return
+    restored successor || return
+    night present || return
 
     read_guide reference/backup 'Which backups stay'
     follow 'restic snapshots' with_repository || return
@@ -74,25 +84,35 @@ backups_of_an_earlier_computer() {
 
     typed=${typed/--dry-run/}
     attempt with_repository || return
-    has_kinds _photos complete && restored last && has_contents "$photos" present
+    has_kinds _photos complete || return
+    restored last || return
+    has_contents "$photos" present
 }
 
 backups_of_a_deleted_volume() {
     local db=$storage/pvc-2_default_db
-    configure && put "$db" row && night photo && rm -r "$db" || return
+    configure || return
+    put "$db" row || return
+    night photo || return
+    rm -r "$db" || return
 
     read_guide reference/backup 'Which backups stay'
     take 'restic forget --path' || return
     typed=${typed/PATH/$db}
     typed=${typed/--dry-run/}
     attempt with_repository || return
-    has_kinds _db '' && has_kinds _photos complete
+    has_kinds _db '' || return
+    has_kinds _photos complete
 }
 
 # The node still has the photo, so its next backup heals the first one.
 repair() {
     local advice first
-    configure && mkdir -p "$photos" && head -c 400k /dev/urandom | tee photo >"$photos/photo" && succeeds && flip_a_bit || return
+    configure || return
+    mkdir -p "$photos" || return
+    head -c 400k /dev/urandom | tee photo >"$photos/photo" || return
+    succeeds || return
+    flip_a_bit || return
     first=$(agent backup list --json | jq -r '.backups[0].id')
 
     read_guide reference/backup 'A damaged backup'
@@ -105,13 +125,15 @@ repair() {
     follow 'repair snapshots' with_repository || return
 
     with_repository restic check --read-data || return
-    agent restore --volume default/photos --at "$first" && cmp photo "$photos/photo"
+    agent restore --volume default/photos --at "$first" || return
+    cmp photo "$photos/photo"
 }
 
 # restic reads the new password from its input, if that is no terminal.
 new_password() {
     local old=$password password=$password
-    configure && night photo || return
+    configure || return
+    night photo || return
 
     read_guide reference/backup 'Change the password'
     take 'restic key passwd' || return
@@ -119,16 +141,20 @@ new_password() {
     attempt with_repository || return
 
     password=another
-    configure && succeeds || return
+    configure || return
+    succeeds || return
     password=$old refuses 'wrong password' plain snapshots || return
-    restored new && has_contents "$photos" photo
+    restored new || return
+    has_contents "$photos" photo
 }
 
 rehearsal_of_a_volume() {
     local before directory
-    node=node1 configure && night photo || return
+    node=node1 configure || return
+    night photo || return
     before=$(find server/node1 -type f | sort)
-    computer spare && configure || return
+    computer spare || return
+    configure || return
 
     read_guide reference/backup 'Rehearse a restore'
     follow '--from node1' on_node || return
@@ -140,17 +166,23 @@ rehearsal_of_a_volume() {
 # The saved settings name the real place, which the spare must not go back to.
 rehearsal_of_a_node() {
     local before to=$to
-    configure && night photo || return
+    configure || return
+    night photo || return
     before=$(files_of_the_server)
-    to=$(mktemp -d -p "$work") && cp -r server/n1 "$to" || return
+    to=$(mktemp -d -p "$work") || return
+    cp -r server/n1 "$to" || return
 
-    restored spare && has_contents "$photos" photo && night rehearsed || return
+    restored spare || return
+    has_contents "$photos" photo || return
+    night rehearsed || return
     [ "$(files_of_the_server)" = "$before" ] || because 'the spare has written to the real repository'
 }
 
 plain_restic() {
     local id
-    configure && put "$photos/other" other && night photo || return
+    configure || return
+    put "$photos/other" other || return
+    night photo || return
     id=$(plain snapshots --json --path "$photos" | jq -r '.[0].short_id')
 
     read_guide reference/backup 'Restore with plain restic'
@@ -159,11 +191,13 @@ plain_restic() {
     typed=${typed/YOUR PASSWORD/$password}
     typed=${typed/ ID / $id }
     attempt env RESTIC_CACHE_DIR=cache || return
-    has_contents "restored$photos" photo && rm -r restored || return
+    has_contents "restored$photos" photo || return
+    rm -r restored || return
 
     typed="${typed%$'\n'} --include $photos/other/file"
     attempt env RESTIC_CACHE_DIR=cache || return
-    has_contents "restored$photos/other" other && [ ! -e "restored$photos/file" ]
+    has_contents "restored$photos/other" other || return
+    [ ! -e "restored$photos/file" ]
 }
 
 scenes turn_backups_on volume_of_a_day volume_of_another_node backups_of_an_earlier_computer backups_of_a_deleted_volume \

@@ -60,8 +60,9 @@ described() { (cd "$1" && find . -printf '%p %y %m %U:%G %T@ %l\n' -type f -exec
 
 # `replace_node` leaves a new node that has only the settings of the backups.
 replace_node() {
-    rm -rf "${root:?}"/{var,etc,run} && mkdir -p "$root/etc/cluster-os" &&
-        printf '%s\n' "backup: {to: '$to', password: '$password'}" 'discovery: {advertise: 10.0.0.1}' >"$root/etc/cluster-os/node.yaml"
+    rm -rf "${root:?}"/{var,etc,run} || return
+    mkdir -p "$root/etc/cluster-os" || return
+    printf '%s\n' "backup: {to: '$to', password: '$password'}" 'discovery: {advertise: 10.0.0.1}' >"$root/etc/cluster-os/node.yaml"
 }
 # These two commands are what the units of a node run after `restore`.
 starts() { agent init && agent backup scheduled; }
@@ -73,12 +74,20 @@ node_id() { agent info | awk '$1 $2 == "nodeid" { print $3 }'; }
 
 # `computer NAME [SIZE]` gives the next commands the disk of that computer. A new one is empty.
 computer() {
-    mkdir -p "$root" && { ! mountpoint -q "$root" || umount --lazy "$root"; } || return
+    mkdir -p "$root" || return
+    { ! mountpoint -q "$root" || umount --lazy "$root"; } || return
     [ -d "computers/$1" ] || { mkdir -p "computers/$1" && mount -t tmpfs -o "size=${2:-1g},mode=755" none "computers/$1"; } || return
     mount --bind "computers/$1" "$root"
 }
+
 # `restored NAME [OPTION...]` makes a new computer the successor of n1.
-restored() { computer "$1" && replace_node && agent restore n1 "${@:2}" && starts; }
+restored() {
+    computer "$1" || return
+    replace_node || return
+    agent restore n1 "${@:2}" || return
+    starts
+}
+
 new_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
 
 # Each start of restic goes through this script. It counts them in `starts`, and dates a backup by the file `clock`. The

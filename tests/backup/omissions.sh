@@ -10,36 +10,72 @@ is_saved() { plain find --no-lock --json "$1" | grep -q '"path"' || because "no 
 
 # Only a machine has /var/kept.
 disk_on_data() {
-    mkdir -p "$root/var/kept/data" && new_disk "$root/data" && touch "$root/data/wedding.jpg" || return
-    new_disk "$root/srv" && touch "$root/srv/mounted-by-hand" && new_disk "$root/mnt/media" && new_disk "$root/opt/share" || return
-    configure 'disks: {/data: {label: data}, /mnt/media: {label: media}}' && agent backup now || return
-    is_saved wedding.jpg && is_saved mounted-by-hand && says 'no backup has /mnt/media, /opt/share' findings
+    mkdir -p "$root/var/kept/data" || return
+    new_disk "$root/data" || return
+    touch "$root/data/wedding.jpg" || return
+    new_disk "$root/srv" || return
+    touch "$root/srv/mounted-by-hand" || return
+    new_disk "$root/mnt/media" || return
+    new_disk "$root/opt/share" || return
+    configure 'disks: {/data: {label: data}, /mnt/media: {label: media}}' || return
+
+    agent backup now || return
+    is_saved wedding.jpg || return
+    is_saved mounted-by-hand || return
+    says 'no backup has /mnt/media, /opt/share' findings
 }
 
 mount_in_a_volume() {
-    put "$photos" photo && new_disk "$photos/archive" && put "$photos/archive" old && configure && agent backup now || return
+    put "$photos" photo || return
+    new_disk "$photos/archive" || return
+    put "$photos/archive" old || return
+    configure || return
+    agent backup now || return
     says "no backup has ${photos#"$root"}/archive" findings
 }
 
 volume_elsewhere() {
     local pod=$root/var/lib/kubelet/pods/1/volumes other=$root/var/volumes/pvc-2_default_db
-    put "$photos" photo && put "$other" rows && mkdir -p "$pod"/kubernetes.io~local-volume/pvc-{1,2} || return
-    mount --bind "$photos" "$pod"/*/pvc-1 && new_disk "$pod/kubernetes.io~projected/token" && configure && succeeds || return
+    put "$photos" photo || return
+    put "$other" rows || return
+    mkdir -p "$pod"/kubernetes.io~local-volume/pvc-{1,2} || return
+    mount --bind "$photos" "$pod"/*/pvc-1 || return
+    new_disk "$pod/kubernetes.io~projected/token" || return
+    configure || return
+    succeeds || return
 
-    mount --bind "$other" "$pod"/*/pvc-2 && agent backup now && says 'no backup has /var/volumes/pvc-2_default_db' findings || return
-    configure 'k3s: {server: {default-local-storage-path: /var/volumes}}' && succeeds && has_kinds _db complete
+    mount --bind "$other" "$pod"/*/pvc-2 || return
+    agent backup now || return
+    says 'no backup has /var/volumes/pvc-2_default_db' findings || return
+    configure 'k3s: {server: {default-local-storage-path: /var/volumes}}' || return
+    succeeds || return
+    has_kinds _db complete
 }
 
 unmounted_volumes() {
-    new_disk "$storage" && put "$photos" photo && put "$storage/pvc-2_default_db" rows && configure && succeeds || return
-    umount "$storage" && mkdir "$photos" && agent backup now && agent backup now || return
+    new_disk "$storage" || return
+    put "$photos" photo || return
+    put "$storage/pvc-2_default_db" rows || return
+    configure || return
+    succeeds || return
+
+    umount "$storage" || return
+    mkdir "$photos" || return
+    agent backup now || return
+    agent backup now || return
     says 'default/db, default/photos had files' findings || return
-    agent restore --volume default/photos && agent restore --volume default/db && succeeds
+
+    agent restore --volume default/photos || return
+    agent restore --volume default/db || return
+    succeeds
 }
 
 unmounted_destination() {
     local to=$root/mnt/nas
-    mkdir -p "$to" && put "$photos" photo && configure && agent backup now || return
+    mkdir -p "$to" || return
+    put "$photos" photo || return
+    configure || return
+    agent backup now || return
     says 'backup.to is on the file system of default/photos' findings
 }
 
@@ -47,55 +83,90 @@ unmounted_destination() {
 deleted_files() {
     local number
     mkdir -p "$photos" && for number in {10..49}; do head -c 3M /dev/urandom >"$photos/$number"; done
-    configure && tc qdisc add dev lo root tbf rate 100mbit burst 1m latency 1s || return
+    configure || return
+    tc qdisc add dev lo root tbf rate 100mbit burst 1m latency 1s || return
     { within "$generous" compgen -G 'server/n1/data/*/*' && put "$photos" merged && rm "$photos"/{11..49}; } &
 
     agent backup now
-    tc qdisc delete dev lo root && has_kinds _photos live && ! findings | grep 'has failed' || return
+    tc qdisc delete dev lo root || return
+    has_kinds _photos live || return
+    ! findings | grep 'has failed' || return
     [ "$(plain ls latest --path "$photos" --tag live | grep -c '/[1-4][0-9]$')" -lt 40 ] || because 'no file has vanished in time'
 }
 
 # The upload is several times the free space of the disk, which stands for the store of a snapshot.
 temporary_files() {
-    computer small 43m && new_disk "$root/run" && mkdir -p "$photos" && head -c 40M /dev/urandom >"$photos/film" && configure && succeeds
+    computer small 43m || return
+    new_disk "$root/run" || return
+    mkdir -p "$photos" || return
+    head -c 40M /dev/urandom >"$photos/film" || return
+    configure || return
+    succeeds
 }
 
 placeholder() {
     local own=$password password='YOUR PASSWORD'
-    rm -r server/n1 && put "$photos" photo && configure && fails_with 'has the placeholder' && [ ! -e server/n1 ] || return
+    rm -r server/n1 || return
+    put "$photos" photo || return
+    configure || return
+    fails_with 'has the placeholder' || return
+    [ ! -e server/n1 ] || return
 
     # 0.3.0 has used it.
-    plain init && plain backup --tag "node=$(node_id),complete" "$photos" && rm "$photos/file" || return
-    agent restore --volume default/photos && has_contents "$photos" photo && says 'key passwd' findings || return
-    password=$own configure && fails_with 'key passwd' || return
-    plain key passwd --new-password-file <(echo "$own") && succeeds
+    plain init || return
+    plain backup --tag "node=$(node_id),complete" "$photos" || return
+    rm "$photos/file" || return
+    agent restore --volume default/photos || return
+    has_contents "$photos" photo || return
+    says 'key passwd' findings || return
+    password=$own configure || return
+    fails_with 'key passwd' || return
+    plain key passwd --new-password-file <(echo "$own") || return
+    succeeds
 }
 
 password_of_the_server() {
     local to=rest:http://owner:Xk7%Qz-secret@127.0.0.1:8000
-    configure && fails_with 'write each as %XX' && ! { agent backup now 2>&1 || findings; } | grep Qz-secret
+    configure || return
+    fails_with 'write each as %XX' || return
+    ! { agent backup now 2>&1 || findings; } | grep Qz-secret
 }
 
 other_restic() {
     local bin=$work/bin
-    configure && mkdir -p "$bin" && ln -sf "$(command -v node-agent)" "$bin" || return
+    configure || return
+    mkdir -p "$bin" || return
+    ln -sf "$(command -v node-agent)" "$bin" || return
     PATH=$bin refuses 'restic is not installed' agent backup now || return
-    ln -s "$(command -v restic)" "$bin" && PATH=$bin agent backup now || return
+    ln -s "$(command -v restic)" "$bin" || return
+    PATH=$bin agent backup now || return
 
     # These are the answers of Debian 12's.
+    rm "$bin/restic" || return
     # shellcheck disable=SC2016 # the script expands it
-    rm "$bin/restic" && printf '%s\n' '#!/bin/sh' '[ "$1" != version ] || { echo "restic 0.14.0 compiled with go1.19.8"; exit; }' \
-        'echo "unknown flag: --retry-lock" >&2; exit 1' >"$bin/restic" && chmod +x "$bin/restic" || return
+    printf '%s\n' '#!/bin/sh' '[ "$1" != version ] || { echo "restic 0.14.0 compiled with go1.19.8"; exit; }' \
+        'echo "unknown flag: --retry-lock" >&2; exit 1' >"$bin/restic" || return
+    chmod +x "$bin/restic" || return
     PATH=$bin refuses 'install version 0.17' agent backup now
 }
 
 full_repository() {
     local day
-    watch_restic && configure && mkdir -p "$photos" || return
-    for day in 9 8 7; do head -c 5M /dev/urandom >"$photos/film" && clock "$day days ago" && succeeds || return; done
+    watch_restic || return
+    configure || return
+    mkdir -p "$photos" || return
+    for day in 9 8 7; do
+        head -c 5M /dev/urandom >"$photos/film" || return
+        clock "$day days ago" || return
+        succeeds || return
+    done
 
-    head -c 5M /dev/urandom >"$photos/film" && rm clock && serve --max-size 18000000 || return
-    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' && fails_with 'is full' && succeeds
+    head -c 5M /dev/urandom >"$photos/film" || return
+    rm clock || return
+    serve --max-size 18000000 || return
+    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
+    fails_with 'is full' || return
+    succeeds
 }
 
 scenes disk_on_data mount_in_a_volume volume_elsewhere unmounted_volumes unmounted_destination deleted_files temporary_files \

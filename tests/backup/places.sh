@@ -12,34 +12,67 @@ fi
 # shellcheck source=tests/backup/node.sh
 . "$(dirname "${BASH_SOURCE[0]}")/node.sh"
 
-new_node() { rm -rf "$root" && mkdir -p "$photos" && head -c 1M /dev/urandom >"$photos/a.jpg" && described "$photos" >photos.txt; }
-restores_a_deletion() { succeeds && rm "$photos/a.jpg" && agent restore --volume default/photos && described "$photos" | diff photos.txt -; }
+new_node() {
+    rm -rf "$root" || return
+    mkdir -p "$photos" || return
+    head -c 1M /dev/urandom >"$photos/a.jpg" || return
+    described "$photos" >photos.txt
+}
+
+restores_a_deletion() {
+    succeeds || return
+    rm "$photos/a.jpg" || return
+    agent restore --volume default/photos || return
+    described "$photos" | diff photos.txt -
+}
+
 listens() { within "$generous" bash -c ": </dev/tcp/127.0.0.1/$1" 2>/dev/null; }
 
 s3() {
     local to=s3:http://127.0.0.1:8333/bucket
     echo '{"identities": [{"name": "a", "credentials": [{"accessKey": "id", "secretKey": "s3-secret"}], "actions": ["Admin"]}]}' >s3.json
     mkdir s3 && "$SEAWEEDFS/bin/weed" server -dir=s3 -ip=127.0.0.1 -s3 -s3.config=s3.json -master.volumeSizeLimitMB=16 >s3.log 2>&1 &
-    listens 8333 && "$SEAWEEDFS/bin/weed" shell -master=127.0.0.1:9333 <<<'s3.bucket.create -name bucket' && new_node || return
-    configure '  env: {AWS_ACCESS_KEY_ID: id, AWS_SECRET_ACCESS_KEY: another}' && fails_with 'signature' || return
-    configure '  env: {AWS_ACCESS_KEY_ID: id, AWS_SECRET_ACCESS_KEY: s3-secret}' && restores_a_deletion
+    listens 8333 || return
+    "$SEAWEEDFS/bin/weed" shell -master=127.0.0.1:9333 <<<'s3.bucket.create -name bucket' || return
+    new_node || return
+    configure '  env: {AWS_ACCESS_KEY_ID: id, AWS_SECRET_ACCESS_KEY: another}' || return
+    fails_with 'signature' || return
+    configure '  env: {AWS_ACCESS_KEY_ID: id, AWS_SECRET_ACCESS_KEY: s3-secret}' || return
+    restores_a_deletion
 }
 
 authorize() { agent backup status --json | jq -er .ssh_key >>home/.ssh/authorized_keys; }
 sftp() {
     local to=sftp://root@127.0.0.1:2222/backups
     # Only this mount namespace has the other home.
-    install -d -m 700 home home/.ssh && echo "root:x:0:0::$work/home:/bin/sh" >passwd && mount --bind passwd /etc/passwd || return
-    dropbearkey -t ed25519 -f host-key && dropbear -E -s -r host-key -P dropbear.pid -p 127.0.0.1:2222 2>dropbear.log || return
-    listens 2222 && new_node && configure && fails_with 'backup' && authorize && restores_a_deletion || return
+    install -d -m 700 home home/.ssh || return
+    echo "root:x:0:0::$work/home:/bin/sh" >passwd || return
+    mount --bind passwd /etc/passwd || return
+    dropbearkey -t ed25519 -f host-key || return
+    dropbear -E -s -r host-key -P dropbear.pid -p 127.0.0.1:2222 2>dropbear.log || return
+    listens 2222 || return
+    new_node || return
+    configure || return
+    fails_with 'backup' || return
+    authorize || return
+    restores_a_deletion || return
 
     # A new node has a new key.
-    replace_node && authorize && agent restore n1 && starts && described "$photos" | diff photos.txt - && succeeds
+    replace_node || return
+    authorize || return
+    agent restore n1 || return
+    starts || return
+    described "$photos" | diff photos.txt - || return
+    succeeds
 }
 
 directory() {
     local to=$work/disk
-    new_node && configure && fails_with 'does not exist' && new_disk disk && restores_a_deletion
+    new_node || return
+    configure || return
+    fails_with 'does not exist' || return
+    new_disk disk || return
+    restores_a_deletion
 }
 
 for name in s3 sftp directory; do check "$name" "$name"; done

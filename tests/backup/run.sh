@@ -7,98 +7,145 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/node.sh"
 
 first() {
-    mkdir -p "$photos/album" && head -c 1M /dev/urandom >"$photos/album/a b.jpg" && ln -s album "$photos/link" &&
-        chown -R 1000:1001 "$photos" && chmod 2777 "$photos" && described "$photos" >photos.txt || return
+    mkdir -p "$photos/album" || return
+    head -c 1M /dev/urandom >"$photos/album/a b.jpg" || return
+    ln -s album "$photos/link" || return
+    chown -R 1000:1001 "$photos" || return
+    chmod 2777 "$photos" || return
+    described "$photos" >photos.txt || return
     CLUSTER_AUTH_KEY=$key NODE_NAME=n1 NODE_ADVERTISE=10.0.0.1 agent init || return
-    says 'no backup of its volumes (default/photos); have the host save' findings &&
-        has_finding 'no backup of its volumes' agent backup status --json || return
+    says 'no backup of its volumes (default/photos); have the host save' findings || return
+    has_finding 'no backup of its volumes' agent backup status --json || return
 
-    serve && configure && says 'off site' agent backup now && has_no_finding
+    serve || return
+    configure || return
+    says 'off site' agent backup now || return
+    has_no_finding
 }
 
 restores_a_deletion() {
-    rm -r "$photos/album" && echo new >"$photos/new" || return
+    rm -r "$photos/album" || return
+    echo new >"$photos/new" || return
     says 'from the complete backup' agent restore --volume default/photos || return
-    described "$photos" | diff photos.txt - && grep -x new "$storage"/.set-aside/*/new
+    described "$photos" | diff photos.txt - || return
+    grep -x new "$storage"/.set-aside/*/new
 }
 
 # These names are those of earlier restores in the same second.
 restores_twice() {
     local ahead
     for ahead in {0..120}; do mkdir -p "$storage/.set-aside/${photos##*/}.$(date -u -d "$ahead seconds" +%FT%T)" || return; done
-    says '+; remove them when all is well' agent restore --volume default/photos && described "$photos" | diff photos.txt -
+    says '+; remove them when all is well' agent restore --volume default/photos || return
+    described "$photos" | diff photos.txt -
 }
 
 wrong_password() {
-    password=another configure && fails_with 'backup.password is not that of the repository' && configure
+    password=another configure || return
+    fails_with 'backup.password is not that of the repository' || return
+    configure
 }
 
 misspelt_retention() {
-    configure '  keep_dayly: 90' && says 'no old backup is removed' findings && agent backup now && configure
+    configure '  keep_dayly: 90' || return
+    says 'no old backup is removed' findings || return
+    agent backup now || return
+    configure
 }
 
 shows_no_secret() {
     configure '  env: {AWS_SECRET_ACCESS_KEY: cloud-secret}' || return
     { agent config show && agent backup status && agent backup status --json && agent support - | tar -xO; } >shown || return
-    grep -q 'backup.password' shown && ! grep -e "$password" -e server-secret -e cloud-secret shown && configure
+    grep -q 'backup.password' shown || return
+    ! grep -e "$password" -e server-secret -e cloud-secret shown || return
+    configure
 }
 
 plain_restic_restores() {
-    plain restore latest --path "$photos" --tag complete --target plain && described "plain$photos" | diff photos.txt - &&
-        says "$key" plain dump latest --path "$root/var/lib/cluster-os/backup/settings" \
-            "$root/var/lib/cluster-os/backup/settings/node.yaml"
+    plain restore latest --path "$photos" --tag complete --target plain || return
+    described "plain$photos" | diff photos.txt - || return
+    says "$key" plain dump latest --path "$root/var/lib/cluster-os/backup/settings" \
+        "$root/var/lib/cluster-os/backup/settings/node.yaml"
 }
 
 absent_server() {
     stop_server
-    fails_with 'connection refused' && ! findings | grep server-secret && serve && succeeds
+    fails_with 'connection refused' || return
+    ! findings | grep server-secret || return
+    serve || return
+    succeeds
 }
 
 refused_login() {
-    : >no-users && serve --no-auth=false --htpasswd-file no-users && fails_with 'refuses its user and password' && serve && succeeds
+    : >no-users || return
+    serve --no-auth=false --htpasswd-file no-users || return
+    fails_with 'refuses its user and password' || return
+    serve || return
+    succeeds
 }
 
 is_saving() { agent backup status | grep -q "running .*saving $1: [1-9]"; }
 killed_run() {
     local large=$storage/pvc-2_default_large
-    mkdir "$large" && truncate -s 1T "$large/zeros" || return
+    mkdir "$large" || return
+    truncate -s 1T "$large/zeros" || return
     setsid node-agent --root "$root" backup now &
     within "$generous" is_saving default/large || because "the status shows no progress" || return
     ! grep -a -e "$password" -e server-secret /proc/[0-9]*/cmdline || because 'the list of processes has a secret' || return
 
-    kill -KILL -- -$! && within "$generous" says 'it was interrupted' findings || return
+    kill -KILL -- -$! || return
+    within "$generous" says 'it was interrupted' findings || return
     compgen -G 'server/n1/locks/*' || because 'the run has left no lock' || return
-    rm -r "$large" && succeeds && ! compgen -G 'server/n1/locks/*'
+    rm -r "$large" || return
+    succeeds || return
+    ! compgen -G 'server/n1/locks/*'
 }
 
 busy_volume() {
     local busy=$storage/pvc-3_default_db writer
-    mkdir "$busy" && echo 1 >"$busy/rows" && agent backup now || return
+    mkdir "$busy" || return
+    echo 1 >"$busy/rows" || return
+    agent backup now || return
     while sleep 0.05; do echo row; done >>"$busy/rows" &
     writer=$!
     agent backup now
     kill $writer
-    says 'files in default/db changed during the backup' findings && has_kinds _db 'complete live' || return
+    says 'files in default/db changed during the backup' findings || return
+    has_kinds _db 'complete live' || return
 
     local advice
-    advice=$(agent restore --volume default/db | grep -o -e '--at [^ ]*') && grep -q row "$busy/rows" || return
+    advice=$(agent restore --volume default/db | grep -o -e '--at [^ ]*') || return
+    grep -q row "$busy/rows" || return
     # shellcheck disable=SC2086 # an option and its value
-    says 'from the complete backup' agent restore --volume default/db $advice && [ "$(cat "$busy/rows")" = 1 ] || return
-    succeeds && has_kinds _db 'complete live complete' || return
+    says 'from the complete backup' agent restore --volume default/db $advice || return
+    [ "$(cat "$busy/rows")" = 1 ] || return
+    succeeds || return
+    has_kinds _db 'complete live complete' || return
     [ "$(plain snapshots --json --path "$busy" | jq -r 'map(.tags[] | select(test("=") | not)) | join(" ")')" = 'complete live complete' ]
 }
 
 volume_in_use() {
-    mkdir pod && mount --bind "$photos" pod || return
-    says 'a pod uses it' agent restore --volume default/photos && umount pod
+    mkdir pod || return
+    mount --bind "$photos" pod || return
+    says 'a pod uses it' agent restore --volume default/photos || return
+    umount pod
 }
 
 missing_disk() {
     local media=$root/mnt/media
-    mkdir -p "$media" && mount -t tmpfs none "$media" && echo film >"$media/film" || return
-    configure 'disks: {/mnt/media: {label: media}}' && says 'leaves out   /mnt/media' agent backup status || return
-    configure '  disks: [/mnt/media]' 'disks: {/mnt/media: {label: media}}' && succeeds && umount "$media" || return
-    fails_with 'the disk of /mnt/media is missing' && has_kinds /mnt/media complete && put "$media" film && configure
+    mkdir -p "$media" || return
+    mount -t tmpfs none "$media" || return
+    echo film >"$media/film" || return
+    configure 'disks: {/mnt/media: {label: media}}' || return
+    says 'leaves out   /mnt/media' agent backup status || return
+
+    configure '  disks: [/mnt/media]' 'disks: {/mnt/media: {label: media}}' || return
+    succeeds || return
+    umount "$media" || return
+    fails_with 'the disk of /mnt/media is missing' || return
+    has_kinds /mnt/media complete || return
+
+    put "$media" film || return
+    configure
 }
 
 # The volume has three old backups of 0.3.0 and one of an earlier identity, and is then emptied.
@@ -106,67 +153,128 @@ retention() {
     local day old=$storage/pvc-4_default_old
     put "$old" old || return
     for day in 27 28 29; do plain backup --time "2020-12-$day 02:00:00" --tag "node=$(node_id),complete" "$old" || return; done
-    plain backup --time '2020-12-01 02:00:00' --tag node=former,complete "$old" && rm "$old/file" || return
+    plain backup --time '2020-12-01 02:00:00' --tag node=former,complete "$old" || return
+    rm "$old/file" || return
 
-    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' && agent backup now && agent backup now || return
-    has_kinds _old 'complete complete empty empty' && says 2020-12-29 agent restore --volume default/old && rm -r "$old" && configure
+    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
+    agent backup now || return
+    agent backup now || return
+    has_kinds _old 'complete complete empty empty' || return
+    says 2020-12-29 agent restore --volume default/old || return
+    rm -r "$old" || return
+    configure
 }
 
 reinstall() {
-    rm -r "${root:?}"/{var,etc,run} && configure && mkdir -p "$storage/pvc-9_default_photos" && succeeds || return
-    agent restore --volume default/photos && described "$storage/pvc-9_default_photos" | diff photos.txt - &&
-        mv "$storage/pvc-9_default_photos" "$photos" && succeeds
+    rm -r "${root:?}"/{var,etc,run} || return
+    configure || return
+    mkdir -p "$storage/pvc-9_default_photos" || return
+    succeeds || return
+    agent restore --volume default/photos || return
+    described "$storage/pvc-9_default_photos" | diff photos.txt - || return
+    mv "$storage/pvc-9_default_photos" "$photos" || return
+    succeeds
 }
 
 has_photos() { described "$photos" | diff photos.txt -; }
 
 restores_a_lost_node() {
-    mkdir -p "$root/var/kept/data" && echo saved | tee "$root"/var/kept/data/{lost,both} && configure '  keep_daily: 9' && succeeds || return
-    replace_node && mkdir -p "$root/var/kept/data" && echo present >"$root/var/kept/data/both" || return
-    says 'there is no repository' agent restore n2 && says 'default/photos: 1M, from the complete backup' agent restore n1 || return
+    mkdir -p "$root/var/kept/data" || return
+    echo saved | tee "$root"/var/kept/data/{lost,both} || return
+    configure '  keep_daily: 9' || return
+    succeeds || return
+    replace_node || return
+    mkdir -p "$root/var/kept/data" || return
+    echo present >"$root/var/kept/data/both" || return
+    says 'there is no repository' agent restore n2 || return
+    says 'default/photos: 1M, from the complete backup' agent restore n1 || return
 
-    starts && has_photos && has_no_finding && [ "$(cat "$root"/var/kept/data/{lost,both} | xargs)" = 'saved present' ] || return
-    grep "$key" "$root/etc/cluster-os/node.yaml" && says 'keep_daily' agent config show && says n1 agent info && succeeds
+    starts || return
+    has_photos || return
+    has_no_finding || return
+    [ "$(cat "$root"/var/kept/data/{lost,both} | xargs)" = 'saved present' ] || return
+    grep "$key" "$root/etc/cluster-os/node.yaml" || return
+    says 'keep_daily' agent config show || return
+    says n1 agent info || return
+    succeeds
 }
 
 # The checks before have left the backups of several nodes with this name.
 restores_the_last() { refuses 'several nodes had this name' agent restore n1 && agent restore n1 --at 2999-01-01; }
 
 keeps_a_surviving_volume() {
-    replace_node && mkdir -p "$photos" && echo newer >"$photos/newer" && restores_the_last && starts || return
-    [ "$(ls "$photos")" = newer ] && says 'default/photos: not restored' agent backup status || return
-    agent restore --volume default/photos && has_photos
+    replace_node || return
+    mkdir -p "$photos" || return
+    echo newer >"$photos/newer" || return
+    restores_the_last || return
+    starts || return
+    [ "$(ls "$photos")" = newer ] || return
+    says 'default/photos: not restored' agent backup status || return
+    agent restore --volume default/photos || return
+    has_photos
 }
 
 is_restoring() { agent backup status | grep -q "running .*restoring $1: [1-9]"; }
 interrupted_restore() {
     local large=$storage/pvc-5_default_large sum
-    mkdir "$large" && head -c 300M /dev/urandom >"$large/file" && sum=$(md5sum <"$large/file") && succeeds || return
-    replace_node && restores_the_last && agent init && stop_server || return
-    ! agent backup scheduled && says 'the restore of n1 waits' findings && says 'is being restored' agent backup now && serve || return
+    mkdir "$large" || return
+    head -c 300M /dev/urandom >"$large/file" || return
+    sum=$(md5sum <"$large/file") || return
+    succeeds || return
+    replace_node || return
+    restores_the_last || return
+    agent init || return
+    stop_server || return
+    ! agent backup scheduled || return
+    says 'the restore of n1 waits' findings || return
+    says 'is being restored' agent backup now || return
+    serve || return
 
     # The limit of the rate keeps the download going until it is killed.
     tc qdisc add dev lo root tbf rate 200mbit burst 1m latency 1s || return
     setsid node-agent --root "$root" backup scheduled &
-    within "$generous" is_restoring default/large && kill -KILL -- -$! && tc qdisc delete dev lo root && [ ! -e "$large" ] || return
-    agent backup scheduled && [ "$(md5sum <"$large/file")" = "$sum" ] && has_photos && has_no_finding && truncate -s 1 "$large/file"
+    within "$generous" is_restoring default/large || return
+    kill -KILL -- -$! || return
+    tc qdisc delete dev lo root || return
+    [ ! -e "$large" ] || return
+    agent backup scheduled || return
+    [ "$(md5sum <"$large/file")" = "$sum" ] || return
+    has_photos || return
+    has_no_finding || return
+    truncate -s 1 "$large/file"
 }
 
 cancelled_restore() {
-    replace_node && restores_the_last && agent init && agent restore --cancel && agent backup scheduled && [ ! -e "$photos" ] || return
-    says 'none is under way' agent restore --cancel && agent restore --volume default/photos && has_photos &&
-        agent restore --volume default/large
+    replace_node || return
+    restores_the_last || return
+    agent init || return
+    agent restore --cancel || return
+    agent backup scheduled || return
+    [ ! -e "$photos" ] || return
+    says 'none is under way' agent restore --cancel || return
+    agent restore --volume default/photos || return
+    has_photos || return
+    agent restore --volume default/large
 }
 
 append_only() {
     local before
-    before=$(kinds 1_default_photos) && serve --append-only && succeeds && has_kinds 1_default_photos "$before complete" && serve
+    before=$(kinds 1_default_photos) || return
+    serve --append-only || return
+    succeeds || return
+    has_kinds 1_default_photos "$before complete" || return
+    serve
 }
 
 full_server() {
     local before
-    before=$(kinds 1_default_photos) && head -c 20M /dev/urandom >"$photos/large" && serve --max-size 10000000 || return
-    fails_with 'default/photos is not saved: the server of backup.to is full' && has_kinds 1_default_photos "$before" && rm "$photos/large" && serve
+    before=$(kinds 1_default_photos) || return
+    head -c 20M /dev/urandom >"$photos/large" || return
+    serve --max-size 10000000 || return
+    fails_with 'default/photos is not saved: the server of backup.to is full' || return
+    has_kinds 1_default_photos "$before" || return
+    rm "$photos/large" || return
+    serve
 }
 
 damaged_repository() {
@@ -176,10 +284,16 @@ damaged_repository() {
     rm "$root/var/lib/cluster-os/backup.json"
     refuses 'the check has failed' agent backup now || return
     says "run 'restic check --read-data'" agent backup status || return
-    says 'the check of the backups has failed' findings && cp -a data server/n1/
+    says 'the check of the backups has failed' findings || return
+    cp -a data server/n1/
 }
 
-lost_repository() { agent backup now; rm -r server/n1 && agent backup now && says 'was gone at' findings; }
+lost_repository() {
+    agent backup now
+    rm -r server/n1 || return
+    agent backup now || return
+    says 'was gone at' findings
+}
 
 for name in first restores_a_deletion restores_twice restores_a_lost_node wrong_password misspelt_retention shows_no_secret plain_restic_restores \
     absent_server refused_login killed_run busy_volume volume_in_use missing_disk retention reinstall keeps_a_surviving_volume interrupted_restore \

@@ -34,7 +34,8 @@ TOML
 boot() {
     local k pid
     export APPLIANCE_RUN=$run/$1.run APPLIANCE_IMAGE=$images/$1
-    mcopy -D o -i "$APPLIANCE_IMAGE@@513M" "$run/stopwatch.toml" ::units.d/ && appliance "$machines" >"$run/$1.log" 2>&1 || return
+    mcopy -D o -i "$APPLIANCE_IMAGE@@513M" "$run/stopwatch.toml" ::units.d/ || return
+    appliance "$machines" >"$run/$1.log" 2>&1 || return
     for ((k = 1; k <= machines; k++)); do
         read -r pid _ <"$APPLIANCE_RUN/node$k/pid"
         awk '{ printf "%s ", ($14 + $15) / 100 }' "/proc/$pid/stat"

@@ -36,6 +36,7 @@ measure() {
     mount -t tmpfs none /dev/shm
     cd /run
     touch starts
+
     cat >supervisord.conf <<'END'
 [supervisord]
 nodaemon=true
@@ -49,11 +50,13 @@ command=bash -c 'echo ${EPOCHREALTIME/./} >>/run/starts; exec sleep 1000'
 numprocs=10
 process_name=%(process_num)d
 END
+
     # shellcheck disable=SC2016 # the variables are the inner shell's
     unshare -pf --kill-child --mount-proc bash -c 'echo ${EPOCHREALTIME/./} >began; exec "$@"' - "${@:3}" supervisord.conf >out 2>&1 &
     # Polling would compete with the start.
     sleep 3
     within 30 has_all
+
     sample 'time to the first start, µs' $(($(sort -n starts | sed -n 1p) - $(<began)))
     init=$(pgrep -P $!) pids=$(pgrep -P "$init")
     for pid in $init $pids; do grep -qxE 'sleep|bash' "/proc/$pid/comm" || memory+=("/proc/$pid/smaps_rollup"); done

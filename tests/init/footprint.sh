@@ -27,7 +27,8 @@ done >"$scratch/units.toml"
 # that it needed only for starting.
 memory() {
     local pid
-    pid=$(cat "/proc/$outer/task/$outer/children") && sed -n 's/^VmRSS:[^0-9]*\([0-9]*\) kB/\1/p' "/proc/${pid%% *}/status"
+    pid=$(cat "/proc/$outer/task/$outer/children") || return
+    sed -n 's/^VmRSS:[^0-9]*\([0-9]*\) kB/\1/p' "/proc/${pid%% *}/status"
 }
 all_up() { [ "$(grep -c ' is up ' "$scratch/out")" -ge 10 ]; }
 rests() { [ "$(memory)" -le 1400 ]; }

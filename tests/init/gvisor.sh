@@ -16,12 +16,20 @@ has_logged() { [ "$(initctl logs -n all "$1" | grep -c "$2")" -ge "${3:-1}" ]; }
 # `supervised UNIT SECONDS` checks a unit whose main process is `sleep SECONDS`.
 supervised() {
     local pid
-    within "$generous" is_up "$1" && within "$generous" has_logged init "$1 goes on as" && within "$generous" has_copies "$2" 1 || return
-    pid=$(pgrep -f "^sleep $2\$") && kill -9 "$pid" && within "$generous" has_logged init "$1 is up" 2 || return
-    within "$generous" has_copies "$2" 1 && initctl stop "$1" --wait && has_copies "$2" 0
+    within "$generous" is_up "$1" || return
+    within "$generous" has_logged init "$1 goes on as" || return
+    within "$generous" has_copies "$2" 1 || return
+    pid=$(pgrep -f "^sleep $2\$") || return
+    kill -9 "$pid" || return
+    within "$generous" has_logged init "$1 is up" 2 || return
+    within "$generous" has_copies "$2" 1 || return
+    initctl stop "$1" --wait || return
+    has_copies "$2" 0
 }
 replaced() {
-    within "$generous" is_up replaced && initctl reload replaced && within "$generous" has_logged init 'has replaced its main process'
+    within "$generous" is_up replaced || return
+    initctl reload replaced || return
+    within "$generous" has_logged init 'has replaced its main process'
 }
 job() { within "$generous" has_logged job saved 3 && ! has_logged init 'keep up jobd'; }
 has_stopped() { [ -n "${is_stopped:-}" ]; }

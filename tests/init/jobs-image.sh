@@ -23,11 +23,13 @@ trap 'exit 130' INT TERM HUP
 context=$scratch/context runs=$scratch/runs
 
 write_context() {
-    mkdir -p "$context/srv" && cp "$bin"/{clusteros-init,logd,initctl} "$context/" || return
+    mkdir -p "$context/srv" || return
+    cp "$bin"/{clusteros-init,logd,initctl} "$context/" || return
     {
         printf 'FROM base\nCOPY srv /srv\nHEALTHCHECK --interval=20s CMD ["initctl", "status"]\n'
         sed -n '/^COPY clusteros-init logd initctl/,/^ENTRYPOINT/p' "$repo/README.md"
     } >"$context/Dockerfile"
+
     echo '<?php echo time(), PHP_EOL;' >"$context/srv/time.php"
     printf '%s\n' '[global]' 'error_log = /dev/stderr' '[www]' 'listen = 127.0.0.1:9000' 'pm = static' 'pm.max_children = 2' \
         >"$context/srv/php-fpm.conf"
@@ -80,8 +82,10 @@ END
 }
 
 builds() {
-    debootstrap --variant=minbase --include=nginx-light,php8.2-fpm,curl,tzdata bookworm "$scratch/root" &&
-        tar -C "$scratch/root" -c . | docker import - base && write_context && docker build --tag jobs "$context"
+    debootstrap --variant=minbase --include=nginx-light,php8.2-fpm,curl,tzdata bookworm "$scratch/root" || return
+    tar -C "$scratch/root" -c . | docker import - base || return
+    write_context || return
+    docker build --tag jobs "$context"
 }
 
 all_up() { docker exec jobs initctl status; }
@@ -95,13 +99,15 @@ starts() {
     sleep_until $((first - 20))
     # The container must be up before that time.
     docker run --detach --name jobs --read-only --user 12345 --network none --volume "$runs:/runs" \
-        --volume "$scratch/state:/var/lib/cluster-os" jobs && within 15 all_up
+        --volume "$scratch/state:/var/lib/cluster-os" jobs || return
+    within 15 all_up
 }
 
 # `restarts SECOND` restarts the container at that time.
 restarts() {
     sleep_until "$1"
-    docker restart jobs && within 30 all_up
+    docker restart jobs || return
+    within 30 all_up
 }
 
 stays_healthy() {
@@ -111,8 +117,9 @@ stays_healthy() {
         all_up || return
         sleep 5
     done
-    [ "$(docker inspect --format '{{.State.Health.Status}}' jobs)" = healthy ] && docker stop jobs &&
-        [ "$(docker inspect --format '{{.State.ExitCode}}' jobs)" = 0 ]
+    [ "$(docker inspect --format '{{.State.Health.Status}}' jobs)" = healthy ] || return
+    docker stop jobs || return
+    [ "$(docker inspect --format '{{.State.ExitCode}}' jobs)" = 0 ]
 }
 
 # `once_each JOB PERIOD [TIME...]` compares the periods in which JOB has run with all periods, and one more run at each TIME.

@@ -35,8 +35,8 @@ base_image() {
             sum=$(sha256sum <"$file" | cut -c -64); mv "$file" "$sum.deb"; dpkg-deb --field "$sum.deb"
             printf "Filename: ./%s.deb\nSize: %s\nSHA256: %s\n\n" "$sum" "$(stat -c %s "$sum.deb")" "$sum"
         done >Packages
-        echo "deb [trusted=yes] file:/srv/mirror ./" >/etc/apt/sources.list; rm -rf /var/lib/apt/lists/* /var/cache/apt/*' &&
-        tar -C "$root" -c . | docker import - debian:12
+        echo "deb [trusted=yes] file:/srv/mirror ./" >/etc/apt/sources.list; rm -rf /var/lib/apt/lists/* /var/cache/apt/*' || return
+    tar -C "$root" -c . | docker import - debian:12
 }
 
 # Runs a command in the reader's directory, with the programs in /usr/local/bin.
@@ -49,12 +49,17 @@ has_logs() { [[ $(docker logs services 2>&1) == *redis*'Ready to accept connecti
 
 services() {
     read_guide services
-    mkdir "$scratch/empty" && follow 'initctl check' as_reader && follow 'docker build' as_reader &&
-        follow 'docker run -d' as_reader || return
+    mkdir "$scratch/empty" || return
+    follow 'initctl check' as_reader || return
+    follow 'docker build' as_reader || return
+    follow 'docker run -d' as_reader || return
     within "$generous" has_logs || because "the container has no line of Redis: $(docker logs services 2>&1)" || return
-    follow 'docker logs' as_reader && follow 'docker exec' as_reader &&
-        follow 'initctl logs' docker exec services && follow 'initctl status' docker exec services &&
-        follow 'docker stop' as_reader && nothing_remains
+    follow 'docker logs' as_reader || return
+    follow 'docker exec' as_reader || return
+    follow 'initctl logs' docker exec services || return
+    follow 'initctl status' docker exec services || return
+    follow 'docker stop' as_reader || return
+    nothing_remains
 }
 
 if [ "$(id -u)" = 0 ] && hash docker dockerd debootstrap 2>/dev/null && engine_start "$scratch/engine"; then

@@ -102,7 +102,8 @@ ask_redis() { in_it redis-cli ping | grep PONG; }
 ask_rsyslog() {
     local word=$RANDOM-$RANDOM
     # This wait runs out while the service is off. The callers repeat the request.
-    in_it logger "$word" && within 5 in_it grep -q "$word" /var/log/syslog
+    in_it logger "$word" || return
+    within 5 in_it grep -q "$word" /var/log/syslog
 }
 ask_haproxy() { in_it sh -c 'echo "show info" | nc -w 5 -U /run/haproxy/admin.sock' | grep '^Name: HAProxy'; }
 ask_gunicorn() { in_it curl -sf http://127.0.0.1:8000/ | grep hello; }
@@ -126,11 +127,14 @@ service() {
         within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_it initctl status "$name")" || return
         is_up "$name" || because "a reload ended it: $(in_it initctl status "$name")" || return
     fi
+
     process=$(known "$name" .pid) && in_it kill -9 "$process" || because "it has no process" || return
     within "$generous" other_process "$name" "$process" || because "it is not up after a crash: $(in_it initctl status "$name")" || return
     within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_it initctl status "$name")" || return
+
     in_it initctl stop "$name" --wait || because "it does not stop: $(in_it initctl status "$name")" || return
     ! "ask_$name" || because "it is off and answers" || return
+
     in_it initctl start "$name" --wait || because "it does not start again: $(in_it initctl status "$name")" || return
     within "$generous" "ask_$name" || because "it does not answer after a start"
 }
@@ -152,7 +156,8 @@ start_application() {
         schedule = "every 2s"
         [unit.app]
         health = { probe = ["curl", "-sfo", "/dev/null", "http://127.0.0.1:8000/"], every = "200ms", timeout = "1s" }
-    ' && within "$generous" ask_postgres || return
+    ' || return
+    within "$generous" ask_postgres || return
     in_it su postgres -c 'psql --set=ON_ERROR_STOP=1' <<SQL
 drop database if exists app;
 drop role if exists app;

@@ -81,10 +81,13 @@ builds() {
     for package in "$root"/var/cache/apt/archives/*.deb; do
         dpkg-deb --fsys-tarfile "$package" | tar -C "$root" --keep-directory-symlink -x || return
     done
+
     write_application || return
     tar -C "$root" --exclude=./var/{cache,lib}/apt -c . | docker import - base || return
     printf '%s\n' "$head" 'ENTRYPOINT ["supervisord", "-n", "-c", "/etc/supervisord.conf"]' | docker build --tag before - || return
-    mkdir "$scratch/context" && cp "$bin"/{clusteros-init,logd,initctl} "$scratch/context/" || return
+
+    mkdir "$scratch/context" || return
+    cp "$bin"/{clusteros-init,logd,initctl} "$scratch/context/" || return
     {
         printf '%s\n' "$head" 'RUN rm -r /usr/bin/python3* /usr/lib/python3* /usr/bin/supervisor* /var/log/supervisor'
         guide_lines Debian
@@ -99,11 +102,18 @@ count_is() { [ "$(docker exec app supervisorctl status | grep -c " $1 ")" = "$2"
 # `lives ARGUMENT...` runs a container through a failure of its workers, their repair, and a stop.
 lives() {
     local status=0
-    docker run --detach --name app --network none "$@" && within "$generous" health_is healthy && within "$generous" count_is RUNNING 4 &&
+    docker run --detach --name app --network none "$@" &&
+        within "$generous" health_is healthy &&
+        within "$generous" count_is RUNNING 4 &&
         [ "$(docker exec app php8.2 -r 'readfile("http://127.0.0.1:8080/");')" = 42 ] &&
-        docker exec app touch /dev/shm/broken && within "$generous" count_is FATAL 2 && within "$generous" health_is unhealthy &&
-        docker exec app rm /dev/shm/broken && docker exec app supervisorctl start 'worker:*' && within "$generous" health_is healthy &&
-        docker stop app && [ "$(docker inspect --format '{{.State.ExitCode}}' app)" = 0 ] || status=$?
+        docker exec app touch /dev/shm/broken &&
+        within "$generous" count_is FATAL 2 &&
+        within "$generous" health_is unhealthy &&
+        docker exec app rm /dev/shm/broken &&
+        docker exec app supervisorctl start 'worker:*' &&
+        within "$generous" health_is healthy &&
+        docker stop app &&
+        [ "$(docker inspect --format '{{.State.ExitCode}}' app)" = 0 ] || status=$?
     docker logs app
     docker rm --force app
     return "$status"
@@ -111,12 +121,14 @@ lives() {
 
 builds_alpine() {
     local context=$scratch/alpine
-    mkdir -p "$context"/root/{bin,sbin,etc,run,srv,tmp,usr/{bin,sbin,local/bin},var/log} &&
-        ln -s ../run "$context/root/var/run" && cp "$(command -v busybox)" "$context/root/bin/" &&
-        cp "$bin"/{clusteros-init,logd,initctl} "$context/" || return
+    mkdir -p "$context"/root/{bin,sbin,etc,run,srv,tmp,usr/{bin,sbin,local/bin},var/log} || return
+    ln -s ../run "$context/root/var/run" || return
+    cp "$(command -v busybox)" "$context/root/bin/" || return
+    cp "$bin"/{clusteros-init,logd,initctl} "$context/" || return
     printf '%s\n' root:x:0:0::/root:/bin/sh nobody:x:65534:65534::/:/sbin/nologin >"$context/root/etc/passwd"
     echo 42 >"$context/root/srv/index.html"
     printf '[program:web]\ncommand=httpd -f -p 8080 -h /srv\nuser=nobody\n' >"$context/web.ini"
+
     {
         printf '%s\n' 'FROM scratch' 'COPY root /' 'RUN ["/bin/busybox", "--install", "-s"]'
         guide_lines Alpine
@@ -129,12 +141,15 @@ builds_alpine() {
 lives_on_alpine() {
     local status=0
     docker run --detach --pull never --name app --network none busybox-only "$@" &&
-        within "$generous" health_is healthy && within "$generous" count_is RUNNING 1 &&
+        within "$generous" health_is healthy &&
+        within "$generous" count_is RUNNING 1 &&
         [ "$(docker exec app wget -qO- http://127.0.0.1:8080/)" = 42 ] &&
         docker exec app test -S /run/supervisord.sock &&
         within "$generous" docker exec app grep 'success: web' /var/log/supervisord.log &&
-        docker exec app supervisorctl restart web && ! docker logs app 2>&1 | grep warning &&
-        docker stop app && [ "$(docker inspect --format '{{.State.ExitCode}}' app)" = 0 ] || status=$?
+        docker exec app supervisorctl restart web &&
+        ! docker logs app 2>&1 | grep warning &&
+        docker stop app &&
+        [ "$(docker inspect --format '{{.State.ExitCode}}' app)" = 0 ] || status=$?
     docker logs app
     docker rm --force app
     return "$status"

@@ -16,12 +16,15 @@ k3s_script() { printf '%s\n' "$@" | sed '/^# The settings of the test go here/r 
 # `fake_k3s FILE [SETTING...]` writes that script with api-server appended, so that one file is all that a node needs.
 fake_k3s() {
     local program unpack
-    program=$(mktemp) && strip -o "$program" "$(api_server)" || return
+    program=$(mktemp) || return
+    strip -o "$program" "$(api_server)" || return
     unpack="api_server() {
     mkdir -p /var/lib/rancher && copy=\$(mktemp /var/lib/rancher/api-server.XXXXXX) || exit
     tail -c $(stat -c %s "$program") \"\$program\" >\$copy && chmod 755 \$copy || exit
     mv \$copy /var/lib/rancher/api-server && exec /var/lib/rancher/api-server \"\$@\"
 }"
 
-    { k3s_script "$unpack" "${@:2}" && cat "$program"; } >"$1" && chmod +x "$1" && rm "$program"
+    { k3s_script "$unpack" "${@:2}" && cat "$program"; } >"$1" || return
+    chmod +x "$1" || return
+    rm "$program"
 }

@@ -12,8 +12,10 @@ debian_root() {
     local root=$1 kept=$repo/target/images/debian
     # Copying the root that images/build has left takes a tenth of debootstrap's time. It lacks apt's lists and logs.
     if [ -e "$kept.packages" ]; then cp -a "$kept/." "$root"; else debootstrap --variant=minbase bookworm "$root"; fi || return
-    mkdir -p "$root"/var/{cache/apt/archives,lib/apt/lists}/partial "$root/var/log/apt" && cp -L /etc/resolv.conf "$root/etc/" &&
-        echo force-unsafe-io >"$root/etc/dpkg/dpkg.cfg.d/tests" &&
-        echo 'Acquire { Languages "none"; Retries "3"; };' >"$root/etc/apt/apt.conf.d/tests" &&
-        in_debian "$root" apt-get update && in_debian "$root" apt-get install -y --no-install-recommends "${@:2}"
+    mkdir -p "$root"/var/{cache/apt/archives,lib/apt/lists}/partial "$root/var/log/apt" || return
+    cp -L /etc/resolv.conf "$root/etc/" || return
+    echo force-unsafe-io >"$root/etc/dpkg/dpkg.cfg.d/tests" || return
+    echo 'Acquire { Languages "none"; Retries "3"; };' >"$root/etc/apt/apt.conf.d/tests" || return
+    in_debian "$root" apt-get update || return
+    in_debian "$root" apt-get install -y --no-install-recommends "${@:2}"
 }

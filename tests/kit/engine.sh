@@ -20,6 +20,7 @@ engine_start() {
     options+=${2:+$2 }
     mkdir -p "$engine"
     export DOCKER_HOST=unix://$engine/docker.sock
+
     # The later attempts are fallbacks: Docker cannot load its iptables rules on a host without nf_tables, and cannot
     # use its default storage driver if the host's root is an overlay.
     for words in '' '--iptables=false' '--iptables=false --storage-driver=vfs'; do
@@ -35,6 +36,7 @@ engine_start() {
         engine_stop
         mkdir -p "$engine"
     done
+
     tail -n 5 "$engine/log" 2>/dev/null
     return 1
 }

@@ -71,11 +71,13 @@ system() {
     for link in bin:usr/bin sbin:usr/bin usr/sbin:bin; do
         ln -s "${link#*:}" "$root/${link%%:*}"
     done
+
     cp "$(command -v busybox)" "$root/usr/bin/busybox"
     "$root/usr/bin/busybox" --list | while read -r name; do
         [ -e "$root/usr/bin/$name" ] || ln -s busybox "$root/usr/bin/$name"
     done
     rm -f "$root/usr/bin/init"
+
     for name in "$@"; do
         strip -o "$root/test/bin/$name" "${LAB_BIN:-$bin}/$name"
     done

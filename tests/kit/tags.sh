@@ -8,7 +8,8 @@
 # An ignored test has only those of its own line, so the entry points for child processes have none.
 tagged() {
     local names ignored root sources
-    names=$("${@:3}" --list --format terse) && ignored=$("${@:3}" --list --format terse --ignored) || return
+    names=$("${@:3}" --list --format terse) || return
+    ignored=$("${@:3}" --list --format terse --ignored) || return
     for root in "$repo"/tests/{init,node}/"$1"; do [ ! -d "$root" ] || break; done
     mapfile -t sources < <(find "$root" -name '*.rs')
 

@@ -13,7 +13,9 @@ alerts_up() {
         echo "alerts: {url: 'http://$address:8080/'${1:+, after: $1}}" >>"$node/etc/node.yaml"
         on "${node##*/}" initctl restart node-agent --wait=120 || return
     done
-    eventually "$generous" on 1 node-agent alerts test && is_posted "$generous" 'This is a test' && : >"$posts"
+    eventually "$generous" on 1 node-agent alerts test || return
+    is_posted "$generous" 'This is a test' || return
+    : >"$posts"
 }
 
 # `is_posted SECONDS PATTERN` waits for a line of a post that begins with PATTERN.

@@ -11,7 +11,10 @@ turn_backups_on() {
     local k
     restic=$("$repo/tests/backup/programs.sh") || return
     bed_serve "$restic/restic-rest-server" --no-auth --path "$checks/backups" >"$checks/server.log" || return
-    for k in 1 2 3; do install_restic $k && echo "$settings" >>"$LAB_STATE/node$k/etc/node.yaml" || return; done
+    for k in 1 2 3; do
+        install_restic $k || return
+        echo "$settings" >>"$LAB_STATE/node$k/etc/node.yaml" || return
+    done
 }
 
 # `local_volume K` creates the claim `db`, with its volume on node K, as local-path would.
@@ -37,11 +40,14 @@ END
 # `new_node K [LINE...]` starts a computer with an empty disk, which knows neither a name, a key nor another node. The
 # lines are added to its node.yaml.
 new_node() {
-    rm -rf "${LAB_STATE:?}/node$1" && bed_lay "$LAB_STATE/node$1/rancher/lib/k3s/data/parts" || return
+    rm -rf "${LAB_STATE:?}/node$1" || return
+    bed_lay "$LAB_STATE/node$1/rancher/lib/k3s/data/parts" || return
     printf '%s\n' private-sysctls -NODE_NAME -CLUSTER_AUTH_KEY -NODE_BOOTSTRAP -NODE_JOIN >"$LAB_STATE/node$1/knobs"
     [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$1" NODE_K3S_IGNORE=cgroup-v2
-    mkdir "$LAB_STATE/node$1/etc" && printf '%s\n' "$settings" "${@:2}" >"$LAB_STATE/node$1/etc/node.yaml" || return
-    lab start "$1" && install_restic "$1"
+    mkdir "$LAB_STATE/node$1/etc" || return
+    printf '%s\n' "$settings" "${@:2}" >"$LAB_STATE/node$1/etc/node.yaml" || return
+    lab start "$1" || return
+    install_restic "$1"
 }
 
 is_accepted() { [[ $(on "$1" node-agent restore "${@:2}" 2>&1) == *'the restore goes on'* ]]; }

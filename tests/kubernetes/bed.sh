@@ -45,7 +45,10 @@ unit_is() { [ "$(unit "$1" "$2" state)" = "$3" ]; }
 k3s_is_new() {
     local pid
     pid=$(unit "$1" k3s pid)
-    [ -n "$pid" ] && [ "$pid" != null ] && [ "$pid" != "$2" ] && unit_is "$1" k3s up
+    [ -n "$pid" ] || return
+    [ "$pid" != null ] || return
+    [ "$pid" != "$2" ] || return
+    unit_is "$1" k3s up
 }
 
 # Runs kubectl as the admin, on the first server that has power.

@@ -85,7 +85,12 @@ jq --arg cpu "$(dpkg --print-architecture)" '{architecture: $cpu, os: "linux", r
 http -X PUT -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' "$api/hello/manifests/1" \
     -d "{\"schemaVersion\": 2, \"config\": $(upload "$work/config" config.v1+json), \"layers\": [$layer]}"
 
-host_state() { ip -brief address | cut -d ' ' -f 1 && iptables-save | sed -n '/^-A/p' && cat /proc/sys/net/ipv4/ip_forward; }
+host_state() {
+    ip -brief address | cut -d ' ' -f 1 || return
+    iptables-save | sed -n '/^-A/p' || return
+    cat /proc/sys/net/ipv4/ip_forward
+}
+
 before=$(host_state)
 bed_down >/dev/null 2>&1
 bed_up 1 --internet

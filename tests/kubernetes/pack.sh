@@ -59,13 +59,16 @@ fetch_debian() {
     mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -m 1 '/debian/$') || true
     [ -n "$mirror" ] || fail "unable to fetch containerd: apt's sources name no mirror of Debian; use a Debian host"
     say "fetching containerd, etcd and the CNI plugins of Debian $debian_suite"
+
     mkdir -p "$apt"/{lists/partial,cache,debs}
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror $debian_suite main" >"$apt/sources.list"
     local options=(-o "Dir::Etc::SourceList=$apt/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$apt/lists"
         -o "Dir::Cache=$apt/cache" -o Dir::State::status=/dev/null -o Acquire::Retries=3)
+
     quietly "read the packages of $debian_suite" apt-get "${options[@]}" --error-on=any update
     (cd "$apt/debs" && quietly "fetch containerd" apt-get "${options[@]}" download containerd etcd-{server,client} containernetworking-plugins)
     for package in "$apt"/debs/*.deb; do dpkg-deb --extract "$package" "$apt/root"; done
+
     cp -l "$apt"/root/usr/bin/{containerd,containerd-shim-runc-v2,ctr,etcd{,ctl,utl}} "$new/bin"
     cp -l "$apt"/root/usr/lib/cni/{bridge,host-local,loopback,portmap,bandwidth} "$new/cni"
     quietly "run the containerd of $debian_suite with this host's libc" "$new/bin/containerd" --version

@@ -6,7 +6,8 @@ postgresql=$checks/postgresql
 # The programs have their prefix compiled in, so the pod mounts them at the same path. They need the host's C library.
 fetch_postgresql() {
     micromamba create --yes --quiet --root-prefix "$checks/mamba" --prefix "$postgresql" --override-channels \
-        --channel conda-forge postgresql=17 && mkdir -p "$postgresql/host" || return
+        --channel conda-forge postgresql=17 || return
+    mkdir -p "$postgresql/host" || return
     ldd "$postgresql"/bin/{postgres,initdb,pg_controldata,psql} | grep -oE '[[:space:]]/(usr/)?lib[^ ]*' | sort -u |
         xargs cp -L -t "$postgresql/host" || return
     echo 'postgres:x:999:999::/data:/bin/sh' >"$postgresql/passwd"

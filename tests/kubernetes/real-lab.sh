@@ -19,7 +19,8 @@ offer() {
     install -D -m 755 "$file" "$downloads/new" || return
     version=$("$downloads/new" --version | awk 'NR == 1 { print $3 }')
     [[ $version == v1.* ]] || fail "unable to use $1: it prints no version of k3s; name a k3s for this processor"
-    mv "$downloads/new" "$downloads/$version" && echo "$version"
+    mv "$downloads/new" "$downloads/$version" || return
+    echo "$version"
 }
 
 # `offer_earlier VERSION` offers the patch release before VERSION. k3s has left out some numbers.
@@ -53,15 +54,18 @@ remove_lab() { rm -rf "${LAB_STATE:?}/lan" && bed_down >/dev/null 2>&1; }
 lay_node() {
     local dir=$LAB_STATE/node$1
     local root=$dir/over/upper data=$dir/rancher/lib/k3s
-    rm -rf "$dir" && mkdir -p "$dir/etc/units.d" "$data/agent/images" "$root/${list_file%/*}" || return
+    rm -rf "$dir" || return
+    mkdir -p "$dir/etc/units.d" "$data/agent/images" "$root/${list_file%/*}" || return
     echo "$3" >"$dir/etc/node.yaml"
     printf '%s\n' private-sysctls -NODE_BOOTSTRAP "${@:4}" >"$dir/knobs"
     [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$1" NODE_K3S_IGNORE=cgroup-v2
     has_sys_resource || ((minor >= 32)) || restrict_oom_scores "$data" || return
 
     # The device is a whiteout of overlayfs, which hides the k3s of the lab.
-    install -D "$restic/restic" "$root/usr/bin/restic" && mknod "$root/usr/bin/k3s" c 0 0 || return
-    list_of "$2" >"$root/$list_file" && cp "$repo/images/k3s-binary.toml" "$dir/etc/units.d" || return
+    install -D "$restic/restic" "$root/usr/bin/restic" || return
+    mknod "$root/usr/bin/k3s" c 0 0 || return
+    list_of "$2" >"$root/$list_file" || return
+    cp "$repo/images/k3s-binary.toml" "$dir/etc/units.d" || return
     cp "$images"/images/*.tar "$data/agent/images"
 }
 
@@ -74,14 +78,16 @@ common_settings() {
 
 # `replace K [OPTION...]` starts a new computer in place of node K, which knows only the backups, and restores the node.
 replace() {
-    lay_node "$1" "$version" "$settings" -NODE_NAME -CLUSTER_AUTH_KEY -NODE_JOIN && lab start "$1" || return
+    lay_node "$1" "$version" "$settings" -NODE_NAME -CLUSTER_AUTH_KEY -NODE_JOIN || return
+    lab start "$1" || return
     eventually "$generous" is_accepted "$1" "node$1" "${@:2}" || because "$(on "$1" node-agent restore "node$1" "${@:2}" 2>&1)"
 }
 
 # Writes the support archive of each node that runs, and the logs of k3s, whose ends alone seldom explain a failure.
 write_support() {
     local dir name out=${CARGO_TARGET_DIR:-$repo/target}/test-logs/real-k3s
-    rm -rf "$out" && mkdir -p "$out" || return
+    rm -rf "$out" || return
+    mkdir -p "$out" || return
     for dir in "$LAB_STATE"/node?; do
         name=${dir##*/}
         [ ! -e "$dir/pid" ] || on "$name" timeout 120 node-agent support - >"$out/$name-support.tar"
@@ -113,7 +119,9 @@ await() {
 # `is TEXT COMMAND...` prints the output of COMMAND, and succeeds if that is TEXT.
 is() {
     local said
-    said=$("${@:2}") && echo "$said" && [ "$said" = "$1" ]
+    said=$("${@:2}") || return
+    echo "$said" || return
+    [ "$said" = "$1" ]
 }
 
 
@@ -138,7 +146,8 @@ settle() {
     local k end=$((SECONDS + $1)) servers
     shift
     servers=$(printf '%s\n' "$@" | grep -c '[123]')
-    await "$((end - SECONDS))" is "$servers" voters "$1" && await "$((end - SECONDS))" nodes_are "$@" || return
+    await "$((end - SECONDS))" is "$servers" voters "$1" || return
+    await "$((end - SECONDS))" nodes_are "$@" || return
     for k; do await "$generous" on "$k" node-agent status --check || return; done
 }
 

@@ -19,12 +19,17 @@ in_node() { on "$1" timeout 900 sh -e -c "${*: -1}"; }
 at_home() { (cd "$home" && PATH=$home/bin:$PATH "$@"); }
 
 # `follow_with OLD NEW PART RUNNER...` is `follow`, with NEW in place of the page's OLD.
-follow_with() { take "$3" && typed=${typed/"$1"/"$2"} && attempt "${@:4}"; }
+follow_with() {
+    take "$3" || return
+    typed=${typed/"$1"/"$2"} || return
+    attempt "${@:4}"
+}
 
 # shellcheck disable=SC2016 # the scripts expand these
 furnish_home() {
     local kubectl=("$LAB_STATE"/node1/rancher/lib/k3s/data/*/bin/kubectl)
-    mkdir -p "$home/bin" && cp -L "${kubectl[0]}" "$home/kubectl" || return
+    mkdir -p "$home/bin" || return
+    cp -L "${kubectl[0]}" "$home/kubectl" || return
 
     printf '#!/bin/sh\nnode=${1#root@} && shift\nexec %s exec "$node" sh -c "$*"\n' "$repo/images/lab.sh" >"$home/bin/ssh"
     printf '#!/bin/sh\nexec ip netns exec %s env -i HOME=%s %s "$@"\n' "${LAB_BRIDGE}r" "$home" "$home/kubectl" \
@@ -92,13 +97,17 @@ pod_runs_on() {
 
 manual_cluster() {
     cut_all_power
-    new_computer 1 'discovery: {bootstrap: true}' && new_computer 2 '' || return
+    new_computer 1 'discovery: {bootstrap: true}' || return
+    new_computer 2 '' || return
     lab up 2 --k3s "$downloads/$version" || return
     [ -e "/run/netns/${LAB_BRIDGE}r" ] || serve || return
-    await "$generous" nodes_are 1 2 && furnish_home || return
+    await "$generous" nodes_are 1 2 || return
+    furnish_home || return
 
     read_guide k3s Check
-    follow 'get nodes' in_node 1 && follow 'k3s --check' in_node 1 && nothing_remains
+    follow 'get nodes' in_node 1 || return
+    follow 'k3s --check' in_node 1 || return
+    nothing_remains
 }
 
 manual_kubeconfig() {
@@ -115,7 +124,8 @@ save_etcd() {
     for part in 'etcd save' k3s-token 'etcd verify'; do
         follow_with node1 "node$1" "$part" at_home || return
     done
-    is $'600\n600' stat -c %a "$home"/etcd.{db,token} && nothing_remains
+    is $'600\n600' stat -c %a "$home"/etcd.{db,token} || return
+    nothing_remains
 }
 
 # `restore_etcd K` sends the snapshot to node K. Of the output on the page, ID and the other servers do not apply.
@@ -128,8 +138,11 @@ restore_etcd() {
 }
 
 manual_save_and_restore() {
-    note saved && save_etcd 1 && note later || return
-    restore_etcd 1 && await "$generous" is saved notes 1 || return
+    note saved || return
+    save_etcd 1 || return
+    note later || return
+    restore_etcd 1 || return
+    await "$generous" is saved notes 1 || return
 
     # The API answers reads some seconds before it admits writes.
     await "$generous" kube annotate --overwrite configmap note-saved restored=yes
@@ -140,16 +153,23 @@ advised_removal() { on "$1" node-agent status | grep -o 'node-agent remove [A-Za
 # The directory of the local volumes stands for a data disk that has survived.
 manual_without_backups() {
     local removal said storage=$LAB_STATE/node2/rancher/lib/k3s/storage
-    local_volume 2 && deploy_db && write_row first || return
+    local_volume 2 || return
+    deploy_db || return
+    write_row first || return
 
-    bed_kill 2 && mv "$storage" "$LAB_STATE/lan/disk" || return
-    invite 2 && mv "$LAB_STATE/lan/disk" "$storage" && lab start 2 || return
+    bed_kill 2 || return
+    mv "$storage" "$LAB_STATE/lan/disk" || return
+    invite 2 || return
+    mv "$LAB_STATE/lan/disk" "$storage" || return
+    lab start 2 || return
 
     # Steps 3 to 5
-    await "$generous" advised_removal 2 && removal=$(advised_removal 2) || return
+    await "$generous" advised_removal 2 || return
+    removal=$(advised_removal 2) || return
     said=$(in_node 2 "$removal" 2>&1) || because "$said" || return
     [[ $said == *'lost the local volume pvc-1'* ]] || because "it does not name the volume: $said" || return
-    await "$generous" nodes_are 1 2 && await "$generous" is first rows
+    await "$generous" nodes_are 1 2 || return
+    await "$generous" is first rows
 }
 
 db_pid() { on 2 ps -o pid,args | awk '/ sleep 99999999$/ { print $1 }' | xargs | grep .; }
@@ -162,7 +182,8 @@ manual_cleaning_up() {
     refuses 'unable to end the pods' in_node 2 "$typed" || return
     is "$pids" db_pid || because "--down has ended a pod while k3s ran" || return
 
-    on 2 initctl stop k3s --wait && follow 'k3s --clear' in_node 2 || return
+    on 2 initctl stop k3s --wait || return
+    follow 'k3s --clear' in_node 2 || return
     is "$pids" db_pid || because "--clear has ended a pod" || return
 
     read_guide reference/shutdown 'How a node stops'
@@ -171,7 +192,8 @@ manual_cleaning_up() {
     ! on 2 grep /var/lib/kubelet/pods /proc/1/mountinfo || because "--down has left a mount" || return
 
     follow 'k3s --clear' in_node 2 || return
-    on 2 initctl start k3s && await "$generous" is first rows
+    on 2 initctl start k3s || return
+    await "$generous" is first rows
 }
 
 healthy_nodes() { on 1 node-agent nodes | awk '$2 == "healthy" { print $1 }' | xargs; }
@@ -180,10 +202,13 @@ healthy_nodes() { on 1 node-agent nodes | awk '$2 == "healthy" { print $1 }' | x
 manual_whole_shutdown() {
     local k
     for k in 3 4; do
-        invite "$k" NODE_ROLES=server && lab start "$k" || return
+        invite "$k" NODE_ROLES=server || return
+        lab start "$k" || return
         await "$generous" is $((k - 1)) voters 1 || return
     done
-    await "$generous" nodes_are 1 2 3 4 && write_row second && note shutdown || return
+    await "$generous" nodes_are 1 2 3 4 || return
+    write_row second || return
+    note shutdown || return
 
     # Step 2
     for k in 2 1 3 4; do
@@ -192,29 +217,40 @@ manual_whole_shutdown() {
 
     # Step 3
     for k in 1 3 4 2; do lab start "$k" || return; done
-    await "$generous" is 'node1 node2 node3 node4' healthy_nodes && await "$generous" nodes_are 1 2 3 4 || return
-    await "$generous" is 'first second' rows && is 'saved shutdown' notes 4
+    await "$generous" is 'node1 node2 node3 node4' healthy_nodes || return
+    await "$generous" nodes_are 1 2 3 4 || return
+    await "$generous" is 'first second' rows || return
+    is 'saved shutdown' notes 4
 }
 
 # node4 stands for the page's node2.
 manual_most_servers() {
-    bed_kill 3 && bed_kill 4 && await "$generous" sees_no_server 1 || return
+    bed_kill 3 || return
+    bed_kill 4 || return
+    await "$generous" sees_no_server 1 || return
 
     read_guide recovery 'Most servers are gone'
     follow --own-data in_node 1 || return
     [[ $printed == *'Kubernetes is up'* ]] || because "it does not print 'Kubernetes is up'" || return
-    follow_with node2 node4 'node-agent remove' in_node 1 && follow 'get nodes' in_node 1 || return
+    follow_with node2 node4 'node-agent remove' in_node 1 || return
+    follow 'get nodes' in_node 1 || return
 
-    await "$generous" nodes_are 1 2 && is 1 voters 1 && is 'saved shutdown' notes 1 && pod_runs_on 2
+    await "$generous" nodes_are 1 2 || return
+    is 1 voters 1 || return
+    is 'saved shutdown' notes 1 || return
+    pod_runs_on 2
 }
 
 manual_rename() {
     read_guide reference/k3s 'Rename a node'
-    follow 'initctl stop k3s' in_node 2 && follow_with OLD-NAME node2 'delete node' in_node 1 || return
+    follow 'initctl stop k3s' in_node 2 || return
+    follow_with OLD-NAME node2 'delete node' in_node 1 || return
 
     bed_knob 2 NODE_NAME=renamed
-    lab stop 2 && lab start 2 || return
-    await "$generous" nodes_are 1 2 && pod_runs_on 2
+    lab stop 2 || return
+    lab start 2 || return
+    await "$generous" nodes_are 1 2 || return
+    pod_runs_on 2
 }
 
 has_logged() { on "$1" initctl logs k3s | grep "$2"; }
@@ -222,24 +258,33 @@ has_logged() { on "$1" initctl logs k3s | grep "$2"; }
 # node2 becomes the server, and node3 is the other node.
 manual_only_server() {
     local yaml
-    invite 3 && lab start 3 && await "$generous" nodes_are 1 2 3 || return
-    save_etcd 1 && bed_kill 1 && await "$generous" sees_no_server 2 || return
+    invite 3 || return
+    lab start 3 || return
+    await "$generous" nodes_are 1 2 3 || return
+    save_etcd 1 || return
+    bed_kill 1 || return
+    await "$generous" sees_no_server 2 || return
 
     # Steps 1 to 3
     read_guide recovery 'The only server is gone'
-    yaml=$(yaml_of 'enabled: [server]' recovery) && set_keys 2 "$yaml" || return
+    yaml=$(yaml_of 'enabled: [server]' recovery) || return
+    set_keys 2 "$yaml" || return
     follow 'initctl restart k3s' in_node 2 || return
-    take 'gossip does not show' && await "$generous" has_logged 2 "${typed/.../.*}" || return
+    take 'gossip does not show' || return
+    await "$generous" has_logged 2 "${typed/.../.*}" || return
     follow 'rm /var/lib/cluster-os/k3s-server' in_node 2 || return
 
     # Step 4
-    restore_etcd 2 && await "$generous" is 'saved shutdown' notes 2 || return
+    restore_etcd 2 || return
+    await "$generous" is 'saved shutdown' notes 2 || return
 
     # Steps 5 and 6
     read_guide recovery 'The only server is gone'
-    follow 'initctl restart k3s' in_node 3 && pod_runs_on 3 || return
+    follow 'initctl restart k3s' in_node 3 || return
+    pod_runs_on 3 || return
     on 2 timeout 600 node-agent remove node1 || return
-    await "$generous" nodes_are 2 3 && pod_runs_on 2
+    await "$generous" nodes_are 2 3 || return
+    pod_runs_on 2
 }
 
 # `stranger K NAME YAML [KNOB...]` gives node K an empty disk, and the key of another cluster than the lab's.
@@ -250,39 +295,58 @@ give_saved_token() {
     local yaml
     read_guide reference/backup 'Snapshots of etcd'
     follow_with node1 "node$1" '<etcd.token' at_home || return
-    yaml=$(yaml_of token_file credentials) && set_keys "$1" "$yaml"
+    yaml=$(yaml_of token_file credentials) || return
+    set_keys "$1" "$yaml"
 }
 
 # A running cluster takes the snapshot of another one.
 manual_other_token() {
     cut_all_power
     head -c 32 /dev/urandom | base64 >"$LAB_STATE/lan/key"
-    stranger 1 other1 'discovery: {bootstrap: true}' && stranger 2 other2 '' || return
-    lab start 1 && lab start 2 && await "$generous" nodes_are 1 2 || return
+    stranger 1 other1 'discovery: {bootstrap: true}' || return
+    stranger 2 other2 '' || return
+    lab start 1 || return
+    lab start 2 || return
+    await "$generous" nodes_are 1 2 || return
 
     read_guide etcd 'Restore etcd'
-    take 'etcd restore' && refuses 'another token' at_home sh -c "$typed" || return
+    take 'etcd restore' || return
+    refuses 'another token' at_home sh -c "$typed" || return
 
-    give_saved_token 1 && give_saved_token 2 && restore_etcd 1 || return
+    give_saved_token 1 || return
+    give_saved_token 2 || return
+    restore_etcd 1 || return
     await "$generous" is 'saved shutdown' notes 1 || return
 
     # The snapshot lacks this Node. The agent of k3s 1.21 first tries the snapshot's server, for two minutes.
-    await "$generous" kube get node other2 && pod_runs_on 1 && pod_runs_on 2
+    await "$generous" kube get node other2 || return
+    pod_runs_on 1 || return
+    pod_runs_on 2
 }
 
 manual_new_cluster() {
     local old
     cut_all_power
-    stranger 1 fresh 'discovery: {bootstrap: true}' NODE_K3S_ENABLED=false && lab start 1 || return
+    stranger 1 fresh 'discovery: {bootstrap: true}' NODE_K3S_ENABLED=false || return
+    lab start 1 || return
     give_saved_token 1 || return
     sed -i /NODE_K3S_ENABLED/d "$LAB_STATE/node1/knobs"
-    lab stop 1 && lab start 1 && await "$generous" nodes_are 1 || return
+    lab stop 1 || return
+    lab start 1 || return
+    await "$generous" nodes_are 1 || return
 
-    restore_etcd 1 && await "$generous" is 'saved shutdown' notes 1 || return
+    restore_etcd 1 || return
+    await "$generous" is 'saved shutdown' notes 1 || return
     read_guide reference/backup 'Snapshots of etcd'
     take 'delete node' || return
     for old in node1 renamed node3; do await "$generous" in_node 1 "$typed $old" || return; done
-    lab stop 1 && lab start 1 && await "$generous" nodes_are 1 || return
+    lab stop 1 || return
+    lab start 1 || return
+    await "$generous" nodes_are 1 || return
 
-    invite 2 && lab start 2 && await "$generous" nodes_are 1 2 && pod_runs_on 2 && manual_kubeconfig
+    invite 2 || return
+    lab start 2 || return
+    await "$generous" nodes_are 1 2 || return
+    pod_runs_on 2 || return
+    manual_kubeconfig
 }

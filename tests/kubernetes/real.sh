@@ -65,11 +65,14 @@ ready() {
     for k in 1 2 3; do
         lay_node "$k" "${earlier:-$version}" "$yaml" -NODE_JOIN || return
     done
-    lab up 3 --k3s "$downloads/$version" "${options[@]}" && serve && settle "$generous" 1 2 3 || return
+    lab up 3 --k3s "$downloads/$version" "${options[@]}" || return
+    serve || return
+    settle "$generous" 1 2 3 || return
 
     ((internet && minor >= 26)) || return 0
     # The manual promises ten minutes.
-    await 600 are_apart k8s-app=kube-dns && await 600 are_apart app.kubernetes.io/name=traefik || return
+    await 600 are_apart k8s-app=kube-dns || return
+    await 600 are_apart app.kubernetes.io/name=traefik || return
     await "$generous" is "$(failure_policy_of_chart)" failure_policy_of_job
 }
 
@@ -95,9 +98,11 @@ deploy_web() {
         labelSelector: {matchLabels: {app: web}}}]}}}}}' || return
 
     if ((internet)); then
-        kube expose deployment web && kube create ingress web '--rule=web.example.com/*=web:80'
+        kube expose deployment web || return
+        kube create ingress web '--rule=web.example.com/*=web:80'
     else
-        kube expose deployment web && kube patch service web -p "spec: {externalIPs: [$lan.11, $lan.12, $lan.13]}"
+        kube expose deployment web || return
+        kube patch service web -p "spec: {externalIPs: [$lan.11, $lan.12, $lan.13]}"
     fi
 }
 
@@ -113,7 +118,9 @@ all_serve() {
 
 app() {
     local k
-    deploy_web && all_serve 1 2 3 && measure_cpu "$quiet" 1 2 3 >"$checks/figures" || return
+    deploy_web || return
+    all_serve 1 2 3 || return
+    measure_cpu "$quiet" 1 2 3 >"$checks/figures" || return
     for k in 1 2 3; do is '' findings "$k" || return; done
 }
 
@@ -156,7 +163,9 @@ back_up() {
 
 backup() {
     local k
-    if ((internet)); then claim; else local_volume 2; fi && deploy_db && write_row first || return
+    if ((internet)); then claim; else local_volume 2; fi || return
+    deploy_db || return
+    write_row first || return
     for k in 1 2 3; do echo "$settings" >>"$LAB_STATE/node$k/etc/node.yaml"; done
     back_up
 }
@@ -178,11 +187,14 @@ outage() {
 power_cut() {
     local victim seconds limit=$((minor >= 24 ? 25 : 150))
     victim=$(replicas app=web) && victim=${victim: -1}
-    bed_kill "$victim" && seconds=$(outage $((victim % 3 + 1))) || return
+    bed_kill "$victim" || return
+    seconds=$(outage $((victim % 3 + 1))) || return
     echo "# the last request failed $seconds s after the power cut of node$victim" >"$checks/figures"
     ((seconds <= limit)) || because "requests failed for $seconds s, and may for $limit s" || return
 
-    lab start "$victim" && settle "$generous" 1 2 3 && all_serve 1 2 3
+    lab start "$victim" || return
+    settle "$generous" 1 2 3 || return
+    all_serve 1 2 3
 }
 
 # --- 5. a patch release --------------------------------------------------------------------------------------------
@@ -196,7 +208,8 @@ start_new_pods() {
         kube run "new$k" --labels=app=new --image=bed.invalid/busybox:1 --restart=Never \
             --overrides="{\"spec\": {\"nodeName\": \"node$k\"}}" -- true || return
     done
-    await "$generous" is 'Succeeded Succeeded Succeeded' phases && kube delete pods -l app=new
+    await "$generous" is 'Succeeded Succeeded Succeeded' phases || return
+    kube delete pods -l app=new
 }
 
 # A new image would bring the list, and restart the unit that reads it.
@@ -210,34 +223,50 @@ patch_release() {
 
     # The last node is still on trial, and may go back.
     for k in 1 2 3; do await "$very_generous" is '' findings "$k" k3s_binary || return; done
-    is "$version $version $version" kubelet_versions && settle "$generous" 1 2 3 && start_new_pods
+    is "$version $version $version" kubelet_versions || return
+    settle "$generous" 1 2 3 || return
+    start_new_pods
 }
 
 # --- 6. lost disks -------------------------------------------------------------------------------------------------
 
 one_disk() {
-    bed_kill 2 && replace 2 && settle "$generous" 1 2 3 && await "$generous" is first rows || return
-    await "$generous" is_one_of_three 1 && write_row second && back_up
+    bed_kill 2 || return
+    replace 2 || return
+    settle "$generous" 1 2 3 || return
+    await "$generous" is first rows || return
+    await "$generous" is_one_of_three 1 || return
+    write_row second || return
+    back_up
 }
 
 k3s_pids() { for k in 1 2 3; do unit "$k" k3s pid; done | xargs; }
 
 all_disks() {
     local pids
-    bed_kill 1 && bed_kill 2 && bed_kill 3 || return
-    replace 1 --new-cluster && replace 2 && replace 3 && settle "$very_generous" 1 2 3 && await "$generous" is 'first second' rows || return
+    bed_kill 1 || return
+    bed_kill 2 || return
+    bed_kill 3 || return
+    replace 1 --new-cluster || return
+    replace 2 || return
+    replace 3 || return
+    settle "$very_generous" 1 2 3 || return
+    await "$generous" is 'first second' rows || return
 
     pids=$(k3s_pids)
-    all_serve 1 2 3 && sleep "$quiet" || return
+    all_serve 1 2 3 || return
+    sleep "$quiet" || return
     is "$pids" k3s_pids || because "a k3s has restarted: the pids were $pids, and are $(k3s_pids)"
 }
 
 # --- 7. a removal --------------------------------------------------------------------------------------------------
 
 remove() {
-    on 1 timeout 600 node-agent remove node3 && settle "$generous" 1 2 || return
+    on 1 timeout 600 node-agent remove node3 || return
+    settle "$generous" 1 2 || return
     on 3 initctl restart k3s || true
-    await "$generous" grep -q 'this server was removed from the cluster' "$LAB_STATE/node3/log/k3s.log" && bed_kill 3
+    await "$generous" grep -q 'this server was removed from the cluster' "$LAB_STATE/node3/log/k3s.log" || return
+    bed_kill 3
 }
 
 # --- an agent, and restores of etcd --------------------------------------------------------------------------------
@@ -252,12 +281,18 @@ pod_pid() { on 4 ps -o pid,args | sed -n 's/^ *\([0-9]*\) sleep 12345$/\1/p' | g
 agent() {
     local invitation pid containerd pod
     mapfile -t invitation < <(on 2 node-agent invite --env | grep -E '^(CLUSTER_AUTH_KEY|NODE_JOIN)=')
-    lay_node 4 "$version" "$(common_settings)" "${invitation[@]}" && lab start 4 && settle "$generous" 1 2 4 || return
+    lay_node 4 "$version" "$(common_settings)" "${invitation[@]}" || return
+    lab start 4 || return
+    settle "$generous" 1 2 4 || return
 
     kube run sleeper --image=bed.invalid/busybox:1 --overrides='{"spec": {"nodeName": "node4"}}' \
         -- sleep 12345 || return
-    await "$generous" pod_pid && pod=$(pod_pid) && pid=$(unit 4 k3s pid) && containerd=$(containerd_of 4) || return
-    on 4 kill -KILL "$pid" && await "$generous" k3s_is_new 4 "$pid" || return
+    await "$generous" pod_pid || return
+    pod=$(pod_pid) || return
+    pid=$(unit 4 k3s pid) || return
+    containerd=$(containerd_of 4) || return
+    on 4 kill -KILL "$pid" || return
+    await "$generous" k3s_is_new 4 "$pid" || return
     on 4 test ! -e "/proc/$containerd" || because "the containerd of a killed k3s still runs" || return
     is "$pod" pod_pid || because "the pod has not outlived k3s"
 }
@@ -266,15 +301,23 @@ note() { await "$generous" kube create configmap "note-$1"; }
 notes() { on "$1" timeout 60 k3s kubectl get configmaps -o name | sed -n 's,.*/note-,,p' | xargs; }
 
 etcd_restore() {
-    note a && on 2 node-agent etcd save - >"$checks/snapshot" && note b || return
+    note a || return
+    on 2 node-agent etcd save - >"$checks/snapshot" || return
+    note b || return
     on 2 timeout 600 node-agent etcd restore - --yes <"$checks/snapshot" || return
-    await "$generous" is a notes 1 && await "$generous" is a notes 2 && settle "$generous" 1 2 4
+    await "$generous" is a notes 1 || return
+    await "$generous" is a notes 2 || return
+    settle "$generous" 1 2 4
 }
 
 lost_quorum() {
-    note c && bed_kill 1 || return
-    await "$generous" sees_no_server 2 && on 2 timeout 600 node-agent etcd restore --own-data --yes || return
-    on 2 timeout 600 node-agent remove node1 && settle "$generous" 2 4 && is 'a c' notes 2
+    note c || return
+    bed_kill 1 || return
+    await "$generous" sees_no_server 2 || return
+    on 2 timeout 600 node-agent etcd restore --own-data --yes || return
+    on 2 timeout 600 node-agent remove node1 || return
+    settle "$generous" 2 4 || return
+    is 'a c' notes 2
 }
 sees_no_server() { on "$1" node-agent peers --json | jq -e '[.peers[] | select(.k3s and .status == "alive")] == []'; }
 

@@ -61,7 +61,8 @@ get() { on "$1" timeout 5 wget -q -O - "http://$2/"; }
 # `all_answer K NAME` succeeds if each pod of that Deployment answers node K at its own address.
 all_answer() {
     local pods pod address
-    pods=$(pods_of "$2") && [ -n "$pods" ] || return
+    pods=$(pods_of "$2") || return
+    [ -n "$pods" ] || return
     while read -r pod _ address; do
         [ "$(get "$1" "$address" </dev/null)" = "$pod" ] || return
     done <<<"$pods"

@@ -89,8 +89,8 @@ wrap_from_the_image() {
     docker build --quiet --tag wrap-user "$context" || return
     docker run --rm --network none wrap-user /busybox sh -c '[ $$ != 1 ] && /busybox ls /licences/LICENSE /licences/rust-std-*' || return
 
-    docker run --rm --network none wrap-user /busybox cat /clusteros-wrap >"$context/clusteros-wrap" &&
-        install "$context/clusteros-wrap" "$scratch/docker-init" || return
+    docker run --rm --network none wrap-user /busybox cat /clusteros-wrap >"$context/clusteros-wrap" || return
+    install "$context/clusteros-wrap" "$scratch/docker-init" || return
     [ "$(docker run --rm --network none --init --entrypoint /busybox wrap-user cat /proc/1/comm)" = clusteros-init ]
 }
 
@@ -198,7 +198,8 @@ status_names_a_dead_node() {
     local said
     docker kill cluster-os-node5 || return
     ! said=$(lab status 2>&1) && [[ $said == *'node5 has died'* ]] || because "the status says: $said" || return
-    docker start cluster-os-node5 && all_become "$generous" healthy 5
+    docker start cluster-os-node5 || return
+    all_become "$generous" healthy 5
 }
 
 restart_keeps() {
@@ -215,15 +216,20 @@ restart_keeps() {
 # cluster. The other nodes must stay healthy.
 healthcheck() {
     all_become "$generous" healthy "${nodes[@]}" || return
+
     docker run --detach --name cluster-os-node6 --hostname stranger --network cluster-os_cluster_net --cap-add NET_ADMIN --device /dev/net/tun \
         --env NODE_JOIN=10.90.0.10:7946 --env "CLUSTER_AUTH_KEY=$(head -c 32 /dev/urandom | base64)" \
         --health-interval 3s --health-start-period 1s cluster-os-node:latest || return
     # shellcheck disable=SC2016
     on_container 2 sh -c 'printf "[unit.broken]\nexec = [\"false\"]\nrestart = \"never\"\n" >/etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
+
     # The limit ends before the agent's report would count as stale.
     all_become 60 unhealthy 2 6 || return
     all_become 1 healthy 1 3 4 5 || return
-    health_says 2 'broken +failed' && health_says 6 'units up' && health_says 6 'no verified peer is alive: .*(is its cluster key the same|uses a key that this node does not have)' || return
+    health_says 2 'broken +failed' || return
+    health_says 6 'units up' || return
+    health_says 6 'no verified peer is alive: .*(is its cluster key the same|uses a key that this node does not have)' || return
+
     docker rm --force cluster-os-node6 || return
     on_container 2 sh -c 'rm /etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
     all_become "$generous" healthy 2
@@ -245,7 +251,8 @@ cut_off_shows() {
     all_become $((240 - (SECONDS - cut))) unhealthy 7 || return
     echo "unhealthy after $((SECONDS - cut)) s"
     all_become 1 healthy 1 2 3 4 5 || return
-    health_says 7 'units up' && health_says 7 'no verified peer is alive: unable to join 10.90.0.10: |no tunnel to any of' || return
+    health_says 7 'units up' || return
+    health_says 7 'no verified peer is alive: unable to join 10.90.0.10: |no tunnel to any of' || return
     docker network connect cluster-os_cluster_net cluster-os-node7 || return
     all_become "$generous" healthy 7 || return
     [ "$(identity 7) $(mesh 7)" = "$was" ] || because "it was $was and is $(identity 7) $(mesh 7)" || return
@@ -277,8 +284,10 @@ foreign_ones_stay() {
     docker rm --volumes cluster-os-node1 || return
 
     # A lab of 0.2.0 has left a key, and a volume without the label.
-    rm "$LAB_STATE/labelled" && docker volume create --label com.docker.compose.project=cluster-os \
-        --label com.docker.compose.volume=node1-var cluster-os_node1-var && lab down --purge || return
+    rm "$LAB_STATE/labelled" || return
+    docker volume create --label com.docker.compose.project=cluster-os \
+        --label com.docker.compose.volume=node1-var cluster-os_node1-var || return
+    lab down --purge || return
     [ -z "$(docker volume ls --quiet)" ] || because "the volume of an older lab is left"
 }
 
@@ -312,12 +321,14 @@ next_address() { on_container "$1" sh -c 'sed -i "s/\"attempt\": 0/\"attempt\": 
 k3s_follows() {
     local agent server k
     agent=$(mesh 5) server=$(mesh 1)
+
     next_address 5 || return
     # The limits of 30 s end before the agent's poll, once a minute.
     within 30 logs_say 5 "this node's mesh address was $agent and is [0-9.]*: k3s starts again if it runs" || because "node5 does not start k3s again" || return
     [ "$(mesh 5)" != "$agent" ] || because "node5 is still $agent" || return
     within "$generous" logs_say 5 "K3S: .*; address $(mesh 5) on wg0" || because "k3s on node5 is not started with $(mesh 5)" || return
     on_container 5 grep "node-ip: \"$(mesh 5)\"" /etc/rancher/k3s/config.yaml || because "config.yaml of node5 has the old address" || return
+
     on_container 1 mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal || return
     next_address 1 || return
     within 30 logs_say 1 "unable to move k3s from $server to $(mesh 1): its etcd knows this server by $server; where another server runs" || because "node1 does not say what to do" || return
@@ -352,7 +363,9 @@ kmsg_remedy() {
 debian_tools() {
     local k program
     for k in "${nodes[@]}"; do
-        on_container "$k" ip link show wg0 && on_container "$k" ip address show wg0 && on_container "$k" ping -c 1 "$(mesh 1)" || because "ip or ping fails on node$k" || return
+        on_container "$k" ip link show wg0 &&
+            on_container "$k" ip address show wg0 &&
+            on_container "$k" ping -c 1 "$(mesh 1)" || because "ip or ping fails on node$k" || return
     done
     for program in iptables conntrack modprobe fuse-overlayfs ip ping wg gossipd; do
         on_container 1 sh -c "command -v $program" || because "there is no $program" || return
@@ -385,8 +398,10 @@ replaced_container() {
     local first second before
     lab down --purge || return
     read_guide containers 'One node with docker run'
-    take 'name node1' && first=$typed || return
-    take 'name node2' && second=$typed || return
+    take 'name node1' || return
+    first=$typed || return
+    take 'name node2' || return
+    second=$typed || return
 
     # The check `images` has run the first line. Both nodes need the key of the second.
     typed="${first#images/build$'\n'}${second}echo \$CLUSTER_AUTH_KEY >$scratch/key"
@@ -398,7 +413,8 @@ replaced_container() {
     docker exec node2 cp /tmp/own /etc/cluster-os/node.yaml
 
     docker cp node2:/etc/cluster-os/node.yaml "$scratch/node.yaml" || return
-    docker stop node2 && docker rm node2 || return
+    docker stop node2 || return
+    docker rm node2 || return
     typed=${second/-v /-v $scratch/node.yaml:/etc/cluster-os/node.yaml -v }
     attempt env CLUSTER_AUTH_KEY="$(<"$scratch/key")" || return
 

@@ -89,9 +89,11 @@ green() {
     start "${all[@]}" -e STAND_IN_PREFLIGHT=1 -e STAND_IN_LEFT=/ || return
     within "$generous" over
     begun || because "k3s does not start: $(lines | tail -n 3)" || return
+
     has_log_line 'preflight ' || true
     open=$(has_log_line 'preflight .*: ok$' | wc -l) || true
     [ "$open" = 8 ] || because "not all gates are open: $(has_log_line 'preflight ' | grep -v ': ok$' | head -n 1)" || return
+
     # A container with a network would have a default route, so one is added.
     in_container ip route add default dev lo || because "there is no default route to be had" || return
     in_container sh -c 'node-agent k3s --check && systemctl is-active k3s.service' >/tmp/check || because "node-agent k3s --check: $(grep -A1 CANNOT /tmp/check)" || return
@@ -108,10 +110,12 @@ nothing_is_left() {
     in_container sh -c 'systemctl stop k3s; ls -d /sys/fs/cgroup/kubepods; systemctl stop k3s-pods; echo ---; ls -d /sys/fs/cgroup/kubepods
         cat /proc/self/mountinfo; ls /run/netns; ip -o link; cat /proc/[0-9]*/comm; true' >/tmp/left || return
     cat /tmp/left
+
     sed '/^---/,$d' /tmp/left | grep kubepods || because "pods have ended with k3s" || return
     sed '1,/^---/d' /tmp/left >/tmp/after
     grep ': wg0:' /tmp/after || because "wg0 is gone" || return
     ! grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after || because "left: $(grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after | head -n 1)" || return
+
     podman stop node1 || return
     [ "$(podman inspect --format '{{.State.ExitCode}}' node1)" = 0 ] || because "it ended with $(podman inspect --format '{{.State.ExitCode}}' node1)" || return
     has_log_line 'everything is down after' || because "its last line is $(lines | tail -n 1)" || return
@@ -185,7 +189,8 @@ node_password() {
     mkdir -p "$joined" && touch "$joined/client-kubelet.crt"
     # The earlier starts have kept a password in the volume.
     rm -f "$joined/../node/password"
-    refused node-password "${all[@]}" && advised 'k3s kubectl delete node node1; then start again with NODE_K3S_IGNORE=node-password' &&
+    refused node-password "${all[@]}" &&
+        advised 'k3s kubectl delete node node1; then start again with NODE_K3S_IGNORE=node-password' &&
         taken "${all[@]}" -e NODE_K3S_IGNORE=node-password || ended=$?
     rm -r "$joined"
     return "$ended"
@@ -197,7 +202,9 @@ wg0() {
     told=$(in_container sh -c 'node-agent k3s; initctl logs -n 1 wg0' 2>&1) || true
     echo "$told"
     [ "$(grep -c "$refusal" <<<"$told")" = 1 ] || because "there is another line: $told" || return
-    advised 'unable to start k3s: wg0: there is no wg0; ' && advised "look at 'initctl logs wg0'" && advised '--cap-add NET_ADMIN' || return
+    advised 'unable to start k3s: wg0: there is no wg0; ' || return
+    advised "look at 'initctl logs wg0'" || return
+    advised '--cap-add NET_ADMIN' || return
     taken "${cgroups[@]}" "${log[@]}" --cap-add NET_ADMIN
 }
 

@@ -28,8 +28,12 @@ build() { stable_is "$1" && "$repo/images/build" k3s; }
 
 prepare() {
     local applet
-    engine_start "$scratch/engine" && serve_k3s "$scratch/web" && list_k3s_at 127.0.0.1:8001 && build v1.36.2+k3s1 || return
-    mkdir "$scratch/bin" && cp "$(command -v busybox)" "$scratch/bin/" || return
+    engine_start "$scratch/engine" || return
+    serve_k3s "$scratch/web" || return
+    list_k3s_at 127.0.0.1:8001 || return
+    build v1.36.2+k3s1 || return
+    mkdir "$scratch/bin" || return
+    cp "$(command -v busybox)" "$scratch/bin/" || return
     for applet in httpd wget xxd; do ln -s busybox "$scratch/bin/$applet"; done
     printf '[unit.releases]\nexec = ["httpd", "-f", "-p", "127.0.0.1:8001", "-h", "/web"]\n' >"$scratch/test.toml"
 }
@@ -54,28 +58,63 @@ runs() {
 }
 
 only_warns() {
-    start 'roles: {k3s: true}' && within "$generous" is_healthy && status_has 'roles.k3s has no effect: ' && ! status_has 'no k3s in PATH' &&
-        is_skipped && in_container test ! -e /usr/bin/k3s || return
+    start 'roles: {k3s: true}' || return
+    within "$generous" is_healthy || return
+    status_has 'roles.k3s has no effect: ' || return
+    ! status_has 'no k3s in PATH' || return
+    is_skipped || return
+    in_container test ! -e /usr/bin/k3s || return
     enabled="roles: {k3s: true}"$'\n'"k3s: {ignore: $({ in_container node-agent k3s --check --json || true; } | jq -c '[.findings[].name]')}"
 }
 warns_without_a_k3s() {
-    start "$enabled" --tmpfs /usr/share/cluster-os && within "$generous" is_healthy && status_has 'roles.k3s has no effect: there is no k3s' && is_skipped
+    start "$enabled" --tmpfs /usr/share/cluster-os || return
+    within "$generous" is_healthy || return
+    status_has 'roles.k3s has no effect: there is no k3s' || return
+    is_skipped
 }
-the_variable_wins() { start "$enabled" --env NODE_K3S_ENABLED=false && within "$generous" is_healthy && is_skipped && ! status_has roles.k3s; }
-fetches_and_starts() { start "$enabled" && runs v1.36.2 && in_container initctl reload && in_container initctl reexec && runs v1.36.2 && ! status_has roles.k3s; }
+
+the_variable_wins() {
+    start "$enabled" --env NODE_K3S_ENABLED=false || return
+    within "$generous" is_healthy || return
+    is_skipped || return
+    ! status_has roles.k3s
+}
+
+fetches_and_starts() {
+    start "$enabled" || return
+    runs v1.36.2 || return
+    in_container initctl reload || return
+    in_container initctl reexec || return
+    runs v1.36.2 || return
+    ! status_has roles.k3s
+}
+
 # Without a tmpfs, /run outlasts a restart.
 follows_the_file() {
-    docker stop node && sed '/^roles/d' "$scratch/node.yaml" >"$scratch/edited" && cat "$scratch/edited" >"$scratch/node.yaml" &&
-        docker start node && within "$generous" is_healthy && is_skipped
+    docker stop node || return
+    sed '/^roles/d' "$scratch/node.yaml" >"$scratch/edited" || return
+    cat "$scratch/edited" >"$scratch/node.yaml" || return
+    docker start node || return
+    within "$generous" is_healthy || return
+    is_skipped
 }
 needs_no_second_download() { start "$enabled" --tmpfs /web/download && runs v1.36.2; }
 needs_no_table() {
-    start "$enabled" && docker stop node && mkdir "$scratch/etc" && cp "$scratch/node.yaml" "$scratch/etc/" || return
+    start "$enabled" || return
+    docker stop node || return
+    mkdir "$scratch/etc" || return
+    cp "$scratch/node.yaml" "$scratch/etc/" || return
     docker run --detach --name bare --cap-add NET_ADMIN --device /dev/net/tun --volume "$scratch/etc:/etc/cluster-os" \
-        --volume "$scratch/web/download/v1.36.2+k3s1/k3s:/usr/local/bin/k3s:ro" cluster-os-node:k3s &&
-        within "$generous" slowly docker exec bare systemctl is-active k3s && docker rm --force bare
+        --volume "$scratch/web/download/v1.36.2+k3s1/k3s:/usr/local/bin/k3s:ro" cluster-os-node:k3s || return
+    within "$generous" slowly docker exec bare systemctl is-active k3s || return
+    docker rm --force bare
 }
-takes_a_patch() { build v1.36.3+k3s1 && start "$enabled" && runs v1.36.3; }
+
+takes_a_patch() {
+    build v1.36.3+k3s1 || return
+    start "$enabled" || return
+    runs v1.36.3
+}
 
 step image prepare
 step without-privileges-it-only-warns only_warns

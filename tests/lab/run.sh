@@ -35,7 +35,13 @@ exec 3>&1
 
 # --- querying the nodes --------------------------------------------------------------------------------------------
 
-pid1() { local pid; read -r pid _ <"$LAB_STATE/node$1/pid" && [ -d "/proc/$pid" ] && echo "$pid"; }
+pid1() {
+    local pid
+    read -r pid _ <"$LAB_STATE/node$1/pid" || return
+    [ -d "/proc/$pid" ] || return
+    echo "$pid"
+}
+
 console() { echo "$LAB_STATE/node$1/console.log"; }
 log_of() { echo "$LAB_STATE/node$1/log/$2.log"; }
 identity() { jq -er .node_id "$LAB_STATE/node$1/lib/identity.json"; }
@@ -135,7 +141,10 @@ outside_status() {
 is_back() {
     local new
     new=$(unit "$1" "$2" pid)
-    [ -n "$new" ] && [ "$new" != null ] && [ "$new" != "$3" ] && unit_is "$1" "$2" up
+    [ -n "$new" ] || return
+    [ "$new" != null ] || return
+    [ "$new" != "$3" ] || return
+    unit_is "$1" "$2" up
 }
 
 # `killed UNIT` kills UNIT on each node in turn, and checks that it restarts and that the mesh works afterwards.
@@ -163,6 +172,7 @@ stop_start() {
     lab exec 3 initctl restart gossip --wait=30 || because "gossip is $(unit 3 gossip state) after a restart" || return
     # Gossip is up before it has joined, and can tell only the members that it knows of its leave.
     within "$generous" sees 3 node1 alive || because "node3 has not joined again: $(serf_of 3 members)" || return
+
     lab stop 3 || return
     # These limits end before gossip's next push/pull, and the agent's next poll.
     within 10 sees 1 node3 left || because "node1 sees of node3: $(serf_of 1 members -name=node3)" || return
@@ -170,6 +180,7 @@ stop_start() {
     [ "$(since "$(log_of 1 gossip)" "$at" | grep -c 'EventMemberLeave: node3')" = 1 ] || because "node3 left more than once" || return
     within 10 peers_are 1 3 || because "node1 has $(peers 1) peers while node3 is gone" || return
     [ "$(cat "$LAB_STATE/node3/exit")" = 0 ] || because "PID 1 ended with $(cat "$LAB_STATE/node3/exit")" || return
+
     lab start 3 || return
     mesh_pings || return
     [ "$(identity 3) $(mesh 3)" = "$id $address" ] || because "came back as $(identity 3) $(mesh 3), was $id $address"
@@ -239,6 +250,7 @@ stranger() {
     local -A at=()
     odd_node 6 "CLUSTER_AUTH_KEY=$(head -c 32 /dev/urandom | base64)" "NODE_JOIN=$(for k in "${nodes[@]}"; do printf '%s.%d,' "${LAB_NET%.*}" $((10 + k)); done | sed 's/,$//')" || return
     for k in "${nodes[@]}"; do at[$k]=$(size "$(log_of "$k" gossip)"); done
+
     lab start 6 || return
     for k in "${nodes[@]}"; do
         within "$generous" new_says "$(log_of "$k" gossip)" "${at[$k]}" 'no key here opens it from=' || because "node$k's gossip log says nothing of a message that no key opens" || return
@@ -246,6 +258,7 @@ stranger() {
     done
     within "$generous" file_has "$(log_of 6 gossip)" 'no key here opens it|Failed to join' || because "the stranger's gossip log does not say why it is alone" || return
     grep -Em 3 'no key here opens it|Failed to join' "$(log_of 6 gossip)" || true
+
     still_four || return
     case $(peers 6) in '' | 0) ;; *) because "the stranger has $(peers 6) peers" || return ;; esac
     lab stop 6
@@ -318,12 +331,15 @@ damaged_identity() {
     head -c 40 "$file.kept" >"$file"
     before=$(sum "$file")
     : >"$(console 4)"
+
     lab start 4 || return
-    error_line 4 'identity.json' && grep -m 1 'identity.json' "$(console 4)" || return
+    error_line 4 'identity.json' || return
+    grep -m 1 'identity.json' "$(console 4)" || return
     # The limits of 20 s, here and below, end before PID 1's timers of 30 s.
     within 20 unit_is 4 identity failed || because "identity is $(unit 4 identity state)" || return
     within 20 unit_is 4 logd up || because "logd is $(unit 4 logd state)" || return
     [ "$(sum "$file")" = "$before" ] || because "the damaged file was overwritten" || return
+
     lab stop 4 || return
     mv "$file.kept" "$file"
     mesh_pings
@@ -349,10 +365,12 @@ TOML
     before=$(sum "$file")
     : >"$(console 4)"
     rm -f "$LAB_STATE/node4/exit"
+
     lab start 4 || true # PID 1 may exit before or after this command returns
     within 20 test -s "$LAB_STATE/node4/exit" || because "PID 1 did not end" || return
     cat "$(console 4)"
     ended=$(cat "$LAB_STATE/node4/exit")
+
     for line in 2 5 8 11; do file_has "$(console 4)" "units.toml:$line:" || because "the mistake in line $line is not named" || return; done
     [ "$ended" = 78 ] || because "PID 1 ended with $ended, not 78" || return
     [ "$(sum "$file")" = "$before" ] || because "units.toml was overwritten" || return
@@ -360,6 +378,7 @@ TOML
         because "node4 still runs"
         return
     fi
+
     mv "$file.kept" "$file"
     mesh_pings
 }
@@ -367,7 +386,8 @@ TOML
 missing_key() {
     odd_node 8 -CLUSTER_AUTH_KEY || return
     lab start 8 || return
-    error_line 8 'CLUSTER_AUTH_KEY' && grep -m 1 'CLUSTER_AUTH_KEY' "$(console 8)" || return
+    error_line 8 'CLUSTER_AUTH_KEY' || return
+    grep -m 1 'CLUSTER_AUTH_KEY' "$(console 8)" || return
     within 20 unit_is 8 identity failed || because "identity is $(unit 8 identity state)" || return
     within 20 unit_is 8 logd up || because "logd is $(unit 8 logd state)" || return
     lab stop 8
@@ -376,7 +396,8 @@ missing_key() {
 # `without_wg0 K PATTERN` checks that wg0 on node K fails with an error that matches PATTERN, and that gossip starts
 # anyway. It then stops the node.
 without_wg0() {
-    error_line "$1" "$2" && grep -Em 1 "unable to .*$2" "$(console "$1")" || return
+    error_line "$1" "$2" || return
+    grep -Em 1 "unable to .*$2" "$(console "$1")" || return
     within "$generous" unit_settled "$1" gossip || because "gossip is $(unit "$1" gossip state)" || return
     if unit_settled "$1" wg0; then
         because "wg0 is $(unit "$1" wg0 state) nevertheless"
@@ -395,7 +416,8 @@ ready = "notify"
 [unit.wg0]
 needs = ["identity", "squatter"]
 TOML
-    lab start 9 && without_wg0 9 51820
+    lab start 9 || return
+    without_wg0 9 51820
 }
 
 no_tun() {
@@ -403,12 +425,14 @@ no_tun() {
     # The kernel's WireGuard would need no TUN device.
     mkdir -p "$LAB_STATE/node10/etc/units.d"
     printf '[unit.wg0]\nexec = ["node-agent", "wg0", "--userspace"]\n' >"$LAB_STATE/node10/etc/units.d/50-userspace.toml"
-    lab start 10 && without_wg0 10 /dev/net/tun
+    lab start 10 || return
+    without_wg0 10 /dev/net/tun
 }
 
 no_net_admin() {
     odd_node 11 no-net-admin || return
-    lab start 11 && without_wg0 11 CAP_NET_ADMIN
+    lab start 11 || return
+    without_wg0 11 CAP_NET_ADMIN
 }
 
 # Prints the namespaces of all running nodes, and the pids of the parent and grandparent of each node's PID 1. It holds
@@ -449,7 +473,8 @@ down_leaves_nothing() {
     for fd in "${held[@]}"; do exec {fd}<&-; done
 
     [ "$(grep -c process: "$checks/before")" -ge $((2 * ${#nodes[@]})) ] || because "the lab's processes are not all to be found" || return
-    [ "$status" = 0 ] && vanish remaining_links_and_mounts
+    [ "$status" = 0 ] || return
+    vanish remaining_links_and_mounts
 }
 
 down_up() {
@@ -499,10 +524,12 @@ real_serf() {
     local directory=$LAB_STATE/node2/etc/units.d serf
     lab down || return
     nodes=(1 2 3)
+
     [ -e "$directory/gossip-serf.toml.example" ] || because "node2 has no example" || return
     cp "$directory/gossip-serf.toml.example" "$directory/gossip-serf.toml"
     LAB_WITH=serf mesh_pings || return
     [ "$(program 1) $(program 2) $(program 3)" = 'gossipd serf gossipd' ] || because "gossip is $(program 1), $(program 2) and $(program 3)" || return
+
     rm "$directory/gossip-serf.toml"
     serf=$(unit 2 gossip pid)
     lab exec 2 initctl reload || return
@@ -525,11 +552,13 @@ key_alone() {
         mkdir -p "$state/node$k"
         printf '%s\n' -NODE_BOOTSTRAP -NODE_ADVERTISE NODE_JOIN=lan >"$state/node$k/knobs"
     done
+
     LAB_STATE=$state lab up 10 | tee "$checks/lan.said" || up=1
     [ "$up" = 0 ] || tail -n 20 "$state"/node*/log/gossip.log
     started=$(stamp <"$state/node10/log/identity.log" | head -n 1)
     ended=$(cat "$state"/node*/log/node-agent.log | grep 'authenticated successfully' | stamp | sort -n | tail -n 1)
     LAB_STATE=$state lab down --purge
+
     grep -q '^90 of 90 pings$' "$checks/lan.said" || because "$(tail -n 1 "$checks/lan.said")" || return
     echo "# all ten are peers of each other $((ended - started)) ms after the start of the last" >&3
 }
@@ -568,14 +597,19 @@ kubernetes() {
         # The preflight check `oom-score` is ignored too, since this test starts no pod.
         echo "NODE_K3S_IGNORE=$old_cgroups,oom-score" >"$state/node$k/knobs"
     done
+
     said=$(LAB_WAIT="" LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" 2>&1) || ended=1
     echo "$said"
     [ "$ended" = 0 ] || { LAB_STATE=$state lab down --purge; because "not every node is Ready: $(tail -n 1 <<<"$said")"; return; }
     grep -q '^3 of 3 nodes Ready in Kubernetes$' <<<"$said" || ended=1
+
     killed_k3s "$state" 3 || { LAB_STATE=$state lab down --purge; return 1; }
-    LAB_STATE=$state lab stop 2 && LAB_STATE=$state lab start 2 && within "$generous" ready_are "$state" 3 || ended=1
+    LAB_STATE=$state lab stop 2 &&
+        LAB_STATE=$state lab start 2 &&
+        within "$generous" ready_are "$state" 3 || ended=1
     LAB_STATE=$state lab down --purge
     [ "$ended" = 0 ] || because "node2 is not back: $(cat "$checks/k3s.said")" || return
+
     [ "$(shared_values)" = "$before" ] || because "values of the kernel are not as before" || return
     [ -z "$(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*")" ] || because "cgroups are left: $(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*" | head -n 3)"
 }
@@ -588,9 +622,11 @@ kubernetes_refused() {
     lab down || return
     mkdir -p "$state/node1/etc"
     echo 'k3s: {server: {disabel: [traefik]}}' >"$state/node1/etc/node.yaml"
+
     said=$(LAB_WAIT="" LAB_STATE=$state lab up 2 --k3s "$checks/fake-k3s" 2>&1) || ended=1
     LAB_STATE=$state lab down --purge
     echo "$said"
+
     [ "$ended" = 1 ] || because "the lab is up with a k3s that was refused" || return
     grep -q 'k3s on node1 is failed' <<<"$said" && grep -q 'did you mean disable?' <<<"$said" || because "the reason is not shown" || return
     [ $((SECONDS - began)) -lt 100 ] || because "it waited for $((SECONDS - began)) s"
@@ -606,6 +642,7 @@ expect() {
         mkdir -p "$state/node$k"
         printf '%s\n' -NODE_BOOTSTRAP NODE_JOIN=lan NODE_EXPECT=3 "NODE_K3S_IGNORE=$old_cgroups" >"$state/node$k/knobs"
     done
+
     LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" || ended=1
     within "$generous" told_how "$state" || ended=1
     first=$(grep -lx 'cluster-init: true' "$state"/node*/rancher/etc/k3s/config.yaml)
@@ -614,6 +651,7 @@ expect() {
     grep -h 'servers of k3s' "$state"/node*/log/k3s.log || true
     [ "$ended" = 0 ] || tail -n 5 "$state"/node*/log/k3s.log
     LAB_STATE=$state lab down
+
     [ "$ended" = 0 ] || because "not every server has begun or joined" || return
     [ "$(wc -l <<<"$first")" = 1 ] && [ -n "$first" ] || because "the cluster was begun by: ${first:-no server}" || return
     [ "$(cat "$state"/node*/rancher/etc/k3s/config.yaml | grep -cx "server: \"https://$(<"$checks/first"):6443\"")" = 2 ] ||

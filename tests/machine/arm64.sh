@@ -48,8 +48,9 @@ refuses_upgrade() {
 }
 refusals() {
     local said from=http://me:secret@10.99.0.254
-    fetch 1 2 && refuses_upgrade 1 'it is for amd64, and this machine is arm64' /var/2 &&
-        refuses_upgrade 2 'it is for arm64, and this machine is amd64' "$url" || return
+    fetch 1 2 || return
+    refuses_upgrade 1 'it is for amd64, and this machine is arm64' /var/2 || return
+    refuses_upgrade 2 'it is for arm64, and this machine is amd64' "$url" || return
     said=$(appliance exec 2 node-agent upgrade --all "$from/node2.upgrade") || true
     [[ $said == *'node1: left out: it is arm64, and no file is'*"done: 1 machines have $old"* ]] ||
         because "a machine without a file is not named: $said" || return
@@ -57,17 +58,25 @@ refusals() {
     [[ $said == *"done: 2 machines have $old"* ]] || because "two URLs with passwords do not work: $said"
 }
 rolls_back() {
-    for_arm64 build bad 1 'rdinit=/none panic=1' && offer bad && fetch 1 1 || return
-    inside node-agent upgrade /var/1 && inside initctl reboot || return
+    for_arm64 build bad 1 'rdinit=/none panic=1' || return
+    offer bad || return
+    fetch 1 1 || return
+    inside node-agent upgrade /var/1 || return
+    inside initctl reboot || return
     within "$very_generous" status_has "system     $old again, because $bad did not become good" ||
         because "it does not roll back: $(inside node-agent status)" || return
     [ "$(grep -ac 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "it was not tried three times"
 }
 both() {
     local said
-    for_arm64 build good 2 && offer good && build good-pc 3 && ln -f "$run/good-pc.upgrade" "$run/pc.upgrade" || return
+    for_arm64 build good 2 || return
+    offer good || return
+    build good-pc 3 || return
+    ln -f "$run/good-pc.upgrade" "$run/pc.upgrade" || return
     # The machine has just rebooted, and may have no lease yet.
-    within "$generous" fetch 1 1 && fetch 1 2 || return
+    within "$generous" fetch 1 1 || return
+    fetch 1 2 || return
+
     said=$(inside node-agent upgrade --all /var/1 /var/2) || true
     [[ $said == *"node2: it runs $good_pc, and is healthy"*"node1: $good is installed"* ]] ||
         because "the command does not upgrade both: $said" || return
@@ -81,9 +90,11 @@ init_image() {
     local arch image root made=$repo/target/release-draft
     LAB_BIN_ARM64=$arm64_programs "$repo/images/release" --draft --arch arm64 || return
     for arch in amd64 arm64; do
-        image=$(echo "$made"/clusteros-init-*.oci.tar) && image=$image:$(basename "${image##*/clusteros-init-}" .oci.tar) &&
-            image=$(own_podman pull --quiet --arch "$arch" "oci-archive:$image") && root=$(own_podman image mount "$image") &&
-            cmp "$root/clusteros-init" "$made/clusteros-init-$arch" || return
+        image=$(echo "$made"/clusteros-init-*.oci.tar) || return
+        image=$image:$(basename "${image##*/clusteros-init-}" .oci.tar) || return
+        image=$(own_podman pull --quiet --arch "$arch" "oci-archive:$image") || return
+        root=$(own_podman image mount "$image") || return
+        cmp "$root/clusteros-init" "$made/clusteros-init-$arch" || return
     done
     has "$(qemu-aarch64 "$root/clusteros-init" --version)" clusteros-init
 }

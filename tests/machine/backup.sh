@@ -27,12 +27,14 @@ has_no_snapshot() { ! inside sh -c 'dmsetup table; losetup -a' | grep -e snapsho
 # `boots` powers the machine on. Its router serves the backups, and the host's sqlite3.
 boots() {
     [ -e "$run/disks/node1.second" ] || { mkdir -p "$run/disks" && mke2fs -q -t ext4 -L postgres "$run/disks/node1.second" 400M; } || return
-    APPLIANCE_CONFIG=$settings power_on && within "$generous" has_started 1 || return
+    APPLIANCE_CONFIG=$settings power_on || return
+    within "$generous" has_started 1 || return
     as_router restic-rest-server --no-auth --path "$run/server" >>"$run/server.log" 2>&1 &
     servers=($!)
     as_router python3 -m http.server --directory "$run/files" 8001 >>"$run/server.log" 2>&1 &
     servers+=($!)
-    within "$generous" inside wget -qO /dev/null http://10.99.0.254:8001/ && within "$generous" inside node-agent status --check
+    within "$generous" inside wget -qO /dev/null http://10.99.0.254:8001/ || return
+    within "$generous" inside node-agent status --check
 }
 cuts() { kill "${servers[@]}" && power_off; }
 
@@ -48,13 +50,17 @@ on_postgres() (
 prepare_postgres() {
     local data=$run/parts$postgres_volume
     micromamba create --yes --quiet --always-copy --root-prefix "$run/mamba" --prefix "$postgresql" --override-channels \
-        --channel conda-forge postgresql=17 && rm -r "${postgresql:?}/include" "$run/mamba" || return
-    chmod go+x "$run" && install -d -o 65534 -g 65534 -m 700 "$data" || return
+        --channel conda-forge postgresql=17 || return
+    rm -r "${postgresql:?}/include" "$run/mamba" || return
+    chmod go+x "$run" || return
+    install -d -o 65534 -g 65534 -m 700 "$data" || return
     (cd "$data" && as_nobody "$postgresql/bin/initdb" -D "$data" -U postgres --no-locale --auth=trust --wal-segsize=1 -c listen_addresses= \
-        -c checkpoint_timeout=30s -c shared_buffers=16MB -c dynamic_shared_memory_type=sysv) && on_postgres "$data" pgbench -i -q || return
+        -c checkpoint_timeout=30s -c shared_buffers=16MB -c dynamic_shared_memory_type=sysv) || return
+    on_postgres "$data" pgbench -i -q || return
 
     # The programs have their prefix compiled in. The image has only those parts of the C library that it needs itself.
-    mkdir "$postgresql/host" && ldd "$postgresql"/bin/{postgres,pgbench} | grep -oE '[[:space:]]/(usr/)?lib[^ ]*' | sort -u |
+    mkdir "$postgresql/host" || return
+    ldd "$postgresql"/bin/{postgres,pgbench} | grep -oE '[[:space:]]/(usr/)?lib[^ ]*' | sort -u |
         xargs cp -L -t "$postgresql/host" || return
     cat >"$postgresql/write" <<END
 export PGHOST=/tmp PGUSER=postgres
@@ -69,7 +75,8 @@ END
 }
 
 prepare() {
-    mkdir -p "$run"/{files,server,parts/sqlite,"parts$volume"} && prepare_postgres || return
+    mkdir -p "$run"/{files,server,parts/sqlite,"parts$volume"} || return
+    prepare_postgres || return
     # shellcheck disable=SC2046 # the list is split into paths
     cp -L "$(command -v sqlite3)" $(ldd "$(command -v sqlite3)" | grep -o '/[^ ]*') "$run/parts/sqlite" || return
     sqlite3 "$run/parts$volume/db" "PRAGMA journal_mode = WAL; CREATE TABLE log(time); CREATE TABLE account(balance, filler);
@@ -95,29 +102,38 @@ writes() {
 
 # The machine has the settings from its first boot, and needs no other.
 begins_by_itself() {
-    boots && is_mapped && inside node-agent info >"$run/before" || return
-    inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' && writes || return
+    boots || return
+    is_mapped || return
+    inside node-agent info >"$run/before" || return
+    inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' || return
+    writes || return
     # The limits of 900 s end before a failed backup or restore is tried again.
     within 900 state .checked || because "$(inside node-agent backup status)" || return
-    has "$(inside initctl logs node-backup)" 'made the repository' && inside node-agent status --check
+    has "$(inside initctl logs node-backup)" 'made the repository' || return
+    inside node-agent status --check
 }
 is_mapped() { inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo && inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo; }
 
 # The mapping must not outlast the mount, or the owner could not check or unplug the disk.
 releases_the_further_disk() {
-    inside sh -c "initctl stop data-disks --wait && umount $postgres_volume" && within "$generous" inside e2fsck -fn /dev/vdb &&
-        inside test ! -e /sys/block/dm-1 && inside initctl start data-disks &&
-        within "$generous" inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo
+    inside sh -c "initctl stop data-disks --wait && umount $postgres_volume" || return
+    within "$generous" inside e2fsck -fn /dev/vdb || return
+    inside test ! -e /sys/block/dm-1 || return
+    inside initctl start data-disks || return
+    within "$generous" inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo
 }
 
 # `is_sound` restores the last backup with plain restic. It must have more transactions than the one before.
 is_sound() {
     local found rows
     [ "$(last_kind)" = complete ] || because "the copy is $(last_kind): $(inside node-agent backup status)" || return
-    rm -rf "$run/restored" && plain restore "latest:$volume" --path $volume --tag complete --target "$run/restored" || return
+    rm -rf "$run/restored" || return
+    plain restore "latest:$volume" --path $volume --tag complete --target "$run/restored" || return
     found=$(sqlite3 "$run/restored/db" 'PRAGMA integrity_check; SELECT sum(balance) FROM account')
     [ "$found" = $'ok\n0' ] || because "the database is damaged: $found" || return
-    rows=$(sqlite3 "$run/restored/db" 'SELECT count(*) FROM log') && ((rows > ${last_rows:-0})) && last_rows=$rows
+    rows=$(sqlite3 "$run/restored/db" 'SELECT count(*) FROM log') || return
+    ((rows > ${last_rows:-0})) || return
+    last_rows=$rows
 }
 
 # pgbench adds the same amount to an account, a teller and a branch, and logs it.
@@ -129,12 +145,20 @@ postgres_transactions() {
 is_postgres_sound() {
     local count
     [ "$(last_kind $postgres_volume)" = complete ] || because "the copy of PostgreSQL is not complete" || return
-    rm -rf "$run/postgres" && plain restore "latest:${postgres_volume%/*}" --path $postgres_volume --tag complete --target "$run/postgres" &&
-        chmod go+x "$run/postgres" && count=$(on_postgres "$run/postgres/${postgres_volume##*/}" postgres_transactions) || return
+    rm -rf "$run/postgres" || return
+    plain restore "latest:${postgres_volume%/*}" --path $postgres_volume --tag complete --target "$run/postgres" || return
+    chmod go+x "$run/postgres" || return
+    count=$(on_postgres "$run/postgres/${postgres_volume##*/}" postgres_transactions) || return
     ((count > ${last_count:-0})) || because "its balances differ, or it has no new transaction: '$count'" || return
     last_count=$count
 }
-saves_a_running_database() { inside node-agent backup now 2>&1 && is_sound && is_postgres_sound && has_no_snapshot; }
+
+saves_a_running_database() {
+    inside node-agent backup now 2>&1 || return
+    is_sound || return
+    is_postgres_sound || return
+    has_no_snapshot
+}
 
 # The writer of SQLite commits twice a second. Only the rows after the first $1 count, because the first upload lies before.
 pauses_briefly() {
@@ -152,52 +176,72 @@ overflows() {
             dmsetup table clusteros-data | grep -q origin && dmsetup status clusteros-snapshot | grep -q / || { sleep 0.5; continue; }
             dd if=/dev/zero of=/var/large bs=1M count=$((APPLIANCE_MEMORY / 16 + 20)) conv=fsync && rm /var/large
         done" || return
-    has "$(inside node-agent status)" 'more was written meanwhile' && has_no_snapshot && inside node-agent status --check
+    has "$(inside node-agent status)" 'more was written meanwhile' || return
+    has_no_snapshot || return
+    inside node-agent status --check
 }
 
 survives_a_power_cut() {
-    inside sh -c 'node-agent backup now >/run/said 2>&1 & until dmsetup table clusteros-data | grep -q origin; do sleep 0.2; done' &&
-        cuts && has_whole_data "$run/disks/node1.img" && boots && same_node && is_mapped || return
+    inside sh -c 'node-agent backup now >/run/said 2>&1 & until dmsetup table clusteros-data | grep -q origin; do sleep 0.2; done' || return
+    cuts || return
+    has_whole_data "$run/disks/node1.img" || return
+    boots || return
+    same_node || return
+    is_mapped || return
     status_has 'it was interrupted' || because "the status does not say so" || return
-    writes && saves_a_running_database && ! status_has 'backup'
+    writes || return
+    saves_a_running_database || return
+    ! status_has 'backup'
 }
 
 stop_writers() { inside sh -c 'killall ld-linux-x86-64.so.2; while pidof ld-linux-x86-64.so.2; do sleep 1; done'; }
 
 restores() {
     local time
-    stop_writers && inside sh -c "rm $volume/db*" || return
+    stop_writers || return
+    inside sh -c "rm $volume/db*" || return
     # The copy after the overflow is live, and its warning names the complete one before.
     time=$(inside node-agent restore --volume default/db | sed -n 's/.*--at \([^ ]*\) takes.*/\1/p')
-    has "$(inside node-agent restore --volume default/db --at "$time")" 'from the complete backup' &&
-        [ "$(inside md5sum $volume/db | cut -c -32)" = "$(plain dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
+    has "$(inside node-agent restore --volume default/db --at "$time")" 'from the complete backup' || return
+    [ "$(inside md5sum $volume/db | cut -c -32)" = "$(plain dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
 }
 
 # Neither of these can be renamed.
 restores_mounted_directories() {
-    stop_writers && inside sh -c "rm $postgres_volume/PG_VERSION /data/sqlite/write" &&
-        inside sh -c 'node-agent restore --volume default/postgres && node-agent restore --volume /var/kept' &&
-        inside ls $postgres_volume/PG_VERSION /data/sqlite/write /root/.ssh/
+    stop_writers || return
+    inside sh -c "rm $postgres_volume/PG_VERSION /data/sqlite/write" || return
+    inside sh -c 'node-agent restore --volume default/postgres && node-agent restore --volume /var/kept' || return
+    inside ls $postgres_volume/PG_VERSION /data/sqlite/write /root/.ssh/
 }
 
 is_restored() { [ "$(inside node-agent backup status --json | jq -r .restore.stage)" = 'done' ]; }
 restores_the_machine() {
     local files="$volume/db $postgres_volume/global/pg_control /data/sqlite/write" sums key
-    printf 'apiVersion: v1\n' >"$run/files/app.yaml" && inside sh -c 'mkdir /tmp/c && mount /dev/config /tmp/c && mkdir -p /tmp/c/manifests &&
+    printf 'apiVersion: v1\n' >"$run/files/app.yaml" || return
+    inside sh -c 'mkdir /tmp/c && mount /dev/config /tmp/c && mkdir -p /tmp/c/manifests &&
         wget -qO /tmp/c/manifests/app.yaml http://10.99.0.254:8001/app.yaml && umount /tmp/c' || return
-    inside node-agent backup now && sums=$(inside sh -c "md5sum $files") && key=$(<"$run/disks/cluster.key") || return
-    cuts && rm -r "$run/disks" || return
+    inside node-agent backup now || return
+    sums=$(inside sh -c "md5sum $files") || return
+    key=$(<"$run/disks/cluster.key") || return
+    cuts || return
+    rm -r "$run/disks" || return
 
-    boots && has "$(inside node-agent restore node1 --yes)" 'default/db: ' 'this machine reboots' || return
+    boots || return
+    has "$(inside node-agent restore node1 --yes)" 'default/db: ' 'this machine reboots' || return
     # Each power-on writes node.yaml anew, so the restored one is checked before the cut.
-    within "$generous" has_started 2 && within "$generous" inside true && has "$(inside applianced config read node.yaml)" "$key" || return
-    inside timeout 300 sh -c 'until node-agent backup status | grep "running .*restoring"; do sleep 0.1; done' && cuts || return
+    within "$generous" has_started 2 || return
+    within "$generous" inside true || return
+    has "$(inside applianced config read node.yaml)" "$key" || return
+    inside timeout 300 sh -c 'until node-agent backup status | grep "running .*restoring"; do sleep 0.1; done' || return
+    cuts || return
     boots && within 900 is_restored || because "$(inside node-agent backup status)" || return
-    [ "$(inside sh -c "md5sum $files")" = "$sums" ] &&
-        inside applianced config read manifests/app.yaml && is_mapped || return
+    [ "$(inside sh -c "md5sum $files")" = "$sums" ] || return
+    inside applianced config read manifests/app.yaml || return
+    is_mapped || return
 
     # The snapshot of this backup would take the number of a mapping that the next check releases.
-    within 900 state .checked && has_no_snapshot
+    within 900 state .checked || return
+    has_no_snapshot
 }
 
 check disk first

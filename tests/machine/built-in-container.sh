@@ -26,21 +26,24 @@ printf '[storage]\ndriver = "overlay"\ngraphroot = "%s/data"\nrunroot = "%s/run"
 export CONTAINERS_STORAGE_CONF=$scratch/storage.conf
 
 base() {
-    debian_root "$scratch/base" git && mkdir "$scratch/base/programs" || return
-    cp "$LAB_BIN"/{clusteros-init,logd,initctl,gossipd,node-agent,applianced} "$scratch/base/programs/" &&
-        openssl genpkey -algorithm ed25519 -out "$scratch/key.pem"
+    debian_root "$scratch/base" git || return
+    mkdir "$scratch/base/programs" || return
+    cp "$LAB_BIN"/{clusteros-init,logd,initctl,gossipd,node-agent,applianced} "$scratch/base/programs/" || return
+    openssl genpkey -algorithm ed25519 -out "$scratch/key.pem"
 }
 
 # `builds ENGINE OPTION...` adds the options to the guide's command. The checkout is one of Windows.
 builds() {
     local command
-    tar -C "$scratch/base" -c . | "$1" import --change 'ENV LAB_BIN=/programs' --change 'ENV PATH=/usr/sbin:/usr/bin' - localhost/base &&
-        git clone --quiet --config core.autocrlf=true --config core.symlinks=false "$repo" "$scratch/$1" && cd "$scratch/$1" || return
+    tar -C "$scratch/base" -c . | "$1" import --change 'ENV LAB_BIN=/programs' --change 'ENV PATH=/usr/sbin:/usr/bin' - localhost/base || return
+    git clone --quiet --config core.autocrlf=true --config core.symlinks=false "$repo" "$scratch/$1" || return
+    cd "$scratch/$1" || return
 
     read -r -a command < <(grep -m 1 'Dockerfile.disk' "$repo/src/docs/guide/three-pcs.md")
     env "${command[@]/#docker/$1}" --secret id=key,src=../key.pem --network host "${@:2}" \
         --build-arg={BASE=localhost/base,BUILD_K3S_LIST=none,APPLIANCE_KERNEL=linux-image-cloud-amd64} || return
-    xz --test target/disks/*.img.xz && [[ $(sed -n '6{p;q}' target/disks/*.upgrade) == 'signature '*== ]]
+    xz --test target/disks/*.img.xz || return
+    [[ $(sed -n '6{p;q}' target/disks/*.upgrade) == 'signature '*== ]]
 }
 by_docker() { ENGINE_NETWORK=host engine_start "$scratch/engine" && builds docker; }
 

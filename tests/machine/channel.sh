@@ -22,11 +22,14 @@ builds() {
     first || return
     local -x APPLIANCE_OFFLINE=yes
     # The bad image panics: its init does not exist, and it names no root device.
-    build bad 1 'rdinit=/none panic=1' && build good 2
+    build bad 1 'rdinit=/none panic=1' || return
+    build good 2
 }
 # `publish BUILD` makes that build the release of the channel.
 publish() {
-    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade && pass_an_hour
+    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" || return
+    "$repo/images/channel" "$run/node0/web" release.upgrade || return
+    pass_an_hour
 }
 # `is_told TEXT` waits for an alert.
 is_told() {
@@ -45,10 +48,18 @@ cluster() {
     receive_alerts >"$run/receiver.log" 2>&1 &
 }
 rolls_back_a_bad_release() {
-    publish bad && is_told "rolled back from $bad" && all_run "$old" || return
+    publish bad || return
+    is_told "rolled back from $bad" || return
+    all_run "$old" || return
     [ "$(cat "$run"/node?/console.log | grep -ac 'Kernel panic')" = 3 ] || because "not exactly one machine has tried it"
 }
-takes() { publish good && is_told "the upgrade to $good is done: 3 of 3" && all_run "$good"$'\n'; }
+
+takes() {
+    publish good || return
+    is_told "the upgrade to $good is done: 3 of 3" || return
+    all_run "$good"$'\n'
+}
+
 is_quiet() { ! grep -E 'missing|blocked' "$run/alerts" || because "a planned reboot was reported"; }
 
 step disks builds

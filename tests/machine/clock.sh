@@ -33,33 +33,53 @@ soon() {
 }
 # Checks that node2 has the right time in its clock, its hardware clock and on its disk, and that its tunnel works.
 has_followed() {
-    soon is_right 2 date +%s && soon is_right 2 cat /sys/class/rtc/rtc0/since_epoch &&
-        soon is_right 2 cat /var/lib/cluster-os/clock && soon has_no_warning 2 &&
-        soon on_machine 2 ping -c 1 node1.mesh && soon on_machine 2 node-agent status --check && soon on_machine 1 node-agent status --check
+    soon is_right 2 date +%s || return
+    soon is_right 2 cat /sys/class/rtc/rtc0/since_epoch || return
+    soon is_right 2 cat /var/lib/cluster-os/clock || return
+    soon has_no_warning 2 || return
+    soon on_machine 2 ping -c 1 node1.mesh || return
+    soon on_machine 2 node-agent status --check || return
+    soon on_machine 1 node-agent status --check
 }
 
 dead_clocks() {
     APPLIANCE_QEMU='-rtc base=2012-01-01T00:00:00' appliance 2 || because "the machines do not start" || return
-    soon node_status_has 2 'no time server is known' && soon on_machine 2 node-agent status --check
+    soon node_status_has 2 'no time server is known' || return
+    soon on_machine 2 node-agent status --check
 }
 time_server() {
-    network '{ntp: 10.99.0.254}' && soon node_status_has 1 'no time server answers yet: 10.99.0.254' || return
+    network '{ntp: 10.99.0.254}' || return
+    soon node_status_has 1 'no time server answers yet: 10.99.0.254' || return
     serve_time &
-    soon is_right 1 date +%s && soon is_right 1 cat /sys/class/rtc/rtc0/since_epoch
+    soon is_right 1 date +%s || return
+    soon is_right 1 cat /sys/class/rtc/rtc0/since_epoch
 }
 peer_time() { has_followed && soon has_no_warning 1; }
 # The state after a boot from a hardware clock in a time zone east of Greenwich.
 local_time() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     on_machine 2 sh -c 'initctl stop time && date -s @$(($(date +%s) + 10800)) && hwclock -w -u &&
-        initctl restart wg0 node-agent' && soon on_machine 2 ping -c 1 node1.mesh && on_machine 2 initctl start time || return
-    soon grep -qa 'the clock of this node is 3 h ahead of that of node1' "$run/node2/console.log" && has_followed
+        initctl restart wg0 node-agent' || return
+    soon on_machine 2 ping -c 1 node1.mesh || return
+    on_machine 2 initctl start time || return
+    soon grep -qa 'the clock of this node is 3 h ahead of that of node1' "$run/node2/console.log" || return
+    has_followed
 }
-no_route() { network '{ntp: 192.0.2.1}' && soon node_status_has 1 'no time server answers yet: 192.0.2.1' && finds 'no time server'; }
+
+no_route() {
+    network '{ntp: 192.0.2.1}' || return
+    soon node_status_has 1 'no time server answers yet: 192.0.2.1' || return
+    finds 'no time server'
+}
+
 vlan() {
-    network '{vlan: 20, address: 10.99.20.7/24, mtu: 1400}' && soon has_address 'eth0.20    inet 10.99.20.7/24' &&
-        soon no has_address 10.99.0.1/ && soon on_machine 1 grep -x 1400 /sys/class/net/eth0.20/mtu || return
-    network '{}' && soon has_address 10.99.0.1/24 && soon on_machine 1 test ! -e /sys/class/net/eth0.20
+    network '{vlan: 20, address: 10.99.20.7/24, mtu: 1400}' || return
+    soon has_address 'eth0.20    inet 10.99.20.7/24' || return
+    soon no has_address 10.99.0.1/ || return
+    soon on_machine 1 grep -x 1400 /sys/class/net/eth0.20/mtu || return
+    network '{}' || return
+    soon has_address 10.99.0.1/24 || return
+    soon on_machine 1 test ! -e /sys/class/net/eth0.20
 }
 
 check disk first

@@ -37,14 +37,18 @@ stored() { on_partition 'cat /mnt/node.yaml'; }
 # Attaches a second disk, whose partition config has a repair file with another key.
 strangers_disk() {
     local disk=$run/disks/node1.second
-    mkdir -p "$run/disks" && truncate -s 8M "$disk" && sfdisk -q "$disk" <<<$'label: gpt\nsize=1M\nsize=4M, name=config' &&
-        mformat -i "$disk@@2M" -T 8192 :: && key=$(openssl rand -base64 32) yaml | mcopy -i "$disk@@2M" - ::repair-node1.yaml
+    mkdir -p "$run/disks" || return
+    truncate -s 8M "$disk" || return
+    sfdisk -q "$disk" <<<$'label: gpt\nsize=1M\nsize=4M, name=config' || return
+    mformat -i "$disk@@2M" -T 8192 :: || return
+    key=$(openssl rand -base64 32) yaml | mcopy -i "$disk@@2M" - ::repair-node1.yaml
 }
 start() {
     mkfifo "$run"/monitor.{in,out} || return
     login="login: {ssh_authorized_keys: [\"$(dropbearkey -t ed25519 -f "$run/key" | grep '^ssh-' | cut -d ' ' -f 1,2) PC\\user\"]}"
-    strangers_disk && APPLIANCE_QEMU="-monitor pipe:$run/monitor -device pcie-root-port,id=spare" appliance 1 &&
-        inside node-agent info >"$run/before"
+    strangers_disk || return
+    APPLIANCE_QEMU="-monitor pipe:$run/monitor -device pcie-root-port,id=spare" appliance 1 || return
+    inside node-agent info >"$run/before"
 }
 
 build_refuses() {
@@ -57,9 +61,9 @@ build_refuses() {
 harmless() {
     local before
     before=$(pids gossip node-agent dhcp) || return
-    has "$(apply $'network:\n\tmtu: 1400')" 'line 4: network: the line is indented with a tab' 'nothing was changed' &&
-        has "$(apply '# a comment' 'roles: {k3s: true}')" '+ roles.k3s: true' 'only after a reboot' 'stored, and in force' &&
-        has "$(inside env 'EDITOR=sed -i /^roles/d' node-agent config edit)" '- roles.k3s: true' 'stored, and in force' || return
+    has "$(apply $'network:\n\tmtu: 1400')" 'line 4: network: the line is indented with a tab' 'nothing was changed' || return
+    has "$(apply '# a comment' 'roles: {k3s: true}')" '+ roles.k3s: true' 'only after a reboot' 'stored, and in force' || return
+    has "$(inside env 'EDITOR=sed -i /^roles/d' node-agent config edit)" '- roles.k3s: true' 'stored, and in force' || return
     [ "$(stored)" = "$(yaml '# a comment')" ] || because "the partition has: $(stored)" || return
     [ "$(pids gossip node-agent dhcp)" = "$before" ] || because "a unit has restarted"
 }
@@ -71,16 +75,18 @@ confirmed() {
     within "$generous" has_ssh || because "no SSH: $(inside initctl status ssh)" || return
     within "$generous" status_has 'open ports: 22, ' && status_has 'is on trial' || because "$(inside node-agent status)" || return
     [[ $(stored) != *login* ]] || because "the change is stored before it is confirmed" || return
-    has "$(by_ssh 10.99.0.1 node-agent config confirm </dev/null)" 'confirmed, and stored' && has "$(stored)" "$login" || return
+    has "$(by_ssh 10.99.0.1 node-agent config confirm </dev/null)" 'confirmed, and stored' || return
+    has "$(stored)" "$login" || return
     [ "$(pids gossip dhcp)" = "$before" ] || because "a unit has restarted without need"
 }
 
 # OpenSSH before 9.0 copies as with -O. From 10.1 on it warns unless the key exchange is post-quantum.
 openssh() {
-    dropbearconvert dropbear openssh "$run/key" "$run/openssh-key" && chmod 600 "$run/openssh-key" || return
+    dropbearconvert dropbear openssh "$run/key" "$run/openssh-key" || return
+    chmod 600 "$run/openssh-key" || return
     (as_router scp -O -B -F none -i "$run/openssh-key" -o IdentityAgent=none -o UserKnownHostsFile=/dev/null \
-        -o StrictHostKeyChecking=no -o KexAlgorithms=sntrup761x25519-sha512@openssh.com "$repo/LICENSE" root@10.99.0.1:/tmp/) &&
-        has "$(inside sha256sum /tmp/LICENSE)" "$(sha256sum <"$repo/LICENSE" | cut -c -64)"
+        -o StrictHostKeyChecking=no -o KexAlgorithms=sntrup761x25519-sha512@openssh.com "$repo/LICENSE" root@10.99.0.1:/tmp/) || return
+    has "$(inside sha256sum /tmp/LICENSE)" "$(sha256sum <"$repo/LICENSE" | cut -c -64)"
 }
 
 # The connection that closes the port of SSH stays open, and must not confirm the change.
@@ -89,17 +95,22 @@ old_login() {
     said=$(yaml "$login" 'firewall: {allow: [80]}' |
         by_ssh 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1) || true
     has "$said" 'firewall.allow lacks 22' 'in force, on trial' 'this SSH connection is older than the change' || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within "$generous" has_ssh
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' || return
+    within "$generous" has_ssh
 }
 
 has_address() { [ "$(inside ip -4 -o address show dev eth0 | awk '{ print $4 }')" = "$1" ]; }
 # The change stops SSH, which kills the command that has asked for it.
 timed_out() {
     local lines=('firewall: {allow: [22]}' 'network: {address: 10.99.0.77/24}')
-    apply "$login" "${lines[@]}" && within "$generous" has_address 10.99.0.77/24 && within "$generous" has_ssh 10.99.0.77 ||
+    apply "$login" "${lines[@]}" &&
+        within "$generous" has_address 10.99.0.77/24 &&
+        within "$generous" has_ssh 10.99.0.77 ||
         because "the new address is not in force: $(inside ip address)" || return
     yaml "${lines[@]}" | by_ssh 10.99.0.77 node-agent config apply - --timeout 10 &
-    within "$generous" status_has 'was rolled back' && within "$generous" has_address 10.99.0.1/24 && within "$generous" has_ssh ||
+    within "$generous" status_has 'was rolled back' &&
+        within "$generous" has_address 10.99.0.1/24 &&
+        within "$generous" has_ssh ||
         because "it is not rolled back: $(inside initctl logs -n 9 node-yaml) $(inside ip address)" || return
     has "$(inside sh -c 'node-agent config confirm 2>&1')" 'it has timed out'
 }
@@ -107,19 +118,24 @@ timed_out() {
 has_other_key() { is_up && ! same_node; }
 another_key() {
     local said other
-    other=$(openssl rand -base64 32) && said=$(key=$other apply "$login" 'firewall: {allow: [22]}') || return
+    other=$(openssl rand -base64 32) || return
+    said=$(key=$other apply "$login" 'firewall: {allow: [22]}') || return
     [[ $said != *"$other"* ]] || because "the key is shown" || return
     has "$said" '+ cluster.auth_key: (not shown)' 'in force, on trial' || return
     within "$generous" has_other_key || because "the key is not in force: $(inside initctl status)" || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within "$generous" same_node && within "$generous" is_up
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' || return
+    within "$generous" same_node || return
+    within "$generous" is_up
 }
 
 units() {
-    on_partition "printf '[unit.web]\\nexec = [\"sleep\", \"1d\"]\\n' >/mnt/units.d/web.toml" && inside initctl reload &&
+    on_partition "printf '[unit.web]\\nexec = [\"sleep\", \"1d\"]\\n' >/mnt/units.d/web.toml" &&
+        inside initctl reload &&
         within "$generous" inside initctl status web || because "the unit does not run" || return
-    on_partition 'echo [unit.bad >/mnt/units.d/bad.toml' &&
-        has "$(inside sh -c 'initctl reload 2>&1; echo "exit $?"')" bad.toml:1 'exit 78' && status_has 'is left out' &&
-        finds 'is left out' || return
+    on_partition 'echo [unit.bad >/mnt/units.d/bad.toml' || return
+    has "$(inside sh -c 'initctl reload 2>&1; echo "exit $?"')" bad.toml:1 'exit 78' || return
+    status_has 'is left out' || return
+    finds 'is left out' || return
     on_partition 'rm /mnt/units.d/bad.toml /mnt/units.d/web.toml && initctl reload' || return
     ! inside initctl status web || because "the unit stays" || return
     ! status_has 'is left out' || because "the problem stays"
@@ -128,11 +144,13 @@ units() {
 repair() {
     local before
     before=$(stored) || return
-    cp --sparse=always "$run/image" "$run/stick" && yaml "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
+    cp --sparse=always "$run/image" "$run/stick" || return
+    yaml "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
         return
     monitor "drive_add 0 if=none,id=stick,format=raw,file=$run/stick" 'device_add virtio-blk-pci,drive=stick,bus=spare'
     within "$generous" status_has 'has replaced node.yaml' || because "no repair: $(inside node-agent status)" || return
-    has "$(stored)" '# repaired' && has "$(mdir -b -i "$run/stick@@513M" ::)" used-repair-node1.yaml || return
+    has "$(stored)" '# repaired' || return
+    has "$(mdir -b -i "$run/stick@@513M" ::)" used-repair-node1.yaml || return
 
     read_guide reference/recovery 'A repair from a stick'
     take before-repair.yaml || return
@@ -143,16 +161,22 @@ repair() {
 last_good() {
     local said
     said=$(on_partition "printf 'network:\\n\\tntp: 192.168.1.1\\n' >>/mnt/node.yaml; node-agent config; echo \"exit \$?\"")
-    has "$said" 'node.yaml on the partition config: line 6: network: the line is indented with a tab' 'exit 78' &&
-        has "$(apply)" 'SSH stops' 'in force, on trial' || return
+    has "$said" 'node.yaml on the partition config: line 6: network: the line is indented with a tab' 'exit 78' || return
+
+    has "$(apply)" 'SSH stops' 'in force, on trial' || return
     on_partition 'cd /mnt && { cat node.yaml; sha256sum <node.yaml | cut -c -64 | xxd -r -p; } >store.tmp; : >node.yaml; cd /' || return
+
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'echo b >/proc/sysrq-trigger &' || true
     within "$generous" has_started 2 && within "$generous" has_ssh || because "there is no SSH after the reboot" || return
-    within "$generous" status_has 'node id' && same_node || return
+    within "$generous" status_has 'node id' || return
+    same_node || return
+
     has "$(inside node-agent status)" 'has a mistake: line 6: network: ' 'the last good file is used' \
         'not confirmed before the reboot' 'its auth_key is not that of this machine' || return
-    has "$(inside env "EDITOR=sed -i /^network/,\$d" node-agent config edit)" 'stored, and in force' && within "$generous" is_up
+
+    has "$(inside env "EDITOR=sed -i /^network/,\$d" node-agent config edit)" 'stored, and in force' || return
+    within "$generous" is_up
 }
 
 has_nested_address() { stored | grep -A 1 '^ *capabilities:' | grep -F "virtual_ip: \"$1\"" && ! stored | grep ^virtual_ip; }
@@ -162,7 +186,8 @@ virtual_ip() {
         has_nested_address 10.99.0.50 || because "the command has stored: $(stored)" || return
     on_partition 'echo virtual_ip: 10.99.0.51 >>/mnt/node.yaml' || return
     inside sh -c 'echo b >/proc/sysrq-trigger &' || true
-    within "$generous" has_started 3 && within "$generous" is_up || return
+    within "$generous" has_started 3 || return
+    within "$generous" is_up || return
     has_nested_address 10.99.0.51 || because "the boot has left: $(stored)"
 }
 

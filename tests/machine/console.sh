@@ -26,10 +26,12 @@ is_logged() { kernel_lines "$1" >/dev/null; }
 
 start() {
     local key
-    mkfifo "$run"/monitor.{in,out} && key=$(dropbearkey -t ed25519 -f "$run/key" | grep '^ssh-') || return
+    mkfifo "$run"/monitor.{in,out} || return
+    key=$(dropbearkey -t ed25519 -f "$run/key" | grep '^ssh-') || return
     printf '#cloud-config\nssh_authorized_keys: [%s]\n' "$key" >"$run/user-data"
     printf 'version: 2\nethernets:\n  ens3: {dhcp4: true, routes: [{to: 10.7.0.0/16}]}\n' >"$run/network-config"
-    mformat -C -i "$run/cidata" -v CIDATA -T 4096 :: && mcopy -i "$run/cidata" "$run"/{user-data,network-config} :: || return
+    mformat -C -i "$run/cidata" -v CIDATA -T 4096 :: || return
+    mcopy -i "$run/cidata" "$run"/{user-data,network-config} :: || return
     local devices="-device VGA,romfile= -device pcie-root-port,id=spare -drive if=virtio,format=raw,file=$run/cidata"
     APPLIANCE_QEMU="-monitor pipe:$run/monitor $devices $agent_devices" appliance 1
 }
@@ -41,16 +43,23 @@ nocloud() {
 guest_agent() { agent_answers 10.99.0.1 && agent_freezes; }
 
 page() {
-    displays 'node1 is healthy' && displays 'eth0       10.99.0.1/24' && displays 'host key SHA256:' &&
-        displays "$(host_key)" || return
+    displays 'node1 is healthy' || return
+    displays 'eth0       10.99.0.1/24' || return
+    displays 'host key SHA256:' || return
+    displays "$(host_key)" || return
     within "$generous" shows '| node1 is healthy' || because "the page is not in the log" || return
+
     # A problem in the status document reaches the screen and the check.
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'cd /run/appliance && cp status.json saved && echo "$1" >new && mv new status.json' sh \
-        '{"problems": [{"subsystem": "login", "severity": "error", "text": "a planted problem"}]}' &&
-        displays 'node1 is NOT healthy' && displays 'wrong      a planted problem' || return
+        '{"problems": [{"subsystem": "login", "severity": "error", "text": "a planted problem"}]}' || return
+    displays 'node1 is NOT healthy' || return
+    displays 'wrong      a planted problem' || return
     [[ $(inside node-agent status --check) == *'not healthy: a planted problem'* ]] || because "the check misses it" || return
-    inside mv /run/appliance/saved /run/appliance/status.json && displays 'node1 is healthy' || return
+
+    inside mv /run/appliance/saved /run/appliance/status.json || return
+    displays 'node1 is healthy' || return
+
     # The pattern begins with the `m` that ends a colour sequence, so it does not match the uncoloured page in the log.
     types ''
     within "$generous" shows 'mnode1 is healthy' || because "the serial port does not answer Enter"
@@ -59,12 +68,20 @@ page() {
 login() {
     local before
     before=$(inside systemctl show --property MainPID screen) || return
-    monitor 'sendkey ctrl-c' && inside sh -c 'echo "root:*:20000::::::" >/etc/shadow' && displays 'Press Enter' || return
-    monitor 'sendkey ret' && displays 'node1 login:' || return
+    monitor 'sendkey ctrl-c' || return
+    inside sh -c 'echo "root:*:20000::::::" >/etc/shadow' || return
+    displays 'Press Enter' || return
+    monitor 'sendkey ret' || return
+    displays 'node1 login:' || return
     inside sh -c 'rm /etc/shadow; killall getty' && within "$generous" has_no_login || because "the page does not return" || return
     [ "$(inside systemctl show --property MainPID screen)" = "$before" ] || because "the unit screen has restarted"
 }
-has_no_login() { on_screen 'node1 is healthy' && ! on_screen 'login:' && ! on_screen 'Press Enter'; }
+
+has_no_login() {
+    on_screen 'node1 is healthy' || return
+    ! on_screen 'login:' || return
+    ! on_screen 'Press Enter'
+}
 
 # `signals COMMAND NUMBER` checks that COMMAND, typed in a shell, sends that signal to PID 1. A shell in a new pid
 # namespace stands in for PID 1.
@@ -74,8 +91,11 @@ signals() {
     [ "$said" = "got $2" ] || because "'$1' does not send signal $2: $said"
 }
 commands() {
-    signals reboot 39 && signals 'shutdown -r now' 39 && signals poweroff 38 && signals 'shutdown -h now' 38 &&
-        signals halt 37 || return
+    signals reboot 39 || return
+    signals 'shutdown -r now' 39 || return
+    signals poweroff 38 || return
+    signals 'shutdown -h now' 38 || return
+    signals halt 37 || return
     # No applet of busybox may shadow a program.
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'for name in $(busybox --list); do
@@ -90,9 +110,13 @@ prints() {
     [[ $said == *"$1"* ]] || because "'$2' prints: $said"
 }
 tools() {
-    prints 'Virtio' lspci && prints 'driver: virtio_net' 'ethtool -i eth0' && prints smartmontools 'smartctl --version' &&
-        prints 'Usage: crontab' 'busybox crontab --help' && prints 'Usage: telnetd' 'busybox telnetd --help' &&
-        prints 111/tcp 'grep ^sunrpc /etc/services' && prints 10.99.0.254 'ping -c 1 10.99.0.254 >/dev/null; ipneigh'
+    prints 'Virtio' lspci || return
+    prints 'driver: virtio_net' 'ethtool -i eth0' || return
+    prints smartmontools 'smartctl --version' || return
+    prints 'Usage: crontab' 'busybox crontab --help' || return
+    prints 'Usage: telnetd' 'busybox telnetd --help' || return
+    prints 111/tcp 'grep ^sunrpc /etc/services' || return
+    prints 10.99.0.254 'ping -c 1 10.99.0.254 >/dev/null; ipneigh'
 }
 trim() { inside initctl start ssd-trim && within "$generous" prints 'trimmed on /dev/vd' 'initctl logs ssd-trim'; }
 
@@ -106,14 +130,18 @@ hotplug() {
 # `note TEXT` has the kernel log TEXT, and waits until it is in the unit's log.
 note() { inside sh -c "echo '$1' >/dev/kmsg" && { within "$generous" is_logged "$1" || because "\"$1\" is not logged"; }; }
 kernel_log() {
-    note 'first note' && note 'second note' && inside initctl restart kernel-events --wait && note 'third note' || return
+    note 'first note' || return
+    note 'second note' || return
+    inside initctl restart kernel-events --wait || return
+    note 'third note' || return
     [ "$(kernel_lines 'first note' | wc -l)" = 1 ] || because "a restart repeats lines: $(kernel_lines note)"
 }
 
 is_up() { inside node-agent status --check; }
 new_identity() {
     local before key
-    before=$(inside node-agent info | grep '^node id') && key=$(host_key) || return
+    before=$(inside node-agent info | grep '^node id') || return
+    key=$(host_key) || return
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'node-agent new-identity >/var/said 2>&1 &'
     within "$generous" has_started 2 || because "the machine does not reboot: $(inside cat /var/said)" || return
@@ -130,22 +158,30 @@ kept() {
 }
 
 # `pause AHEAD` stops the machine for PAUSE_SECONDS. Its clock must again get AHEAD seconds ahead of the host's.
-pause() { monitor stop && sleep "${PAUSE_SECONDS:-20}" && monitor cont && gets_ahead "$1"; }
+pause() {
+    monitor stop || return
+    sleep "${PAUSE_SECONDS:-20}" || return
+    monitor cont || return
+    gets_ahead "$1"
+}
+
 time_of_the_host() {
     local ahead=7200
-    agent set-time '.error.desc | contains("before this program was built")' '"time":1' &&
-        agent set-time '.return == {}' "\"time\":$((EPOCHSECONDS + ahead))000000000" &&
-        agent get-time ".return / 1e9 - now - $ahead | fabs < 600" || return
+    agent set-time '.error.desc | contains("before this program was built")' '"time":1' || return
+    agent set-time '.return == {}' "\"time\":$((EPOCHSECONDS + ahead))000000000" || return
+    agent get-time ".return / 1e9 - now - $ahead | fabs < 600" || return
     # Without an argument, the time comes from the hardware clock, which the request above has set.
-    inside date -s "@$EPOCHSECONDS" && agent set-time '.return == {}' &&
-        agent get-time ".return / 1e9 - now - $ahead | fabs < 600"
+    inside date -s "@$EPOCHSECONDS" || return
+    agent set-time '.return == {}' || return
+    agent get-time ".return / 1e9 - now - $ahead | fabs < 600"
 }
 # The server is past 2030 on any host.
 years=$((4 * 365 * 86400))
 time_of_a_server() {
     set_server_ahead "$years"
     serve_time &
-    network '{ntp: 10.99.0.254}' && gets_ahead "$years"
+    network '{ntp: 10.99.0.254}' || return
+    gets_ahead "$years"
 }
 # The machine sees the same after a pause that has also stopped its hardware clock.
 server_jumps() { set_server_ahead $((years + 7200)) && gets_ahead $((years + 7200)); }

@@ -15,7 +15,8 @@ set -uo pipefail
 # A wrapper stands in for applianced, and crashes as the machine's product name says. The real program takes the place of
 # k3s, which is the only file that the build lets a caller add.
 image() {
-    mkdir "$run/bin" && cp "$LAB_BIN"/{clusteros-init,logd,initctl,gossipd,node-agent} "$run/bin/" || return
+    mkdir "$run/bin" || return
+    cp "$LAB_BIN"/{clusteros-init,logd,initctl,gossipd,node-agent} "$run/bin/" || return
     # shellcheck disable=SC2016 # the guest's shell expands it
     printf '%s\n' '#!/usr/bin/sh' '[ "$1" != boot ] || read -r name </sys/class/dmi/id/product_name' \
         'case $name:$* in once:boot | twice:boot*) kill -SEGV $$ ;; esac' 'exec -a "$0" /usr/bin/k3s "$@"' >"$run/bin/applianced"
@@ -27,26 +28,49 @@ image() {
 crashes() { power_off && APPLIANCE_QEMU="-smbios type=1,product=$1" power_on; }
 is_unhealthy() { ! inside node-agent status --check; }
 
-first_boot() { appliance 1 && inside node-agent info >"$run/before" && inside sync; }
+first_boot() {
+    appliance 1 || return
+    inside node-agent info >"$run/before" || return
+    inside sync
+}
+
 one_crash() {
-    crashes once && within "$generous" has_started 1 && within "$generous" same_node || return
+    crashes once || return
+    within "$generous" has_started 1 || return
+    within "$generous" same_node || return
     status_has 'runs from memory' || because "the status is: $(inside node-agent status)" || return
     is_unhealthy
 }
-two_crashes() { crashes twice && within "$generous" shows 'the boot has crashed twice' && ! shows 'mesh address'; }
-next_boot() { power_off && appliance 1 && same_node && inside node-agent status --check; }
+
+two_crashes() {
+    crashes twice || return
+    within "$generous" shows 'the boot has crashed twice' || return
+    ! shows 'mesh address'
+}
+
+next_boot() {
+    power_off || return
+    appliance 1 || return
+    same_node || return
+    inside node-agent status --check
+}
+
 kernel_panic() {
     inside sh -c 'sync; (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 &'
-    within "$generous" has_started 2 && within "$generous" same_node || return
+    within "$generous" has_started 2 || return
+    within "$generous" same_node || return
     within "$generous" status_has 'its kernel crashed: Kernel panic' || because "the status is: $(inside node-agent status)" || return
-    inside grep -qw pstore /proc/mounts && [ -z "$(inside ls /sys/fs/pstore)" ]
+    inside grep -qw pstore /proc/mounts || return
+    [ -z "$(inside ls /sys/fs/pstore)" ]
 }
 stored_crashes() { inside grep -o '"crashes".*' /var/lib/cluster-os/boots.json; }
 orderly_reboot() {
     local before
-    within "$generous" inside node-agent status --check && before=$(stored_crashes) || return
+    within "$generous" inside node-agent status --check || return
+    before=$(stored_crashes) || return
     inside initctl reboot || true
-    within "$generous" has_started 3 && within "$generous" inside node-agent status --check || return
+    within "$generous" has_started 3 || return
+    within "$generous" inside node-agent status --check || return
     [ "$(stored_crashes)" = "$before" ] || because "the status is: $(inside node-agent status)"
 }
 

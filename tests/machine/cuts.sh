@@ -36,41 +36,84 @@ start() {
     starting=$((SECONDS - began + 1))
     ! grep -aE '^clusteros: (warning|error): ' "$run/node1/console.log" || because "the boot complains"
 }
-comes_back() { is_whole && start && same_node; }
+
+comes_back() {
+    is_whole || return
+    start || return
+    same_node
+}
 
 # Cuts the power during a first boot: in even rounds while the machine creates its data partition, in odd rounds while
 # it creates its identity.
 first_start() {
     local made signs=('making the partition' 'dhcp is up')
-    appliance stop && rm -rf "$run/disks" && power_on && within "$generous" shows "${signs[round % 2]}" && cut_within 3 || return
+    appliance stop || return
+    rm -rf "$run/disks" || return
+
+    power_on || return
+    within "$generous" shows "${signs[round % 2]}" || return
+    cut_within 3 || return
     made=$(sed -n "s/.*this node's id is \([^ ]*\) from now on.*/\1/p" "$run/node1/console.log")
-    is_whole && start && inside node-agent info >"$run/before" || return
+
+    is_whole || return
+    start || return
+    inside node-agent info >"$run/before" || return
     [ -z "$made" ] || grep -qF "$made" "$run/before" || because "it was $made, and is another node now"
 }
-later_start() { appliance stop && power_on && cut_within "$starting" && comes_back; }
+
+later_start() {
+    appliance stop || return
+    power_on || return
+    cut_within "$starting" || return
+    comes_back
+}
+
 running() {
-    inside sh -c 'while :; do cp -a /usr/lib/modules /var/copy; rm -r /var/copy; sync; done &' && cut_within 10 && comes_back
+    inside sh -c 'while :; do cp -a /usr/lib/modules /var/copy; rm -r /var/copy; sync; done &' || return
+    cut_within 10 || return
+    comes_back
 }
 # `keeps VERSION` waits until the node runs that image and has marked it good.
 keeps() { within "$generous" status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"; }
 # Cuts the power while the node marks the new image good, which takes about two seconds on this throttled disk.
 keeping() {
     local began=$SECONDS
-    offer second && inside node-agent upgrade "$url" || return
+    offer second || return
+    inside node-agent upgrade "$url" || return
     upgrading=$((SECONDS - began + 1))
-    appliance stop && APPLIANCE_QEMU='-set drive.disk.throttling.iops-write=8' power_on || return
+
+    appliance stop || return
+    APPLIANCE_QEMU='-set drive.disk.throttling.iops-write=8' power_on || return
     within "$generous" shows 'shell is up' || because "the new image does not boot: $(tail "$run/node1/console.log")" || return
     inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -q "upgrade.: .good" /run/appliance/status.json; do sleep 0.05; done' || true
-    cut_within 2 && comes_back && keeps "$(version_of 1)"
+    cut_within 2 || return
+
+    comes_back || return
+    keeps "$(version_of 1)"
 }
 # Cuts the power during an upgrade. Afterwards the node must run the new image, or accept the upgrade again.
 upgrade() {
-    offer third && inside sh -c "node-agent upgrade $url >/dev/null &" && cut_within "$upgrading" && comes_back || return
+    offer third || return
+    inside sh -c "node-agent upgrade $url >/dev/null &" || return
+    cut_within "$upgrading" || return
+    comes_back || return
     status_has "system     $(version_of 2)" || inside node-agent upgrade "$url"
 }
-ending() { inside sh -c 'initctl poweroff >/dev/null &' && cut_within 2 && comes_back && keeps "$(version_of 2)"; }
 
-systems() { { command -v fsck.fat || because "it needs dosfstools"; } && first && build second 1 && build third 2; }
+ending() {
+    inside sh -c 'initctl poweroff >/dev/null &' || return
+    cut_within 2 || return
+    comes_back || return
+    keeps "$(version_of 2)"
+}
+
+systems() {
+    { command -v fsck.fat || because "it needs dosfstools"; } || return
+    first || return
+    build second 1 || return
+    build third 2
+}
+
 check disk systems
 for ((round = 1; round <= ${1:-9} && failed == 0; round++)); do
     for moment in first_start later_start running keeping upgrade ending; do

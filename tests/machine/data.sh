@@ -32,10 +32,14 @@ on_partition() { inside sh -c "mount -t vfat /dev/config /media && cd /media && 
 
 start() {
     local name qemu="-monitor pipe:$run/monitor -device pcie-root-port,id=spare -device virtio-scsi-pci"
-    mkfifo "$run"/monitor.{in,out} && new_disk && truncate -s 320M "$run"/{007,USED,HALF,SCSI,late} || return
+    mkfifo "$run"/monitor.{in,out} || return
+    new_disk || return
+    truncate -s 320M "$run"/{007,USED,HALF,SCSI,late} || return
     # Neither has a signature. The first is like an encrypted disk, and the second like one whose format was cut off.
-    echo secret | dd of="$run/USED" conv=notrunc && echo group | dd of="$run/HALF" bs=4096 seek=1 conv=notrunc || return
-    mke2fs -q -t ext4 -L data "$run/late" && cp --sparse=always "$run/USED" "$run/USED.before" || return
+    echo secret | dd of="$run/USED" conv=notrunc || return
+    echo group | dd of="$run/HALF" bs=4096 seek=1 conv=notrunc || return
+    mke2fs -q -t ext4 -L data "$run/late" || return
+    cp --sparse=always "$run/USED" "$run/USED.before" || return
     for name in 007 USED HALF SCSI; do qemu+=" -drive if=none,id=d$name,format=raw,file=$run/$name"; done
     for name in 007 USED HALF; do qemu+=" -device virtio-blk-pci,drive=d$name,serial=$name"; done
     mmd -i "$run/disks/node1.img@@513M" ::manifests ::manifests/web ::images || return
@@ -65,18 +69,27 @@ before_k3s() {
 
 refusals() {
     local point
-    await_status '(serial USED) is not empty' && await_status '(serial HALF) is not empty' && await_status '/dev/sda has no file system' &&
-        await_status 'unable to mount /srv/late (label data): it is missing' && finds 'unable to mount /srv/late' || return
+    await_status '(serial USED) is not empty' || return
+    await_status '(serial HALF) is not empty' || return
+    await_status '/dev/sda has no file system' || return
+    await_status 'unable to mount /srv/late (label data): it is missing' || return
+    finds 'unable to mount /srv/late' || return
     for point in /mnt/used /mnt/half /var/lib/longhorn /srv/late; do takes_no_writes "$point" || return; done
 }
 
-xfs() { inside mkfs.xfs -q /dev/sda && inside initctl restart data-disks && mounts /var/lib/longhorn xfs; }
+xfs() {
+    inside mkfs.xfs -q /dev/sda || return
+    inside initctl restart data-disks || return
+    mounts /var/lib/longhorn xfs
+}
 
 files_for_k3s() {
-    await_status 'manifests/a.yaml.txt on the partition config is not used' && finds 'a.yaml.txt' || return
+    await_status 'manifests/a.yaml.txt on the partition config is not used' || return
+    finds 'a.yaml.txt' || return
     inside test -s "$manifest" -a -s "$archive" || return
     [ "$(inside stat -L -c %a /etc/rancher/k3s/registries.yaml)" = 600 ] || because "others can read registries.yaml" || return
-    inside touch "$k3s/agent/images/own.tar" && on_partition 'rm manifests/old.yaml images/APP.TAR' || return
+    inside touch "$k3s/agent/images/own.tar" || return
+    on_partition 'rm manifests/old.yaml images/APP.TAR' || return
     [ "$(inside find "$k3s/agent/images" "$k3s/server/manifests" -type f)" = "$k3s/agent/images/own.tar"$'\n'"$manifest" ] ||
         because "the copies are: $(inside find "$k3s" -type f)"
 }
@@ -108,8 +121,12 @@ has_new_k3s() { [[ $(inside k3s --version) == *v1.37.0* ]] || because "k3s is $(
 another_k3s() {
     local sum
     sum=$(sha256sum <"$run/k3s-new" | cut -d ' ' -f 1)
-    names_k3s "$(printf 'a%063d' 0)" && await_status "its SHA-256 is $sum" && finds 'its SHA-256 is' && ! has_new_k3s || return
-    inside rm /run/k3s-saw && names_k3s "$sum" || return
+    names_k3s "$(printf 'a%063d' 0)" || return
+    await_status "its SHA-256 is $sum" || return
+    finds 'its SHA-256 is' || return
+    ! has_new_k3s || return
+    inside rm /run/k3s-saw || return
+    names_k3s "$sum" || return
     within 300 inside test -e /run/k3s-saw || because "k3s does not restart: $(inside initctl logs k3s-binary)" || return
     has_new_k3s
 }
@@ -119,21 +136,28 @@ reboots() {
     # shellcheck disable=SC2016
     inside sh -c 'for directory in /mnt /opt /srv /data /mnt/new /var/lib/longhorn; do echo $directory >$directory/kept; done
         printf "HALF\nUSED\n" >/var/lib/cluster-os/formatting; initctl reboot &'
+
     within "$generous" has_started 2 || because "no second boot: $(tail -n 20 "$run/node1/console.log")" || return
-    mounts /mnt/half ext4 && mounts /var/lib/longhorn xfs && has_new_k3s || return
+    mounts /mnt/half ext4 || return
+    mounts /var/lib/longhorn xfs || return
+    has_new_k3s || return
     [ "$(inside cat {/mnt,/opt,/srv,/data,/mnt/new,/var/lib/longhorn}/kept | xargs)" = \
         '/mnt /opt /srv /data /mnt/new /var/lib/longhorn' ] || because "a file is lost" || return
+
     ! grep -aE 'unable to (unmount|make .* read-only)' "$run/node1/console.log" &&
         ! inside dmesg | grep -i 'recovery' || because "a disk was not unmounted" || return
     [ "$(inside cat /var/lib/cluster-os/formatting)" = USED ] || because "the format of HALF is still recorded" || return
     cmp "$run/USED" "$run/USED.before" || because "the disk with data has changed" || return
-    within 300 inside test -e /run/k3s-saw && inside grep -q 'name: registries.yaml' /run/k3s-saw &&
-        within "$generous" inside grep -qxF "$(<"$run/initiator")" /etc/iscsi/initiatorname.iscsi
+
+    within 300 inside test -e /run/k3s-saw || return
+    inside grep -q 'name: registries.yaml' /run/k3s-saw || return
+    within "$generous" inside grep -qxF "$(<"$run/initiator")" /etc/iscsi/initiatorname.iscsi
 }
 
 comes_late() {
     monitor "drive_add 0 if=none,id=late,format=raw,file=$run/late" 'device_add virtio-blk-pci,drive=late,bus=spare'
-    mounts /srv/late ext4 && inside touch /srv/late/file || return
+    mounts /srv/late ext4 || return
+    inside touch /srv/late/file || return
     [ "$(inside df | grep -c ' /srv/late$')" = 1 ] || because "df does not list the disk once: $(inside df)"
 }
 

@@ -22,14 +22,20 @@ version() { sed -n '1s/^# ClusterOS //p' "$run/$1.packages"; }
 build_on() {
     local root=$roots/$1 suffix
     if [ ! -e "$root.complete" ]; then
-        rm -rf --one-file-system "$root" && mkdir -p "$root" && debootstrap --variant=minbase "$1" "$root" &&
-            touch "$root.complete" || return
+        rm -rf --one-file-system "$root" || return
+        mkdir -p "$root" || return
+        debootstrap --variant=minbase "$1" "$root" || return
+        touch "$root.complete" || return
     fi
-    mkdir -p "$root"/{sources,programs,out} && cp /etc/hosts /etc/resolv.conf "$root/etc/" || return
+
+    mkdir -p "$root"/{sources,programs,out} || return
+    cp /etc/hosts /etc/resolv.conf "$root/etc/" || return
     # Without git, the build takes the date of Cargo.toml for that of the commit.
-    rm -rf "$root"/sources/{images,rootfs} && cp -Rp "$repo"/{images,rootfs,LICENSE,Cargo.toml} "$root/sources/" || return
+    rm -rf "$root"/sources/{images,rootfs} || return
+    cp -Rp "$repo"/{images,rootfs,LICENSE,Cargo.toml} "$root/sources/" || return
     cp "$LAB_BIN"/{clusteros-init,logd,initctl,gossipd,node-agent,applianced} "$root/programs/" || return
     cp "$APPLIANCE_KEY" "$root/out/key.pem" || return
+
     unshare --mount --pid --fork --mount-proc="$root/proc" chroot "$root" env -i PATH=/usr/bin:/usr/sbin LAB_BIN=/programs \
         APPLIANCE_KEY=/out/key.pem APPLIANCE_IMAGE=/out/image APPLIANCE_KERNEL="$APPLIANCE_KERNEL" \
         APPLIANCE_WORDS=norandmaps /sources/images/appliance/disk/build || return
@@ -70,13 +76,22 @@ runs() {
 
 # `boots FILE` boots a new disk with that image.
 boots() {
-    appliance stop && rm -rf "$run/disks" && ln -f "$run/$1" "$run/image" || return
+    appliance stop || return
+    rm -rf "$run/disks" || return
+    ln -f "$run/$1" "$run/image" || return
     appliance 1 || because "the machine does not come up: $(tail -n 5 "$run/node1/console.log")" || return
-    runs "$1" && inside node-agent info >"$run/before"
+    runs "$1" || return
+    inside node-agent info >"$run/before"
 }
 
 # `upgrades FILE` upgrades the running machine to that image.
-upgrades() { offer "$1" && inside node-agent upgrade "$url" && inside initctl reboot && runs "$1" && same_node; }
+upgrades() {
+    offer "$1" || return
+    inside node-agent upgrade "$url" || return
+    inside initctl reboot || return
+    runs "$1" || return
+    same_node
+}
 
 openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY"
 for release; do

@@ -19,7 +19,8 @@ export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios secure uefi}
 later() {
     local -x APPLIANCE_OFFLINE=yes
     # The bad image panics: its init does not exist, and it names no root device.
-    build bad 1 'rdinit=/none panic=1' && build good 2 '' --k3s "$run/k3s"
+    build bad 1 'rdinit=/none panic=1' || return
+    build good 2 '' --k3s "$run/k3s"
 }
 
 identities() {
@@ -53,11 +54,15 @@ install() { inside node-agent upgrade "$url" || because "the node does not take 
 # has a second disk with the same partition labels (a copy of node2's), and the DHCP server answers late.
 power_cut() {
     local k router
-    wait "$builds" && offer bad && install || return
+    wait "$builds" || return
+    offer bad || return
+    install || return
     for k in 1 2 3; do
         appliance exec "$k" sh -c 'while :; do date >>/var/log/dates; done & sync' || return
     done
-    appliance stop && rm "$run/node0/pid" && cp --sparse=always "$run/disks/node2.img" "$run/disks/node1.second" || return
+    appliance stop || return
+    rm "$run/node0/pid" || return
+    cp --sparse=always "$run/disks/node2.img" "$run/disks/node1.second" || return
     # This unit replaces k3s, and records the state of the upgrade when it starts.
     mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml <<'TOML' || return
 [unit.k3s]
@@ -80,7 +85,9 @@ TOML
 # Suspends the DHCP server until the screen of node2 reports that it has no address.
 late_router() {
     local pid ended=0
-    within "$generous" test -s "$run/node0/pid" && read -r pid _ <"$run/node0/pid" && kill -STOP "$pid" || return
+    within "$generous" test -s "$run/node0/pid" || return
+    read -r pid _ <"$run/node0/pid" || return
+    kill -STOP "$pid" || return
     within "$generous" lacks_address || ended=1
     kill -CONT "$pid"
     [ "$ended" = 0 ] || echo "the screen does not ask for a DHCP server, but says: $(screen)"
@@ -94,7 +101,9 @@ panics() {
     [ "$(grep -c 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "it was not tried three times"
 }
 stays() {
-    offer good && install && inside initctl reboot || return
+    offer good || return
+    install || return
+    inside initctl reboot || return
     within "$generous" status_has "system     $good"$'\n' ||
         because "it does not keep the new system: $(inside node-agent status)" || return
     # The end of the trial must start k3s at once.
@@ -110,14 +119,17 @@ refuses_file() {
     [[ $said == *"$2"* ]] || because "it does not say \"$2\", but: $said"
 }
 refusals() {
-    refuses_file "$url" 'the same as' && inside wget -q -O /var/good "$url" || return
+    refuses_file "$url" 'the same as' || return
+    inside wget -q -O /var/good "$url" || return
     # Three bad upgrade files are made: one with changed bytes in the image, one without a header, and one with a
     # changed header.
     inside sh -c 'cp /var/good /var/changed && printf modified | dd of=/var/changed bs=1 seek=9000000 conv=notrunc &&
         tail -n +7 /var/good >/var/unsigned &&
         sed "s/^version .*/version 9.9.9/" /var/good | head -c 9999 >/var/newer' || return
-    refuses_file /var/changed 'not what was signed' && refuses_file /var/unsigned 'without a signature' &&
-        refuses_file /var/newer 'signature is not of' && refuses_file /var/none 'no such file' || return
+    refuses_file /var/changed 'not what was signed' || return
+    refuses_file /var/unsigned 'without a signature' || return
+    refuses_file /var/newer 'signature is not of' || return
+    refuses_file /var/none 'no such file' || return
     inside rm /var/good /var/changed /var/unsigned /var/newer
     status_has "system     $good"$'\n' || because "the status has another image: $(inside node-agent status)"
 }
@@ -150,7 +162,8 @@ damaged() {
     local esp=$run/disks/node1.img@@1M
     appliance stop || return
     # The newest image does not load, and the entry of the other one is torn.
-    mdel -i "$esp" "::EFI/clusteros/$good.initrd" && echo torn | mcopy -D o -i "$esp" - "::loader/entries/clusteros-$old.env" || return
+    mdel -i "$esp" "::EFI/clusteros/$good.initrd" || return
+    echo torn | mcopy -D o -i "$esp" - "::loader/entries/clusteros-$old.env" || return
     # This overwrites the first block group of ext4, with its descriptors and inode table.
     dd if=/dev/urandom of="$run/disks/node1.img" bs=512 seek=$(($(data_offset) / 512)) count=65536 conv=notrunc status=none
     ! APPLIANCE_WAIT=1 appliance 1 || because "it counts as a cluster" || return

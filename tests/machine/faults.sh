@@ -17,9 +17,11 @@ start() { appliance 1 || because "the node does not start: $(tail -n 5 "$APPLIAN
 # The disk gets new GUIDs before its first boot, as a tool for cloning gives them.
 first_start() {
     local partition
-    new_disk && sfdisk --quiet --disk-id "$image" "$(</proc/sys/kernel/random/uuid)" || return
+    new_disk || return
+    sfdisk --quiet --disk-id "$image" "$(</proc/sys/kernel/random/uuid)" || return
     for partition in 1 2; do sfdisk --quiet --part-uuid "$image" "$partition" "$(</proc/sys/kernel/random/uuid)" || return; done
-    start && inside node-agent info >"$run/before"
+    start || return
+    inside node-agent info >"$run/before"
 }
 # `configure FILE` writes standard input to FILE on the partition `config`.
 configure() { mcopy -D o -i "$image@@513M" - "::$1"; }
@@ -36,7 +38,9 @@ is_healthy() { inside node-agent status --check; }
 has_page() { grep -qa $'^\e\\[[0-9;]*mnode1 is healthy' "$run/node1/console.log"; }
 serial() {
     within "$generous" shows '| peers      0, 0 connected' || because "the state is not in the log" || return
-    ! has_page && types '' && within "$generous" has_page || because "Enter does not show the state" || return
+    ! has_page &&
+        types '' &&
+        within "$generous" has_page || because "Enter does not show the state" || return
     ! within 10 shows 'login:' || because "there is a login, which node.yaml does not allow"
 }
 
@@ -46,7 +50,8 @@ has_ipv6() {
 }
 # Checks that the machine accepts router advertisements even with IPv6 forwarding, which k3s enables.
 ipv6() {
-    inside sh -c 'echo 1 >/proc/sys/net/ipv6/conf/all/forwarding' && (as_router ip address add fd99::1/64 dev lan nodad) || return
+    inside sh -c 'echo 1 >/proc/sys/net/ipv6/conf/all/forwarding' || return
+    (as_router ip address add fd99::1/64 dev lan nodad) || return
     as_router dnsmasq --keep-in-foreground --conf-file=/dev/null --port=0 --interface=lan --bind-interfaces --user= \
         --pid-file= --leasefile-ro --enable-ra --ra-param=lan,4 --dhcp-range=fd99::,ra-only >/dev/null 2>&1 &
     within "$generous" has_ipv6 || because "no address or no route: $(inside sh -c 'ip -6 address; ip -6 route')"
@@ -57,10 +62,17 @@ megabytes() { inside df -m /var | awk 'END { print $2 }'; }
 # verified before the version, so a refusal for the same version proves that the key was accepted.
 larger() {
     local key=$run/other.pem
-    appliance stop && truncate -s +1001M "$image" && openssl genpkey -algorithm ed25519 -out "$key" || return
-    openssl pkey -in "$key" -pubout | sed 's/$/\r/' | iconv -t UTF-16 | configure upgrade.pub && start && same_node || return
+    appliance stop || return
+    truncate -s +1001M "$image" || return
+    openssl genpkey -algorithm ed25519 -out "$key" || return
+    openssl pkey -in "$key" -pubout | sed 's/$/\r/' | iconv -t UTF-16 | configure upgrade.pub || return
+
+    start || return
+    same_node || return
     [ "$(megabytes)" -gt 2300 ] || because "/var has $(megabytes) MB" || return
-    APPLIANCE_KEY=$key build other 0 && offer other || return
+
+    APPLIANCE_KEY=$key build other 0 || return
+    offer other || return
     [[ $(inside node-agent upgrade "$url") == *'the same as'* ]] || because "$(inside node-agent upgrade "$url")"
 }
 full() {
@@ -73,9 +85,14 @@ full() {
 # Deletes the data partition from the GPT; the node must restore it. The file system is still full from the previous
 # check.
 missing() {
-    appliance stop && sfdisk --quiet --delete "$image" 3 && start && same_node || return
+    appliance stop || return
+    sfdisk --quiet --delete "$image" 3 || return
+    start || return
+    same_node || return
     shows 'the partition for data was missing' || because "the console does not say so" || return
-    complains '/var is full' && inside sh -c 'rm /var/large /var/rest && sync' && is_healthy
+    complains '/var is full' || return
+    inside sh -c 'rm /var/large /var/rest && sync' || return
+    is_healthy
 }
 failing() { inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' && complains '/var cannot be written any more'; }
 # Hangs PID 1 by freezing its cgroup, since PID 1 ignores SIGSTOP. The machine must reboot, which also repairs the file
@@ -83,33 +100,40 @@ failing() { inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' && comp
 frozen() {
     inside sh -c 'cd /sys/fs/cgroup && mkdir frozen && echo 1 >frozen/cgroup.procs && echo 1 >frozen/cgroup.freeze' || return
     within "$generous" has_started 2 || because "the machine does not restart" || return
-    within "$generous" is_healthy && same_node
+    within "$generous" is_healthy || return
+    same_node
 }
 read_only() {
     appliance stop || return
-    APPLIANCE_CONFIG='roles: {k3s: true}' APPLIANCE_QEMU='-set drive.disk.readonly=on' start && same_node &&
-        complains 'this machine runs from memory, without k3s, and stores nothing: /dev/vda is read-only' &&
-        finds 'this node runs from memory' || return
+    APPLIANCE_CONFIG='roles: {k3s: true}' APPLIANCE_QEMU='-set drive.disk.readonly=on' start || return
+    same_node || return
+    complains 'this machine runs from memory, without k3s, and stores nothing: /dev/vda is read-only' || return
+    finds 'this node runs from memory' || return
     [[ $(inside node-agent upgrade "$url") == *'/dev/vda is read-only'* ]] || because "it tries an upgrade" || return
     [[ $(inside initctl status k3s) == 'k3s: '*skipped*' for '* ]] || because "k3s starts without its data: $(inside initctl status k3s)"
 }
 # Corrupts the log directory by overwriting its first block. The node must keep its identity and run from memory.
 damaged() {
     local data
-    appliance stop && data="$image?offset=$(data_offset)" || return
+    appliance stop || return
+    data="$image?offset=$(data_offset)" || return
     e2fsck -p "$data" || true
-    debugfs -w -f - "$data" <<<$'zap_block -f /log/cluster-os -p 0x55 0\nssv state 2' && start && same_node &&
-        complains 'this machine runs from memory, without k3s, and stores nothing: the data on /dev/vda3 is damaged'
+    debugfs -w -f - "$data" <<<$'zap_block -f /log/cluster-os -p 0x55 0\nssv state 2' || return
+    start || return
+    same_node || return
+    complains 'this machine runs from memory, without k3s, and stores nothing: the data on /dev/vda3 is damaged'
 }
 
 # Clears the inode of identity.json. `e2fsck -p` then deletes the file and reports success, but the node must not create
 # a new identity. This also disables the unit `watchdog` for the next check.
 repaired() {
     local data
-    appliance stop && data="$image?offset=$(data_offset)" || return
+    appliance stop || return
+    data="$image?offset=$(data_offset)" || return
     e2fsck -f -y "$data" || true
     debugfs -w -f - "$data" <<<$'clri /lib/cluster-os/identity.json\nssv state 2' || return
-    printf '[unit.watchdog]\nenabled = false\n' | configure units.d/off.toml && power_on || return
+    printf '[unit.watchdog]\nenabled = false\n' | configure units.d/off.toml || return
+    power_on || return
     within "$generous" shows 'identity.json, and no new one is made' || because "it does not say so: $(inside node-agent info)" || return
     inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
@@ -118,7 +142,12 @@ is_unwatched() { [ "$(inside cat /sys/class/watchdog/watchdog0/state)" = inactiv
 unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing feeds it"; }
 
 # `explains TEXT` power-cycles the machine, and checks that the console shows TEXT.
-explains() { power_off && power_on && { within "$generous" shows "$1" || because "it does not say \"$1\""; }; }
+explains() {
+    power_off || return
+    power_on || return
+    { within "$generous" shows "$1" || because "it does not say \"$1\""; }
+}
+
 mistake() {
     APPLIANCE_CONFIG='clutser: 1' explains 'error: node.yaml on the partition config has a mistake: line 6: clutser: unknown key'
 }
@@ -129,7 +158,8 @@ no_key() { : >"$run/disks/cluster.key" && explains 'node.yaml on the partition c
 hang() {
     # With this option SeaBIOS writes to the serial port.
     export APPLIANCE_RUN=$run/hang APPLIANCE_QEMU='-machine graphics=off'
-    start && inside sh -c 'cd /var/lib/cluster-os && rm name && mkfifo name; initctl reboot >/dev/null &' || return
+    start || return
+    inside sh -c 'cd /var/lib/cluster-os && rm name && mkfifo name; initctl reboot >/dev/null &' || return
     within "$very_generous" shows 'the boot has made no progress' || because "it hangs for ever" || return
     within "$generous" has_loaded 3 || because "the machine does not restart"
 }

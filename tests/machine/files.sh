@@ -26,8 +26,10 @@ keeps_only() { within "$generous" has_only "$@" || because "node$1 has $(on_mach
 
 release() {
     local minor
-    APPLIANCE_KEY='' "$repo/images/release-disks" "$run/files" && xz -dc "$run"/files/*.img.xz |
-        dd of="$run/image" bs=1M iflag=fullblock conv=sparse status=none && cp "$run"/files/*.upgrade "$run/image.upgrade" || return
+    APPLIANCE_KEY='' "$repo/images/release-disks" "$run/files" || return
+    xz -dc "$run"/files/*.img.xz |
+        dd of="$run/image" bs=1M iflag=fullblock conv=sparse status=none || return
+    cp "$run"/files/*.upgrade "$run/image.upgrade" || return
     ! mtype -i "$run/image@@513M" ::node.yaml | grep ^roles: || because "the template has the section that its owner adds" || return
     for minor in 35 36 37; do
         # shellcheck disable=SC2016 # the machine's shell expands it
@@ -47,10 +49,21 @@ release() {
 start() { APPLIANCE_CONFIG=$(line http://10.99.0.254/k3s k3s-35) APPLIANCE_QEMU='' appliance 2; }
 from_the_web() {
     await_node_status 1 'unable to fetch k3s from http://10.99.0.254/k3s: unable to download it: the server answers with HTTP 404' || return
-    ! on_machine 1 node-agent status --check && on_machine 2 initctl stop k3s-binary && cp "$run/k3s-35" "$web/k3s" || return
-    on_machine 1 initctl restart k3s-binary && runs 1 35 && within "$generous" on_machine 1 node-agent status --check
+    ! on_machine 1 node-agent status --check || return
+    on_machine 2 initctl stop k3s-binary || return
+    cp "$run/k3s-35" "$web/k3s" || return
+    on_machine 1 initctl restart k3s-binary || return
+    runs 1 35 || return
+    within "$generous" on_machine 1 node-agent status --check
 }
-from_a_peer() { rm "$web/k3s" && on_machine 2 initctl start k3s-binary && runs 2 35 && on_machine 2 initctl logs k3s-binary | grep 'from the peer'; }
+
+from_a_peer() {
+    rm "$web/k3s" || return
+    on_machine 2 initctl start k3s-binary || return
+    runs 2 35 || return
+    on_machine 2 initctl logs k3s-binary | grep 'from the peer'
+}
+
 only_for_members() {
     local answer
     answer=$(on_machine 2 wget -O /dev/null "http://node1.mesh:7123/$(sum k3s-35)") || true
@@ -59,42 +72,67 @@ only_for_members() {
     [[ $answer == *'Connection refused'* ]] || because "a request on the LAN gets: $answer"
 }
 wrong_files() {
-    cp "$run"/k3s-* "$web/" && names 1 http://10.99.0.254/k3s-37 k3s-36 && await_node_status 1 "its SHA-256 is $(sum k3s-37)" || return
-    names 1 http://10.99.0.254/k3s-arm64 k3s-arm64 && await_node_status 1 'it is for arm64, and this machine is amd64' || return
+    cp "$run"/k3s-* "$web/" || return
+    names 1 http://10.99.0.254/k3s-37 k3s-36 || return
+    await_node_status 1 "its SHA-256 is $(sum k3s-37)" || return
+    names 1 http://10.99.0.254/k3s-arm64 k3s-arm64 || return
+    await_node_status 1 'it is for arm64, and this machine is amd64' || return
     # shellcheck disable=SC2016 # the machine's shell expands it
     on_machine 1 sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 30000000)) /var/large' || return
-    names 1 http://10.99.0.254/k3s-36 k3s-36 && await_node_status 1 '/var lacks' && runs 1 35 && keeps_only 1 k3s-35
+    names 1 http://10.99.0.254/k3s-36 k3s-36 || return
+    await_node_status 1 '/var lacks' || return
+    runs 1 35 || return
+    keeps_only 1 k3s-35
 }
 wrong_option() {
-    on_machine 2 sh -c '{ cat /etc/cluster-os/node.yaml; echo "k3s: {agent: {snapshotter: tpyo}}"; } | node-agent config apply -' &&
-        on_machine 2 rm /run/k3s-runs && await_node_status 2 'a change of node.yaml was rolled back: the unit k3s' && runs 2 35 || return
+    on_machine 2 sh -c '{ cat /etc/cluster-os/node.yaml; echo "k3s: {agent: {snapshotter: tpyo}}"; } | node-agent config apply -' || return
+    on_machine 2 rm /run/k3s-runs || return
+    await_node_status 2 'a change of node.yaml was rolled back: the unit k3s' || return
+    runs 2 35 || return
     [[ $(on_machine 2 applianced config read failed.yaml) == *tpyo* ]] || because "the edit is lost" || return
     [[ $(on_machine 2 applianced config read node.yaml) != *tpyo* ]] || because "the next boot has the wrong option"
 }
 # The full disk of the check before has held the change up. With this file the node has something to drain.
 drains_and_changes() {
     local calls
-    on_machine 1 sh -c 'mkdir -p /var/lib/rancher/k3s/agent; rm /var/large; k3s kubeconfig >/var/lib/rancher/k3s/agent/kubelet.kubeconfig' &&
-        runs 1 36 && keeps_only 1 k3s-36 && within "$generous" on_machine 1 test ! -e /run/appliance/k3s-must-uncordon || return
+    on_machine 1 sh -c 'mkdir -p /var/lib/rancher/k3s/agent; rm /var/large; k3s kubeconfig >/var/lib/rancher/k3s/agent/kubelet.kubeconfig' || return
+    runs 1 36 || return
+    keeps_only 1 k3s-36 || return
+    within "$generous" on_machine 1 test ! -e /run/appliance/k3s-must-uncordon || return
     calls=$(on_machine 1 cat /run/k3s-calls)
     [[ $calls == *'36 --version'*'35 api GET /api/v1/nodes?limit'*'36 agent'* && $calls == *'36 api '* ]] || because "k3s was called so: $calls"
 }
 # The server sends the start of the file, and then nothing.
 power_cut() {
-    mkdir "$web/cgi-bin" && printf '#!/bin/sh\necho; head -c 100000 /dev/zero; timeout 50 tail -f /dev/null\n' >"$web/cgi-bin/k3s" &&
-        chmod +x "$web/cgi-bin/k3s" && names 1 http://10.99.0.254/cgi-bin/k3s k3s-37 || return
-    within "$generous" on_machine 1 test -s "$store/incoming" && on_machine 1 sync && power_off || return
+    mkdir "$web/cgi-bin" || return
+    printf '#!/bin/sh\necho; head -c 100000 /dev/zero; timeout 50 tail -f /dev/null\n' >"$web/cgi-bin/k3s" || return
+    chmod +x "$web/cgi-bin/k3s" || return
+
+    names 1 http://10.99.0.254/cgi-bin/k3s k3s-37 || return
+    within "$generous" on_machine 1 test -s "$store/incoming" || return
+    on_machine 1 sync || return
+
+    power_off || return
     APPLIANCE_CONFIG=$(line /data/k3s k3s-37) APPLIANCE_QEMU='' power_on
-    within "$generous" has_started 1 && runs 1 36 && await_node_status 1 'unable to fetch k3s from /data/k3s' && keeps_only 1 k3s-36 || return
-    cp "$run/k3s-37" "$web/" && on_machine 1 sh -c 'wget -q -O /data/new http://10.99.0.254/k3s-37 && mv /data/new /data/k3s' && runs 1 37
+    within "$generous" has_started 1 || return
+    runs 1 36 || return
+    await_node_status 1 'unable to fetch k3s from /data/k3s' || return
+    keeps_only 1 k3s-36 || return
+
+    cp "$run/k3s-37" "$web/" || return
+    on_machine 1 sh -c 'wget -q -O /data/new http://10.99.0.254/k3s-37 && mv /data/new /data/k3s' || return
+    runs 1 37
 }
 # The signature is verified before the version, so a refusal for the same version proves that it was accepted.
 refused() { [[ $(inside node-agent upgrade "$url") == *"$1"* ]] || because "$(inside node-agent upgrade "$url")"; }
 owner_signs() {
-    ssh-keygen -q -t ed25519 -N '' -f "$run/id" && refused 'this image has no key for upgrades' || return
-    inside sh -c "mount -t vfat /dev/config /media && echo '$(<"$run/id.pub")' >/media/upgrade.pub; umount /media" &&
-        refused 'it is not signed' && ssh-keygen -Y sign -n clusteros-upgrade -f "$run/id" "$run/image.upgrade" &&
-        cat "$run/image.upgrade.sig" >>"$run/image.upgrade" && refused 'the same as'
+    ssh-keygen -q -t ed25519 -N '' -f "$run/id" || return
+    refused 'this image has no key for upgrades' || return
+    inside sh -c "mount -t vfat /dev/config /media && echo '$(<"$run/id.pub")' >/media/upgrade.pub; umount /media" || return
+    refused 'it is not signed' || return
+    ssh-keygen -Y sign -n clusteros-upgrade -f "$run/id" "$run/image.upgrade" || return
+    cat "$run/image.upgrade.sig" >>"$run/image.upgrade" || return
+    refused 'the same as'
 }
 
 step release release

@@ -20,17 +20,24 @@ agent() {
 
 # `agent_answers ADDRESS` checks the commands that change nothing. The machine has ADDRESS/24.
 agent_answers() {
-    agent ping '.return == {}' && agent exec '.error.class == "CommandNotFound"' &&
-        agent network-get-interfaces '.return[] | select(.name == "eth0" and (."hardware-address" | startswith("52:54:00")))
+    agent ping '.return == {}' || return
+    agent exec '.error.class == "CommandNotFound"' || return
+    agent network-get-interfaces '.return[] | select(.name == "eth0" and (."hardware-address" | startswith("52:54:00")))
             | ."ip-addresses" | any(."ip-address" == "'"$1"'" and .prefix == 24)'
 }
 
 # Freezes /var, and starts a write to it, which must wait.
 freeze() {
-    agent fsfreeze-freeze '.return == 1' && agent fsfreeze-status '.return == "frozen"' &&
-        inside sh -c 'rm -f /run/written; (touch /var/written /run/written) >/dev/null 2>&1 </dev/null &' || return
+    agent fsfreeze-freeze '.return == 1' || return
+    agent fsfreeze-status '.return == "frozen"' || return
+    inside sh -c 'rm -f /run/written; (touch /var/written /run/written) >/dev/null 2>&1 </dev/null &' || return
     inside test ! -e /run/written || because "/var is not frozen"
 }
 # The manual promises that a freeze lasts at most 60 s.
 is_thawed() { within 120 inside test -e /run/written || because "/var stays frozen"; }
-agent_freezes() { freeze && agent fsfreeze-thaw '.return == 1' && is_thawed; }
+
+agent_freezes() {
+    freeze || return
+    agent fsfreeze-thaw '.return == 1' || return
+    is_thawed
+}

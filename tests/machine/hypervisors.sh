@@ -22,7 +22,8 @@ cluster="cluster: {auth_key: $(head -c 32 /dev/urandom | base64)}"
 
 prepare() {
     local name
-    (install_packages qemu-system-x86_64:qemu-system-x86 genisoimage:genisoimage socat:socat jq:jq ip:iproute2) && first || return
+    (install_packages qemu-system-x86_64:qemu-system-x86 genisoimage:genisoimage socat:socat jq:jq ip:iproute2) || return
+    first || return
     for name in first second; do dropbearkey -t ed25519 -f "$run/$name" | grep '^ssh-' >"$run/$name.public" || return; done
     mkdir "$run"/{node1,files}
     # This process holds the network namespace of the machines and of the SSH client.
@@ -50,9 +51,20 @@ inside() {
 }
 # `prints_exactly EXPECTED COMMAND...` checks the output of a command on the machine.
 prints_exactly() { [ "$(inside "${@:2}")" = "$1" ] || because "'${*:2}' does not print $1, but: $(inside "${@:2}")"; }
-fresh() { cp --sparse=always "$run/image" "$run/disk.new" && mv "$run/disk.new" "$run/disk" && rm -f "$run"/files/*; }
+
+fresh() {
+    cp --sparse=always "$run/image" "$run/disk.new" || return
+    mv "$run/disk.new" "$run/disk" || return
+    rm -f "$run"/files/*
+}
+
 iso() { rm -f "$run/volume" && genisoimage -quiet -iso-level 3 -J -R -V "$1" -o "$run/volume" "$run/files"; }
-fat() { rm -f "$run/volume" && mformat -C -i "$run/volume" -v CIDATA -T 4096 :: && mcopy -i "$run/volume" "$run"/files/* ::; }
+
+fat() {
+    rm -f "$run/volume" || return
+    mformat -C -i "$run/volume" -v CIDATA -T 4096 :: || return
+    mcopy -i "$run/volume" "$run"/files/* ::
+}
 
 # `proxmox_volume NAME ADDRESS` writes the files of Proxmox's Cloudinit.pm, with node.yaml as vendor data.
 proxmox_volume() {
@@ -67,41 +79,59 @@ proxmox_volume() {
 }
 proxmox() {
     login=first
+    fresh || return
+    proxmox_volume pve1 10.0.2.20 || return
     # shellcheck disable=SC2086 # several options
-    fresh && proxmox_volume pve1 10.0.2.20 && boot 10.0.2.20 virtio-net-pci -machine pc -cpu kvm64 $agent_devices \
+    boot 10.0.2.20 virtio-net-pci -machine pc -cpu kvm64 $agent_devices \
         -device virtio-scsi-pci -device scsi-hd,drive=disk,bootindex=1 -device ide-cd,drive=volume,bus=ide.1 || return
-    prints_exactly pve1 hostname && prints_exactly 'nameserver 10.0.2.3' grep nameserver /etc/resolv.conf && inside node-agent config || return
+    prints_exactly pve1 hostname || return
+    prints_exactly 'nameserver 10.0.2.3' grep nameserver /etc/resolv.conf || return
+    inside node-agent config || return
     ! shows 'cidata on' || because "the volume causes a warning: $(grep -a 'cidata on' "$run/node1/console.log")"
 }
 guest_agent() {
     # The request of a new client may reach the agent before the news of its connection.
     for _ in {1..100}; do agent ping '.return == {}' || return; done
-    agent_answers 10.0.2.20 && agent_freezes
+    agent_answers 10.0.2.20 || return
+    agent_freezes
 }
 # PID 1 works during a freeze that the host never ends, and logd loses no line.
 forgotten_freeze() {
     local before
-    before=$(inside pidof logd) && freeze && inside sh -c 'echo during the freeze >/dev/kmsg' &&
-        inside initctl restart screen --wait && inside test ! -e /run/written || because "PID 1 waits for the thaw" || return
-    is_thawed && agent fsfreeze-thaw '.error.desc | contains("has ended")' && prints_exactly "$before" pidof logd &&
-        within "$generous" inside grep -q 'during the freeze' /var/log/cluster-os/kernel-events.log && inside node-agent status --check
+    before=$(inside pidof logd) &&
+        freeze &&
+        inside sh -c 'echo during the freeze >/dev/kmsg' &&
+        inside initctl restart screen --wait &&
+        inside test ! -e /run/written || because "PID 1 waits for the thaw" || return
+    is_thawed || return
+    agent fsfreeze-thaw '.error.desc | contains("has ended")' || return
+    prints_exactly "$before" pidof logd || return
+    within "$generous" inside grep -q 'during the freeze' /var/log/cluster-os/kernel-events.log || return
+    inside node-agent status --check
 }
 killed_agent() {
     local pid
-    pid=$(inside systemctl show --property MainPID guest-agent) && freeze && inside kill -KILL "${pid#*=}" && is_thawed &&
-        agent ping '.return == {}'
+    pid=$(inside systemctl show --property MainPID guest-agent) || return
+    freeze || return
+    inside kill -KILL "${pid#*=}" || return
+    is_thawed || return
+    agent ping '.return == {}'
 }
 agent_shutdown() {
-    inside node-agent info | grep '^node id' >"$run/before" && freeze && agent shutdown || return
+    inside node-agent info | grep '^node id' >"$run/before" || return
+    freeze || return
+    agent shutdown || return
     within "$generous" shows 'Power down' && shows 'gossip is down' || because "it does not shut down in order" || return
     wait "$qemu"
 }
 # The hardware is the default of `qm create`.
 changed_volume() {
     login=second
-    proxmox_volume pve2 10.0.2.21 && boot 10.0.2.21 e1000 -machine pc -cpu kvm64 -device lsi53c895a \
+    proxmox_volume pve2 10.0.2.21 || return
+    boot 10.0.2.21 e1000 -machine pc -cpu kvm64 -device lsi53c895a \
         -device scsi-hd,drive=disk,bootindex=1 -device scsi-cd,drive=volume || return
-    prints_exactly pve2 hostname && inside node-agent info | grep -Ff "$run/before" || return
+    prints_exactly pve2 hostname || return
+    inside node-agent info | grep -Ff "$run/before" || return
     ! login=first inside true || because "the key that the volume no longer has still works" || return
     [[ $(inside initctl status guest-agent) == *skipped* ]] || because "the agent runs without its port"
 }
@@ -109,19 +139,29 @@ changed_volume() {
 own_file() { printf '%s\nlogin: {ssh_authorized_keys: [%s]}\n' "$cluster" "$(<"$run/$login.public")" >"$run/files/user-data"; }
 libvirt() {
     login=first
-    fresh && own_file && echo 'local-hostname: virt1' >"$run/files/meta-data" && iso CIDATA &&
-        boot 10.0.2.15 e1000e -machine q35 -cpu qemu64 -device virtio-blk-pci,drive=disk,bootindex=1 \
-            -device ide-cd,drive=volume,bus=ide.0 && prints_exactly virt1 hostname
+    fresh || return
+    own_file || return
+    echo 'local-hostname: virt1' >"$run/files/meta-data" || return
+    iso CIDATA || return
+    boot 10.0.2.15 e1000e -machine q35 -cpu qemu64 -device virtio-blk-pci,drive=disk,bootindex=1 \
+        -device ide-cd,drive=volume,bus=ide.0 || return
+    prints_exactly virt1 hostname
 }
 virtualbox() {
     login=first
-    fresh && own_file && printf 'version: 2\nethernets:\n  enp0s3: {addresses: [10.0.2.22/24]}\n' >"$run/files/network-config" &&
-        fat && boot 10.0.2.22 e1000 -machine pc -cpu core2duo -device ahci,id=sata -device ide-cd,bus=ide.1 \
+    fresh || return
+    own_file || return
+    printf 'version: 2\nethernets:\n  enp0s3: {addresses: [10.0.2.22/24]}\n' >"$run/files/network-config" || return
+    fat || return
+    boot 10.0.2.22 e1000 -machine pc -cpu core2duo -device ahci,id=sata -device ide-cd,bus=ide.1 \
         -device ide-hd,drive=disk,bus=sata.0,bootindex=1 -device ide-hd,drive=volume,bus=sata.1
 }
 # The same disk in a PC, without its volume, and with that of a stranger.
 strange_volume() {
-    inside sync && login=second own_file && fat && boot 10.0.2.22 rtl8139 -machine q35 -cpu qemu64,-hypervisor \
+    inside sync || return
+    login=second own_file || return
+    fat || return
+    boot 10.0.2.22 rtl8139 -machine q35 -cpu qemu64,-hypervisor \
         -device ide-hd,drive=disk,bus=ide.0,bootindex=1 -device ide-hd,drive=volume,bus=ide.1 || return
     ! login=second inside true || because "the stranger has a login" || return
     status_has 'this machine is configured already' || because "the status is: $(inside node-agent status)"
@@ -129,9 +169,10 @@ strange_volume() {
 drivers() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     prints_exactly '' sh -c 'grep -E "^(bnx2x?|rtl_nic)/" /usr/share/doc/firmware | while read -r file package; do
-        test -s "/lib/firmware/$file" -a -s "/usr/share/doc/$package/copyright" || echo "$file"; done' &&
-        inside test -d /lib/firmware/bnx2 -a -d /lib/firmware/bnx2x -a -d /lib/firmware/rtl_nic &&
-        inside sh -c 'for name in exfat cdc-acm cp210x ch341 ftdi_sio; do modprobe "$name" || exit; done'
+        test -s "/lib/firmware/$file" -a -s "/usr/share/doc/$package/copyright" || echo "$file"; done' || return
+    inside test -d /lib/firmware/bnx2 -a -d /lib/firmware/bnx2x -a -d /lib/firmware/rtl_nic || return
+    # shellcheck disable=SC2016 # the guest's shell expands it
+    inside sh -c 'for name in exfat cdc-acm cp210x ch341 ftdi_sio; do modprobe "$name" || exit; done'
 }
 
 [ $# != 0 ] ||

@@ -19,20 +19,39 @@ throttled='-set drive.disk.throttling.iops-write=40'
 
 # Saves the disks as they are before the install, and as they are before the boot that moves the node.
 prepare() {
-    first && appliance 1 && inside node-agent info >"$run/before" && inside sync && appliance stop || return
-    truncate -s 1G "$run/disks/node1.second" && install_by_unit /dev/vdb && cp -a --sparse=always "$run/disks" "$run/empty" &&
-        power_on && within "$generous" shows 'the machine reboots now' && power_off && cp -a --sparse=always "$run/disks" "$run/prepared"
+    first || return
+    appliance 1 || return
+    inside node-agent info >"$run/before" || return
+    inside sync || return
+    appliance stop || return
+
+    truncate -s 1G "$run/disks/node1.second" || return
+    install_by_unit /dev/vdb || return
+    cp -a --sparse=always "$run/disks" "$run/empty" || return
+
+    power_on || return
+    within "$generous" shows 'the machine reboots now' || return
+    power_off || return
+    cp -a --sparse=always "$run/disks" "$run/prepared"
 }
 is_on_disk() { shows 'this node was installed on /dev/vdb before'; }
 
 # `cut DISKS TEXT SECONDS` boots from the saved DISKS, and cuts the power within SECONDS after the console shows TEXT.
 cut() {
-    power_off && rm -rf "$run/disks" && cp -a --sparse=always "$run/$1" "$run/disks" || return
-    APPLIANCE_QEMU=$throttled power_on && within "$generous" shows "$2" && cut_within "$3" || return
+    power_off || return
+    rm -rf "$run/disks" || return
+    cp -a --sparse=always "$run/$1" "$run/disks" || return
+
+    APPLIANCE_QEMU=$throttled power_on || return
+    within "$generous" shows "$2" || return
+    cut_within "$3" || return
     grep -aE '^(clusteros|install)' "$run/node1/console.log" | tail -n 1 | sed 's/^/cut after: /' >>"$run/moments" || true
+
     power_on && within "$generous" is_on_disk || because "the install does not end: $(tail -n 5 "$run/node1/console.log")" || return
     ! grep -aE '^clusteros: (warning|error): ' "$run/node1/console.log" || because "the boot complains" || return
-    within "$generous" same_node && power_off || return
+    within "$generous" same_node || return
+
+    power_off || return
     ! has_private_key "$run/disks/node1.img" || because "the stick still has the node's private key" || return
     has_whole_data "$run/disks/node1.second"
 }

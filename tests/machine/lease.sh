@@ -85,67 +85,109 @@ soon() {
 first() {
     router 10.99.1 --domain=home.example
     unit ''
-    soon has_address 10.99.1.20/24 && soon has_route 'default via 10.99.1.1 dev eth0' &&
-        soon resolves 'nameserver 10.99.1.1;search home.example'
+    soon has_address 10.99.1.20/24 || return
+    soon has_route 'default via 10.99.1.1 dev eth0' || return
+    soon resolves 'nameserver 10.99.1.1;search home.example'
 }
 # The address and the route of another program, such as k3s, must outlast all that follows.
 others_stay() { soon has_address 10.99.1.200/24 && soon has_route '10.200.0.0/16 dev eth0'; }
 options() {
-    ip address add 10.99.1.200/24 dev eth0 && ip route add 10.200.0.0/16 dev eth0 || return
+    ip address add 10.99.1.200/24 dev eth0 || return
+    ip route add 10.200.0.0/16 dev eth0 || return
     router 10.99.1 --dhcp-option=option:mtu,1450 --dhcp-option=option:domain-search,a.example,b.example \
         --dhcp-option=option:ntp-server,10.99.1.9 \
         --dhcp-option=121,10.7.0.1/32,0.0.0.0,10.8.0.0/16,10.7.0.1,10.42.0.0/17,10.99.1.1
     replug
-    soon resolves 'nameserver 10.99.1.1;search a.example b.example' && soon has_mtu 1450 && soon has_time_server 10.99.1.9 &&
-        soon has_route '10.7.0.1 dev eth0' && soon has_route '10.8.0.0/16 via 10.7.0.1 dev eth0' &&
-        soon has_route 'default via 10.99.1.1' &&
-        soon reports 'warning: the DHCP server on eth0 offers a route to 10.42.0.0/17' &&
-        soon no has_route 10.42.0.0/17 && others_stay
+
+    soon resolves 'nameserver 10.99.1.1;search a.example b.example' || return
+    soon has_mtu 1450 || return
+    soon has_time_server 10.99.1.9 || return
+    soon has_route '10.7.0.1 dev eth0' || return
+    soon has_route '10.8.0.0/16 via 10.7.0.1 dev eth0' || return
+    soon has_route 'default via 10.99.1.1' || return
+    soon reports 'warning: the DHCP server on eth0 offers a route to 10.42.0.0/17' || return
+    soon no has_route 10.42.0.0/17 || return
+    others_stay
 }
 microsoft_routes() {
     router 10.99.1 --dhcp-option=249,10.9.0.0/16,10.99.1.1,0.0.0.0/0,10.99.1.2
     replug
-    soon has_route '10.9.0.0/16 via 10.99.1.1' && soon has_route 'default via 10.99.1.2' &&
-        soon no has_route 10.8.0.0/16 && soon has_mtu 1500 && soon reports_nothing
+    soon has_route '10.9.0.0/16 via 10.99.1.1' || return
+    soon has_route 'default via 10.99.1.2' || return
+    soon no has_route 10.8.0.0/16 || return
+    soon has_mtu 1500 || return
+    soon reports_nothing
 }
 router_off() {
     stop_router
     replug
-    soon reports 'warning: no DHCP server answers on eth0' && soon grep -q 'no DHCP server answers on eth0' /run/said &&
-        has_finding 'no DHCP server answers' cat $root/run/appliance/status.json && soon has_address 10.99.1.20/24
+    soon reports 'warning: no DHCP server answers on eth0' || return
+    soon grep -q 'no DHCP server answers on eth0' /run/said || return
+    has_finding 'no DHCP server answers' cat $root/run/appliance/status.json || return
+    soon has_address 10.99.1.20/24
 }
 another_router() {
     router 10.99.2 --dhcp-option=option:router,172.31.1.1
     replug
-    soon has_address 10.99.2.20/24 && soon no has_address 10.99.1.20/24 && soon has_route 'default via 172.31.1.1 dev eth0' &&
-        soon no has_route 10.9.0.0/16 && soon reports_nothing && others_stay
+    soon has_address 10.99.2.20/24 || return
+    soon no has_address 10.99.1.20/24 || return
+    soon has_route 'default via 172.31.1.1 dev eth0' || return
+    soon no has_route 10.9.0.0/16 || return
+    soon reports_nothing || return
+    others_stay
 }
 to_static() {
     unit 'address: [10.99.3.7/24, "fd03::7/64"], gateway: [10.99.3.1, "fd03::1"], mtu: 1400, routes: [
         {to: 10.5.0.0/16, via: 10.99.3.2}, {to: 10.6.0.0/16}, {to: "fd05::/64", via: "fe80::1"}, {to: "fd06::/64"}]' 'dns: 10.99.3.53'
-    soon resolves 'nameserver 10.99.3.53' && soon has_address 10.99.3.7/24 && soon has_address fd03::7/64 && soon no has_address 10.99.2.20/24 &&
-        soon has_mtu 1400 && soon has_route 'default via 10.99.3.1' && soon has_route 'default via fd03::1' &&
-        soon has_route '10.5.0.0/16 via 10.99.3.2' && soon has_route '10.6.0.0/16 dev eth0' &&
-        soon has_route 'fd05::/64 via fe80::1' && soon has_route 'fd06::/64 dev eth0' && soon reports_nothing && others_stay
+
+    soon resolves 'nameserver 10.99.3.53' || return
+    soon has_address 10.99.3.7/24 || return
+    soon has_address fd03::7/64 || return
+    soon no has_address 10.99.2.20/24 || return
+    soon has_mtu 1400 || return
+    soon has_route 'default via 10.99.3.1' || return
+    soon has_route 'default via fd03::1' || return
+    soon has_route '10.5.0.0/16 via 10.99.3.2' || return
+    soon has_route '10.6.0.0/16 dev eth0' || return
+    soon has_route 'fd05::/64 via fe80::1' || return
+    soon has_route 'fd06::/64 dev eth0' || return
+    soon reports_nothing || return
+    others_stay
 }
 another_static() {
     unit 'address: [10.99.3.7/25, "fd03::7/80"]' '' ', eth9: {}'
-    soon reports 'warning: there is no link eth9' && soon has_address 10.99.3.7/25 && soon has_address fd03::7/80 &&
-        soon no has_address 10.99.3.7/24 && soon no has_address fd03::7/64 && soon has_mtu 1500 && soon resolves '' || return
+
+    soon reports 'warning: there is no link eth9' || return
+    soon has_address 10.99.3.7/25 || return
+    soon has_address fd03::7/80 || return
+    soon no has_address 10.99.3.7/24 || return
+    soon no has_address fd03::7/64 || return
+    soon has_mtu 1500 || return
+    soon resolves '' || return
     for route in default 10.5.0.0/16 10.6.0.0/16 fd05::/64 fd06::/64; do soon no has_route $route || return; done
-    ip link add eth9 type veth peer name wall netns router && soon reports_nothing && others_stay
+
+    ip link add eth9 type veth peer name wall netns router || return
+    soon reports_nothing || return
+    others_stay
 }
 to_dhcp() {
     unit ''
-    soon has_address 10.99.2.20/24 && soon no has_address 10.99.3.7/25 && soon no has_address fd03::7/80 && soon resolves 'nameserver 10.99.2.1' &&
-        others_stay
+    soon has_address 10.99.2.20/24 || return
+    soon no has_address 10.99.3.7/25 || return
+    soon no has_address fd03::7/80 || return
+    soon resolves 'nameserver 10.99.2.1' || return
+    others_stay
 }
 # Forwarding is enabled as k3s does it.
 advertisements() {
-    echo 1 >/proc/sys/net/ipv6/conf/all/forwarding && ip -n router address add fd99::1/64 dev lan nodad || return
+    echo 1 >/proc/sys/net/ipv6/conf/all/forwarding || return
+    ip -n router address add fd99::1/64 dev lan nodad || return
     router 10.99.2 --enable-ra --ra-param=lan,4 --dhcp-range=fd99::,ra-only \
         '--dhcp-option=option6:dns-server,[fd99::53]' --dhcp-option=option6:domain-search,six.example
-    soon resolves 'nameserver 10.99.2.1;nameserver fd99::53;search six.example' && soon has_route 'proto ra' || return
+
+    soon resolves 'nameserver 10.99.2.1;nameserver fd99::53;search six.example' || return
+    soon has_route 'proto ra' || return
+
     # The lifetime is cut short here, because that of dnsmasq is two minutes or more.
     stop_router
     end_jobs "$daemon"
@@ -153,13 +195,16 @@ advertisements() {
     jq --argjson at "$(($(cut -d . -f 1 /proc/uptime) + 3))" '.advertised[].expires = $at' $root/run/cluster-os/network.json >/run/state &&
         cp /run/state $root/run/cluster-os/network.json
     unit ''
-    soon resolves '' && soon has_address 10.99.2.20/24
+
+    soon resolves '' || return
+    soon has_address 10.99.2.20/24
 }
 # The router has forgotten its leases, and has many addresses to choose from. The machine has lost /run.
 rebooted() {
     end_jobs "$daemon"
     daemon=
-    rm $root/run/cluster-os/network.json && ip -4 address flush dev eth0 || return
+    rm $root/run/cluster-os/network.json || return
+    ip -4 address flush dev eth0 || return
     last=250 router 10.99.2
     unit ''
     soon has_address 10.99.2.20/24
@@ -168,7 +213,8 @@ no_address() {
     unit 'address: none'
     soon no has_address 10.99.2.20/24 || return
     unit 'address: 10.99.3.7/24, gateway: 10.98.0.1, routes: [{to: 10.98.0.1}]'
-    soon has_route 'default via 10.98.0.1' && soon reports_nothing
+    soon has_route 'default via 10.98.0.1' || return
+    soon reports_nothing
 }
 
 # Each check begins with the state that the one before has left.

@@ -69,15 +69,18 @@ build() {
 # shellcheck disable=SC2120
 first() {
     k3s_script 'start() { :; }' >"$run/k3s"
-    openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" && build image 0 '' "$@"
+    openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" || return
+    build image 0 '' "$@"
 }
 # `build_released RELEASE [ARGUMENT...]` is `first` with the scripts and the programs of RELEASE.
 build_released() {
     local programs
     programs=${RELEASED_BIN:-${RELEASES:-$("$repo/tests/kit/build-releases.sh" release "$1")}/$1} || return
-    mkdir -p "$run/released/target" && git -C "$repo" archive "$(commit_of "$1")" | tar -x -C "$run/released" || return
+    mkdir -p "$run/released/target" || return
+    git -C "$repo" archive "$(commit_of "$1")" | tar -x -C "$run/released" || return
     # The Debian packages of that build are kept for the next run.
-    mkdir -p "$repo/target/appliance" && ln -s "$repo/target/appliance" "$run/released/target/" || return
+    mkdir -p "$repo/target/appliance" || return
+    ln -s "$repo/target/appliance" "$run/released/target/" || return
     LAB_BIN=$programs repo=$run/released first "${@:2}"
 }
 # `unpack_initramfs FILE DIR` unpacks an image's initramfs, with the archive of microcode in front of it if it has one.
@@ -141,8 +144,10 @@ has_whole_data() {
 has_private_key() { grep -qaF '"private_key": "' <(dd if="$1" bs=1M skip=545 status=none | tr -s '\0' '\n'); }
 # `new_disk` writes the disk of node1 as images/appliance/run would, so that a test can change it before the first boot.
 new_disk() {
-    rm -rf "$run/disks" && mkdir "$run/disks" &&
-        cp --sparse=always "$run/image" "$run/disks/node1.img" && truncate -s 2G "$run/disks/node1.img"
+    rm -rf "$run/disks" || return
+    mkdir "$run/disks" || return
+    cp --sparse=always "$run/image" "$run/disks/node1.img" || return
+    truncate -s 2G "$run/disks/node1.img"
 }
 # `install_by_unit DISK [OPTION]` gives the disk of node1 the unit for unattended installs.
 install_by_unit() {
@@ -152,7 +157,8 @@ install_by_unit() {
 # `as_router COMMAND...` replaces this shell with COMMAND, in the network namespace of the machines' DHCP server.
 as_router() {
     local pid
-    read -r pid _ <"$run/node0/pid" && exec nsenter -t "$pid" -n "$@"
+    read -r pid _ <"$run/node0/pid" || return
+    exec nsenter -t "$pid" -n "$@"
 }
 # Replaces this shell with a web server on the router that appends each post to $run/alerts.
 receive_alerts() {

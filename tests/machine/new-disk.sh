@@ -40,34 +40,49 @@ boot() {
 }
 
 start() {
-    new_disk && truncate -s 96M "$run/SLOW" && truncate -s 16M "$run"/{SMALL,TAKEN} && mkdir "$run/taken" &&
-        echo theirs >"$run/taken/db" && mke2fs -q -t ext4 -d "$run/taken" "$run/TAKEN" && boot || return
+    new_disk || return
+    truncate -s 96M "$run/SLOW" || return
+    truncate -s 16M "$run"/{SMALL,TAKEN} || return
+    mkdir "$run/taken" || return
+    echo theirs >"$run/taken/db" || return
+    mke2fs -q -t ext4 -d "$run/taken" "$run/TAKEN" || return
+    boot || return
     inside sh -ec "mkdir -p $storage/pvc-1/pg $storage/pvc-2 /opt/app; cd $storage/pvc-1/pg
         { echo first-row; head -c 20000000 /dev/urandom; echo last-row; } >table
         ln table link; truncate -s 1G sparse; chown 70 table; chmod 600 table
-        echo photo >$storage/pvc-2/.hidden; cp table /data/; echo ours >/opt/app/db; echo page >/srv/index; sync" &&
-        inventory >"$run/inventory" && [ "$(wc -l <"$run/inventory")" = 14 ]
+        echo photo >$storage/pvc-2/.hidden; cp table /data/; echo ours >/opt/app/db; echo page >/srv/index; sync" || return
+    inventory >"$run/inventory" || return
+    [ "$(wc -l <"$run/inventory")" = 14 ]
 }
 
 stay_in_use() {
     local said
-    said=$(inside sh -c "{ cat /etc/cluster-os/node.yaml; echo; echo '$entries'; } | node-agent config apply -") &&
-        has "$said" "$storage has files" && await_status 'reboot to move them' && await_status 'ABSENT) is unused' && is_intact || return
-    inside sh -c "echo later >$storage/pvc-2/later" && inventory >"$run/inventory"
+    said=$(inside sh -c "{ cat /etc/cluster-os/node.yaml; echo; echo '$entries'; } | node-agent config apply -") || return
+    has "$said" "$storage has files" || return
+    await_status 'reboot to move them' || return
+    await_status 'ABSENT) is unused' || return
+    is_intact || return
+    inside sh -c "echo later >$storage/pvc-2/later" || return
+    inventory >"$run/inventory"
 }
 
 power_cut() {
     inside sh -c 'initctl reboot &' || true
     within "$generous" has_row first || because "no move begins: $(inside node-agent status)" || return
     # After SIGTERM, QEMU would complete the writes that it has queued.
-    pkill -KILL -f "^[^ ]*qemu-system.*file=$run/SLOW" && power_off && ! has_row last || because "the cut has come too late" || return
+    pkill -KILL -f "^[^ ]*qemu-system.*file=$run/SLOW" &&
+        power_off &&
+        ! has_row last || because "the cut has come too late" || return
     # images/appliance/run writes node.yaml anew at each start.
     APPLIANCE_CONFIG=$entries boot
 }
 
 moved() {
     within "$generous" is_on_new_disk || because "the disk is not mounted: $(inside node-agent status)" || return
-    await_status 'MiB, and the disk has' && await_status 'the disk has a db already' && await_status 'ABSENT) is unused' && is_intact || return
+    await_status 'MiB, and the disk has' || return
+    await_status 'the disk has a db already' || return
+    await_status 'ABSENT) is unused' || return
+    is_intact || return
     [ "$(inside ls -A "$storage" | xargs)" = 'lost+found pvc-1 pvc-2' ] || because "the disk has $(inside ls -A "$storage")" || return
     ! status_has 'hides the files' || because "originals are left: $(inside node-agent status)" || return
     inside touch /data/new /opt/app/new /srv/new

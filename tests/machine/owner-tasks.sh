@@ -34,58 +34,85 @@ start() {
     login="login: {ssh_authorized_keys: [$(<"$home/.ssh/id_ed25519.pub")]}"
     truncate -s 200M "$run/empty" || return
     APPLIANCE_QEMU="-drive if=none,id=data,format=raw,snapshot=on,file=$run/empty -device virtio-blk-pci,drive=data,serial=S4EVNX0R,addr=10" \
-        APPLIANCE_CONFIG=$login appliance 2 && awaits 1 node1 hostname && awaits 2 node2 hostname
+        APPLIANCE_CONFIG=$login appliance 2 || return
+    awaits 1 node1 hostname || return
+    awaits 2 node2 hostname
 }
 
 # --- one machine -----------------------------------------------------------------------------------------------------
 
 runs_an_own_unit() {
-    printf '#!/bin/sh\nexec sleep 1d\n' >"$home/web" && chmod +x "$home/web" || return
-    read_guide machine 'Your own units' && type_own scp in_lan && type_on_machine 'initctl reload'
+    printf '#!/bin/sh\nexec sleep 1d\n' >"$home/web" || return
+    chmod +x "$home/web" || return
+    read_guide machine 'Your own units' || return
+    type_own scp in_lan || return
+    type_on_machine 'initctl reload'
 }
 
 sends_a_copy() {
     own_file 1 | sed 's/node_name: node1/node_name: pc1/' >"$home/node.yaml" || return
-    read_guide settings 'Change one machine' && type_own 'apply - <node.yaml' in_lan && awaits 1 pc1 hostname && have_met
+    read_guide settings 'Change one machine' || return
+    type_own 'apply - <node.yaml' in_lan || return
+    awaits 1 pc1 hostname || return
+    have_met
 }
 
 finds_the_serial_number() {
-    read_guide network-and-disks 'Add a data disk' && own_file 1 >"$run/former" || return
-    { cat "$run/former" && yaml_of '/data:' | sed s/S4EVNX0R/unknown/; } | will_save 1 && edits 1 || return
+    read_guide network-and-disks 'Add a data disk' || return
+    own_file 1 >"$run/former" || return
+    { cat "$run/former" && yaml_of '/data:' | sed s/S4EVNX0R/unknown/; } | will_save 1 || return
+    edits 1 || return
     awaits 1 S4EVNX0R 'node-agent status' || return
 
-    { cat "$run/former" && yaml_of '/data:'; } | will_save 1 && has "$(edits 1)" 'these units restart: data-disks' 'stored, and in force' || return
-    take 'df -h' && awaits 1 /dev/vdb "$typed" && within "$generous" inside node-agent status --check
+    { cat "$run/former" && yaml_of '/data:'; } | will_save 1 || return
+    has "$(edits 1)" 'these units restart: data-disks' 'stored, and in force' || return
+    take 'df -h' || return
+    awaits 1 /dev/vdb "$typed" || return
+    within "$generous" inside node-agent status --check
 }
 
 edits_the_partition() {
     output_of 1 'mount -t vfat /dev/config /media && echo "firewall: {allow: [22, 8080]}" >>/media/node.yaml && umount /media' </dev/null || return
-    has "$(inside env EDITOR=true node-agent config edit --timeout 10)" 8080 'on trial' && awaits 1 'was rolled back' 'node-agent status' || return
+    has "$(inside env EDITOR=true node-agent config edit --timeout 10)" 8080 'on trial' || return
+    awaits 1 'was rolled back' 'node-agent status' || return
     [[ $(own_file 1) != *8080* ]] || because "the next boot has the edit that was not confirmed" || return
     has "$(inside applianced config read before-trial.yaml)" 8080
 }
 
 # `tries_network PART` edits the section of the page into the former file, with the test's router as the gateway.
 tries_network() {
-    { cat "$run/former" && yaml_of "$1" | sed 's/192\.168\.1\.1\b/10.99.0.254/g; s/192\.168\.1\./10.99.0./g'; } >"$run/edited" &&
-        inside sh -c "echo $(base64 -w 0 "$run/edited") | base64 -d >/tmp/edited" && has "$(edits 1 --timeout 900)" 'on trial'
+    { cat "$run/former" && yaml_of "$1" | sed 's/192\.168\.1\.1\b/10.99.0.254/g; s/192\.168\.1\./10.99.0./g'; } >"$run/edited" || return
+    inside sh -c "echo $(base64 -w 0 "$run/edited") | base64 -d >/tmp/edited" || return
+    has "$(edits 1 --timeout 900)" 'on trial'
 }
 has_route() { [[ $(inside ip route) == *"$1"* ]]; }
 routes() { within "$generous" has_route "$1" || because "there is no route \"$1\": $(inside ip route)"; }
 
 # No change of these is confirmed, so each replaces the one before.
 other_networks() {
-    own_file 1 >"$run/former" && read_guide network-and-disks 'Other networks' || return
-    tries_network '/32' && routes 'default via 172.31.1.1' || return
-    read_guide reference/network-and-disks && tries_network 'mtu:' && routes '10.7.0.0/16 via 10.99.0.2' || return
+    own_file 1 >"$run/former" || return
+    read_guide network-and-disks 'Other networks' || return
+    tries_network '/32' || return
+    routes 'default via 172.31.1.1' || return
+    read_guide reference/network-and-disks || return
+    tries_network 'mtu:' || return
+    routes '10.7.0.0/16 via 10.99.0.2' || return
     has "$(inside ip link show eth0)" 'mtu 9000'
 }
 
 sets_a_static_address() {
-    read_guide network-and-disks 'Set a static address' && tries_network 'address:' && awaits 10 pc1 hostname || return
-    take 'config confirm' && typed=${typed/192.168.1./10.99.0.} && attempt in_lan && have_met || return
+    read_guide network-and-disks 'Set a static address' || return
+    tries_network 'address:' || return
+    awaits 10 pc1 hostname || return
+    take 'config confirm' || return
+    typed=${typed/192.168.1./10.99.0.} || return
+    attempt in_lan || return
+    have_met || return
 
-    will_save 10 <"$run/former" && edits 1 && awaits 1 'confirmed, and stored' 'node-agent config confirm' && have_met
+    will_save 10 <"$run/former" || return
+    edits 1 || return
+    awaits 1 'confirmed, and stored' 'node-agent config confirm' || return
+    have_met
 }
 
 # --- all machines ----------------------------------------------------------------------------------------------------
@@ -95,18 +122,24 @@ has_no_firewall() { ! inside grep -q ^firewall: /etc/cluster-os/node.yaml && pri
 # The owner misses the confirmation, and passes the saved edit to `apply --all`.
 changes_all_machines() {
     read_guide settings 'Change all machines' || return
-    yaml_of 'firewall:' | sed "s|ssh-ed25519 AAAA.*|$(<"$home/.ssh/id_ed25519.pub")|" | will_save 1 && take_own 'edit --all' || return
+    yaml_of 'firewall:' | sed "s|ssh-ed25519 AAAA.*|$(<"$home/.ssh/id_ed25519.pub")|" | will_save 1 || return
+    take_own 'edit --all' || return
     typed=${typed/node-agent config edit --all/"'$editor' node-agent config edit --all"} shown=''
-    attempt in_lan && has "$printed" 'is in force on this machine, on trial' && awaits 1 'open ports: 22, 80, 443' 'node-agent status' || return
+    attempt in_lan || return
+    has "$printed" 'is in force on this machine, on trial' || return
+    awaits 1 'open ports: 22, 80, 443' 'node-agent status' || return
     within "$generous" slowly has_no_firewall || because "the version stays without a confirmation" || return
 
-    has "$(in_lan ssh -A root@10.99.0.1 node-agent config apply --all /run/appliance/config/last-edit.yaml 2>&1 </dev/null)" 'on trial' &&
-        type_own 'config confirm' in_lan && awaits 2 'open ports: 22, 80, 443' 'node-agent status'
+    has "$(in_lan ssh -A root@10.99.0.1 node-agent config apply --all /run/appliance/config/last-edit.yaml 2>&1 </dev/null)" 'on trial' || return
+    type_own 'config confirm' in_lan || return
+    awaits 2 'open ports: 22, 80, 443' 'node-agent status'
 }
 
 signs_settings_at_home() {
     output_of 1 node-agent config export </dev/null | sed 's/443/8443/' >"$home/cluster.yaml" || return
-    read_guide reference/settings 'Who can sign' && type_own 'config statement' in_lan && awaits 2 'open ports: 22, 80, 8443' 'node-agent status'
+    read_guide reference/settings 'Who can sign' || return
+    type_own 'config statement' in_lan || return
+    awaits 2 'open ports: 22, 80, 8443' 'node-agent status'
 }
 
 is_not_on_trial() { said=$(output_of 2 node-agent reset --yes "$@" </dev/null) || [[ $said != *'is on trial'* ]]; }
@@ -117,7 +150,8 @@ resets() {
     boots=$(grep -ac 'screen is up' "$run/node2/console.log")
     within "$generous" slowly is_not_on_trial "$@" || because "$said" || return
     within "$generous" has_booted 2 $((boots + 1)) || because "it does not reboot: $said" || return
-    ssh-keygen -R 10.99.0.2 -f "$home/.ssh/known_hosts" && awaits 2 Linux uname
+    ssh-keygen -R 10.99.0.2 -f "$home/.ssh/known_hosts" || return
+    awaits 2 Linux uname
 }
 has_booted() { [ "$(grep -ac 'screen is up' "$run/node$1/console.log")" = "$2" ]; }
 
@@ -125,7 +159,9 @@ starts_afresh() {
     local command
     resets --rejoin || return
     command=$(grep -o 'node-agent remove [0-9A-Za-z]\+' <<<"$said") || because "it names no command: $said" || return
-    awaits 2 pc1 'node-agent status' && output_of 1 "$command" </dev/null && have_met
+    awaits 2 pc1 'node-agent status' || return
+    output_of 1 "$command" </dev/null || return
+    have_met
 }
 
 # `without_sections_of FILE` prints the YAML of standard input without the sections that FILE has too.
@@ -133,23 +169,27 @@ without_sections_of() { awk -F : 'NR == FNR { has[$1]; next } /^[a-z]/ { is_left
 is_alone() { [ "$(inside node-agent nodes --json | jq '.nodes | length')" = 1 ]; }
 
 leaves_the_cluster() {
-    read_guide reset 'Take a machine out of its cluster' && take 'remove NAME' || return
+    read_guide reset 'Take a machine out of its cluster' || return
+    take 'remove NAME' || return
     has "$(output_of 1 "${typed/NAME/node2}" </dev/null)" 'node2 is removed' || return
     within "$generous" is_alone || because "$(inside node-agent nodes)" || return
 
     # The login within `resets` shows that the SSH keys stay.
-    resets && awaits 2 'no auth_key' 'node-agent status' || return
+    resets || return
+    awaits 2 'no auth_key' 'node-agent status' || return
     has "$(own_file 2)" 8443
 }
 
 is_invited_again() {
-    read_guide nodes 'Add a node' && take 'node-agent invite' || return
+    read_guide nodes 'Add a node' || return
+    take 'node-agent invite' || return
     output_of 1 "$typed" </dev/null >"$run/invitation" || return
     { own_file 2 | without_sections_of "$run/invitation" && cat "$run/invitation"; } | will_save 2 || return
 
     has "$(edits 2)" 'on trial' || return
     awaits 2 'confirmed, and stored' 'node-agent config confirm' || return
-    have_met && awaits 2 'firewall.allow cluster.yaml' "node-agent config show | tr -s ' '"
+    have_met || return
+    awaits 2 'firewall.allow cluster.yaml' "node-agent config show | tr -s ' '"
 }
 
 step images images

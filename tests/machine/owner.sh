@@ -9,7 +9,8 @@ home=$run/home
 # Makes the owner's home, with an SSH key and the directory `images` of the checkout, and starts the SSH agent.
 set_up_home() {
     local program
-    mkdir -p "$home"/{.ssh,bin} && ln -s "$repo/images" "$home/" || return
+    mkdir -p "$home"/{.ssh,bin} || return
+    ln -s "$repo/images" "$home/" || return
     ssh-keygen -q -t ed25519 -N '' -C me@laptop -f "$home/.ssh/id_ed25519" || return
 
     # These programs take the home from the password file.

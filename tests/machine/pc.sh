@@ -14,7 +14,9 @@ APPLIANCE_KERNEL=linux-image-amd64
 root=$run/root firmware=$repo/target/appliance/debian/microcode/usr/lib/firmware
 
 builds() {
-    first --k3s-tools && mcopy -i "$run/image@@1M" '::EFI/clusteros/*.initrd' "$run/initrd" && unpack_initramfs "$run/initrd" "$root" || return
+    first --k3s-tools || return
+    mcopy -i "$run/image@@1M" '::EFI/clusteros/*.initrd' "$run/initrd" || return
+    unpack_initramfs "$run/initrd" "$root" || return
     [ "$(stat -c %s "$run/image.upgrade")" -le 100000000 ] || because "the upgrade file has $(stat -c %s "$run/image.upgrade") bytes"
 }
 # The updates are those for Core processors of the 4th and the 12th generation, and for Zen 2.
@@ -34,9 +36,10 @@ names_sources() {
             .libc6 == "glibc" and .kernel == "linux" and ."intel-microcode" == "intel-microcode"))' "$run/image.cdx.json"
 }
 boots() {
-    truncate -s 8M "$run/sata" && APPLIANCE_QEMU="-device qemu-xhci -chardev null,id=dongle -device usb-serial,chardev=dongle,serial=A1,always-plugged=on \
-        -drive if=none,id=sata,format=raw,file=$run/sata -device ide-hd,drive=sata,model=Disk,serial=S1" appliance 1 &&
-        within "$generous" inside initctl status || return
+    truncate -s 8M "$run/sata" || return
+    APPLIANCE_QEMU="-device qemu-xhci -chardev null,id=dongle -device usb-serial,chardev=dongle,serial=A1,always-plugged=on \
+        -drive if=none,id=sata,format=raw,file=$run/sata -device ide-hd,drive=sata,model=Disk,serial=S1" appliance 1 || return
+    within "$generous" inside initctl status || return
     ! inside dmesg | grep -i 'initramfs unpacking failed' || return
     inside test ! -e /kernel || because "the microcode stays in memory"
 }
@@ -46,11 +49,14 @@ has_links() {
     within "$generous" slowly links_to /dev/serial/by-id/usb-QEMU_QEMU_USB_SERIAL_A1-if00-port0 /dev/ttyUSB0 && links_to /dev/disk/by-id/ata-Disk_S1 /dev/sda
 }
 takes_the_settings() {
-    inside test ! -e /sys/module/i915 &&
-        inside sh -c '{ cat /etc/cluster-os/node.yaml; echo "gpu: true"; echo "time_zone: Asia/Tokyo"; } | node-agent config apply -' &&
-        within "$generous" slowly inside sh -c 'date +%Z | grep JST' && inside sh -c 'reboot >/dev/null 2>&1 &' || return
-    within "$very_generous" has_started 2 && within "$generous" inside test -e /sys/module/i915 && within "$generous" slowly inside node-agent status --check &&
-        ! status_has gpu
+    inside test ! -e /sys/module/i915 || return
+    inside sh -c '{ cat /etc/cluster-os/node.yaml; echo "gpu: true"; echo "time_zone: Asia/Tokyo"; } | node-agent config apply -' || return
+    within "$generous" slowly inside sh -c 'date +%Z | grep JST' || return
+    inside sh -c 'reboot >/dev/null 2>&1 &' || return
+    within "$very_generous" has_started 2 || return
+    within "$generous" inside test -e /sys/module/i915 || return
+    within "$generous" slowly inside node-agent status --check || return
+    ! status_has gpu
 }
 # The card loses its driver, as if the image had none.
 names_the_card() {
@@ -63,7 +69,8 @@ keeps_the_gpu_off() {
     local file version modprobe=(chroot "$root" /usr/bin/modprobe)
     while read -r file; do [ -s "$root$file" ] || because "$file is missing" || return; done <"$root/usr/share/cluster-os/gpu-files"
     grep -q '/i915/.*guc' "$root/usr/share/cluster-os/gpu-files" || because "the list lacks the firmware" || return
-    version=$(ls "$root/lib/modules") && ln -s "$version" "$root/lib/modules/$(uname -r)" || return
+    version=$(ls "$root/lib/modules") || return
+    ln -s "$version" "$root/lib/modules/$(uname -r)" || return
     # -D prints what would be loaded. The alias is that of an N100's GPU.
     has "$("${modprobe[@]}" -D -a i915 mei_me mei_gsc mei_pxp)" /{i915,mei-me,mei-gsc,mei_pxp}.ko || return
     ! "${modprobe[@]}" -D -a -b -q i915 mei_me pci:v00008086d000046D1sv00000000sd00000000bc03sc00i00 | grep .

@@ -9,7 +9,9 @@ in_lan() { (as_router "$@"); }
 
 start_lan() {
     local k hosts=() router
-    hold_network router && mkdir "$run/node0" && echo "$router" >"$run/node0/pid" || return
+    hold_network router || return
+    mkdir "$run/node0" || return
+    echo "$router" >"$run/node0/pid" || return
     # shellcheck disable=SC2016 # the inner shell expands it
     in_lan sh -ec 'ip link add lan type bridge; ip address add 10.99.0.254/24 dev lan; ip link set lan up
         for k in 1 2 3; do ip tuntap add pc$k mode tap; ip link set pc$k master lan up; done' || return
@@ -54,7 +56,10 @@ gets_to_show() {
 # `install_uefi K ARGUMENT...` gives PC K a UEFI that has seen only these devices. Its boot order ends at its shell, so it
 # never gets to a stick by itself. No device of that PC may have a bootindex, by which QEMU would replace the order.
 install_uefi() {
-    cp /usr/share/OVMF/OVMF_VARS_4M.fd "$run/variables$1" && power_pc "$@" && gets_to_show "$1" 'Shell> ' && pull_the_plug "$1"
+    cp /usr/share/OVMF/OVMF_VARS_4M.fd "$run/variables$1" || return
+    power_pc "$@" || return
+    gets_to_show "$1" 'Shell> ' || return
+    pull_the_plug "$1"
 }
 # `fill_the_variables K` leaves 4,000 bytes free in the flash of that UEFI. Linux writes no variable with less than 5 KiB.
 fill_the_variables() {
@@ -88,7 +93,8 @@ stick_entry() { grep -a -B 1 'Desc .*USB' "$run/screen$1" | grep -aoP 'Variable:
 # `choose_the_stick_once K` does in the shell of that UEFI what a choice in the boot menu does.
 choose_the_stick_once() {
     local number
-    gets_to_show "$1" 'Shell> ' && printf 'bcfg boot dump\r' >"$run/keys$1" || return
+    gets_to_show "$1" 'Shell> ' || return
+    printf 'bcfg boot dump\r' >"$run/keys$1" || return
     number=$(within "$generous" stick_entry "$1") || because "the firmware does not list the stick: $(tail -n 30 "$run/screen$1")" || return
     printf 'setvar BootNext -nv -bs -rt =%s\rreset\r' "${number:2}${number:0:2}" >"$run/keys$1"
 }

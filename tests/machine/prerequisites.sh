@@ -22,7 +22,8 @@ other=arm64
 program() { { echo '#!/bin/bash' && cat; } | tee "$@" >/dev/null && chmod +x "$@"; }
 
 copy_the_checkout() {
-    mkdir "$clone" && cp -R "$repo"/{.github,images,Cargo.toml} "$clone/" || return
+    mkdir "$clone" || return
+    cp -R "$repo"/{.github,images,Cargo.toml} "$clone/" || return
 
     # The host lacks every package until a script has asked for it.
     cat >>"$clone/images/lib/host.sh" <<'END'
@@ -40,12 +41,14 @@ END
 fetch_kernel() { fetch_current "$1" true "$2"; }
 record_packages() { :; }
 END
-    git init --quiet "$clone" && git -C "$clone" add --all &&
-        git -C "$clone" -c user.name=Test -c user.email=test@example.org commit --quiet --message Copy
+    git init --quiet "$clone" || return
+    git -C "$clone" add --all || return
+    git -C "$clone" -c user.name=Test -c user.email=test@example.org commit --quiet --message Copy
 }
 
 write_the_stand_ins() {
-    mkdir "$scratch"/{bin,rust} && ln -s /usr/bin/* "$scratch/bin/" || return
+    mkdir "$scratch"/{bin,rust} || return
+    ln -s /usr/bin/* "$scratch/bin/" || return
     rm -f "$scratch"/bin/{cargo*,rust*,micromamba,curl,gh}
     program "$scratch/bin/gh" </dev/null
 
@@ -76,7 +79,9 @@ END
 }
 
 prepare() {
-    copy_the_checkout && write_the_stand_ins && openssl genpkey -algorithm ed25519 -out "$key" || return
+    copy_the_checkout || return
+    write_the_stand_ins || return
+    openssl genpkey -algorithm ed25519 -out "$key" || return
     jq --null-input '{source: "https://k3s.example/k3s", sha256: ("0" * 64)} as $binary |
         {default: "v1.36.2+k3s1", releases: [{version: "v1.36.2+k3s1", binaries: {amd64: $binary, arm64: $binary}}]}' >"$scratch/k3s.json"
 }
@@ -90,7 +95,8 @@ in_copy() {
 # `new_host [PROGRAM...]` makes a host with these programs of Rust, and only its own target.
 new_host() {
     local name
-    rm -rf "$host" "$clone/target" && mkdir -p "$host/bin" || return
+    rm -rf "$host" "$clone/target" || return
+    mkdir -p "$host/bin" || return
     for name; do cp "$scratch/rust/$name" "$host/bin/"; done
     in_copy "$scratch/rust/rustup" target add "$(uname -m)-unknown-linux-gnu"
 }
@@ -119,7 +125,8 @@ has_installed() {
 the_job_can_publish() {
     local steps
     steps=$(sed -n '/^  publish:/,$ { /- run: |/,/- run: \./ s/^ \{10\}//p }' "$repo/.github/workflows/weekly.yml")
-    new_host cargo rustc rustup && in_copy bash -ec "$steps" || return
+    new_host cargo rustc rustup || return
+    in_copy bash -ec "$steps" || return
     compiles SIGNING_KEY="$(<"$key")" GITHUB_{REPOSITORY=owner/fork,SERVER_URL=https://github.example} .github/publish || return
 
     has_installed debhelper mtools qemu-{utils,user,system-x86,system-arm,efi-aarch64} ovmf "Debian's lists for $other"
@@ -127,7 +134,8 @@ the_job_can_publish() {
 
 # `advice_helps PROGRAM...` types the command with which the refusal ends, on a host with these programs of Rust.
 advice_helps() {
-    new_host "$@" && in_copy "$scratch/rust/rustup" target add {x86_64,aarch64}-unknown-linux-gnu || return
+    new_host "$@" || return
+    in_copy "$scratch/rust/rustup" target add {x86_64,aarch64}-unknown-linux-gnu || return
     stops_before_compiling 'unable to build for musl' images/release || return
     in_copy bash -e -o pipefail -c "${said##*run: }" && [ -z "$said" ] || because "the advice fails: $said" || return
     compiles images/release
@@ -136,22 +144,27 @@ advice_helps() {
 rust_is_checked() {
     local command
     for command in 'images/release --draft' 'images/release-disks target/disks' images/appliance/{,disk/}build; do
+        new_host || return
         # shellcheck disable=SC2086 # the command is split into its words
-        new_host && stops_before_compiling 'no cargo' $command && new_complete_host && stops_before_compiling 'this is 1.85.0' RUST_VERSION=1.85.0 $command || return
+        stops_before_compiling 'no cargo' $command || return
+        new_complete_host || return
+        # shellcheck disable=SC2086 # the command is split into its words
+        stops_before_compiling 'this is 1.85.0' RUST_VERSION=1.85.0 $command || return
     done
 }
 
 settings_are_checked() {
     local publish=(images/publish "$host/channel")
-    new_complete_host && echo 'neither a key nor a list' >"$host/text" || return
-    stops_before_compiling 'no private Ed25519 key' APPLIANCE_KEY="$host/text" images/release &&
-        stops_before_compiling 'APPLIANCE_WORDS' APPLIANCE_WORDS=quiet images/release &&
-        stops_before_compiling "list of k3s's releases" BUILD_K3S_LIST= images/release &&
-        stops_before_compiling 'no list of k3s' BUILD_K3S_LIST="$host/text" images/release-disks target/disks &&
-        stops_before_compiling 'unable to write' APPLIANCE_IMAGE="$host/none/disk.img" images/appliance/disk/build &&
-        stops_before_compiling 'APPLIANCE_NEXT_KEY' APPLIANCE_KEY="$key" APPLIANCE_NEXT_KEY="$host/none.pem" "${publish[@]}" &&
-        stops_before_compiling 'APPLIANCE_CHANNEL' APPLIANCE_KEY="$key" APPLIANCE_CHANNEL=files.example "${publish[@]}" &&
-        stops_before_compiling 'no such firmware' APPLIANCE_KEY="$key" APPLIANCE_FIRMWARE=efi "${publish[@]}" || return
+    new_complete_host || return
+    echo 'neither a key nor a list' >"$host/text" || return
+    stops_before_compiling 'no private Ed25519 key' APPLIANCE_KEY="$host/text" images/release || return
+    stops_before_compiling 'APPLIANCE_WORDS' APPLIANCE_WORDS=quiet images/release || return
+    stops_before_compiling "list of k3s's releases" BUILD_K3S_LIST= images/release || return
+    stops_before_compiling 'no list of k3s' BUILD_K3S_LIST="$host/text" images/release-disks target/disks || return
+    stops_before_compiling 'unable to write' APPLIANCE_IMAGE="$host/none/disk.img" images/appliance/disk/build || return
+    stops_before_compiling 'APPLIANCE_NEXT_KEY' APPLIANCE_KEY="$key" APPLIANCE_NEXT_KEY="$host/none.pem" "${publish[@]}" || return
+    stops_before_compiling 'APPLIANCE_CHANNEL' APPLIANCE_KEY="$key" APPLIANCE_CHANNEL=files.example "${publish[@]}" || return
+    stops_before_compiling 'no such firmware' APPLIANCE_KEY="$key" APPLIANCE_FIRMWARE=efi "${publish[@]}" || return
 
     program "$host/bin/unshare" <<<'exit 1'
     stops_before_compiling 'no network namespace' APPLIANCE_KEY="$key" "${publish[@]}"
@@ -173,12 +186,15 @@ another_key_needs_a_deletion() {
 }
 
 a_disk_fetches_first() {
-    new_complete_host && compiles images/release-disks target/disks && has_installed qemu-utils linux-image-amd64 busybox systemd-boot-efi
+    new_complete_host || return
+    compiles images/release-disks target/disks || return
+    has_installed qemu-utils linux-image-amd64 busybox systemd-boot-efi
 }
 
 # src/build.rs passes arguments that only LLD knows if the flags name it.
 lld_is_named_if_it_links() {
-    new_complete_host && compiles images/appliance/disk/build || return
+    new_complete_host || return
+    compiles images/appliance/disk/build || return
     ! grep -F fuse-ld "$host/compiled" || because "it names LLD for a Rust that has none" || return
     compiles LINKS_WITH=-fuse-ld=lld images/appliance/disk/build || return
     grep -F -- -Clink-arg=-fuse-ld=lld "$host/compiled" || because "it does not name LLD"

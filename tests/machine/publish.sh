@@ -30,32 +30,39 @@ is_as_before() { state | diff "$run/state" -; }
 publishes() {
     local before=${version:-0}
     publish || true
-    said "making release $1: $2"$'\n' "release $1 is in" && (cd "$channel" && sha256sum --quiet --check "r$1-SHA256SUMS") || return
+    said "making release $1: $2"$'\n' "release $1 is in" || return
+    (cd "$channel" && sha256sum --quiet --check "r$1-SHA256SUMS") || return
     read -r _ version file < <(grep ^amd64 "$channel/channel.txt")
     [[ $file == "r$1-"* ]] && dpkg --compare-versions "$version" gt "$before" || because "it lists $file, $version, after $before" || return
     state >"$run/state"
 }
 
 prepare() {
-    mkdir -p "$sources/target" "$repo"/target/{appliance,tools} && ln -s "$repo"/target/{appliance,tools} "$sources/target/" || return
-    tar -C "$repo" --exclude=./target --exclude=./.git -c . | tar -C "$sources" -x && git init --quiet "$sources" || return
-    GIT_COMMITTER_DATE=$(date -R -d '2 hours ago') commit First && openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" &&
-        serve_k3s "$run/k3s-web" && list_k3s_at 10.99.0.254:8001
+    mkdir -p "$sources/target" "$repo"/target/{appliance,tools} || return
+    ln -s "$repo"/target/{appliance,tools} "$sources/target/" || return
+    tar -C "$repo" --exclude=./target --exclude=./.git -c . | tar -C "$sources" -x || return
+    git init --quiet "$sources" || return
+    GIT_COMMITTER_DATE=$(date -R -d '2 hours ago') commit First || return
+    openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" || return
+    serve_k3s "$run/k3s-web" || return
+    list_k3s_at 10.99.0.254:8001
 }
 
 # The server comes last by its name, so that no order of names would put it first.
 machines_begin() {
-    stable_is v1.36.1+k3s1 && ln -s "$channel" "$k3s_web/channel" || return
+    stable_is v1.36.1+k3s1 || return
+    ln -s "$channel" "$k3s_web/channel" || return
     APPLIANCE_CHANNEL='' build image "$(((EPOCHSECONDS - 1798761600) / 86400 - 2))" '' --k3s-tools || return
     APPLIANCE_QEMU='' APPLIANCE_CONFIG="roles: {k3s: true}
 upgrade: {channel: '$APPLIANCE_CHANNEL', window: '* * * * *', wait: 0s, soak: 1m}
 alerts: {url: 'http://10.99.0.254:8080/alerts'}
-network: {ntp: [10.99.0.254]}" appliance 3 && set_server_ahead 0 || return
+network: {ntp: [10.99.0.254]}" appliance 3 || return
+    set_server_ahead 0 || return
     serve_time >"$run/time.log" 2>&1 &
     receive_alerts >"$run/receiver.log" 2>&1 &
     as_router python3 -m http.server --directory "$k3s_web" 8001 >"$run/web.log" 2>&1 &
-    appliance exec 3 sh -c 'sed "/^ *lan:/{p;s/lan:.*/bootstrap: true/}" /etc/cluster-os/node.yaml | node-agent config apply -' &&
-        all_run_k3s v1.36.1+k3s1
+    appliance exec 3 sh -c 'sed "/^ *lan:/{p;s/lan:.*/bootstrap: true/}" /etc/cluster-os/node.yaml | node-agent config apply -' || return
+    all_run_k3s v1.36.1+k3s1
 }
 # `started_at K VERSION` prints when machine K has first started that k3s.
 started_at() { appliance exec "$1" cat /var/lib/rancher/k3s/starts | awk -v version="$2" '$1 == version { print $2; exit }' | grep .; }
@@ -76,55 +83,104 @@ machines_take() {
 }
 
 first_release() {
-    stable_is v1.36.2+k3s1 && publishes 1 'this is the first release' || return
+    stable_is v1.36.2+k3s1 || return
+    publishes 1 'this is the first release' || return
     # Debian may publish a fix during this test.
     export APPLIANCE_OFFLINE=yes
-    head -n 5 "$channel/$file" >"$run/manifest" && sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" &&
-        openssl pkeyutl -verify -rawin -pubin -inkey "$channel/r1-upgrade.pub" -in "$run/manifest" -sigfile "$run/signature" || return
-    xz -dc "$channel"/r1-*.img.xz | dd of="$run/image" bs=1M iflag=fullblock conv=sparse status=none &&
-        mtype -i "$run/image@@513M" ::node.yaml | sed "s|auth_key: *\$|auth_key: $(openssl rand -base64 32)|" >"$run/node.yaml" &&
-        has "$(<"$run/node.yaml")" "channel: \"$APPLIANCE_CHANNEL\"" && "$LAB_BIN/node-agent" config "$run/node.yaml"
+    head -n 5 "$channel/$file" >"$run/manifest" || return
+    sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" || return
+    openssl pkeyutl -verify -rawin -pubin -inkey "$channel/r1-upgrade.pub" -in "$run/manifest" -sigfile "$run/signature" || return
+    xz -dc "$channel"/r1-*.img.xz | dd of="$run/image" bs=1M iflag=fullblock conv=sparse status=none || return
+    mtype -i "$run/image@@513M" ::node.yaml | sed "s|auth_key: *\$|auth_key: $(openssl rand -base64 32)|" >"$run/node.yaml" || return
+    has "$(<"$run/node.yaml")" "channel: \"$APPLIANCE_CHANNEL\"" || return
+    "$LAB_BIN/node-agent" config "$run/node.yaml"
 }
 newer_k3s() {
-    stable_is v1.36.3+k3s1 && publishes 2 'k3s has new releases' && jq -e '.default == "v1.36.3+k3s1"' "$channel/r2-k3s-releases.json"
+    stable_is v1.36.3+k3s1 || return
+    publishes 2 'k3s has new releases' || return
+    jq -e '.default == "v1.36.3+k3s1"' "$channel/r2-k3s-releases.json"
 }
-does_nothing() { publish && said 'nothing has changed since release 2' && is_as_before; }
+
+does_nothing() {
+    publish || return
+    said 'nothing has changed since release 2' || return
+    is_as_before
+}
+
 no_change() {
-    does_nothing && echo >>"$sources/README.md" && GIT_COMMITTER_DATE=$(date -R -d '1 hour ago') commit Manual && does_nothing || return
-    stable_is v1.26.3+k3s1 && does_nothing && rm "$k3s_web/channels" && does_nothing && said 'warning: k3s stays'
+    does_nothing || return
+    echo >>"$sources/README.md" || return
+    GIT_COMMITTER_DATE=$(date -R -d '1 hour ago') commit Manual || return
+    does_nothing || return
+    stable_is v1.26.3+k3s1 || return
+    does_nothing || return
+    rm "$k3s_web/channels" || return
+    does_nothing || return
+    said 'warning: k3s stays'
 }
 copies_the_init() {
     local image
-    engine_start "$run/engine" && image=$(docker load --input "$channel"/r2-*.oci.tar | sed -n 's/^Loaded image: \(.*-amd64\)$/\1/p') || return
-    mkdir "$run/context" && cp "$(command -v busybox)" "$run/context/" || return
+    engine_start "$run/engine" || return
+    image=$(docker load --input "$channel"/r2-*.oci.tar | sed -n 's/^Loaded image: \(.*-amd64\)$/\1/p') || return
+    mkdir "$run/context" || return
+    cp "$(command -v busybox)" "$run/context/" || return
     printf '%s\n' 'FROM scratch' "COPY --from=$image /clusteros-init /init" 'COPY busybox /' 'ENTRYPOINT ["/init", "--"]' >"$run/context/Dockerfile"
     docker build --tag app "$run/context" || return
     # shellcheck disable=SC2016 # the container's shell expands it
     [ "$(docker run --rm --network none app /busybox sh -c 'echo $PPID; exit 7'; echo $?)" = $'1\n7' ] && engine_stop
 }
 another_key() {
-    stable_is v1.36.4+k3s1 && openssl genpkey -algorithm ed25519 -out "$run/other.pem" || return
-    ! APPLIANCE_KEY=$run/other.pem publish && said 'APPLIANCE_KEY is another key' && is_as_before
+    stable_is v1.36.4+k3s1 || return
+    openssl genpkey -algorithm ed25519 -out "$run/other.pem" || return
+    ! APPLIANCE_KEY=$run/other.pem publish || return
+    said 'APPLIANCE_KEY is another key' || return
+    is_as_before
 }
-does_not_boot() { ! APPLIANCE_MEMORY=64 APPLIANCE_WAIT=20 publish && said 'does not boot into a working node' && is_as_before; }
+
+does_not_boot() {
+    ! APPLIANCE_MEMORY=64 APPLIANCE_WAIT=20 publish || return
+    said 'does not boot into a working node' || return
+    is_as_before
+}
+
 interrupted() {
     local job
     : >"$run/said"
     setsid "$sources/images/publish" "$channel" >"$run/said" 2>&1 &
     job=$!
-    within "$very_generous" grep -q 'publish: booting' "$run/said" && kill -TERM -- "-$job" && ! wait "$job" && is_as_before
+    within "$very_generous" grep -q 'publish: booting' "$run/said" || return
+    kill -TERM -- "-$job" || return
+    ! wait "$job" || return
+    is_as_before
 }
-after_a_power_cut() { mkdir "$channel/.staging" && touch "$channel/r3-half" && publishes 3 'k3s has new releases' && [ ! -e "$channel/r3-half" ]; }
-newer_sources() { echo >>"$sources/rootfs/etc/hosts" && commit Change && publishes 4 'the sources have changed'; }
+
+after_a_power_cut() {
+    mkdir "$channel/.staging" || return
+    touch "$channel/r3-half" || return
+    publishes 3 'k3s has new releases' || return
+    [ ! -e "$channel/r3-half" ]
+}
+
+newer_sources() {
+    echo >>"$sources/rootfs/etc/hosts" || return
+    commit Change || return
+    publishes 4 'the sources have changed'
+}
+
 # Debian's lists are those of the last release, so the version does not rise as it would after a real fix.
 newer_debian() {
-    sed -i -E 's/^(libc6\t)[^\t]*/\12.41-1/' "$channel"/r4-*.packages && state >"$run/state" || return
-    ! publish && said 'making release 5: Debian has newer packages' 'machines would refuse it' && is_as_before
+    sed -i -E 's/^(libc6\t)[^\t]*/\12.41-1/' "$channel"/r4-*.packages || return
+    state >"$run/state" || return
+    ! publish || return
+    said 'making release 5: Debian has newer packages' 'machines would refuse it' || return
+    is_as_before
 }
 keeps_four() {
     local kept
-    sed -i '/^libc6\t/d' "$channel"/r4-*.packages && touch "$channel/index.html" || return
-    stable_is v1.36.5+k3s1 && publishes 5 'k3s has new releases' || return
+    sed -i '/^libc6\t/d' "$channel"/r4-*.packages || return
+    touch "$channel/index.html" || return
+    stable_is v1.36.5+k3s1 || return
+    publishes 5 'k3s has new releases' || return
     kept=$(find "$channel" -mindepth 1 -printf '%P\n' | cut -d - -f 1 | sort -u | xargs)
     [ "$kept" = 'channel.txt index.html r2 r3 r4 r5' ] || because "the channel has $kept"
 }
@@ -132,24 +188,36 @@ keeps_four() {
 # `image_trusts NUMBER KEY...` checks that the image of that release has exactly these keys, and that the first has signed it.
 image_trusts() {
     local key unpacked=$run/r$1
-    mkdir "$unpacked" && tail -n +7 "$channel/$file" >"$unpacked/uki" && objcopy -O binary -j .initrd "$unpacked"/{uki,initrd} &&
-        unpack_initramfs "$unpacked"/{initrd,root} || return
+    mkdir "$unpacked" || return
+    tail -n +7 "$channel/$file" >"$unpacked/uki" || return
+    objcopy -O binary -j .initrd "$unpacked"/{uki,initrd} || return
+    unpack_initramfs "$unpacked"/{initrd,root} || return
     for key in "${@:2}"; do openssl pkey -in "$key" -pubout; done | diff - "$unpacked/root/etc/cluster-os/upgrade.pub" || return
 
-    head -n 5 "$channel/$file" >"$run/manifest" && sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" &&
-        openssl pkeyutl -verify -rawin -inkey "$2" -in "$run/manifest" -sigfile "$run/signature"
+    head -n 5 "$channel/$file" >"$run/manifest" || return
+    sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" || return
+    openssl pkeyutl -verify -rawin -inkey "$2" -in "$run/manifest" -sigfile "$run/signature"
 }
 # The empty commits raise the version. tests/machine/signing-keys.sh has a machine take such images.
 changes_the_key() {
     local old=$APPLIANCE_KEY new=$run/next.pem next
-    openssl genpkey -algorithm ed25519 -out "$new" && next=$(sed -n 's/.* r\([0-9]*\)-.*/\1/p' "$channel/channel.txt") || return
+    openssl genpkey -algorithm ed25519 -out "$new" || return
+    next=$(sed -n 's/.* r\([0-9]*\)-.*/\1/p' "$channel/channel.txt") || return
 
-    commit Both --allow-empty && APPLIANCE_NEXT_KEY=$new publishes $((++next)) 'the keys have changed' && image_trusts "$next" "$old" "$new" || return
+    commit Both --allow-empty || return
+    APPLIANCE_NEXT_KEY=$new publishes $((++next)) 'the keys have changed' || return
+    image_trusts "$next" "$old" "$new" || return
     # A weekly job goes on with both keys until every machine has them.
-    APPLIANCE_NEXT_KEY=$new publish && said 'nothing has changed' && is_as_before || return
+    APPLIANCE_NEXT_KEY=$new publish || return
+    said 'nothing has changed' || return
+    is_as_before || return
 
-    commit New --allow-empty && APPLIANCE_KEY=$new publishes $((++next)) 'the keys have changed' && image_trusts "$next" "$new" || return
-    ! publish && said 'APPLIANCE_KEY is another key' && is_as_before
+    commit New --allow-empty || return
+    APPLIANCE_KEY=$new publishes $((++next)) 'the keys have changed' || return
+    image_trusts "$next" "$new" || return
+    ! publish || return
+    said 'APPLIANCE_KEY is another key' || return
+    is_as_before
 }
 
 step sources prepare

@@ -64,50 +64,67 @@ state() {
         grep -v 'a reboot forgets the edit of /etc/cluster-os/node.yaml'
 }
 
-builds() { build new 1 && APPLIANCE_OFFLINE=yes build barred 2 && offer barred; }
+builds() {
+    build new 1 || return
+    APPLIANCE_OFFLINE=yes build barred 2 || return
+    offer barred
+}
+
 cluster() {
-    ssh-keygen -q -t ed25519 -N '' -C a -f "$run/a" && ssh-keygen -q -t ed25519 -N '' -C b -f "$run/b" || return
+    ssh-keygen -q -t ed25519 -N '' -C a -f "$run/a" || return
+    ssh-keygen -q -t ed25519 -N '' -C b -f "$run/b" || return
     APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$(<"$run/a.pub")]}
 network: {ntp: [10.99.0.254]}" appliance 2 || return
     set_server_ahead 0
     serve_time >"$run/time.log" 2>&1 &
-    within "$generous" by_ssh a 1 true </dev/null && share a 1 1 && share b 1 2
+    within "$generous" by_ssh a 1 true </dev/null || return
+    share a 1 1 || return
+    share b 1 2
 }
 # The owner installs an image, and takes it back before its first boot.
 bars() {
-    by_new_key 1 "node-agent upgrade $url && node-agent rollback" && awaits 2 "$barred" cat $ledger &&
-        state 1 >"$run/state1" && state 2 >"$run/state2" || return
-    has_its_firewall 1 && has_its_firewall 2
+    by_new_key 1 "node-agent upgrade $url && node-agent rollback" || return
+    awaits 2 "$barred" cat $ledger || return
+    state 1 >"$run/state1" || return
+    state 2 >"$run/state2" || return
+    has_its_firewall 1 || return
+    has_its_firewall 2
 }
 first_machine() {
-    publish new && awaits 1 "the channel has $new" \
+    publish new || return
+    awaits 1 "the channel has $new" \
         'setsid node-agent upgrade --channel >>/run/said 2>&1 & sleep 20; cat /run/said; initctl logs node-agent' || return
     runs 2 "$new"
 }
 # Without the soak, node1 would follow within seconds.
 is_held() {
-    awaits 2 'this image soaks' "node-agent status | grep -Ev 'for (29|30) more min'" &&
-        has "$(by_new_key 1 node-agent status)" "system     $old"$'\n' &&
-        has "$(by_new_key 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
+    awaits 2 'this image soaks' "node-agent status | grep -Ev 'for (29|30) more min'" || return
+    has "$(by_new_key 1 node-agent status)" "system     $old"$'\n' || return
+    has "$(by_new_key 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
 }
 # The next step reboots the only peer of node1, which could fail so short a soak.
 second_machine() {
-    share b 2 3 'soak: 1m' && runs 1 "$new" &&
-        awaits 1 'no soak' "node-agent status | grep 'this image soaks' || echo no soak"
+    share b 2 3 'soak: 1m' || return
+    runs 1 "$new" || return
+    awaits 1 'no soak' "node-agent status | grep 'this image soaks' || echo no soak"
 }
 rolls_back() { has "$(by_new_key 2 node-agent rollback)" "reboots into $old" && runs 2 "$old"; }
 nothing_is_lost() {
     local k
     for k in 1 2; do
-        diff "$run/state$k" <(state "$k") && has "$(by_ssh a "$k" true </dev/null)" 'Permission denied' || return
+        diff "$run/state$k" <(state "$k") || return
+        has "$(by_ssh a "$k" true </dev/null)" 'Permission denied' || return
         has_its_firewall "$k" || return
     done
 }
 # `is_refused BUILD` checks that neither machine wants that release.
 is_refused() {
     local read='node-agent upgrade --channel && node-agent status'
-    publish "$1" && awaits 1 "${!1} is barred" "$read" && awaits 2 'nothing to install' "$read" || return
-    runs 1 "$new" && runs 2 "$old"
+    publish "$1" || return
+    awaits 1 "${!1} is barred" "$read" || return
+    awaits 2 'nothing to install' "$read" || return
+    runs 1 "$new" || return
+    runs 2 "$old"
 }
 
 step released-disk build_released "$release"

@@ -22,24 +22,37 @@ panic='rdinit=/none panic=1'
 images() {
     build_released "$release" || return
     # PID 1 passes the variable on, and the unit `identity` refuses it.
-    build panicking 1 "$panic" && build unhealthy 2 SERF_BIND_PORT=none && build good 3 && build broken 4 "$panic"
+    build panicking 1 "$panic" || return
+    build unhealthy 2 SERF_BIND_PORT=none || return
+    build good 3 || return
+    build broken 4 "$panic"
 }
 
 # The node's id and keys, which every version stores alike.
 identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 is_same() {
-    identity >"$run/after" && inside node-agent info | grep '^node id' >>"$run/after" || return
+    identity >"$run/after" || return
+    inside node-agent info | grep '^node id' >>"$run/after" || return
     [ -e "$run/before" ] || cp "$run/after" "$run/before"
     cmp "$run/before" "$run/after" || because "another node: $(<"$run/after")"
 }
 
 installs() {
-    mkdir -p "$run/disks" && truncate -s 3G "$run/disks/node1.second" && appliance 1 && is_same || return
+    mkdir -p "$run/disks" || return
+    truncate -s 3G "$run/disks/node1.second" || return
+    appliance 1 || return
+    is_same || return
+
     inside sh -c 'node-agent install /dev/vdb >/run/said 2>&1 &'
     within "$generous" has_started 2 || because "the machine does not reboot: $(inside cat /run/said)" || return
-    within "$generous" is_same && appliance stop && mv "$run/disks/node1.second" "$run/disks/node1.img" || return
+    within "$generous" is_same || return
+
+    appliance stop || return
+    mv "$run/disks/node1.second" "$run/disks/node1.img" || return
     printf '[unit.upgrade]\nexec = ["node-agent", "upgrade", "--confirm=20"]\n' |
-        mcopy -i "$run/disks/node1.img@@513M" - ::units.d/upgrade.toml && appliance 1 && is_same
+        mcopy -i "$run/disks/node1.img@@513M" - ::units.d/upgrade.toml || return
+    appliance 1 || return
+    is_same
 }
 
 # `boots FILE BOOTS LINE` installs that build, and reboots. After BOOTS boots with units, the status must have LINE.
@@ -47,7 +60,9 @@ installs() {
 boots() {
     local started
     started=$(grep -ac 'screen is up' "$run/node1/console.log")
-    offer "$1" && inside node-agent upgrade "$url" && inside sh -c 'initctl reboot &' || return
+    offer "$1" || return
+    inside node-agent upgrade "$url" || return
+    inside sh -c 'initctl reboot &' || return
     within "$very_generous" has_started $((started + $2)) && within "$generous" status_has "system     $3" ||
         because "the status lacks \"$3\": $(inside node-agent status)" || return
     is_same
@@ -55,7 +70,10 @@ boots() {
 rollback() { echo "$1 again, because $2 did not become good in three tries: $3"; }
 keeps() {
     # The short trial was for the unhealthy image.
-    appliance stop && mdel -i "$run/disks/node1.img@@513M" ::units.d/upgrade.toml && appliance 1 && boots good 1 "$good"$'\n'
+    appliance stop || return
+    mdel -i "$run/disks/node1.img@@513M" ::units.d/upgrade.toml || return
+    appliance 1 || return
+    boots good 1 "$good"$'\n'
 }
 
 step images images

@@ -33,18 +33,31 @@ asks_first() {
 }
 
 asks_a_terminal() {
-    types '' && within "$generous" shows 'node1 login: ' && types root && within "$generous" shows 'Password: ' && types 'a password' &&
+    types '' &&
+        within "$generous" shows 'node1 login: ' &&
+        types root &&
+        within "$generous" shows 'Password: ' &&
+        types 'a password' &&
         within "$generous" shows '~ # ' || because "the console has no login" || return
-    types 'node-agent reset' && within "$generous" shows 'Reset this machine? [y/N]' && shows "is lost: ${volume##*/}" ||
+    types 'node-agent reset' &&
+        within "$generous" shows 'Reset this machine? [y/N]' &&
+        shows "is lost: ${volume##*/}" ||
         because "it does not ask: $(tail "$run/node1/console.log")" || return
-    types '' && within "$generous" shows 'it is not confirmed (nothing was changed)' && inside test ! -e /var/reset
+    types '' || return
+    within "$generous" shows 'it is not confirmed (nothing was changed)' || return
+    inside test ! -e /var/reset
 }
 
 rejoins() {
     local private key
-    private=$(private_key) && key=$(cluster_key) && disk_has "$private" || return
-    types 'node-agent reset --rejoin' && within "$generous" shows 'joins its cluster as a new node' && types yes &&
-        within "$generous" has_started 2 && within "$generous" cluster_key || because "no reset: $(tail "$run/node1/console.log")" || return
+    private=$(private_key) || return
+    key=$(cluster_key) || return
+    disk_has "$private" || return
+    types 'node-agent reset --rejoin' &&
+        within "$generous" shows 'joins its cluster as a new node' &&
+        types yes &&
+        within "$generous" has_started 2 &&
+        within "$generous" cluster_key || because "no reset: $(tail "$run/node1/console.log")" || return
     [ "$(cluster_key)" = "$key" ] || because "it does not have the rotated key" || return
     ! disk_has "$private" || because "the disk has the old private key" || return
     ! inside grep bootstrap: /etc/cluster-os/node.yaml || because "it would begin a second cluster" || return
@@ -53,14 +66,16 @@ rejoins() {
 
 leaves() {
     local private key secret
-    private=$(private_key) && key=$(cluster_key) && disk_has "$key" || return
+    private=$(private_key) || return
+    key=$(cluster_key) || return
+    disk_has "$key" || return
     reset 3 || return
     for secret in "$private" "$key"; do
         ! disk_has "$secret" || because "the disk still has $secret" || return
     done
     inside test -e /etc/shadow -a ! -e $state/keyring || because "it has lost its login, or has a key" || return
-    inside sh -c "sed 's,^  auth_key:,& $(openssl rand -base64 32),' /etc/cluster-os/node.yaml | node-agent config apply -" &&
-        within "$generous" cluster_key
+    inside sh -c "sed 's,^  auth_key:,& $(openssl rand -base64 32),' /etc/cluster-os/node.yaml | node-agent config apply -" || return
+    within "$generous" cluster_key
 }
 
 check disk first

@@ -33,18 +33,26 @@ configure() { inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yam
 
 first_disk() { if [ -n "$release" ]; then build_released "$release"; else first; fi; }
 upgrades() {
-    offer new && ssh-keygen -q -t ed25519 -N '' -f "$run/openssh-key" || return
+    offer new || return
+    ssh-keygen -q -t ed25519 -N '' -f "$run/openssh-key" || return
     login="login: {ssh_authorized_keys: [$(<"$run/openssh-key.pub")]}"
-    APPLIANCE_CONFIG=$login appliance 1 && before=$(identity) &&
-        inside node-agent upgrade "$url" && reboots_by 'initctl reboot' && runs "$new"
+    APPLIANCE_CONFIG=$login appliance 1 || return
+    before=$(identity) || return
+    inside node-agent upgrade "$url" || return
+    reboots_by 'initctl reboot' || return
+    runs "$new"
 }
 # `tries ARGUMENTS` checks that the machine ends up with the working arguments.
 tries() {
-    configure "kernel_arguments: $1" && reboots_by reboot && runs "$new" && has "$(inside cat /proc/cmdline)" "$working"
+    configure "kernel_arguments: $1" || return
+    reboots_by reboot || return
+    runs "$new" || return
+    has "$(inside cat /proc/cmdline)" "$working"
 }
 panics() {
-    tries initcall_blacklist=populate_rootfs && has "$(inside node-agent status)" 'is not in force: its trial boot has failed' &&
-        finds 'is not in force' || return
+    tries initcall_blacklist=populate_rootfs || return
+    has "$(inside node-agent status)" 'is not in force: its trial boot has failed' || return
+    finds 'is not in force' || return
     [ "$(grep -c 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "they were not tried three times"
 }
 home_is_kept() { has "$(with_key second cat notes </dev/null)" kept; }
@@ -52,23 +60,38 @@ home_is_kept() { has "$(with_key second cat notes </dev/null)" kept; }
 grub_shows() { [[ $(sed 's/\x1b\[[0-9;]*H//g' "$run/node1/console.log") == *"$1"* ]]; }
 # Only GRUB's choice is checked, and the power is cut before the older image runs.
 menu() {
-    mkfifo "$run"/monitor.{in,out} && inside sync && power_off || return
+    mkfifo "$run"/monitor.{in,out} || return
+    inside sync || return
+    power_off || return
     # SeaBIOS uses the serial port only on a machine without graphics.
     APPLIANCE_QEMU="-machine graphics=off -monitor pipe:$run/monitor" APPLIANCE_CONFIG=$login power_on || return
     # Esc comes from the keyboard, because EDK II holds a serial one back for two seconds, and GRUB waits for one.
-    within "$generous" grub_shows 'Press Esc' && monitor 'sendkey esc' && within "$generous" grub_shows "Selected: ClusterOS $new" &&
-        monitor 'sendkey esc' && within "$generous" grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
-    power_off && APPLIANCE_CONFIG=$login appliance 1 && runs "$new"
+    within "$generous" grub_shows 'Press Esc' &&
+        monitor 'sendkey esc' &&
+        within "$generous" grub_shows "Selected: ClusterOS $new" &&
+        monitor 'sendkey esc' &&
+        within "$generous" grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
+    power_off || return
+    APPLIANCE_CONFIG=$login appliance 1 || return
+    runs "$new"
 }
 refuses_later_key() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
 # `in_units COMMAND` changes units.d of the partition config.
 in_units() { inside sh -c "mount -t vfat /dev/config /media && (cd /media/units.d && $1) && umount /media && initctl reload"; }
 # No image of 0.1.0 has the unit ssd-trim.
 refuses_unit() {
-    configure && in_units "printf '[unit.ssd-trim]\\ndescription = \"mine\"\\n' >trim.toml" &&
-        has "$(inside node-agent rollback)" "$old would leave out all your units" trim.toml && in_units 'rm trim.toml'
+    configure || return
+    in_units "printf '[unit.ssd-trim]\\ndescription = \"mine\"\\n' >trim.toml" || return
+    has "$(inside node-agent rollback)" "$old would leave out all your units" trim.toml || return
+    in_units 'rm trim.toml'
 }
-rolls_back() { configure && reboots_by 'node-agent rollback' && runs "$old" && with_key second true </dev/null; }
+
+rolls_back() {
+    configure || return
+    reboots_by 'node-agent rollback' || return
+    runs "$old" || return
+    with_key second true </dev/null
+}
 
 step first-disk first_disk
 step next-image build new 1

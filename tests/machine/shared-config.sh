@@ -34,9 +34,11 @@ stored_keys() { by_ssh b "$1" 'mount -t vfat /dev/config /mnt && node-agent conf
 has_stored_only_b() { [ "$(stored_keys "$1")" = "$(<"$run/b.pub")" ]; }
 
 start() {
-    ssh-keygen -q -t ed25519 -N '' -C a -f "$run/a" && ssh-keygen -q -t ed25519 -N '' -C b -f "$run/b" || return
+    ssh-keygen -q -t ed25519 -N '' -C a -f "$run/a" || return
+    ssh-keygen -q -t ed25519 -N '' -C b -f "$run/b" || return
     within "$generous" env SSH_AUTH_SOCK="$run/agent" ssh-add -q "$run/a" || return
-    APPLIANCE_CONFIG=$(yaml a) appliance 3 && within "$generous" opens a 1
+    APPLIANCE_CONFIG=$(yaml a) appliance 3 || return
+    within "$generous" opens a 1
 }
 
 # The firewall makes each machine restart its agent, and look for its peers.
@@ -48,14 +50,18 @@ second_key() {
     within "$generous" confirms 1 || return
     # The limits of 900 s end before a turn that hangs is given up, after 20 minutes.
     within 900 all_have 1 3 || because "$(inside node-agent nodes)" || return
-    opens b 2 && opens b 3 && has "$(by_ssh b 3 node-agent config show </dev/null | tr -s ' ')" 'firewall.allow cluster.yaml'
+    opens b 2 || return
+    opens b 3 || return
+    has "$(by_ssh b 3 node-agent config show </dev/null | tr -s ' ')" 'firewall.allow cluster.yaml'
 }
 
 first_key_goes() {
     by_ssh b 3 poweroff </dev/null || true
     within "$generous" test -e "$run/node3/exit" || because "node3 stays on" || return
-    { yaml b && echo 'firewall: {allow: [22]}'; } >"$run/only.yaml" && signed b 2 "$run/only.yaml" >"$run/signed.yaml" || return
-    has "$(by_ssh b 2 node-agent config apply --all - --timeout 900 <"$run/signed.yaml")" 'on trial' && confirms 2 || return
+    { yaml b && echo 'firewall: {allow: [22]}'; } >"$run/only.yaml" || return
+    signed b 2 "$run/only.yaml" >"$run/signed.yaml" || return
+    has "$(by_ssh b 2 node-agent config apply --all - --timeout 900 <"$run/signed.yaml")" 'on trial' || return
+    confirms 2 || return
     within 900 all_have 2 2 || because "$(inside node-agent nodes)" || return
     is_denied a 1 && is_denied a 2 || because "the first key still works" || return
     has "$(inside node-agent nodes)" 'may still work on node3' || return
@@ -63,15 +69,17 @@ first_key_goes() {
 }
 
 removed_key_cannot_sign() {
-    yaml a b >"$run/back.yaml" && signed a 1 "$run/back.yaml" >"$run/signed.yaml" || return
-    has "$(by_ssh b 1 node-agent config apply --all - <"$run/signed.yaml")" 'may not log in here' &&
-        has "$(by_ssh b 1 node-agent config apply --all - <"$run/back.yaml")" 'the SSH agent has no key that may log in'
+    yaml a b >"$run/back.yaml" || return
+    signed a 1 "$run/back.yaml" >"$run/signed.yaml" || return
+    has "$(by_ssh b 1 node-agent config apply --all - <"$run/signed.yaml")" 'may not log in here' || return
+    has "$(by_ssh b 1 node-agent config apply --all - <"$run/back.yaml")" 'the SSH agent has no key that may log in'
 }
 
 # images/appliance/run writes the first key into each node.yaml again, where it must have no effect.
 absent_one_follows() {
     local k
-    appliance stop && APPLIANCE_CONFIG=$(yaml a) appliance 3 || return
+    appliance stop || return
+    APPLIANCE_CONFIG=$(yaml a) appliance 3 || return
     within 900 all_have 2 3 || because "$(inside node-agent nodes)" || return
     for k in 1 2 3; do
         within "$generous" opens b "$k" && is_denied a "$k" || because "node$k has the wrong keys" || return

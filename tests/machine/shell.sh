@@ -10,11 +10,14 @@ with_key() { (as_router timeout 300 ssh "${ssh_options[@]}" -i "$run/$1" root@10
 is_key_stored() { [[ $(inside applianced config read node.yaml) == *copied-second* ]]; }
 # `copy_id FILE` makes the key $run/FILE, and runs ssh-copy-id for it.
 copy_id() {
-    mkdir -p "$run/.ssh" && ssh-keygen -q -t ed25519 -N '' -C "copied-$1" -f "$run/$1" || return
+    mkdir -p "$run/.ssh" || return
+    ssh-keygen -q -t ed25519 -N '' -C "copied-$1" -f "$run/$1" || return
     (HOME=$run as_router ssh-copy-id -f -i "$run/$1.pub" "${ssh_options[@]}" -o "IdentityFile=$run/openssh-key" root@10.99.0.1 2>&1)
 }
 copies_key() {
-    copy_id second && with_key second 'echo kept >notes' </dev/null && inside test -s /var/kept/root/notes || return
+    copy_id second || return
+    with_key second 'echo kept >notes' </dev/null || return
+    inside test -s /var/kept/root/notes || return
     is_key_stored || because "node.yaml lacks the key: $(inside node-agent status)"
 }
 

@@ -44,17 +44,22 @@ publish() { cp "$run/$1.upgrade" "$web/" && "$repo/images/channel" "$web" "$1.up
 
 # `installs_from_the_channel DAY` types the guide's command, whose connection ends with the reboot.
 installs_from_the_channel() {
-    read_guide channel 'Install the release now' && take 'upgrade --channel --now' || return
+    read_guide channel 'Install the release now' || return
+    take 'upgrade --channel --now' || return
     in_lan ssh root@10.99.0.1 "$typed" </dev/null || true
-    boots && runs "$1"
+    boots || return
+    runs "$1"
 }
 
 first_key() {
     mkfifo "$run"/monitor.{in,out} || return
-    set_up_home && read_guide development/building 'Upgrade files' && builds genpkey image 0 || return
+    set_up_home || return
+    read_guide development/building 'Upgrade files' || return
+    builds genpkey image 0 || return
     # Debian may publish a fix during this test.
     export APPLIANCE_OFFLINE=yes
-    builds APPLIANCE_NEXT_KEY both 1 && builds 'APPLIANCE_KEY=~/new.pem' new 2
+    builds APPLIANCE_NEXT_KEY both 1 || return
+    builds 'APPLIANCE_KEY=~/new.pem' new 2
 }
 
 # Only a machine with a channel checks in its trial boot that the image trusts its own file.
@@ -62,11 +67,21 @@ start() {
     boot_count=1
     # SeaBIOS uses the serial port only on a machine without graphics.
     APPLIANCE_QEMU="-machine graphics=off -monitor pipe:$run/monitor" APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$(<"$home/.ssh/id_ed25519.pub")]}
-upgrade: {channel: 'http://10.99.0.254/'}" appliance 1 && within "$generous" slowly has_ssh
+upgrade: {channel: 'http://10.99.0.254/'}" appliance 1 || return
+    within "$generous" slowly has_ssh
 }
 
-takes_both_keys() { distrusts "$run/new.upgrade" && publish both && installs_from_the_channel 1; }
-drops_the_old_key() { publish new && installs_from_the_channel 2 && distrusts "$run/both.upgrade"; }
+takes_both_keys() {
+    distrusts "$run/new.upgrade" || return
+    publish both || return
+    installs_from_the_channel 1
+}
+
+drops_the_old_key() {
+    publish new || return
+    installs_from_the_channel 2 || return
+    distrusts "$run/both.upgrade"
+}
 
 give_the_key() { read_guide channel 'Make a channel' && type_own upgrade.pub in_lan; }
 # `on_partition SCRIPT` runs SCRIPT in the partition config.
@@ -82,38 +97,55 @@ a_failed_write_is_reported() {
 
 # The owner makes a key anew. An editor has left the file on the partition without its last line end.
 replaces_a_lost_key() {
-    rm "$home"/*.pem && read_guide channel 'Make a channel' && type_own genpkey at_home || return
-    cp "$run/new.upgrade" "$home/release.upgrade" && read_guide development/building 'Upgrade files' || return
-    type_own 'pkeyutl -sign' at_home && distrusts "$home/own.upgrade" || return
+    rm "$home"/*.pem || return
+    read_guide channel 'Make a channel' || return
+    type_own genpkey at_home || return
+    cp "$run/new.upgrade" "$home/release.upgrade" || return
+    read_guide development/building 'Upgrade files' || return
+    type_own 'pkeyutl -sign' at_home || return
+    distrusts "$home/own.upgrade" || return
 
-    on_partition 'printf "# my keys" >upgrade.pub' && give_the_key && trusts "$home/own.upgrade"
+    on_partition 'printf "# my keys" >upgrade.pub' || return
+    give_the_key || return
+    trusts "$home/own.upgrade"
 }
 
 revokes_the_built_in_key() {
-    trusts "$run/new.upgrade" && on_partition 'echo only >>upgrade.pub' || return
-    distrusts "$run/new.upgrade" && trusts "$home/own.upgrade"
+    trusts "$run/new.upgrade" || return
+    on_partition 'echo only >>upgrade.pub' || return
+    distrusts "$run/new.upgrade" || return
+    trusts "$home/own.upgrade"
 }
 
 # A directory stands for the web server's.
 publishes_by_hand() {
-    read_guide channel 'Make a channel' && take_own 'images/release-disks' || return
+    read_guide channel 'Make a channel' || return
+    take_own 'images/release-disks' || return
     typed=${typed/files.example:\/var\/www\/clusteros/$web}
     builds_on 3 || return
 
-    read_guide leave-it-alone '5. Check' && type_on_machine 'node-agent upgrade --channel' && has "$printed" "$(version_of 3)"
+    read_guide leave-it-alone '5. Check' || return
+    type_on_machine 'node-agent upgrade --channel' || return
+    has "$printed" "$(version_of 3)"
 }
 
 # The agent signs the file. The reboot ends the connection.
 upgrades_by_the_guide() {
-    read_guide upgrade 'Upgrade machines' && take_own 'ssh -A' || return
+    read_guide upgrade 'Upgrade machines' || return
+    take_own 'ssh -A' || return
     has "$(in_lan bash -ec "${typed/VERSION/*}" 2>&1 </dev/null)" "$(version_of 3) is installed" || return
-    boots && runs 3 || return
-    type_own 'rm /var/new.upgrade' in_lan && has "$printed" "$(version_of 3)"
+    boots || return
+    runs 3 || return
+    type_own 'rm /var/new.upgrade' in_lan || return
+    has "$printed" "$(version_of 3)"
 }
 
 signs_at_home() {
-    cp "$home"/target/disks/*.upgrade "$home/new.upgrade" && says_of "$home/new.upgrade" 'it is not signed' || return
-    read_guide reference/upgrade "Rules for a machine's image" && type_own 'ssh-keygen -Y sign' at_home && trusts "$home/new.upgrade"
+    cp "$home"/target/disks/*.upgrade "$home/new.upgrade" || return
+    says_of "$home/new.upgrade" 'it is not signed' || return
+    read_guide reference/upgrade "Rules for a machine's image" || return
+    type_own 'ssh-keygen -Y sign' at_home || return
+    trusts "$home/new.upgrade"
 }
 
 # --- going back, and repairs ------------------------------------------------------------------------------------------
@@ -136,10 +168,13 @@ stays_with_the_chosen_image() {
     within "$generous" slowly has_ssh || return
 
     # The first such command of the section is for a machine that runs the newer image.
-    read_guide go-back 'Return to the previous image' && take 'node-agent rollback' || return
+    read_guide go-back 'Return to the previous image' || return
+    take 'node-agent rollback' || return
     type_on_machine 'node-agent rollback' || return
     has "$printed" "$(version_of 3) is removed" || return
-    reboots && boots && runs 2
+    reboots || return
+    boots || return
+    runs 2
 }
 
 is_held_by() { [[ $(inside initctl logs upgrade) == *"is not good yet: "*"$1"* ]]; }
@@ -153,12 +188,15 @@ accepts_a_failing_image() {
     inside sh -c 'touch /run/unsealed && initctl reload && initctl start vault --wait' || return
 
     in_lan scp new.upgrade root@10.99.0.1:/var/ </dev/null || return
-    read_guide upgrade 'Upgrade machines' && take 'node-agent upgrade /var/new.upgrade' || return
+    read_guide upgrade 'Upgrade machines' || return
+    take 'node-agent upgrade /var/new.upgrade' || return
     has "$(in_lan ssh root@10.99.0.1 "$typed" 2>&1 </dev/null)" "$(version_of 3) is installed" || return
-    reboots && boots || return
+    reboots || return
+    boots || return
     within "$generous" slowly is_held_by vault || because "the trial ignores the unit: $(inside initctl logs upgrade)" || return
 
-    inside rm "$baseline" && runs 3 || return
+    inside rm "$baseline" || return
+    runs 3 || return
     on_partition 'rm units.d/vault.toml'
 }
 
@@ -172,24 +210,33 @@ data_blocks() { inside stat -f -c %b /var; }
 # The new disk is larger. `start` logs in, which needs the former host key.
 replaces_the_disk() {
     local disk=$run/disks/node1.img former_blocks
-    inside node-agent info >"$run/before" && former_blocks=$(data_blocks) && powers_off || return
+    inside node-agent info >"$run/before" || return
+    former_blocks=$(data_blocks) || return
+    powers_off || return
 
-    mv "$disk" "$run/former-disk" && truncate -s 3G "$disk" || return
+    mv "$disk" "$run/former-disk" || return
+    truncate -s 3G "$disk" || return
     dd if="$run/former-disk" of="$disk" bs=4M conv=notrunc,sparse || return
-    start && same_node && runs 3 || return
+    start || return
+    same_node || return
+    runs 3 || return
     [ "$(data_blocks)" -gt "$former_blocks" ] || because "the data partition has not grown"
 }
 
 replaces_the_boot_loader() {
     local esp=$run/disks/node1.img@@1M directory
     # shellcheck disable=SC2016 # the backquotes are Markdown
-    directory=$(grep -oP 'Replace the directory `\K[^`]+' "$repo/src/docs/reference/machine.md") && powers_off || return
+    directory=$(grep -oP 'Replace the directory `\K[^`]+' "$repo/src/docs/reference/machine.md") || return
+    powers_off || return
 
     # No file of the old loader is left that Secure Boot could accept.
     mdel -i "$esp" '::EFI/BOOT/*' || return
-    mkdir "$run/loader" && mcopy -i "$run/new@@1M" "::$directory/*" "$run/loader/" || return
+    mkdir "$run/loader" || return
+    mcopy -i "$run/new@@1M" "::$directory/*" "$run/loader/" || return
     mcopy -i "$esp" "$run"/loader/* "::$directory/" || return
-    APPLIANCE_FIRMWARE=secure start && same_node && runs 3 || return
+    APPLIANCE_FIRMWARE=secure start || return
+    same_node || return
+    runs 3 || return
     has "$(inside dmesg)" 'locked down from EFI Secure Boot'
 }
 

@@ -38,27 +38,42 @@ has_few_steps() {
 at_home() { (cd "$home" && "$@"); }
 
 gets_the_image() {
-    mkdir -p "$home/.ssh" "$run/bin" && serve_k3s "$run/k3s-web" && list_k3s_at 10.99.0.254:8001 && stable_is v1.36.2+k3s1 &&
-        "$repo/images/release-disks" "$home/target/disks"
+    mkdir -p "$home/.ssh" "$run/bin" || return
+    serve_k3s "$run/k3s-web" || return
+    list_k3s_at 10.99.0.254:8001 || return
+    stable_is v1.36.2+k3s1 || return
+    "$repo/images/release-disks" "$home/target/disks"
 }
 
 writes_the_sticks() {
     local k command
-    read_guide three-pcs 'Write the sticks' && take 'xz -dc' && command=${typed/VERSION/*} || return
+    read_guide three-pcs 'Write the sticks' || return
+    take 'xz -dc' || return
+    command=${typed/VERSION/*} || return
     for k in 1 2 3; do
-        typed=${command/sudo dd of=\/dev\/sdX/dd of=$run/stick$k} && attempt at_home && truncate -s 1000MB "$run/stick$k" || return
+        typed=${command/sudo dd of=\/dev\/sdX/dd of=$run/stick$k} || return
+        attempt at_home || return
+        truncate -s 1000MB "$run/stick$k" || return
     done
     nothing_remains
 }
 
 makes_the_keys() {
-    read_guide three-pcs 'Make the keys' && follow 'openssl rand' at_home && key=$printed || return
+    read_guide three-pcs 'Make the keys' || return
+    follow 'openssl rand' at_home || return
+    key=$printed || return
+
     # ssh takes the home from the password file.
-    take ssh-keygen && typed=${typed/-t ed25519/-t ed25519 -q -N \'\' -f .ssh/id_ed25519} && attempt at_home env HOME="$home" || return
+    take ssh-keygen || return
+    typed=${typed/-t ed25519/-t ed25519 -q -N \'\' -f .ssh/id_ed25519} || return
+    attempt at_home env HOME="$home" || return
     ssh_key=$printed
+
     printf '#!/bin/sh\nexec %s -F /dev/null -i %s -o UserKnownHostsFile=%s -o StrictHostKeyChecking=accept-new -o BatchMode=yes "$@"\n' \
-        "$(command -v ssh)" "$home/.ssh/id_ed25519" "$home/.ssh/known_hosts" >"$run/bin/ssh" && chmod +x "$run/bin/ssh" &&
-        PATH=$run/bin:$PATH && nothing_remains
+        "$(command -v ssh)" "$home/.ssh/id_ed25519" "$home/.ssh/known_hosts" >"$run/bin/ssh" || return
+    chmod +x "$run/bin/ssh" || return
+    PATH=$run/bin:$PATH || return
+    nothing_remains
 }
 
 # The owner edits the template, and must get the file that the guide shows.
@@ -70,7 +85,8 @@ edits_the_file() {
     # shellcheck disable=SC2016 # the backquotes are Markdown
     sed -E 's/ *#.*//; s/ +$//; /^$/d' "$run/edited" | diff - <(sed -n '/```yaml/,/```$/{/```/d; s/^   //p}' "$page") || return
 
-    password=$(openssl rand -base64 24) && sed -i -E 's/^#(alerts|  url|backup|  to|  password):/\1:/' "$run/edited" || return
+    password=$(openssl rand -base64 24) || return
+    sed -i -E 's/^#(alerts|  url|backup|  to|  password):/\1:/' "$run/edited" || return
     sed "s|PASTE-THE-CLUSTER-KEY|$key|; s|PASTE-YOUR-SSH-KEY|$ssh_key|; s|YOUR PASSWORD|$password|; /AWS_ACCESS/d
         s|https://YOUR-SERVER/YOUR-TOPIC|http://10.99.0.254:8080/a-topic|; s|s3:https://YOUR-SERVER/YOUR-BUCKET|rest:http://10.99.0.254:8000|" "$run/edited" >"$run/node.yaml"
     for k in 1 2 3; do
@@ -79,7 +95,8 @@ edits_the_file() {
 }
 
 start_router() {
-    start_lan && set_server_ahead 0 || return
+    start_lan || return
+    set_server_ahead 0 || return
     serve_time &
     receive_alerts &
     as_router python3 -m http.server --directory "$k3s_web" 8001 &
@@ -96,7 +113,10 @@ switch_on() {
 
 has_used_disks() {
     local k
-    for k in 1 2 3; do truncate -s 8G "$run/disk$k" && echo ,,7 | sfdisk --quiet "$run/disk$k" || return; done
+    for k in 1 2 3; do
+        truncate -s 8G "$run/disk$k" || return
+        echo ,,7 | sfdisk --quiet "$run/disk$k" || return
+    done
     install_uefi 2 -drive "if=none,id=disk,format=raw,file=$run/disk2" -device "${controllers[2]},drive=disk"
 }
 has_its_old_table() { [ "$(sfdisk --dump "$run/disk1" 2>&1)" = "$old_table" ]; }
@@ -105,23 +125,41 @@ restore_the_stick() { mv "$run/good-stick" "$run/stick1"; }
 
 # The misspelt key leaves `disks` empty, so nothing would protect a data disk.
 a_mistake_erases_nothing() {
-    has_used_disks && old_table=$(sfdisk --dump "$run/disk1") && save_the_stick || return
-    echo 'disks: {/mnt/media: {lable: media}}' | cat "$run/node.yaml" - | mcopy -D o -i "$run/stick1@@513M" - ::node.yaml &&
-        switch_on 1 stick && gets_to_show 1 'install has no effect' && gets_to_show 1 'screen is up' || return
-    pull_the_plug 1 && restore_the_stick && has_its_old_table
+    has_used_disks || return
+    old_table=$(sfdisk --dump "$run/disk1") || return
+    save_the_stick || return
+    echo 'disks: {/mnt/media: {lable: media}}' | cat "$run/node.yaml" - | mcopy -D o -i "$run/stick1@@513M" - ::node.yaml || return
+    switch_on 1 stick || return
+    gets_to_show 1 'install has no effect' || return
+    gets_to_show 1 'screen is up' || return
+    pull_the_plug 1 || return
+    restore_the_stick || return
+    has_its_old_table
 }
 # The PC stays on its stick because it has two disks. The one that is left after the other has died is not to be erased.
 the_surviving_disk_is_kept() {
-    save_the_stick && truncate -s 8G "$run/dying-disk" || return
-    switch_on 1 stick -drive "if=virtio,format=raw,file=$run/dying-disk" && gets_to_show 1 'has 2 internal disks' && pull_the_plug 1 || return
-    switch_on 1 stick && gets_to_show 1 'refused at an earlier boot' 'this stick joins no cluster' && within "$generous" slowly on_pc 1 true || return
-    pull_the_plug 1 && restore_the_stick && rm "$home/.ssh/known_hosts" && has_its_old_table
+    save_the_stick || return
+    truncate -s 8G "$run/dying-disk" || return
+
+    switch_on 1 stick -drive "if=virtio,format=raw,file=$run/dying-disk" || return
+    gets_to_show 1 'has 2 internal disks' || return
+    pull_the_plug 1 || return
+
+    switch_on 1 stick || return
+    gets_to_show 1 'refused at an earlier boot' 'this stick joins no cluster' || return
+    within "$generous" slowly on_pc 1 true || return
+
+    pull_the_plug 1 || return
+    restore_the_stick || return
+    rm "$home/.ssh/known_hosts" || return
+    has_its_old_table
 }
 has_lost_its_table() { ! has_its_old_table; }
 # The power of the first PC fails while its disk is being overwritten.
 installs() {
     local k
-    switch_on 1 stick -set drive.disk.throttling.iops-write=20 && within "$very_generous" has_lost_its_table || return
+    switch_on 1 stick -set drive.disk.throttling.iops-write=20 || return
+    within "$very_generous" has_lost_its_table || return
     ! has_shown 1 'the machine reboots now' && pull_the_plug 1 || because "the power has not failed in time" || return
     for k in 1 2 3; do switch_on "$k" stick; done
     choose_the_stick_once 2 || return
@@ -130,25 +168,32 @@ installs() {
 boots_from_the_disks() {
     local k
     for k in 1 2 3; do
-        press_the_button "$k" && rm "$run/stick$k" && switch_on "$k" || return
+        press_the_button "$k" || return
+        rm "$run/stick$k" || return
+        switch_on "$k" || return
     done
     for k in 1 2 3; do gets_to_show "$k" 'is healthy' || return; done
 }
 
 has_three_nodes() { attempt in_lan && [ "$(grep -c ' healthy ' <<<"$printed")" = 3 ]; }
 are_healthy() {
-    read_guide three-pcs 'Check the cluster' && take 'node-agent nodes' && typed=${typed//192.168.1.32/10.99.0.1} &&
-        within "$generous" slowly has_three_nodes
+    read_guide three-pcs 'Check the cluster' || return
+    take 'node-agent nodes' || return
+    typed=${typed//192.168.1.32/10.99.0.1} || return
+    within "$generous" slowly has_three_nodes
 }
 # All servers of one cluster have the certificate authority of its founder.
 run_one_k3s() {
     local k
     for k in 1 2 3; do
         within "$very_generous" slowly on_pc "$k" systemctl is-active k3s || because "$(on_pc "$k" 'node-agent status; initctl status')" || return
-        has "$(on_pc "$k" k3s --version)" v1.36.2+k3s1 && on_pc "$k" cat /var/lib/rancher/k3s/server/tls/server-ca.crt >>"$run/authorities" || return
+        has "$(on_pc "$k" k3s --version)" v1.36.2+k3s1 || return
+        on_pc "$k" cat /var/lib/rancher/k3s/server/tls/server-ca.crt >>"$run/authorities" || return
     done
     [ "$(sort -u "$run/authorities" | wc -l)" = 1 ] || because "the founders are: $(<"$run/authorities")" || return
-    not_run 'node-agent status' 'all is well' && take 'kubectl get nodes' && nothing_remains
+    not_run 'node-agent status' 'all is well' || return
+    take 'kubectl get nodes' || return
+    nothing_remains
 }
 alerts() { on_pc 2 node-agent alerts test && grep -i test "$run/alerts"; }
 # Plain restic must find what the three settings have saved.
@@ -163,7 +208,10 @@ back_up() {
 # The key `install` stays in the file, and must do nothing on the disk.
 stay_installed() {
     local k
-    for k in 1 2 3; do has "$(on_pc "$k" initctl status self-install)" skipped && on_pc "$k" node-agent status --check || return; done
+    for k in 1 2 3; do
+        has "$(on_pc "$k" initctl status self-install)" skipped || return
+        on_pc "$k" node-agent status --check || return
+    done
 }
 
 step at-most-25-steps has_few_steps

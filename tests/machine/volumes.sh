@@ -28,8 +28,11 @@ fetch_servers() (
 # Writes the disk with the parts of Kubernetes, and the image, whose k3s starts them.
 images() {
     local parts files=$run/files
-    parts=$("$repo/tests/kubernetes/pack.sh") && mkdir -p "$files"/{bin,net,pods} || return
-    cp -R "$parts"/{cni,lib,images} "$files" && cp "$parts"/bin/{containerd*,ctr,kubelet,runc} "$files/bin" || return
+    parts=$("$repo/tests/kubernetes/pack.sh") || return
+    mkdir -p "$files"/{bin,net,pods} || return
+    cp -R "$parts"/{cni,lib,images} "$files" || return
+    cp "$parts"/bin/{containerd*,ctr,kubelet,runc} "$files/bin" || return
+
     cat >"$files/containerd.toml" <<'END'
 version = 3
 root = "/var/lib/rancher/k3s/agent/containerd"
@@ -38,11 +41,13 @@ grpc.address = "/run/k3s/containerd/containerd.sock"
 plugins.'io.containerd.cri.v1.images'.pinned_images.sandbox = "bed.invalid/pause:1"
 plugins.'io.containerd.cri.v1.runtime'.cni = { bin_dirs = ["/opt/parts/cni"], conf_dir = "/opt/parts/net" }
 END
+
     cat >"$files/net/10-pods.conflist" <<'END'
 {"name": "cbr0", "cniVersion": "1.0.0", "plugins": [
  {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "ipam": {"type": "host-local", "subnet": "10.42.0.0/24"}},
  {"type": "bandwidth", "capabilities": {"bandwidth": true}}]}
 END
+
     cat >"$files/kubelet.yaml" <<'END'
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -54,6 +59,7 @@ authorization: {mode: AlwaysAllow}
 resolvConf: ""
 runtimeRequestTimeout: 10m
 END
+
     # Each start of the pod adds the boot's id to a file in each volume.
     cat >"$files/pods/writer.yaml" <<'END'
 apiVersion: v1
@@ -77,6 +83,7 @@ spec:
   - {name: nfs, nfs: {server: 10.99.0.254, path: /export}}
   - {name: memory, hostPath: {path: /storage, type: DirectoryOrCreate}}
 END
+
     # node-agent knows the shims of k3s by their directory. The image of the pod comes from the partition config.
     # shellcheck disable=SC2016 # the machine's shell expands it
     k3s_script version=v1.34.3+k3s1 'start() {
@@ -90,11 +97,14 @@ END
         done
         exec kubelet --config /opt/parts/kubelet.yaml --housekeeping-interval=5m >>/var/log/kubelet.log 2>&1
     }' >"$run/kubelet"
-    first --k3s "$run/kubelet" && new_disk && truncate -s 4G "$run/disks/node1.img" &&
-        mke2fs -q -t ext4 -L parts -d "$files" "$run/disks/node1.second" 1G &&
-        mmd -i "$run/disks/node1.img@@513M" ::images &&
-        mcopy -i "$run/disks/node1.img@@513M" "$files/images/busybox.tar" ::images &&
-        printf '[unit.k3s-node]\nenabled = false\n' | mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml
+
+    first --k3s "$run/kubelet" || return
+    new_disk || return
+    truncate -s 4G "$run/disks/node1.img" || return
+    mke2fs -q -t ext4 -L parts -d "$files" "$run/disks/node1.second" 1G || return
+    mmd -i "$run/disks/node1.img@@513M" ::images || return
+    mcopy -i "$run/disks/node1.img@@513M" "$files/images/busybox.tar" ::images || return
+    printf '[unit.k3s-node]\nenabled = false\n' | mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml
 }
 
 # `server COMMAND...` replaces this shell with a program of the servers' packages, which gets a /run of its own.
@@ -105,21 +115,26 @@ server() {
         as_router unshare -m sh -c 'mount --bind "$0" /run && exec "$@"' "$run/sockets" "$@"
 }
 start() {
-    mkdir "$run"/{export,sockets,recovery} && truncate -s 400M "$run/lun" || return
+    mkdir "$run"/{export,sockets,recovery} || return
+    truncate -s 400M "$run/lun" || return
     cat >"$run/ganesha.conf" <<END
 NFS_CORE_PARAM { Protocols = 4; Enable_UDP = false; Enable_NLM = false; Enable_RQUOTA = false; Bind_Addr = 10.99.0.254;
     Plugins_Dir = "$run/servers/usr/lib/x86_64-linux-gnu/ganesha"; }
 NFSv4 { Graceless = true; RecoveryRoot = "$run/recovery"; Only_Numeric_Owners = true; UseGetpwnam = true; }
 EXPORT { Export_Id = 1; Path = "$run/export"; Pseudo = /export; Access_Type = RW; Squash = None; SecType = sys; FSAL { Name = VFS; } }
 END
+
     APPLIANCE_CONFIG=$'  bootstrap: true\nroles: {k3s: true}\ndisks: {/opt/parts: {label: parts}}' APPLIANCE_MEMORY=2048 \
         APPLIANCE_QEMU='-cpu max' power_on || return
+
     server ganesha.nfsd -F -f "$run/ganesha.conf" -L "$run/ganesha.log" -p /run/ganesha.pid >"$run/servers.log" 2>&1 &
     server tgtd --foreground --iscsi portal=10.99.0.254:3260 >>"$run/servers.log" 2>&1 &
     tgtd=$!
-    within "$generous" tgt --mode target --op new --tid 1 --targetname "$target" &&
-        tgt --mode logicalunit --op new --tid 1 --lun 1 --backing-store "$run/lun" &&
-        tgt --mode target --op bind --tid 1 --initiator-address 10.99.0.1 && within "$generous" has_started 1
+    within "$generous" tgt --mode target --op new --tid 1 --targetname "$target" || return
+    tgt --mode logicalunit --op new --tid 1 --lun 1 --backing-store "$run/lun" || return
+    tgt --mode target --op bind --tid 1 --initiator-address 10.99.0.1 || return
+
+    within "$generous" has_started 1
 }
 tgt() { (server tgtadm --lld iscsi "$@"); }
 
@@ -133,23 +148,31 @@ has_written() {
     done
 }
 names_memory() {
-    within "$generous" status_has 'the pod writer-node1 writes to /storage, which is in memory' && finds 'which is in memory' || return
+    within "$generous" status_has 'the pod writer-node1 writes to /storage, which is in memory' || return
+    finds 'which is in memory' || return
     [ "$(inside node-agent status | grep -o 'writes to [^,]*')" = 'writes to /storage' ] || because "$(inside node-agent status)"
 }
 limits_bandwidth() {
     [ "$(inside ip -o link | grep -c 'qdisc tbf')" = 2 ] || because "the links are: $(inside ip -o link)"
 }
 iscsi() {
-    inside iscsiadm -m discovery -t sendtargets -p 10.99.0.254 && inside iscsiadm -m node -T "$target" --login &&
-        within "$generous" inside test -b "/dev/disk/by-path/ip-10.99.0.254:3260-iscsi-$target-lun-1" || return
+    inside iscsiadm -m discovery -t sendtargets -p 10.99.0.254 || return
+    inside iscsiadm -m node -T "$target" --login || return
+    within "$generous" inside test -b "/dev/disk/by-path/ip-10.99.0.254:3260-iscsi-$target-lun-1" || return
     inside sh -ec 'echo key >/run/key
         cryptsetup -q luksFormat --pbkdf-memory 1024 --pbkdf-force-iterations 4 /dev/sda /run/key
         cryptsetup open -d /run/key /dev/sda volume; mkfs.xfs -q /dev/mapper/volume
-        mount /dev/mapper/volume /media; echo plain-text >/media/file; umount /media; dmsetup ls; cryptsetup close volume' &&
-        inside iscsiadm -m node -T "$target" --logout || return
-    [ "$(blkid -p -o value -s TYPE "$run/lun")" = crypto_LUKS ] && ! grep -qa plain-text "$run/lun"
+        mount /dev/mapper/volume /media; echo plain-text >/media/file; umount /media; dmsetup ls; cryptsetup close volume' || return
+    inside iscsiadm -m node -T "$target" --logout || return
+    [ "$(blkid -p -o value -s TYPE "$run/lun")" = crypto_LUKS ] || return
+    ! grep -qa plain-text "$run/lun"
 }
-reboots() { inside sh -c 'initctl reboot &' && within "$generous" has_started 2 && has_written 2; }
+
+reboots() {
+    inside sh -c 'initctl reboot &' || return
+    within "$generous" has_started 2 || return
+    has_written 2
+}
 
 step servers fetch_servers
 step images images

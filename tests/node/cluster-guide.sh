@@ -17,26 +17,40 @@ enter_namespaces "${1:-}" prepare_root
 recover_key() {
     local file=$scratch/laptop/home/me/mesh.key
     mv "$file" "$scratch/lost.key" || return
-    next_guide guests "Recover a laptop's private key" && follow mesh.conf on_laptop || return
+    next_guide guests "Recover a laptop's private key" || return
+    follow mesh.conf on_laptop || return
     cmp "$file" "$scratch/lost.key" || because "mesh.key is not the laptop's key" || return
     [ "$(stat -c '%u %a' "$file")" = "$(stat -c '%u 600' "$scratch/lost.key")" ] || because "mesh.key is not private"
 }
 
 laptop() {
     read_guide debian 'A home and a rented server'
-    boot server internet 203.0.113.7 && boot pc1 home 192.168.1.10 && boot pc2 home 192.168.1.11 &&
-        boot laptop home 192.168.1.50 || return
-    not_run 'apt install ./clusteros-node_*_amd64.deb' 'tests/node/packages.sh builds and installs the package' &&
-        form_cluster on_host server && admit_laptop && recover_key &&
-        next_guide guests "Renew a guest's file" && follow 'wg-quick down' on_laptop && reaches server && reaches pc2 &&
-        follow_until_it_works hostname on_laptop &&
-        next_guide guests 'Add a phone' && not_run 'ssh -t' 'it only names the option' &&
-        follow 'guest add phone' on_terminal || return
+    boot server internet 203.0.113.7 || return
+    boot pc1 home 192.168.1.10 || return
+    boot pc2 home 192.168.1.11 || return
+    boot laptop home 192.168.1.50 || return
+
+    not_run 'apt install ./clusteros-node_*_amd64.deb' 'tests/node/packages.sh builds and installs the package' || return
+    form_cluster on_host server || return
+    admit_laptop || return
+    recover_key || return
+
+    next_guide guests "Renew a guest's file" || return
+    follow 'wg-quick down' on_laptop || return
+    reaches server || return
+    reaches pc2 || return
+    follow_until_it_works hostname on_laptop || return
+
+    next_guide guests 'Add a phone' || return
+    not_run 'ssh -t' 'it only names the option' || return
+    follow 'guest add phone' on_terminal || return
     [[ $printed == *█* ]] || because "the phone gets no QR code" || return
     follow 'guest list' on_laptop || return
     grep -q '^phone ' <<<"$printed" || because "the phone is not listed" || return
-    next_guide guests 'Remove a guest' && follow 'guest remove phone' on_laptop &&
-        follow 'guest list' on_laptop || return
+
+    next_guide guests 'Remove a guest' || return
+    follow 'guest remove phone' on_laptop || return
+    follow 'guest list' on_laptop || return
     ! grep -q '^phone ' <<<"$printed" || because "the removed phone is still listed" || return
     nothing_remains
 }
@@ -56,19 +70,35 @@ keys() {
     key=$(head -c 32 /dev/urandom | base64)
     for k in 1 2 3 4; do boot "node$k" home "192.168.1.1$k" || return; done
     for k in 1 2 3; do
-        on_host "node$k" CLUSTER_AUTH_KEY="$key" "$first" node-agent init && on_host "node$k" systemctl start clusteros-node || return
+        on_host "node$k" CLUSTER_AUTH_KEY="$key" "$first" node-agent init || return
+        on_host "node$k" systemctl start clusteros-node || return
         first=NODE_JOIN=192.168.1.11
     done
     within "$generous" has_nodes node1 3 || because "no cluster: $(on_host node1 node-agent nodes)" || return
-    follow node4.yaml on_host node1 && install -D -m 600 "$scratch/node1/root/node4.yaml" "$scratch/node4/etc/cluster-os/node.yaml" &&
-        follow 'systemctl start' on_host node4 && follow 'invite --env' on_host node1 &&
-        not_run 'docker run --env-file' 'it only names the option' &&
-        follow_until_it_works 'node-agent nodes' on_host node1 && within "$generous" shows_the_build &&
-        next_guide theft 'A node was stolen' && follow 'node-agent expel' on_host node1 && follow_until_it_works 'status --check' on_host node1 &&
-        follow 'guest list' on_host node1 &&
-        next_guide keys 'Rotate the key' && follow 'keys rotate' on_host node1 && follow_until_it_works 'keys list' on_host node1 &&
-        next_guide theft 'The key was stolen' && follow_until_it_works 'status --check' on_host node1 && follow_until_it_works 'node-agent nodes' on_host node1 &&
-        follow 'guest list' on_host node1 && follow 'node-agent invite' on_host node1 && nothing_remains
+
+    follow node4.yaml on_host node1 || return
+    install -D -m 600 "$scratch/node1/root/node4.yaml" "$scratch/node4/etc/cluster-os/node.yaml" || return
+    follow 'systemctl start' on_host node4 || return
+    follow 'invite --env' on_host node1 || return
+    not_run 'docker run --env-file' 'it only names the option' || return
+    follow_until_it_works 'node-agent nodes' on_host node1 || return
+    within "$generous" shows_the_build || return
+
+    next_guide theft 'A node was stolen' || return
+    follow 'node-agent expel' on_host node1 || return
+    follow_until_it_works 'status --check' on_host node1 || return
+    follow 'guest list' on_host node1 || return
+
+    next_guide keys 'Rotate the key' || return
+    follow 'keys rotate' on_host node1 || return
+    follow_until_it_works 'keys list' on_host node1 || return
+
+    next_guide theft 'The key was stolen' || return
+    follow_until_it_works 'status --check' on_host node1 || return
+    follow_until_it_works 'node-agent nodes' on_host node1 || return
+    follow 'guest list' on_host node1 || return
+    follow 'node-agent invite' on_host node1 || return
+    nothing_remains
 }
 
 # Prints each key that node1 lists, with the nodes that hold it and those that use it.
@@ -78,7 +108,8 @@ listed_keys() { on_host node1 node-agent keys list | awk 'NR > 1 { print $1, $2,
 own_key() {
     local before k
     before=$(listed_keys) || return
-    read_guide reference/keys 'Changing the key' && take 'keys install --file' || return
+    read_guide reference/keys 'Changing the key' || return
+    take 'keys install --file' || return
 
     # The page removes its file, which the test needs for a comparison.
     typed=${typed/FINGERPRINT/${before%% *}}
@@ -99,7 +130,8 @@ has_stopped() { [[ $(on_host node2 systemctl is-active clusteros-gossip) == @(in
 
 # A failed service would make the whole host `degraded`.
 stop_service() {
-    read_guide debian 'The services' && follow 'systemctl stop clusteros-node' on_host node2 || return
+    read_guide debian 'The services' || return
+    follow 'systemctl stop clusteros-node' on_host node2 || return
     # The limit ends before systemd would kill it.
     within 30 has_stopped || because "gossip still runs" || return
     ! on_host node2 systemctl is-failed 'clusteros-*' || because "the stop leaves a failed service" || return

@@ -43,9 +43,11 @@ enter_namespaces() {
         summary
         exit
     fi
+
     scratch=$(mktemp -d /var/tmp/clusteros-guides-XXXXXX)
     export scratch root=${GUIDES_ROOT:-$scratch/root} cgroup=$cgroup/${scratch##*/}
     trap '[ ! -d "$cgroup" ] || within 10 find "$cgroup" -type d -delete; rm -rf --one-file-system "$scratch" "$checks"' EXIT
+
     CHECKS='*' check debian "$2"
     [ "$failed" = 0 ] || summary || exit
     "${isolated[@]}" "$0" inside
@@ -54,13 +56,19 @@ enter_namespaces() {
 
 # This namespace is the router between the home and the internet.
 network() {
-    mount -t tmpfs tmpfs /run && echo 1 >/proc/sys/net/ipv4/ip_forward &&
-        ip link add home up address 02:00:00:00:00:01 type bridge && ip address add 192.168.1.1/24 dev home &&
-        ip link add internet up address 02:00:00:00:00:02 type bridge && ip address add 203.0.113.1/24 dev internet || return
+    mount -t tmpfs tmpfs /run || return
+    echo 1 >/proc/sys/net/ipv4/ip_forward || return
+
+    ip link add home up address 02:00:00:00:00:01 type bridge || return
+    ip address add 192.168.1.1/24 dev home || return
+    ip link add internet up address 02:00:00:00:00:02 type bridge || return
+    ip address add 203.0.113.1/24 dev internet || return
+
     local iptables=iptables
     iptables -t nat -S || iptables='iptables-legacy'
-    "$iptables" -t nat -A POSTROUTING -o internet -j MASQUERADE && "$iptables" -A INPUT -i internet -j DROP &&
-        "$iptables" -A FORWARD -i internet -m conntrack --ctstate NEW -j DROP
+    "$iptables" -t nat -A POSTROUTING -o internet -j MASQUERADE || return
+    "$iptables" -A INPUT -i internet -j DROP || return
+    "$iptables" -A FORWARD -i internet -m conntrack --ctstate NEW -j DROP
 }
 
 on_laptop() { on_host laptop runuser -u me -- env -C /home/me "$@"; }
@@ -74,13 +82,22 @@ next_guide() { nothing_remains && read_guide "$@"; }
 
 # `form_cluster RUNNER...` follows the numbered steps of the guide for a rented server. RUNNER enters the server.
 form_cluster() {
-    follow NODE_BOOTSTRAP "$@" && follow NODE_ADVERTISE "$@" && follow 'systemctl restart' "$@" &&
-        follow 'node-agent invite' "$@" && follow 'for pc in' on_laptop && follow_until_it_works 'node-agent nodes' on_laptop
+    follow NODE_BOOTSTRAP "$@" || return
+    follow NODE_ADVERTISE "$@" || return
+    follow 'systemctl restart' "$@" || return
+    follow 'node-agent invite' "$@" || return
+    follow 'for pc in' on_laptop || return
+    follow_until_it_works 'node-agent nodes' on_laptop
 }
 
 # Follows the laptop's guide.
 admit_laptop() {
-    next_guide guests 'Add a laptop' && not_run 'guest add' 'it only names the command' &&
-        follow 'wg genkey' on_laptop && follow 'wg-quick up' on_laptop && follow 'systemctl enable' on_laptop &&
-        follow 'guest hosts' on_laptop && reaches pc1 && follow_until_it_works 'guest list' on_laptop
+    next_guide guests 'Add a laptop' || return
+    not_run 'guest add' 'it only names the command' || return
+    follow 'wg genkey' on_laptop || return
+    follow 'wg-quick up' on_laptop || return
+    follow 'systemctl enable' on_laptop || return
+    follow 'guest hosts' on_laptop || return
+    reaches pc1 || return
+    follow_until_it_works 'guest list' on_laptop
 }

@@ -7,11 +7,16 @@
 boot() {
     local name=$1 disk=$scratch/$1 init=(/lib/systemd/systemd --unit=ssh.service)
     [ -z "${4:-}" ] || init=(env PATH=/usr/sbin:/usr/bin "$4")
-    mkdir -p "$cgroup/$name" "$disk"/{usr,proc,sys,dev,run,mnt,var/{lib,log}} && mkdir -m 1777 "$disk/tmp" &&
-        cp -a "$root"/{etc,root,home,bin,sbin,lib*} "$disk" && ln -s /run "$disk/var/run" || return
+    mkdir -p "$cgroup/$name" "$disk"/{usr,proc,sys,dev,run,mnt,var/{lib,log}} || return
+    mkdir -m 1777 "$disk/tmp" || return
+    cp -a "$root"/{etc,root,home,bin,sbin,lib*} "$disk" || return
+    ln -s /run "$disk/var/run" || return
     echo "$name" >"$disk/etc/hostname"
     echo "127.0.0.1 localhost $name" >"$disk/etc/hosts"
-    add_host "$name" "$2" "$3" && ip -n "$name" route add default via "${3%.*}.1" || return
+
+    add_host "$name" "$2" "$3" || return
+    ip -n "$name" route add default via "${3%.*}.1" || return
+
     (
         echo 0 >"$cgroup/$name/cgroup.procs" || exit
         # As in a container, the settings of the kernel are read-only, except those of the host's own network.

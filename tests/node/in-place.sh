@@ -56,7 +56,13 @@ boot() {
 }
 
 is_healthy() { on_host "$1" initctl status && on_host "$1" node-agent status --check; }
-are_connected() { is_healthy node1 && is_healthy node2 && on_host node1 ping -c 1 -W 2 node2.mesh; }
+
+are_connected() {
+    is_healthy node1 || return
+    is_healthy node2 || return
+    on_host node1 ping -c 1 -W 2 node2.mesh
+}
+
 connect() { within "$generous" are_connected || because "the nodes are not connected: $(tail "$scratch/node2.log")"; }
 
 start_nodes() {
@@ -120,7 +126,8 @@ upgrade() {
     within 30 has_more_answers "$(answers)" || because "node2 no longer answers" || return
     loses_no_ping || because "the tunnel has lost packets" || return
 
-    follow 'restart wg0' in_node2 && nothing_remains || return
+    follow 'restart wg0' in_node2 || return
+    nothing_remains || return
     within "$generous" runs_new_wireguard || because "WireGuard runs the old program" || return
     connect
 }

@@ -37,7 +37,9 @@ identity() { sha256sum "$scratch"/pc/{etc/cluster-os/node.yaml,var/lib/cluster-o
 
 own_services() {
     local bin=/usr/local/bin
-    boot seed home 192.168.1.10 && boot pc home 192.168.1.11 && remove_our_files || return
+    boot seed home 192.168.1.10 || return
+    boot pc home 192.168.1.11 || return
+    remove_our_files || return
     on_host seed CLUSTER_AUTH_KEY="$(head -c 32 /dev/urandom | base64)" NODE_BOOTSTRAP=true node-agent init || return
     on_host seed systemctl start clusteros-node || return
     on_host seed node-agent invite | install -D -m 600 /dev/stdin "$scratch/pc/etc/cluster-os/node.yaml" || return

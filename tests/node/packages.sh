@@ -100,14 +100,23 @@ reach() { on_host a ping -c 1 -W 2 b.mesh && on_host b ping -c 1 -W 2 a.mesh; }
 # This directory has the configuration and state that the first release wrote for a node that joins 10.77.0.1.
 earlier=$repo/tests/data/golden/node
 become_a_cluster() {
-    boot a 10.77.0.1 && boot b 10.77.0.2 && install_node a && install_node b || return
+    boot a 10.77.0.1 || return
+    boot b 10.77.0.2 || return
+    install_node a || return
+    install_node b || return
+
     on_host a sh -c '! systemctl is-failed "clusteros-*"' || because "a service failed before the machine was a node" || return
     on_host a ls /etc/ufw/applications.d/clusteros-node /usr/lib/firewalld/services/clusteros-node.xml || return
+
     key=$(jq -r '.[0]' "$earlier/keyring")
-    on_host a env CLUSTER_AUTH_KEY="$key" NODE_BOOTSTRAP=true node-agent init && on_host a systemctl start clusteros-node || return
-    on_host b env CLUSTER_AUTH_KEY="$key" NODE_JOIN=10.77.0.1 node-agent init && on_host b systemctl start clusteros-node || return
+    on_host a env CLUSTER_AUTH_KEY="$key" NODE_BOOTSTRAP=true node-agent init || return
+    on_host a systemctl start clusteros-node || return
+    on_host b env CLUSTER_AUTH_KEY="$key" NODE_JOIN=10.77.0.1 node-agent init || return
+    on_host b systemctl start clusteros-node || return
+
     within "$generous" reach || because "the nodes do not reach each other: $(on_host b node-agent status)" || return
-    healthy a && healthy b
+    healthy a || return
+    healthy b
 }
 # Prints the pid of the userspace WireGuard process on machine b, or 0 if b uses the kernel's WireGuard.
 carrier() { on_host b systemctl show --property MainPID --value clusteros-wg0; }

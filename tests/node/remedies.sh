@@ -21,10 +21,11 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 . "$repo/tests/node/home.sh"
 
 install_our_packages() {
-    prepare_root && { [ -n "${PACKAGES:-}" ] || "$repo/images/release" --draft; } &&
-        cp "${PACKAGES:-$repo/target/release-draft}"/*.deb "$root/tmp/" &&
-        in_debian "$root" sh -c 'dpkg --install /tmp/*.deb && rm /tmp/*.deb' &&
-        install -D -m 644 "$repo/rootfs/etc/cluster-os/units.toml" "$root/etc/cluster-os/units.toml"
+    prepare_root || return
+    { [ -n "${PACKAGES:-}" ] || "$repo/images/release" --draft; } || return
+    cp "${PACKAGES:-$repo/target/release-draft}"/*.deb "$root/tmp/" || return
+    in_debian "$root" sh -c 'dpkg --install /tmp/*.deb && rm /tmp/*.deb' || return
+    install -D -m 644 "$repo/rootfs/etc/cluster-os/units.toml" "$root/etc/cluster-os/units.toml"
 }
 enter_namespaces "${1:-}" install_our_packages
 
@@ -58,7 +59,9 @@ has_left() { [ "$(state_of "$1")" = true ] && [ -z "$(on_host "$seed" wg show wg
 
 # `is_connected` succeeds if both nodes are healthy, and answer through the mesh.
 is_connected() {
-    on_host "$pc" node-agent status --check && status_matches "$seed" "^$pc .* connected$" && has_nodes "$seed" 2
+    on_host "$pc" node-agent status --check || return
+    status_matches "$seed" "^$pc .* connected$" || return
+    has_nodes "$seed" 2
 }
 # The limits of 120 s end before a finding or a session expires by itself, which would hide a useless remedy.
 connects() { within 120 is_connected >/dev/null 2>&1 || because "not connected: $(status "$pc"; status "$seed")"; }
@@ -81,7 +84,9 @@ types() {
 
 # `cures HOST PATTERN [STEP...]` follows the finding with PATTERN. STEP does what it asks for besides its command.
 cures() {
-    finds "$1" "$2" && "${@:3}" && types "$1" || return
+    finds "$1" "$2" || return
+    "${@:3}" || return
+    types "$1" || return
     within 120 lacks "$1" "$2" || because "the finding stays: $(status "$1")"
 }
 
@@ -92,67 +97,103 @@ has_one_problem() {
 # --- the checks, each of which leaves both nodes connected ------------------------------------------------------------
 
 begin() {
-    new_host "$seed" 0 && new_host "$pc" 1 &&
-        on_host "$seed" CLUSTER_AUTH_KEY="$(head -c 32 /dev/urandom | base64)" NODE_BOOTSTRAP=true node-agent init &&
-        restart_node "$seed" && within "$generous" on_host "$seed" node-agent status --check
+    new_host "$seed" 0 || return
+    new_host "$pc" 1 || return
+    on_host "$seed" CLUSTER_AUTH_KEY="$(head -c 32 /dev/urandom | base64)" NODE_BOOTSTRAP=true node-agent init || return
+    restart_node "$seed" || return
+    within "$generous" on_host "$seed" node-agent status --check
 }
 
 renew_invitation() {
-    has_one_problem && invite "$pc" && { is_systemd || { key_in_a_variable "$pc" && unit "$pc" restart node-agent; }; }
+    has_one_problem || return
+    invite "$pc" || return
+    { is_systemd || { key_in_a_variable "$pc" && unit "$pc" restart node-agent; }; }
 }
 outdated_key() {
-    invite "$pc" && on_host "$seed" node-agent keys rotate && restart_node "$pc" &&
-        cures "$pc" 'key is superseded' renew_invitation && connects
+    invite "$pc" || return
+    on_host "$seed" node-agent keys rotate || return
+    restart_node "$pc" || return
+    cures "$pc" 'key is superseded' renew_invitation || return
+    connects
 }
 
-stopped_gossip() { unit "$pc" stop gossip && cures "$pc" '^wrong .*gossip has not answered' && connects; }
-stopped_interface() { unit "$pc" stop wg0 && cures "$pc" '^wrong .*wg0 is not up' && connects; }
+stopped_gossip() {
+    unit "$pc" stop gossip || return
+    cures "$pc" '^wrong .*gossip has not answered' || return
+    connects
+}
+
+stopped_interface() {
+    unit "$pc" stop wg0 || return
+    cures "$pc" '^wrong .*wg0 is not up' || return
+    connects
+}
 
 stopped_agent() {
     unit "$pc" stop node-agent || return
     line=$(on_host "$pc" node-agent keys rotate 2>&1) || true
-    types "$pc" && connects && unit "$pc" stop node-agent && cures "$pc" '^wrong .*node-agent does not run' && connects
+    types "$pc" || return
+    connects || return
+    unit "$pc" stop node-agent || return
+    cures "$pc" '^wrong .*node-agent does not run' || return
+    connects
 }
 
 second_agent() {
     ! line=$(on_host "$pc" timeout 20 node-agent start 2>&1) && [[ $line == *'runs already'* ]] || because "it says: $line" || return
-    on_host "$pc" node-agent guest list && types "$pc" && connects
+    on_host "$pc" node-agent guest list || return
+    types "$pc" || return
+    connects
 }
 
 remove_foreign_interface() { within "$generous" has_one_problem && on_host "$pc" ip link delete wg0; }
 foreign_interface() {
-    unit "$pc" stop wg0 && on_host "$pc" ip link add wg0 type bridge && restart_node "$pc" --no-block &&
-        cures "$pc" 'is there already' remove_foreign_interface && connects
+    unit "$pc" stop wg0 || return
+    on_host "$pc" ip link add wg0 type bridge || return
+    restart_node "$pc" --no-block || return
+    cures "$pc" 'is there already' remove_foreign_interface || return
+    connects
 }
 
 correct_settings() { sed -i '/^mistake/d' "$(settings_of "$pc")"; }
 broken_settings() {
-    echo 'mistake: [' >>"$(settings_of "$pc")" && ! restart_node "$pc" &&
-        within "$generous" on_host "$pc" systemctl is-active clusteros-gossip && cures "$pc" 'unable to use' correct_settings && connects
+    echo 'mistake: [' >>"$(settings_of "$pc")" || return
+    ! restart_node "$pc" || return
+    within "$generous" on_host "$pc" systemctl is-active clusteros-gossip || return
+    cures "$pc" 'unable to use' correct_settings || return
+    connects
 }
 
 all_settings() {
     local file
     file=$(settings_of "$pc")
-    cp "$file" "$scratch/settings" &&
-        sed -i 's/^discovery:/&\n  node_name: renamed/; s/listen_port: .*/listen_port: 51821\n  interface: mesh0/' "$file" || return
+    cp "$file" "$scratch/settings" || return
+    sed -i 's/^discovery:/&\n  node_name: renamed/; s/listen_port: .*/listen_port: 51821\n  interface: mesh0/' "$file" || return
     restart_node "$pc" && within "$generous" status_matches "$seed" '^renamed .*:51821 .* connected$' || because "$(status "$pc"; status "$seed")" || return
     on_host "$pc" ip link show mesh0 && ! on_host "$pc" ip link show wg0 || because "the interface keeps its name" || return
     on_host "$seed" node-agent nodes || because "the former name is still listed" || return
-    cp "$scratch/settings" "$file" && restart_node "$pc" && connects
+    cp "$scratch/settings" "$file" || return
+    restart_node "$pc" || return
+    connects
 }
 
 waiting_settings() {
     local file
     file=$(settings_of "$pc")
-    cp "$file" "$scratch/settings" && sed -i 's/^discovery:/&\n  node_name: renamed\n  bind_addr: 192.168.1.'$((first_number + 1))/ "$file" &&
-        unit "$pc" restart node-agent && cures "$pc" 'not in force yet: name, bind address' && finds "$pc" '^node +renamed' &&
-        cp "$scratch/settings" "$file" && restart_node "$pc" && connects
+    cp "$file" "$scratch/settings" || return
+    sed -i 's/^discovery:/&\n  node_name: renamed\n  bind_addr: 192.168.1.'$((first_number + 1))/ "$file" || return
+    unit "$pc" restart node-agent || return
+    cures "$pc" 'not in force yet: name, bind address' || return
+    finds "$pc" '^node +renamed' || return
+    cp "$scratch/settings" "$file" || return
+    restart_node "$pc" || return
+    connects
 }
 
 restart_keeps_the_interface() {
     local before
-    before=$(on_host "$pc" ip -o link show wg0) && restart_node "$pc" || return
+    before=$(on_host "$pc" ip -o link show wg0) || return
+    restart_node "$pc" || return
     [ "$(on_host "$pc" ip -o link show wg0)" = "$before" ] || because "wg0 was made anew" || return
     connects
 }
@@ -162,19 +203,26 @@ has_no_route() { [ -z "$(on_host "$pc" ip route show "$1")" ]; }
 other_addresses() {
     local file
     file=$(settings_of "$pc")
-    cp "$file" "$scratch/settings" && sed -i 's/^networking:/&\n  ipv6: false/' "$file" && restart_node "$pc" || return
+    cp "$file" "$scratch/settings" || return
+    sed -i 's/^networking:/&\n  ipv6: false/' "$file" || return
+    restart_node "$pc" || return
     within "$generous" has_no_ipv6 || because "wg0 keeps its IPv6 address" || return
 
     # This subnet would cut the host off from its router's other networks.
-    sed -i 's|subnet: .*|subnet: 192.168.0.0/16|' "$file" && restart_node "$pc" --no-block && finds "$pc" overlap || return
+    sed -i 's|subnet: .*|subnet: 192.168.0.0/16|' "$file" || return
+    restart_node "$pc" --no-block || return
+    finds "$pc" overlap || return
     within "$generous" has_no_route 192.168.0.0/16 || because "the mesh has taken the host's network" || return
-    cp "$scratch/settings" "$file" && restart_node "$pc" && connects
+    cp "$scratch/settings" "$file" || return
+    restart_node "$pc" || return
+    connects
 }
 
 restart_without_an_address() {
     on_host "$pc" ip address flush eth0 && on_host "$pc" timeout 60 systemctl restart clusteros-node || because "it hangs" || return
-    on_host "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 && on_host "$pc" ip route add default via 192.168.1.1 &&
-        connects
+    on_host "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 || return
+    on_host "$pc" ip route add default via 192.168.1.1 || return
+    connects
 }
 
 # `starts_soon HOST` checks the promise that no fault holds systemd up for longer.
@@ -256,52 +304,73 @@ leave() {
     # The limit ends before gossip's next push/pull.
     on_host "$pc" node-agent leave && within 20 has_left "$pc" || because "it has not left: $(status "$seed")" || return
     # A service that waits for its restart is `activating`.
-    within "$generous" is_gossip_inactive && cures "$pc" '^wrong .*gossip has not answered' has_left "$pc" && connects
+    within "$generous" is_gossip_inactive || return
+    cures "$pc" '^wrong .*gossip has not answered' has_left "$pc" || return
+    connects
 }
 
 copied_disk() {
     local copy=${supervisor}copy
-    new_host "$copy" 2 && invite "$copy" && mkdir -p "$scratch/$copy/var/lib/cluster-os" &&
-        cp -a "$scratch/$pc/var/lib/cluster-os/identity.json" "$scratch/$copy/var/lib/cluster-os/" &&
-        restart_node "$copy" && cures "$copy" '^wrong .*its disk is a copy' || return
+    new_host "$copy" 2 || return
+    invite "$copy" || return
+    mkdir -p "$scratch/$copy/var/lib/cluster-os" || return
+    cp -a "$scratch/$pc/var/lib/cluster-os/identity.json" "$scratch/$copy/var/lib/cluster-os/" || return
+    restart_node "$copy" || return
+    cures "$copy" '^wrong .*its disk is a copy' || return
     within "$generous" has_nodes "$seed" 3 || because "the copy is no node of its own: $(status "$copy")" || return
 
     # The ID is that of the table.
-    on_host "$seed" node-agent remove "$(on_host "$seed" node-agent peers | awk -v name="$copy" '$1 == name { print $2 }')" &&
-        finds "$copy" 'has expelled this node' && unit "$copy" stop gossip && connects
+    on_host "$seed" node-agent remove "$(on_host "$seed" node-agent peers | awk -v name="$copy" '$1 == name { print $2 }')" || return
+    finds "$copy" 'has expelled this node' || return
+    unit "$copy" stop gossip || return
+    connects
 }
 
 # The node has stayed on since its removal.
 forget_and_invite() { rm -r "$scratch/$1/var/lib/cluster-os" && invite "$1"; }
 removed_node() {
-    on_host "$seed" node-agent remove "$pc" && cures "$pc" 'has expelled this node' forget_and_invite "$pc" && connects
+    on_host "$seed" node-agent remove "$pc" || return
+    cures "$pc" 'has expelled this node' forget_and_invite "$pc" || return
+    connects
 }
 
 # The other member is off, so the node cannot fetch what it has lost.
 damaged_membership() {
-    unit "$seed" stop node-agent && unit "$pc" stop node-agent || return
-    truncate -s 20 "$scratch/$pc/var/lib/cluster-os/membership.json" && unit "$pc" start node-agent &&
-        cures "$pc" 'membership.json was damaged' unit "$seed" start node-agent && connects
+    unit "$seed" stop node-agent || return
+    unit "$pc" stop node-agent || return
+    truncate -s 20 "$scratch/$pc/var/lib/cluster-os/membership.json" || return
+    unit "$pc" start node-agent || return
+    cures "$pc" 'membership.json was damaged' unit "$seed" start node-agent || return
+    connects
 }
 
 drop_advertised_address() { sed -i '/^  advertise:/d' "$(settings_of "$pc")"; }
 wrong_address() {
-    sed -i "s/^discovery:/&\n  advertise: 192.168.1.$first_number/" "$(settings_of "$pc")" && restart_node "$pc" &&
-        cures "$pc" 'this node announces .* which is the address of' drop_advertised_address && connects
+    sed -i "s/^discovery:/&\n  advertise: 192.168.1.$first_number/" "$(settings_of "$pc")" || return
+    restart_node "$pc" || return
+    cures "$pc" 'this node announces .* which is the address of' drop_advertised_address || return
+    connects
 }
 
 # The owner fills the placeholder in.
 unknown_seeds() {
     local lost=${supervisor}lost
-    new_host "$lost" 3 && invite "$lost" && sed -i 's/^  - 192.168.1.[0-9]*/  - 192.168.1.250/' "$(settings_of "$lost")" &&
-        restart_node "$lost" && finds "$lost" "^alone .*'node-agent join ADDRESS'" || return
-    on_host "$lost" node-agent join "192.168.1.$first_number" && within 120 lacks "$lost" '^alone ' &&
+    new_host "$lost" 3 || return
+    invite "$lost" || return
+    sed -i 's/^  - 192.168.1.[0-9]*/  - 192.168.1.250/' "$(settings_of "$lost")" || return
+    restart_node "$lost" || return
+    finds "$lost" "^alone .*'node-agent join ADDRESS'" || return
+    on_host "$lost" node-agent join "192.168.1.$first_number" &&
+        within 120 lacks "$lost" '^alone ' &&
         within "$generous" has_nodes "$seed" 3 || because "it stays alone: $(status "$lost")" || return
 
     # A guest with a tunnel to that node needs a new file once the node is gone.
-    on_host "$seed" node-agent guest add laptop --via "$lost" --public-key "$(wg genkey | wg pubkey)" >/dev/null &&
-        on_host "$seed" node-agent remove "$lost" && unit "$lost" stop gossip &&
-        cures "$seed" 'review the guest laptop' && on_host "$seed" node-agent guest remove laptop && connects
+    on_host "$seed" node-agent guest add laptop --via "$lost" --public-key "$(wg genkey | wg pubkey)" >/dev/null || return
+    on_host "$seed" node-agent remove "$lost" || return
+    unit "$lost" stop gossip || return
+    cures "$seed" 'review the guest laptop' || return
+    on_host "$seed" node-agent guest remove laptop || return
+    connects
 }
 
 # `docker exec` gives a command the variables of the container, which would undo a new key in node.yaml.
@@ -311,7 +380,9 @@ key_in_a_variable() {
 
 names_no_initctl() {
     local log
-    log=$(on_host "$pc" journalctl --unit 'clusteros-*') && [[ $log == *'node-agent: '* ]] && ! grep initctl <<<"$log"
+    log=$(on_host "$pc" journalctl --unit 'clusteros-*') || return
+    [[ $log == *'node-agent: '* ]] || return
+    ! grep initctl <<<"$log"
 }
 
 shutdown() {

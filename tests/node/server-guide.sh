@@ -20,21 +20,22 @@ fi
 # The server's disk has none of our files, except for the package in root's home.
 prepare_server() {
     local server=$root-server
-    prepare_root && "$repo/images/release" --draft || return
+    prepare_root || return
+    "$repo/images/release" --draft || return
     if [ ! -e "$server/etc/systemd/network/card.network" ]; then
         rm -rf --one-file-system "$server"
+        debian_root "$server" systemd-sysv dbus udev openssh-server iproute2 ufw nftables tiny-initramfs linux-image-cloud-amd64 || return
         # shellcheck disable=SC2016 # the inner shell expands it
-        debian_root "$server" systemd-sysv dbus udev openssh-server iproute2 ufw nftables tiny-initramfs linux-image-cloud-amd64 &&
-            in_debian "$server" sh -ec '
+        in_debian "$server" sh -ec '
                 systemctl enable systemd-networkd; apt-get clean; rm -r /var/lib/apt/lists/*; : >/etc/resolv.conf
                 echo server >/etc/hostname; echo "127.0.0.1 localhost server" >/etc/hosts
-                mktirfs -o /boot/initrd -m no -M no --include-modules=virtio_pci,virtio_blk "$(ls /lib/modules)"' &&
-            printf '%s\n' '[Match]' 'Name=en*' '[Network]' Address=203.0.113.7/24 Gateway=203.0.113.1 \
-                >"$server/etc/systemd/network/card.network" || return
+                mktirfs -o /boot/initrd -m no -M no --include-modules=virtio_pci,virtio_blk "$(ls /lib/modules)"' || return
+        printf '%s\n' '[Match]' 'Name=en*' '[Network]' Address=203.0.113.7/24 Gateway=203.0.113.1 \
+            >"$server/etc/systemd/network/card.network" || return
     fi
-    cp -a "$root"/etc/ssh/ssh_host_* "$server/etc/ssh/" &&
-        cp -a "$root/root/.ssh" "$repo"/target/release-draft/clusteros-node_*.deb "$server/root/" &&
-        mke2fs -q -t ext4 -d "$server" "$scratch/server.img" 3G
+    cp -a "$root"/etc/ssh/ssh_host_* "$server/etc/ssh/" || return
+    cp -a "$root/root/.ssh" "$repo"/target/release-draft/clusteros-node_*.deb "$server/root/" || return
+    mke2fs -q -t ext4 -d "$server" "$scratch/server.img" 3G
 }
 enter_namespaces "${1:-}" prepare_server
 
@@ -54,7 +55,8 @@ comes_up() {
 }
 
 rent_server() {
-    ip tuntap add to-server mode tap && ip link set to-server up master internet || return
+    ip tuntap add to-server mode tap || return
+    ip link set to-server up master internet || return
     # tests/kit/guest.sh explains norandmaps.
     "$repo/images/appliance/qemu" amd64 -m 768 -serial stdio -device virtio-rng-pci \
         -kernel "$root-server/vmlinuz" -initrd "$root-server/boot/initrd" \
@@ -62,26 +64,37 @@ rent_server() {
         -drive "file=$scratch/server.img,format=raw,if=virtio,cache=unsafe" \
         -nic tap,ifname=to-server,script=no,downscript=no,model=virtio-net-pci >"$scratch/server.log" 2>&1 </dev/null &
     echo $! >"$scratch/server.pid"
-    boot pc1 home 192.168.1.10 && boot pc2 home 192.168.1.11 && boot laptop home 192.168.1.50 && comes_up &&
-        on_server sh -ec 'ufw allow 22/tcp; ufw --force enable'
+    boot pc1 home 192.168.1.10 || return
+    boot pc2 home 192.168.1.11 || return
+    boot laptop home 192.168.1.50 || return
+    comes_up || return
+    on_server sh -ec 'ufw allow 22/tcp; ufw --force enable'
 }
 
 follow_guides() {
-    read_guide debian 'A home and a rented server' && follow 'apt install' on_server &&
-        (read_guide firewall && follow 'ufw allow clusteros-node' on_server) &&
-        form_cluster on_server && admit_laptop && nothing_remains && identity=$(on_server node-agent info) &&
-        on_server grep -x DEVTYPE=wireguard /sys/class/net/wg0/uevent
+    read_guide debian 'A home and a rented server' || return
+    follow 'apt install' on_server || return
+    (read_guide firewall && follow 'ufw allow clusteros-node' on_server) || return
+    form_cluster on_server || return
+    admit_laptop || return
+    nothing_remains || return
+    identity=$(on_server node-agent info) || return
+    on_server grep -x DEVTYPE=wireguard /sys/class/net/wg0/uevent
 }
 
 works() {
-    reaches server && reaches pc1 && reaches pc2 || return
+    reaches server || return
+    reaches pc1 || return
+    reaches pc2 || return
     within "$generous" has_nodes pc1 3 || because "not all nodes are healthy: $(on_host pc1 node-agent nodes)" || return
     [ "$(on_server node-agent info)" = "$identity" ] || because "the server is another node"
 }
 survives() { on_server sh -ec "$1" && works; }
 reboots() {
     on_server systemctl reboot || true
-    comes_up && works && on_server sh -c 'ufw status | grep -x "Status: active"'
+    comes_up || return
+    works || return
+    on_server sh -c 'ufw status | grep -x "Status: active"'
 }
 
 is_blocked() { ! on_laptop ssh -o ConnectTimeout=10 root@pc1.mesh true; }
@@ -91,7 +104,8 @@ names_missing_rule() {
     local rule='allow in on wg0 out on wg0'
     on_server sh -c "ufw route delete $rule" && is_blocked || because "ufw does not filter the laptop's packets" || return
     within "$generous" advises "ufw route $rule" || because "no advice: $(on_server node-agent status)" || return
-    on_server sh -c "ufw route $rule" && reaches pc1
+    on_server sh -c "ufw route $rule" || return
+    reaches pc1
 }
 
 purges() {

@@ -72,14 +72,17 @@ run() {
         ip -n "${ends[at]}" address add "203.0.113.$((at + 1))/24" dev "w$$n$at"
     done
     ip netns exec "${ends[0]}" ping -q -c 1 -W 10 203.0.113.2 >/dev/null
+
     ip netns exec "${ends[1]}" iperf3 -s -1 >/dev/null &
     local server=$!
     within "$generous" listens
+
     before=$(cpu_ticks)
     result=$(ip netns exec "${ends[0]}" iperf3 -J -c 203.0.113.2 -t "$seconds")
     ticks=$(($(cpu_ticks) - before))
     wait "$server"
     stop
+
     jq -c --arg program "$name" --arg role "$role" --argjson ticks "$ticks" --argjson hertz "$(getconf CLK_TCK)" '
         .end.sum_received | (.bytes / 1e9) as $gb
         | ["time per GB, s", .seconds], ["CPU time per GB, both ends, s", $ticks / $hertz]

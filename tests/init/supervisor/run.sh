@@ -41,17 +41,20 @@ session() {
     supervisord 2>/dev/null
     # An update must use the environment of supervisord.
     GREETING=other
+
     for name in web worker:worker_0{0,1}; do await_state "$name" RUNNING; done
     await_state Once EXITED
     await_line /var/log/web.err trouble
     within 30 prints 'I am' supervisorctl tail worker:worker_01
     say status '-c supervisord.conf status web worker:*' 'status worker' 'status no:* Once' pid 'pid web broken' 'pid no' 'pid all' \
         'start web' 'start no' 'start no:*' 'stop broken' 'stop no:' 'signal hup web' 'signal NO web' 'signal 1 broken'
+
     await_line /var/log/web.out hangup
     say 'tail web' 'tail -4 web stderr' 'tail worker:worker_01' 'tail no' 'tail web other' 'signal CONT all' 'stop web' 'status web' \
         'restart web' 'restart worker:worker_00' 'start broken'
     await_state broken FATAL
     say 'status broken' 'start missing' 'start text' reread
+
     printf '[program:new]\ncommand=sleep 1000\nstartsecs=0\n[program:worker]\nnumprocs=1\n' >more.ini
     local before
     before=$(supervisorctl pid web)
@@ -59,9 +62,11 @@ session() {
     await_state new RUNNING
     await_state worker:worker_00 RUNNING
     say 'status new worker:' 'restart worker:*'
+
     rm more.ini
     say update
     [ "$(supervisorctl pid web)" = "$before" ]
+
     say avail 'remove web' 'remove Once no' 'add Once web no' 'clear web' 'tail web'
     say shutdown
 }
@@ -81,11 +86,13 @@ any_uid() {
     mount -o remount,bind,ro /run
     mount -o remount,bind,ro /var/log
     mount -o remount,bind,ro /tmp
+
     A=b "${as[@]}" initctl run s.conf Procfile crontab own.toml >/dev/shm/out 2>&1 &
     for text in kept '| served' '| booted' 'user is ignored'; do await_line /dev/shm/out "$text"; done
     "${as[@]}" supervisorctl status
     within 30 prints '^served' "${as[@]}" supervisorctl tail worker-1
     prints '^0$' grep -c /var/log/cluster-os /dev/shm/out
+
     initctl start --pid $! crontab-2
     await_line /dev/shm/out '| nightly'
     within 30 prints '^on  *up' initctl status --pid $!
@@ -188,11 +195,13 @@ reload() {
     printf '[unix_http_server]\nfile=sock\n[program:a]\ncommand=sleep 1000\n' >s.conf
     supervisord -c s.conf
     prints 'another supervisord' supervisord -c s.conf
+
     printf '[program:b]\ncommand=sleep 1000\n' >>s.conf
     initctl check s.conf >units.toml
     prints '^2 units' initctl check units.toml
     initctl reload
     await_state b RUNNING
+
     local before
     before=$(supervisorctl pid a)
     printf '[program:c]\ncommand=cat\n' >>s.conf
@@ -200,6 +209,7 @@ reload() {
     # cat would exit at the end of its input.
     for name in c b a; do await_state $name RUNNING; done
     [ "$(supervisorctl pid a)" != "$before" ]
+
     echo 'autostart=perhaps' >>s.conf
     prints 's.conf:9: ' supervisorctl update
     prints 's.conf:9: ' initctl reload
@@ -220,14 +230,17 @@ stdout_logfile=/dev/stdout
 command=sh -c 'echo one; until grep -q one got; do sleep 0.1; done; echo two; exec sleep 1000'
 stdout_logfile=fifo
 END
+
     mkfifo fifo
     cat fifo >got &
     supervisord -n -c s.conf 2>errors | { await_line go yes && cat >out; } &
     await_line pid .
     await_line "/proc/$(<pid)/stat" '(seq) S'
+
     echo yes >go
     await_line out 050000
     await_line got two
+
     supervisorctl shutdown
     wait
     seq -f %080g 50000 | cmp - out
@@ -408,10 +421,12 @@ done
 END
     printf '[eventlistener:l]\ncommand=bash listen\nevents=PROCESS_STATE\n' >s.conf
     printf '[program:a]\ncommand=true\nautorestart=false\nstartsecs=60\nstartretries=1\n' >>s.conf
+
     supervisord -c s.conf
     await_line events BACKOFF
     initctl reexec
     await_line events FATAL
+
     printf 'PROCESS_STATE_%s\n' 'STARTING STOPPED tries:0'{,} 'BACKOFF STARTING tries:1' 'STARTING BACKOFF tries:1' \
         'BACKOFF STARTING tries:2' 'FATAL BACKOFF' | diff - events
 }
@@ -578,13 +593,16 @@ crontab_and_procfile() {
     printf '0 2 1 1 * true\n0 3 1 1 * cd /run/app; echo up >job; cat fifo >>job\n' >./crontab
     printf 'web: false\nbackup: touch backup\n' >Procfile
     mkfifo fifo
+
     initctl run --only web crontab Procfile >out 2>&1 &
     within 30 initctl start crontab-2
     await_line job up
+
     sed -i 1d crontab
     initctl reload
     timeout 30 tee fifo <<<finished
     await_line job finished
+
     await_state web FATAL
     [ ! -e backup ]
 }
@@ -856,6 +874,7 @@ superlance() {
         echo 'superlance is missing; run "pip install --no-deps --target DIR superlance", and set PYTHONPATH=DIR'
         exit 1
     }
+
     cat >supervisord.conf <<'END'
 [unix_http_server]
 file=/run/sock
@@ -867,11 +886,13 @@ command=sh -c 'echo start $$ | tee -a starts; exec sleep 1000'
 command=/usr/bin/python3 -m superlance.memmon -p a=1KB
 events=TICK_5
 END
+
     supervisord
     await_state a RUNNING
     PYTHONUNBUFFERED=1 /usr/bin/supervisorctl tail -f a >followed &
     within "$generous" prints '^[2-9] ' wc -l starts
     await_line followed "$(tail -n 1 starts)"
+
     local before
     before=$(supervisorctl pid memmon)
     /usr/bin/supervisorctl reload

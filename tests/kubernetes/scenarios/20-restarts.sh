@@ -4,7 +4,9 @@
 # `pods_survive K COMMAND...` runs COMMAND on node K, and checks that k3s is up again afterwards, with the same pods.
 pods_survive() {
     local k3s pods containerd
-    k3s=$(unit "$1" k3s pid) && pods=$(web_pids "$1") && containerd=$(on "$1" pidof containerd) || return
+    k3s=$(unit "$1" k3s pid) || return
+    pods=$(web_pids "$1") || return
+    containerd=$(on "$1" pidof containerd) || return
     on "$@" || return
     within "$generous" k3s_is_new "$1" "$k3s" || because "k3s is not back: $(unit "$1" k3s state)" || return
     on "$1" test ! -d "/proc/$containerd" || because "the old containerd still runs" || return
@@ -14,11 +16,13 @@ pods_survive() {
 
 stop_keeps_pods() {
     local pods status
-    pods=$(web_pids 2) && on 2 initctl stop k3s --wait=120 || return
+    pods=$(web_pids 2) || return
+    on 2 initctl stop k3s --wait=120 || return
     status=$(on 2 node-agent status)
     grep -x 'kubernetes off: k3s was stopped' <<<"$status" || because "the status is: $status" || return
     eventually "$generous" all_answer 3 web && [ "$(web_pids 2)" = "$pods" ] || because "the pod on node2 has ended" || return
-    on 2 initctl start k3s && within "$generous" unit_is 2 k3s up
+    on 2 initctl start k3s || return
+    within "$generous" unit_is 2 k3s up
 }
 
 # Prints what pods have on node K, one thing per line.
@@ -39,16 +43,21 @@ stop_of_pods_leaves_nothing() {
     for kind in containerd-shim httpd cni0 flannel.1 netns cbr0 kubepods /run/k3s /kubelet/pods :KUBE- :FLANNEL-; do
         grep -qF "$kind" <<<"$before" || because "there is no $kind to remove: $before" || return
     done
-    on 3 iptables -t nat -N MINE && on 3 initctl stop k3s-pods && within "$generous" unit_is 3 k3s-pods off || return
+
+    on 3 iptables -t nat -N MINE || return
+    on 3 initctl stop k3s-pods || return
+    within "$generous" unit_is 3 k3s-pods off || return
     [ -z "$(leftovers 3)" ] || because "left: $(leftovers 3)" || return
     on 3 iptables -t nat -X MINE && unit_is 3 wg0 up || because "it took away what is not the pods'" || return
+
     on 3 initctl start k3s-pods || return
     eventually "$generous" is_available || because "the pods are not back: $(kube get pods -o wide)"
 }
 
 # The node's disk keeps the address leases of the pods, and kubelet's record of them.
 power_cut() {
-    bed_kill 3 && lab start 3 || return
+    bed_kill 3 || return
+    lab start 3 || return
     eventually "$generous" is_available || because "the pods are not back: $(kube get pods -o wide)" || return
     [ "$(on 3 ls /var/lib/cni/networks/cbr0 | grep -c '^10\.')" = "$(pods_of web | grep -c ' node3 ')" ] ||
         because "leases of dead pods are left: $(on 3 ls /var/lib/cni/networks/cbr0)"
@@ -81,7 +90,8 @@ END
     kube wait pod/rival --for=condition=Ready --timeout=120s || return
     within "$generous" on 3 sh -c 'netstat -ltn | grep ":7946 "' || because "the pod does not take the port" || return
     on 3 initctl start gossip && within "$generous" unit_is 3 gossip up || because "gossip does not get its port back" || return
-    on 3 node-agent join "$lan.11" && kube delete pod rival
+    on 3 node-agent join "$lan.11" || return
+    kube delete pod rival
 }
 
 CHECKS='*' check pods-to-keep web_up web 3

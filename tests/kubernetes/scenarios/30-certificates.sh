@@ -13,11 +13,14 @@ certificate_warnings() { on "$1" node-agent status --json | jq -er '[.warnings[]
 # node-agent is stopped meanwhile, or it might renew the certificates before the check has seen them.
 status_warns() {
     local k pid said
-    echo 320 >"$server_files/etc/k3s/certificate-age" && rm "$server_files"/lib/k3s/server/tls/client-admin.crt || return
+    echo 320 >"$server_files/etc/k3s/certificate-age" || return
+    rm "$server_files"/lib/k3s/server/tls/client-admin.crt || return
     for k in 1 2; do
         said=$(certificate_warnings "$k") && [ -z "$said" ] || because "node$k warns of new certificates: $said" || return
         pid=$(unit "$k" k3s pid)
-        on "$k" initctl stop node-agent --wait=120 && on "$k" initctl restart k3s && within "$generous" k3s_is_new "$k" "$pid" || return
+        on "$k" initctl stop node-agent --wait=120 || return
+        on "$k" initctl restart k3s || return
+        within "$generous" k3s_is_new "$k" "$pid" || return
         said=$(certificate_warnings "$k")
         [[ $said == *' expires in 44 days; a restart of k3s is due'* ]] || because "node$k says: $said" || return
     done
@@ -36,12 +39,19 @@ renews() {
 
 nodes_renew() {
     local server agent server_pods agent_pods
-    server=$(unit 1 k3s pid) agent=$(unit 2 k3s pid) && server_pods=$(web_pids 1) && agent_pods=$(web_pids 2) || return
-    kube create "${lock[@]}" --from-literal=holder=other && on 1 initctl start node-agent && on 2 initctl start node-agent || return
+    server=$(unit 1 k3s pid) agent=$(unit 2 k3s pid) || return
+    server_pods=$(web_pids 1) || return
+    agent_pods=$(web_pids 2) || return
+    kube create "${lock[@]}" --from-literal=holder=other || return
+
+    on 1 initctl start node-agent || return
+    on 2 initctl start node-agent || return
     within "$generous" agent_says 1 'the server other restarts its k3s first' || because "node1 does not wait: $(agent_says 1 k3s)" || return
     renews 2 "$agent" "$agent_pods" || return
     [ "$(unit 1 k3s pid)" = "$server" ] || because "node1 has restarted k3s without the lock" || return
-    kube patch "${lock[@]}" --patch='{"data": {"holder": ""}}' && renews 1 "$server" "$server_pods" || return
+
+    kube patch "${lock[@]}" --patch='{"data": {"holder": ""}}' || return
+    renews 1 "$server" "$server_pods" || return
     [ -z "$(kube get "${lock[@]}" -o 'jsonpath={.data.holder}')" ] || because "node1 keeps the lock" || return
     eventually "$generous" all_answer 1 web
 }

@@ -17,15 +17,19 @@ status_names_the_clock() { on 3 node-agent status | grep "^wrong  *$too_far"; }
 
 node_names_the_clock() {
     local rule=(OUTPUT -p tcp --dport 9345 -j REJECT) answerer ended=0
-    on 1 initctl stop node-agent --wait=120 && on 3 iptables -w -I "${rule[@]}" || return
+    on 1 initctl stop node-agent --wait=120 || return
+    on 3 iptables -w -I "${rule[@]}" || return
     answer_ahead &
     answerer=$!
+
     # At rest node-agent looks at k3s only once an hour.
     on 3 initctl restart node-agent && on 3 systemctl restart --no-block k3s || ended=1
     eventually "$generous" status_names_the_clock || because "the status is: $(on 3 node-agent status)" || ended=1
     within "$generous" grep -F "warning: $too_far" "$LAB_STATE/node3/log/node-agent.log" || because "the log does not say it" || ended=1
+
     on 3 iptables -w -D "${rule[@]}" && within "$generous" unit_is 3 k3s up || because "k3s is not back" || ended=1
     ! status_names_the_clock || because "a node that has joined still says it" || ended=1
+
     end_jobs "$answerer"
     on 1 initctl start node-agent && return "$ended"
 }

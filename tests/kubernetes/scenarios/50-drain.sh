@@ -14,7 +14,12 @@ last_drain() { grep -E 'drained node|unable to move|no pods to move' "$LAB_STATE
 holds() { [ "$(paste -sd ' ' "$saved/$1")" = "$2" ] || because "$1 has '$(paste -sd ' ' "$saved/$1")', not '$2'"; }
 
 all_pods_are_ready() { kube wait pods --all --for=condition=Ready --timeout=5s; }
-nodes_reach_each_other() { all_answer 1 probe && all_answer 2 probe && all_answer 3 probe; }
+
+nodes_reach_each_other() {
+    all_answer 1 probe || return
+    all_answer 2 probe || return
+    all_answer 3 probe
+}
 
 # `is_back K` waits until node K has uncordoned itself, and its pods are reachable.
 is_back() {
@@ -28,11 +33,17 @@ everything_on_node2() {
     # The scheduler sets a pod with an unbound claim aside, for up to five minutes if it misses the binding.
     kube apply -l part=volumes -f - <"$bed_sources/drain.yaml" || return
     kube wait pvc --all --for='jsonpath={.status.phase}=Bound' --timeout=180s || return
-    kube cordon node1 node3 && kube apply -f - <"$bed_sources/drain.yaml" && web_up web 2 || return
+
+    kube cordon node1 node3 || return
+    kube apply -f - <"$bed_sources/drain.yaml" || return
+    web_up web 2 || return
     kube rollout status deployment/mover --timeout=180s || return
     kube rollout status statefulset/db --timeout=180s ||
         { kube describe pod db-0 | tail -n 20 && return 1; }
-    eventually "$generous" all_pods_are_ready && kube uncordon node1 node3 && eventually "$generous" nodes_reach_each_other
+
+    eventually "$generous" all_pods_are_ready || return
+    kube uncordon node1 node3 || return
+    eventually "$generous" nodes_reach_each_other
 }
 
 restart() {
@@ -41,7 +52,8 @@ restart() {
     # The API is off with node1.
     [ "$1" = 1 ] || kube wait pods -l app=probe --field-selector "spec.nodeName=node$1" --for=condition=Ready=false --timeout=0 ||
         because "the DaemonSet's pod on node$1 still gets requests" || return
-    lab start "$1" && is_back "$1"
+    lab start "$1" || return
+    is_back "$1"
 }
 
 # `loses_no_request K CLIENT` stops and starts node K, while node CLIENT sends 20 requests a second to the Service.
@@ -67,7 +79,11 @@ pods_are_named() {
     [[ $said != *probe* ]] || because "node2 said: $said"
 }
 
-slow_pods_have_saved() { holds mover saved && holds solo 'hook term saved' && holds http hook; }
+slow_pods_have_saved() {
+    holds mover saved || return
+    holds solo 'hook term saved' || return
+    holds http hook
+}
 
 pods_that_stayed_run_again() {
     [ "$(uid_of solo) $(uid_of db-0)" = "$1" ] || because "solo or db-0 was deleted" || return
@@ -87,13 +103,18 @@ budget_holds() {
     kube patch pdb web --type=merge -p '{"spec": {"minAvailable": 2}}' || return
     eventually "$generous" kube wait pdb/web --for='jsonpath={.status.desiredHealthy}=2' --timeout=5s || return
     eventually "$generous" agent_prints 1 status 'never allows an eviction.*default/web' || because "no warning names the budget" || return
+
     # On a busy machine a short drain may not get to its first eviction.
     said=$(drain_by_hand "$k" 10)
     [[ $said == *'disruption budget'* ]] || said=$(drain_by_hand "$k" 60)
+
     [[ $said == *'disruption budget'*'exit 1' ]] || because "node$k said: $said" || return
     [ "$(pods_of web)" = "$pods" ] || because "the pods were $pods, and are $(pods_of web)" || return
     on "$k" node-agent status | grep 'disruption budget' || because "the status does not show it" || return
-    kube delete pdb web && on "$k" node-agent k3s --uncordon && ! is_cordoned "$k"
+
+    kube delete pdb web || return
+    on "$k" node-agent k3s --uncordon || return
+    ! is_cordoned "$k"
 }
 
 is_away() { on 2 node-agent peers --json | jq -e '.peers[] | select(.name == "node3") | .status != "alive"'; }
@@ -101,9 +122,16 @@ is_away() { on 2 node-agent peers --json | jq -e '.peers[] | select(.name == "no
 # Kubernetes shows node3 as Ready for another 50 s. The owner has cordoned the other two.
 no_other_node() {
     local said pods
-    kube cordon node1 node3 && kube delete pods -l app=web --timeout=120s || return
-    kube rollout status deployment/web --timeout=180s && kube uncordon node3 && kube cordon node2 || return
-    pods=$(pods_of web | grep ' node2 ') && bed_kill 3 && eventually "$generous" is_away || return
+    kube cordon node1 node3 || return
+    kube delete pods -l app=web --timeout=120s || return
+    kube rollout status deployment/web --timeout=180s || return
+    kube uncordon node3 || return
+    kube cordon node2 || return
+    pods=$(pods_of web | grep ' node2 ') || return
+
+    bed_kill 3 || return
+    eventually "$generous" is_away || return
+
     said=$(drain_by_hand 2 120)
     [[ $said == *'(no other node is Ready and schedulable): '*default/web-*'exit 1' ]] || because "node2 said: $said" || return
     [ "$(pods_of web | grep ' node2 ')" = "$pods" ] || because "the pods were $pods, and are $(pods_of web)"
@@ -111,12 +139,19 @@ no_other_node() {
 
 saved_without_api() {
     eventually "$generous" kube wait pod/solo --for=condition=Ready --timeout=5s || return
-    : >"$saved/solo" && on 1 initctl stop k3s && within "$generous" unit_is 1 k3s off && lab stop 2 && holds solo 'hook term saved'
+    : >"$saved/solo" || return
+    on 1 initctl stop k3s || return
+    within "$generous" unit_is 1 k3s off || return
+    lab stop 2 || return
+    holds solo 'hook term saved'
 }
 
 owners_cordon_stays() {
     local k
-    on 1 initctl start k3s && lab start 2 && lab start 3 && within "$generous" unit_is 1 k3s up || return
+    on 1 initctl start k3s || return
+    lab start 2 || return
+    lab start 3 || return
+    within "$generous" unit_is 1 k3s up || return
     for k in 1 2 3; do within "$generous" unit_is "$k" k3s-node 'done' || because "node$k is not back" || return; done
     is_cordoned 2 || because "node2 has undone its owner's cordon" || return
     kube uncordon node1 node2
@@ -124,15 +159,20 @@ owners_cordon_stays() {
 
 # The cordon outlasts the power cut, and no shutdown has recorded it.
 uncordoned_after_power_cut() {
-    drain_by_hand 3 120 && is_cordoned 3 && bed_kill 3 && lab start 3 && is_back 3
+    drain_by_hand 3 120 || return
+    is_cordoned 3 || return
+    bed_kill 3 || return
+    lab start 3 || return
+    is_back 3
 }
 
 no_pods() { [ -z "$(kube get pods -o name)" ]; }
 
 remove_workloads() {
     kube delete pod solo --grace-period=1 --wait=false
-    kube delete deployment,service web --wait=false && kube delete -f - --ignore-not-found --wait=false <"$bed_sources/drain.yaml" &&
-        eventually "$generous" no_pods
+    kube delete deployment,service web --wait=false || return
+    kube delete -f - --ignore-not-found --wait=false <"$bed_sources/drain.yaml" || return
+    eventually "$generous" no_pods
 }
 
 check drain-everything-is-on-node2 everything_on_node2

@@ -31,7 +31,8 @@ END
 # The command is killed as soon as the removal is recorded.
 remove_completes_by_itself() {
     local said=$LAB_STATE/node2/remove.said
-    volume_on node1 && volume_on node2 || return
+    volume_on node1 || return
+    volume_on node2 || return
     # shellcheck disable=SC2016 # the node's shell expands it
     on 2 sh -c 'echo $$ >/run/remove.pid && exec node-agent remove node2' >"$said" 2>&1 &
     within "$generous" grep -q 'is recorded, and goes on' "$said" && grep -q 'will be lost: on-node2, in /srv/photos' "$said" ||

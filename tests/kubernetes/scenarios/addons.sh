@@ -24,24 +24,39 @@ an_upgrade_keeps_them() {
     local before files=$LAB_STATE/node1/rancher/lib/k3s/data/parts/node
     before=$(changes)
     sed -i 's/^    metadata: {labels: /    metadata: {annotations: {release: newer}, labels: /' "$files"/{addons/coredns,chart/traefik}.yaml
-    on 1 initctl restart k3s --wait=300 && eventually "$generous" is_newer "$coredns" && eventually "$generous" is_newer "$traefik" || where || return
+    on 1 initctl restart k3s --wait=300 &&
+        eventually "$generous" is_newer "$coredns" &&
+        eventually "$generous" is_newer "$traefik" || where || return
     [ "$(changes)" = "$before" ] || because "the server has had to repair them" || return
-    hasten && both_are_spread
+    hasten || return
+    both_are_spread
 }
 
 # `delete_node K` takes an agent out of Kubernetes, until its k3s starts again.
 delete_node() { on "$1" initctl stop k3s --wait=200 && kube delete node "node$1"; }
 
-two_nodes() { delete_node 3 && hasten && { eventually 240 run_on 'node1 node2' || where; }; }
+two_nodes() {
+    delete_node 3 || return
+    hasten || return
+    { eventually 240 run_on 'node1 node2' || where; }
+}
 
 a_drain_leaves_none_pending() {
     on 2 initctl stop k3s-node --wait=150 && eventually 120 run_on 'node1 node1' || where || return
     ! agent_prints 1 status 'coredns|traefik'
 }
 
-they_part_again() { on 2 initctl start k3s-node && hasten && { eventually 240 run_on 'node1 node2' || where; }; }
+they_part_again() {
+    on 2 initctl start k3s-node || return
+    hasten || return
+    { eventually 240 run_on 'node1 node2' || where; }
+}
 
-one_node_runs_one() { delete_node 2 && hasten && { eventually 240 run_on node1 || where; }; }
+one_node_runs_one() {
+    delete_node 2 || return
+    hasten || return
+    { eventually 240 run_on node1 || where; }
+}
 
 configure_traefik() {
     system apply -f - <<'END'
@@ -54,12 +69,17 @@ END
 
 # A server decides on both in one look, so the one that it changes shows that it has left the other alone.
 the_owners_config_stays() {
-    configure_traefik && on 2 initctl start k3s k3s-node --wait=300 && hasten && eventually 240 are_apart "$coredns" || where || return
+    configure_traefik &&
+        on 2 initctl start k3s k3s-node --wait=300 &&
+        hasten &&
+        eventually 240 are_apart "$coredns" || where || return
     [ "$(system get helmchartconfig traefik -o 'jsonpath={.spec.valuesContent}')" = 'deployment: {replicas: 1}' ]
 }
 
 the_owners_scale_stays() {
-    system scale deployment coredns --replicas=1 && system delete helmchartconfig traefik && hasten || return
+    system scale deployment coredns --replicas=1 || return
+    system delete helmchartconfig traefik || return
+    hasten || return
     eventually 240 are_apart "$traefik" || where || return
     [ "$(system get deployment coredns -o 'jsonpath={.spec.replicas}')" = 1 ]
 }

@@ -19,7 +19,8 @@ login() { echo "login: {ssh_authorized_keys: ['$(<"$owner_key.pub")']}"; }
 become_machine() {
     local etc=$LAB_STATE/node$1/etc state
     state=$(root_of "$1")/appliance
-    mkdir -p "$state/config" && login >>"$etc/node.yaml" || return
+    mkdir -p "$state/config" || return
+    login >>"$etc/node.yaml" || return
     cp -p "$etc/node.yaml" "$LAB_STATE/node$1/lib/last-good-node.yaml"
     echo '{"runs_k3s": true}' >"$state/status.json"
     jq -Rsc 'explode | {confirmed: ., merged: ., active: ., has_new_k3s: false, is_rolled_back: false, file_problems: [],
@@ -49,9 +50,9 @@ apply() {
     local file=$checks/cluster.yaml
     printf '%s\n' "$(login)" "$@" >"$file"
 
-    on 1 node-agent config statement - <"$file" >"$checks/statement" &&
-        ssh-keygen -q -Y sign -n clusteros-config -f "$owner_key" <"$checks/statement" >>"$file" &&
-        on 1 node-agent config apply --all - <"$file" | tee "$checks/applied" || return
+    on 1 node-agent config statement - <"$file" >"$checks/statement" || return
+    ssh-keygen -q -Y sign -n clusteros-config -f "$owner_key" <"$checks/statement" >>"$file" || return
+    on 1 node-agent config apply --all - <"$file" | tee "$checks/applied" || return
     ! grep -q 'on trial' "$checks/applied" || on 1 node-agent config confirm || return
     version=$(sed -n 's/^version \([^ ]*\) is .*/\1/p' "$checks/applied" | grep .)
 }
@@ -103,8 +104,16 @@ api_goes_on() {
 # --- the changes ---------------------------------------------------------------------------------------------------
 
 machines() {
-    ssh-keygen -q -t ed25519 -N '' -f "$owner_key" && become_machine 1 && become_machine 2 && become_machine 3 &&
-        apply && web_up web 2 && all_log "$version is in force" 2 3 && kube create configmap stream || return
+    ssh-keygen -q -t ed25519 -N '' -f "$owner_key" || return
+    become_machine 1 || return
+    become_machine 2 || return
+    become_machine 3 || return
+
+    apply || return
+    web_up web 2 || return
+    all_log "$version is in force" 2 3 || return
+
+    kube create configmap stream || return
     stream >"$checks/stream" 2>&1 &
     writer=$!
     api_goes_on 3
@@ -113,7 +122,13 @@ machines() {
 # `tried_by TEXT` prints how many servers have started k3s with that version or option.
 tried_by() { grep -lsF -e "$1" "$LAB_STATE"/node[123]/rancher/lib/starts | wc -l; }
 has_logged() { grep -qE "$2" "$LAB_STATE/node$1/log/node-agent.log"; }
-runs_kept() { unit_is "$1" k3s up && [[ $(on "$1" k3s --version) == *"v$kept+"* ]] && is_ready "$1"; }
+
+runs_kept() {
+    unit_is "$1" k3s up || return
+    [[ $(on "$1" k3s --version) == *"v$kept+"* ]] || return
+    is_ready "$1"
+}
+
 none_is_cordoned() { [ "$(kube get nodes --field-selector spec.unschedulable=false -o name | wc -l)" = 4 ]; }
 
 all_work() {
@@ -121,7 +136,9 @@ all_work() {
     for k in 1 2 3; do
         eventually "$generous" runs_kept "$k" || because "node$k does not run $kept: $(on "$k" node-agent status)" || return
     done
-    eventually "$generous" none_is_cordoned && eventually "$generous" all_answer 4 web && api_goes_on 15
+    eventually "$generous" none_is_cordoned || return
+    eventually "$generous" all_answer 4 web || return
+    api_goes_on 15
 }
 
 # `all_log PATTERN K...` waits until the agents of these nodes have logged that.
@@ -140,23 +157,36 @@ share_without_node3() {
     bed_kill 3
     pids="$(unit 1 k3s pid) $(unit 2 k3s pid)"
 
-    share "$@" && all_log "$version waits: " 1 2 && api_goes_on 20 || return
+    share "$@" || return
+    all_log "$version waits: " 1 2 || return
+    api_goes_on 20 || return
     [ "$(unit 1 k3s pid) $(unit 2 k3s pid)" = "$pids" ] || because "a k3s has restarted without a spare server" || return
     lab start 3
 }
 
 stops_at_one() {
-    all_log "no further machine tries it: version ${version%-*} " 1 2 3 && all_work || return
+    all_log "no further machine tries it: version ${version%-*} " 1 2 3 || return
+    all_work || return
     [ "$(tried_by "$1")" = 1 ] || because "$(tried_by "$1") servers have tried $1"
 }
 
 # Each of these takes the function that shares, and a version or an option.
 good_k3s() {
     kept=$2
-    release "$2" && "$1" "$2" && all_log "$version is in force" 1 2 3 && all_work || return
-    [ "$(tried_by "k3s-$2")" = 3 ] && ls "$LAB_STATE"/node{1,2,3}/rancher/lib/k3s/server/db/before-patch-upgrade.db
+    release "$2" || return
+    "$1" "$2" || return
+    all_log "$version is in force" 1 2 3 || return
+    all_work || return
+    [ "$(tried_by "k3s-$2")" = 3 ] || return
+    ls "$LAB_STATE"/node{1,2,3}/rancher/lib/k3s/server/db/before-patch-upgrade.db
 }
-broken_k3s() { release "$2" 'exit 1' && "$1" "$2" && stops_at_one "k3s-$2"; }
+
+broken_k3s() {
+    release "$2" 'exit 1' || return
+    "$1" "$2" || return
+    stops_at_one "k3s-$2"
+}
+
 wrong_option() { "$1" "$kept" "k3s: {server: {kubelet-arg: [$2=1]}}" && stops_at_one "$2"; }
 
 step changes-servers-become-machines machines

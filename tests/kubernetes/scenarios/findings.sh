@@ -25,17 +25,20 @@ is_not_posted() { ! has_post "$1" || because "it was posted: $(has_post "$1")"; 
 # `remedy_prints NAME TEXT` types the remedy for that workload.
 remedy_prints() {
     local message
-    message=$(finding 1 workload "default/$1 ") && grep "$2" <<<"$(on 1 sh -c "${message##*on a server: }")"
+    message=$(finding 1 workload "default/$1 ") || return
+    grep "$2" <<<"$(on 1 sh -c "${message##*on a server: }")"
 }
 
 pinned_to() { echo "nodeSelector: {kubernetes.io/hostname: $1}"; }
 
 # The excluded workloads break first, so that their posts would precede the others.
 things_break() {
-    alerts_up 30s && kube create namespace lab && kube annotate namespace lab clusteros-alerts=off || return
-    workload Deployment excluded-there true "$(pinned_to none)" | apply --namespace=lab &&
-        workload Deployment excluded-here true "$(pinned_to none)" | apply &&
-        kube annotate deployment excluded-here clusteros-alerts=off || return
+    alerts_up 30s || return
+    kube create namespace lab || return
+    kube annotate namespace lab clusteros-alerts=off || return
+    workload Deployment excluded-there true "$(pinned_to none)" | apply --namespace=lab || return
+    workload Deployment excluded-here true "$(pinned_to none)" | apply || return
+    kube annotate deployment excluded-here clusteros-alerts=off || return
     {
         workload Deployment shop 'echo no database; sleep 8; exit 3'
         workload StatefulSet db true "$(pinned_to none)"
@@ -44,59 +47,78 @@ things_break() {
         workload Deployment tight 'sleep 86400' "$(pinned_to node2)"
     } | apply || return
 
-    kube run leftover --image=bed.invalid/busybox:1 --labels=app=tight --restart=Never --command -- false &&
-        kube wait pod/leftover '--for=jsonpath={.status.phase}=Failed' --timeout=120s &&
-        kube create pdb tight --selector app=tight --min-available 1
+    kube run leftover --image=bed.invalid/busybox:1 --labels=app=tight --restart=Never --command -- false || return
+    kube wait pod/leftover '--for=jsonpath={.status.phase}=Failed' --timeout=120s || return
+    kube create pdb tight --selector app=tight --min-available 1
 }
 
 workloads_show() {
-    is_posted 240 '.*default/shop .*keeps exiting .Error, exit status 3' &&
-        shows 1 workload 'CronJob default/backup has failed' &&
-        shows 1 workload 'Deployment default/shop has 0 of 1 pods ready' &&
-        shows 1 workload 'StatefulSet default/db has 0 of 1 .*Pending.*selector' &&
-        shows 1 workload 'DaemonSet default/daemon has 0 of 3 .*Image' && on 1 node-agent status --check
+    is_posted 240 '.*default/shop .*keeps exiting .Error, exit status 3' || return
+    shows 1 workload 'CronJob default/backup has failed' || return
+    shows 1 workload 'Deployment default/shop has 0 of 1 pods ready' || return
+    shows 1 workload 'StatefulSet default/db has 0 of 1 .*Pending.*selector' || return
+    shows 1 workload 'DaemonSet default/daemon has 0 of 3 .*Image' || return
+    on 1 node-agent status --check
 }
 
 remedies_work_as_typed() {
-    eventually "$generous" remedy_prints shop 'no database' && eventually "$generous" remedy_prints backup 'no space' &&
-        eventually "$generous" remedy_prints db FailedScheduling
+    eventually "$generous" remedy_prints shop 'no database' || return
+    eventually "$generous" remedy_prints backup 'no space' || return
+    eventually "$generous" remedy_prints db FailedScheduling
 }
 
 a_budget_with_a_finished_pod_shows() { shows 1 kubernetes 'never allows an eviction.*default/tight'; }
 
 the_annotation_excludes() {
-    is_not_posted '.*excluded-' && ! finding 1 workload excluded- || return
-    kube annotate namespace lab clusteros-alerts- && is_posted 120 '.*lab/excluded-there'
+    is_not_posted '.*excluded-' || return
+    ! finding 1 workload excluded- || return
+    kube annotate namespace lab clusteros-alerts- || return
+    is_posted 120 '.*lab/excluded-there'
 }
 
 workloads_recover_only_after_the_repair() {
     is_not_posted '.*recovered.*default/(shop|backup)' || return
-    { workload Deployment shop 'sleep 86400' && cron_job backup true; } | apply &&
-        kube scale statefulset/db --replicas=0 && kube delete --wait=false daemonset/daemon namespace/lab || return
-    recovers default/shop && recovers default/backup && recovers default/db && recovers default/daemon &&
-        kube delete deployment/shop cronjob/backup
+    { workload Deployment shop 'sleep 86400' && cron_job backup true; } | apply || return
+    kube scale statefulset/db --replicas=0 || return
+    kube delete --wait=false daemonset/daemon namespace/lab || return
+    recovers default/shop || return
+    recovers default/backup || return
+    recovers default/db || return
+    recovers default/daemon || return
+    kube delete deployment/shop cronjob/backup
 }
 
 etcd_alarm() {
     on 1 wget -q -O - --post-data "{\"action\": \"$1\", \"memberID\": 1, \"alarm\": \"NOSPACE\"}" http://127.0.0.1:2379/v3/maintenance/alarm
 }
 a_full_etcd_shows() {
-    etcd_alarm ACTIVATE && refuses 'space exceeded' kube create configmap note && shows 1 etcd 'etcd takes no writes' &&
-        etcd_alarm DEACTIVATE && recovers 'etcd takes no writes'
+    etcd_alarm ACTIVATE || return
+    refuses 'space exceeded' kube create configmap note || return
+    shows 1 etcd 'etcd takes no writes' || return
+    etcd_alarm DEACTIVATE || return
+    recovers 'etcd takes no writes'
 }
 
 # The server issues certificates with ten days left, so the renewal does not help.
 a_certificate_shows() {
     local age=$LAB_STATE/node1/rancher/etc/k3s/certificate-age
-    echo 355 >"$age" && on 2 initctl restart k3s && shows 2 certificates 'k3s certificate .* expires in 9 days' &&
-        rm "$age" && on 2 initctl restart k3s && recovers 'k3s certificate'
+    echo 355 >"$age" || return
+    on 2 initctl restart k3s || return
+    shows 2 certificates 'k3s certificate .* expires in 9 days' || return
+    rm "$age" || return
+    on 2 initctl restart k3s || return
+    recovers 'k3s certificate'
 }
 
 no_agent_is_blamed_for_the_server() {
     : >"$posts"
-    bed_kill 1 && is_posted 240 'node1: missing' && shows 2 k3s 'every k3s server is off' || return
+    bed_kill 1 || return
+    is_posted 240 'node1: missing' || return
+    shows 2 k3s 'every k3s server is off' || return
     eventually "$generous" refuses 'unable to run pods' on 3 node-agent status --check || return
-    lab start 1 && recovers 'in Kubernetes' && is_not_posted 'node[23]: .*in Kubernetes'
+    lab start 1 || return
+    recovers 'in Kubernetes' || return
+    is_not_posted 'node[23]: .*in Kubernetes'
 }
 
 open_apps_are() { [ "$(on 1 node-agent alerts | grep -c 'default/app-')" = "$1" ]; }
@@ -108,14 +130,17 @@ a_dead_node_makes_one_post() {
     local n
     for n in $(seq 30); do workload Deployment "app-$n" 'sleep 86400' "$(pinned_to node3)"; done |
         sed 's/^metadata: {/&annotations: {clusteros-alerts: "off"}, labels: {group: apps}, /' | apply || return
-    kube wait deployments -l group=apps --for=condition=Available --timeout=300s &&
-        kube annotate deployments -l group=apps clusteros-alerts- || return
+    kube wait deployments -l group=apps --for=condition=Available --timeout=300s || return
+    kube annotate deployments -l group=apps clusteros-alerts- || return
     # The start of so many pods can make the nodes of a busy host miss their health checks.
     eventually "$generous" nodes_are_calm || because "$(on 1 node-agent alerts)" || return
 
     : >"$posts"
-    bed_kill 3 && is_posted 120 'node3: missing' && eventually "$generous" is_not_ready 3 || return
-    kube annotate deployment excluded-here clusteros-alerts- && is_posted 120 '.*default/excluded-here' || return
+    bed_kill 3 || return
+    is_posted 120 'node3: missing' || return
+    eventually "$generous" is_not_ready 3 || return
+    kube annotate deployment excluded-here clusteros-alerts- || return
+    is_posted 120 '.*default/excluded-here' || return
     [ "$(grep -cE 'node3|default/app-' "$posts")" = 1 ] && has_post '.*default/app-.*its node node3 is down' ||
         because "the posts are: $(cat "$posts")" || return
     open_apps_are 30 || because "$(on 1 node-agent alerts)" || return
@@ -125,11 +150,15 @@ a_dead_node_makes_one_post() {
 # The budget holds the removal up.
 a_removal_shows() {
     on 1 node-agent remove node2 &
-    shows 1 removal 'node2 is being removed' && kube delete pdb/tight deployment/tight && wait $!
+    shows 1 removal 'node2 is being removed' || return
+    kube delete pdb/tight deployment/tight || return
+    wait $!
 }
 
 only_expel_leaks_the_token() {
-    on 1 node-agent expel node3 && shows 1 leaked_secret 'node3 knows the token of k3s' && ! finding 1 leaked_secret node2
+    on 1 node-agent expel node3 || return
+    shows 1 leaked_secret 'node3 knows the token of k3s' || return
+    ! finding 1 leaked_secret node2
 }
 
 # The bed's server needs no `k3s token rotate`.
@@ -137,7 +166,8 @@ a_new_token_ends_the_leak() {
     (umask 077 && echo another-token >"$LAB_STATE/node1/lib/k3s-token")
     echo 'k3s: {token_file: /var/lib/cluster-os/k3s-token}' >>"$LAB_STATE/node1/etc/node.yaml"
     finding 1 leaked_secret node3 || because "the finding has ended before the restart of k3s" || return
-    on 1 initctl restart k3s --wait=240 && recovers 'node3 knows the token'
+    on 1 initctl restart k3s --wait=240 || return
+    recovers 'node3 knows the token'
 }
 
 for step in things_break workloads_show remedies_work_as_typed a_budget_with_a_finished_pod_shows the_annotation_excludes \

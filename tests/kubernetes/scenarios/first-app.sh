@@ -15,18 +15,27 @@ on_node1() {
     attempt env
 }
 
-lists_the_nodes() { read_guide three-pcs 'Check the cluster' && on_node1 'kubectl get nodes' && [ "$(grep -c ' Ready ' <<<"$printed")" = 4 ]; }
+lists_the_nodes() {
+    read_guide three-pcs 'Check the cluster' || return
+    on_node1 'kubectl get nodes' || return
+    [ "$(grep -c ' Ready ' <<<"$printed")" = 4 ]
+}
+
 starts_the_app() { read_guide three-pcs 'Run an app' && on_node1 'create deployment'; }
 
 # The request comes from the network namespace of node4, which has no way out of the bed.
 each_server_answers() {
     local k command
-    take curl && command=${typed/curl/curl --silent --noproxy \'*\'} || return
+    take curl || return
+    command=${typed/curl/curl --silent --noproxy \'*\'} || return
     for k in 1 2 3; do
         typed=${command/192.168.1.32/${LAB_NET%.*}.1$k}
-        eventually "$generous" attempt nsenter --target "$(pid1 4)" --net && [ "$printed" = Welcome ] || return
+        eventually "$generous" attempt nsenter --target "$(pid1 4)" --net || return
+        [ "$printed" = Welcome ] || return
     done
-    nothing_remains && kube delete ingress/web && web_down web
+    nothing_remains || return
+    kube delete ingress/web || return
+    web_down web
 }
 
 check first-app-lists-the-nodes lists_the_nodes

@@ -31,7 +31,10 @@ metadata: {name: $1, labels: {scenario: grace}}
 spec: {accessModes: [ReadWriteOnce], volumeName: $1, resources: {requests: {storage: 1Gi}}}
 END
     kube wait "pvc/$1" --for='jsonpath={.status.phase}=Bound' --timeout=120s || return
-    kube cordon node1 node2 node3 && kube uncordon "node$4" && kube apply -f - <<END || return
+
+    kube cordon node1 node2 node3 || return
+    kube uncordon "node$4" || return
+    kube apply -f - <<END || return
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: $1, labels: {scenario: grace}}
@@ -48,7 +51,9 @@ spec:
         command: [sh, -c, '$3; echo up >/data/log; sleep 100000 & wait']
         volumeMounts: [{name: data, mountPath: /data}]
 END
-    within "$generous" logs "$4" "$1" up && kube uncordon node1 node2 node3
+
+    within "$generous" logs "$4" "$1" up || return
+    kube uncordon node1 node2 node3
 }
 
 # `logs K NAME PATTERN` succeeds if that is what the app has last written on node K.
@@ -58,10 +63,17 @@ ended_cleanly() { logs "$1" "$2" clean || because "$2 was killed after $(cat "$(
 # The nodes have the shipped timeouts.
 workloads() {
     local k
-    for k in 1 2; do rm -f "$LAB_STATE/node$k/etc/units.d/bed.toml" && on "$k" initctl reload || return; done
+    for k in 1 2; do
+        rm -f "$LAB_STATE/node$k/etc/units.d/bed.toml" || return
+        on "$k" initctl reload || return
+    done
 
-    app db1 120 "$slow" 1 && app mover 120 "$slow" 1 3 && app db2 120 "$slow" 2 && app patient 600 'trap exit TERM' 2 &&
-        app deaf 3 "$deaf" 2 && app deaf-mover 3 "$deaf" 2 3
+    app db1 120 "$slow" 1 || return
+    app mover 120 "$slow" 1 3 || return
+    app db2 120 "$slow" 2 || return
+    app patient 600 'trap exit TERM' 2 || return
+    app deaf 3 "$deaf" 2 || return
+    app deaf-mover 3 "$deaf" 2 3
 }
 
 # `reports K KEY PODS` succeeds if the findings of node K whose key ends with KEY name exactly these pods, one list each.
@@ -74,34 +86,52 @@ reports() {
 }
 
 # `boots K NAME` starts node K, and waits until that app runs there.
-boots() { lab start "$1" && within "$generous" unit_is "$1" k3s-node 'done' && within "$generous" logs "$1" "$2" up; }
+boots() {
+    lab start "$1" || return
+    within "$generous" unit_is "$1" k3s-node 'done' || return
+    within "$generous" logs "$1" "$2" up
+}
 
-agent_waits() { lab stop 2 && ended_cleanly 2 db2 && boots 2 db2; }
+agent_waits() {
+    lab stop 2 || return
+    ended_cleanly 2 db2 || return
+    boots 2 db2
+}
 
 kills_are_reported() {
-    reports 2 grace-period deaf-0,deaf-mover-0 && reports 2 cut-short '' &&
-        kube delete statefulset deaf deaf-mover patient --cascade=foreground --timeout=120s
+    reports 2 grace-period deaf-0,deaf-mover-0 || return
+    reports 2 cut-short '' || return
+    kube delete statefulset deaf deaf-mover patient --cascade=foreground --timeout=120s
 }
 
 server_waits() {
-    lab stop 1 && ended_cleanly 1 db1 && ended_cleanly 1 mover || return
+    lab stop 1 || return
+    ended_cleanly 1 db1 || return
+    ended_cleanly 1 mover || return
     within "$generous" logs 3 mover up || because "mover has no replacement while the API is off" || return
-    boots 1 db1 && reports 1 grace-period '' && reports 1 cut-short ''
+    boots 1 db1 || return
+    reports 1 grace-period '' || return
+    reports 1 cut-short ''
 }
 
 # `interrupt SIGNAL PODS` sends that signal to the PID 1 of node2 while db2 stops.
 interrupt() {
     local pid
-    pid=$(pid1 2) && kill -TERM "$pid" && within "$generous" logs 2 db2 '[0-9]*' && kill "-$1" "$pid" || return
+    pid=$(pid1 2) || return
+    kill -TERM "$pid" || return
+    within "$generous" logs 2 db2 '[0-9]*' || return
+    kill "-$1" "$pid" || return
     # The limit ends before the grace period of db2.
     within 20 test ! -e "/proc/$pid" || because "node2 still waits" || return
     bed_kill 2
-    boots 2 db2 && reports 2 cut-short "$2"
+    boots 2 db2 || return
+    reports 2 cut-short "$2"
 }
 
 remove_workloads() {
-    kube delete statefulset -l scenario=grace --cascade=orphan && kube delete pods -l scenario=grace --grace-period=1 &&
-        kube delete pvc,pv -l scenario=grace
+    kube delete statefulset -l scenario=grace --cascade=orphan || return
+    kube delete pods -l scenario=grace --grace-period=1 || return
+    kube delete pvc,pv -l scenario=grace
 }
 
 check grace-workloads workloads

@@ -4,7 +4,9 @@
 # shellcheck shell=bash disable=SC2154
 
 shared_volume() {
-    on 2 mkdir -p /var/lib/rancher/share && on 3 mkdir -p /var/lib/rancher/share && kube apply -f - <<'END'
+    on 2 mkdir -p /var/lib/rancher/share || return
+    on 3 mkdir -p /var/lib/rancher/share || return
+    kube apply -f - <<'END'
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: share}
@@ -41,9 +43,16 @@ is_on() { [ "$(pods_of "$1" | cut -d ' ' -f 2 | sort | xargs)" = "${*:2}" ]; }
 answers_all() { on 3 sh -c "for _ in \$(seq 20); do timeout 2 wget -q -O /dev/null http://$(service_address "$1")/ || exit; done"; }
 
 workloads() {
-    kube cordon node1 && web_up web 2 && kube cordon node3 && shared_volume && web_up web-only 1 || return
-    kube rollout status deployment/db --timeout=120s && kube uncordon node3 && is_on web node2 node3 || return
-    eventually "$generous" answers_all web && eventually "$generous" answers_all web-only
+    kube cordon node1 || return
+    web_up web 2 || return
+    kube cordon node3 || return
+    shared_volume || return
+    web_up web-only 1 || return
+    kube rollout status deployment/db --timeout=120s || return
+    kube uncordon node3 || return
+    is_on web node2 node3 || return
+    eventually "$generous" answers_all web || return
+    eventually "$generous" answers_all web-only
 }
 
 has_withdrawn() { grep 'sending no more requests' <<<"$(on 1 initctl logs node-agent)"; }
@@ -51,8 +60,12 @@ has_withdrawn() { grep 'sending no more requests' <<<"$(on 1 initctl logs node-a
 suspect_falsely() {
     local gossip
     # The limits in seconds in this file end before Kubernetes itself evicts the pods, after five minutes.
-    gossip=$(unit 2 gossip pid) && on 2 kill -STOP "$gossip" && eventually 60 has_withdrawn || return
-    kube wait pods --all --for=condition=Ready --timeout=30s && on 2 kill -CONT "$gossip" && eventually "$generous" agent_prints 1 peers 'node2.*alive'
+    gossip=$(unit 2 gossip pid) || return
+    on 2 kill -STOP "$gossip" || return
+    eventually 60 has_withdrawn || return
+    kube wait pods --all --for=condition=Ready --timeout=30s || return
+    on 2 kill -CONT "$gossip" || return
+    eventually "$generous" agent_prints 1 peers 'node2.*alive'
 }
 
 suspicion_loses_nothing() {
@@ -63,21 +76,30 @@ suspicion_loses_nothing() {
     done
     suspect_falsely && status=0 || status=$?
     end_jobs "${senders[@]}"
-    [ "$status" = 0 ] && grep -qx ok "$log" && ! grep -vx ok "$log"
+    [ "$status" = 0 ] || return
+    grep -qx ok "$log" || return
+    ! grep -vx ok "$log"
 }
 
-requests_avoid_it() { bed_kill 2 && eventually 30 answers_all web && is_ready 2; }
+requests_avoid_it() {
+    bed_kill 2 || return
+    eventually 30 answers_all web || return
+    is_ready 2
+}
 
 # A server replaces all pods of a node in one round, so the pod without data shows that the round has passed.
 data_waits() {
     eventually 120 answers_all web-only || because "the pods are: $(kube get pods -o wide)" || return
-    is_on db node2 && kube get pods -l app=db -o json | jq -e '.items[0].metadata.deletionTimestamp == null'
+    is_on db node2 || return
+    kube get pods -l app=db -o json | jq -e '.items[0].metadata.deletionTimestamp == null'
 }
 
 data_is_freed() {
     local line
-    line=$(eventually 60 agent_prints 1 status 'wait for node2.*default/db-') && on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" || return
-    eventually 120 is_on db node3 && kube rollout status deployment/db --timeout=120s
+    line=$(eventually 60 agent_prints 1 status 'wait for node2.*default/db-') || return
+    on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" || return
+    eventually 120 is_on db node3 || return
+    kube rollout status deployment/db --timeout=120s
 }
 
 check lost-node-workloads workloads

@@ -14,13 +14,16 @@ joined_server() {
 }
 
 knows_one_server() {
-    touch "$agent_data/data/parts/learns-no-server" && rm "$agent_data/agent/etc/servers" &&
-        on 4 initctl restart k3s --wait && eventually "$generous" agent_prints 4 status '^kubernetes Ready'
+    touch "$agent_data/data/parts/learns-no-server" || return
+    rm "$agent_data/agent/etc/servers" || return
+    on 4 initctl restart k3s --wait || return
+    eventually "$generous" agent_prints 4 status '^kubernetes Ready'
 }
 
 finds_another_server() {
     local server
-    server=$(joined_server) && bed_kill "$server" || return
+    server=$(joined_server) || return
+    bed_kill "$server" || return
     eventually "$generous" agent_prints 4 status '^kubernetes not known; .*the API at 127.0.0.1:6444' || because "$(on 4 node-agent status)" || return
     eventually "$generous" agent_prints 4 status '^kubernetes Ready' || because "$(on 4 node-agent status)" || return
     eventually "$generous" is_ready 4

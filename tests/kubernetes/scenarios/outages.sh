@@ -11,7 +11,8 @@ both_say() {
 # `follow_advice PATTERN` runs the kubectl command at the end of that warning.
 follow_advice() {
     local line
-    line=$(eventually "$generous" agent_prints 1 status "$1") && on 1 sh -c "k3s kubectl ${line##*k3s kubectl }"
+    line=$(eventually "$generous" agent_prints 1 status "$1") || return
+    on 1 sh -c "k3s kubectl ${line##*k3s kubectl }"
 }
 
 is_healthy() { on "$1" node-agent status --check; }
@@ -24,7 +25,8 @@ tolerant() {
 }
 
 workloads_on_node2() {
-    kube cordon node1 node3 && kube apply -f - <<'END' || return
+    kube cordon node1 node3 || return
+    kube apply -f - <<'END' || return
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: db}
@@ -39,11 +41,14 @@ kind: Pod
 metadata: {name: bare}
 spec: {containers: [{name: bare, image: 'bed.invalid/busybox:1'}]}
 END
-    tolerant patient '{key: gpu, operator: Exists}, {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 300}' &&
-        tolerant addon '{key: CriticalAddonsOnly, operator: Exists}' || return
-    web_up web 2 && kube rollout status statefulset/db --timeout=120s || return
-    eventually "$generous" agent_prints 3 status "cordoned until 'kubectl uncordon'" && eventually "$generous" agent_prints 1 nodes '^node3 .* cordoned$' &&
-        kube uncordon node1 node3
+    tolerant patient '{key: gpu, operator: Exists}, {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 300}' || return
+    tolerant addon '{key: CriticalAddonsOnly, operator: Exists}' || return
+
+    web_up web 2 || return
+    kube rollout status statefulset/db --timeout=120s || return
+    eventually "$generous" agent_prints 3 status "cordoned until 'kubectl uncordon'" || return
+    eventually "$generous" agent_prints 1 nodes '^node3 .* cordoned$' || return
+    kube uncordon node1 node3
 }
 
 # `runs_elsewhere NAME COUNT` succeeds if so many of its pods are ready on other nodes than node2.
@@ -53,26 +58,39 @@ runs_elsewhere() { [ "$(kube get pods -l "app=$1" --field-selector 'spec.nodeNam
 deployment_moves() {
     # The limits in seconds, here and below, end before Kubernetes itself evicts the pods, after five minutes.
     local end=$((SECONDS + 90))
-    bed_kill 2 && eventually 60 agent_prints 1 peers 'node2.*failed' && on 1 initctl restart node-agent || return
+    bed_kill 2 || return
+    eventually 60 agent_prints 1 peers 'node2.*failed' || return
+    on 1 initctl restart node-agent || return
     eventually $((end - SECONDS)) runs_elsewhere web 2 || because "the pods are: $(kube get pods -o wide)" || return
-    kube get pod bare -o json | jq -e '.metadata.deletionTimestamp == null' && eventually 30 runs_elsewhere addon 1 &&
-        [ "$(pods_of patient | cut -d ' ' -f 2)" = node2 ] && kube delete deployment patient addon
+    kube get pod bare -o json | jq -e '.metadata.deletionTimestamp == null' || return
+    eventually 30 runs_elsewhere addon 1 || return
+    [ "$(pods_of patient | cut -d ' ' -f 2)" = node2 ] || return
+    kube delete deployment patient addon
 }
 
 statefulset_is_freed() {
-    both_say 3 'wait for node2.*default/db-0' && follow_advice 'wait for node2' && eventually 90 runs_elsewhere db 1
+    both_say 3 'wait for node2.*default/db-0' || return
+    follow_advice 'wait for node2' || return
+    eventually 90 runs_elsewhere db 1
 }
 
 has_no_taint() { kube get node node2 -o json | jq -e '.spec.taints == null'; }
 runs_a_new_pod() {
-    kube run "$1" --image=bed.invalid/busybox:1 --overrides='{"spec": {"nodeSelector": {"kubernetes.io/hostname": "node2"}}}' &&
-        kube wait "pod/$1" --for=condition=Ready --timeout=90s && kube delete pod "$1" --grace-period=1 --wait=false
+    kube run "$1" --image=bed.invalid/busybox:1 --overrides='{"spec": {"nodeSelector": {"kubernetes.io/hostname": "node2"}}}' || return
+    kube wait "pod/$1" --for=condition=Ready --timeout=90s || return
+    kube delete pod "$1" --grace-period=1 --wait=false
 }
-node2_returns() { lab start 2 && eventually 120 has_no_taint && runs_a_new_pod returned; }
+
+node2_returns() {
+    lab start 2 || return
+    eventually 120 has_no_taint || return
+    runs_a_new_pod returned
+}
 
 # The bed has one server, so labels stand for the other members of etcd. The pod is never scheduled.
 objects_are_named() {
-    kube label nodes node1 node3 node-role.kubernetes.io/etcd=true && kube apply -f - <<'END' || return
+    kube label nodes node1 node3 node-role.kubernetes.io/etcd=true || return
+    kube apply -f - <<'END' || return
 apiVersion: v1
 kind: List
 items:
@@ -84,19 +102,28 @@ items:
   metadata: {name: speaker}
   spec: {hostNetwork: true, schedulerName: none, containers: [{name: a, image: a, ports: [{containerPort: 7946}]}]}
 END
-    both_say 1 'never allows an eviction.*default/db' && both_say 3 'etcd needs 2 of its 2' && both_say 3 'a Node ghost' &&
-        both_say 3 'UDP port 51820 .*Service default/vpn' && both_say 3 'TCP port 7946 .*pod default/speaker'
+    both_say 1 'never allows an eviction.*default/db' || return
+    both_say 3 'etcd needs 2 of its 2' || return
+    both_say 3 'a Node ghost' || return
+    both_say 3 'UDP port 51820 .*Service default/vpn' || return
+    both_say 3 'TCP port 7946 .*pod default/speaker'
 }
 
 has_no_warning() { ! agent_prints 1 status '^warning'; }
 warnings_end() {
-    follow_advice 'a Node ghost' && kube label nodes --all node-role.kubernetes.io/etcd- || return
-    kube delete --wait=false service/vpn pod/speaker pdb/db statefulset/db deployment/web service/web && eventually "$generous" has_no_warning
+    follow_advice 'a Node ghost' || return
+    kube label nodes --all node-role.kubernetes.io/etcd- || return
+    kube delete --wait=false service/vpn pod/speaker pdb/db statefulset/db deployment/web service/web || return
+    eventually "$generous" has_no_warning
 }
 
 deleted_node_returns() {
-    kube delete node node2 && both_say 2 "no Node node2.*'initctl restart k3s-pods'" && is_unhealthy 2 || return
-    on 2 initctl restart k3s-pods && eventually "$generous" is_healthy 2 && runs_a_new_pod registered
+    kube delete node node2 || return
+    both_say 2 "no Node node2.*'initctl restart k3s-pods'" || return
+    is_unhealthy 2 || return
+    on 2 initctl restart k3s-pods || return
+    eventually "$generous" is_healthy 2 || return
+    runs_a_new_pod registered
 }
 
 # `restart_kubelet [SETTING...]` restarts k3s on node2 with these lines in kubelet's configuration.
@@ -107,13 +134,17 @@ restart_kubelet() {
 }
 
 pressure_is_named() {
-    restart_kubelet 'evictionHard: {nodefs.available: 99.9%, memory.available: 99.9%}' &&
-        both_say 2 'DiskPressure.*MemoryPressure' && is_unhealthy 2
+    restart_kubelet 'evictionHard: {nodefs.available: 99.9%, memory.available: 99.9%}' || return
+    both_say 2 'DiskPressure.*MemoryPressure' || return
+    is_unhealthy 2
 }
 
 failing_k3s_is_named() {
-    restart_kubelet 'maxPods: -1' && both_say 2 'k3s keeps failing' && is_unhealthy 2 || return
-    restart_kubelet && eventually "$generous" is_healthy 2
+    restart_kubelet 'maxPods: -1' || return
+    both_say 2 'k3s keeps failing' || return
+    is_unhealthy 2 || return
+    restart_kubelet || return
+    eventually "$generous" is_healthy 2
 }
 
 check outage-workloads workloads_on_node2

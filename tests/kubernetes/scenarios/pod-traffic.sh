@@ -9,8 +9,11 @@ fault='OUTPUT -t mangle -o cni0 -j DROP'
 
 # The node has no pod but the probe.
 traffic_is_expected() {
-    openssl genpkey -algorithm ed25519 -out "$signing_key" && become_machine 2 || return
-    release 2 2 "iptables -I $fault" && on 2 node-agent upgrade /2.upgrade && baseline 2 . || return
+    openssl genpkey -algorithm ed25519 -out "$signing_key" || return
+    become_machine 2 || return
+    release 2 2 "iptables -I $fault" || return
+    on 2 node-agent upgrade /2.upgrade || return
+    baseline 2 . || return
     baseline 2 '["peer", "kubernetes", "pod_traffic"] - .checks == []'
 }
 

@@ -36,12 +36,18 @@ spec:
   ports: [{name: a, port: 51820, protocol: UDP}, {name: b, port: 7946, protocol: UDP}, {name: c, port: 7946}]
 END
     kube patch service vpn --subresource=status --type=merge \
-        -p "status: {loadBalancer: {ingress: [{ip: $lan.11}, {ip: $lan.12}, {ip: $lan.13}]}}" &&
-        eventually "$generous" all_have_rule 'KUBE-EXTERNAL-SERVICES.* 7946 .*REJECT' && mesh_connects_anew &&
-        eventually "$generous" agent_prints 2 status 'UDP port 51820 .*Service default/vpn'
+        -p "status: {loadBalancer: {ingress: [{ip: $lan.11}, {ip: $lan.12}, {ip: $lan.13}]}}" || return
+    eventually "$generous" all_have_rule 'KUBE-EXTERNAL-SERVICES.* 7946 .*REJECT' || return
+    mesh_connects_anew || return
+    eventually "$generous" agent_prints 2 status 'UDP port 51820 .*Service default/vpn'
 }
 
-node_joins() { bed_kill 3 && lab start 3 && mesh_connects_anew && within "$generous" unit_is 3 k3s-node 'done'; }
+node_joins() {
+    bed_kill 3 || return
+    lab start 3 || return
+    mesh_connects_anew || return
+    within "$generous" unit_is 3 k3s-node 'done'
+}
 
 has_no_bypass() { ! grep clusteros-unblock <<<"$(in_network_of 1 nft list tables)"; }
 
@@ -58,13 +64,16 @@ spec:
       terminationGracePeriodSeconds: 1
       containers: [{name: vpn, image: 'bed.invalid/busybox:1', ports: [{containerPort: 51820, hostPort: 51820, protocol: UDP}]}]
 END
-    eventually "$generous" all_have_rule 'CNI-DN.* 51820 .*DNAT' && eventually "$generous" has_no_bypass && mesh_connects_anew
+    eventually "$generous" all_have_rule 'CNI-DN.* 51820 .*DNAT' || return
+    eventually "$generous" has_no_bypass || return
+    mesh_connects_anew
 }
 
 service_with_source_ranges() {
-    kube patch service vpn -p 'spec: {loadBalancerSourceRanges: [192.0.2.0/24]}' &&
-        eventually "$generous" all_have_rule 'KUBE-PROXY-FIREWALL.* 51820 .*DROP' && mesh_connects_anew &&
-        kube delete service,daemonset vpn
+    kube patch service vpn -p 'spec: {loadBalancerSourceRanges: [192.0.2.0/24]}' || return
+    eventually "$generous" all_have_rule 'KUBE-PROXY-FIREWALL.* 51820 .*DROP' || return
+    mesh_connects_anew || return
+    kube delete service,daemonset vpn
 }
 
 # `speaker PORT` starts a pod that declares MetalLB's ports, and binds the node's address as its speaker does.
@@ -90,14 +99,21 @@ speaker_is_refused() { grep 'already in use' <<<"$(kube logs speaker-7946)"; }
 
 metallb_needs_another_port() {
     local said
-    speaker 7946 && speaker 7947 && eventually "$generous" speaker_is_refused && eventually "$generous" get 3 "$(mesh_address 2):7947" &&
-        said=$(eventually "$generous" agent_prints 1 status 'port 7946 .*pod default/speaker-7946') && [[ $said != *7947* ]]
+    speaker 7946 || return
+    speaker 7947 || return
+    eventually "$generous" speaker_is_refused || return
+    eventually "$generous" get 3 "$(mesh_address 2):7947" || return
+    said=$(eventually "$generous" agent_prints 1 status 'port 7946 .*pod default/speaker-7946') || return
+    [[ $said != *7947* ]]
 }
 
 port_is_taken_back() {
-    on 2 initctl stop --wait gossip && eventually "$generous" get 2 "$(mesh_address 2):7946" && on 2 initctl start gossip &&
-        eventually "$generous" grep 'killed the container of' "$LAB_STATE/node2/console.log" && mesh_connects_anew &&
-        kube delete pods -l app=speaker --wait=false
+    on 2 initctl stop --wait gossip || return
+    eventually "$generous" get 2 "$(mesh_address 2):7946" || return
+    on 2 initctl start gossip || return
+    eventually "$generous" grep 'killed the container of' "$LAB_STATE/node2/console.log" || return
+    mesh_connects_anew || return
+    kube delete pods -l app=speaker --wait=false
 }
 
 check ports-a-service-without-a-pod service_without_pod

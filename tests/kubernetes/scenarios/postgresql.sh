@@ -15,9 +15,13 @@ committed=$checks/committed
 sql() { "$postgresql/bin/psql" -XqAt -v ON_ERROR_STOP=1 -h "$volume" -U postgres "$@"; }
 
 database_runs() {
-    openssl genpkey -algorithm ed25519 -out "$signing_key" && become_machine 2 || return
-    fetch_postgresql && lay_postgresql 2 && install -d -o 999 "$volume" || return
-    rm -f "$LAB_STATE/node2/etc/units.d/bed.toml" && on 2 initctl reload || return
+    openssl genpkey -algorithm ed25519 -out "$signing_key" || return
+    become_machine 2 || return
+    fetch_postgresql || return
+    lay_postgresql 2 || return
+    install -d -o 999 "$volume" || return
+    rm -f "$LAB_STATE/node2/etc/units.d/bed.toml" || return
+    on 2 initctl reload || return
     postgresql_up 'hostPath: {path: /var/lib/rancher/database}' || return
     eventually "$generous" sql -c 'create table rows (id serial primary key)' || because "$(cat "$volume/log"; kube describe pod postgresql-0)"
 }
@@ -48,7 +52,9 @@ has_more_rows() { [ "$(wc -l <"$committed")" -gt "$1" ]; }
 
 reboot_node2() { on 2 initctl reboot; }
 upgrade_node2() {
-    release 3 "$1" true && on 3 node-agent upgrade --all "/$1.upgrade" && has_booted 2 "$1"
+    release 3 "$1" true || return
+    on 3 node-agent upgrade --all "/$1.upgrade" || return
+    has_booted 2 "$1"
 }
 
 # `round NUMBER quick|slow COMMAND...` runs COMMAND, which reboots node2.

@@ -17,19 +17,24 @@ is_quiet() { [ ! -s "$posts" ] || because "it was posted: $(cat "$posts")"; }
 rolled_out() { kube rollout status "$@" --timeout=900s; }
 
 apps_start() {
-    alerts_up && quiet_since=$SECONDS && web_up web 3 || return
-    { workload DaemonSet daemon 'sleep 86400' && workload StatefulSet db 'sleep 86400' && cron_job tick true; } | apply &&
-        rolled_out daemonset/daemon statefulset/db
+    alerts_up || return
+    quiet_since=$SECONDS || return
+    web_up web 3 || return
+    { workload DaemonSet daemon 'sleep 86400' && workload StatefulSet db 'sleep 86400' && cron_job tick true; } | apply || return
+    rolled_out daemonset/daemon statefulset/db
 }
 
 # A round ends with the next success of the CronJob, which paces the work.
 round_of_work() {
     local job=once-$SECONDS
-    kube rollout restart deployment/web daemonset/daemon && kube scale statefulset/db --replicas=2 &&
-        rolled_out deployment/web daemonset/daemon statefulset/db || return
-    kube create job "$job" --image=bed.invalid/busybox:1 -- true &&
-        kube wait "job/$job" --for=condition=Complete --timeout=240s || return
-    kube scale statefulset/db --replicas=0 && eventually "$generous" has_ticked_since "$(last_tick)" && is_quiet
+    kube rollout restart deployment/web daemonset/daemon || return
+    kube scale statefulset/db --replicas=2 || return
+    rolled_out deployment/web daemonset/daemon statefulset/db || return
+    kube create job "$job" --image=bed.invalid/busybox:1 -- true || return
+    kube wait "job/$job" --for=condition=Complete --timeout=240s || return
+    kube scale statefulset/db --replicas=0 || return
+    eventually "$generous" has_ticked_since "$(last_tick)" || return
+    is_quiet
 }
 last_tick() { kube get cronjob tick -o 'jsonpath={.status.lastSuccessfulTime}'; }
 has_ticked_since() { sleep 5 && [[ $(last_tick) > $1 ]]; }
@@ -41,14 +46,18 @@ work_until() {
 # The eight pods start one after the other, in more than an eighth of the hour.
 a_slow_rollout() {
     local wait="initContainers: [{name: wait, image: 'bed.invalid/busybox:1', command: [sleep, '$((quiet_seconds / 60))']}]"
-    workload StatefulSet slow 'sleep 86400' "$wait" | apply && kube scale statefulset/slow --replicas=8 &&
-        rolled_out statefulset/slow && kube scale statefulset/slow --replicas=0 && is_quiet
+    workload StatefulSet slow 'sleep 86400' "$wait" | apply || return
+    kube scale statefulset/slow --replicas=8 || return
+    rolled_out statefulset/slow || return
+    kube scale statefulset/slow --replicas=0 || return
+    is_quiet
 }
 
 a_rolling_reboot() {
     local k
     for k in 1 2 3 4; do
-        lab stop "$k" && lab start "$k" || return
+        lab stop "$k" || return
+        lab start "$k" || return
         eventually "$generous" unit_is "$k" k3s up && eventually "$generous" takes_pods "$k" || because "node$k is not back" || return
     done
     is_quiet
@@ -59,12 +68,14 @@ the_rest_of_the_hour() { work_until "$quiet_seconds"; }
 
 a_broken_app_is_posted_by_another_server() {
     local address holder
-    address=$(kube --namespace=kube-system get lease clusteros-inspection -o 'jsonpath={.spec.holderIdentity}') &&
-        holder=$(kube get nodes -o wide | grep -Fw "$address" | cut -d ' ' -f 1) || return
-    workload Deployment broken 'exit 1' | apply && on "$holder" initctl stop k3s --wait=200 || return
+    address=$(kube --namespace=kube-system get lease clusteros-inspection -o 'jsonpath={.spec.holderIdentity}') || return
+    holder=$(kube get nodes -o wide | grep -Fw "$address" | cut -d ' ' -f 1) || return
+    workload Deployment broken 'exit 1' | apply || return
+    on "$holder" initctl stop k3s --wait=200 || return
 
-    is_posted 900 'Kubernetes: the Deployment default/broken has 0 of 1' &&
-        is_posted 300 "Kubernetes: one more failure stops Kubernetes.*$holder" && on "$holder" initctl start k3s --wait=300
+    is_posted 900 'Kubernetes: the Deployment default/broken has 0 of 1' || return
+    is_posted 300 "Kubernetes: one more failure stops Kubernetes.*$holder" || return
+    on "$holder" initctl start k3s --wait=300
 }
 
 for step in apps_start round_of_work a_rolling_reboot a_slow_rollout the_rest_of_the_hour a_broken_app_is_posted_by_another_server; do

@@ -7,18 +7,26 @@ virtual_ip=${LAB_NET%.*}.50 said=$LAB_STATE/node3/remove.said
 record=(configmap clusteros-removals --namespace=kube-system)
 
 holds() { [ -n "$(in_network_of "$1" ip -o address show to "$virtual_ip")" ]; }
-cordon_is() { local is && is=$(kube get node node2 -o 'jsonpath={.spec.unschedulable}') && [ "$is" = "$1" ]; }
+
+cordon_is() {
+    local is || return
+    is=$(kube get node node2 -o 'jsonpath={.spec.unschedulable}') || return
+    [ "$is" = "$1" ]
+}
+
 has_no_removal() { kube get "${record[@]}" -o json | jq -e '.data["removals.json"] | fromjson | .removals == []'; }
 db_runs() { on 2 ps -o args | grep -x 'sleep 86400'; }
 web_is_on() { [ "$(pods_of web | cut -d ' ' -f 2 | xargs)" = "$1" ]; }
 
 set_virtual_ip() {
     echo "virtual_ip: $virtual_ip" >>"$LAB_STATE/node$1/etc/node.yaml"
-    on "$1" initctl restart identity node-agent && eventually "$generous" agent_prints "$1" status '^virtual ip.*held by'
+    on "$1" initctl restart identity node-agent || return
+    eventually "$generous" agent_prints "$1" status '^virtual ip.*held by'
 }
 
 node2_has_work() {
-    on 2 mkdir -p /var/lib/rancher/db && kube create -f - <<END || return
+    on 2 mkdir -p /var/lib/rancher/db || return
+    kube create -f - <<END || return
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: db}
@@ -45,14 +53,19 @@ spec:
       containers: [{name: db, image: 'bed.invalid/busybox:1', command: [sleep, '86400'], volumeMounts: [{name: data, mountPath: /data}]}]
   volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}]
 END
-    set_virtual_ip 2 && set_virtual_ip 3 && web_up web 3 && kube rollout status statefulset/db --timeout=120s && holds 2
+    set_virtual_ip 2 || return
+    set_virtual_ip 3 || return
+    web_up web 3 || return
+    kube rollout status statefulset/db --timeout=120s || return
+    holds 2
 }
 
 a_terminal_is_asked_first() {
     local asked
     ! asked=$(echo n | script -qec "$bed_sources/../../images/lab.sh exec 3 node-agent remove node2" /dev/null) &&
         [[ $asked == *'will be lost: db'*'[y/N]'*'nothing was changed'* ]] || because "it said: $asked" || return
-    refuses 'not being removed' on 1 node-agent remove --cancel node2 && db_runs
+    refuses 'not being removed' on 1 node-agent remove --cancel node2 || return
+    db_runs
 }
 
 the_address_moves_before_the_drain() {
@@ -66,29 +79,40 @@ the_address_moves_before_the_drain() {
 a_removal_that_waits_is_cancelled() {
     eventually 150 grep 'disruption budget.*db-0' "$said" || because "it said: $(cat "$said")" || return
     kube get "${record[@]}" -o json | jq '{data}' >"$LAB_STATE/node1/record.json"
-    on 3 node-agent remove --cancel node2 && eventually 120 cordon_is '' && eventually 60 has_no_removal && db_runs &&
-        eventually 60 grep 'the removal was cancelled' "$said"
+    on 3 node-agent remove --cancel node2 || return
+    eventually 120 cordon_is '' || return
+    eventually 60 has_no_removal || return
+    db_runs || return
+    eventually 60 grep 'the removal was cancelled' "$said"
 }
 
 # A tool for backups might write such a copy back.
 an_earlier_record_removes_nothing() {
-    kube delete pdb db && kube patch "${record[@]}" --type=merge -p "$(cat "$LAB_STATE/node1/record.json")" || return
+    kube delete pdb db || return
+    kube patch "${record[@]}" --type=merge -p "$(cat "$LAB_STATE/node1/record.json")" || return
     # The request makes the server look now.
-    refuses 'not being removed' on 1 node-agent remove --cancel node3 && eventually 60 has_no_removal && db_runs
+    refuses 'not being removed' on 1 node-agent remove --cancel node3 || return
+    eventually 60 has_no_removal || return
+    db_runs
 }
 
 no_pod_outlives_its_node() {
     on 3 node-agent remove node2 --json | jq -e '.state == "removed" and .lost_volumes[0].name == "db"' || return
-    ! db_runs && ! web_pids 2 && refuses NotFound kube get node node2 && all_answer 1 web
+    ! db_runs || return
+    ! web_pids 2 || return
+    refuses NotFound kube get node node2 || return
+    all_answer 1 web
 }
 
 # The command that the status names works as it stands.
 a_foreign_finalizer_is_named() {
     local line
-    kube patch node node3 -p 'metadata: {finalizers: [example.com/disks]}' && bed_kill 3 || return
+    kube patch node node3 -p 'metadata: {finalizers: [example.com/disks]}' || return
+    bed_kill 3 || return
     on 1 node-agent remove node3 >"$said" 2>&1 &
     line=$(eventually "$generous" agent_prints 1 status 'the finalizer example.com/disks holds the Node node3') || because "it said: $(cat "$said")" || return
-    on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" && wait $!
+    on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" || return
+    wait $!
 }
 
 a_dead_node_is_removed() { refuses NotFound kube get node node3 && eventually 150 web_is_on 'node1 node1 node1'; }

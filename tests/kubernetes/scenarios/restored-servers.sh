@@ -18,7 +18,9 @@ is_whole() {
     local k
     eventually "$generous" has_file "$1" || because "$(for k in "${@:2}"; do on "$k" node-agent status; done; kube get nodes,pods -o wide)" || return
     for k in "${@:2}"; do
-        eventually "$generous" sees_three_voters "$k" && eventually "$generous" on "$k" node-agent status --check && is_one_of_three "$k" ||
+        eventually "$generous" sees_three_voters "$k" &&
+            eventually "$generous" on "$k" node-agent status --check &&
+            is_one_of_three "$k" ||
             because "$(on "$k" node-agent status)" || return
     done
 }
@@ -26,37 +28,62 @@ is_whole() {
 backs_up() { for k; do on "$k" node-agent backup now || return; done; }
 
 pod_has_a_file() {
-    local_volume 1 && kube create deployment db --image=bed.invalid/busybox:1 --replicas=0 -- sleep 99999 || return
+    local_volume 1 || return
+    kube create deployment db --image=bed.invalid/busybox:1 --replicas=0 -- sleep 99999 || return
     kube patch deployment db -p 'spec: {replicas: 1, template: {spec: {volumes: [{name: db, persistentVolumeClaim: {claimName: db}}],
         containers: [{name: busybox, volumeMounts: [{name: db, mountPath: /data}]}]}}}' || return
-    eventually "$generous" writes first && is_whole first 1 2 3 && turn_backups_on && backs_up 1 2 3 || return
+    eventually "$generous" writes first || return
+    is_whole first 1 2 3 || return
+    turn_backups_on || return
+    backs_up 1 2 3 || return
     ! agent_prints 1 status 'no backup has'
 }
 
 # No controller of the bed removes this finalizer, as that of a real k3s sometimes does not.
 one_disk() {
-    kube patch node node1 -p 'metadata: {finalizers: [wrangler.cattle.io/node]}' &&
-        kube --namespace=kube-system create secret generic node1.node-password.k3s || return
-    bed_kill 1 && rm -rf "$LAB_STATE/node1" && new_node 4 && eventually "$generous" is_accepted 4 node1 && is_whole first 2 3 4 || return
-    refuses NotFound kube --namespace=kube-system get secret node1.node-password.k3s && writes second
+    kube patch node node1 -p 'metadata: {finalizers: [wrangler.cattle.io/node]}' || return
+    kube --namespace=kube-system create secret generic node1.node-password.k3s || return
+    bed_kill 1 || return
+    rm -rf "$LAB_STATE/node1" || return
+    new_node 4 || return
+    eventually "$generous" is_accepted 4 node1 || return
+    is_whole first 2 3 4 || return
+    refuses NotFound kube --namespace=kube-system get secret node1.node-password.k3s || return
+    writes second
 }
 
 damages_a_backup() {
-    on 4 sh -c "mkdir $cache && head -c 3000000 /dev/urandom >$cache/file" && backs_up 2 3 4 &&
-        find "$checks/backups/node1/data" -type f -size +2900k -size -2960k -print -delete | grep .
+    on 4 sh -c "mkdir $cache && head -c 3000000 /dev/urandom >$cache/file" || return
+    backs_up 2 3 4 || return
+    find "$checks/backups/node1/data" -type f -size +2900k -size -2960k -print -delete | grep .
 }
 
 # Each node gets another computer's address, and the server with etcd comes last.
 all_disks() {
     local lan='discovery: {lan: true}'
-    bed_kill 2 && bed_kill 3 && bed_kill 4 && rm -rf "$LAB_STATE/node4" || return
-    new_node 3 "$lan" && is_accepted 3 node2 && new_node 2 "$lan" && is_accepted 2 node3 && new_node 1 "$lan" && is_accepted 1 node1 || return
+    bed_kill 2 || return
+    bed_kill 3 || return
+    bed_kill 4 || return
+    rm -rf "$LAB_STATE/node4" || return
+    new_node 3 "$lan" || return
+    is_accepted 3 node2 || return
+    new_node 2 "$lan" || return
+    is_accepted 2 node3 || return
+    new_node 1 "$lan" || return
+    is_accepted 1 node1 || return
 
-    eventually "$generous" agent_prints 1 status 'default/cache is not restored' && on 1 node-agent restore --cancel || return
-    eventually "$generous" agent_prints 1 status 'no server of k3s is alive' && on 1 node-agent restore --cancel && ! kube get nodes || return
+    eventually "$generous" agent_prints 1 status 'default/cache is not restored' || return
+    on 1 node-agent restore --cancel || return
+    eventually "$generous" agent_prints 1 status 'no server of k3s is alive' || return
+    on 1 node-agent restore --cancel || return
+    ! kube get nodes || return
 
-    is_accepted 1 node1 --new-cluster --at 2999-01-01 && eventually "$generous" agent_prints 1 status 'default/cache is not restored' || return
-    on 1 node-agent restore --cancel && is_whole second 1 2 3 && had_no_stale_address && ! agent_prints 1 status 'started unchecked'
+    is_accepted 1 node1 --new-cluster --at 2999-01-01 || return
+    eventually "$generous" agent_prints 1 status 'default/cache is not restored' || return
+    on 1 node-agent restore --cancel || return
+    is_whole second 1 2 3 || return
+    had_no_stale_address || return
+    ! agent_prints 1 status 'started unchecked'
 }
 
 check restored-servers-pod-has-a-file pod_has_a_file

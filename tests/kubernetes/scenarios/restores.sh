@@ -12,37 +12,65 @@ has_rows() { [ "$(sql 'select count(*) from rows')" = "$1" ]; }
 rows_are_back() { eventually "$generous" has_rows "$1" || because "$(on "$2" node-agent backup status; kube get nodes,pods -o wide)"; }
 
 database_runs() {
-    fetch_postgresql && lay_postgresql 2 && local_volume 2 || return
-    postgresql_up 'persistentVolumeClaim: {claimName: db}' && eventually "$generous" sql 'create table rows as select generate_series(1, 1000)' &&
-        turn_backups_on
+    fetch_postgresql || return
+    lay_postgresql 2 || return
+    local_volume 2 || return
+    postgresql_up 'persistentVolumeClaim: {claimName: db}' || return
+    eventually "$generous" sql 'create table rows as select generate_series(1, 1000)' || return
+    turn_backups_on
 }
 
 # `backs_up K` saves all nodes. K has the volume. The bed has no device-mapper, so the database stops meanwhile.
 backs_up() {
-    kube scale statefulset postgresql --replicas=0 && kube wait pod postgresql-0 --for=delete --timeout=120s || return
-    on "$1" node-agent backup now && kube scale statefulset postgresql --replicas=1 && on 1 node-agent backup now && on 3 node-agent backup now
+    kube scale statefulset postgresql --replicas=0 || return
+    kube wait pod postgresql-0 --for=delete --timeout=120s || return
+    on "$1" node-agent backup now || return
+    kube scale statefulset postgresql --replicas=1 || return
+    on 1 node-agent backup now || return
+    on 3 node-agent backup now
 }
 
 spares_the_living() {
-    new_node 4 && lay_postgresql 4 && refuses 'node2 is alive' on 4 node-agent restore node2 &&
-        refuses 'is alive' on 4 node-agent restore node1 --new-cluster &&
-        refuses 'no snapshot of etcd' on 4 node-agent restore node2 --new-cluster &&
-        refuses 'part of a Kubernetes cluster already' on 3 node-agent restore node2
+    new_node 4 || return
+    lay_postgresql 4 || return
+    refuses 'node2 is alive' on 4 node-agent restore node2 || return
+    refuses 'is alive' on 4 node-agent restore node1 --new-cluster || return
+    refuses 'no snapshot of etcd' on 4 node-agent restore node2 --new-cluster || return
+    refuses 'part of a Kubernetes cluster already' on 3 node-agent restore node2
 }
 
 one_disk() {
-    bed_kill 2 && rm -rf "$LAB_STATE/node2" && eventually "$generous" is_accepted 4 node2 && rows_are_back 1000 4 || return
-    eventually "$generous" is_one_of_three 1 && eventually "$generous" on 4 node-agent status --check && sql 'insert into rows select generate_series(1, 234)'
+    bed_kill 2 || return
+    rm -rf "$LAB_STATE/node2" || return
+    eventually "$generous" is_accepted 4 node2 || return
+    rows_are_back 1000 4 || return
+    eventually "$generous" is_one_of_three 1 || return
+    eventually "$generous" on 4 node-agent status --check || return
+    sql 'insert into rows select generate_series(1, 234)'
 }
 
 # The server is first restored without the option, and must not guess it.
 all_disks() {
-    bed_kill 1 && bed_kill 3 && bed_kill 4 && rm -rf "$LAB_STATE/node4" || return
-    new_node 2 && lay_postgresql 2 && on 2 node-agent restore node2 && new_node 1 && on 1 node-agent restore node1 || return
-    eventually "$generous" agent_prints 1 status 'no server of k3s is alive.*restore node1 --new-cluster' && ! kube get nodes || return
+    bed_kill 1 || return
+    bed_kill 3 || return
+    bed_kill 4 || return
+    rm -rf "$LAB_STATE/node4" || return
+    new_node 2 || return
+    lay_postgresql 2 || return
+    on 2 node-agent restore node2 || return
+    new_node 1 || return
+    on 1 node-agent restore node1 || return
+    eventually "$generous" agent_prints 1 status 'no server of k3s is alive.*restore node1 --new-cluster' || return
+    ! kube get nodes || return
 
-    on 1 node-agent restore node1 --new-cluster && eventually "$generous" is_ready 1 && new_node 3 && on 3 node-agent restore node3 || return
-    rows_are_back 1234 1 && eventually "$generous" on 3 node-agent status --check && is_one_of_three 1 && had_no_stale_address
+    on 1 node-agent restore node1 --new-cluster || return
+    eventually "$generous" is_ready 1 || return
+    new_node 3 || return
+    on 3 node-agent restore node3 || return
+    rows_are_back 1234 1 || return
+    eventually "$generous" on 3 node-agent status --check || return
+    is_one_of_three 1 || return
+    had_no_stale_address
 }
 
 warns_of_backups() { says 'the next backup has the new key' on 1 node-agent expel node3; }

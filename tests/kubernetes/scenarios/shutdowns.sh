@@ -8,7 +8,9 @@ stubborn_workloads() {
     local table=$LAB_STATE/node$1/etc/units.d/bed.toml
     rm -f "$table"
     [ "$1" = 1 ] || printf '[unit.k3s-node]\nstop-timeout = "45s"\n' >"$table"
-    on "$1" initctl reload && kube cordon "node$((3 - $1))" node3 || return
+    on "$1" initctl reload || return
+
+    kube cordon "node$((3 - $1))" node3 || return
     kube apply -f - <<'END' || return
 apiVersion: apps/v1
 kind: DaemonSet
@@ -44,7 +46,9 @@ spec:
         command: [sh, -c, 'trap "trap \"\" TERM; sleep 50; exit" TERM; sleep 100000 & wait']
         volumeMounts: [{name: zone, mountPath: /etc/localtime}]
 END
-    kube rollout status statefulset/slow --timeout=120s && kube uncordon "node$((3 - $1))" node3
+
+    kube rollout status statefulset/slow --timeout=120s || return
+    kube uncordon "node$((3 - $1))" node3
 }
 
 has_lines() { [ "$(wc -l <"$1")" -ge "$2" ]; }
@@ -52,7 +56,8 @@ has_lines() { [ "$(wc -l <"$1")" -ge "$2" ]; }
 # `stop_loses_no_request K` sends requests from node3 until 100 of them have followed the stop of node K.
 stop_loses_no_request() {
     local client log=$checks/requests status=0
-    kube rollout status daemonset/web-all --timeout=120s && eventually "$generous" all_answer 3 web-all || return
+    kube rollout status daemonset/web-all --timeout=120s || return
+    eventually "$generous" all_answer 3 web-all || return
     nsenter -t "$(pid1 3)" -n "$bed_sources/requests.pl" "$(service_address web-all)" >"$log" &
     client=$!
     lab stop "$1" && within 30 has_lines "$log" $(($(wc -l <"$log") + 100)) || status=1
@@ -67,11 +72,16 @@ slow_has_moved() { [[ $(pods_of slow) == *' node'[13]' '* ]]; }
 slow_pod_is_replaced() {
     # The limits in seconds from here on end before the timers of Kubernetes and of the server, which also move pods.
     eventually 30 slow_has_moved || because "the pods are: $(kube get pods -o wide)" || return
-    kube delete statefulset slow --cascade=orphan && kube delete pod slow-0 --grace-period=1 && lab start 2
+    kube delete statefulset slow --cascade=orphan || return
+    kube delete pod slow-0 --grace-period=1 || return
+    lab start 2
 }
 
 all_on_node3() {
-    within "$generous" unit_is 2 k3s-node 'done' && kube cordon node1 node2 && web_up web 3 && kube uncordon node1 node2
+    within "$generous" unit_is 2 k3s-node 'done' || return
+    kube cordon node1 node2 || return
+    web_up web 3 || return
+    kube uncordon node1 node2
 }
 
 # The API is off, so only the processes show the replacement.
@@ -80,21 +90,30 @@ slow_runs_on_an_agent() { grep 'sleep 100000' <<<"$(on 2 ps -o args && on 3 ps -
 is_spread() { [ "$(pods_of web | cut -d ' ' -f 2 | sort -u | xargs)" = 'node1 node2 node3' ] && all_answer 1 web; }
 
 agents_boot_first() {
-    bed_kill 2 && bed_kill 3 && lab start 3 && lab start 2 || return
+    bed_kill 2 || return
+    bed_kill 3 || return
+    lab start 3 || return
+    lab start 2 || return
     eventually "$generous" agent_prints 2 status '^kubernetes not known; every k3s server is off' || because "$(on 2 node-agent status)"
 }
 
 pods_are_spread() {
     lab start 1 && eventually 180 is_spread || because "the pods are: $(kube get pods -o wide)" || return
-    kube delete statefulset slow --cascade=orphan && kube delete pod slow-0 --grace-period=1
+    kube delete statefulset slow --cascade=orphan || return
+    kube delete pod slow-0 --grace-period=1
 }
 
 all_on_the_server() { [ "$(pods_of web | grep -c ' node1 ')" = 3 ]; }
 
 server_outlives_the_agents() {
-    bed_kill 2 && bed_kill 3 && eventually 120 all_on_the_server && lab start 2 && lab start 3 &&
+    bed_kill 2 &&
+        bed_kill 3 &&
+        eventually 120 all_on_the_server &&
+        lab start 2 &&
+        lab start 3 &&
         eventually 180 is_spread || because "the pods are: $(kube get pods -o wide)" || return
-    web_down web && kube delete daemonset,service web-all
+    web_down web || return
+    kube delete daemonset,service web-all
 }
 
 check shutdown-workloads stubborn_workloads 2

@@ -21,12 +21,16 @@ three_voters() {
 
 # `on_the_agent NAME` creates a Deployment with one pod on node4, and waits for it.
 on_the_agent() {
-    kube create deployment "$1" --image=bed.invalid/busybox:1 --replicas=0 &&
-        kube patch deployment "$1" -p 'spec: {replicas: 1, template: {spec: {nodeSelector: {kubernetes.io/hostname: node4}}}}' &&
-        kube rollout status "deployment/$1" --timeout=180s
+    kube create deployment "$1" --image=bed.invalid/busybox:1 --replicas=0 || return
+    kube patch deployment "$1" -p 'spec: {replicas: 1, template: {spec: {nodeSelector: {kubernetes.io/hostname: node4}}}}' || return
+    kube rollout status "deployment/$1" --timeout=180s
 }
 
-workloads() { web_up web 2 && kube create ingress web '--rule=web.test/*=web:80' && on_the_agent client; }
+workloads() {
+    web_up web 2 || return
+    kube create ingress web '--rule=web.test/*=web:80' || return
+    on_the_agent client
+}
 
 resolves() {
     local address
@@ -50,7 +54,11 @@ ingress_answers() {
 
 write_note() { kube apply --server-side --validate=false --request-timeout=10s -f - <<<'{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "note"}}'; }
 
-writes_after_a_cut() { cut_server=$(leading_server) && bed_kill "$cut_server" && eventually 60 write_note; }
+writes_after_a_cut() {
+    cut_server=$(leading_server) || return
+    bed_kill "$cut_server" || return
+    eventually 60 write_note
+}
 
 another_server_leads() {
     local leader
@@ -61,7 +69,9 @@ another_server_leads() {
 server_rejoins() {
     lab start "$cut_server" || return
     eventually "$generous" unit_is "$cut_server" k3s up || because "k3s is not up on node$cut_server" || return
-    on "$cut_server" k3s kubectl get configmap note && three_voters && eventually "$generous" is_ready "$cut_server"
+    on "$cut_server" k3s kubectl get configmap note || return
+    three_voters || return
+    eventually "$generous" is_ready "$cut_server"
 }
 
 addons_answer() { eventually 120 resolves && ingress_answers; }

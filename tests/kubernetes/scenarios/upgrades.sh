@@ -29,8 +29,11 @@ driver_is_settled() {
 machines_with_workloads() {
     local workload
     kube label --overwrite namespace kube-system pod-security.kubernetes.io/enforce=restricted || return
-    openssl genpkey -algorithm ed25519 -out "$signing_key" && become_machine 1 && become_machine 2 || return
+    openssl genpkey -algorithm ed25519 -out "$signing_key" || return
+    become_machine 1 || return
+    become_machine 2 || return
     on 3 sh -c 'mkdir -p /run/image && touch /run/image/device' || return
+
     for workload in driver:device broken:missing; do
         kube apply -f - <<END || return
 apiVersion: apps/v1
@@ -49,34 +52,45 @@ spec:
         volumeMounts: [{name: image, mountPath: /image, readOnly: true}]
 END
     done
-    web_up web 3 && eventually "$generous" driver_is_settled
+
+    web_up web 3 || return
+    eventually "$generous" driver_is_settled
 }
 
 uid_of() { kube get daemonset "$1" -o 'jsonpath={.metadata.uid}'; }
 
 baseline_has_what_works() {
-    release 2 2 true && on 2 node-agent upgrade /2.upgrade && baseline 2 . || return
+    release 2 2 true || return
+    on 2 node-agent upgrade /2.upgrade || return
+    baseline 2 . || return
     baseline 2 ".kubernetes | .probe_image == \"bed.invalid/pause:1\" and .servers == 1 and
         (.workloads | index(\"$(uid_of driver)\") and (index(\"$(uid_of broken)\") | not))"
 }
 
 has_no_probe() {
     local pods
-    pods=$(kube get pods -n kube-system -o name) && [[ $pods != *clusteros-probe* ]] &&
-        ! compgen -G "$LAB_STATE/node?/rancher/lib/k3s/agent/pod-manifests/*"
+    pods=$(kube get pods -n kube-system -o name) || return
+    [[ $pods != *clusteros-probe* ]] || return
+    ! compgen -G "$LAB_STATE/node?/rancher/lib/k3s/agent/pod-manifests/*"
 }
 
 is_at_rest() {
-    has_no_probe && on 1 node-agent status --check && on 2 node-agent status --check && all_answer 3 web &&
-        [ -z "$(kube get nodes -o 'jsonpath={.items[*].spec.unschedulable}')" ]
+    has_no_probe || return
+    on 1 node-agent status --check || return
+    on 2 node-agent status --check || return
+    all_answer 3 web || return
+    [ -z "$(kube get nodes -o 'jsonpath={.items[*].spec.unschedulable}')" ]
 }
 
 good_image_stays() {
     local k
-    release 3 3 true && rollout /3.upgrade || return
+    release 3 3 true || return
+    rollout /3.upgrade || return
     for k in 1 2; do
-        has_booted "$k" '1 3' && on "$k" test -e /esp/loader/entries/clusteros-3.conf &&
-            baseline "$k" '.kubernetes == null' && grep 'must also be Ready' <<<"$(on "$k" initctl logs upgrade)" ||
+        has_booted "$k" '1 3' &&
+            on "$k" test -e /esp/loader/entries/clusteros-3.conf &&
+            baseline "$k" '.kubernetes == null' &&
+            grep 'must also be Ready' <<<"$(on "$k" initctl logs upgrade)" ||
             because "node$k: $(on "$k" initctl logs upgrade)" || return
     done
 }
@@ -99,34 +113,47 @@ driver_fails='.wrong // "" | test("its pod default/driver-.* was not ready")'
 
 trial_notices_the_workload() {
     # The limits in seconds from here on end before a trial of the default length, or a later cleanup of the probes.
-    release 1 5 "$no_device" && on 1 node-agent upgrade /5.upgrade && on 1 initctl reboot &&
-        eventually 400 powered baseline 1 "$driver_fails"
+    release 1 5 "$no_device" || return
+    on 1 node-agent upgrade /5.upgrade || return
+    on 1 initctl reboot || return
+    eventually 400 powered baseline 1 "$driver_fails"
 }
 
 # The owner's fix does not help. Neither image may pass because the workload was broken at the second install.
 both_images_are_rolled_back() {
-    release 1 6 "$no_device" && on 1 node-agent upgrade /6.upgrade && last_attempt 5 && last_attempt 6 &&
-        on 1 initctl reboot || return
+    release 1 6 "$no_device" || return
+    on 1 node-agent upgrade /6.upgrade || return
+    last_attempt 5 || return
+    last_attempt 6 || return
+    on 1 initctl reboot || return
     eventually 700 powered has_booted 1 '3 5 6 5 3' || because "it has booted: $(on 1 cat /esp/boots)" || return
-    baseline 1 "$driver_fails" && eventually "$generous" agent_prints 1 status 'did not become good'
+    baseline 1 "$driver_fails" || return
+    eventually "$generous" agent_prints 1 status 'did not become good'
 }
 
 image_is_not_blamed_for_an_outage() {
-    release 2 7 'echo 20 >/run/image/trial-seconds' && on 2 node-agent upgrade /7.upgrade || return
-    lab stop 2 && lab stop 1 && lab start 2 || return
+    release 2 7 'echo 20 >/run/image/trial-seconds' || return
+    on 2 node-agent upgrade /7.upgrade || return
+    lab stop 2 || return
+    lab stop 1 || return
+    lab start 2 || return
     eventually 240 baseline 2 '.is_verdict and .wrong == "it waited for the servers of k3s"' || return
 
     # The next attempt has the server, and the usual time.
-    echo true >"$LAB_STATE/node2/over/upper/esp/EFI/clusteros/7.efi" && lab start 1 || return
-    eventually "$very_generous" powered on 2 test -e /esp/loader/entries/clusteros-7.conf && eventually 180 is_at_rest
+    echo true >"$LAB_STATE/node2/over/upper/esp/EFI/clusteros/7.efi" || return
+    lab start 1 || return
+    eventually "$very_generous" powered on 2 test -e /esp/loader/entries/clusteros-7.conf || return
+    eventually 180 is_at_rest
 }
 
 machines_become_nodes() {
     local k
-    kube delete daemonset driver broken && web_down web || return
+    kube delete daemonset driver broken || return
+    web_down web || return
     kube label namespace kube-system pod-security.kubernetes.io/enforce- || return
     for k in 1 2; do
-        on "$k" rm -r /etc/cluster-os/units.d/machine.toml /run/appliance && on "$k" initctl restart node-agent || return
+        on "$k" rm -r /etc/cluster-os/units.d/machine.toml /run/appliance || return
+        on "$k" initctl restart node-agent || return
     done
 }
 
