@@ -245,7 +245,7 @@ forget_of_the_manual() {
 starts_at_most() {
     rm -f starts || return
     succeeds || return
-    { [ "$(wc -l <starts)" -le "$1" ] || because "restic was started for: $(xargs <starts)"; }
+    [ "$(wc -l <starts)" -le "$1" ] || because "restic was started for: $(xargs <starts)"
 }
 
 # With the settings there are four sources. The first run creates the repository, and the last checks and prunes it.

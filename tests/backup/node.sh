@@ -75,7 +75,7 @@ node_id() { agent info | awk '$1 $2 == "nodeid" { print $3 }'; }
 # `computer NAME [SIZE]` gives the next commands the disk of that computer. A new one is empty.
 computer() {
     mkdir -p "$root" || return
-    { ! mountpoint -q "$root" || umount --lazy "$root"; } || return
+    ! mountpoint -q "$root" || umount --lazy "$root" || return
     [ -d "computers/$1" ] || { mkdir -p "computers/$1" && mount -t tmpfs -o "size=${2:-1g},mode=755" none "computers/$1"; } || return
     mount --bind "computers/$1" "$root"
 }

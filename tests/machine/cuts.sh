@@ -108,7 +108,7 @@ ending() {
 }
 
 systems() {
-    { command -v fsck.fat || because "it needs dosfstools"; } || return
+    command -v fsck.fat || because "it needs dosfstools" || return
     first || return
     build second 1 || return
     build third 2

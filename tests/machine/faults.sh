@@ -145,7 +145,7 @@ unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing
 explains() {
     power_off || return
     power_on || return
-    { within "$generous" shows "$1" || because "it does not say \"$1\""; }
+    within "$generous" shows "$1" || because "it does not say \"$1\""
 }
 
 mistake() {

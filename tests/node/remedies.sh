@@ -22,7 +22,7 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 
 install_our_packages() {
     prepare_root || return
-    { [ -n "${PACKAGES:-}" ] || "$repo/images/release" --draft; } || return
+    [ -n "${PACKAGES:-}" ] || "$repo/images/release" --draft || return
     cp "${PACKAGES:-$repo/target/release-draft}"/*.deb "$root/tmp/" || return
     in_debian "$root" sh -c 'dpkg --install /tmp/*.deb && rm /tmp/*.deb' || return
     install -D -m 644 "$repo/rootfs/etc/cluster-os/units.toml" "$root/etc/cluster-os/units.toml"
@@ -107,7 +107,7 @@ begin() {
 renew_invitation() {
     has_one_problem || return
     invite "$pc" || return
-    { is_systemd || { key_in_a_variable "$pc" && unit "$pc" restart node-agent; }; }
+    is_systemd || { key_in_a_variable "$pc" && unit "$pc" restart node-agent; }
 }
 outdated_key() {
     invite "$pc" || return

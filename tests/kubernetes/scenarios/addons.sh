@@ -38,7 +38,7 @@ delete_node() { on "$1" initctl stop k3s --wait=200 && kube delete node "node$1"
 two_nodes() {
     delete_node 3 || return
     hasten || return
-    { eventually 240 run_on 'node1 node2' || where; }
+    eventually 240 run_on 'node1 node2' || where
 }
 
 a_drain_leaves_none_pending() {
@@ -49,13 +49,13 @@ a_drain_leaves_none_pending() {
 they_part_again() {
     on 2 initctl start k3s-node || return
     hasten || return
-    { eventually 240 run_on 'node1 node2' || where; }
+    eventually 240 run_on 'node1 node2' || where
 }
 
 one_node_runs_one() {
     delete_node 2 || return
     hasten || return
-    { eventually 240 run_on node1 || where; }
+    eventually 240 run_on node1 || where
 }
 
 configure_traefik() {
