@@ -60,8 +60,8 @@ pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str, present: 
     // A power cut may have left the entry without its place in the order.
     let used = Vec::from_iter(variables.keys().filter_map(|name| number_of(name)));
     let is_free = |number: &u16| entry(variables, *number).is_none() && !order.contains(number);
-    let number = used.iter().copied().find(is_own).or_else(|| (0..=u16::MAX).find(is_free));
-    let number = number.ok_or("it has no free number")?;
+    let existing = used.iter().copied().find(is_own);
+    let number = existing.or_else(|| (0..=u16::MAX).find(is_free)).ok_or("it has no free number")?;
 
     let is_dead = |other: &u16| *other != number && entry(variables, *other).is_some_and(|it| is_orphan(it, present));
     let kept = order.iter().copied().filter(|other| !is_dead(other));

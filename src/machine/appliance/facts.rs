@@ -187,7 +187,16 @@ fn ext4_bytes(bytes: &[u8]) -> Option<u64> {
     const MAGIC: u64 = 0xef53;
     const INCOMPAT_64BIT: u64 = 0x80;
     let field = |offset: usize| Some(u64::from(u32::from_le_bytes(*bytes.get(1024 + offset..)?.first_chunk()?)));
-    let high = if field(0x60)? & INCOMPAT_64BIT == 0 { 0 } else { field(0x150)? };
-    let block_bytes = 1024_u64.checked_shl(u32::try_from(field(0x18)?).ok()?)?;
-    (field(0x38)? & 0xffff == MAGIC).then_some((high << 32 | field(0x4)?).saturating_mul(block_bytes))
+
+    let magic = field(0x38)? & 0xffff;
+    if magic != MAGIC {
+        return None;
+    }
+
+    let incompatible_features = field(0x60)?;
+    let blocks_low = field(0x4)?;
+    let blocks_high = if incompatible_features & INCOMPAT_64BIT == 0 { 0 } else { field(0x150)? };
+    let log_block_size = u32::try_from(field(0x18)?).ok()?;
+    let block_bytes = 1024_u64.checked_shl(log_block_size)?;
+    Some((blocks_high << 32 | blocks_low).saturating_mul(block_bytes))
 }

@@ -26,7 +26,13 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
     let table = read(table_offset, usize::try_from(table_bytes).ok()?)?;
     let mut ranges = vec![Range { start: 0, end: first_cluster.next_multiple_of(BLOCK_BYTES) }];
     // The first two entries stand for no cluster.
-    for (index, _) in (0..).zip(table.as_chunks::<4>().0.iter().skip(2)).filter(|(_, entry)| **entry != [0; 4]) {
+    let entries = table.as_chunks::<4>().0.iter().skip(2);
+    for (index, entry) in (0..).zip(entries) {
+        let is_free = *entry == [0; 4];
+        if is_free {
+            continue;
+        }
+
         let start = first_cluster + index * cluster_bytes;
         let blocks = start / BLOCK_BYTES * BLOCK_BYTES..(start + cluster_bytes).next_multiple_of(BLOCK_BYTES);
         match ranges.last_mut() {

@@ -195,11 +195,10 @@ impl Agent {
             "guest-set-time" if is_frozen => Err("the file systems are frozen; thaw them first".into()),
             "guest-set-time" => match request.pointer("/arguments/time").map(Value::as_u64) {
                 Some(None) => Err("the argument 'time' is no number of nanoseconds since 1970".into()),
-                nanos => {
-                    return Some(Action::SetTime(
-                        nanos.flatten().map(|nanos| UnixTime::from_millis(nanos / NANOS_PER_MILLI)),
-                    ));
+                Some(Some(nanos)) => {
+                    return Some(Action::SetTime(Some(UnixTime::from_millis(nanos / NANOS_PER_MILLI))));
                 }
+                None => return Some(Action::SetTime(None)),
             },
             SHUTDOWN => match request.pointer("/arguments/mode").map_or(Some("powerdown"), Value::as_str) {
                 Some("powerdown") => return Some(self.shut_down(Goal::PowerOff)),

@@ -183,7 +183,7 @@ impl Install {
                 };
                 Some((Phase::Mark(table), mark))
             }
-            // The copy of the partition then has neither the permission nor the record of an earlier install.
+            // This precedes the copy, so the target gets neither `install: erase` nor the record of an earlier install.
             Phase::Mark(table) => {
                 let actions = vec![Action::UseUpErase(config.clone()), Action::RecordInstall(config, None)];
                 Some((Phase::UseUpErase(table.clone()), actions))
@@ -209,20 +209,30 @@ impl Install {
         let request = &self.request;
         let path = || disk.path.clone();
         let is_resumed = is_resumed(facts, disk);
-        match &request.contents {
-            _ if request.sector_bytes != SECTOR_BYTES => return Err(Refusal::SectorSize(path(), request.sector_bytes)),
-            _ if disk.is_read_only => return Err(Refusal::ReadOnly(path())),
-            _ if request.is_in_use => return Err(Refusal::InUse(path())),
-            _ if is_named(facts, Marker::Failed, disk) => return Err(Refusal::FailedBefore(path())),
-            _ if is_named(facts, Marker::Prepared, disk) => return Err(Refusal::AlreadyPrepared(path())),
-            contents if contents.has_data() && !request.erase && !is_resumed => {
-                return Err(Refusal::HasData(path(), contents.clone()));
-            }
-            _ => {}
+
+        if request.sector_bytes != SECTOR_BYTES {
+            return Err(Refusal::SectorSize(path(), request.sector_bytes));
+        }
+        if disk.is_read_only {
+            return Err(Refusal::ReadOnly(path()));
+        }
+        if request.is_in_use {
+            return Err(Refusal::InUse(path()));
+        }
+        if is_named(facts, Marker::Failed, disk) {
+            return Err(Refusal::FailedBefore(path()));
+        }
+        if is_named(facts, Marker::Prepared, disk) {
+            return Err(Refusal::AlreadyPrepared(path()));
+        }
+        if request.contents.has_data() && !request.erase && !is_resumed {
+            return Err(Refusal::HasData(path(), request.contents.clone()));
         }
 
         let mut table = own.with_guids(&self.guids);
-        table.partitions.retain(|number, _| [ESP, CONFIG].contains(number) || *number == BIOS && own.bios().is_some());
+        table
+            .partitions
+            .retain(|number, _| [ESP, CONFIG].contains(number) || (*number == BIOS && own.bios().is_some()));
         let resumed_guid: Option<Guid> = if is_resumed { facts.named_by(Marker::Preparing) } else { None };
         let guid = resumed_guid.unwrap_or(self.guids.data);
 
@@ -270,10 +280,10 @@ impl Install {
 
         actions.push(Action::RereadPartitions(disk.path.clone()));
         // The boot code comes after the core image that it loads.
-        for (offset, bytes) in
-            table.bios().iter().flat_map(|bios| [(bios.offset(), bios.bytes()), (0, BOOT_CODE_BYTES)])
-        {
-            actions.extend([copy(vec![Range { from: offset, to: offset, bytes }]), flush()]);
+        if let Some(bios) = table.bios() {
+            for (offset, bytes) in [(bios.offset(), bios.bytes()), (0, BOOT_CODE_BYTES)] {
+                actions.extend([copy(vec![Range { from: offset, to: offset, bytes }]), flush()]);
+            }
         }
         actions.extend([
             Action::Announce(format!("copying the image to {}", disk.path.display())),

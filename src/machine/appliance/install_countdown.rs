@@ -21,7 +21,7 @@ pub const WAITING_KEY: &str = "waits";
 pub struct Readiness<'a> {
     /// The applied node.yaml.
     pub file: &'a NodeYaml,
-    /// Whether a change of it or of cluster.yaml is on trial, which the reboot would roll back.
+    /// Whether a change of node.yaml or cluster.yaml is on trial, which the reboot would roll back.
     pub is_on_trial: bool,
     /// Whether the machine has an address on a LAN.
     pub has_address: bool,
@@ -46,9 +46,13 @@ impl Readiness<'_> {
             missing.push(("a change that is on trial".to_owned(), remedy));
         }
 
+        if missing.is_empty() {
+            return None;
+        }
+
         let (needs, remedies): (Vec<_>, Vec<_>) = missing.into_iter().unzip();
         let text = format!("the install on {disk} waits for {}; {}", needs.join(", and for "), remedies.join("; "));
-        (!needs.is_empty()).then(|| Finding::from_message(Severity::Warning, Kind::Install, WAITING_KEY, text))
+        Some(Finding::from_message(Severity::Warning, Kind::Install, WAITING_KEY, text))
     }
 }
 

@@ -157,8 +157,8 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether later boots must not try again, because a change of the disks would be no consent. `has_disk` says whether
-    /// the kernel sees an internal one, which would be the only one once the others are gone.
+    /// Whether later boots must not try again. When the other disks fail or are removed, one internal disk is left, and
+    /// the owner has not agreed to erase it. `has_disk` says whether the kernel sees an internal disk now.
     pub const fn lasts(&self, has_disk: bool) -> bool {
         match self {
             Obstacle::Node { is_only_disk, .. } => !*is_only_disk,
@@ -201,7 +201,7 @@ impl Display for Obstacle {
 /// The only one of the `internal` disks.
 ///
 /// # Errors
-/// One of them has a node, or there may be another number of them.
+/// A disk has a node, a controller may hide disks, or there is not exactly one disk.
 pub fn choose<'a>(internal: &'a [Candidate], devices: &[PciDevice]) -> Result<&'a Candidate, Obstacle> {
     if let Some(disk) = internal.iter().find(|disk| disk.contents == Contents::Node) {
         return Err(Obstacle::Node { name: disk.name.clone(), is_only_disk: internal.len() == 1 });

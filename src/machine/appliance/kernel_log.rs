@@ -80,14 +80,18 @@ impl Filter {
     pub fn lines(&mut self, record: Record<'_>) -> Option<String> {
         self.lost = self.lost.saturating_add(record.sequence.checked_sub(self.next)?);
         self.next = record.sequence.saturating_add(1);
-        if record.level > if record.time < self.booted { NOTICE } else { INFO } {
+
+        let max_level = if record.time < self.booted { NOTICE } else { INFO };
+        if record.level > max_level {
             return None;
         }
+
         let bucket = if record.level <= ERROR { &mut self.errors } else { &mut self.others };
         if !bucket.take(record.time) {
             self.lost = self.lost.saturating_add(1);
             return None;
         }
+
         let gap = match std::mem::take(&mut self.lost) {
             0 => String::new(),
             lost => format!("{lost} messages came too fast, and are left out; 'dmesg' has the latest\n"),

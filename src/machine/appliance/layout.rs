@@ -42,7 +42,9 @@ pub struct Guid(pub u128);
 impl Guid {
     /// Makes a version 4 GUID from random bits.
     pub const fn from_random(bits: u128) -> Guid {
-        Guid(bits & !(0xf << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62)
+        let mask: u128 = 0xf << 76 | 0x3 << 62;
+        let version_and_variant: u128 = 0x4 << 76 | 0x2 << 62;
+        Guid((bits & !mask) | version_and_variant)
     }
 
     /// Parses the usual text, in either case.

@@ -81,7 +81,10 @@ impl Boot {
             }
             (RelocationPhase::LeaveStick(target), _) => {
                 self.node_disk = Some(target);
-                self.node_disk(facts).map_or_else(|end| end, |disk| self.prepare_data(disk))
+                match self.node_disk(facts) {
+                    Ok(disk) => self.prepare_data(disk),
+                    Err(end) => end,
+                }
             }
             (RelocationPhase::StayOnStick, _) | (RelocationPhase::ForgetInstall, Ok(())) => {
                 self.use_mounted_data(facts)

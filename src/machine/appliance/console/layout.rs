@@ -174,7 +174,10 @@ impl Page {
             section.shorten(share);
             lines.extend(gap.clone().into_iter().chain(section.lines));
         }
-        lines.extend(footer.into_iter().flat_map(|footer| gap.clone().into_iter().chain([footer])));
+        if let Some(footer) = footer {
+            lines.extend(gap);
+            lines.push(footer);
+        }
 
         lines.truncate(rows);
         for line in &mut lines {

@@ -136,15 +136,23 @@ pub fn next<'a>(wanted: &WantedDisk, facts: Facts<'a>) -> Step<'a> {
 fn without_file_system<'a>(wanted: &WantedDisk, drive: &'a Drive, is_formatting: bool) -> Step<'a> {
     let disk = &drive.whole;
     let not_empty = || Obstacle::NotEmpty(drive, wanted.label.clone());
-    Step::Report(match drive.bytes {
-        _ if drive.is_system => Obstacle::System(disk),
-        _ if disk.signature.is_some() || !drive.partitions.is_empty() => not_empty(),
-        _ if !wanted.format => Obstacle::Unformatted(disk),
-        Some(Bytes::Zeros) => return Step::Format(disk),
-        Some(Bytes::ZerosAtStart) if is_formatting => return Step::Format(disk),
-        Some(Bytes::ZerosAtStart | Bytes::Data) => not_empty(),
-        Some(Bytes::Unreadable) | None => Obstacle::Unreadable(disk),
-    })
+
+    if drive.is_system {
+        return Step::Report(Obstacle::System(disk));
+    }
+    if disk.signature.is_some() || !drive.partitions.is_empty() {
+        return Step::Report(not_empty());
+    }
+    if !wanted.format {
+        return Step::Report(Obstacle::Unformatted(disk));
+    }
+
+    match drive.bytes {
+        Some(Bytes::Zeros) => Step::Format(disk),
+        Some(Bytes::ZerosAtStart) if is_formatting => Step::Format(disk),
+        Some(Bytes::ZerosAtStart | Bytes::Data) => Step::Report(not_empty()),
+        Some(Bytes::Unreadable) | None => Step::Report(Obstacle::Unreadable(disk)),
+    }
 }
 
 /// A disk with what an entry could name, such as `/dev/sdb (serial A, ext4, label b)`.

@@ -29,8 +29,12 @@ pub enum Bytes {
 pub fn examine(size: u64, read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Bytes {
     let ends = [(0, END_BYTES), (size.saturating_sub(END_BYTES), END_BYTES), (BACKUP_SUPERBLOCK_OFFSET, 2 * MIB)];
     let spread = (1..SAMPLES).map(|index| (size / SAMPLES * index / MIB * MIB, SAMPLE_BYTES));
+
+    // Each sample is a range, with the verdict that applies if the range is not all zeros.
     let first = [((0, FIRST_BLOCK_BYTES), Bytes::Data)];
-    let samples = first.into_iter().chain(ends.into_iter().chain(spread).map(|range| (range, Bytes::ZerosAtStart)));
+    let later = ends.into_iter().chain(spread).map(|range| (range, Bytes::ZerosAtStart));
+    let samples = first.into_iter().chain(later);
+
     for ((offset, length), verdict) in samples.filter(|((offset, _), _)| *offset < size) {
         let length = length.min(size - offset) as usize;
         match read(offset, length) {

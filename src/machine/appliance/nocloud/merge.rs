@@ -113,8 +113,10 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
         for (setting, section, key) in Setting::SINGLE {
             let old = before.settings.get(&setting);
             let new = seed.settings.get(&setting);
-            let is_untouched = old.is_some() && get_key(file.get(section), key).map(digest_of).as_ref() == old;
-            if after.settings.get(&setting) != old && (new.is_some() || is_untouched) {
+            let present = get_key(file.get(section), key).map(digest_of);
+            let is_untouched = old.is_some() && present.as_ref() == old;
+            let has_changed = after.settings.get(&setting) != old;
+            if has_changed && (new.is_some() || is_untouched) {
                 set_key(file, section, key, new.or(get_key(own_tree.get(section), key)).cloned());
             }
         }
@@ -146,7 +148,12 @@ fn merge_network(file: &mut Map<String, Value>, before: &Applied, seed: &Seed) -
         section.remove("ntp");
         **digest == digest_of(&section.into())
     });
-    let digests = before.network.clone().or_else(|| whole.map(|_| current.digests())).unwrap_or_default();
+    let digests = match &before.network {
+        Some(digests) => digests.clone(),
+        None if whole.is_some() => current.digests(),
+        None => Digests::new(),
+    };
+
     let (merged, dropped) = seed.network.merge(&current, &digests);
     if merged != current {
         file.insert("network".to_owned(), merged.section());

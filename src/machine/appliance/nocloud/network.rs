@@ -67,8 +67,9 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
         _ => return Err(Invalid::new("its version is neither 1 nor 2", "write 'version: 2'")),
     };
 
-    ignored
-        .extend(links.extract_if(.., |link| link.name == "lo").map(|_| ("the interface lo".to_owned(), UNSUPPORTED)));
+    for _loopback in links.extract_if(.., |link| link.name == "lo") {
+        ignored.push(("the interface lo".to_owned(), UNSUPPORTED));
+    }
     if links.is_empty() {
         return Ok(None);
     }
@@ -90,7 +91,8 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
     for link in links {
         // Without udev every interface is ethN, so a name such as ens18 selects none.
         let is_kernel_name = link.name.strip_prefix("eth").is_some_and(|number| number.parse::<u16>().is_ok());
-        match link.mac.clone().or_else(|| is_kernel_name.then(|| link.name.clone())) {
+        let kernel_name = if is_kernel_name { Some(link.name.clone()) } else { None };
+        match link.mac.clone().or(kernel_name) {
             Some(selector) => {
                 first.get_or_insert_with(|| selector.to_lowercase());
                 if is_kernel_name || is_single {

@@ -23,11 +23,16 @@ impl Keys {
     pub fn of(section: Option<&Value>) -> Keys {
         let map = |value: Option<&Value>| value.and_then(Value::as_object).cloned().unwrap_or_default();
         let mut top = map(section);
-        let links = map(top.remove("links").as_ref()).into_iter();
-        let links =
-            links.map(|(name, keys)| (if name.contains(':') { name.to_lowercase() } else { name }, map(Some(&keys))));
+        let links = map(top.remove("links").as_ref());
 
-        let mut all: BTreeMap<_, _> = links.chain([(TOP.to_owned(), top)]).collect();
+        let mut all = BTreeMap::new();
+        for (name, keys) in links {
+            let is_mac_address = name.contains(':');
+            let name = if is_mac_address { name.to_lowercase() } else { name };
+            all.insert(name, map(Some(&keys)));
+        }
+        all.insert(TOP.to_owned(), top);
+
         for keys in all.values_mut() {
             keys.retain(|_, value| !value.is_null());
         }
@@ -78,7 +83,8 @@ impl Keys {
     }
 
     fn is_valid(&self) -> bool {
-        NodeYaml::parse(json!({"network": self.section()}).to_string().as_bytes()).mistakes_in(Part::Network).is_empty()
+        let text = json!({"network": self.section()}).to_string();
+        NodeYaml::parse(text.as_bytes()).mistakes_in(Part::Network).is_empty()
     }
 }
 
@@ -127,7 +133,7 @@ impl Offer {
         let is_set = file.get(link, key).is_some();
         let has_address = file.get(link, "address").is_some();
         file.set(link, key, value);
-        self.file_wins && (is_set || has_address && !file.is_valid())
+        self.file_wins && (is_set || (has_address && !file.is_valid()))
     }
 
     /// The keys that lose against the other file of the volume, each with the cause and the remedy.

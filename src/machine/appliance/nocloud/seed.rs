@@ -83,8 +83,9 @@ impl<'a> Data<'a> {
         }
 
         let tree = parse(bytes)?;
-        // Some tools put that line before any user data.
-        if tree.is_null() || start.starts_with(b"#cloud-config") && tree.get("cluster").is_none() {
+        // Some tools put the line `#cloud-config` before any user data, even before a node.yaml.
+        let is_cloud_config = start.starts_with(b"#cloud-config") && tree.get("cluster").is_none();
+        if tree.is_null() || is_cloud_config {
             return Ok(Data::CloudConfig(tree));
         }
 
@@ -104,7 +105,11 @@ fn parse(bytes: &[u8]) -> base::Result<Value> {
 /// Parses a tree as node.yaml, and returns its first mistake without the line, which is not that of the volume's file.
 fn validate(file: &Value) -> Result<NodeYaml, Invalid> {
     let mut file = NodeYaml::parse(file.to_string().as_bytes());
-    std::mem::take(&mut file.mistakes).into_iter().next().map_or(Ok(file), |mistake| Err(mistake.invalid))
+    let mistakes = std::mem::take(&mut file.mistakes);
+    match mistakes.into_iter().next() {
+        Some(mistake) => Err(mistake.invalid),
+        None => Ok(file),
+    }
 }
 
 impl Seed {
@@ -146,10 +151,14 @@ impl Seed {
     }
 
     fn usable<T>(&mut self, name: &str, content: base::Result<T>) -> Option<T> {
-        if content.is_err() {
-            self.unusable.insert(name.to_owned());
+        match content {
+            Ok(content) => Some(content),
+            Err(cause) => {
+                self.unusable.insert(name.to_owned());
+                self.ignore(name, cause);
+                None
+            }
         }
-        content.map_err(|cause| self.ignore(name, cause)).ok()
     }
 
     fn set_file(&mut self, file: &[u8], tree: &Value) {

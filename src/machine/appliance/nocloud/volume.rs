@@ -111,9 +111,11 @@ pub fn choose(
 /// Whether a machine has no owner yet. `own` is its node.yaml, if that can be read. `has_had_key` says that it has a
 /// last good file, or a key on the kernel's command line. A file with a mistake may hide a key.
 pub fn is_unclaimed(own: Option<&[u8]>, has_had_key: bool) -> bool {
-    let is_blank =
-        |file: NodeYaml| file.mistakes.is_empty() && file.missing_key().is_some() && file.login.described().is_empty();
-    !has_had_key && own.map(NodeYaml::parse).is_some_and(is_blank)
+    if has_had_key {
+        return false;
+    }
+    let Some(file) = own.map(NodeYaml::parse) else { return false };
+    file.mistakes.is_empty() && file.missing_key().is_some() && file.login.described().is_empty()
 }
 
 #[cfg(test)]

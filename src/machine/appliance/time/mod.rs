@@ -30,7 +30,11 @@ impl Follower {
         let Some(correction) = comparison.correction() else {
             return (None, IDLE_INTERVAL);
         };
-        let since = before.filter(|(before, _)| before.agrees_with(&correction)).map_or(now, |(_, since)| since);
+
+        let since = match before {
+            Some((proposed, since)) if proposed.agrees_with(&correction) => since,
+            _ => now,
+        };
         if now.since(since) >= BUSY_INTERVAL {
             return (Some(correction), BUSY_INTERVAL);
         }

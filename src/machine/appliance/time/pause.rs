@@ -60,6 +60,7 @@ impl Detector {
             self.usual_lead = None;
             return Some(Jump::Stepped);
         }
+
         let lead = sample.lead()?;
         let is_steady = last.lead().is_some_and(|last| last.abs_diff(lead) <= MAX_NOISE_SECS);
         let lost = self.usual_lead.and_then(|usual| u64::try_from(lead.saturating_sub(usual)).ok()).unwrap_or(0);
