@@ -96,11 +96,6 @@ fn disks() -> Links {
 fn disk(directory: &Path, name: &str) -> Disk {
     let device = fs::canonicalize(directory.join("device")).unwrap_or_default();
     let own = |name| attribute(directory, name).or_else(|| attribute(&device, name));
-    let in_enclosure = || {
-        let usb = Usb { vendor: own("vendor")?, model: own("model")?, ..usb_of(&device)? };
-        // The name of a SCSI device is HOST:BUS:TARGET:LUN.
-        Some((usb, name_of(&device).splitn(3, ':').nth(2)?.to_owned()))
-    };
 
     Disk {
         name: name.to_owned(),
@@ -108,6 +103,13 @@ fn disk(directory: &Path, name: &str) -> Disk {
         serial: own("serial"),
         wwid: own("wwid"),
         ata_page: fs::read(device.join("vpd_pg89")).unwrap_or_default(),
-        usb: in_enclosure(),
+        usb: enclosure(&device, own("vendor"), own("model")),
     }
+}
+
+/// The USB enclosure of a SCSI device, with that device's vendor and model, and the device's `TARGET:LUN`.
+fn enclosure(device: &Path, vendor: Option<String>, model: Option<String>) -> Option<(Usb, String)> {
+    let usb = Usb { vendor: vendor?, model: model?, ..usb_of(device)? };
+    // The name of a SCSI device is HOST:BUS:TARGET:LUN.
+    Some((usb, name_of(device).splitn(3, ':').nth(2)?.to_owned()))
 }

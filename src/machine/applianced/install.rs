@@ -100,8 +100,8 @@ fn own_disks(paths: &Paths) -> Result<Disks, Refusal> {
     Ok(disks.ok_or("this machine does not know the disk that it has booted from")?)
 }
 
-/// Whether an install has put the node where it is, which it then says. The names of disks change when the stick is
-/// removed, and a unit that installs must not take another disk then.
+/// Whether an install has put the node on its present disk. If so, this prints a message. The names of disks change
+/// when the stick is removed, and a unit that installs must not take another disk then.
 pub(crate) fn was_installed(paths: &Paths) -> bool {
     let installed = Path::new("/var").join(storage::INSTALLED);
     let Ok(disks) = own_disks(paths) else { return false };
@@ -228,7 +228,10 @@ fn signature(disk: &Path) -> Option<String> {
 
 /// The signature that a line of blkid's output names.
 fn signature_in(line: &str) -> Option<String> {
-    line.strip_prefix("TYPE=").or(line.starts_with("PTTYPE=").then_some(PARTITIONS)).map(str::to_owned)
+    if line.starts_with("PTTYPE=") {
+        return Some(PARTITIONS.to_owned());
+    }
+    line.strip_prefix("TYPE=").map(str::to_owned)
 }
 
 fn size(name: &str) -> String {

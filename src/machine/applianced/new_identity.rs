@@ -95,8 +95,9 @@ fn replace(paths: &Paths, path: &Path, old: &Identity, new: &Identity) -> io::Re
 /// Moves `file` into `backup`, if it exists. What an interrupted run has put there is not overwritten.
 fn set_aside(file: &Path, backup: &Path) -> io::Result<()> {
     let first = backup.join(file.file_name().unwrap_or_default());
-    let names = [first.clone()].into_iter().chain((2..u32::MAX).map(|number| first.with_extension(number.to_string())));
-    let free = names.into_iter().find(|name| !name.exists()).ok_or(ErrorKind::AlreadyExists)?;
+    let numbered = (2..u32::MAX).map(|number| first.with_extension(number.to_string()));
+    let mut names = std::iter::once(first.clone()).chain(numbered);
+    let free = names.find(|name| !name.exists()).ok_or(ErrorKind::AlreadyExists)?;
     files::ignore_missing(fs::rename(file, free))
 }
 

@@ -61,7 +61,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A misspelt value shows the same intent.
+/// Whether node.yaml has the key `install`. An invalid value counts, too, since the owner means to install.
 fn wants_install(paths: &Paths) -> bool {
     let file = config_file::read_or_warn(paths).unwrap_or_default();
     file.config.install.is_some() || file.mistakes.iter().any(|mistake| mistake.key == "install")

@@ -83,10 +83,11 @@ fn disks(paths: &Paths) -> base::Result<Disks> {
         base::bail!("it has booted from the stick {}; take that out, and reboot", disks.boot.display());
     }
 
-    if status
-        .upgrade
-        .map_or(status.is_trial_boot, |it| matches!(it, UpgradeStatus::OnTrial | UpgradeStatus::Pending(_)))
-    {
+    let is_upgrading = match &status.upgrade {
+        Some(upgrade) => matches!(upgrade, UpgradeStatus::OnTrial | UpgradeStatus::Pending(_)),
+        None => status.is_trial_boot,
+    };
+    if is_upgrading {
         base::bail!("an upgrade is not complete; see 'node-agent status', and try again after the trial boot");
     }
 

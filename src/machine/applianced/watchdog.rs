@@ -68,7 +68,7 @@ fn feed() -> io::Result<()> {
 /// Pods, or a unit with a long `stop-timeout`, may need more time than the watchdog allows.
 fn outlast_units(mut device: File) -> io::Result<()> {
     let stops = |unit: &UnitStatus| unit.name != "watchdog" && unit.state == UnitState::Stopping;
-    // The file may still be from before the shutdown.
+    // PID 1's status file may still be from before the shutdown, so the first read asks for a fresh one.
     let mut status = supervisor::fresh_status();
     let mut ping = Ping::send();
     let mut sent = Instant::now();

@@ -92,10 +92,13 @@ fn move_root() -> nix::Result<()> {
     nix::unistd::chdir("/mnt")?;
     let moved =
         mount(Some("."), "/", None::<&str>, MsFlags::MS_MOVE, None::<&str>).and_then(|()| nix::unistd::chroot("."));
-    moved.and(nix::unistd::chdir("/"))
+
+    // The working directory is restored even if the move has failed.
+    let restored = nix::unistd::chdir("/");
+    moved.and(restored)
 }
 
-/// Mounts these as PID 1 would, which then leaves them as they are.
+/// Mounts `/proc`, `/sys`, `/dev` and `/run` with PID 1's options. PID 1 keeps a mount that exists already.
 fn mount_kernel_file_systems() {
     let no_devices = MsFlags::MS_NODEV;
     let no_programs = MsFlags::MS_NOEXEC;

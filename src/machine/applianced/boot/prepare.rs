@@ -50,7 +50,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     let mut status = appliance_status::read(paths).unwrap_or_default();
     let mut boot = Boot::new(loader, storage::new_guids());
     if is_after_crash {
-        // The attempt that crashed may not have mounted it.
+        // This fails if the crash came before the data partition was mounted.
         umount(DATA).unwrap_or_default();
         boot = boot.without_writes(status.in_memory.clone().unwrap_or_default());
     }
@@ -163,10 +163,14 @@ fn write_trial_units(paths: &Paths) {
 /// Gives the disk of the node its boot entry, if a stick has booted it. The move is complete by now: an earlier entry
 /// could keep the stick from booting again, and so from losing the node's private key.
 fn add_boot_entry(status: &ApplianceStatus, facts: &Facts) -> Option<Finding> {
-    let disks = status.disks.as_ref().filter(|disks| disks.boot != disks.node && status.in_memory.is_none())?;
+    let disks = status.disks.as_ref()?;
+    if disks.boot == disks.node || status.in_memory.is_some() {
+        return None;
+    }
+
     let esp = facts.disk(&disks.node).filter(|disk| disk.is_bootable)?.partition(ESP)?;
     let present = Vec::from_iter(facts.disks.iter().filter_map(|disk| Some(disk.partition(ESP)?.guid)));
-    let cause = firmware::add_entry(esp, &present).err()?;
+    let Err(cause) = firmware::add_entry(esp, &present) else { return None };
 
     let disk = install::describe(disks.node.file_name()?.to_str()?);
     let text = format!(

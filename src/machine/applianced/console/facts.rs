@@ -125,10 +125,13 @@ fn add_findings(facts: &mut Facts, survey: &Survey) {
 
 /// Whether the error may end by itself. A node that is starting lacks its report, its peers and its k3s for a while.
 fn may_pass(error: &Finding, has_report: bool) -> bool {
-    error.is_waiting
-        || matches!(error.kind, Kind::Agent | Kind::Tunnel | Kind::K3s)
-        || error.kind == Kind::Mesh && ["alone", "interface", "stale"].contains(&error.key.as_str())
-        || error.kind == Kind::InvalidConfig && !has_report
+    let is_usual_at_start = match error.kind {
+        Kind::Agent | Kind::Tunnel | Kind::K3s => true,
+        Kind::Mesh => ["alone", "interface", "stale"].contains(&error.key.as_str()),
+        Kind::InvalidConfig => !has_report,
+        _ => false,
+    };
+    error.is_waiting || is_usual_at_start
 }
 
 fn add_report(facts: &mut Facts, document: &Document) {

@@ -102,7 +102,8 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     loop {
         let inputs = Inputs::read(paths);
         let interval = if inputs.is_installing() { INSTALL_POLL_INTERVAL } else { POLL_INTERVAL };
-        if last_inputs.as_ref() != Some(&inputs) || refreshed.elapsed() >= REFRESH_INTERVAL || facts.install.is_some() {
+        let has_changed = last_inputs.as_ref() != Some(&inputs);
+        if has_changed || refreshed.elapsed() >= REFRESH_INTERVAL || facts.install.is_some() {
             let before = std::mem::replace(&mut facts, inputs.facts(paths));
             last_inputs = Some(inputs);
             refreshed = Instant::now();
@@ -114,7 +115,8 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
             }
         }
 
-        if (changed.elapsed() >= LOG_DELAY || facts.install.is_some()) && logged != facts.news() {
+        let is_log_due = changed.elapsed() >= LOG_DELAY || facts.install.is_some();
+        if is_log_due && logged != facts.news() {
             logged = facts.news();
             // Standard output is the log, so a failure cannot be logged.
             drop(io::stdout().write_all(facts.page(None).plain().as_bytes()));

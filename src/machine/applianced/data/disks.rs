@@ -103,7 +103,7 @@ impl Mounter {
             let name = printable(&disks::name(&wanted));
             outcome.problems.extend(match result {
                 Err(_) if outcome.is_missing && is_early => Some(awaited_disk(&point, &name)),
-                // The files of a disk that cannot take them go back into use.
+                // If a new disk has failed, the files in its mount point are made visible again.
                 Err(_) if self.lift_guard(&point, &wanted) => Some(self.unused_disk(&point, &wanted)),
                 Err(cause) => Some(failed_disk(&point, &name, &cause)),
                 Ok(()) => {
@@ -210,9 +210,15 @@ impl Mounter {
                     formatted
                 }
             };
-            self.failures.extend(performed.err().map(|failure| (point.to_owned(), failure)));
+            if let Err(failure) = performed {
+                self.failures.insert(point.to_owned(), failure);
+            }
         }
-        self.failures.get(point).cloned().map_or(Ok(()), Err)
+
+        match self.failures.get(point) {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(()),
+        }
     }
 
     fn mount(&mut self, point: &str, wanted: &WantedDisk, volume: &Volume) -> base::Result<()> {
@@ -235,7 +241,7 @@ impl Mounter {
             |device: &Path, directory: &str| mount(Some(device), directory, Some(driver), flags, Some(options));
 
         let stage = takeover::stage(&self.paths, point, wanted);
-        if stage == Stage::Copied || stage.may_be_new() && mount_points::hiding_marker(point).exists() {
+        if stage == Stage::Copied || (stage.may_be_new() && mount_points::hiding_marker(point).exists()) {
             let key = key_of(format!("moving-the-files-in {point} to {device}"));
             let message = format!("moving the files in {point} to {device}");
             let note = Finding::from_message(Severity::Note, Kind::DataDisks, key, message);
@@ -293,15 +299,17 @@ fn failed_disk(point: &str, name: &str, cause: &base::Error) -> Finding {
 fn hidden_files(point: &str) -> Option<Finding> {
     // No other path leads to the files below a mount in /var.
     if point.starts_with("/var/") {
+        if !mount_points::hiding_marker(point).exists() {
+            return None;
+        }
         let key = format!("the-disk-of-{point}-hides-the-files-that-were-there");
         let text = format!("the disk of {point} hides the files that were there");
         let remedy = "give it another mount point with 'node-agent config edit', move them to it, and change it back";
-        return mount_points::hiding_marker(point)
-            .exists()
-            .then(|| Finding::warning(Kind::DataDisks, key, text, remedy));
+        return Some(Finding::warning(Kind::DataDisks, key, text, remedy));
     }
+
     let kept = mount_points::kept(point);
-    entries(&kept).next()?;
+    let _first_hidden_file = entries(&kept).next()?;
     let key = format!("the-disk-of-{point}-hides-the-files-in-{}", kept.display());
     let text = format!("the disk of {point} hides the files in {}", kept.display());
     Some(Finding::warning(Kind::DataDisks, key, text, "move or delete them"))

@@ -51,7 +51,9 @@ pub fn prepare(paths: &Paths, is_on_disk: bool, is_trial: bool) -> Vec<Finding> 
 
     for (point, disk) in &file.config.disks {
         // A long copy would fail the trial of a good image. The unit `data-disks` reports a guard that has failed.
-        if !(is_trial && takeover::stage(paths, point, disk) == Stage::New && mount_points::has_files(point)) {
+        let postpones_copy =
+            is_trial && takeover::stage(paths, point, disk) == Stage::New && mount_points::has_files(point);
+        if !postpones_copy {
             drop(mount_points::guard(point));
         }
     }

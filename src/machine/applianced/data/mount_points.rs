@@ -69,7 +69,10 @@ pub fn bind_kept_directories() -> Vec<Finding> {
     let failed: Vec<_> = missing.filter_map(|directory| Some((directory, bind_kept(directory).err()?))).collect();
 
     let names: Vec<_> = failed.iter().map(|(directory, _)| *directory).collect();
-    failed.first().map(|(_, error)| unbound_warning(&names, error)).into_iter().collect()
+    match failed.first() {
+        Some((_, error)) => vec![unbound_warning(&names, error)],
+        None => Vec::new(),
+    }
 }
 
 fn bind_kept(directory: &str) -> io::Result<()> {

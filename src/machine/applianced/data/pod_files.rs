@@ -27,15 +27,22 @@ impl Volumes {
         let mut namespaces = BTreeSet::new();
         for process in entries(Path::new("/proc")) {
             let is_pod = fs::read_to_string(process.join("cgroup")).is_ok_and(|cgroups| cgroups.contains("/kubepods"));
-            if !is_pod || !fs::read_link(process.join("ns/mnt")).is_ok_and(|namespace| namespaces.insert(namespace)) {
+            if !is_pod {
+                continue;
+            }
+            let Ok(namespace) = fs::read_link(process.join("ns/mnt")) else { continue };
+            let is_new_namespace = namespaces.insert(namespace);
+            if !is_new_namespace {
                 continue;
             }
 
             // runc has the host's mounts until it has changed its root.
             let mounts = mount_points::table_of(&process);
-            if mounts.iter().any(|mount| {
-                mount.point == "/" && host.iter().any(|own| own.point == "/" && own.device == mount.device)
-            }) {
+            let has_host_root = mounts
+                .iter()
+                .filter(|mount| mount.point == "/")
+                .any(|root| host.iter().any(|own| own.point == "/" && own.device == root.device));
+            if has_host_root {
                 continue;
             }
             for path in pod_files::volumes_in_memory(&host, &mounts) {

@@ -81,7 +81,9 @@ fn volume(name: &str) -> Volume {
     });
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
-    let signature = value("ID_FS_TYPE").or(value("ID_PART_TABLE_TYPE")).or((!has_nothing).then_some("unknown"));
+    let fallback = if has_nothing { None } else { Some("unknown") };
+    let signature = value("ID_FS_TYPE").or(value("ID_PART_TABLE_TYPE")).or(fallback);
+
     Volume {
         number: fs::read_to_string(directory(name).join("dev")).unwrap_or_default().trim().to_owned(),
         signature: signature.map(str::to_owned),

@@ -156,7 +156,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     sync(to)
 }
 
-/// Gives the copies their places, and deletes each original that has one. It may be repeated after a power cut.
+/// Moves the copies out of [`INCOMING`], and deletes each original that has a copy. A boot may repeat this step.
 fn finish(from: &Path, to: &Path) -> io::Result<()> {
     let incoming = to.join(INCOMING);
     if exists(&incoming) {
@@ -166,7 +166,11 @@ fn finish(from: &Path, to: &Path) -> io::Result<()> {
     sync(to)?;
 
     for original in names(from)?.iter().filter(|name| exists(&to.join(name))).map(|name| from.join(name)) {
-        if original.symlink_metadata()?.is_dir() { fs::remove_dir_all(original) } else { fs::remove_file(original) }?;
+        if original.symlink_metadata()?.is_dir() {
+            fs::remove_dir_all(original)?;
+        } else {
+            fs::remove_file(original)?;
+        }
     }
     sync(from)?;
     if names(from)?.is_empty() {

@@ -39,7 +39,7 @@ impl Chronyd {
 
     /// Updates the progress, and starts chronyd if that is due. A chronyd that has exited counts as one without answers.
     pub(super) fn poll(&mut self) {
-        let answers = self.process.as_ref().and_then(|_| answers().ok()).unwrap_or_default();
+        let answers = if self.process.is_some() { answers().unwrap_or_default() } else { Vec::new() };
         if self.servers.is_empty() || !self.attempts.observe(&answers, clock::uptime()) {
             return;
         }

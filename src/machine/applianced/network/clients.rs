@@ -17,7 +17,7 @@ use node::Paths;
 use upkeep::network::NetworkState;
 use upkeep::network::lease::REQUESTED_OPTIONS;
 
-/// udhcpc's hook, an interface to this program.
+/// udhcpc's hook, which runs this program as `lease`.
 const HOOK: &str = "/usr/libexec/cluster-os/lease";
 /// The minimum interval between two starts of the client of one interface.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);

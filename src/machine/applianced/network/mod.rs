@@ -37,7 +37,7 @@ fn publish(paths: &Paths, store: &mut Store, has_new_address: bool) {
         log_problem(&problem);
     }
 
-    // Without an address that unit fails, and retries with a growing delay.
+    // Without an address the unit `identity` fails, and retries with a growing delay.
     if has_new_address {
         supervisor::start_unless_up("identity");
     }

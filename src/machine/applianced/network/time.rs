@@ -91,9 +91,10 @@ async fn run(paths: &Paths) -> io::Result<()> {
             let (correction, mut interval) = follower.decide(&comparison, clock::uptime());
             if let Some(correction) = correction {
                 let to = UnixTime::from_millis(comparison.own.unix_ms.saturating_add_signed(correction.offset_ms));
-                // Only a node that asks a time server itself counts as one. Otherwise two could vouch for each other.
+                // A peer's time never ranks as a time server's. Otherwise two nodes could vouch for each other.
+                let source = correction.source.min(Source::Hardware);
                 interval = Duration::ZERO;
-                if let Err(error) = clocks::set(paths, to, &correction.peer, correction.source.min(Source::Hardware)) {
+                if let Err(error) = clocks::set(paths, to, &correction.peer, source) {
                     warn!("{error}; trying again");
                     interval = RETRY_DELAY;
                 }

@@ -99,8 +99,8 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
         // Without the unit `dhcp`, the unit `network` sets the static addresses.
         let all = all.map(|name| if name == "dhcp" && is_disabled(name) { "network" } else { name });
         // The agent of a new stick waits, and the unit `wg0` loads the firewall, too.
-        let agent_stand_in = (is_new_stick && !effects.contains(&Effect::WireGuard)).then_some("wg0");
-        let all = all.map(|name| if name == "node-agent" { agent_stand_in.unwrap_or(name) } else { name });
+        let wg0_replaces_agent = is_new_stick && !effects.contains(&Effect::WireGuard);
+        let all = all.map(|name| if name == "node-agent" && wg0_replaces_agent { "wg0" } else { name });
         all.filter(|name| !is_disabled(name)).collect()
     };
 
@@ -124,7 +124,8 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     let results = [(Effect::Network, paths.network_json()), (Effect::Agent, paths.firewall_json())];
     // With NODE_ADDRESS, `network:` has no effect.
     let is_fixed = std::env::var_os("NODE_ADDRESS").is_some_and(|address| !address.is_empty());
-    let is_awaited = |effect: Effect| !(units(&[effect]).is_empty() || is_fixed && effect == Effect::Network);
+    let is_ignored = |effect: Effect| is_fixed && effect == Effect::Network;
+    let is_awaited = |effect: Effect| !units(&[effect]).is_empty() && !is_ignored(effect);
     let results = results.into_iter().filter(|(effect, _)| is_awaited(*effect));
     awaited.0.extend(results.map(|(_, path)| (stamp(&path), path)));
 

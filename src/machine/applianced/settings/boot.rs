@@ -127,7 +127,10 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
 
     let may_rewrite = problem.is_none() && warning.is_none() && !state::may_roll_back(paths);
     let is_stored = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
-    let moved = config::virtual_ip::stored_form(content).filter(|moved| may_rewrite && is_stored(moved));
+    let moved = match config::virtual_ip::stored_form(content) {
+        Some(moved) if may_rewrite && is_stored(&moved) => Some(moved),
+        _ => None,
+    };
     let content = moved.as_deref().map_or(content, Vec::as_slice);
     // The previous image needs its own last good file if the owner has edited node.yaml for this one.
     if problem.is_none() && (last_good.is_none() || !state::may_roll_back(paths)) {

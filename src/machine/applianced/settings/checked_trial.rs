@@ -32,7 +32,8 @@ const FAILED: &str = "failed.yaml";
 /// Carries the trial of a node.yaml over a reboot.
 const UNPROVEN: &str = "/var/lib/cluster-os/config-unproven.json";
 
-/// Releases the lease when it is dropped with the paths. The agent does so only for a change that has begun.
+/// A guard that releases the lease when dropped, unless it holds `None`. The agent releases the lease only for a
+/// change that has begun.
 pub struct UnusedLease<'a>(pub Option<&'a Paths>);
 
 impl Drop for UnusedLease<'_> {

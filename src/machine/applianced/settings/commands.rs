@@ -148,10 +148,13 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         refusal(format!("unable to restart k3s for {name}: {obstacle}; nothing was changed; to insist, add --force"))
     })?;
 
-    // The guard is declared before the lock, so that it asks the peers without that.
+    // Releasing the lease asks the peers. The guard is declared first, so that it is dropped after the lock.
     let mut lease = checked_trial::UnusedLease(None);
     let (lock, mut state) = lock_state(paths)?;
-    lease.0 = (state.tries_nothing() && (before.is_some() || difference.changes_network())).then_some(paths);
+    let may_hold_lease = before.is_some() || difference.changes_network();
+    if state.tries_nothing() && may_hold_lease {
+        lease.0 = Some(paths);
+    }
     let former = Zeroizing::new(state.last_proven().to_vec());
 
     // A trial that could not be stored must not begin.
@@ -289,12 +292,13 @@ fn require_traffic(paths: &Paths, connection: Option<u64>) -> Result<(), Failure
 
     // After the rollback the checks would pass.
     let left = state.deadline().unwrap_or(now).since(now);
-    traffic::regression(paths, &state.worked_before, left.min(RECOVERY_TIMEOUT)).map_or(Ok(()), |problem| {
-        Err(refusal(format!(
-            "unable to confirm a change: since it began, {problem}; correct it, wait for its rollback, or insist with \
-             'node-agent config confirm --force'"
-        )))
-    })
+    let Some(problem) = traffic::regression(paths, &state.worked_before, left.min(RECOVERY_TIMEOUT)) else {
+        return Ok(());
+    };
+    Err(refusal(format!(
+        "unable to confirm a change: since it began, {problem}; correct it, wait for its rollback, or insist with \
+         'node-agent config confirm --force'"
+    )))
 }
 
 /// Stores the file that is on trial.
@@ -308,7 +312,7 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     }
 
     let (lock, mut state) = lock_state(paths)?;
-    let content = Zeroizing::new(state.confirm(clock::uptime(), connection).map(<[u8]>::to_vec).map_err(|why| {
+    let content = state.confirm(clock::uptime(), connection).map(<[u8]>::to_vec).map_err(|why| {
         let cause = match why {
             NoTrial::None => "none is on trial; nothing was changed",
             NoTrial::RolledBack => "it has timed out, and is rolled back; apply it again",
@@ -317,7 +321,8 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
             NoTrial::OldLogin => "this SSH connection is older than the change; confirm from a new one",
         };
         refusal(format!("unable to confirm a change: {cause}"))
-    })?);
+    })?;
+    let content = Zeroizing::new(content);
 
     if state::may_roll_back(paths) {
         let text = "unable to confirm a change: the image is on trial, and the previous one might refuse the file; \

@@ -56,7 +56,10 @@ impl Connections {
         let log = String::from_utf8_lossy(&log);
         for pid in begun_until(removal.ticks) {
             let key = logged_key(&log, pid);
-            if key.is_none_or(|key| !self.allowed.contains(key)) && kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok() {
+            if key.is_some_and(|key| self.allowed.contains(key)) {
+                continue;
+            }
+            if kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok() {
                 info!("an SSH key was removed: ended a connection of {}", key.unwrap_or("an unknown key"));
             }
         }

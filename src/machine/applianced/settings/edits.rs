@@ -114,8 +114,8 @@ pub fn warn_at_prompt(paths: &Paths) {
     // The unit `node-yaml` is about to store an appended key, unless it has already given up, and has published that.
     let about_keys = Edit::SshKeys.warning();
     let published = appliance_status::read(paths).unwrap_or_default().problems;
-    if with_appended_keys(paths, &state).is_some() && !published.iter().any(|problem| problem.to_string() == about_keys)
-    {
+    let has_given_up = published.iter().any(|problem| problem.to_string() == about_keys);
+    if with_appended_keys(paths, &state).is_some() && !has_given_up {
         warnings.retain(|text| *text != about_keys);
     }
 

@@ -38,7 +38,9 @@ use node::{Failure, Paths};
 pub fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
     let usage = || Failure::usage("unable to read the command line; run 'node-agent help config'");
     let seconds = |text: &str| text.parse().map(Duration::from_secs).map_err(|_| usage());
-    let (is_forced, words) = words.strip_prefix(&["--force"]).map_or((false, words), |rest| (true, rest));
+    let is_forced = words.starts_with(&["--force"]);
+    let words = words.strip_prefix(&["--force"]).unwrap_or(words);
+
     match words {
         ["check"] => commands::check(paths),
         ["apply", timeout, name] => commands::apply_stdin(paths, name, seconds(timeout)?, is_forced),

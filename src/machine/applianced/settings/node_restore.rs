@@ -46,8 +46,9 @@ pub fn adopt(paths: &Paths, lock: &Lock, device: &Path) -> Option<Finding> {
         Ok(())
     });
 
+    let Err(error) = adopted else { return None };
     let key = "unable-to-store-the-restored-settings-on-the-partition-config";
-    let text = format!("unable to store the restored settings on the partition config: {}", explain(&adopted.err()?));
+    let text = format!("unable to store the restored settings on the partition config: {}", explain(&error));
     Some(Finding::from_message(Severity::Warning, Kind::Config, key, text))
 }
 
@@ -71,6 +72,8 @@ fn copy_k3s_files(saved: &Path, prefix: &str, partition: &Partition) -> io::Resu
 
 /// `fs::copy` would also set the mode, which FAT refuses.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(parent) = to.parent() {
+        fs::create_dir_all(parent)?;
+    }
     io::copy(&mut fs::File::open(from)?, &mut fs::File::create(to)?).map(drop)
 }

@@ -75,7 +75,7 @@ pub fn repair(
                 warn(&key, format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {cause}"));
             }
 
-            // A correction beside a repair file must not replace that at the next boot.
+            // The stick's node.yaml is marked as used, too, or it would undo the repair at the next boot.
             let marked = Partition::open_writable(lock, device).and_then(|partition| {
                 stick::mark_used(paths, &partition)?;
                 if let Some(target) = &target {
@@ -103,7 +103,10 @@ fn check(paths: &Paths, stored: Option<&Vec<u8>>, target: Option<&str>, content:
     let last_good = state::last_good(paths);
     let present = last_good.as_deref().or(stored).map(Vec::as_slice).unwrap_or_default();
     let state = State::booted_from(present, &shared_config::history(paths));
-    misfit::find_in_repair(paths, &state, content).map_or(Ok(()), |cause| Err(cause.into()))
+    match misfit::find_in_repair(paths, &state, content) {
+        Some(cause) => Err(cause.into()),
+        None => Ok(()),
+    }
 }
 
 /// A file that may replace node.yaml.
@@ -117,9 +120,13 @@ struct File {
 
 /// The repair files on a partition.
 fn repair_files(partition: &Partition) -> Vec<File> {
-    let read =
-        |name: String| Some(File { target: Some(repair::target(&name)?), content: partition.read(&name).ok()??, name });
-    partition.list().into_iter().filter_map(|file| read(file.name)).collect()
+    let mut found = Vec::new();
+    for file in partition.list() {
+        let Some(target) = repair::target(&file.name) else { continue };
+        let Ok(Some(content)) = partition.read(&file.name) else { continue };
+        found.push(File { name: file.name, target: Some(target), content });
+    }
+    found
 }
 
 /// The node.yaml of the stick that has installed this machine, if the owner has corrected it since.
@@ -138,7 +145,8 @@ fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(&str, 
     }
 
     let content = content.ok().filter(|content| record.is_outdated(content))?;
-    let content = without_erase(&content).ok().flatten().map_or(content, Zeroizing::new);
+    let edited = without_erase(&content).ok().flatten();
+    let content = edited.map_or(content, Zeroizing::new);
     Some(File { name: "the stick's node.yaml".to_owned(), target: None, content })
 }
 

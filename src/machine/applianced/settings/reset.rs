@@ -38,11 +38,20 @@ pub fn reset(device: &Path, node_yaml: &str, was_installed: bool) -> io::Result<
         remove_filler(&partition)?;
         let entries: Vec<_> = fs::read_dir(partition.path(""))?.collect::<io::Result<_>>()?;
         for entry in entries.iter().filter(|entry| !stays(&entry.file_name().to_string_lossy())) {
-            if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) }?;
+            if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(entry.path())?;
+            } else {
+                fs::remove_file(entry.path())?;
+            }
         }
         partition.sync()?;
-        fill_with_zeros(&partition).and(remove_filler(&partition))?;
+
+        // The filler is removed even after an error.
+        let filled = fill_with_zeros(&partition);
+        let removed = remove_filler(&partition);
+        filled.and(removed)?;
     }
+
     if was_installed {
         partition.perform(&[Write::Remove(WAS_INSTALLED), Write::Create(WAS_INSTALLED, Vec::new())])?;
     }

@@ -57,7 +57,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
                 info!("putting node.yaml in force; units that it concerns: [{}]", units.join(", "));
                 let mut awaited = pending.take().unwrap_or_default();
                 activation::activate(paths, &content, &effects, &mut awaited)?;
-                pending = Some(awaited).filter(|awaited| !awaited.is_done());
+                pending = if awaited.is_done() { None } else { Some(awaited) };
                 record_activation(paths, pending.is_none())?;
             }
             Step::Wait(None) if pending.is_some() => pending = None,

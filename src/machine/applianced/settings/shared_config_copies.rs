@@ -65,6 +65,7 @@ fn store_on_partition(
 ) -> io::Result<()> {
     let disks = appliance_status::read(paths).and_then(|status| status.disks).ok_or(io::ErrorKind::NotFound)?;
     let partition = Partition::open_writable(lock, &disks.config)?;
-    let mirrored = partition.node_yaml().content.ok().and_then(|stored| copy(&stored));
-    mirrored.map_or(Ok(()), |content| partition.store(&content))
+    let Ok(stored) = partition.node_yaml().content else { return Ok(()) };
+    let Some(content) = copy(&stored) else { return Ok(()) };
+    partition.store(&content)
 }

@@ -56,7 +56,10 @@ pub fn last_good(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
     let reduced = files::read_bytes(&paths.last_good_node_yaml()).ok()??;
     // An older image may have stored another file since.
     let is_current = |whole: &Zeroizing<Vec<u8>>| Zeroizing::new(legacy_last_good::reduced(whole)) == reduced;
-    files::read_bytes(&whole_last_good(paths)).ok().flatten().filter(is_current).or(Some(reduced))
+    match files::read_bytes(&whole_last_good(paths)) {
+        Ok(Some(whole)) if is_current(&whole) => Some(whole),
+        _ => Some(reduced),
+    }
 }
 
 /// Keeps a good file on the data partition.

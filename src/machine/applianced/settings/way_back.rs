@@ -37,7 +37,11 @@ fn has_had(path: &Path, key: &Secret) -> bool {
 
 /// Records the key of `confirmed` before a trial that has another one.
 pub fn record(paths: &Paths, confirmed: &[u8], trial: &[u8]) {
-    let Some(key) = key_of(confirmed).filter(|key| key_of(trial).as_ref() != Some(key)) else { return };
+    let Some(key) = key_of(confirmed) else { return };
+    if key_of(trial).as_ref() == Some(&key) {
+        return;
+    }
+
     if has_had(&paths.membership(), &key)
         && let Err(error) = files::replace(&marker(paths), &key.fingerprint().to_string(), false, Location::State)
     {
@@ -52,8 +56,8 @@ pub fn close(paths: &Paths, stored: &[u8]) {
     }
 }
 
-/// Forgets the cluster of the trial if `content` has the recorded key. `node-agent init` then restores the one before.
-/// `node-agent start` must not run.
+/// Forgets the cluster of the trial if `content` has the recorded key. `node-agent init` then restores the previous
+/// cluster. The caller must ensure that `node-agent start` is not running.
 pub fn follow(paths: &Paths, content: &[u8]) {
     let Some(key) = recorded(paths, content) else { return };
     if !has_had(&paths.membership(), &key) && has_had(&paths.previous_membership(), &key) {

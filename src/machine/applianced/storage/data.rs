@@ -110,26 +110,29 @@ pub fn used_bytes(directory: &Path) -> u64 {
 pub fn copy_to(data: &Path, device: &Path, display: Display) -> io::Result<()> {
     let target = Path::new(TARGET);
     mount_ext4(device, target, MsFlags::empty(), "errors=remount-ro")?;
-    let copied = (|| {
-        // A failed write is reported only to a descriptor that was open at the time.
-        let top = File::open(target)?;
-        with_progress(display, data, target, || {
-            // This is GNU cp, which keeps the extended attributes of pods' files.
-            let mut cp = Command::new("/usr/bin/cp");
-            succeed(cp.arg("-a").arg(data.join(".")).arg(target).stdin(Stdio::null()).output()?)
-        })?;
-
-        let markers = Marker::ALL.map(|marker| target.join(marker.file_name()));
-        markers.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?;
-        fs::create_dir_all(target.join(STATE))?;
-        // The shutdown removes the mark of this boot only from the original, so the copy would report a crash.
-        node::files::ignore_missing(fs::remove_file(target.join(STATE).join("boots.json")))?;
-        File::create(target.join(INSTALLED))?;
-        Ok(nix::unistd::syncfs(top)?)
-    })();
+    let copied = copy_files(data, target, display);
 
     let unmounted = umount(target);
     copied.and(unmounted.map_err(io::Error::from))
+}
+
+/// Copies `data` without its markers to the directory `target`, marks the copy as installed, and syncs it.
+fn copy_files(data: &Path, target: &Path, display: Display) -> io::Result<()> {
+    // A failed write is reported only to a descriptor that was open at the time.
+    let top = File::open(target)?;
+    with_progress(display, data, target, || {
+        // This is GNU cp, which keeps the extended attributes of pods' files.
+        let mut cp = Command::new("/usr/bin/cp");
+        succeed(cp.arg("-a").arg(data.join(".")).arg(target).stdin(Stdio::null()).output()?)
+    })?;
+
+    let markers = Marker::ALL.map(|marker| target.join(marker.file_name()));
+    markers.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?;
+    fs::create_dir_all(target.join(STATE))?;
+    // The shutdown removes the mark of this boot only from the original, so the copy would report a crash.
+    node::files::ignore_missing(fs::remove_file(target.join(STATE).join("boots.json")))?;
+    File::create(target.join(INSTALLED))?;
+    Ok(nix::unistd::syncfs(top)?)
 }
 
 /// Runs `copy`, and meanwhile shows how much of `from` has arrived in `to`.

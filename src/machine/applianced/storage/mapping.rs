@@ -42,7 +42,12 @@ pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
 /// it yet. After an error it is not mounted.
 pub(crate) fn interpose_for_new_settings(paths: &Paths) -> io::Result<()> {
     let has_settings = config_file::read_or_warn(paths).is_some_and(|file| file.config.backup() != Ok(None));
-    if !has_settings || backup::FILE.path(paths).exists() || backup::FILE.write(paths, &Default::default()).is_err() {
+    if !has_settings || backup::FILE.path(paths).exists() {
+        return Ok(());
+    }
+
+    // `interpose` maps only a partition that has this file. Without it, backups are live copies.
+    if backup::FILE.write(paths, &Default::default()).is_err() {
         return Ok(());
     }
     interpose(Path::new("/var"), Display::Boot)

@@ -19,7 +19,7 @@ pub(super) fn present(paths: &Paths, version: &Version) -> Baseline {
     Baseline { own_units: Some(own_units::lasting(paths)), ..Baseline::new(version.to_string(), checks, cards) }
 }
 
-/// The baseline for an upgrade to `version`. An image on trial is no measure, so its own baseline counts too.
+/// The baseline for an upgrade to `version`. An image on trial may be broken, so its baseline is included.
 pub(super) fn for_upgrade(paths: &Paths, version: &Version) -> Baseline {
     let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
     let inherited = match of_running_trial(paths) {
@@ -90,7 +90,8 @@ pub(crate) fn trial_includes_k3s(paths: &Paths) -> bool {
 
 fn of_running_trial(paths: &Paths) -> Option<Baseline> {
     let running = RunningImage::read(paths)?.version;
-    Some(with_harm(paths, in_place_of_damaged(paths, &running).or_else(|| stored_baseline(paths)), &running))
+    let stored = in_place_of_damaged(paths, &running).or_else(|| stored_baseline(paths));
+    Some(with_harm(paths, stored, &running))
 }
 
 /// What the configuration implies for a trial of `running`, if the stored baseline cannot be read.

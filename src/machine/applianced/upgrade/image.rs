@@ -88,10 +88,12 @@ impl<'a> NewImage<'a> {
         if k3s_binary::supply(self.paths).shortfall(self.demand).is_some() {
             return Ok(());
         }
+
         let supply = uki::os_release(&self.start()).and_then(Supply::from_os_release);
-        supply
-            .and_then(|supply| supply.shortfall(self.demand))
-            .map_or(Ok(()), |shortfall| Err(shortfall.to_string().into()))
+        match supply.and_then(|supply| supply.shortfall(self.demand)) {
+            Some(shortfall) => Err(shortfall.to_string().into()),
+            None => Ok(()),
+        }
     }
 
     /// The start of the image, with its small sections.

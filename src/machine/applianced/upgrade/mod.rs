@@ -101,7 +101,8 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
         drop(esp.facts().and_then(|facts| esp.perform(&facts.remove_leftovers(running), None)));
     }
     // Even a failed install may have removed an image that was pending.
-    Ok(written.and(publish_current(paths, &esp, running)).map_err(unwritable)?)
+    let published = publish_current(paths, &esp, running);
+    Ok(written.and(published).map_err(unwritable)?)
 }
 
 #[cfg(test)]

@@ -55,10 +55,13 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| refusal(NOT_AN_APPLIANCE))?;
     let device = status.esp_for_upgrade().map_err(refusal)?;
 
-    let is_known = caller == Caller::Soak { has_new_settings: false };
-    let content = (!is_known).then(|| crate::settings::stored_node_yaml(paths));
-    // After a failed soak the owner may be unable to log in and repair the file. The trial boot decides without it.
-    let content = content.filter(|content| content.is_ok() || caller == Caller::Owner);
+    // The node.yaml that the previous image has to accept; `None` skips that check.
+    let content = match caller {
+        Caller::Owner => Some(crate::settings::stored_node_yaml(paths)),
+        // The owner may be unable to log in and repair an unreadable file. The trial boot then decides without it.
+        Caller::Soak { has_new_settings: true } => crate::settings::stored_node_yaml(paths).ok().map(Ok),
+        Caller::Soak { has_new_settings: false } => None,
+    };
 
     let esp = Esp::open(paths, device, true).map_err(refusal)?;
     let failed =
@@ -154,13 +157,13 @@ fn check_configuration(
              begins with '- '"
         );
     }
-    unit_mistakes.map_or(Ok(()), |said| {
-        Err(format!(
+    if let Some(said) = unit_mistakes {
+        bail!(
             "{previous} would leave out all your units; change units.d on the partition config, and type 'initctl \
              reload'. That image says: {said}"
-        )
-        .into())
-    })
+        );
+    }
+    Ok(())
 }
 
 /// What the image in `root` says if it refuses the owner's units. Its trial boot would succeed without them.
@@ -172,7 +175,10 @@ fn unit_mistakes(paths: &Paths, root: &Path) -> io::Result<Option<String>> {
     // With --root, initctl would miss the env-files of the units.
     let script = r#"exec "$0" check units.toml units.d/*.toml"#;
     let answer = Command::new("sh").args(["-c", script]).arg(root.join(INITCTL)).current_dir(settings).output()?;
-    Ok((!answer.status.success()).then(|| printable(String::from_utf8_lossy(&answer.stderr).trim())))
+    if answer.status.success() {
+        return Ok(None);
+    }
+    Ok(Some(printable(String::from_utf8_lossy(&answer.stderr).trim())))
 }
 
 /// Runs a command that every released version has, and that fails if node.yaml has any mistake.
@@ -190,6 +196,7 @@ fn unpack_programs(esp: &Esp, loader: BootLoader, version: &Version, root: &Path
     let file = fs::read(esp.image_path(&name))?;
     let initrd = if part == Part::Uki { uki::initrd(&file).ok_or_else(damaged)? } else { &file };
     let initrd = initramfs::compressed_part(initrd).ok_or_else(damaged)?;
+
     DirBuilder::new().recursive(true).mode(0o700).create(root)?;
     let wanted = format!("{PROGRAM} {INITCTL} {INITCTL_LINKS} 'etc/cluster-os/units*'");
     // cpio may exit before the padding of the archive, so cat reads the rest.

@@ -37,5 +37,7 @@ pub(super) fn appended(file: &File) -> io::Result<(u64, Option<Vec<u8>>)> {
     let start = length.saturating_sub(MAX_SIGNATURE_BYTES);
     let mut tail = vec![0; (length - start) as usize];
     file.read_exact_at(&mut tail, start)?;
-    Ok(ssh_signature::find(&tail).map_or((length, None), |at| (start + at as u64, Some(tail.split_off(at)))))
+
+    let Some(at) = ssh_signature::find(&tail) else { return Ok((length, None)) };
+    Ok((start + at as u64, Some(tail.split_off(at))))
 }

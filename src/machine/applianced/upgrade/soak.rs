@@ -50,8 +50,10 @@ pub(super) fn prepare(paths: &Paths, running: &Version) {
 fn legacy_record(paths: &Paths, running: &Version, baseline: &Baseline) -> Option<Record> {
     let is_rolled_out = upgrade_state::ledger(paths).ledger.open_attempt().is_some_and(|it| it.version == *running);
     let has_window = Host::new(paths).config_or_warn().is_some_and(|config| config.upgrade().window.is_some());
-    (baseline.checks.is_empty() && is_rolled_out && has_window)
-        .then(|| Record::new(Soak::installed(running.clone(), None), None))
+    if !baseline.checks.is_empty() || !is_rolled_out || !has_window {
+        return None;
+    }
+    Some(Record::new(Soak::installed(running.clone(), None), None))
 }
 
 /// Blocks the version `failed`, whose trial boots are used up, unless it gets another try.
@@ -73,8 +75,11 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
     }
 
     let own = FILE.intact(paths).filter(|record| record.soak.version == running);
-    if let Some(failed) = own.and_then(|record| watch(paths, record)).filter(|it| it.soak.stage != Stage::Passed) {
-        go_back(paths, failed);
+    if let Some(record) = own
+        && let Some(ended) = watch(paths, record)
+        && ended.soak.stage != Stage::Passed
+    {
+        go_back(paths, ended);
     }
     harm::watch(paths);
     Ok(())
@@ -209,7 +214,7 @@ fn go_back(paths: &Paths, mut record: Record) {
     lease::release(paths, Reason::Image);
 }
 
-/// Takes the lease, if etcd can spare this machine, or has had to do without it for the upgrade too.
+/// Takes the lease for a reboot. etcd must keep its quorum, unless the upgrade was allowed to stop etcd, too.
 fn may_reboot(paths: &Paths) -> bool {
     let Some(config) = config_file::or_warn(config_file::load(paths)) else { return true };
     let is_needed = k3s::etcd::quorum::needs_own(paths, &config);

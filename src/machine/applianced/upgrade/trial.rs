@@ -43,8 +43,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
     evidence::remove_probe(paths);
 
     let unreadable = |error| retried(format!("unable to read the boot entries: {}", reason(&error)));
-    let facts = Esp::open(paths, &disks.esp, false).map_err(retried)?.facts();
-    let mut facts = facts.map_err(unreadable)?;
+    let mut facts = Esp::open(paths, &disks.esp, false).map_err(retried)?.facts().map_err(unreadable)?;
     let is_in_memory = status.in_memory.is_some();
     if !is_in_memory && !status.may_roll_back() && !facts.restore_fallback(&version).is_empty() {
         let restored = change(paths, &disks.esp, &version, &[EspFacts::restore_fallback]);
@@ -215,10 +214,10 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
                     drop(observer);
                     harm::record(paths, running, trial.baseline().failed.clone());
                     warn!("this trial boot of {running} has failed: {problem}");
-                    let next = reboot().map_or_else(
-                        |cause| format!("unable to reboot: {cause}"),
-                        |()| "the machine reboots".to_owned(),
-                    );
+                    let next = match reboot() {
+                        Ok(()) => "the machine reboots".to_owned(),
+                        Err(cause) => format!("unable to reboot: {cause}"),
+                    };
                     bail!("after {} s {problem}; {next}", timeout.as_secs());
                 }
             }
