@@ -164,7 +164,7 @@ impl Config {
         if !is_set(section, "password") {
             mistakes.push(("password", Invalid::new("missing", "make one with 'head -c 24 /dev/urandom | base64'")));
         }
-        // A repository that has the placeholder as its password must stay readable, so that one is no mistake here.
+        // A placeholder as the password is no mistake here, because a repository with that password must stay readable.
         if section.get("to").and_then(Value::as_str).is_some_and(|to| placeholders::is_in("backup.to", to)) {
             mistakes.push(("to", placeholders::invalid()));
         }
@@ -218,8 +218,10 @@ fn parse(section: &Map<String, Value>) -> (Option<Backup>, Vec<(&'static str, In
         months: parser.count("keep_monthly", 6),
     };
 
-    let required = to.zip(password).zip(schedule);
-    let backup = required.map(|((to, password), schedule)| Backup { to, password, env, schedule, disks, retention });
+    let backup = match (to, password, schedule) {
+        (Some(to), Some(password), Some(schedule)) => Some(Backup { to, password, env, schedule, disks, retention }),
+        _ => None,
+    };
     (backup, parser.mistakes)
 }
 

@@ -19,7 +19,7 @@ pub(super) fn advise<'a>(bytes: &[u8], mistakes: impl Iterator<Item = &'a mut Mi
         let name = line.strip_prefix('#').and_then(|rest| rest.trim_end().strip_suffix(':'));
         if let Some(name) = name.filter(|name| SECTIONS.contains(name)) {
             starts.insert(number, Some(name));
-        } else if line.trim().is_empty() || has_content(line) && !line.starts_with([' ', '\t']) {
+        } else if line.trim().is_empty() || (has_content(line) && !line.starts_with([' ', '\t'])) {
             starts.insert(number, None);
         }
     }

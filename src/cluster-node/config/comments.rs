@@ -21,11 +21,6 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
             lines_by_name.entry(name).or_default().push(at);
         }
     }
-    // A section may have moved below another one.
-    let line_of = |path: &[&str]| {
-        let mut lines = lines_by_name.get(path.last()?)?.iter().copied();
-        lines.find(|at| new_paths.get(*at).is_some_and(|new| new.ends_with(path)))
-    };
 
     let mut placed = BTreeMap::<usize, Vec<&str>>::new();
     let mut pending = Vec::new();
@@ -33,7 +28,7 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
     for (line, path) in old.lines().zip(key_paths(&old)) {
         pending.extend(comment_of(line).filter(|comment| !present.contains(comment)));
         if !path.is_empty() && !pending.is_empty() {
-            match line_of(&path) {
+            match line_of(&path, &new_paths, &lines_by_name) {
                 Some(at) => placed.entry(at).or_default().append(&mut pending),
                 None => orphans.append(&mut pending),
             }
@@ -58,7 +53,16 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
 
     // A line of a block scalar can look like a key.
     let is_same = tree::parse(result.as_bytes()).ok() == tree::parse(new).ok();
-    Zeroizing::new(if is_same { result.as_bytes() } else { new }.to_vec())
+    let content = if is_same { result.as_bytes() } else { new };
+    Zeroizing::new(content.to_vec())
+}
+
+/// The line of the new file that has the key `path`. Only the end of the path must match, because a section may have
+/// moved below another section.
+fn line_of(path: &[&str], new_paths: &[Vec<&str>], lines_by_name: &BTreeMap<&str, Vec<usize>>) -> Option<usize> {
+    let name: &str = path.last().copied()?;
+    let mut lines = lines_by_name.get(name)?.iter().copied();
+    lines.find(|at| new_paths.get(*at).is_some_and(|new| new.ends_with(path)))
 }
 
 fn indentation(line: &str) -> usize {

@@ -79,10 +79,14 @@ pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
     let taken = taken(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
 
-    let mut moved = chosen(own).into_iter().filter(|(key, value)| taken.contains(&digest(key, value)));
-    let found = moved
-        .find(|(key, value)| !UNTRIED_KEYS.contains(key) && get(&shared, key).is_some_and(|it| differs(value, it)));
-    found.map(|(key, _)| key)
+    for (key, value) in chosen(own) {
+        let is_moved = taken.contains(&digest(key, &value));
+        let needs_trial = !UNTRIED_KEYS.contains(&key);
+        if is_moved && needs_trial && get(&shared, key).is_some_and(|new| differs(&value, new)) {
+            return Some(key);
+        }
+    }
+    None
 }
 
 /// Whether `shared` changes the value `own`. In a section, only the keys that both have are compared.

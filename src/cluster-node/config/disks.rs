@@ -28,7 +28,7 @@ pub struct WantedDisk {
     /// The label of the file system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// Whether the disk gets ext4 if it is empty. Only an entry with a serial number can have that.
+    /// Whether the disk gets ext4 if it is empty. This needs a serial number.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub format: bool,
 }
@@ -80,9 +80,10 @@ fn fits(point: &str, disk: &WantedDisk, earlier: &WantedDisks) -> Result<(), Inv
         let may_be_same = |a: &Option<String>, b: &Option<String>| a.is_none() || b.is_none() || a == b;
         let is_same_disk = disk.serial.is_some() && disk.serial == other.serial;
         let is_same_label = disk.label.is_some() && disk.label == other.label;
-        if is_same_disk && (disk.format || other.format || may_be_same(&disk.label, &other.label))
-            || is_same_label && may_be_same(&disk.serial, &other.serial)
-        {
+        let is_formatted = disk.format || other.format;
+        let clashes_by_serial = is_same_disk && (is_formatted || may_be_same(&disk.label, &other.label));
+        let clashes_by_label = is_same_label && may_be_same(&disk.serial, &other.serial);
+        if clashes_by_serial || clashes_by_label {
             return Err(Invalid::new(format!("{other_point} has this disk already"), "remove one of the two"));
         }
     }

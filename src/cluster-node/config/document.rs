@@ -64,8 +64,12 @@ impl Node {
             Kind::Scalar(text, _) => is_undecoded(text).then_some(self.line),
             Kind::List(items) => items.iter().find_map(Node::undecoded_line),
             // The bytes may be in the comment of an SSH key, where they do no harm.
-            Kind::Map(entries) => (entries.iter().filter(|entry| entry.key != ssh_keys::KEYS))
-                .find_map(|entry| is_undecoded(&entry.key).then_some(entry.line).or(entry.value.undecoded_line())),
+            Kind::Map(entries) => {
+                let mut checked = entries.iter().filter(|entry| entry.key != ssh_keys::KEYS);
+                checked.find_map(
+                    |entry| if is_undecoded(&entry.key) { Some(entry.line) } else { entry.value.undecoded_line() },
+                )
+            }
         }
     }
 }
@@ -187,10 +191,11 @@ pub(super) fn chunks(text: &str) -> Vec<&str> {
     for line in text.split_inclusive('\n') {
         let is_marker = line.starts_with("---") || line.starts_with("...");
         let is_key = has_content(line) && !is_marker && !line.starts_with([' ', '\t', '-', ']', '}', ',', '%']);
-        if (is_key || is_marker && has_keys) && offset > 0 {
+        let ends_document = is_marker && has_keys;
+        if (is_key || ends_document) && offset > 0 {
             starts.push(offset);
         }
-        if is_marker && has_keys {
+        if ends_document {
             break;
         }
         has_keys |= is_key;
@@ -288,12 +293,12 @@ fn located(raw: Spanned<Raw>, source: &str) -> Node {
         }
         Raw::List(items) => Kind::List(items.into_iter().map(|item| located(item, source)).collect()),
         Raw::Map(entries) => {
-            let entry = |(key, value): (Spanned<String>, _)| Entry {
-                line: key.referenced.line() as usize,
-                key: key.value,
-                value: located(value, source),
-            };
-            Kind::Map(entries.into_iter().map(entry).collect())
+            let mut converted = Vec::new();
+            for (key, value) in entries {
+                let line = key.referenced.line() as usize;
+                converted.push(Entry { line, key: key.value, value: located(value, source) });
+            }
+            Kind::Map(converted)
         }
     };
     Node { line: raw.referenced.line() as usize, kind }

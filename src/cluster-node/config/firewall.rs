@@ -29,7 +29,7 @@ impl Default for Firewall {
 }
 
 impl Firewall {
-    /// Whether it has a list of ports without that of SSH.
+    /// Whether `allow` is set, and lacks the port of SSH.
     pub fn closes_ssh(&self) -> bool {
         let allow = self.policy.as_ref().and_then(|policy| policy.allow.as_ref());
         allow.is_some_and(|allow| !includes_ssh(allow))

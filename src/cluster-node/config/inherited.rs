@@ -120,11 +120,15 @@ pub fn chosen(content: &[u8]) -> Map<String, Value> {
 
 /// Adds stand-ins for the values of the saved cluster.yaml `shared` that a node.yaml lacks. Both are in the stored form.
 pub fn stand_in(file: &mut Sections, shared: &Sections) {
-    let keys_of = |section| {
-        let names = get(shared, section).and_then(Value::as_object).into_iter().flat_map(Map::keys);
-        names.map(move |name| format!("{section}.{name}"))
-    };
-    for key in STAND_IN_SECTIONS.into_iter().flat_map(keys_of).chain(STAND_IN_VALUES.map(str::to_owned)) {
+    let mut keys = Vec::new();
+    for section in STAND_IN_SECTIONS {
+        if let Some(values) = get(shared, section).and_then(Value::as_object) {
+            keys.extend(values.keys().map(|name| format!("{section}.{name}")));
+        }
+    }
+    keys.extend(STAND_IN_VALUES.map(str::to_owned));
+
+    for key in keys {
         if let (Some(value), None) = (get(shared, &key), get(file, &key)) {
             set_stand_in(file, &key, value);
         }
@@ -184,7 +188,7 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
         set(file, &key, value);
     }
 
-    // Without a list all ports are open. Only `firewall: false` may do that to a machine that has had one.
+    // Without a list all ports are open. A machine that has had a list loses it only by `firewall: false`.
     if !lacked_list && lacks_list_of_ports(file) {
         marks.retain(|key, _| key != FIREWALL && key != ALLOW);
         set(file, ALLOW, only_ssh());

@@ -16,8 +16,9 @@ pub(super) fn read(reader: &mut Reader, field: &Field, has_gpu: bool) -> Vec<Str
     let mut arguments = Vec::new();
     let items = field.items();
     let mut neighbours = items.iter().zip(items.iter().skip(1));
-    if neighbours.any(|(first, next)| first.line == next.line && first.scalar().is_some_and(|text| text.contains('=')))
-    {
+    let has_split_value = neighbours
+        .any(|(first, next)| first.line == next.line && first.scalar().is_some_and(|text| text.contains('=')));
+    if has_split_value {
         let remedy = "write the arguments without brackets, as in 'console=ttyS1,9600 nomodeset'";
         reader.report(field, Invalid::new("in brackets, a comma would cut a value in two", remedy));
         return arguments;
@@ -43,13 +44,12 @@ fn argument(word: &str) -> Result<String, Invalid> {
     if name.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(Invalid::new("an argument has no name", "write NAME or NAME=VALUE, without spaces"));
     }
-    match word.chars().find(|letter| !letter.is_ascii_graphic() || "\"'\\*?".contains(*letter)) {
-        Some(letter) => Err(Invalid::new(
-            format!("the boot loader cannot pass the character {letter}"),
-            "remove the whole argument",
-        )),
-        None => Ok(word.to_owned()),
+    if let Some(letter) = word.chars().find(|letter| !letter.is_ascii_graphic() || "\"'\\*?".contains(*letter)) {
+        let cause = format!("the boot loader cannot pass the character {letter}");
+        return Err(Invalid::new(cause, "remove the whole argument"));
     }
+
+    Ok(word.to_owned())
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ fn is_option(word: &str) -> bool {
 fn is_option_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     matches!(name.as_str(), "restrict" | "cert-authority" | "verify-required")
-        || name.starts_with("no-") && !name.contains('@')
+        || (name.starts_with("no-") && !name.contains('@'))
 }
 
 /// Validates a line of `authorized_keys`, and returns it with normalized white space. A line that dropbear would skip
@@ -160,11 +160,9 @@ fn password_hash(text: &str) -> Result<(), &'static str> {
         _ => return Err("hashes of this kind are not supported"),
     };
 
-    if hash.len() == length && fits(hash) && (1..=16).contains(&salt.len()) && fits(salt) {
-        Ok(())
-    } else {
-        Err("the hash is damaged or not complete")
-    }
+    let is_hash_valid = hash.len() == length && fits(hash);
+    let is_salt_valid = (1..=16).contains(&salt.len()) && fits(salt);
+    if is_hash_valid && is_salt_valid { Ok(()) } else { Err("the hash is damaged or not complete") }
 }
 
 #[cfg(test)]

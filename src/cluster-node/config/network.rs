@@ -41,10 +41,12 @@ impl LinkSettings {
     /// Whether a network of the interface's own addresses contains the gateway. A link-local address is on every
     /// interface.
     pub fn reaches(&self, gateway: IpAddr) -> bool {
-        let reached = |(own, prefix): &(IpAddr, u8)| {
-            own.is_ipv4() == gateway.is_ipv4() && network(*own, *prefix) == network(gateway, *prefix)
-        };
-        matches!(gateway, IpAddr::V6(v6) if v6.is_unicast_link_local()) || self.addresses.iter().any(reached)
+        if matches!(gateway, IpAddr::V6(v6) if v6.is_unicast_link_local()) {
+            return true;
+        }
+
+        let mut of_family = self.addresses.iter().filter(|(own, _)| own.is_ipv4() == gateway.is_ipv4());
+        of_family.any(|(own, prefix)| network(*own, *prefix) == network(gateway, *prefix))
     }
 
     /// Whether the interface may have an on-link gateway outside its subnets, as many hosting providers require. That
@@ -52,9 +54,8 @@ impl LinkSettings {
     fn allows_onlink_gateway(&self, gateway: IpAddr) -> bool {
         let is_routed =
             self.routes.iter().any(|route| route.via.is_none() && network(gateway, route.to.1) == Some(route.to));
-        self.addresses
-            .iter()
-            .any(|(own, prefix)| own.is_ipv4() == gateway.is_ipv4() && (own.is_ipv6() || *prefix == 32 || is_routed))
+        let mut of_family = self.addresses.iter().filter(|(own, _)| own.is_ipv4() == gateway.is_ipv4());
+        of_family.any(|(own, prefix)| own.is_ipv6() || *prefix == 32 || is_routed)
     }
 }
 
@@ -199,7 +200,7 @@ fn time_server(text: &str) -> Result<String, Invalid> {
 /// Whether `text` can be the name or the address of a host.
 fn is_host(text: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-    text.parse::<IpAddr>().is_ok() || !text.is_empty() && text.chars().all(fits)
+    text.parse::<IpAddr>().is_ok() || (!text.is_empty() && text.chars().all(fits))
 }
 
 /// Parses the name or the MAC address of an interface.

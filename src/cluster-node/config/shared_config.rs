@@ -86,7 +86,8 @@ impl Layer {
                 let own = |key: &str| file.pointer(&pointer(key)).filter(|value| !value.is_null());
                 let is_stored = own(&stored).is_some_and(|own| own.is_object() == value.is_object());
                 let path = if is_stored && own(key).is_none() { stored.as_str() } else { key };
-                fill(&mut file, &path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner})));
+                let nested = path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner}));
+                fill(&mut file, &nested);
             }
 
             *sections = file.as_object().cloned().unwrap_or_default();
@@ -145,7 +146,11 @@ impl Layer {
 
 /// What the units of a machine get. If the two files do not go together, only the shared SSH keys apply.
 pub fn effective(own: &[u8], layer: Option<&Layer>) -> Vec<u8> {
-    layer.and_then(|layer| layer.below(own).ok().or_else(|| layer.with_only_keys(own))).unwrap_or_else(|| own.to_vec())
+    let Some(layer) = layer else { return own.to_vec() };
+    match layer.below(own) {
+        Ok(merged) => merged,
+        Err(_) => layer.with_only_keys(own).unwrap_or_else(|| own.to_vec()),
+    }
 }
 
 /// A file with these SSH keys in place of its own; `None` if it has a syntax error.

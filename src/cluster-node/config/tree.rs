@@ -61,8 +61,10 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
     let mut parts: Vec<String> = chunks(&old).into_iter().map(|chunk| chunk.to_owned()).collect();
     let removed = before.keys().filter(|name| !after.contains_key(*name));
     for name in after.keys().filter(|name| before.get(*name) != after.get(*name)).chain(removed) {
-        let section = after.get(name).map(|value| write(&Value::from_iter([(name.clone(), value.clone())])));
-        let section = section.transpose()?.unwrap_or_default();
+        let section = match after.get(name) {
+            Some(value) => write(&Value::from_iter([(name.clone(), value.clone())]))?,
+            None => String::new(),
+        };
         match parts.iter_mut().find(|part| part.lines().next().and_then(section_of) == Some(name)) {
             // The comments at the end of a section are mostly about the next one.
             Some(part) => {
@@ -77,7 +79,8 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
     let text = parts.concat();
     let after = Value::Object(after);
     let is_right = parse(text.as_bytes()).is_ok_and(|parsed| parsed == after);
-    Ok(if is_right { text } else { write(&after)? }.into_bytes())
+    let text = if is_right { text } else { write(&after)? };
+    Ok(text.into_bytes())
 }
 
 #[cfg(test)]

@@ -92,10 +92,14 @@ fn check(key: &str, text: &str) -> Result<(), Invalid> {
 /// Parses a duration of the unit table, or a number of days. A fraction of a second is dropped.
 fn parse_duration(text: &str) -> Result<Duration, Invalid> {
     let days = text.strip_suffix('d').and_then(base::text::number::<u64>).filter(|days| *days <= 365);
-    let seconds = days.map(|days| days * DAY_SECS).or_else(|| Some(base::duration::parse(text)?.as_secs()));
-    seconds
-        .map(Duration::from_secs)
-        .ok_or_else(|| Invalid::new("not a duration of at most a year", "write one such as 3d, 12h or 0s"))
+    if let Some(days) = days {
+        return Ok(Duration::from_secs(days * DAY_SECS));
+    }
+
+    match base::duration::parse(text) {
+        Some(duration) => Ok(Duration::from_secs(duration.as_secs())),
+        None => Err(Invalid::new("not a duration of at most a year", "write one such as 3d, 12h or 0s")),
+    }
 }
 
 #[cfg(test)]

@@ -127,7 +127,8 @@ pub(super) fn endpoint(text: &str) -> Result<SocketAddr, Invalid> {
 /// Checks that `text` is a valid name of a network interface, other than `lo`.
 pub(super) fn interface(text: &str) -> Result<String, Invalid> {
     let fits = |c: char| c.is_ascii_graphic() && c != '/' && c != ':';
-    if (1..=15).contains(&text.len()) && text.chars().all(fits) && text != "." && text != ".." && text != "lo" {
+    let is_reserved = matches!(text, "." | ".." | "lo");
+    if (1..=15).contains(&text.len()) && text.chars().all(fits) && !is_reserved {
         Ok(text.to_owned())
     } else {
         Err(format!("{text:?} is not an interface name").into())
