@@ -99,7 +99,7 @@ impl Results {
             return;
         };
 
-        // The fault of a peer is none of the change. k3s has its own checks, which know when it is held back.
+        // The change is not to blame for a peer's fault. k3s has its own checks, which know when it is held back.
         let counts = |error: &&Finding| error.peers.is_empty() && !matches!(error.kind, Kind::K3s | Kind::K3sBinary);
         for check in only {
             let Check::NoErrorBut(known) = check else { continue };

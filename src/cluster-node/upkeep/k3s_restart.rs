@@ -57,10 +57,12 @@ impl Trial {
         let sight = match state {
             State::Off => return None,
             State::Failing => Sight::Crashing,
-            State::Up { pid, is_ready } if pid != self.former_pid && (is_ready || !self.was_ready) && is_intact() => {
-                Sight::Working
+            State::Up { pid, is_ready } => {
+                let has_restarted = pid != self.former_pid;
+                let is_as_ready_as_before = is_ready || !self.was_ready;
+                if has_restarted && is_as_ready_as_before && is_intact() { Sight::Working } else { Sight::Broken }
             }
-            State::Up { .. } | State::Starting => Sight::Broken,
+            State::Starting => Sight::Broken,
         };
         match self.judge.look(now, sight, K3S_STEADY_TIME) {
             Verdict::Passed => None,

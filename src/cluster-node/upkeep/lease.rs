@@ -57,7 +57,7 @@ impl Reason {
     fn goes_with(self, other: Reason) -> bool {
         let is_edit = |reason| matches!(reason, Reason::K3sBinary | Reason::K3sSettings | Reason::Settings);
         let is_move = [Reason::K3sSettings, Reason::Address].iter().all(|it| [self, other].contains(it));
-        self == other || is_move || is_edit(self) && is_edit(other)
+        self == other || is_move || (is_edit(self) && is_edit(other))
     }
 }
 
@@ -293,8 +293,9 @@ fn claim_at(members: &mut impl Members, member: &str, claim: &Holder) -> Option<
     let request = Request::Claim(claim.clone());
     let answer = ask(members, member, &request)?;
     let Some(rival) = answer.holder.as_ref().filter(|holder| holder.node != claim.node) else { return Some(answer) };
-    if !members.is_removed(&rival.node) && ask(members, &rival.node, &Request::Show).is_none_or(|rival| rival.is_wanted)
-    {
+    let rival_keeps_lease = !members.is_removed(&rival.node)
+        && ask(members, &rival.node, &Request::Show).is_none_or(|rival| rival.is_wanted);
+    if rival_keeps_lease {
         return Some(answer);
     }
 

@@ -15,7 +15,8 @@ const TRIAL_UNIT: &str = "upgrade";
 /// No rollout gets past a machine without this unit, so an image must keep it.
 pub(crate) const SOAK_UNIT: &str = "upgrade-soak";
 
-/// The checks of the `units`, given the node's findings. Of the jobs only the owner's have one: they must be able to run.
+/// The checks of the `units`, given the node's findings. A job is checked only if it is the owner's: it must be able
+/// to run.
 pub fn results(units: &[UnitStatus], findings: &Findings, own: &OwnUnits) -> Results {
     let stopped = stopped_by_owner(units, own);
     let unused = with_dependents(units, |unit| unit.off() || unit.state == Skipped);
@@ -26,7 +27,7 @@ pub fn results(units: &[UnitStatus], findings: &Findings, own: &OwnUnits) -> Res
     let mut results = Results::default();
     for unit in units {
         let name = unit.name.as_str();
-        let is_postponed = after_trial.contains(name) || after_k3s.contains(name) && name != "k3s";
+        let is_postponed = after_trial.contains(name) || (after_k3s.contains(name) && name != "k3s");
         let is_needed = own.has(name) || name == SOAK_UNIT;
         let is_spare = if is_needed { unit.state == Skipped && may_skip(name, own) } else { unused.contains(name) };
 
@@ -87,18 +88,20 @@ fn result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
         return Err(finding.clone());
     }
 
-    let text = |why: Option<&str>| {
-        format!("the unit {name} is {}{}", describe(unit.state), why.map(|why| format!(": {why}")).unwrap_or_default())
-    };
     let (severity, text) = match unit.state {
         Up | Done => return Ok(()),
         // Another unit has the fault.
         Waiting => (Severity::Note, format!("the unit {name} is {}", unit.why.as_deref().unwrap_or("waiting"))),
         // The unit's own text has a countdown, and a trial would store each new text.
-        Backoff => (Severity::Warning, text(unit.history.last().and_then(|entry| entry.why.as_deref()))),
-        _ => (Severity::Warning, text(unit.why.as_deref())),
+        Backoff => (Severity::Warning, state_text(unit, unit.history.last().and_then(|entry| entry.why.as_deref()))),
+        _ => (Severity::Warning, state_text(unit, unit.why.as_deref())),
     };
     Err(Finding::new(severity, Kind::Unit, name, text, format!("see 'initctl logs {name}'")))
+}
+
+fn state_text(unit: &UnitStatus, why: Option<&str>) -> String {
+    let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+    format!("the unit {} is {}{why}", unit.name, describe(unit.state))
 }
 
 /// The units for which `is_cause` holds, and those that wait for them, directly or not.

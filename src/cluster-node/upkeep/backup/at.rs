@@ -35,8 +35,8 @@ impl At {
         }
     }
 
-    /// The snapshot that is named by its id; `None` if this is no id. A change of its tags gives a snapshot a new id, so
-    /// the former one serves too.
+    /// The snapshot that [`At::Id`] names; `None` for the other variants. A change of its tags gives a snapshot a new
+    /// id, so its former id matches too.
     ///
     /// # Errors
     /// No snapshot has that id, or several have.

@@ -20,11 +20,11 @@ pub struct Snapshot {
     /// When it began.
     #[serde(with = "base::time::seconds")]
     pub time: UnixTime,
-    /// The directory that it has.
+    /// The directory that was saved.
     pub path: String,
     /// The id of the node that has made it.
     pub node_id: String,
-    /// What it is worth.
+    /// How far it can be trusted.
     pub kind: Kind,
     /// The size of its files.
     pub bytes: u64,
@@ -34,7 +34,7 @@ pub struct Snapshot {
     /// The path, without the prefix of a node that runs with `--root`.
     #[serde(skip)]
     pub source: String,
-    /// Its id before any change of its tags. A record names it by that.
+    /// Its id before any change of its tags. Records use this id.
     #[serde(skip)]
     pub first_id: String,
     /// The kind that its tag shows to plain restic.

@@ -9,7 +9,7 @@ use base::UnixTime;
 /// A tree counts as busy for this long after a change.
 const BUSY_TIME: Duration = Duration::from_secs(10 * 60);
 
-/// What a snapshot is worth.
+/// How far a snapshot can be trusted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -27,7 +27,7 @@ pub enum Kind {
 impl Kind {
     pub const ALL: [Kind; 4] = [Kind::Complete, Kind::Live, Kind::Partial, Kind::Empty];
 
-    /// Judges a copy for which restic has read all files, by the source before and after that.
+    /// The kind of a copy for which restic has read all files. It compares the source before and after the copy.
     pub fn of(before: &Contents, after: &Contents) -> Kind {
         if before.files == 0 || after.files == 0 {
             Kind::Empty

@@ -58,7 +58,7 @@ struct Segment {
     predecessor: Option<Predecessor>,
 }
 
-/// All lines of a repository. That of a predecessor counts only if it has gone on after the restore.
+/// All lines of a repository. A predecessor's line is listed only if that node has made backups after the restore.
 pub fn all(snapshots: &[Snapshot]) -> Vec<Line<'_>> {
     let nodes = BTreeSet::from_iter(snapshots.iter().map(|it| it.node_id.as_str()));
     let lines = Vec::from_iter(nodes.into_iter().map(|node_id| Line::of(snapshots, node_id, None)));
@@ -73,6 +73,13 @@ fn is_continued(line: &Line, lines: &[Line]) -> bool {
     let Some(last) = line.snapshots.last() else { return false };
     let others = lines.iter().filter(|other| other.node_id != line.node_id);
     others.flat_map(|other| &other.snapshots).any(|it| it.id == last.id)
+}
+
+/// Whether `next`, which follows `last` in a line, is of the same run.
+fn continues_run(next: &Snapshot, last: &Snapshot) -> bool {
+    // A run of 0.3.0 has no number, and begins with the settings.
+    let continues_legacy_run = next.is_legacy && next.source != SETTINGS;
+    next.node_id == last.node_id && (next.position == last.position || continues_legacy_run)
 }
 
 /// The last position of each node.
@@ -245,11 +252,9 @@ impl<'a> Line<'a> {
         let Some(index) = self.snapshots.iter().position(|it| it.id == last.id) else {
             return self.until(Moment { until: Some(last.time), now: UnixTime::EPOCH });
         };
-        // A run of 0.3.0 has no number, and begins with the settings.
-        let is_of_run = |it: &&&Snapshot| {
-            it.node_id == last.node_id && (it.position == last.position || it.is_legacy && it.source != SETTINGS)
-        };
-        let length = index + 1 + self.snapshots.iter().skip(index + 1).take_while(is_of_run).count();
+
+        let following = self.snapshots.iter().skip(index + 1);
+        let length = index + 1 + following.take_while(|it| continues_run(it, last)).count();
 
         let early = self.of_sources(|it| it.time <= last.time);
         Line { snapshots: self.snapshots.iter().copied().take(length).collect(), ..early }

@@ -25,9 +25,9 @@ pub struct Lock {
 /// What this computer knows about the pid of a lock.
 #[derive(Clone, Copy, Debug)]
 pub enum Process {
-    /// A restic runs with it.
+    /// A running restic has this pid.
     Running,
-    /// A restic of this node had it, and was killed or has failed.
+    /// A restic of this node had this pid, and was killed or has failed.
     Dead,
     Unknown,
 }

@@ -26,7 +26,7 @@ pub struct Manifest {
     pub auth_key: Option<String>,
     /// The gossip address of the node.
     pub address: Option<String>,
-    /// Those of the other members.
+    /// The gossip addresses of the other members.
     pub seeds: Vec<String>,
     /// The ids of the other members.
     pub members: Vec<String>,
@@ -59,7 +59,7 @@ fn last_settings<'a>(line: &Line<'a>) -> Option<&'a Snapshot> {
 }
 
 impl<'a> Backups<'a> {
-    /// Those of `line` until `moment`.
+    /// The backups of `line` until `moment`.
     ///
     /// # Errors
     /// It has no settings until then.
@@ -67,7 +67,7 @@ impl<'a> Backups<'a> {
         Backups::within(line, line.until(moment))
     }
 
-    /// Those of the run that has made `named`, which is taken whatever its kind.
+    /// The backups of the run that has made `named`, which is taken whatever its kind.
     ///
     /// # Errors
     /// Its line has no settings until then.
@@ -108,7 +108,7 @@ impl<'a> Backups<'a> {
         self.named.filter(|named| named.source == source).or_else(|| copies.best_copy())
     }
 
-    /// Those of the only line that the owner can mean.
+    /// The backups of the only line that the owner can mean.
     ///
     /// A line that has nothing but settings does not count beside another. If a node was reinstalled, a time chooses the
     /// installation of that time, unless the former one was in use until shortly before.
@@ -125,14 +125,14 @@ impl<'a> Backups<'a> {
 
         let has_begun = |line: &Line<'a>| Some((last_settings(&line.until(moment))?, line.clone()));
         let begun = Vec::from_iter(lines.iter().filter_map(has_begun));
-        let is_replaced = |line: &Line| {
-            moment.until.is_some_and(|until| begun.iter().any(|(_, next)| line.is_superseded(next, until)))
-        };
-        let candidates = begun.iter().filter(|(_, line)| !is_replaced(line)).cloned();
+        let mut candidates = begun.clone();
+        if let Some(until) = moment.until {
+            candidates.retain(|(_, line)| !begun.iter().any(|(_, next)| line.is_superseded(next, until)));
+        }
 
-        let line =
-            line::only(candidates.collect(), "", Line::clone).map_err(|ambiguity| ambiguity.question("--from "))?;
-        Backups::of(&line.or_else(|| lines.into_iter().next()).unwrap_or_default(), moment)
+        let line = line::only(candidates, "", Line::clone).map_err(|ambiguity| ambiguity.question("--from "))?;
+        let line = line.or_else(|| lines.into_iter().next()).unwrap_or_default();
+        Backups::of(&line, moment)
     }
 
     /// See [`Line::is_joined`].
@@ -161,11 +161,13 @@ impl<'a> Backups<'a> {
             Some(paths) => paths.iter().filter_map(|path| path.strip_prefix(root)).collect(),
             None => saved.clone(),
         };
-        let later = self.line.snapshots.iter().rev().take_while(|it| it.id != self.settings.id);
-        let is_new = |it: &&&Snapshot| {
-            it.time >= self.settings.time && line.snapshots.iter().all(|recorded| recorded.source != it.source)
-        };
-        let later = later.chain(line.unrecorded.iter().filter(is_new)).chain(&self.named);
+
+        // The manifest lacks the sources that were first saved after the settings.
+        let after_settings = self.line.snapshots.iter().rev().take_while(|it| it.id != self.settings.id);
+        let is_recorded = |source: &str| line.snapshots.iter().any(|it| it.source == source);
+        let only_unrecorded =
+            line.unrecorded.iter().filter(|it| it.time >= self.settings.time && !is_recorded(&it.source));
+        let later = after_settings.chain(only_unrecorded).chain(&self.named);
         wanted.extend(later.filter(|it| it.is_of_files()).map(|it| it.source.as_str()));
 
         let mut items = Vec::new();
@@ -249,7 +251,7 @@ impl Item {
         matches!(self.state, ItemState::Wanted | ItemState::Fetched)
     }
 
-    /// Whether it waits in its stage.
+    /// Whether it is downloaded, and has yet to be moved to its target.
     pub fn is_fetched(&self) -> bool {
         self.state == ItemState::Fetched
     }
@@ -310,7 +312,7 @@ pub struct Intent {
     /// The id with which it has tagged its snapshots. 0.3.0 writes under that id, so the successor puts its own here once
     /// a record names the predecessor.
     pub series: String,
-    /// The last of those that the restore has taken; `None` if 0.3.0 has made the restore.
+    /// The last snapshot that the restore has taken; `None` if 0.3.0 has made the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
     /// Whether the owner has said that no server is left.
@@ -341,7 +343,7 @@ pub struct Living {
 }
 
 impl Intent {
-    /// Where the line of the successor `own_id` begins among these snapshots; `None` if its records say that.
+    /// Where the line of the successor `own_id` begins among these snapshots; `None` once its records name that place.
     pub fn predecessor(&self, all: &[Snapshot], own_id: &str) -> Option<Predecessor> {
         // A successor of 0.3.0 has written under the id of its predecessor, until its first record.
         let position = self.position.or_else(|| line::ends(all).remove(&self.series))?;
@@ -386,7 +388,7 @@ impl Intent {
     pub fn wait(&self, connected: &[Living], runs_k3s: bool) -> Option<String> {
         let has_server = connected.iter().any(|node| node.is_server);
         let lack = match connected {
-            _ if self.is_new_cluster || self.was_alone && !runs_k3s => return None,
+            _ if self.is_new_cluster || (self.was_alone && !runs_k3s) => return None,
             [] if !self.was_alone => {
                 "no member answers; if the cluster lives, give this node the address and the key of 'node-agent invite'"
             }

@@ -67,9 +67,9 @@ pub struct Record {
 /// The snapshot of one source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Saved {
-    /// Its id, or the start of that.
+    /// Its id, or a prefix of the id.
     pub id: String,
-    /// What it is worth.
+    /// How far it can be trusted.
     pub kind: Kind,
     /// The space that its files took.
     pub disk_bytes: u64,

@@ -55,7 +55,8 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<
 
     let kept_ids = BTreeSet::from_iter(kept.iter().map(|it| &it.id));
     let kept_runs = BTreeSet::from_iter(kept.iter().map(|it| it.position));
-    let is_kept = |it: &Snapshot| kept_ids.contains(&it.id) || it.record.is_some() && kept_runs.contains(&it.position);
+    let is_kept =
+        |it: &Snapshot| kept_ids.contains(&it.id) || (it.record.is_some() && kept_runs.contains(&it.position));
 
     own().filter(|it| !is_kept(it)).collect()
 }
@@ -71,12 +72,15 @@ fn is_outlived(snapshot: &Snapshot, line: &Line, retention: Retention) -> bool {
         line.snapshots.iter().copied().filter(|it| it.node_id == line.node_id && it.source == snapshot.source);
     let later_days = Vec::from_iter(of_source.filter(is_better).filter(is_later).map(|it| day_number(it.time)));
 
-    let is_filled = |(count, period): (usize, Period)| {
+    if later_days.is_empty() {
+        return false;
+    }
+
+    periods(retention).into_iter().all(|(count, period)| {
         let mut later = BTreeSet::from_iter(later_days.iter().copied().map(period));
         later.remove(&period(day_number(snapshot.time)));
         later.len() >= count
-    };
-    !later_days.is_empty() && periods(retention).into_iter().all(is_filled)
+    })
 }
 
 fn is_recent(snapshot: &Snapshot, now: UnixTime) -> bool {

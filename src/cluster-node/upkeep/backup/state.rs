@@ -245,8 +245,13 @@ impl State {
     pub fn due(&self, timetable: &Timetable, now: UnixTime) -> Option<UnixTime> {
         // A run that lies in the future was made under a wrong clock, and must not hold up the next ones.
         let Some(began) = self.began.filter(|began| *began <= now) else { return Some(now) };
-        let doublings = self.attempts.checked_sub(1).map(|doublings| doublings.min(MAX_DOUBLINGS));
-        let retry = doublings.map(|doublings| began + RETRY_DELAY.saturating_mul(1 << doublings));
+        let retry = match self.attempts {
+            0 => None,
+            attempts => {
+                let doublings = (attempts - 1).min(MAX_DOUBLINGS);
+                Some(began + RETRY_DELAY.saturating_mul(1 << doublings))
+            }
+        };
         timetable.next(began).into_iter().chain(retry).min()
     }
 
@@ -285,7 +290,7 @@ impl State {
         records.any(|record| record.serial > serial).then_some(serial)
     }
 
-    /// Looks for a second writer among the snapshots of the repository.
+    /// Detects a second writer among the snapshots of the repository.
     ///
     /// The last run may have seen another repository, or an older copy of this one. What is new since then may thus be
     /// old, and counts only if it is dated after this node's last record here.
@@ -312,7 +317,8 @@ impl State {
     /// The part of the data to read back, from 1; `None` if no check is due. A check that has failed is repeated.
     pub fn part_to_check(&self, now: UnixTime) -> Option<u32> {
         let is_recent = self.checked.is_some_and(|checked| (checked..checked + CHECK_INTERVAL).contains(&now));
-        (!is_recent || self.check_failure.is_some()).then_some(self.checks % CHECKED_PARTS + 1)
+        let is_due = !is_recent || self.check_failure.is_some();
+        is_due.then_some(self.checks % CHECKED_PARTS + 1)
     }
 
     pub fn end_check(&mut self, now: UnixTime, result: base::Result<()>) {

@@ -61,9 +61,8 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
         keys.extend(old.login.keys.iter().filter(|key| !own.login.keys.contains(key)).cloned());
     }
     let mut seeds = old.config.discovery.bootstrap_peers.clone();
-    seeds.extend(
-        own.config.discovery.bootstrap_peers.iter().filter(|it| !seeds.contains(it)).cloned().collect::<Vec<_>>(),
-    );
+    let present_seeds = &own.config.discovery.bootstrap_peers;
+    seeds.extend(present_seeds.iter().filter(|seed| !old.config.discovery.bootstrap_peers.contains(seed)).cloned());
 
     let mut unrestored = OF_THE_COMPUTER.to_vec();
     if old.firewall.closes_ssh() {
@@ -116,11 +115,14 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
     })?;
 
     let [before, after] = [&old, &own].map(|file| serde_json::to_value(&file.config).unwrap_or_default());
-    let differs = |key: &&str| {
-        let path = format!("/{}", key.replace('.', "/"));
-        before.pointer(&path).is_some_and(|saved| after.pointer(&path) != Some(saved))
-    };
-    Ok(Successor { content, left_out: unrestored.into_iter().filter(differs).collect() })
+    let left_out = unrestored.into_iter().filter(|key| loses_value(key, &before, &after)).collect();
+    Ok(Successor { content, left_out })
+}
+
+/// Whether `before` has a value at `key` that `after` lacks.
+fn loses_value(key: &str, before: &Value, after: &Value) -> bool {
+    let path = format!("/{}", key.replace('.', "/"));
+    before.pointer(&path).is_some_and(|saved| after.pointer(&path) != Some(saved))
 }
 
 /// An invitation with the key and the addresses that the predecessor has saved.

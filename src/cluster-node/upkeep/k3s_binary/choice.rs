@@ -116,7 +116,11 @@ fn first_release<'a>(
     may_found: bool,
     members: &[Member],
 ) -> Result<&'a Release, Finding> {
-    let release = releases.of_minor(minor.map_or_else(|| first_minor(releases, may_found, members), Ok)?)?;
+    let minor = match minor {
+        Some(minor) => minor,
+        None => first_minor(releases, may_found, members)?,
+    };
+    let release = releases.of_minor(minor)?;
     let Some(failure) = failure(release.version, members) else { return Ok(release) };
 
     let key = key_of(format!("k3s-has-failed-on {}", failure.member));

@@ -34,27 +34,31 @@ pub fn assignments<'a, 'p>(
     let with_carrier = settings.iter().find(|setting| setting.of == Selector::WithCarrier);
     let free: Vec<&Interface> =
         interfaces.iter().filter(|interface| interface.is_nic && own_settings(settings, interface).is_none()).collect();
-    let chosen = match free.as_slice() {
-        [only] => Some(*only),
-        all => all
-            .iter()
-            .find(|interface| interface.has_address)
-            .or_else(|| all.iter().find(|interface| interface.carrier))
-            .copied(),
-    };
+    let chosen = default_interface(&free);
 
-    let used = interfaces.iter().filter_map(|interface| {
+    let mut assigned = Vec::new();
+    for interface in interfaces {
         let assignment = match (own_settings(settings, interface), with_carrier) {
             (Some(setting), _) => Assignment::Set(setting),
-            (None, _) if !interface.is_nic => return None,
+            (None, _) if !interface.is_nic => continue,
             (None, None) => Assignment::Dhcp,
             (None, Some(setting)) if chosen == Some(interface) => Assignment::Set(setting),
             (None, Some(_)) if chosen.is_none() => Assignment::Pending,
             (None, Some(_)) => Assignment::Dhcp,
         };
-        Some((interface, assignment))
-    });
-    used.collect()
+        assigned.push((interface, assignment));
+    }
+    assigned
+}
+
+/// The NIC that gets the settings of [`Selector::WithCarrier`], among the `free` ones that no other settings select.
+fn default_interface<'a>(free: &[&'a Interface]) -> Option<&'a Interface> {
+    if let [only] = free {
+        return Some(*only);
+    }
+
+    let configured = free.iter().find(|interface| interface.has_address);
+    configured.or_else(|| free.iter().find(|interface| interface.carrier)).copied()
 }
 
 /// The settings that select `interface` by its name or its MAC address.

@@ -45,11 +45,10 @@ impl Lease {
         }
         // RFC 3442 has a client with classless routes ignore the option Router. Many servers leave the default route
         // out of them, so the router stays in that case, as with NetworkManager.
-        if !routes.iter().any(|route| route.to.1 == 0) {
-            routes.extend(hosts("router").first().map(|router| NextHop {
-                via: Some(*router).filter(|router| *router != address),
-                ..default_route(*router)
-            }));
+        let has_default_route = routes.iter().any(|route| route.to.1 == 0);
+        if !has_default_route && let Some(router) = hosts("router").first().copied() {
+            let via = if router == address { None } else { Some(router) };
+            routes.push(NextHop { via, ..default_route(router) });
         }
 
         // udhcpc replaces a malformed domain by "bad".

@@ -60,17 +60,17 @@ pub struct Vlan {
 impl Plan {
     /// Makes the plan. `interfaces` must be sorted by index.
     pub fn new(settings: &Settings, interfaces: &[Interface], protected: Vec<Prefix>) -> Plan {
-        let links =
-            assignments(&settings.links, interfaces).into_iter().filter_map(
-                |(interface, assignment)| match assignment {
-                    Assignment::Set(setting) => Some(LinkPlan::new(interface, setting)),
-                    Assignment::Dhcp => Some(LinkPlan::new(interface, &LinkSettings::default())),
-                    Assignment::Pending => None,
-                },
-            );
+        let mut links = Vec::new();
+        for (interface, assignment) in assignments(&settings.links, interfaces) {
+            match assignment {
+                Assignment::Set(setting) => links.push(LinkPlan::new(interface, setting)),
+                Assignment::Dhcp => links.push(LinkPlan::new(interface, &LinkSettings::default())),
+                Assignment::Pending => {}
+            }
+        }
 
         Plan {
-            links: links.collect(),
+            links,
             dns: settings.dns.clone(),
             ntp: settings.ntp.clone(),
             protected,

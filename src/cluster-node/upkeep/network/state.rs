@@ -62,26 +62,29 @@ impl NetworkState {
 
         // The stored plan has only the messages.
         let missing = self.plan.missing.iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Network, text));
-        let silent = self.silent.iter().map(|link| {
+        let mut problems: Vec<Finding> = self.failures.iter().cloned().chain(missing).collect();
+
+        for link in &self.silent {
             let remedy = match self.leases.get(link) {
                 Some(lease) => format!("it keeps the address {}", lease.address),
                 None => "check the router, or set network.address in node.yaml".to_owned(),
             };
             let key = key_of(format!("no-DHCP-server-answers-on {link}"));
-            warning(key, format!("no DHCP server answers on {link}; {remedy}"))
-        });
+            problems.push(warning(key, format!("no DHCP server answers on {link}; {remedy}")));
+        }
 
-        let diverting = self.leases.iter().filter_map(|(link, lease)| {
-            let (address, prefix) = lease.routes.iter().find(|route| self.plan.is_protected(route.to))?.to;
+        for (link, lease) in &self.leases {
+            let Some(route) = lease.routes.iter().find(|route| self.plan.is_protected(route.to)) else { continue };
+            let (address, prefix) = route.to;
             let key =
                 key_of(format!("the-DHCP-server-on {link} offers-a-route-to {address}/{prefix} which-is-ignored"));
             let message = format!(
                 "the DHCP server on {link} offers a route to {address}/{prefix}, which is ignored: it would divert the \
                  cluster's traffic; correct the server"
             );
-            Some(warning(key, message))
-        });
+            problems.push(warning(key, message));
+        }
 
-        self.failures.iter().cloned().chain(missing).chain(silent).chain(diverting).collect()
+        problems
     }
 }

@@ -76,12 +76,8 @@ fn reaches(addresses: &[Prefix], gateway: IpAddr) -> bool {
 /// The steps from `owned` to `wanted`, with the names of their interfaces. Every wanted item is set, because the kernel
 /// drops routes by itself, for example when an interface goes down.
 pub fn steps(owned: &KernelState, wanted: &KernelState) -> Vec<(String, Step)> {
-    // Setting an MTU can reset the NIC, so one that only changes does not return to its original value first.
-    let is_replaced = |link: &String, item: &Item| {
-        matches!(item, Item::Mtu(_)) && wanted.iter().any(|(name, item)| name == link && matches!(item, Item::Mtu(_)))
-    };
     let stale: Vec<_> =
-        owned.iter().rev().filter(|entry| !wanted.contains(entry) && !is_replaced(&entry.0, &entry.1)).collect();
+        owned.iter().rev().filter(|entry| !wanted.contains(entry) && !is_replaced_mtu(entry, wanted)).collect();
 
     // With an interface's last address the kernel removes all its routes, also those of other programs. So the new
     // addresses come first, unless the interface is about to be created anew.
@@ -96,6 +92,12 @@ pub fn steps(owned: &KernelState, wanted: &KernelState) -> Vec<(String, Step)> {
     let set = |(link, item): &(String, Item)| (link.clone(), Step::Set(item.clone()));
     let removals = stale.iter().map(|(link, item)| (link.clone(), Step::Remove(item.clone())));
     early.map(set).chain(removals).chain(wanted.iter().map(set)).collect()
+}
+
+/// Whether an item is an MTU, and `wanted` has an MTU for the same interface. Setting an MTU can reset the NIC, so a
+/// replaced MTU does not return to its original value first.
+fn is_replaced_mtu((link, item): &(String, Item), wanted: &KernelState) -> bool {
+    matches!(item, Item::Mtu(_)) && wanted.iter().any(|(name, item)| name == link && matches!(item, Item::Mtu(_)))
 }
 
 impl Step {

@@ -334,7 +334,8 @@ impl State {
         let is_safe = self.trial.is_none() && is_reversible(former, &self.confirmed);
         let subject = Subject::Own(is_safe.then(|| former.to_vec()));
 
-        self.checked_trial = Some(match self.checked_trial.take().filter(|it| matches!(it.subject, Subject::Own(_))) {
+        let earlier = self.checked_trial.take().filter(|it| matches!(it.subject, Subject::Own(_)));
+        self.checked_trial = Some(match earlier {
             Some(earlier) => earlier.continued(now, subject),
             None => CheckedTrial::new(now, subject, [Effect::K3s].into(), before),
         });
@@ -436,7 +437,11 @@ impl State {
         if !mistakes.is_empty() {
             return Err(mistakes);
         }
-        let merged = self.shared.as_ref().map_or_else(|| Ok(content.to_vec()), |layer| layer.below(content))?;
+
+        let merged = match &self.shared {
+            Some(layer) => layer.below(content)?,
+            None => content.to_vec(),
+        };
         let difference = Difference::between(&self.effective_with(&self.confirmed), &self.with_keys(merged));
         Ok(if difference.can_cut_off { Procedure::Try } else { Procedure::Store })
     }

@@ -94,9 +94,9 @@ impl Difference {
         let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         for key in keys.into_iter().filter(|key| before.get(*key) != after.get(*key)) {
             for (sign, value) in [('-', before.get(key)), ('+', after.get(key))] {
-                difference
-                    .lines
-                    .extend(value.map(|value| format!("{sign} {}: {}", as_written(key), shown(key, value))));
+                if let Some(value) = value {
+                    difference.lines.push(format!("{sign} {}: {}", as_written(key), shown(key, value)));
+                }
             }
             let (effects, can_cut_off) = consequences(key);
             difference.add(true, effects, can_cut_off);
@@ -205,7 +205,8 @@ pub(super) fn flatten(path: &str, value: Value, into: &mut BTreeMap<String, Valu
     match value {
         Value::Object(entries) => {
             for (key, value) in entries {
-                flatten(&if path.is_empty() { key } else { format!("{path}.{key}") }, value, into);
+                let inner_path = if path.is_empty() { key } else { format!("{path}.{key}") };
+                flatten(&inner_path, value, into);
             }
         }
         Value::Null => {}

@@ -83,16 +83,16 @@ pub fn replaced(own: &[u8], layer: &Layer) -> Option<String> {
 /// The line for a warning about a merged file, with its place in node.yaml or cluster.yaml.
 pub fn located(warning: &Mistake, own: &[u8], shared: &str) -> String {
     let without_line = |warning: &Mistake| Mistake { line: None, ..warning.clone() };
-    let find = |name: &str, content: &[u8]| {
-        let found =
-            NodeYaml::parse(content).warnings.into_iter().find(|it| without_line(it) == without_line(warning))?;
-        Some(format!("warning: {name}: {found}"))
-    };
+    let wanted = without_line(warning);
 
     // node.yaml may only have a copy of the shared value.
-    find("cluster.yaml", shared.as_bytes())
-        .or_else(|| find("node.yaml", own))
-        .unwrap_or_else(|| format!("warning: {}", without_line(warning)))
+    for (name, content) in [("cluster.yaml", shared.as_bytes()), ("node.yaml", own)] {
+        let warnings = NodeYaml::parse(content).warnings;
+        if let Some(found) = warnings.iter().find(|it| without_line(it) == wanted) {
+            return format!("warning: {name}: {found}");
+        }
+    }
+    format!("warning: {wanted}")
 }
 
 /// The values of node.yaml that override cluster.yaml.

@@ -137,8 +137,9 @@ fn has_section(content: &[u8], name: &str) -> bool {
 
 /// Names the access that the last good file grants, and that the owner has removed from the bad one.
 fn revoked(own: &NodeYaml, last: &NodeYaml) -> &'static str {
-    let has_old_login = last.login.keys.iter().any(|key| !own.login.keys.contains(key))
-        || last.login.password_hash.is_some() && last.login.password_hash != own.login.password_hash;
+    let has_old_ssh_key = last.login.keys.iter().any(|key| !own.login.keys.contains(key));
+    let has_old_password = last.login.password_hash.is_some() && last.login.password_hash != own.login.password_hash;
+    let has_old_login = has_old_ssh_key || has_old_password;
     let has_old_key = own.config.gossip_key().is_some_and(|key| Some(key) != last.config.gossip_key());
     match (has_old_login, has_old_key) {
         (true, true) => ", with its former logins and cluster key,",

@@ -72,15 +72,11 @@ pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
 
     let (encoding, _) = text::encoding(content);
     let [old, new] = [Permission::Erase, Permission::IfEmpty].map(|it| encoded(it.word(), encoding));
-    let replaced_at = |offset: usize| {
-        let (before, rest) = content.split_at_checked(offset)?;
-        Some([before, &new, rest.strip_prefix(old.as_slice())?].concat())
-    };
 
     // The word may also stand in a comment, or in another value.
     let is_right =
         |edited: &Vec<u8>| permission(edited) == Some(Permission::IfEmpty) && settings(edited) == settings(content);
-    match (0..content.len()).filter_map(replaced_at).find(is_right) {
+    match (0..content.len()).filter_map(|offset| replaced_at(content, offset, &old, &new)).find(is_right) {
         Some(edited) => Ok(Some(edited)),
         None => {
             let edited = tree::edit(content, |file| {
@@ -89,6 +85,13 @@ pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
             Ok(Some(edited))
         }
     }
+}
+
+/// `content` with `new` in place of `old`; `None` unless `old` begins at `offset`.
+fn replaced_at(content: &[u8], offset: usize, old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
+    let (before, rest) = content.split_at_checked(offset)?;
+    let after = rest.strip_prefix(old)?;
+    Some([before, new, after].concat())
 }
 
 fn encoded(word: &str, encoding: Encoding) -> Vec<u8> {

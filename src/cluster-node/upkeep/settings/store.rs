@@ -27,8 +27,10 @@ pub fn journaled(journal: &[u8]) -> Option<&[u8]> {
 
 /// The writes that complete or discard an interrupted store. `journal` is the content of [`JOURNAL`].
 pub fn recovery(journal: &[u8]) -> Vec<Write> {
-    let redo = journaled(journal).map(|content| [Write::Remove(FILE), Write::Create(FILE, content.to_vec())]);
-    redo.into_iter().flatten().chain([Write::Remove(JOURNAL)]).collect()
+    match journaled(journal) {
+        Some(content) => vec![Write::Remove(FILE), Write::Create(FILE, content.to_vec()), Write::Remove(JOURNAL)],
+        None => vec![Write::Remove(JOURNAL)],
+    }
 }
 
 /// The writes that store `content`. `journal` is the content of [`JOURNAL`], which is empty if there is none.

@@ -28,7 +28,8 @@ impl Lockout {
         }
     }
 
-    /// The owner has accepted what the old file does, and a first key takes nothing away.
+    /// The lockout that `new` adds. The owner has accepted any lockout of `old`, and a machine without a login has
+    /// nothing to lose.
     fn between(old: &[u8], new: &[u8]) -> Option<Lockout> {
         let has_password = |content| NodeYaml::parse(content).login.password_hash.is_some();
         match (Lockout::of(old), Lockout::of(new)?) {

@@ -115,7 +115,7 @@ impl Baseline {
         checks
     }
 
-    /// Whether it is that of a newer image. A trial of kernel arguments has no checks, like an upgrade from 0.2.0.
+    /// Whether the trial is of a newer image. A trial of kernel arguments has no checks, like an upgrade from 0.2.0.
     pub fn is_of_upgrade(&self) -> bool {
         !self.is_rollback && !self.checks.is_empty()
     }
@@ -123,15 +123,14 @@ impl Baseline {
     /// The units that the image must have. Only the check of errors shows whether a node works without a basic unit.
     pub(crate) fn required_units(&self) -> BTreeSet<String> {
         let has_errors_check = self.checks.iter().any(|check| matches!(check, Check::NoErrorBut(_)));
-        let basic =
-            self.units.iter().filter(|name| !has_errors_check && self.checks.contains(&Check::Unit((*name).clone())));
-        self.own_units
-            .iter()
-            .flat_map(OwnUnits::names)
-            .chain(basic)
-            .cloned()
-            .chain([unit_checks::SOAK_UNIT.to_owned()])
-            .collect()
+        let mut required: BTreeSet<String> = self.own_units.iter().flat_map(OwnUnits::names).cloned().collect();
+        required.insert(unit_checks::SOAK_UNIT.to_owned());
+
+        if !has_errors_check {
+            let basic = self.units.iter().filter(|name| self.checks.contains(&Check::Unit((*name).clone())));
+            required.extend(basic.cloned());
+        }
+        required
     }
 
     /// The owner's units that it expects.

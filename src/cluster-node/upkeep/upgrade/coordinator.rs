@@ -123,19 +123,19 @@ impl Coordinator {
     /// Takes the result of the previous action, and returns the next one.
     pub fn handle(&mut self, now: Duration, event: Event) -> Action {
         let target = self.plan.others[self.at].clone();
-        self.advance(now, &target, event).unwrap_or_else(|cause| {
-            let behind: Vec<&str> = self.plan.others[self.at + 1..]
-                .iter()
-                .chain(&self.plan.own)
-                .map(|target| target.name.as_str())
-                .collect();
-            let stay = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
-            let name = &target.name;
-            let cause = self.cause.insert(cause);
-            Action::End(Err(
-                format!("{name}: {cause}{stay}; correct that, and run the same command again to go on").into()
-            ))
-        })
+        let cause = match self.advance(now, &target, event) {
+            Ok(action) => return action,
+            Err(cause) => cause,
+        };
+
+        let remaining = self.plan.others[self.at + 1..].iter().chain(&self.plan.own);
+        let behind: Vec<&str> = remaining.map(|target| target.name.as_str()).collect();
+        let stay = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
+
+        let name = &target.name;
+        let cause = self.cause.insert(cause);
+        let message = format!("{name}: {cause}{stay}; correct that, and run the same command again to go on");
+        Action::End(Err(message.into()))
     }
 
     /// Begins with the node at `self.at`, or ends the rollout after the last one.

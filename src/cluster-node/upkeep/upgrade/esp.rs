@@ -101,7 +101,7 @@ impl EspFacts {
             || fallback.is_some()
             || entries.iter().any(|entry| entry.version == *running);
         let is_whole = is_listed && self.has_files(running);
-        if new < newest || new == running && is_whole {
+        if new < newest || (new == running && is_whole) {
             return Err(NotNewer(newest.clone()));
         }
 
@@ -159,7 +159,8 @@ impl EspFacts {
         );
 
         // The entry of the running image goes last, or a power cut could boot the other image without a trial.
-        for version in [tried].into_iter().filter(|tried| *tried != running).chain([running]) {
+        let versions = if tried == running { vec![running] } else { vec![tried, running] };
+        for version in versions {
             plan.extend(self.remove_entries(|entry| entry.version == *version && entry.tries_left.is_none()));
         }
         Some(plan)

@@ -33,7 +33,7 @@ pub struct Harm {
     /// The checks that have not been seen to work since.
     #[serde(deserialize_with = "known_checks")]
     suspects: BTreeSet<Check>,
-    /// Those of them that fail now, and the text of that.
+    /// The suspects that fail now. `fault` describes their failures.
     #[serde(deserialize_with = "known_checks")]
     broken: BTreeSet<Check>,
     fault: String,
@@ -197,7 +197,7 @@ impl Harm {
     }
 }
 
-/// Whether it is that of [`Harm::finding`].
+/// Whether `finding` comes from [`Harm::finding`].
 pub(crate) fn is_finding(finding: &Finding) -> bool {
     finding.kind == Kind::Upgrade && finding.key == FINDING_KEY
 }

@@ -189,8 +189,9 @@ impl Report {
 
         self.is_unproven = lack_of_proof.is_some();
         self.problem = findings.problem().or(lack_of_proof);
-        self.is_kubernetes_down = findings.errors().any(|error| error.kind == Kind::K3s)
-            || self.is_unproven && findings.errors().next().is_none();
+        let has_k3s_error = findings.errors().any(|error| error.kind == Kind::K3s);
+        let is_only_unproven = self.is_unproven && findings.errors().next().is_none();
+        self.is_kubernetes_down = has_k3s_error || is_only_unproven;
 
         // The harm may be an error.
         self.fitness = if findings.iter().any(harm::is_finding) {
@@ -219,7 +220,7 @@ impl Report {
         }
     }
 
-    /// Whether it shows that its image works: that has had its soak or needs none, and the machine has no error.
+    /// Whether the machine shows that its image works: no trial or soak is open, and the machine has no error.
     pub(crate) fn vouches(&self) -> bool {
         !self.on_trial && self.soak.is_none() && self.problem.is_none()
     }
@@ -243,10 +244,8 @@ impl Report {
     /// The report as it is sent to a keeper. One of 0.2.0 knows no soak, but waits for a trial.
     #[must_use]
     pub fn with_soak_as_trial(self) -> Report {
-        Report {
-            on_trial: self.on_trial || self.soak.as_ref().is_some_and(|it| !matches!(it, Standing::Retry(_))),
-            ..self
-        }
+        let soak_counts_as_trial = self.soak.as_ref().is_some_and(|it| !matches!(it, Standing::Retry(_)));
+        Report { on_trial: self.on_trial || soak_counts_as_trial, ..self }
     }
 
     /// Undoes [`Report::with_soak_as_trial`].
@@ -292,7 +291,7 @@ impl Report {
         }
     }
 
-    /// Makes a later version than that of its file count as that one, so that the machine is left as it is.
+    /// If the machine runs a later version than its file has, reports the file's version. The plan then skips it.
     fn cap_version(&mut self, files: &[Claim]) {
         let running = self.version.as_ref().and_then(|text| text.parse::<Version>().ok());
         if let Some(file) = files.iter().find(|file| file.architecture == self.architecture)

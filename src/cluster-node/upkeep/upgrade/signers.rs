@@ -90,10 +90,15 @@ impl TrustedKeys {
 
 /// Parses the line of a PEM block, or that of an SSH key.
 fn key(line: &str) -> Option<KeyId> {
-    let in_pem = || STANDARD.decode(line).ok()?.strip_prefix(&ED25519_DER_PREFIX)?.try_into().ok().filter(is_ed25519);
-    ssh_format::key_of_line(line)
-        .or_else(in_pem)
-        .filter(|key| !is_ed25519(key) || VerifyingKey::from_bytes(key).is_ok())
+    let key = ssh_format::key_of_line(line).or_else(|| key_of_pem_line(line))?;
+    let is_valid = !is_ed25519(&key) || VerifyingKey::from_bytes(&key).is_ok();
+    is_valid.then_some(key)
+}
+
+fn key_of_pem_line(line: &str) -> Option<KeyId> {
+    let der = STANDARD.decode(line).ok()?;
+    let key: KeyId = der.strip_prefix(&ED25519_DER_PREFIX)?.try_into().ok()?;
+    is_ed25519(&key).then_some(key)
 }
 
 /// The name of a file of the partition `config` that is probably meant as `upgrade.pub`, such as Notepad's

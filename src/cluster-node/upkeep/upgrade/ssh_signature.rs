@@ -69,7 +69,7 @@ impl SshSignature {
     }
 
     fn verify(&self, namespace: &str, sha512: &[u8]) -> Option<()> {
-        // The crate's own check is not the strict one, which older machines apply to the same signature.
+        // Older machines verify the same signature with `verify_strict`. The check of `ssh_key` is less strict.
         if is_ed25519(&self.key) {
             let signature = ed25519_dalek::Signature::from_slice(&self.signature).ok()?;
             let signed = SshSig::signed_data_for_prehash(namespace, HASH, sha512).ok()?;
@@ -139,7 +139,7 @@ fn refused(cause: &str) -> base::Error {
     ))
 }
 
-/// Unlike the crate, this takes lines of any length, as ssh-keygen does.
+/// Decodes the armor. Unlike `ssh_key`, this takes lines of any length, as ssh-keygen does.
 fn decode(text: &[u8]) -> Option<Vec<u8>> {
     let body = std::str::from_utf8(text).ok()?.trim_end().strip_prefix(BEGIN)?.strip_suffix(END)?;
     STANDARD.decode(body.split_whitespace().collect::<String>()).ok()

@@ -33,11 +33,9 @@ impl UpgradeStatus {
         }
 
         // After a failed rollback, the image without attempts is the older one.
-        let was_tried = |entry: &&BootEntry| {
-            let is_spent = entry.version < *running && entry.tries_left == Some(0);
-            is_spent && baseline.is_some_and(|baseline| baseline.version == entry.version.to_string())
-        };
-        let older = entries.iter().find(was_tried).map(|entry| &entry.version);
+        let spent = entries.iter().filter(|entry| entry.version < *running && entry.tries_left == Some(0));
+        let was_tried = |version: &Version| baseline.is_some_and(|baseline| baseline.version == version.to_string());
+        let older = spent.map(|entry| &entry.version).find(|version| was_tried(version));
         let Some(failed) = rolled_back_from(entries, running).or(older).map(Version::to_string) else {
             return UpgradeStatus::Good;
         };

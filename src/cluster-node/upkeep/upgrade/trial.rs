@@ -210,7 +210,8 @@ impl Trial {
 
         // Gossip shows a server before its etcd is up.
         let lacks_spare = self.lacked_spare.is_some_and(|last| elapsed < last + self.timeout / 2);
-        lacks_spare && *servers >= quorum && pods.is_ok() && elapsed < self.timeout * TIMEOUTS_WITHOUT_SERVERS
+        let is_cluster_working = *servers >= quorum && pods.is_ok();
+        lacks_spare && is_cluster_working && elapsed < self.timeout * TIMEOUTS_WITHOUT_SERVERS
     }
 
     /// Returns the action that ends the trial, if it is time for one.
@@ -279,7 +280,8 @@ impl Trial {
         // Neither a power cut nor an outage of others in a later boot may erase a verdict against the image.
         let baseline = &mut self.baseline;
         let lacks_servers = self.lacks_servers && check == Check::Kubernetes;
-        if !baseline.has_verdict || is_late && !check.depends_on_others() && !lacks_servers {
+        let blames_image = is_late && !check.depends_on_others() && !lacks_servers;
+        if !baseline.has_verdict || blames_image {
             baseline.wrong = Some(problem.clone());
             baseline.failed = Some(check);
             baseline.has_verdict = is_late;

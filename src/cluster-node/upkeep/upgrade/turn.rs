@@ -27,7 +27,7 @@ const MAX_FAILED_TURNS: usize = 2;
 /// How long the owner gets to restore a spare server. Then the servers are upgraded like a single one, with an outage of
 /// the API: otherwise one dead disk would end their security fixes for good.
 const SPARE_SERVER_TIMEOUT_DAYS: u64 = 30;
-/// The most that the time between two surveys counts for that. A clock may jump, and a keeper may be off for months.
+/// The most that one gap between surveys adds to that wait. A clock may jump, and a keeper may be off for months.
 const MAX_SPARE_SERVER_STEP: Duration = Duration::from_secs(15 * 86_400);
 /// The most members without an image that are remembered.
 const MAX_CONTAINERS: usize = 256;
@@ -157,9 +157,10 @@ impl<'a> Survey<'a> {
     pub fn has_soaked_for(self, name: &str) -> bool {
         let Some(own) = self.report(name) else { return false };
         self.reports().any(|(member, other)| {
-            let is_alike = (&other.version, &other.architecture) == (&own.version, &own.architecture)
-                && (other.kubernetes.is_some() || own.kubernetes.is_none())
-                && (other.tested_units == own.tested_units || own.tested_units.is_none());
+            let has_same_image = (&other.version, &other.architecture) == (&own.version, &own.architecture);
+            let covers_pods = other.kubernetes.is_some() || own.kubernetes.is_none();
+            let covers_units = other.tested_units == own.tested_units || own.tested_units.is_none();
+            let is_alike = has_same_image && covers_pods && covers_units;
             member != name && is_alike && other.vouches()
         })
     }
@@ -182,7 +183,9 @@ impl<'a> Survey<'a> {
             Some(MemberState::Report(report)) => {
                 let is_as_before = !attempt.was_healthy && !report.is_unproven;
                 let works = report.problem.is_none() || is_as_before;
-                !report.is_busy && !report.on_trial && (works || running(report).as_ref() != Some(&attempt.version))
+                let is_at_rest = !report.is_busy && !report.on_trial;
+                let runs_other_version = running(report).as_ref() != Some(&attempt.version);
+                is_at_rest && (works || runs_other_version)
             }
         }
     }
@@ -211,7 +214,7 @@ impl<'a> Survey<'a> {
         let has_first = voters().min_by_key(|(name, _)| name).is_some_and(|first| is_present(&first));
         let twice = 2 * voters().filter(is_present).count();
         let all = voters().count();
-        twice > all || twice == all && has_first
+        twice > all || (twice == all && has_first)
     }
 }
 
@@ -313,10 +316,8 @@ impl Troubles {
             return Choice::Blocked(format!("it does not work on {name}; {}", way_out(name)));
         }
 
-        let may_be_rival = |(name, state): &(String, MemberState)| {
-            matches!(state, MemberState::Away(_)) && !self.containers.contains(name)
-        };
-        if survey.members.iter().any(may_be_rival) && !survey.has_majority() {
+        let may_have_rival = survey.away().any(|name| !self.containers.contains(name));
+        if may_have_rival && !survey.has_majority() {
             let away = Vec::from_iter(survey.away().map(String::as_str)).join(", ");
             return Choice::Blocked(format!(
                 "half of the members or more are missing: {away}; start or remove them, or type '{INSTALL_NOW}'"

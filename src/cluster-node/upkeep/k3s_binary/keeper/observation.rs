@@ -28,17 +28,20 @@ impl Observation {
             self.judge.interrupt();
         }
 
-        let late = || {
-            let cause = self.regression.as_deref().unwrap_or("it is not ready");
-            format!("after {} s, {cause}", K3S_TIMEOUT.as_secs())
-        };
         let (sight, cause) = match facts.service {
             Service::Down => (Sight::Crashing, "it does not start".to_owned()),
             _ if facts.keeps_restarting => (Sight::Crashing, "it keeps restarting".to_owned()),
-            Service::Starting => (Sight::Broken, late()),
-            Service::Up => (Sight::Unchecked, late()),
+            Service::Starting => (Sight::Broken, self.timeout_cause()),
+            Service::Up => (Sight::Unchecked, self.timeout_cause()),
         };
-        (self.judge.look(Time::ZERO + facts.elapsed, sight, K3S_STEADY_TIME) == Verdict::Failed).then_some(cause)
+        let verdict = self.judge.look(Time::ZERO + facts.elapsed, sight, K3S_STEADY_TIME);
+        (verdict == Verdict::Failed).then_some(cause)
+    }
+
+    /// The cause that is reported if the trial fails at its deadline.
+    fn timeout_cause(&self) -> String {
+        let cause = self.regression.as_deref().unwrap_or("it is not ready");
+        format!("after {} s, {cause}", K3S_TIMEOUT.as_secs())
     }
 
     /// Whether the time of the trial is over.

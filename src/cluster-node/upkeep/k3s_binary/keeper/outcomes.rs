@@ -115,7 +115,7 @@ impl Keeper {
 
     /// Waits after a fault of this machine, such as a full disk.
     fn pause_after_own_fault(&mut self, action: Action, elapsed: Duration) {
-        // The first two must not hold up a trial, or its way back.
+        // A failed `StoreTrial` or `Uncordon` must not hold up a trial or its rollback.
         match action {
             Action::StoreTrial => {
                 self.timers.set(Timer::Store, elapsed + IDLE_INTERVAL);

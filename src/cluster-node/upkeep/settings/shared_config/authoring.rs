@@ -222,7 +222,8 @@ impl Draft {
         cluster: &Cluster,
         deadline: Time,
     ) -> base::Result<()> {
-        if link.statement != self.statement && link.statement != self.older_statement() || !link.is_authentic() {
+        let is_for_draft = link.statement == self.statement || link.statement == self.older_statement();
+        if !is_for_draft || !link.is_authentic() {
             base::bail!("its signature is for another file, or an earlier state of the cluster; sign it again");
         }
         if !self.signers.contains(&link.signer) {

@@ -216,9 +216,7 @@ impl Follower {
 
     /// The next peer whose chain may be new. Each is asked once after a poll, so none can hold up the others.
     fn next_fetch(&mut self, history: &History) -> Option<String> {
-        let is_new = |it: &Contact| {
-            it.has_answered() && !it.is_judged && it.head().is_some_and(|head| !history.has_passed(head))
-        };
+        let is_new = |contact: &Contact| has_unjudged_version(contact, history);
         if self.has_reports {
             self.has_reports = false;
 
@@ -256,11 +254,9 @@ impl Follower {
     /// What the owner should know, as of the last step.
     pub fn view(&self, facts: &Facts, history: &History, state: &State) -> View {
         let known = || self.contacts.iter().filter_map(|(id, contact)| Some((facts.peers.get(id)?, contact)));
-        let has_lasted = |since: Option<Time>, span: Duration| since.is_some_and(|since| facts.now >= since + span);
-        let is_silent = |it: &Contact| {
-            it.report.is_none() && it.due > Time::ZERO && has_lasted(it.unanswered_since, REPORTED_SILENCE)
-        };
-        let silent = known().filter(|(peer, contact)| history.head().is_some() && peer.is_alive && is_silent(contact));
+
+        let silent = known()
+            .filter(|(peer, contact)| history.head().is_some() && peer.is_alive && is_silent(contact, facts.now));
 
         let undecided = known().filter(|(peer, contact)| may_still_fail(peer, contact, history));
 
@@ -273,6 +269,17 @@ impl Follower {
             is_repaired: history.is_repaired(),
         }
     }
+}
+
+/// Whether the peer has reported a version that this machine has neither judged nor passed.
+fn has_unjudged_version(contact: &Contact, history: &History) -> bool {
+    contact.has_answered() && !contact.is_judged && contact.head().is_some_and(|head| !history.has_passed(head))
+}
+
+/// Whether the peer has never answered, although it has been polled for [`REPORTED_SILENCE`].
+fn is_silent(contact: &Contact, now: Time) -> bool {
+    let has_lasted = contact.unanswered_since.is_some_and(|since| now >= since + REPORTED_SILENCE);
+    contact.report.is_none() && contact.due > Time::ZERO && has_lasted
 }
 
 /// The version of `peer` that this machine has refused, unless it is merely outdated.

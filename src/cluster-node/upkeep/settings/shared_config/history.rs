@@ -322,11 +322,10 @@ impl History {
     fn judge(&self, chain: &Chain, cluster: &Cluster, own: &[u8], lost: Option<Origin>) -> Result<(), Refusal> {
         let head = self.head_in(cluster);
         let max_serial = head.map_or(MAX_FIRST_SERIAL, |head| head.statement.serial.saturating_add(MAX_SERIAL_GAP));
-        let tip = chain
-            .links
-            .last()
-            .filter(|tip| tip.statement.serial <= max_serial && self.is_intact(chain))
-            .ok_or(Refusal::Invalid)?;
+        let tip = chain.links.last().ok_or(Refusal::Invalid)?;
+        if tip.statement.serial > max_serial || !self.is_intact(chain) {
+            return Err(Refusal::Invalid);
+        }
 
         if tip.statement.cluster != cluster.id && head.is_none_or(|it| it.statement.cluster != tip.statement.cluster) {
             return Err(Refusal::OtherCluster);
@@ -349,13 +348,15 @@ impl History {
     /// Whether a chain is complete, within the limits, and authentic. A sender can leave out only its newest versions.
     fn is_intact(&self, Chain { links, file }: &Chain) -> bool {
         let is_complete = links.len() == MAX_LINKS || links.first().is_some_and(|first| first.statement.serial == 1);
-        (links.len() <= MAX_LINKS && is_complete && file.len() <= MAX_FILE_BYTES)
-            && links.iter().all(Link::is_well_formed)
-            && links.windows(2).all(|pair| matches!(pair, [parent, child] if is_child_of(child, parent)))
-            && links.iter().all(|link| self.chain.links.contains(link) || link.is_authentic())
-            && links
-                .last()
-                .is_some_and(|tip| tip.statement.file == digest_of(file) && tip.statement.lists_signers_of(file))
+        let is_within_limits = links.len() <= MAX_LINKS && file.len() <= MAX_FILE_BYTES;
+        if !is_complete || !is_within_limits || !links.iter().all(Link::is_well_formed) {
+            return false;
+        }
+
+        let is_connected = links.windows(2).all(|pair| matches!(pair, [parent, child] if is_child_of(child, parent)));
+        let is_verified = |link: &Link| self.chain.links.contains(link) || link.is_authentic();
+        let matches_file = |tip: &Link| tip.statement.file == digest_of(file) && tip.statement.lists_signers_of(file);
+        is_connected && links.iter().all(is_verified) && links.last().is_some_and(matches_file)
     }
 }
 

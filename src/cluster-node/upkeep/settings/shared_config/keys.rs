@@ -19,12 +19,12 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// That of the keys of a version.
+    /// The origin of the keys of a version.
     pub fn of(link: &Link) -> Origin {
         Origin { cluster: link.statement.cluster.clone(), serial: link.statement.serial, digest: link.digest() }
     }
 
-    /// The one that a node.yaml records.
+    /// The origin that a node.yaml records.
     pub fn recorded(own: &[u8]) -> Option<Origin> {
         let mark = inherited::keys_origin(own)?;
         let (name, cluster) = mark.split_once(' ')?;
@@ -61,8 +61,8 @@ impl SharedKeys {
             return replaced;
         }
 
-        let marked =
-            inherited::with_keys_origin(content, &format!("{} {}", self.origin.full_name(), self.origin.cluster));
+        let origin = format!("{} {}", self.origin.full_name(), self.origin.cluster);
+        let marked = inherited::with_keys_origin(content, &origin);
         marked.filter(|marked| NodeYaml::parse(marked).mistakes.len() == file.mistakes.len()).or(replaced)
     }
 }

@@ -211,14 +211,15 @@ impl Link {
     /// newest version is always signed by a present key.
     pub fn is_well_formed(&self) -> bool {
         let Statement { cluster, serial, parent, ends, signers, .. } = &self.statement;
-        cluster.len() <= MAX_CLUSTER_ID_BYTES
-            && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric())
-            && *serial > 0
-            && parent.is_none() == (*serial == 1)
-            && ends.len() + self.statement.other_signers() <= MAX_ENDED
-            && signers.len() - self.statement.other_signers() <= MAX_SIGNERS
-            && self.signature.0.len() as u64 <= MAX_SIGNATURE_BYTES
-            && signers.contains(&self.signer)
+        let other_signers = self.statement.other_signers();
+
+        let has_valid_cluster =
+            cluster.len() <= MAX_CLUSTER_ID_BYTES && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let has_valid_serial = *serial > 0 && parent.is_none() == (*serial == 1);
+        let is_within_limits = ends.len() + other_signers <= MAX_ENDED
+            && signers.len() - other_signers <= MAX_SIGNERS
+            && self.signature.0.len() as u64 <= MAX_SIGNATURE_BYTES;
+        has_valid_cluster && has_valid_serial && is_within_limits && signers.contains(&self.signer)
     }
 
     /// Whether its signer has signed it.

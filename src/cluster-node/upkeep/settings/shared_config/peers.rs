@@ -112,14 +112,14 @@ pub struct Peer {
     pub is_alive: bool,
 }
 
-/// What a machine has learnt from one peer. Each peer has only this one place, so none displaces another.
+/// What a machine has learnt from one peer. Each peer has its own entry, so no peer displaces another.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contact {
     /// Its last report.
     pub report: Option<Report>,
     /// Since when it has not answered.
     pub silent_since: Option<Time>,
-    /// The same without the time for which it was not alive.
+    /// Since when it has not answered, although gossip shows it as alive.
     pub unanswered_since: Option<Time>,
     /// Since when it has waited for its turn, or has had it.
     pub busy_since: Option<Time>,

@@ -53,10 +53,13 @@ impl Stop {
     pub fn applies(&self, links: &[Link], file: &str) -> bool {
         let Some(head) = links.last().map(|link| link.statement.serial) else { return false };
 
-        self.keys.len() <= MAX_KEYS
-            && (head == self.serial || head > self.serial && !self.keys.is_empty())
-            && !links.windows(2).any(|pair| matches!(pair, [old, new] if self.is_retry(old, new)))
-            && self.has_all_values(file)
+        let covers_head = head == self.serial || (head > self.serial && !self.keys.is_empty());
+        if self.keys.len() > MAX_KEYS || !covers_head {
+            return false;
+        }
+
+        let was_retried = links.windows(2).any(|pair| matches!(pair, [old, new] if self.is_retry(old, new)));
+        !was_retried && self.has_all_values(file)
     }
 
     /// Whether the owner has signed the file of `old` again as `new`, after the failure.

@@ -187,8 +187,9 @@ impl Turn {
         }
         let postponed = state.postponement(&link).map(|(until, _)| until).filter(|until| now < *until);
         if history.stop().is_some() || postponed.is_some() {
-            // The others leave a trial without a verdict to a machine that waits for it.
-            self.wait = (history.stop().is_none() && history.attempts() > 0).then(|| Wait::new(now));
+            // While this machine waits to repeat a trial without a verdict, the other machines do not begin theirs.
+            let must_repeat = history.stop().is_none() && history.attempts() > 0;
+            self.wait = if must_repeat { Some(Wait::new(now)) } else { None };
             return Need::Pause(postponed);
         }
 
@@ -223,7 +224,7 @@ impl Turn {
             self.next_examination = now + EXAMINATION_INTERVAL;
         }
         if !is_active {
-            // It shows the machine before the change.
+            // The examination shows the machine before the change.
             examination = None;
         }
 

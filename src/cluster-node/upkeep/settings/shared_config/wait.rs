@@ -138,7 +138,7 @@ impl Wait {
         let working_k3s = if self.lacks_kubernetes { None } else { queue.facts.k3s };
         let own = Rank::of(working_k3s, queue.history.attempts());
         let respects_ranks = queue.facts.now < self.since + RANK_TIMEOUT;
-        queue.is_taken() || respects_ranks && queue.has_peer_before(own)
+        queue.is_taken() || (respects_ranks && queue.has_peer_before(own))
     }
 
     /// Pauses after a step that has not succeeded. After a refused lease, the pause is an eighth of the wait so far.

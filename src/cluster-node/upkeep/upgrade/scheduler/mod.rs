@@ -210,7 +210,8 @@ impl Scheduler {
             return None;
         }
         let due = self.release(ledger).map(|release| release.due(settings.wait).max(earliest));
-        let in_window = due.and_then(|due| Some(due.max(self.next_window(settings, now, due)?.0 + stagger)));
+        let window = due.and_then(|due| self.next_window(settings, now, due));
+        let in_window = due.zip(window).map(|(due, (start, _))| due.max(start + stagger));
 
         // A spare server may come and go between two windows. The pause after a survey for it must not delay a window.
         let between = after(self.surveyed_at, POLL_INTERVAL + stagger, now).max(now);
@@ -534,8 +535,9 @@ impl Scheduler {
     fn follow_attempt(&mut self, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
         let mut has_gone_back = false;
         if let Some(attempt) = ledger.open_attempt().cloned() {
-            has_gone_back = survey.standing(&attempt).and_then(Standing::excused).is_some()
-                || survey.is_silent(&attempt.node) && self.has_gone_back(&attempt, ledger);
+            let reports_rollback = survey.standing(&attempt).and_then(Standing::excused).is_some();
+            let is_off_after_rollback = survey.is_silent(&attempt.node) && self.has_gone_back(&attempt, ledger);
+            has_gone_back = reports_rollback || is_off_after_rollback;
             self.blocked.take_if(|cause| has_gone_back && *cause == overdue(&attempt));
             // Another release takes the place of the second try, and need not wait for that machine.
             let is_superseded = has_gone_back && self.releases.last().is_some_and(|it| !it.has(&attempt.version));

@@ -212,11 +212,11 @@ impl Scheduler {
             return format!("{name} is available; to install it: {INSTALL_NOW}");
         }
 
-        let turn = |(start, machines): (UnixTime, Vec<&str>)| {
+        let mut parts = Vec::new();
+        for (start, machines) in starts {
             let when = if start <= now { "now".to_owned() } else { format!("at {}", utc(start)) };
-            format!("{when}, for {}", machines.join(", "))
-        };
-        let mut parts = Vec::from_iter(starts.into_iter().map(turn));
+            parts.push(format!("{when}, for {}", machines.join(", ")));
+        }
         if !never.is_empty() {
             parts.push(format!("no window is set on {}", never.join(", ")));
         }
