@@ -30,8 +30,12 @@ pub fn taken(
     order.sort_by_key(|rival| (!rival.settled, &rival.node_id));
     // The first node keeps the address, and settled nodes do not move.
     for rival in order.into_iter().skip(1).filter(|rival| !rival.settled && rival.node_id < *own) {
-        let now = (0..).take(MAX_ATTEMPTS).find(|attempt| address(&rival.node_id, subnet, *attempt) == lost);
-        taken.extend(now.and_then(|now| next(&rival.node_id, subnet, now, &taken)).map(|(_, address)| address));
+        let attempt = (0..).take(MAX_ATTEMPTS).find(|attempt| address(&rival.node_id, subnet, *attempt) == lost);
+        if let Some(attempt) = attempt
+            && let Some((_, new_address)) = next(&rival.node_id, subnet, attempt, &taken)
+        {
+            taken.insert(new_address);
+        }
     }
     taken
 }

@@ -162,7 +162,8 @@ impl Comparison {
     /// or half of them and it has a time server.
     pub fn is_confirmed(&self) -> bool {
         let near = self.all().filter(|other| other.unix_ms.abs_diff(self.own.unix_ms) <= CERTIFICATE_SKEW_MS).count();
-        2 * near + usize::from(self.own.source == Source::Server) > self.all().count()
+        let tie_breaker = usize::from(self.own.source == Source::Server);
+        2 * near + tie_breaker > self.all().count()
     }
 
     /// The error with its remedy if this node's clock is too far off to accept the certificates of any of the peers,

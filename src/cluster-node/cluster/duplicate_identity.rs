@@ -19,13 +19,13 @@ pub(super) fn original(members: &[Member], refused: &BTreeMap<String, Refusal>, 
 
 /// Whether the node with the record `other` takes precedence over the one with `own`.
 fn precedes(other: &Record, own: &Record) -> bool {
-    let all = own.first.is_some() && other.first.is_some();
-    let order = |record: &Record| (!record.settled, record.origin(all), record.name.clone());
+    let both_announce_first = own.first.is_some() && other.first.is_some();
+    let order = |record: &Record| (!record.settled, record.origin(both_announce_first), record.name.clone());
     order(other) < order(own)
 }
 
 /// The living members whose valid record has this node's identity. `named` returns whether a member was refused for
-/// that. A member that only has this node's WireGuard key is left out: that key is public.
+/// having that identity. A member that only has this node's WireGuard key is left out: that key is public.
 pub(super) fn duplicates<'a>(
     members: &'a [Member],
     named: impl Fn(&str) -> bool,

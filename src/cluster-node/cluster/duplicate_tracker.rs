@@ -28,7 +28,7 @@ impl DuplicateTracker {
         }
 
         self.0 = self.0.max(newest);
-        let yields = own.settled && copies.iter().all(|record| !record.settled);
-        if yields { newest.filter(|newest| *newest >= own.generation) } else { None }
+        let is_original = own.settled && copies.iter().all(|record| !record.settled);
+        if is_original { newest.filter(|newest| *newest >= own.generation) } else { None }
     }
 }

@@ -185,11 +185,12 @@ impl Verified {
     pub(super) fn announces_same(&self, other: &Verified) -> bool {
         let this = &*self.data;
         let that = &*other.data;
-        Arc::ptr_eq(&self.data, &other.data)
-            || this.announced == that.announced
-                && this.gossip_address_error == that.gossip_address_error
-                && this.record.address == that.record.address
-                && this.record.key == that.record.key
+        if Arc::ptr_eq(&self.data, &other.data) {
+            return true;
+        }
+
+        let same_endpoints = this.announced == that.announced && this.gossip_address_error == that.gossip_address_error;
+        same_endpoints && this.record.address == that.record.address && this.record.key == that.record.key
     }
 
     /// The WireGuard peer for this member, with a keepalive in seconds.
@@ -350,7 +351,7 @@ pub fn verify(member: &Member, local: &LocalNode) -> Result<Verified, Refusal> {
     }
     if record.address == own.address {
         // A settled node keeps its address: an attacker can generate ids until one is small and has this address.
-        let kept = own.settled || !record.settled && own.node_id < record.node_id;
+        let kept = own.settled || (!record.settled && own.node_id < record.node_id);
         return Err(Refusal::OwnAddress { address: record.address, kept });
     }
 

@@ -136,12 +136,13 @@ impl Schedule {
         let mut due: Vec<_> = connected.keys().copied().filter(|peer| !self.measured.contains_key(peer)).collect();
         if due.is_empty() && now >= self.repeat_at {
             // The busiest peer loses most if its path has changed unnoticed.
-            let urgency = |(address, last): &(&Ipv4Addr, &Measured)| {
+            let most_urgent = self.measured.iter().max_by_key(|(address, last)| {
                 let age = now.since(last.at);
+                let overdue_age = if age >= MAX_AGE { age } else { Duration::ZERO };
                 let sent = connected.get(address).map_or(0, |(_, tx)| tx.saturating_sub(last.tx));
-                (if age >= MAX_AGE { age } else { Duration::ZERO }, sent, age)
-            };
-            due.extend(self.measured.iter().max_by_key(urgency).map(|(address, _)| *address));
+                (overdue_age, sent, age)
+            });
+            due.extend(most_urgent.map(|(address, _)| *address));
         }
 
         for (address, (path, tx)) in due.iter().filter_map(|address| connected.get_key_value(address)) {

@@ -101,7 +101,10 @@ impl Peering {
 
         let back: BTreeSet<WgKey> = operations.iter().filter_map(added).collect();
         operations.retain(|operation| match operation {
-            Operation::Remove(key) => back.contains(key) || !(alone || roster.awaits(key)) || roster.shuts_out(key),
+            Operation::Remove(key) => {
+                let may_appear = alone || roster.awaits(key);
+                back.contains(key) || !may_appear || roster.shuts_out(key)
+            }
             Operation::Add(_) | Operation::Update { .. } => true,
         });
 
@@ -136,8 +139,9 @@ impl Peering {
     pub fn redirect(&mut self, key: WgKey, relay: Option<WgKey>) {
         match relay {
             Some(relay) => {
-                self.redirects.entry(key).or_insert(Redirect { relay, endpoint: None, needs_reset: false }).relay =
-                    relay;
+                let redirect =
+                    self.redirects.entry(key).or_insert(Redirect { relay, endpoint: None, needs_reset: false });
+                redirect.relay = relay;
             }
             None => drop(self.redirects.remove(&key)),
         }
@@ -164,7 +168,7 @@ impl Peering {
         for (key, redirect) in &self.redirects {
             let Some(spec) = desired.iter_mut().find(|spec| spec.key == *key) else { continue };
             spec.endpoint = redirect.endpoint;
-            spec.keepalive = redirect.endpoint.map_or(0, |_| NAT_KEEPALIVE_SECS);
+            spec.keepalive = if redirect.endpoint.is_some() { NAT_KEEPALIVE_SECS } else { 0 };
             let addresses = std::mem::take(&mut spec.allowed);
             if let Some(relay) = desired.iter_mut().find(|spec| spec.key == redirect.relay) {
                 relay.allowed.extend(addresses);

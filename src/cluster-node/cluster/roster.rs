@@ -135,8 +135,11 @@ impl Roster {
     pub fn update(&mut self, members: &[Member], now: Time) -> Vec<Delta> {
         // The grace period begins with the first other member: before that, gossip has not found the cluster.
         let others = members.iter().any(|member| member.name != self.local.record.name);
-        if others && now.since(*self.began.get_or_insert(now)) >= GRACE {
-            self.inherited.clear();
+        if others {
+            let began = *self.began.get_or_insert(now);
+            if now.since(began) >= GRACE {
+                self.inherited.clear();
+            }
         }
 
         self.forget_reaped_ephemerals(members);

@@ -104,7 +104,8 @@ impl Search {
         let order = |address: &&String| (self.asked.get(*address).map(|(_, last)| *last), hash(own, address));
         let address = lost.into_iter().min_by_key(order)?.clone();
         self.due = Some(now + interval);
-        self.asked.entry(address.clone()).or_insert((now, now)).1 = now;
+        let (_, last_try) = self.asked.entry(address.clone()).or_insert((now, now));
+        *last_try = now;
         Some(address)
     }
 

@@ -101,7 +101,8 @@ impl Sightings {
             let sighting = self.members.entry(join.node.clone());
             let sighting = if present.is_some() { sighting.or_default() } else { sighting.or_insert_with(unseen) };
 
-            let was_present = std::mem::replace(&mut sighting.is_present, present.is_some());
+            let was_present = sighting.is_present;
+            sighting.is_present = present.is_some();
             has_changed |= was_present != sighting.is_present;
             if was_present || sighting.is_present {
                 sighting.last_seen = Some(now);
@@ -152,7 +153,7 @@ impl Sightings {
         let mut names = BTreeSet::new();
         self.missing.retain(|member| names.insert(member.name.clone()));
 
-        let is_due = has_changed || !living.is_empty() && now.abs_diff(self.stored_at) >= STORE_INTERVAL;
+        let is_due = has_changed || (!living.is_empty() && now.abs_diff(self.stored_at) >= STORE_INTERVAL);
         if is_due {
             self.stored_at = now;
         }

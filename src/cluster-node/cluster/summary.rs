@@ -83,9 +83,9 @@ pub struct Summary {
 pub struct SharedConfig {
     /// Whether the node takes the file. Only a machine does.
     pub is_machine: bool,
-    /// The name of the version that is in force.
+    /// The name of the version that is applied.
     pub version: Option<String>,
-    /// The name of a later version that is not in force yet.
+    /// The name of a later version that is not applied yet.
     pub pending: Option<String>,
     /// The start of the SHA-256 of each key in its `authorized_keys`.
     pub logins: Vec<String>,

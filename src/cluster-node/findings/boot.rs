@@ -94,15 +94,21 @@ impl Crash {
     }
 }
 
+/// The text of a line such as `<4>[12.3] text`; `None` if the line has no level. The time is optional.
+fn kernel_message(line: &str) -> Option<&str> {
+    let (_level, rest) = line.strip_prefix('<')?.split_once('>')?;
+    if let Some(timed) = rest.strip_prefix('[')
+        && let Some((_time, text)) = timed.split_once(']')
+    {
+        return Some(text);
+    }
+    Some(rest)
+}
+
 /// The last lines that name a cause, or else the very last ones, without their levels and times.
 fn last_lines(log: &str) -> Vec<String> {
-    let mut lines: Vec<&str> = log
-        .lines()
-        .filter_map(|line| Some(line.strip_prefix('<')?.split_once('>')?.1))
-        .map(|line| line.strip_prefix('[').and_then(|it| it.split_once(']')).map_or(line, |it| it.1))
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-        .collect();
+    let mut lines: Vec<&str> =
+        log.lines().filter_map(kernel_message).map(str::trim).filter(|line| !line.is_empty()).collect();
 
     let names_cause = |line: &&str| CAUSES.iter().any(|cause| line.contains(cause));
     if lines.iter().any(names_cause) {

@@ -140,7 +140,8 @@ impl Finding {
 
     /// Whether it is shown as a warning. The result of an upgrade is not: the status has its own lines for that.
     pub fn is_warning(&self) -> bool {
-        !(self.is_error() || self.is_event && matches!(self.kind, Kind::Upgrade | Kind::Rollback))
+        let is_upgrade_result = self.is_event && matches!(self.kind, Kind::Upgrade | Kind::Rollback);
+        !self.is_error() && !is_upgrade_result
     }
 
     /// Replaces control characters, and shortens it for another node. A long text leaves the remedy whole.

@@ -77,7 +77,7 @@ kinds! {
     Install = "install",
     /// A machine's `node.yaml` and `units.d`, or versions of `cluster.yaml` in conflict.
     Config = "config",
-    /// `cluster.yaml` is not in force.
+    /// `cluster.yaml` is not applied.
     SharedConfig = "shared_config",
     /// A machine's addresses, routes and name servers.
     Network = "network",

@@ -53,7 +53,8 @@ impl Findings {
     }
 }
 
-/// How the health check begins for an error that later ones may follow from; `None` for the independent ones of a host.
+/// The prefix of the health check's message, for an error that may cause later errors. `None` for an independent error
+/// of the host.
 fn heading(error: &Finding) -> Option<&'static str> {
     match error.kind {
         Kind::Agent | Kind::InvalidConfig => Some(""),

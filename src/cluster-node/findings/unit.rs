@@ -77,7 +77,8 @@ fn failed_run(unit: &UnitStatus) -> Option<&HistoryEntry> {
 
 /// The last failure of a service, if it has followed another one, and the service has not recovered.
 fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
-    let (before, since) = unit.history.split_at(unit.history.iter().rposition(|entry| entry.state == Backoff)?);
+    let last_backoff = unit.history.iter().rposition(|entry| entry.state == Backoff)?;
+    let (before, since) = unit.history.split_at(last_backoff);
     let (failure, after) = since.split_first()?;
     let run = before.rsplit(|entry| entry.state == Backoff).next()?;
     let starts = |entries: &[HistoryEntry]| entries.iter().filter(|entry| entry.state == Starting).count();
@@ -95,7 +96,8 @@ fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
     let is_intended = unit.last_exit == Some(ExitReason::Code(0)) && last_run >= MIN_RUN && !has_stop(run);
     let is_recent = last_run <= MAX_RUN && uptime < MIN_RUN.max(last_run.saturating_mul(2));
 
-    (is_repeated && is_retried && is_recent && !is_intended).then_some(failure)
+    let keeps_failing = is_repeated && is_retried && is_recent;
+    if keeps_failing && !is_intended { Some(failure) } else { None }
 }
 
 /// Whether PID 1 has ended the run, as after a failed probe.

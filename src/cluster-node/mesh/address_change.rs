@@ -11,8 +11,8 @@ pub const STABLE_TIME: Duration = Duration::from_secs(2);
 
 /// Whether a host that has both addresses moves from `shown` to `preferred`, which it would choose at a start.
 /// `sources` are the source addresses of its routes to the other members. A new default route, such as that of a VPN,
-/// thus does not take a node from the network of its cluster. On a tie, the host leaves its addresses on `lans` for no
-/// tunnel.
+/// thus does not take a node from the network of its cluster. On a tie, the host moves, unless that takes it from one
+/// of its `lans` to an address that is on no LAN, such as that of a tunnel.
 pub fn is_better(preferred: IpAddr, shown: IpAddr, lans: &[IpAddr], sources: impl Iterator<Item = IpAddr>) -> bool {
     let vote = |source| i32::from(source == preferred) - i32::from(source == shown);
     let min_votes = i32::from(lans.contains(&shown) && !lans.contains(&preferred));

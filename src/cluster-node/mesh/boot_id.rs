@@ -57,7 +57,8 @@ impl BootTracker {
             return false;
         }
         let too_soon = self.replaced_at.is_some_and(|at| now.abs_diff(at) < MIN_REPLACE_INTERVAL);
-        if too_soon || !new_boot.is_reboot && has_live_session(peer, now) {
+        let has_current_session = !new_boot.is_reboot && has_live_session(peer, now);
+        if too_soon || has_current_session {
             return false;
         }
         self.new_boot = None;

@@ -211,10 +211,9 @@ impl EndpointSelector {
 
     /// Whether `peer` has a live session, but from an address that it does not announce: the peer is behind NAT.
     pub(super) fn is_behind_nat(&self, peer: &ObservedPeer, now: UnixTime) -> bool {
-        let announced = self.0.get(&peer.key).map(|state| &state.announced);
-        let known = announced.filter(|announced| **announced != Announced::default());
-        has_live_session(peer, now)
-            && known.is_some_and(|known| peer.endpoint.is_some_and(|at| !known.endpoints(None).contains(&at)))
+        let (Some(state), Some(endpoint)) = (self.0.get(&peer.key), peer.endpoint) else { return false };
+        let announced = state.announced.endpoints(None);
+        has_live_session(peer, now) && !announced.is_empty() && !announced.contains(&endpoint)
     }
 
     /// The endpoint to set for `peer`; `None` to keep the current one. `fallback` is used if the peer has announced no

@@ -83,6 +83,7 @@ fn block(file: &[u8]) -> Option<(usize, usize)> {
         if line == BEGIN_MARKER.as_bytes() {
             begin = Some(at);
         } else if line == END_MARKER.as_bytes() || line == END_MARKER.trim_end().as_bytes() {
+            // An end marker without a start marker changes nothing.
             found = begin.take().map(|begin| (begin, end)).or(found);
         }
         at = end;

@@ -17,7 +17,10 @@ const MAX_ADDRESSES: usize = 8;
 /// Adds as many of `addresses` to `tags` as fit. The first of each IP version has precedence over the others.
 pub fn add(tags: &mut Tags, addresses: &[IpAddr]) {
     let mut ordered = addresses.to_vec();
-    ordered.sort_by_key(|address| addresses.iter().find(|first| first.is_ipv4() == address.is_ipv4()) != Some(address));
+    ordered.sort_by_key(|address| {
+        let first_of_version = addresses.iter().find(|first| first.is_ipv4() == address.is_ipv4());
+        first_of_version != Some(address)
+    });
     let mut list: Option<String> = None;
     for address in ordered.iter().take(MAX_ADDRESSES) {
         let longer = list.as_ref().map_or_else(|| address.to_string(), |list| format!("{list},{address}"));

@@ -44,9 +44,10 @@ impl HostNetwork {
     /// own address, or a route that is more specific than that of the mesh.
     fn captures(&self, mesh: Subnet, address: Ipv4Addr) -> bool {
         let (HostNetwork::Address(own, length, _) | HostNetwork::Route(own, length, _)) = self;
-        let differing = (own.to_bits() ^ address.to_bits()).leading_zeros();
-        *length > mesh.length() && differing >= u32::from(*length)
-            || matches!(self, HostNetwork::Address(own, ..) if *own == address)
+        let common_bits = (own.to_bits() ^ address.to_bits()).leading_zeros();
+        let is_more_specific = *length > mesh.length() && common_bits >= u32::from(*length);
+        let is_own_address = matches!(self, HostNetwork::Address(..)) && *own == address;
+        is_more_specific || is_own_address
     }
 }
 

@@ -137,7 +137,8 @@ impl Record {
 
     /// Adds the tag [`FIRST_TAG`], if it fits into Serf's size limit.
     pub fn add_first(&self, tags: &mut Tags) {
-        if let Some(first) = self.first.map(|first| first.to_string()).filter(|first| fits(tags, FIRST_TAG, first)) {
+        let Some(first) = self.first.map(|first| first.to_string()) else { return };
+        if fits(tags, FIRST_TAG, &first) {
             tags.insert(FIRST_TAG.to_owned(), first);
         }
     }

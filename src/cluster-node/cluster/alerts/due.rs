@@ -18,13 +18,24 @@ pub(super) fn items(journal: &Journal, after: Duration) -> Vec<Item> {
     }
 
     let mut items = select(journal, |subject, entry| {
-        // Effects begin and end later than their cause, so they need not have lasted as long.
-        let early =
-            |item: &Item| entry.news(subject, min_duration(item, subject, after)?).filter(|it| *it == item.news);
-        entry.news(subject, after).or_else(|| due.iter().find_map(early))
+        entry.news(subject, after).or_else(|| related_news(subject, entry, &due, after))
     });
     items.sort_by_key(|item| item.news);
     items
+}
+
+/// The news of an entry that is not due yet, but can share the post of a `due` item with the same news.
+///
+/// Effects begin and end later than their cause, so they need not have lasted as long.
+fn related_news(subject: &Subject, entry: &Entry, due: &[Item], after: Duration) -> Option<News> {
+    for item in due {
+        if let Some(shorter) = min_duration(item, subject, after)
+            && entry.news(subject, shorter) == Some(item.news)
+        {
+            return Some(item.news);
+        }
+    }
+    None
 }
 
 /// An item for each unsettled entry for which `news_of` returns news.
@@ -48,8 +59,8 @@ fn min_duration(due: &Item, other: &Subject, after: Duration) -> Option<Duration
 
     // A node whose k3s merely restarts may be down for two rounds.
     let is_related = other.node == due.subject.node
-        || stops_pods && other.kind == Kind::K3s
-        || due.subject.kind.is_of_kubernetes() && is_outage(&other.kind);
+        || (stops_pods && other.kind == Kind::K3s)
+        || (due.subject.kind.is_of_kubernetes() && is_outage(&other.kind));
     is_related.then_some(divided(after, 2))
 }
 

@@ -62,7 +62,7 @@ impl Health {
         }
     }
 
-    /// Adds the findings that went ahead. A repeated answer has sent them again.
+    /// Adds the findings that arrived before this answer. Skips duplicates, which a repeated answer causes.
     pub(super) fn with(mut self, ahead: Vec<Finding>) -> Health {
         let Some(total) = self.total.take() else { return self };
         for finding in ahead {
@@ -76,9 +76,13 @@ impl Health {
     /// Its findings, with one for the problem of an older node.
     pub(super) fn all(&self) -> impl Iterator<Item = Finding> {
         let has_error = self.findings.iter().any(Finding::is_error);
-        let problem = if has_error { None } else { self.problem.as_ref() };
-        let legacy = |problem| Finding::error(Kind::Unhealthy, "", problem, "run 'node-agent status' there");
-        problem.map(legacy).into_iter().chain(self.findings.iter().cloned()).map(Finding::sanitized)
+        let legacy = match &self.problem {
+            Some(problem) if !has_error => {
+                Some(Finding::error(Kind::Unhealthy, "", problem, "run 'node-agent status' there"))
+            }
+            _ => None,
+        };
+        legacy.into_iter().chain(self.findings.iter().cloned()).map(Finding::sanitized)
     }
 }
 

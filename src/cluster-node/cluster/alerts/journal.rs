@@ -56,7 +56,7 @@ impl Subject {
         short_key(&id).replace(|letter| !is_id_letter(letter), "_")
     }
 
-    /// The id that mutes its fault with this text. That of a shutdown is its own, so that a death is still posted.
+    /// The id that mutes its fault with this text. A shutdown has a separate id, so that a death is still posted.
     pub(super) fn id_for(&self, text: &str) -> String {
         if self.kind == Kind::Missing && text.starts_with(SHUT_DOWN) { self.shutdown_id() } else { self.id() }
     }
@@ -217,7 +217,8 @@ impl Entry {
 
     /// Whether the change from `old` must be stored. A change of `lasted` alone is stored only for an unreported fault.
     fn must_be_stored(&self, old: Option<&Entry>) -> bool {
-        self.is_present && !self.is_open()
+        let is_unreported = self.is_present && !self.is_open();
+        is_unreported
             || old.is_none_or(|old| *self != Entry { version: self.version, lasted: self.lasted, ..old.clone() })
     }
 
@@ -270,7 +271,11 @@ impl Journal {
     /// A journal of another format is dropped, which at worst repeats an alert.
     pub(super) fn load(stored: Option<Stored>) -> Journal {
         let mut journal = Journal::default();
-        journal.merge(stored.filter(|stored| stored.format == FORMAT).map(|stored| stored.entries).unwrap_or_default());
+        if let Some(stored) = stored
+            && stored.format == FORMAT
+        {
+            journal.merge(stored.entries);
+        }
         Journal { is_unsaved: false, ..journal }
     }
 
@@ -358,7 +363,7 @@ impl Journal {
         self.entries.range(Subject::of_journal(MUTE, "")..).filter(is_mute).map(|(subject, _)| subject)
     }
 
-    /// Mutes the fault with this id, or ends that. A muted fault is settled without a post.
+    /// Mutes the fault with this id, or unmutes it. A muted fault is settled without a post.
     pub(super) fn set_muted(&mut self, id: &str, is_muted: bool) {
         if self.mutes().any(|mute| mute.key == id) != is_muted {
             self.update(&Subject::of_journal(MUTE, id), |it| {

@@ -211,7 +211,7 @@ impl Alerts {
 
         let is_due = self.deadline().is_some_and(|deadline| deadline <= now);
         match self.rounds.polling.as_ref().map(|polling| polling.polls) {
-            Some(polls) if self.unanswered().next().is_none() || is_due && polls >= MAX_POLLS => self.end_round(now),
+            Some(polls) if self.unanswered().next().is_none() || (is_due && polls >= MAX_POLLS) => self.end_round(now),
             Some(_) if is_due => self.poll(now),
             None if is_due => self.begin_round(now),
             _ => {}
@@ -235,7 +235,8 @@ impl Alerts {
         self.election
             .witness
             .take_if(|it| view.is_some() && !matches!(presence(&it.name), Some(Presence::Alive | Presence::Unknown)));
-        let view = view.filter(|view| !view.is_blind || self.settings.has_url && self.election.witness.is_none());
+        let reports_itself = self.settings.has_url && self.election.witness.is_none();
+        let view = view.filter(|view| !view.is_blind || reports_itself);
 
         let count = |view: &Option<View>| view.as_ref().map(|view| view.members.len());
         // A cluster that this node has just joined may have a sender.
@@ -409,15 +410,18 @@ impl Alerts {
 
         let poll = self.own_poll(now);
         let living = self.view.iter().flat_map(|view| view.names(Presence::Alive));
-        for name in living.filter(|name| **name != self.own && (polls == 1 || !self.rounds.answers.contains_key(*name)))
-        {
+        let is_first_poll = polls == 1;
+        for name in living.filter(|name| **name != self.own) {
+            if !is_first_poll && self.rounds.answers.contains_key(name) {
+                continue;
+            }
             self.actions.push_back(Action::Send(name.clone(), poll.clone()));
-            if polls == MAX_POLLS || self.rounds.older.contains(name) && polls > 1 {
+            if polls == MAX_POLLS || (self.rounds.older.contains(name) && !is_first_poll) {
                 self.actions.push_back(Action::AskSummary(name.clone()));
             }
         }
 
-        if polls == 1 {
+        if is_first_poll {
             self.inspect(self.own.clone());
         }
     }
@@ -483,12 +487,11 @@ impl Alerts {
             }
 
             // When the network of a node returns, its post gets through before its gossip has found the others.
-            let may_be_own_fault = is_cut_off
-                && self.posts.failure.is_some()
-                && self.posts.reunion_at.is_none()
-                && due.iter().any(|item| {
-                    item.subject.kind == Kind::Missing && matches!(item.news, News::Fault | News::Flapping)
-                });
+            let reports_missing = due
+                .iter()
+                .any(|item| item.subject.kind == Kind::Missing && matches!(item.news, News::Fault | News::Flapping));
+            let was_offline = is_cut_off && self.posts.failure.is_some();
+            let may_be_own_fault = was_offline && self.posts.reunion_at.is_none() && reports_missing;
             let post = if may_be_own_fault { Post::cut_off(&self.own, lost) } else { Post::new(&self.own, due) };
             self.posts.running = Some(Running { since: now, items: post.items.clone() });
             self.actions.push_back(Action::Post(post));
@@ -512,7 +515,9 @@ impl Alerts {
         match outcome {
             Outcome::Delivered if items.is_empty() => self.posts.reunion_at = Some(now + self.silence_timeout()),
             Outcome::Delivered => {
-                items.iter().for_each(|item| self.journal.confirm(item));
+                for item in &items {
+                    self.journal.confirm(item);
+                }
                 self.replicate();
             }
             Outcome::Failed(cause) => {

@@ -55,7 +55,7 @@ pub enum Message {
     Answer(Health, Option<Standby>),
     /// Findings that do not fit into the answer which follows.
     Findings(Vec<Finding>),
-    /// A command on this node mutes the finding with this id, or ends that.
+    /// A command on this node mutes the finding with this id (`true`), or unmutes it.
     Mute(String, bool),
     /// A part of a journal.
     Entries(Vec<(Subject, Entry)>),

@@ -35,9 +35,11 @@ impl Round<'_> {
     pub(super) fn record(&self, journal: &mut Journal) -> BTreeMap<Subject, String> {
         let muted = journal.settle_muted();
         let mut seen = self.findings(journal);
-        // A fault that was told has not ended because another one would explain it now. No muted one is open.
+        // An open fault stays, even if another fault explains it now. A muted fault is never open.
         let is_open = |subject: &Subject| journal.entries().get(subject).is_some_and(Entry::is_open);
-        seen.retain(|subject, it| is_open(subject) || !it.is_explained && !subject.is_muted(&it.finding.text, &muted));
+        seen.retain(|subject, it| {
+            is_open(subject) || (!it.is_explained && !subject.is_muted(&it.finding.text, &muted))
+        });
         self.arrivals(journal, &mut seen);
 
         let unseen = journal.faults().map(|(subject, _)| subject).filter(|subject| !seen.contains_key(subject));
@@ -61,7 +63,10 @@ impl Round<'_> {
         if journal.entries().len() > MAX_ENTRIES {
             // An event that is dropped while it is still seen would be reported again.
             let kept: Vec<Subject> = messages.keys().chain(journal.mutes()).cloned().chain([first_round()]).collect();
-            kept.iter().for_each(|subject| journal.update(subject, |entry| entry.version = 0));
+            // `update` gives each changed entry the newest version, so `trim` drops these entries last.
+            for subject in &kept {
+                journal.update(subject, |entry| entry.version = 0);
+            }
             journal.trim();
         }
         messages
@@ -105,7 +110,8 @@ impl Round<'_> {
             _ => answer.is_some_and(|health| !health.is_partial),
         };
 
-        if has_ended || matches!(member.presence, Presence::Left | Presence::Lost) && !entry.is_open() {
+        let is_gone = matches!(member.presence, Presence::Left | Presence::Lost);
+        if has_ended || (is_gone && !entry.is_open()) {
             entry.miss(self.elapsed, self.after);
         } else {
             entry.mark_unchecked(self.elapsed, self.after);
@@ -114,24 +120,28 @@ impl Round<'_> {
 
     /// Whether a node has checked for this kind in Kubernetes, or no member has k3s any more.
     fn has_inspected(&self, kind: &Kind) -> bool {
-        let whole = |name| self.answers.get(name).filter(|health| !health.is_partial);
-        let mut inspected = self.answers.keys().filter_map(whole).flat_map(|health| health.inspected.iter().flatten());
-        inspected.any(|it| it == kind)
-            || self.view.members.keys().all(|it| whole(it).is_some_and(|it| it.inspected.is_none()))
+        let complete_answer = |name| self.answers.get(name).filter(|health| !health.is_partial);
+        let mut inspected =
+            self.answers.keys().filter_map(complete_answer).flat_map(|health| health.inspected.iter().flatten());
+        if inspected.any(|it| it == kind) {
+            return true;
+        }
+
+        self.view.members.keys().all(|name| complete_answer(name).is_some_and(|health| health.inspected.is_none()))
     }
 
     fn findings(&self, journal: &Journal) -> BTreeMap<Subject, Seen<'_>> {
         // While nodes reboot in turn, the others may have a finding at each reboot.
         let is_in_flux = journal.faults().any(|(subject, entry)| {
-            subject.kind == Kind::Missing && !(entry.is_open() && entry.is_present && entry.flaps <= FLAP_WEIGHT)
+            let is_steady = entry.is_open() && entry.is_present && entry.flaps <= FLAP_WEIGHT;
+            subject.kind == Kind::Missing && !is_steady
         });
 
         let mut seen = BTreeMap::new();
         for (node, member) in self.view.members.iter().filter(|(_, member)| !member.is_ephemeral) {
             let answer = if member.presence == Presence::Alive { self.answers.get(node) } else { None };
-            for finding in
-                self.outage(node, member.presence).into_iter().chain(answer.into_iter().flat_map(Health::all))
-            {
+            let outage = self.outage(node, member.presence);
+            for finding in outage.into_iter().chain(answer.into_iter().flat_map(Health::all)) {
                 let weight = match &finding.kind {
                     Kind::Missing if member.presence == Presence::Left => FLAP_WEIGHT / 2,
                     Kind::Missing => FLAP_WEIGHT,
@@ -206,8 +216,8 @@ impl Round<'_> {
         let knows_members =
             journal.entries().keys().any(|known| known.kind == Kind::NewMember && !known.key.is_empty());
         // A node that was alone and now has several peers has joined an existing cluster. Its members are not new.
-        let is_baseline =
-            !journal.entries().contains_key(&first_round()) || !knows_members && members.clone().count() > 2;
+        let has_joined = !knows_members && members.clone().count() > 2;
+        let is_baseline = !journal.entries().contains_key(&first_round()) || has_joined;
         journal.update(&first_round(), mark_reported);
 
         let mut arrivals: Vec<(Kind, &String, &String)> = Vec::new();
@@ -219,7 +229,8 @@ impl Round<'_> {
 
         for (kind, key, node) in arrivals {
             let subject = Subject { kind: kind.clone(), node: String::new(), key: key.clone() };
-            if is_baseline || !knows_members && kind == Kind::NewMember && node == self.own {
+            let is_own_arrival = !knows_members && kind == Kind::NewMember && node == self.own;
+            if is_baseline || is_own_arrival {
                 journal.update(&subject, mark_reported);
             }
 

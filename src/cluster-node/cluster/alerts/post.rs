@@ -52,7 +52,8 @@ impl Outcome {
 }
 
 impl Post {
-    /// The post of `sender`. Faults and recoveries that get no line are named or counted. Such events stay due.
+    /// The post of `sender`. Faults and recoveries that do not fit are only named or counted. Events that do not fit
+    /// stay due.
     pub(super) fn new(sender: &str, due: Vec<Item>) -> Post {
         let mut text = String::new();
         let mut items = Vec::new();
@@ -124,7 +125,10 @@ fn line(item: &Item) -> String {
         News::Flapping => format!("again and again: {text}"),
         News::Fault | News::Event => text,
     };
-    place(item).map_or_else(|| format!("{text}\n"), |place| format!("{place}: {text}\n"))
+    match place(item) {
+        Some(place) => format!("{place}: {text}\n"),
+        None => format!("{text}\n"),
+    }
 }
 
 fn after(lasted: Duration) -> String {
@@ -147,7 +151,7 @@ fn place(item: &Item) -> Option<String> {
     }
 }
 
-/// Another node has chosen the name, and the owner pastes the advice into a shell.
+/// Makes `name` safe for a shell. Another node has chosen the name, and the owner pastes the advice.
 pub(super) fn plain_name(name: &str) -> String {
     let plain = |letter: char| if letter.is_ascii_alphanumeric() || "-_.".contains(letter) { letter } else { '_' };
     name.chars().take(MAX_NAME_CHARS).map(plain).collect()

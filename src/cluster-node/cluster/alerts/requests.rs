@@ -42,7 +42,7 @@ pub(super) struct Posts {
     pub paused_until: Time,
     /// Until when gossip may find the members again, after this node has posted that it was cut off.
     pub reunion_at: Option<Time>,
-    /// Whether no node was able to post a flapping fault. That is due only while it is present.
+    /// Whether no node was able to post a flapping fault. Such a fault is due only while it is present.
     pub owes_flapping: bool,
 }
 
@@ -61,7 +61,7 @@ impl Posts {
         })
     }
 
-    /// Whether posts wait for the end of the service's pause, or for the reunion.
+    /// Whether posts wait for the end of the service's pause, or for gossip to find the members again.
     pub fn is_held(&self, now: Time) -> bool {
         now < self.paused_until || self.reunion_at.is_some_and(|at| now < at)
     }

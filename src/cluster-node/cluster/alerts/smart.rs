@@ -52,9 +52,15 @@ impl FailingDisks {
                 (Some(false), _) if json["smart_status"]["nvme"]["value"] == NVME_TEMPERATURE => {
                     after.warm.insert(device, (label, json["temperature"]["current"].as_i64()));
                 }
-                (Some(false), _) => drop(after.disks.insert(device, label)),
-                (None, Some(known)) => drop(after.disks.insert(device, known.clone())),
-                (None, None) if !is_asleep(&json) => drop(after.unchecked.insert(device)),
+                (Some(false), _) => {
+                    after.disks.insert(device, label);
+                }
+                (None, Some(known)) => {
+                    after.disks.insert(device, known.clone());
+                }
+                (None, None) if !is_asleep(&json) => {
+                    after.unchecked.insert(device);
+                }
                 _ => {}
             }
         }
@@ -104,7 +110,8 @@ fn unchecked_disk(device: &str) -> Finding {
     Finding::from_message(Severity::Note, Kind::Smart, device, text)
 }
 
-/// Only a message such as `Device is in STANDBY mode` tells this from a device that does not open.
+/// Whether the disk is in standby. Only a message such as `Device is in STANDBY mode` distinguishes such a disk from a
+/// device that does not open.
 fn is_asleep(json: &Value) -> bool {
     let mut messages = json["smartctl"]["messages"].as_array().into_iter().flatten();
     messages.any(|message| message["string"].as_str().is_some_and(|text| text.starts_with("Device is in ")))

@@ -25,7 +25,7 @@ impl Spans {
 
         for (subject, entry) in journal.faults() {
             if let Some(span) = self.0.get_mut(subject) {
-                span.ended = (!entry.is_present).then(|| span.ended.unwrap_or(now - entry.lasted));
+                span.ended = if entry.is_present { None } else { Some(span.ended.unwrap_or(now - entry.lasted)) };
             } else if entry.is_present && !entry.is_open() {
                 self.0.insert(subject.clone(), Span { began: now - entry.lasted, ended: None });
             }
@@ -33,6 +33,7 @@ impl Spans {
     }
 
     pub fn of(&self, subject: &Subject) -> Option<Duration> {
-        self.0.get(subject).and_then(|span| Some(span.ended?.since(span.began)))
+        let span = self.0.get(subject)?;
+        Some(span.ended?.since(span.began))
     }
 }

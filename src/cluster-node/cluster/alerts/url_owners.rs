@@ -16,7 +16,8 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// A cluster whose key was replaced by hand on every node is known by most of its other members.
+    /// Whether `present` is the same cluster: it shares a key, or most of the other members. The members identify a
+    /// cluster whose key was replaced by hand on every node.
     fn continues_as(&self, present: &Owner) -> bool {
         let kept_peers = self.members.intersection(&present.members).count().saturating_sub(1);
         !self.keys.is_disjoint(&present.keys) || 2 * kept_peers > self.members.len().saturating_sub(1)

@@ -137,9 +137,10 @@ impl Membership {
         }
         let was_first = self.was_there_first(member)?;
         // An ephemeral container of the former cluster has a new identity after its restart.
-        if was_first && (is_expelled || self.is_ephemeral(&member.node)) && !is_invited {
+        let may_be_former = is_expelled || self.is_ephemeral(&member.node);
+        if was_first && may_be_former && !is_invited {
             // The member may have moved to another cluster, whose other members are about to appear.
-            return self.has_waited_for(member).then_some(false);
+            return if self.has_waited_for(member) { Some(false) } else { None };
         }
         Some(was_first)
     }

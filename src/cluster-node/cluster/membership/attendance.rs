@@ -59,7 +59,7 @@ impl Membership {
         self.majority_without(expels, &BTreeSet::new())
     }
 
-    /// The same if the `silent` members are absent too.
+    /// Like [`Self::absent_majority`], but counts the `silent` members as absent too.
     fn majority_without(&self, expels: &[Expulsion], silent: &BTreeSet<WgKey>) -> Vec<String> {
         let listed = self.by_node();
         let has_peers = self.live_peers().next().is_some();
@@ -77,7 +77,8 @@ impl Membership {
                 continue;
             }
 
-            if join.node == *self.own_id() || status(join) == Some(Status::Alive) && !silent.contains(&join.wireguard) {
+            let answers = status(join) == Some(Status::Alive) && !silent.contains(&join.wireguard);
+            if join.node == *self.own_id() || answers {
                 alive.insert(&join.name);
             } else {
                 absent.insert(&join.name);

@@ -17,9 +17,14 @@ impl Membership {
         // A summary needs a new key, even if the ledger is still full.
         let has_summarized = reason != Reason::Import && self.summarize();
         let has_room = has_summarized || !self.is_full() || !matches!(reason, Reason::Rotation { .. });
-        has_room
-            && (reason == Reason::Import || self.expel_dormant(&expels))
-            && self.sign(Body::Barrier(self.next_barrier(reason, expels, orderer)))
+        if !has_room {
+            return false;
+        }
+
+        if reason != Reason::Import && !self.expel_dormant(&expels) {
+            return false;
+        }
+        self.sign(Body::Barrier(self.next_barrier(reason, expels, orderer)))
     }
 
     /// Whether a valid statement, also one on a guest, depends on the authority of `node`.
@@ -136,14 +141,7 @@ impl Membership {
     /// first key, and an invited node has brought them.
     fn is_unrelated(&self, statements: &[Statement], anchors: Option<&Anchors>) -> bool {
         let is_foreign = self.names_no_founder(statements);
-        let is_known = |node: &NodeId| !is_foreign && self.ledger.is_member(node);
-        let is_suspect = |one: &Statement| match &one.body {
-            Body::Barrier(barrier) => {
-                barrier.omits(self.own_id())
-                    && !barrier.knows.iter().any(|node| *node != barrier.author && is_known(node))
-            }
-            Body::Join(_) | Body::Key(_) => false,
-        };
+        let is_suspect = |one: &Statement| self.is_unrelated_barrier(one, is_foreign);
         if !self.is_member() || !statements.iter().any(is_suspect) {
             return false;
         }
@@ -152,6 +150,17 @@ impl Membership {
         // merge tells the two cases apart.
         !self.has_join_after_merge(statements.to_vec(), anchors)
             && self.has_join_after_merge(statements.iter().filter(|one| !is_suspect(one)).cloned().collect(), anchors)
+    }
+
+    /// Whether `statement` is a barrier that omits this node, and lists no member of this cluster besides its author.
+    /// With `is_foreign`, the listed identities do not count as members.
+    fn is_unrelated_barrier(&self, statement: &Statement, is_foreign: bool) -> bool {
+        let Body::Barrier(barrier) = &statement.body else { return false };
+        if !barrier.omits(self.own_id()) {
+            return false;
+        }
+
+        is_foreign || !barrier.knows.iter().any(|node| *node != barrier.author && self.ledger.is_member(node))
     }
 
     /// Whether this node would still have a valid join after merging `statements`.
@@ -172,9 +181,8 @@ impl Membership {
 
         let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
         let (timely, late): (Vec<_>, Vec<_>) = invalidated.expels.iter().filter(is_open).cloned().partition(is_timely);
-        if let Some((witnessed_ms, name)) =
-            timely.iter().map(|one| (entry.witnessed_ms(&one.node_id), one.name.clone())).max()
-        {
+        let latest = timely.iter().map(|one| (entry.witnessed_ms(&one.node_id), one.name.clone())).max();
+        if let Some((witnessed_ms, name)) = latest {
             let reason = if invalidated.is_summary() { Reason::Expulsion { name } } else { invalidated.reason.clone() };
             let upholds = timed_signers(invalidated, witnessed_ms);
             let lacks = self.missing_barriers();

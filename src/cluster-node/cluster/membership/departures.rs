@@ -42,11 +42,11 @@ impl Membership {
             self.absences.healed_at = self.now.boot();
         }
 
-        // While this node was off, another permanent member may have seen the absent ones. That member counts their hour.
+        // While this node was off, another permanent member may have seen the absent ones. That member times them out.
         let has_witness =
             self.ledger.members().any(|join| join.node != *self.own_id() && !self.is_ephemeral(&join.node));
-        let watched_until =
-            self.connected_since.unwrap_or(Time::ZERO) + if has_witness { EPHEMERAL_TIMEOUT } else { REAPPEAR_GRACE };
+        let watch_time = if has_witness { EPHEMERAL_TIMEOUT } else { REAPPEAR_GRACE };
+        let watched_until = self.connected_since.unwrap_or(Time::ZERO) + watch_time;
         let earliest = watched_until.max(self.absences.healed_at + REAPPEAR_GRACE);
 
         let mut absent = self.absences.lengths.clone();
@@ -54,7 +54,7 @@ impl Membership {
         for (node, length) in absent {
             let due = earliest.max(self.now.boot() + EPHEMERAL_TIMEOUT.saturating_sub(length));
             let has_left = self.by_node().get(&node).is_some_and(|seen| seen.status == Status::Left);
-            if has_left || !cut_off.contains(&node) && self.reached(due) {
+            if has_left || (!cut_off.contains(&node) && self.reached(due)) {
                 self.forget(&node);
             }
         }
@@ -109,21 +109,29 @@ impl Membership {
         if 2 * failed.len() < self.expected_members().count() {
             return BTreeSet::new();
         }
-        let is_cut_off = |(node, length): &(&NodeId, &Duration)| {
-            self.is_ephemeral(node) && failed.iter().any(|other| other.abs_diff(**length) <= SAME_FAILURE_WINDOW)
-        };
-        self.absences.lengths.iter().filter(is_cut_off).map(|(node, _)| node.clone()).collect()
+        let mut cut_off = BTreeSet::new();
+        for (node, length) in &self.absences.lengths {
+            if self.is_ephemeral(node) && failed.iter().any(|other| other.abs_diff(*length) <= SAME_FAILURE_WINDOW) {
+                cut_off.insert(node.clone());
+            }
+        }
+        cut_off
     }
 
     /// Stores which members have left. Gossip forgets that when it restarts, and after a day.
     pub(super) fn track_departures(&mut self) {
         let listed = self.by_node();
-        let has_left = |node: &&NodeId| match listed.get(node) {
-            Some(seen) => seen.status == Status::Left,
-            None => self.stored.left.contains(node),
-        };
-        let others = self.ledger.members().map(|join| &join.node).filter(|node| *node != self.own_id());
-        let left: BTreeSet<NodeId> = others.filter(has_left).cloned().collect();
+        let mut left = BTreeSet::new();
+        for node in self.ledger.members().map(|join| &join.node).filter(|node| *node != self.own_id()) {
+            let has_left = match listed.get(node) {
+                Some(seen) => seen.status == Status::Left,
+                None => self.stored.left.contains(node),
+            };
+            if has_left {
+                left.insert(node.clone());
+            }
+        }
+
         if left != self.stored.left {
             self.stored.left = left;
             self.storage.outdated = true;

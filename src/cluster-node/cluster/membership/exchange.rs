@@ -65,8 +65,8 @@ impl Membership {
         let response = if self.ledger.member_with(from).is_some() {
             // Version 0.1.0 would keep statements that a summary replaces. Its second request may bring that summary.
             let waits = is_first_by_older && !theirs.is_subset(self.ledger.valid());
-            let statements =
-                if waits || is_intact && self.lacks_expulsion() { Vec::new() } else { self.missing(&theirs) };
+            let withholds = waits || (is_intact && self.lacks_expulsion());
+            let statements = if withholds { Vec::new() } else { self.missing(&theirs) };
             let report = self.report_for(from, Some(&theirs)).map(|report| Report { forgotten, ..report });
             Message { nonce, have: self.ledger.valid().clone(), statements, report }
         } else {
@@ -80,18 +80,12 @@ impl Membership {
     pub(super) fn responded(&mut self, ticket: Ticket, response: Result<Vec<u8>, NoResponse>) {
         match self.contacts.requests.remove(&ticket) {
             Some(Request::Exchange { to, address, nonce, follow_up }) => {
-                let opened = response.and_then(|bytes| {
-                    // Another identity at that address cannot open the request, and answers with no bytes.
-                    let opened = Message::open(RESPONSE, &self.identity, &bytes);
-                    opened
-                        .filter(|(from, message)| *from == to && message.nonce == nonce && !self.is_distrusted(to))
-                        .ok_or(NoResponse::Unreachable)
-                });
+                let opened = response.and_then(|bytes| self.open_response(&bytes, to, nonce));
 
                 let is_reached = !matches!(opened, Err(NoResponse::Unreachable));
                 self.contacts.peers.entry(to).or_default().last_attempt = Some((self.now.boot(), is_reached));
                 match opened {
-                    Ok((_, message)) => self.answered(to, address, message, follow_up),
+                    Ok(message) => self.answered(to, address, message, follow_up),
                     Err(silence) => {
                         let contact = self.contacts.peers.entry(to).or_default();
                         contact.outcome = Some(Err(silence));
@@ -118,6 +112,16 @@ impl Membership {
             }
             None => {}
         }
+    }
+
+    /// Decrypts the response of the node `from` to the request with `nonce`.
+    fn open_response(&self, bytes: &[u8], from: WgKey, nonce: Bytes<32>) -> Result<Message, NoResponse> {
+        // Another identity at that address cannot open the request, and answers with no bytes.
+        let (sender, message) = Message::open(RESPONSE, &self.identity, bytes).ok_or(NoResponse::Unreachable)?;
+        if sender != from || message.nonce != nonce || self.is_distrusted(from) {
+            return Err(NoResponse::Unreachable);
+        }
+        Ok(message)
     }
 
     fn answered(&mut self, from: WgKey, address: SocketAddr, response: Message, follow_up: bool) {
@@ -208,16 +212,17 @@ impl Membership {
         contact.reported_at = now;
         contact.needs_bridge &= report.is_none();
         contact.report = if is_member { report.map(|report| Report { target: None, ..report }) } else { None };
-        contact.dispute.take_if(|(known, _)| {
-            dispute.is_none()
-                && known.member
-                && contact.report.as_ref().is_some_and(|report| report.uses == *self.stored.key.id())
-        });
+        let uses_own_key = contact.report.as_ref().is_some_and(|report| report.uses == *self.stored.key.id());
+        if dispute.is_none() && uses_own_key {
+            contact.dispute.take_if(|(known, _)| known.member);
+        }
 
-        if let Some(dispute) = dispute
-            && contact.dispute.replace((dispute.clone(), now)).is_none()
-        {
-            self.log(Level::Warn, dispute.to_string());
+        if let Some(dispute) = dispute {
+            let is_new = contact.dispute.is_none();
+            contact.dispute = Some((dispute.clone(), now));
+            if is_new {
+                self.log(Level::Warn, dispute.to_string());
+            }
         }
         // Only a dispute with a current member sets `contested`; an expelled node must not be able to set it.
         if is_member && self.contacts.peers.get(&from).is_some_and(|contact| contact.dispute.is_some()) {
@@ -311,5 +316,5 @@ impl Membership {
 /// member, since an expelled node can omit any identity.
 fn excludes_signer(barrier: &Barrier, other: &Barrier, peer_is_member: bool) -> bool {
     let mut signers = other.authorities().chain(other.upholds.iter().map(|(node, _)| node));
-    signers.any(|node| barrier.expels(node) || peer_is_member && barrier.omits(node))
+    signers.any(|node| barrier.expels(node) || (peer_is_member && barrier.omits(node)))
 }

@@ -67,7 +67,10 @@ impl Membership {
 
     /// Returns no expulsion for a node that is only forgotten, which needs no new key.
     fn remove(&mut self, node: &NodeId, force: bool, dry_run: bool) -> Result<Vec<Expulsion>, Refused> {
-        if self.is_forgotten(node) || self.may_forget(node) && (dry_run || self.forget(node)) {
+        if self.is_forgotten(node) {
+            return Ok(Vec::new());
+        }
+        if self.may_forget(node) && (dry_run || self.forget(node)) {
             return Ok(Vec::new());
         }
 
@@ -98,7 +101,8 @@ impl Membership {
         };
         let earlier: Vec<Expulsion> = self.ledger.expelled().iter().filter(is_repeat).cloned().collect();
         let is_covered = self.ledger.leaks(self.stored.key.id()).next().is_none() || !self.is_settled();
-        if new.is_empty() && !is_stranger && (earlier.is_empty() || is_covered) {
+        let has_no_new_target = new.is_empty() && !is_stranger;
+        if has_no_new_target && (earlier.is_empty() || is_covered) {
             return if earlier.is_empty() { Err(Refused::Unknown) } else { Ok(earlier) };
         }
 
@@ -154,18 +158,15 @@ impl Membership {
         let mut renamed = None;
         let is_contested = listed.is_some_and(|node| !has_signed(node)) && named.len() > 1;
         for join in named.into_iter().filter_map(|node| self.ledger.join_of(node)) {
-            let is_clone = |(name, seen): &(&String, &Observation)| {
-                *name != wanted && seen.is_alive() && seen.node.as_ref() == Some(&join.node)
-            };
-            let clone = self.observed.iter().find(is_clone).map(|(name, _)| name.clone());
+            let clone = self.live_clone(&join.node, wanted);
+            let is_listed = listed == Some(&join.node);
+            let is_confirmed = is_listed && has_signed(&join.node);
             match clone {
-                Some(clone) if listed == Some(&join.node) && !is_contested => {
+                Some(clone) if is_listed && !is_contested => {
                     return Err(Refused::Copy(clone, join.node.clone()));
                 }
                 Some(clone) => renamed = Some(clone),
-                None if join.name != wanted && !(listed == Some(&join.node) && has_signed(&join.node)) => {
-                    renamed = Some(join.name.clone())
-                }
+                None if join.name != wanted && !is_confirmed => renamed = Some(join.name.clone()),
                 None if join.node == *self.own_id() => return Err(Refused::Own),
                 None => matched.push(join.clone()),
             }
@@ -178,6 +179,13 @@ impl Membership {
             Some(name) if matched.is_empty() && !self.observed.contains_key(wanted) => Err(Refused::Renamed(name)),
             _ => Ok(matched),
         }
+    }
+
+    /// The name, other than `own_name`, under which the identity `node` is alive in gossip.
+    fn live_clone(&self, node: &NodeId, own_name: &str) -> Option<String> {
+        let mut others = self.observed.iter().filter(|(name, _)| name.as_str() != own_name);
+        let (name, _) = others.find(|(_, seen)| seen.is_alive() && seen.node.as_ref() == Some(node))?;
+        Some(name.clone())
     }
 
     /// The strangers to report to the owner. Expelled nodes are left out, even after a summary has dropped their joins.

@@ -37,13 +37,14 @@ impl Membership {
 
     /// Whether `node` is an ephemeral member that is not alive in gossip, and can be forgotten now.
     pub(super) fn may_forget(&self, node: &NodeId) -> bool {
-        node != self.own_id()
-            && !self.observed.values().any(|seen| seen.is_alive() && seen.node.as_ref() == Some(node))
-            && !self.stored.damaged
-            && self.is_ephemeral(node)
-            && self.ledger.is_member(node)
-            && !self.stored.dormant.contains(node)
-            && (!self.has_signed(node) || self.allows_dormant(&[]))
+        let is_alive = self.observed.values().any(|seen| seen.is_alive() && seen.node.as_ref() == Some(node));
+        if node == self.own_id() || is_alive || self.stored.damaged {
+            return false;
+        }
+
+        let is_ephemeral_member =
+            self.is_ephemeral(node) && self.ledger.is_member(node) && !self.stored.dormant.contains(node);
+        is_ephemeral_member && (!self.has_signed(node) || self.allows_dormant(&[]))
     }
 
     /// Removes such a member, and returns whether it did. A member that has signed a statement becomes dormant instead.
@@ -70,8 +71,8 @@ impl Membership {
 
         self.ledger.remove_joins(node);
         self.stored.forgotten.push(node.clone());
-        self.forgotten_until
-            .insert(node.clone(), self.now.boot() + if is_witnessed { Duration::ZERO } else { FORGOTTEN_LIFETIME });
+        let lifetime = if is_witnessed { Duration::ZERO } else { FORGOTTEN_LIFETIME };
+        self.forgotten_until.insert(node.clone(), self.now.boot() + lifetime);
 
         let in_gossip: BTreeSet<&NodeId> = self.observed.values().filter_map(|seen| seen.node.as_ref()).collect();
         let excess = self.stored.forgotten.len().saturating_sub(MAX_FORGOTTEN);

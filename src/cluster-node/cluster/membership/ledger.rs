@@ -561,7 +561,7 @@ impl Ledger {
             Body::Join(join) => known.contains(&join.node) || held.iter().any(|new| new.author == join.node),
             Body::Barrier(other) => other == barrier || before.contains(digest),
             Body::Key(new) => {
-                new.after.iter().all(|one| before.contains(one) || !self.is_valid(one) && self.is_accepted(one))
+                new.after.iter().all(|one| before.contains(one) || (!self.is_valid(one) && self.is_accepted(one)))
             }
         });
         needed.map(|(_, one)| one.clone()).collect()

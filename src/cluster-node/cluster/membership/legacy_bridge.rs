@@ -19,7 +19,8 @@ impl Membership {
 
     /// Signs the missing bridges for the member `to`, which still holds the `replaced` barriers.
     pub(super) fn sign_bridges(&mut self, to: WgKey, replaced: &[Statement]) {
-        if replaced.is_empty() || self.stored.damaged || !self.is_member() || self.ledger.member_with(to).is_none() {
+        let may_sign = !self.stored.damaged && self.is_member();
+        if replaced.is_empty() || !may_sign || self.ledger.member_with(to).is_none() {
             return;
         }
 
@@ -27,22 +28,24 @@ impl Membership {
         let is_unknown = !theirs.is_member(self.own_id());
         self.contacts.peers.entry(to).or_default().needs_bridge = is_unknown;
         // An ephemeral node cannot be forgotten once it has signed.
-        if is_unknown || self.is_full() || self.ephemeral && !self.has_signed(self.own_id()) {
+        if is_unknown || self.is_full() || (self.ephemeral && !self.has_signed(self.own_id())) {
             return;
         }
 
         let digests: BTreeSet<Digest> = replaced.iter().map(|one| one.body.digest()).collect();
         let refused = self.ledger.statements().filter(|(digest, _)| !theirs.is_valid(digest));
-        let for_joins = refused.filter_map(|(digest, one)| {
-            let join = one.body.join()?;
+        let mut bridges = Vec::new();
+        for (digest, one) in refused {
+            let Some(join) = one.body.join() else { continue };
             let naming = self.ledger.new_keys().filter(|(_, new)| new.key == join.key);
-            let (_, original) = naming.max_by_key(|(_, new)| new.after.len())?;
+            let Some((_, original)) = naming.max_by_key(|(_, new)| new.after.len()) else { continue };
+
             // The join is valid here, so its key is later than every barrier that omits its node.
             let omitting = digests.iter().filter(|one| theirs.barrier(one).is_some_and(|one| one.omits(&join.node)));
             // No ledger has this basis, so the statement never selects the target key.
-            Some(NewKey { number: 0, basis: digest, ..self.bridge(original, &omitting.copied().collect()) })
-        });
-        for bridge in for_joins.collect::<Vec<_>>() {
+            bridges.push(NewKey { number: 0, basis: digest, ..self.bridge(original, &omitting.copied().collect()) });
+        }
+        for bridge in bridges {
             self.sign(Body::Key(bridge));
         }
 

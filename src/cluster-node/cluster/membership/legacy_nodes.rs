@@ -119,7 +119,7 @@ impl Membership {
         }
 
         let Some(key) = self.target_key() else { return false };
-        !self.lagging(key).is_empty() || self.exposure().is_empty() && !self.serf_agents().is_empty()
+        !self.lagging(key).is_empty() || (self.exposure().is_empty() && !self.serf_agents().is_empty())
     }
 
     /// Takes the next step for the legacy nodes. Returns whether this node has to keep the old key for them.
@@ -171,8 +171,8 @@ impl Membership {
             }
         };
 
-        let is_stuck = self.legacy.broadcast.is_some()
-            && !(all_hold && (all_use || self.legacy.broadcast == Some(KeyStep::Install)));
+        let is_confirmed = all_hold && (all_use || self.legacy.broadcast == Some(KeyStep::Install));
+        let is_stuck = self.legacy.broadcast.is_some() && !is_confirmed;
         match next.map(|(step, key)| (step, key.clone())) {
             Some((step, subject)) => {
                 self.legacy.broadcasting = Some((step, key.id().clone()));
@@ -350,8 +350,10 @@ impl Membership {
         // is by a new node with that name.
         let own = self.legacy.file.iter().flat_map(Expelled::iter).take_while(|one| one.node_id != line.node_id);
         let is_namesake = self.ledger.members().any(|join| join.name == line.by)
-            || !foreign && own.into_iter().any(|one| one.name == line.by);
-        !is_signed && (author.is_none() || is_namesake) && is_name(&line.name) && is_name(&line.by)
+            || (!foreign && own.into_iter().any(|one| one.name == line.by));
+        let has_valid_author = author.is_none() || is_namesake;
+        let has_valid_names = is_name(&line.name) && is_name(&line.by);
+        !is_signed && has_valid_author && has_valid_names
     }
 
     /// Signs the queued imports once they are due, and keeps the file `expelled` up to date.

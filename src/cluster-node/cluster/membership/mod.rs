@@ -230,8 +230,8 @@ impl Membership {
     /// Records the keys in gossip's keyring file.
     pub fn set_keyring(&mut self, now: Now, keyring: &Keyring) {
         self.now = now;
-        if self.saved_ring.iter().map(Secret::fingerprint).ne(keyring.fingerprints()) && keyring.keys().next().is_some()
-        {
+        let has_changed = self.saved_ring.iter().map(Secret::fingerprint).ne(keyring.fingerprints());
+        if has_changed && keyring.keys().next().is_some() {
             self.saved_ring = keyring.keys().filter_map(Secret::new).collect();
             self.ring_changed();
         }
@@ -440,7 +440,8 @@ impl Membership {
             Level::Info,
             format!("key {} is not of this node's cluster: it begins anew with it", key.fingerprint()),
         );
-        let previous = std::mem::replace(&mut self.stored, Stored::arriving(key, &std::mem::take(&mut self.ledger)));
+        let former_ledger = std::mem::take(&mut self.ledger);
+        let previous = std::mem::replace(&mut self.stored, Stored::arriving(key, &former_ledger));
         self.stored.recall_previous(previous);
         self.rollout = Rollout::default();
         self.legacy.imports = Vec::new();

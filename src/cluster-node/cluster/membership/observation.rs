@@ -165,7 +165,10 @@ impl Membership {
                 seen.checked = true;
             }
 
-            let is_renewed = joins.iter().filter(|join| self.ledger.renew_join(join)).count() > 0;
+            let mut is_renewed = false;
+            for join in &joins {
+                is_renewed |= self.ledger.renew_join(join);
+            }
             if self.ledger.merge(joins, None, self.now.unix()).changed || is_renewed {
                 self.ledger_changed();
             }
@@ -182,13 +185,11 @@ impl Membership {
                 self.storage.outdated |= self.stored.legacy.see(&join.node, !seen.direct, self.now.unix_secs());
             }
 
-            if let Some(node) = seen.node.as_ref().filter(|node| self.ledger.join_of(node).is_some())
+            // Only the member with the name in the latest join updates the stored address.
+            if let Some(node) = &seen.node
+                && let Some(join) = join
+                && join.name == *name
                 && self.stored.addresses.get(node) != Some(&seen.address)
-                && self
-                    .ledger
-                    .join_of(node)
-                    .and_then(|join| self.observed.get(&join.name))
-                    .is_some_and(|named| std::ptr::eq(named, seen))
             {
                 self.stored.addresses.insert(node.clone(), seen.address);
                 self.storage.outdated = true;

@@ -44,12 +44,12 @@ impl Membership {
         }
     }
 
-    /// Whether the messages of this node are ignored, because only the file `expelled` has its expulsion: the statement is
+    /// Whether the messages of `from` are ignored, because only the file `expelled` has its expulsion: the statement is
     /// lost, or a legacy version has made the expulsion, and it is not imported yet.
     pub(super) fn is_distrusted(&self, from: WgKey) -> bool {
         let is_queued = self.legacy.imports.iter().any(|import| import.expulsion.key == from);
-        is_queued && self.stored.arrival.is_none() && self.is_member()
-            || self.stored.damaged && self.expelled().iter().any(|one| one.key == from)
+        let awaits_import = is_queued && self.stored.arrival.is_none() && self.is_member();
+        awaits_import || (self.stored.damaged && self.expelled().iter().any(|one| one.key == from))
     }
 
     /// Whether the damage has cost an expulsion. An intact member then gets no statements from this node: it would take
@@ -69,7 +69,7 @@ impl Membership {
         // A node that has just joined through this one has the key in use, but not the statements that led to it.
         let has_first_key = self.stored.settled.is_none();
         let is_complete =
-            has_first_key && keys.contains(self.primary().id()) || !keys.is_empty() && self.has_current_target();
+            (has_first_key && keys.contains(self.primary().id())) || (!keys.is_empty() && self.has_current_target());
         if is_complete || self.ledger.is_expelled(self.own_id()) {
             return self.end_recovery("the other nodes have supplied the statements that this node had lost");
         }
@@ -105,12 +105,11 @@ impl Membership {
     /// Whether the ledger selects the key in use or a later one. A member that was offline supplies only earlier ones.
     fn has_current_target(&self) -> bool {
         let Some(((_, target), key)) = self.ledger.target().zip(self.target_key()) else { return false };
-        let is_later = |body: &Body| match body {
+        let has_later_statement = self.ledger.entries().any(|(_, entry)| match &entry.statement.body {
             Body::Key(new) => new.key == *self.primary().id() && new.number > target.number,
             _ => false,
-        };
-        let is_earlier = self.stored.former.contains(&key.fingerprint())
-            || self.ledger.entries().any(|(_, entry)| is_later(&entry.statement.body));
+        });
+        let is_earlier = self.stored.former.contains(&key.fingerprint()) || has_later_statement;
         key == self.primary() || !is_earlier
     }
 

@@ -187,7 +187,12 @@ impl Membership {
         let holds = self.contacts.held_until().is_some_and(|until| !self.reached(until));
         let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
         let is_synced = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
-        holds || !(is_synced || is_author && !self.is_alone() || self.has_started())
+        if holds {
+            return true;
+        }
+
+        let may_switch = is_synced || (is_author && !self.is_alone()) || self.has_started();
+        !may_switch
     }
 
     pub(super) fn has_started(&mut self) -> bool {
@@ -299,7 +304,10 @@ impl Membership {
         let Some((step, key)) = self.rollout.setting.take() else { return };
         self.rollout.failure = None;
         match (step, result) {
-            (KeyUse::Hear, KeySet::Done) => return self.rollout.accepted = Some(key.id().clone()),
+            (KeyUse::Hear, KeySet::Done) => {
+                self.rollout.accepted = Some(key.id().clone());
+                return;
+            }
             (_, KeySet::Failed(cause)) | (KeyUse::Hear, KeySet::Unsaved(cause)) => self.rollout.failure = Some(cause),
             (_, KeySet::Done) if self.storage.failure.is_none() => {
                 self.saved_ring = vec![key];

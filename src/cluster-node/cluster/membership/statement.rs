@@ -191,15 +191,18 @@ impl Barrier {
 
     /// Whether this summary replaces the statement `digest`. It cannot withdraw an expulsion.
     pub(super) fn replaces(&self, digest: &Digest, body: &Body) -> bool {
-        self.accepts.contains(digest)
-            && match body {
-                Body::Barrier(old) if old.author == self.author && old.is_replaceable() => {
-                    let repeated: BTreeSet<&NodeId> = self.expels.iter().map(|one| &one.node_id).collect();
-                    old.expels.iter().all(|one| repeated.contains(&one.node_id))
-                }
-                Body::Key(old) => old.author == self.author,
-                Body::Barrier(_) | Body::Join(_) => false,
+        if !self.accepts.contains(digest) {
+            return false;
+        }
+
+        match body {
+            Body::Barrier(old) if old.author == self.author && old.is_replaceable() => {
+                let repeated: BTreeSet<&NodeId> = self.expels.iter().map(|one| &one.node_id).collect();
+                old.expels.iter().all(|one| repeated.contains(&one.node_id))
             }
+            Body::Key(old) => old.author == self.author,
+            Body::Barrier(_) | Body::Join(_) => false,
+        }
     }
 
     pub fn expels(&self, node: &NodeId) -> bool {
@@ -265,7 +268,7 @@ impl Statement {
         let body = Body::Join(Join { key: key.id().clone(), node, wireguard: record.key, name });
         let record = tags
             .iter()
-            .filter(|(tag, value)| TAGS.contains(&tag.as_str()) || *tag == TAG && *value == TAG_VALUE)
+            .filter(|(tag, value)| TAGS.contains(&tag.as_str()) || (*tag == TAG && *value == TAG_VALUE))
             .map(|(tag, value)| (tag.clone(), value.clone()))
             .collect();
         Statement { signature: Bytes(key.sign(&body.signed_bytes())), body, record }

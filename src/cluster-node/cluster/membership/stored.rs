@@ -304,7 +304,11 @@ impl Stored {
         let ledger = self.ledger();
         let has_history = self.damaged || self.has_peers() || ledger.origin().is_some() || !self.legacy.is_empty();
         let is_used = *key == self.key || ledger.keys().contains(key.id());
-        !has_history && self.guests.is_empty() && !is_used && self.former.remove(&key.fingerprint())
+        if has_history || !self.guests.is_empty() || is_used {
+            return false;
+        }
+
+        self.former.remove(&key.fingerprint())
     }
 
     /// Classifies a changed configured key. `previous` is the state from before the last [`Configured::New`].

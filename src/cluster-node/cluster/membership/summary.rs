@@ -56,7 +56,8 @@ impl Membership {
         let kept: BTreeSet<Digest> = self.ledger.members().flat_map(|join| self.ledger.omitting(&join.node)).collect();
         let replaced = || own.iter().filter(|(digest, _)| !kept.contains(digest));
         let count: usize = replaced().filter(|(_, one)| !one.is_summary()).map(|(_, one)| 1 + one.expels.len()).sum();
-        if count < if self.is_full() { 1 } else { MIN_REPLACED } {
+        let min_count = if self.is_full() { 1 } else { MIN_REPLACED };
+        if count < min_count {
             return None;
         }
 

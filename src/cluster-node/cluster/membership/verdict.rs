@@ -217,17 +217,19 @@ impl<'a> Support<'a> {
             return true;
         }
 
-        let covers = |before: &BTreeSet<Digest>| self.covers_omissions(before, &signed.author);
+        let author = &signed.author;
+        if self.covers_omissions(&signed.after, author)
+            || self.covers_omissions(&history(self.bodies, &signed.after), author)
+        {
+            return true;
+        }
+
         // A barrier stays valid once a member has chosen a key after both. That bridges the gaps behind a barrier of
         // version 0.1.0, and keeps the verdict equal to that of such nodes, which do not know this rule.
-        let is_confirmed = |new: &&NewKey| {
+        self.chosen.values().flatten().any(|new| {
             let before = history_without(self.bodies, &new.after, &new.lacks);
-            before.contains(digest) && covers(&before)
-        };
-
-        covers(&signed.after)
-            || covers(&history(self.bodies, &signed.after))
-            || self.chosen.values().flatten().any(is_confirmed)
+            before.contains(digest) && self.covers_omissions(&before, author)
+        })
     }
 
     /// Whether the history `before` has every barrier that omits `node`. Summaries leave gaps in a history, so an

@@ -218,9 +218,13 @@ impl Link {
     /// The peer's endpoint, if NAT hides the address at which its gossip is announced: the peer does not announce the
     /// endpoint's address, or announces it beside a private one for gossip.
     pub fn translated(&self) -> Option<SocketAddr> {
-        self.last_endpoint.filter(|endpoint| !self.other_endpoints.contains(endpoint)).filter(|endpoint| {
-            !self.announced().any(|announced| announced.ip() == endpoint.ip()) || self.hides_gossip(*endpoint)
-        })
+        let endpoint = self.last_endpoint?;
+        if self.other_endpoints.contains(&endpoint) {
+            return None;
+        }
+
+        let is_announced = self.announced().any(|announced| announced.ip() == endpoint.ip());
+        if !is_announced || self.hides_gossip(endpoint) { Some(endpoint) } else { None }
     }
 
     /// Whether `endpoint` is a public one, while the peer announces a private address for gossip.
@@ -243,7 +247,7 @@ impl Link {
     /// gossip has lost may still answer at another address.
     pub fn is_pinged(&self) -> bool {
         let may_answer = self.is_alive() || !self.other_endpoints.is_empty();
-        self.is_watched() || self.answers_pings && may_answer && self.session.is_some()
+        self.is_watched() || (self.answers_pings && may_answer && self.session.is_some())
     }
 
     /// Whether the peer sees this node behind NAT, and so is outside of its home.
@@ -258,7 +262,8 @@ impl Link {
 
     /// Whether the last pings were not answered. The latest one may still be under way.
     pub fn is_broken(&self) -> bool {
-        self.pings > if self.relay_is_broken { 1 } else { MAX_MISSED_PINGS }
+        let max_missed = if self.relay_is_broken { 1 } else { MAX_MISSED_PINGS };
+        self.pings > max_missed
     }
 
     /// Whether the present relay has passed notes but no pings.
@@ -269,7 +274,8 @@ impl Link {
     /// Whether another path is wanted.
     pub fn is_down(&self, now: Time) -> bool {
         let was_heard = self.heard_at.is_some_and(|heard_at| now < heard_at + HEARTBEAT_LIFETIME);
-        self.is_broken() || self.is_direct() && self.session.is_none() && !was_heard
+        let lacks_tunnel = self.is_direct() && self.session.is_none() && !was_heard;
+        self.is_broken() || lacks_tunnel
     }
 
     /// Whether the peer can be asked to carry a note.
@@ -282,15 +288,18 @@ impl Link {
     /// work, and only the peer's agent be down.
     pub fn needs_detour(&self) -> bool {
         let is_hidden = self.last_endpoint.into_iter().chain(self.punch.seen_at).any(|at| self.hides_gossip(at));
-        self.heartbeat.is_some_and(|heartbeat| heartbeat.takes_gossip)
-            && (!self.is_direct() || self.diverted().is_some())
-            && (!self.is_broken() || is_hidden && self.is_alive())
+        let takes_gossip = self.heartbeat.is_some_and(|heartbeat| heartbeat.takes_gossip);
+        let is_indirect = !self.is_direct() || self.diverted().is_some();
+        let may_work = !self.is_broken() || (is_hidden && self.is_alive());
+        takes_gossip && is_indirect && may_work
     }
 }
 
 /// Whether the address is of a private network (RFC 1918) or of carrier-grade NAT (RFC 6598).
 pub fn is_private(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V4(v4) if v4.is_private() || v4.to_bits() >> 22 == Ipv4Addr::new(100, 64, 0, 0).to_bits() >> 22)
+    let IpAddr::V4(v4) = address else { return false };
+    let is_carrier_nat = matches!(v4.octets(), [100, 64..=127, ..]);
+    v4.is_private() || is_carrier_nat
 }
 
 /// What the counters of a tunnel have shown.

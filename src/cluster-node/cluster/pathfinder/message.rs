@@ -104,16 +104,7 @@ impl Message {
         let (head, rest) = bytes.split_first()?;
         let [first, second, third] = [4, 2, 1].map(|bit| head & bit != 0);
         let beat = || Some(Heartbeat { watches: first, takes_gossip: second, misses: third, seen_at: endpoint(rest)? });
-        let note = || {
-            let (peer, rest) = rest.split_first_chunk::<4>()?;
-            let (via, rest) = rest.split_first_chunk::<4>()?;
-            let (epoch, rest) = rest.split_first_chunk()?;
-            let (&tag, rest) = rest.split_first_chunk()?;
-            let via = Some(Ipv4Addr::from(*via)).filter(|via| !via.is_unspecified());
-            let peer = Ipv4Addr::from(*peer);
-            let route = Route { epoch: u32::from_be_bytes(*epoch), via };
-            Some(Note { peer, route, asks: first, punches: second, has_session: third, tag, seen_at: endpoint(rest)? })
-        };
+        let note = || decode_note(rest, [first, second, third]);
 
         match head >> 3 {
             1 => beat().map(Message::Ping),
@@ -123,6 +114,19 @@ impl Message {
             _ => None,
         }
     }
+}
+
+/// Decodes the bytes of a note after the first byte, which has the flags.
+fn decode_note(bytes: &[u8], [asks, punches, has_session]: [bool; 3]) -> Option<Note> {
+    let (peer, rest) = bytes.split_first_chunk::<4>()?;
+    let (via, rest) = rest.split_first_chunk::<4>()?;
+    let (epoch, rest) = rest.split_first_chunk()?;
+    let (&tag, rest) = rest.split_first_chunk()?;
+
+    let via = Ipv4Addr::from(*via);
+    let via = if via.is_unspecified() { None } else { Some(via) };
+    let route = Route { epoch: u32::from_be_bytes(*epoch), via };
+    Some(Note { peer: Ipv4Addr::from(*peer), route, asks, punches, has_session, tag, seen_at: endpoint(rest)? })
 }
 
 /// Decodes the optional endpoint at the end of a message. The outer `None` means that the bytes are invalid.

@@ -203,9 +203,11 @@ impl Pathfinder {
         let is_avoided = link.avoided.iter().any(|(relay, _)| *relay == carrier) && !is_last_resort;
         // The end of the tunnel to a relay ends all routes through it, so a few lost pings do not suffice.
         let is_overdue = link.search.is_some_and(|search| !link.is_relay || search.attempts > ATTEMPTS_BEFORE_FALLBACK);
-        let is_sought = !note.asks && (is_stalled || is_overdue && link.is_down(now));
+        let needs_relay = is_stalled || (is_overdue && link.is_down(now));
+        let is_sought = !note.asks && needs_relay;
+        let both_have_session = note.has_session && link.session.is_some();
 
-        if !link.is_direct() && note.route == link.route && note.has_session && link.session.is_some() {
+        if !link.is_direct() && note.route == link.route && both_have_session {
             self.propose(now, peer, None);
         } else if is_sought && !is_avoided && link.route.via == Some(carrier) {
             link.avoided.push((carrier, now + AVOID_DURATION));

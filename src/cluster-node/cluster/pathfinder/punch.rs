@@ -95,13 +95,14 @@ impl Pathfinder {
     pub(super) fn follow_punch(&mut self, now: Time, note: &Note, is_moved: bool) {
         let Some(link) = self.links.get_mut(&note.peer).filter(|link| !link.is_direct()) else { return };
         let has_rested = link.punch.ended_at.is_none_or(|ended_at| now >= ended_at + MIN_REST);
+        let joins_round = note.punches && link.punch.until.is_none() && has_rested;
         if let Some(endpoint) = link.session {
             // The peer drops the session when it joins the round, and its own handshakes may not get through.
             link.punch.denials += u32::from(!note.has_session);
             if link.punch.denials >= MAX_DENIALS {
                 self.reset(note.peer, Some(endpoint));
             }
-        } else if is_moved || note.punches && link.punch.until.is_none() && has_rested {
+        } else if is_moved || joins_round {
             self.begin_round(now, note.peer);
         }
     }

@@ -111,10 +111,15 @@ impl Pathfinder {
     pub(super) fn confirms_failure(&mut self, now: Time, address: Ipv4Addr) -> bool {
         let Some(link) = self.links.get_mut(&address).filter(|link| link.moved_at.is_none()) else { return false };
         link.recheck.take_if(|recheck| now >= recheck.due + RECHECK_LIFETIME);
-        link.is_down(now) || link.recheck.get_or_insert(Recheck { due: now, pings: 0 }).pings > RECHECK_PINGS
+        if link.is_down(now) {
+            return true;
+        }
+
+        let recheck = link.recheck.get_or_insert(Recheck { due: now, pings: 0 });
+        recheck.pings > RECHECK_PINGS
     }
 
-    /// Continues that test. Only a pong ends it, because the peer's pings may pass a tunnel that works one way.
+    /// Continues a recheck. Only a pong ends it, because the peer's pings may pass a tunnel that works one way.
     pub(super) fn verify(&mut self, now: Time, address: Ipv4Addr) {
         let Some(link) = self.links.get(&address) else { return };
         let Some(Recheck { due, pings }) = link.recheck else { return };
@@ -141,7 +146,7 @@ impl Pathfinder {
             return;
         }
 
-        let was_silent = link.is_broken() || link.session.is_none() && link.is_direct();
+        let was_silent = link.is_broken() || (link.session.is_none() && link.is_direct());
         // While only the peer pings, nothing measures the delay, and a queue that is gone must not count for ever.
         link.delay = if is_ping { divided(link.delay, 2) } else { now.since(link.asked_at).min(MAX_RETRY_DELAY) };
         if !is_ping {

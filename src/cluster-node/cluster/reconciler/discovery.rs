@@ -30,7 +30,7 @@ impl Discovery {
         let mut all: Vec<String> = Vec::new();
         for target in self.join.iter().chain(seeds) {
             let at = socket(target, port);
-            let same = |other: &String| other == target || at.is_some() && socket(other, port) == at;
+            let same = |other: &String| other == target || (at.is_some() && socket(other, port) == at);
             if !at.is_some_and(is_own) && !all.iter().any(same) {
                 all.push(target.clone());
             }
@@ -42,8 +42,12 @@ impl Discovery {
 /// Parses `target` as an address with an optional port; `port` is the default. `None` for host names: gossip resolves
 /// them.
 pub fn socket(target: &str, port: u16) -> Option<SocketAddr> {
+    if let Ok(with_port) = target.parse() {
+        return Some(with_port);
+    }
+
     let bare = target.trim_start_matches('[').trim_end_matches(']');
-    target.parse().ok().or_else(|| Some(SocketAddr::new(bare.parse().ok()?, port)))
+    Some(SocketAddr::new(bare.parse().ok()?, port))
 }
 
 #[cfg(test)]

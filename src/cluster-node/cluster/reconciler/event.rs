@@ -129,7 +129,7 @@ pub enum Action {
     WriteDevice(Vec<Operation>),
     /// Send a handshake to each endpoint of these silent peers. A reply is [`Event::ProbeAnswered`].
     Probe(Vec<Probe>),
-    /// Put these rules for guests in force, and let the interface forward their packets. The answer is
+    /// Apply these rules for guests, and let the interface forward their packets. The answer is
     /// [`Event::GuestsFiltered`].
     FilterGuests(GuestFilter),
     /// Apply these operations on guests to the open device. Only a failure is answered, by [`Event::DeviceFailed`].

@@ -46,7 +46,7 @@ impl History {
         if alone && roster.verified().any(|peer| peer.status() == Status::Failed) {
             self.lost_all_at = Some(now.whole_seconds().boot());
         }
-        self.alone_since = alone.then(|| self.alone_since.unwrap_or(now.whole_seconds().boot()));
+        self.alone_since = if alone { self.alone_since.or(Some(now.whole_seconds().boot())) } else { None };
         self.last_reply = Some(now.whole_seconds().boot());
         self.silent_since = None;
     }
@@ -63,11 +63,12 @@ impl History {
             })
             .map(|peer| (peer.record().key, peer.record().name.as_str()))
             .collect();
-        let lost = device.peers.iter().filter_map(|peer| {
-            let name = (*failed.get(&peer.key)?).to_owned();
-            let lost = self.lost.get(&name).copied().unwrap_or(Lost { at: now.whole_seconds().unix(), rx: peer.rx });
-            Some((name, lost))
-        });
-        self.lost = lost.collect();
+        let mut lost = BTreeMap::new();
+        for peer in &device.peers {
+            let Some(&name) = failed.get(&peer.key) else { continue };
+            let current = Lost { at: now.whole_seconds().unix(), rx: peer.rx };
+            lost.insert(name.to_owned(), self.lost.get(name).copied().unwrap_or(current));
+        }
+        self.lost = lost;
     }
 }

@@ -15,15 +15,19 @@ impl Reconciler {
     pub(super) fn fetch_expelled(&mut self, members: &[Member]) {
         let now = self.now.boot();
         self.fetched.retain(|_, (_, at)| now < *at + REFETCH_INTERVAL);
-        let is_legacy = |member: &&Member| member.status == Status::Alive && !member.tags.contains_key(membership::TAG);
-        let mut digests =
-            members.iter().filter(is_legacy).filter_map(|one| Some((&one.name, one.tags.get(expelled::TAG)?)));
-        let is_new = |digest: &String| {
-            self.own.expelled.should_fetch(digest) && self.fetched.values().all(|(old, _)| old != digest)
-        };
-        if let Some((name, digest)) = digests.find(|(name, digest)| is_new(digest) && self.roster.is_verified(name)) {
-            self.fetched.insert(name.clone(), (digest.clone(), now));
-            self.actions.push_back(Action::FetchExpelled(name.clone()));
+        for member in members {
+            let is_legacy = member.status == Status::Alive && !member.tags.contains_key(membership::TAG);
+            if !is_legacy {
+                continue;
+            }
+            let Some(digest) = member.tags.get(expelled::TAG) else { continue };
+
+            let is_new = self.own.expelled.should_fetch(digest) && self.fetched.values().all(|(old, _)| old != digest);
+            if is_new && self.roster.is_verified(&member.name) {
+                self.fetched.insert(member.name.clone(), (digest.clone(), now));
+                self.actions.push_back(Action::FetchExpelled(member.name.clone()));
+                return;
+            }
         }
     }
 }

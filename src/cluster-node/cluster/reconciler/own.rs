@@ -80,8 +80,11 @@ impl OwnRecord {
 
         record.add_first(&mut tags);
         for (tag, text) in [(record::SOFTWARE_TAG, &self.version), (record::COMMIT_TAG, &self.commit)] {
-            let text = text.clone().filter(|text| record::fits(&tags, tag, text));
-            tags.extend(text.map(|text| (tag.to_owned(), text)));
+            if let Some(text) = text
+                && record::fits(&tags, tag, text)
+            {
+                tags.insert(tag.to_owned(), text.clone());
+            }
         }
 
         tags

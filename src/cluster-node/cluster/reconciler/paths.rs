@@ -72,9 +72,10 @@ impl Reconciler {
                 self.pending.turn = true;
             }
             Output::Probe(key, endpoints) => {
-                let peer = self.roster.verified().find(|peer| peer.record().key == key);
-                let probe = peer.map(|peer| Probe { key, psk: peer.peer(0).psk, endpoints });
-                self.actions.extend(probe.map(|probe| Action::Probe(vec![probe])));
+                if let Some(peer) = self.roster.verified().find(|peer| peer.record().key == key) {
+                    let probe = Probe { key, psk: peer.peer(0).psk, endpoints };
+                    self.actions.push_back(Action::Probe(vec![probe]));
+                }
             }
             Output::Forward => self.actions.push_back(Action::Forward),
             Output::Detours(detours) => {

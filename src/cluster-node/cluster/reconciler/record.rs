@@ -33,18 +33,19 @@ impl Reconciler {
             self.pending.turn |= needs_turn;
         }
 
-        let keyring = Some(self.membership.keyring()).filter(|keyring| *keyring != self.own.keyring);
+        let keyring = self.membership.keyring();
+        let has_new_keys = keyring != self.own.keyring;
         let expelled = self.membership.expelled();
-        if keyring.is_none() && expelled == self.own.expelled && self.barred() == self.local.barred {
+        if !has_new_keys && expelled == self.own.expelled && self.barred() == self.local.barred {
             return;
         }
 
         self.own.expelled = expelled;
         // The device may have such an identity from an earlier agent, although the roster has never had it.
         self.device.peering.compare_all_next();
-        if let Some(new) = keyring {
-            let old = std::mem::replace(&mut self.own.keyring, new.clone());
-            self.log(Notice::Keys { new, old });
+        if has_new_keys {
+            let old = std::mem::replace(&mut self.own.keyring, keyring.clone());
+            self.log(Notice::Keys { new: keyring, old });
             self.own.renew(self.now.unix_secs());
             self.joins.search.clear_refusals();
         }

@@ -34,7 +34,8 @@ impl Roaming {
     /// Whether the clock was set back since the last call.
     pub(super) fn clock_went_back(&mut self, now: Now) -> bool {
         let booted = now.whole_seconds().booted();
-        self.booted.replace(booted).is_some_and(|before| booted + Duration::from_secs(CLOCK_STEP_SECS) <= before)
+        let previous = self.booted.replace(booted);
+        previous.is_some_and(|before| booted + Duration::from_secs(CLOCK_STEP_SECS) <= before)
     }
 
     /// Compares the host with the address `shown` in gossip. Returns each change once.

@@ -86,8 +86,8 @@ impl Expelled {
         new
     }
 
-    /// The list of `all`, in that order. Beyond [`MAX_ENTRIES`] it leaves out the earliest, and first those that are not
-    /// needed.
+    /// The list of `all`, in that order. Beyond [`MAX_ENTRIES`] it drops entries, the earliest first. Entries that are
+    /// not needed are dropped before all others.
     pub fn latest(mut all: Vec<Expulsion>, is_needed: impl Fn(&Expulsion) -> bool) -> Expelled {
         let mut seen = BTreeSet::new();
         all.retain(|one| seen.insert(one.node_id.clone()));

@@ -128,7 +128,8 @@ fn routed_lans(host: &Host, inner: &[Interface]) -> Vec<Network> {
         let Some(range) = host.ranges.iter().find(|range| host_network.overlaps(**range)) else { continue };
         // The mesh stays closed, also if the LAN is wider than the range.
         let length = range.length().max(*length);
-        let address = Ipv4Addr::from_bits(address.to_bits() & u32::MAX << 32u8.saturating_sub(length));
+        let mask = u32::MAX << 32u8.saturating_sub(length);
+        let address = Ipv4Addr::from_bits(address.to_bits() & mask);
         let lan = Network { address: address.into(), length };
         if !inner.iter().any(|interface| interface.matches(name)) && !lans.contains(&lan) {
             lans.push(lan);

@@ -132,8 +132,15 @@ impl Display for Ports {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let first = self.range.start();
         let last = self.range.end();
-        if first == last { write!(f, "{first}") } else { write!(f, "{first}-{last}") }?;
-        self.protocol.map_or(Ok(()), |protocol| write!(f, "/{}", protocol.word()))
+        if first == last {
+            write!(f, "{first}")?;
+        } else {
+            write!(f, "{first}-{last}")?;
+        }
+        if let Some(protocol) = self.protocol {
+            write!(f, "/{}", protocol.word())?;
+        }
+        Ok(())
     }
 }
 

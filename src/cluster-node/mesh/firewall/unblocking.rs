@@ -69,8 +69,8 @@ pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
         }
     }
 
-    (!inbound.is_empty()).then_some([
-        Chain { name: ChainName::Prerouting, rules: inbound },
-        Chain { name: ChainName::Output, rules: outbound },
-    ])
+    if inbound.is_empty() {
+        return None;
+    }
+    Some([Chain { name: ChainName::Prerouting, rules: inbound }, Chain { name: ChainName::Output, rules: outbound }])
 }

@@ -111,7 +111,14 @@ impl Membership {
         let others = self.stored.guests.additions().map(|(_, guest)| guest).filter(|guest| guest.key != key);
         let taken: BTreeSet<Ipv4Addr> =
             joined.chain(listed).map(|record| record.address).chain(others.map(|guest| guest.address)).collect();
-        let next = || Some(address::next(&NodeId::of(&key.0), mesh, 0, &taken)?.1);
-        earlier.filter(|address| mesh.is_host_address(*address) && !taken.contains(address)).or_else(next)
+        if let Some(earlier) = earlier
+            && mesh.is_host_address(earlier)
+            && !taken.contains(&earlier)
+        {
+            return Some(earlier);
+        }
+
+        let (_, free) = address::next(&NodeId::of(&key.0), mesh, 0, &taken)?;
+        Some(free)
     }
 }

@@ -142,7 +142,8 @@ impl Membership {
         let is_one_lan = !has_endpoint && nodes.iter().all(EntryNode::is_private);
         let is_direct = |node: &EntryNode| node.is_reached_with(&gateway) && (is_one_lan || !node.is_private());
         nodes.retain(|node| {
-            *node == gateway || node.key != gateway.key && is_direct(node) && !is_closed(node) && !is_ephemeral(node)
+            let is_usable = is_direct(node) && !is_closed(node) && !is_ephemeral(node);
+            *node == gateway || (node.key != gateway.key && is_usable)
         });
         nodes.truncate(MAX_ENTRIES);
         Ok(nodes)

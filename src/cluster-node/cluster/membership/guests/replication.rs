@@ -99,7 +99,7 @@ impl Membership {
 
         let is_fresh =
             checked_ago_ms.is_some_and(|ago_ms| ago_ms <= millis(self.now.boot().since(self.guests.surveyed_at)));
-        let is_done = is_fresh || state.is_none() || checked_ago_ms.is_some() && !self.is_entry(from);
+        let is_done = is_fresh || state.is_none() || (checked_ago_ms.is_some() && !self.is_entry(from));
         let peer = self.guests.peers.entry(from).or_default();
         peer.state = state;
         peer.has_guests = Some(true);
