@@ -1,10 +1,11 @@
 //! Stores the time on disk, so that a host without a working RTC does not boot with a time in the past. Otherwise the
 //! WireGuard peers would reject its handshakes as replays, and certificates would not be valid yet. Also records
-//! where the clock has its time from, which decides what it is worth among the clocks of the peers.
+//! where the clock has its time from, which decides its weight when it is compared with the peers' clocks.
 
 use nix::time::clock_gettime;
 use std::env;
 use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -31,7 +32,7 @@ const STORE_INTERVAL: Duration = Duration::from_secs(300);
 /// A stored time more than ten years after the build of this program is ignored: the clock that wrote it was wrong.
 const MAX_AFTER_BUILD: Duration = Duration::from_secs(10 * 31_556_952);
 
-/// The largest difference between two local times, which is the largest error of a hardware clock that runs in one.
+/// The largest difference between two local times, and so the largest error of an RTC that keeps local time.
 const MAX_ZONE_OFFSET: Duration = Duration::from_hours(26);
 
 /// No clock that was set shows an earlier time.
@@ -74,8 +75,9 @@ impl LastStep {
         }
     }
 
-    /// The time to store when the clock shows `now`. If the hardware clock is right, the stored time was wrong. It then
-    /// waits for the hardware clock to catch up, or every later boot would inherit the error.
+    /// The time to store when the clock shows `now`. If the hardware clock is right, the restored time was too late.
+    /// So the stored time does not advance until the hardware clock has caught up. Otherwise every later boot would
+    /// inherit the error.
     fn time_to_store(self, now: UnixTime) -> UnixTime {
         (now - self.lead).max(self.to.min(now))
     }
@@ -88,7 +90,8 @@ fn boot_time() -> UnixTime {
 /// How far a step from `from` to `to` puts the clock ahead of a hardware clock that may be right; otherwise zero.
 fn lead(from: UnixTime, to: UnixTime, built: Option<UnixTime>) -> Duration {
     let lead = to.since(from);
-    if from >= built.unwrap_or(EARLIEST) && lead <= MAX_ZONE_OFFSET { lead } else { Duration::ZERO }
+    let hardware_may_be_right = from >= built.unwrap_or(EARLIEST) && lead <= MAX_ZONE_OFFSET;
+    if hardware_may_be_right { lead } else { Duration::ZERO }
 }
 
 /// The present state of this host's clock.
@@ -209,19 +212,16 @@ impl TimeStore {
 /// Sets the host's clock forward to the stored time or to the build time of this program, whichever is later. Never
 /// sets it back. A failure is only logged: the other nodes recreate their peer when this node returns.
 pub fn restore(paths: &Paths) {
-    // The unit `time` may have been faster, and knows better.
+    // The unit `time` may have set the clock already, from a better source.
     if LastStep::read(paths).is_some_and(|step| step.source != Source::Guess) {
         return;
     }
 
     let path = paths.clock();
-    let stored = files::read(&path)
-        .map_err(base::Error::new)
-        .and_then(|text| text.map(|text| read(&text, built())).transpose())
-        .unwrap_or_else(|cause| {
-            warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
-            None
-        });
+    let stored = read_stored(&path).unwrap_or_else(|cause| {
+        warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
+        None
+    });
 
     let now = unix_time();
     let Some((to, why)) = correction_target(now, stored, built()) else { return };
@@ -237,6 +237,12 @@ pub fn restore(paths: &Paths) {
              at once"
         ),
     }
+}
+
+/// Reads the stored time; `None` if there is no file.
+fn read_stored(path: &Path) -> base::Result<Option<UnixTime>> {
+    let Some(text) = files::read(path).map_err(base::Error::new)? else { return Ok(None) };
+    read(&text, built()).map(Some)
 }
 
 /// The time to which the clock must be set forward, with the reason; `None` if the clock is not behind.

@@ -19,5 +19,9 @@ pub fn own() -> Option<String> {
 
 /// A version for a table, with its commit if that is known: `0.2.0+1a2b3c4`.
 pub fn with_version(version: Option<&str>, commit: Option<&str>) -> Option<String> {
-    version.map(|version| commit.map_or_else(|| version.to_owned(), |commit| format!("{version}+{commit}")))
+    let version = version?;
+    match commit {
+        Some(commit) => Some(format!("{version}+{commit}")),
+        None => Some(version.to_owned()),
+    }
 }

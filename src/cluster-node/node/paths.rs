@@ -166,13 +166,13 @@ impl Paths {
         if is_systemd { Supervisor::Systemd } else { Supervisor::Init }
     }
 
-    /// Its status document outlasts our init, and its lock does not.
+    /// Whether our init runs. Its status document stays after it exits, so its lock is checked, too.
     fn has_running_init(&self) -> bool {
         let is_free = File::open(self.runtime(LOCK_FILE)).is_ok_and(|file| lock::holder(&file) == Ok(Holder::Free));
         self.runtime("status.json").exists() && !is_free
     }
 
-    /// Words the settings and commands in a text about this node for its host.
+    /// Rewrites the settings and commands that `text` names, to suit this node's platform and supervisor.
     pub fn advice(&self, text: &str) -> String {
         let supervisor = self.supervisor();
         // The services of systemd get no variables, so they are configured like a machine.
@@ -333,8 +333,8 @@ impl Paths {
     }
 }
 
-/// The variable that has the setting which `advice` wants changed. It would undo an edit of node.yaml at each restart.
-/// A command in a container has the container's variables.
+/// The environment variable that overrides the setting which `advice` tells the owner to change. While it is set, an
+/// edit of node.yaml has no effect. A command in a container inherits the container's variables.
 fn overriding_variable(advice: &str) -> Option<&'static str> {
     let settings = [("'node-agent invite'", "CLUSTER_AUTH_KEY"), ("NODE_ADVERTISE", "NODE_ADVERTISE")];
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());

@@ -53,7 +53,9 @@ pub fn wait(child: &mut Child, until: Instant) -> io::Result<Option<ExitStatus>>
 /// Reads until the end of the pipe.
 fn text(from: Option<&mut impl Read>) -> String {
     let mut bytes = Vec::new();
-    // After an error, keeps the text that was read before it.
-    from.map(|from| from.read_to_end(&mut bytes));
+    if let Some(from) = from {
+        // After an error, keeps the text that was read before it.
+        drop(from.read_to_end(&mut bytes));
+    }
     String::from_utf8_lossy(&bytes).into_owned()
 }

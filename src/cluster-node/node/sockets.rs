@@ -61,7 +61,9 @@ pub fn is_taken(protocol: Protocol, address: SocketAddr) -> bool {
 
 /// Whether a listener that is `bound` to this address takes connections to `address`.
 pub fn accepts(bound: IpAddr, address: IpAddr) -> bool {
-    bound == address || bound.is_unspecified() && (bound.is_ipv6() || address.is_ipv4())
+    // `::` covers both families, and `0.0.0.0` only IPv4.
+    let covers_family = bound.is_ipv6() || address.is_ipv4();
+    bound == address || (bound.is_unspecified() && covers_family)
 }
 
 fn socket_address(text: &str) -> Option<SocketAddr> {
@@ -73,8 +75,10 @@ fn socket_address(text: &str) -> Option<SocketAddr> {
 fn address(hex: &str) -> Option<IpAddr> {
     let word = |at: usize| Some(u32::from_str_radix(hex.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
     let bytes = (0..hex.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
-    let ipv4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
-    ipv4.or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from)).ok()
+    match <[u8; 4]>::try_from(&*bytes) {
+        Ok(ipv4) => Some(IpAddr::from(ipv4)),
+        Err(_) => <[u8; 16]>::try_from(&*bytes).ok().map(IpAddr::from),
+    }
 }
 
 #[cfg(test)]

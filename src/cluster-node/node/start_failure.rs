@@ -58,7 +58,7 @@ pub fn gossip_obstacle(paths: &Paths) -> Option<String> {
         return Some(format!("gossip cannot start: this host does not have the address {address}; {remedy}"));
     }
 
-    // A gossip that runs has both ports, so one alone is that of another program.
+    // A running gossip binds both ports. If only one is bound, another program has it.
     let is_port_taken = sockets::is_taken(Protocol::Tcp, bind) || sockets::is_taken(Protocol::Udp, bind);
     let is_rpc_taken = sockets::is_taken(Protocol::Tcp, rpc_addr.parse().ok()?);
 

@@ -182,7 +182,13 @@ pub fn run_job(name: &str, pause: Duration) -> Option<Result<(), Error>> {
     let job = status()?.units.into_iter().find(|unit| unit.name == name)?;
     let has_failed = job.last_exit.is_some_and(|exit| exit != ExitReason::Code(0));
     let is_pausing = has_failed && Duration::from_millis(clock::clocks().unix().millis().abs_diff(job.since)) < pause;
-    Some(if job.schedule.is_none() || job.pid.is_some() || is_pausing { Ok(()) } else { start(name) })
+
+    let is_disabled = job.schedule.is_none();
+    let is_running = job.pid.is_some();
+    if is_disabled || is_running || is_pausing {
+        return Some(Ok(()));
+    }
+    Some(start(name))
 }
 
 /// Makes PID 1 start a unit that is not up or done, which ends its delay after a failure. Does not wait for the unit.

@@ -138,13 +138,9 @@ fn choose(
     interface: &str,
     subnet: Subnet,
 ) -> Option<IpAddr> {
-    let is_excluded = |address: &IpAddr| {
-        subnet.contains(*address)
-            || addresses
-                .iter()
-                .any(|(name, own)| [interface, VIRTUAL_IP_LABEL].contains(&name.as_str()) && own == address)
-    };
-    candidates.find(|address| reachable(address) && !is_excluded(address))
+    let labels = [interface, VIRTUAL_IP_LABEL];
+    let is_excluded = |ip: &IpAddr| addresses.iter().any(|(name, own)| labels.contains(&name.as_str()) && own == ip);
+    candidates.find(|address| reachable(address) && !subnet.contains(*address) && !is_excluded(address))
 }
 
 #[cfg(test)]

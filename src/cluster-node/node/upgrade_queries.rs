@@ -15,7 +15,7 @@ use upkeep::upgrade::rollout::{Report, Request};
 /// Timeout for a query to a node, which may have to ask k3s first.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// This node's way to the others.
+/// A blocking client that sends queries to other nodes through this node's gossip.
 pub struct Queries {
     gossip: Gossip,
     runtime: Runtime,

@@ -143,7 +143,10 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
 
 /// The finding about the damaged copy of `path`, if there is one.
 pub(crate) fn set_aside(path: &Path, loss: &str) -> Option<Finding> {
-    let copy = Some(path.with_extension("damaged")).filter(|copy| copy.symlink_metadata().is_ok())?;
+    let copy = path.with_extension("damaged");
+    if copy.symlink_metadata().is_err() {
+        return None;
+    }
     damage(path, &copy, &format!("was damaged, and is set aside: {loss}"))
 }
 

@@ -125,16 +125,19 @@ fn replace_by_rename(path: &Path, temp_path: &Path, exists: bool, new: &[u8]) ->
 fn in_place(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
     let file = OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
     let same = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-    let put = |bytes: &[u8]| {
-        file.write_all_at(bytes.get(same..).unwrap_or_default(), same as u64)?;
-        file.set_len(bytes.len() as u64)
-    };
-    if let Err(error) = put(new) {
+
+    if let Err(error) = write_from(&file, new, same) {
         // Reports the first error, not one of the restoration.
-        drop(put(old));
+        drop(write_from(&file, old, same));
         return Err(error);
     }
     file.sync_all()
+}
+
+/// Makes `content` the content of a file whose first `offset` bytes are right already.
+fn write_from(file: &File, content: &[u8], offset: usize) -> io::Result<()> {
+    file.write_all_at(content.get(offset..).unwrap_or_default(), offset as u64)?;
+    file.set_len(content.len() as u64)
 }
 
 /// Replaces a file atomically, with mode 0600 (`secret`) or 0644. Creates its directory if needed.
@@ -164,7 +167,8 @@ pub fn create_parent(path: &Path, location: Location) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(parent(path))
 }
 
-/// Gives a file a new ctime, and changes nothing else. A trial of node.yaml waits for that from a restarted unit.
+/// Gives a file a new ctime, and changes nothing else. During a trial of node.yaml, the new ctime shows that a
+/// restarted unit has applied the configuration.
 pub fn touch(path: &Path) {
     // If this fails, the trial says that the unit has not applied the file.
     drop(fs::metadata(path).and_then(|file| fs::set_permissions(path, file.permissions())));

@@ -30,7 +30,8 @@ impl FileWatch {
                 (Ok((inotify, _)), Some(directory)) => {
                     inotify.add_watch(directory, flags).err().map(|errno| errno.to_string())
                 }
-                (opened, _) => opened.as_ref().err().map(ToString::to_string),
+                (Ok(_), None) => None,
+                (Err(error), _) => Some(error.to_string()),
             };
             if let Some(error) = error {
                 warn!("unable to watch {}: {error}; polling instead", path.display());

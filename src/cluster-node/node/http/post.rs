@@ -17,7 +17,7 @@ use cluster::alerts::post::{self, Outcome};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause after HTTP 429, if the service names none in seconds.
 const DEFAULT_PAUSE_SECS: u64 = 60;
-/// A longer answer is no refusal.
+/// Size limit for the body of an answer. A refusal is short, so a longer body counts as success.
 const MAX_ANSWER_BYTES: u64 = 4096;
 
 /// Posts `text` in the form that the service at `url` takes. Without a text it is a GET.

@@ -97,9 +97,9 @@ impl Connector for Router {
         let path = details.uri.path_and_query().map_or("", |path| path.as_str());
         let mut start =
             format!(" http://{}/{} HTTP/1.1\r\n", host.unwrap_or_default(), path.strip_prefix('/').unwrap_or(path));
-        start.extend(
-            proxy.credentials.map(|bytes| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(bytes))),
-        );
+        if let Some(credentials) = proxy.credentials {
+            start.push_str(&format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(credentials)));
+        }
         Ok(Some(Box::new(Forwarded { inner, start: Some(start) })))
     }
 }
@@ -156,10 +156,13 @@ impl Transport for Forwarded {
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let Some(start) = self.start.take() else { return self.inner.transmit_output(amount, timeout) };
+
+        // Replaces the rest of the request line, after the method, by `start`.
         let output = self.inner.buffers().output();
         let headers = output.iter().take(amount).skip_while(|byte| **byte != b'\n').skip(1);
         let method = output.iter().take(amount).copied().take_while(|byte| *byte != b' ');
         let request: Vec<u8> = method.chain(start.bytes()).chain(headers.copied()).collect();
+
         output.get_mut(..request.len()).ok_or(Error::BadUri(String::new()))?.copy_from_slice(&request);
         self.inner.transmit_output(request.len(), timeout)
     }

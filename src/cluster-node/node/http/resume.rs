@@ -43,7 +43,7 @@ struct Request {
 }
 
 impl Request {
-    /// Requests the file from the byte `offset` on. It starts at the first URL, because that of a redirect may expire.
+    /// Requests the file from the byte `offset` on. It starts at the first URL, because a redirect's target may expire.
     fn send(&self, offset: u64) -> Result<Response<Body>, Error> {
         let left = if self.route == Route::Environment {
             None
@@ -93,7 +93,7 @@ pub(super) struct Download {
     body: BodyReader<'static>,
     pub total: Option<u64>,
     done: u64,
-    /// The number of bytes that `body` repeats, because its server knows no ranges.
+    /// The number of bytes that `body` repeats, because the server ignores `Range`.
     repeated: u64,
 }
 
@@ -120,7 +120,8 @@ impl Download {
     fn read_body(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
         self.repeated -= io::copy(&mut self.body.by_ref().take(self.repeated), &mut io::sink())?;
         let count = self.body.read(buffer)?;
-        if count == 0 && (self.repeated > 0 || self.total.is_some_and(|total| self.done < total)) {
+        let is_incomplete = self.repeated > 0 || self.total.is_some_and(|total| self.done < total);
+        if count == 0 && is_incomplete {
             return Err(Error::Io(io::ErrorKind::UnexpectedEof.into()));
         }
         self.done += count as u64;
@@ -151,5 +152,7 @@ fn check_size(bytes: u64) -> Result<(), Error> {
 /// The start and the size of the file in `Content-Range: bytes START-END/SIZE`.
 fn content_range(response: &Response<Body>) -> Option<(u64, Option<u64>)> {
     let range = response.headers().get("Content-Range")?.to_str().ok()?.strip_prefix("bytes ")?;
-    Some((range.split_once('-')?.0.parse().ok()?, range.split_once('/')?.1.parse().ok()))
+    let (start, _) = range.split_once('-')?;
+    let (_, size) = range.split_once('/')?;
+    Some((start.parse().ok()?, size.parse().ok()))
 }

@@ -49,12 +49,17 @@ pub fn listen(
 fn answer(mut client: &TcpStream, find: impl Fn(&str, IpAddr) -> Option<File>) -> io::Result<()> {
     client.set_read_timeout(Some(IO_TIMEOUT))?;
     client.set_write_timeout(Some(IO_TIMEOUT))?;
+
     let mut request = BufReader::new(client.take(MAX_REQUEST_BYTES)).lines();
     let first = request.next().transpose()?.unwrap_or_default();
+    // Skips the headers.
     while request.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
-    let Some(mut file) = find(first.split(' ').nth(1).unwrap_or_default(), client.peer_addr()?.ip()) else {
+
+    let path = first.split(' ').nth(1).unwrap_or_default();
+    let Some(mut file) = find(path, client.peer_addr()?.ip()) else {
         return client.write_all(b"HTTP/1.0 404 Not Found\r\nContent-Length: 0\r\n\r\n");
     };
+
     let size = file.metadata()?.len();
     write!(client, "HTTP/1.0 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: {size}\r\n\r\n")?;
     file.rewind()?;

@@ -73,7 +73,8 @@ fn edit_until_good(draft: &Path, check: impl Fn(&[u8]) -> Vec<Mistake>) -> Resul
         }
         print_text("Edit it again? [Y/n] ")?;
         let mut answer = String::new();
-        if io::stdin().read_line(&mut answer).unwrap_or(0) == 0 || answer.trim_start().starts_with(['n', 'N']) {
+        let is_input_closed = io::stdin().read_line(&mut answer).unwrap_or(0) == 0;
+        if is_input_closed || answer.trim_start().starts_with(['n', 'N']) {
             return Ok(content);
         }
     }

@@ -1,7 +1,8 @@
 //! The device-mapper's devices below `/var` and below the further disks.
 //!
 //! Each maps every sector to itself, and so changes nothing on the disk. A backup replaces its table in order to take a
-//! snapshot. A mounted partition cannot be mapped, so a machine that makes backups does it when it mounts one.
+//! snapshot. A mounted partition cannot be mapped, so a machine that makes backups maps each partition before
+//! it mounts it.
 
 // This runs on a machine before PID 1, where a panic would end the boot.
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
@@ -29,7 +30,7 @@ impl Mapped {
         Mapped::all().filter(|mapped| mapped.name().starts_with(NAME))
     }
 
-    /// The one of those that has this `MAJOR:MINOR`.
+    /// The mapping among [`Mapped::of_data`] that has this `MAJOR:MINOR`.
     pub fn with_number(number: &str) -> Option<Mapped> {
         Mapped::of_data().find(|mapped| attribute(&mapped.0, "dev").is_ok_and(|own| own == number))
     }

@@ -31,7 +31,9 @@ impl RunningImage {
 
 /// The line `system` of the status, with the version of the running image; `None` if this is not a disk appliance.
 pub fn state(paths: &Paths) -> Option<String> {
-    Some(appliance_status::read(paths)?.upgrade?.text(&RunningImage::read(paths)?.version))
+    let upgrade = appliance_status::read(paths)?.upgrade?;
+    let image = RunningImage::read(paths)?;
+    Some(upgrade.text(&image.version))
 }
 
 /// Reads the start of an upgrade file, which contains its manifest.
@@ -44,7 +46,10 @@ pub fn read_manifest(file: &File) -> io::Result<Vec<u8>> {
 
 /// The version of the image on a disk appliance, otherwise that of the programs.
 pub fn version(paths: &Paths) -> String {
-    let file = paths.is_machine().then(|| paths.resolve(Path::new("/etc/os-release")));
-    let text = file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
+    let text = if paths.is_machine() {
+        fs::read_to_string(paths.resolve(Path::new("/etc/os-release"))).unwrap_or_default()
+    } else {
+        String::new()
+    };
     text.lines().find_map(|line| line.strip_prefix("VERSION_ID=")).unwrap_or(env!("CARGO_PKG_VERSION")).to_owned()
 }

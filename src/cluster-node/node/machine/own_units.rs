@@ -13,8 +13,9 @@ use upkeep::own_units::OwnUnits;
 pub const TABLE: &str = "/etc/cluster-os/units.d";
 /// The file that the boot adds to the table in a trial boot.
 pub const TRIAL_FILE: &str = "99-trial.toml";
-/// The directories, within that of the configuration's state, with the files of the partition and those of the image.
+/// The directory with the unit files of the partition `config`. It is in [`config_state::directory`].
 pub const COPIED: &str = "copied-units";
+/// The directory with the unit files of the image. It is in [`config_state::directory`].
 pub const IMAGE_UNITS: &str = "image-units";
 
 /// The units of the partition `config`, as of the last reload. Only these outlast a reboot.

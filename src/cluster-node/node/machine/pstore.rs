@@ -30,7 +30,8 @@ pub fn empty(paths: &Paths) {
     }
 }
 
-/// The log of the last crash. Another system keeps its old records, so only those after `since` count there.
+/// The log of the last crash. A host that is not our image keeps old records, so those in [`MOUNT_POINT`] and
+/// [`ARCHIVE`] count only if they are newer than `since`.
 pub(crate) fn kernel_log(paths: &Paths, since: Option<SystemTime>) -> String {
     let below = |directory: &str| records(&paths.resolve(Path::new(directory)), 2);
     let is_recent = |record: &DirEntry| record.metadata().and_then(|file| file.modified()).ok() > since;
@@ -55,9 +56,10 @@ fn records(directory: &Path, depth: u8) -> Vec<DirEntry> {
     found
 }
 
-/// A record begins like `Panic#2 Part1`. The first part of a dump has its last lines.
+/// A record begins like `Panic#2 Part1`. Part 1 has the last lines of the dump, so the parts sort in reverse.
 fn position(record: &str) -> Option<(u32, Reverse<u32>)> {
-    let (dump, part) = record.lines().next()?.split_once('#')?.1.split_once(" Part")?;
+    let (_, numbers) = record.lines().next()?.split_once('#')?;
+    let (dump, part) = numbers.split_once(" Part")?;
     Some((dump.parse().ok()?, Reverse(part.parse().ok()?)))
 }
 

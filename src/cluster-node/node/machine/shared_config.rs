@@ -20,7 +20,7 @@ pub(crate) const HISTORY: JsonFile<History> =
         .secret()
         .valid_if(History::is_valid);
 
-/// The versions while the disk does not take them. They replace the stored ones until the reboot.
+/// The versions in memory, while the disk cannot be written. They replace the stored ones until the reboot.
 const UNSTORED: JsonFile<History> =
     JsonFile::volatile(|paths| config_state::directory(paths).join("unstored-versions.json")).secret();
 
@@ -35,7 +35,8 @@ fn view_path(paths: &Paths) -> PathBuf {
 
 /// The file that has the versions now.
 pub fn current_path(paths: &Paths) -> PathBuf {
-    Some(UNSTORED.path(paths)).filter(|path| path.exists()).unwrap_or_else(|| history_path(paths))
+    let unstored = UNSTORED.path(paths);
+    if unstored.exists() { unstored } else { history_path(paths) }
 }
 
 /// Whether the stored versions are damaged, or were set aside.
@@ -73,7 +74,8 @@ pub fn store_or_hold(paths: &Paths, lock: &Lock, history: &History) -> io::Resul
     }
     UNSTORED.write(paths, history)?;
 
-    // An older image would take removed keys from the old file. Its inode and blocks may also be enough for the new one.
+    // Removes an outdated file, because an older image would read removed SSH keys from it. That may also free enough
+    // space for the new file.
     let keys = |history: &History| history.keys().map(|keys| keys.lines);
     if HISTORY.intact(paths).is_some_and(|stored| keys(&stored) != keys(history)) {
         let path = history_path(paths);
@@ -158,7 +160,7 @@ pub fn outlook(paths: &Paths) -> String {
     format!("{}\n{}", authoring::outlook(&history(paths)), warning.unwrap_or_default())
 }
 
-/// Lets the SSH keys of a repair file count.
+/// Applies the SSH keys of a repair file to the versions.
 pub fn repair(paths: &Paths, lock: &Lock, content: &[u8]) -> io::Result<()> {
     let before = history(paths);
     let mut history = before.clone();

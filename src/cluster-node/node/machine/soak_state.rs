@@ -21,14 +21,14 @@ pub const FILE: JsonFile<Record> =
 pub struct Record {
     /// The image, and how it has done.
     pub soak: Soak,
-    /// The pid of the process that has installed the image; `None` if that was of 0.2.0, which knows no soak.
+    /// The pid of the process that has installed the image; `None` if version 0.2.0, which has no soak, installed it.
     pub installer: Option<u32>,
     /// A hash of the node.yaml with which the previous image has run.
     pub node_yaml: Option<u64>,
     /// A hash of the settings, with those of cluster.yaml, at the trial boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<u64>,
-    /// Why the machine stays with the image if that fails, and the remedy.
+    /// Why the machine cannot roll back if the image fails, and the remedy.
     pub obstacle: Option<String>,
 }
 

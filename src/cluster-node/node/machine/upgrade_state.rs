@@ -27,7 +27,7 @@ pub(crate) const SCHEDULE: JsonFile<Stored<Scheduler>> =
     JsonFile::new(Paths::upgrade_schedule, "the wait for a release begins again").valid_if(Stored::is_known);
 pub(crate) const BASELINE: JsonFile<Baseline> =
     JsonFile::new(Paths::trial, "a trial boot cannot compare with the previous image");
-/// It has a file of its own, because older images overwrite the baseline.
+/// The harm has a file of its own, because older images overwrite the baseline.
 pub(crate) const HARM: JsonFile<Harm> =
     JsonFile::new(|paths| paths.state("upgrade-harm.json"), "no trial expects what a failed release has broken");
 
@@ -54,7 +54,7 @@ pub struct OwnLedger {
     pub failed_trial: u64,
 }
 
-/// The stored ledger. Whatever installs a release by itself must also ask [`lost_ledger`].
+/// The stored ledger. A caller that installs releases unattended must also check [`lost_ledger`].
 pub fn ledger(paths: &Paths) -> OwnLedger {
     LEDGER.intact(paths).map(|stored| stored.state).unwrap_or_default()
 }
@@ -80,7 +80,9 @@ pub fn update_ledger(paths: &Paths, change: impl FnOnce(&mut OwnLedger)) -> io::
 /// Records that this machine rolls back from `version`. The agent tells the other nodes.
 pub fn record_rollback(paths: &Paths, version: &Version) {
     let baseline = stored_baseline(paths).filter(|baseline| baseline.version == version.to_string());
-    let trial = baseline.and_then(|_| paths.trial().metadata().ok()).map(|file| file.mtime().unsigned_abs());
+    let trial_file = if baseline.is_some() { paths.trial().metadata().ok() } else { None };
+    let trial = trial_file.map(|file| file.mtime().unsigned_abs());
+
     let recorded = update_ledger(paths, |own| {
         own.failed_trial = trial.unwrap_or(own.failed_trial);
         own.has_news |= !own.ledger.bars(version);

@@ -75,7 +75,10 @@ impl WireMember {
     /// Converts the member; `None` without a name or an address.
     fn member(self) -> Option<Member> {
         let WireMember { name, addr, port, tags, status } = self;
-        let name = Some(printable(&name)).filter(|name| !name.is_empty())?;
+        let name = printable(&name);
+        if name.is_empty() {
+            return None;
+        }
         Some(Member { name, addr: addr.ip()?, port, tags: tags.into(), status: Status::parse(&status) })
     }
 }

@@ -5,15 +5,15 @@ use gossip::problem::{Cause, JoinFailure, Problem};
 
 /// The problems in a warning or an error of the log.
 pub(super) fn problems(line: &str) -> Vec<Problem> {
-    match (problem(line), line.split_once("error joining: ")) {
-        (None, Some((_, errors))) => join_failures(errors).into_iter().map(Problem::JoinFailed).collect(),
-        (problem, _) => problem.into_iter().collect(),
+    if let Some(problem) = problem(line) {
+        return vec![problem];
     }
+    let Some((_, errors)) = line.split_once("error joining: ") else { return Vec::new() };
+    join_failures(errors).into_iter().map(Problem::JoinFailed).collect()
 }
 
 fn problem(line: &str) -> Option<Problem> {
-    let address_after =
-        |mark: &str| line.split_once(mark)?.1.split([' ', ',']).next()?.trim_end_matches('.').parse().ok();
+    let address_after = |mark: &str| word_after(line, mark)?.parse().ok();
     if let Some(other) = address_after("Node name conflicts with another node at ") {
         Some(Problem::NameConflict(other))
     } else if line.contains("no key here opens it") || line.contains("No installed keys could decrypt the message") {
@@ -26,6 +26,13 @@ fn problem(line: &str) -> Option<Problem> {
         let (member, rest) = line.split_once("Push/Pull with ")?.1.split_once(" failed: dial tcp ")?;
         Some(Problem::NoTcp(member.into(), rest.split_once(": ")?.0.parse().ok()?))
     }
+}
+
+/// The word that follows `mark` in `line`, without punctuation at its end.
+fn word_after<'a>(line: &'a str, mark: &str) -> Option<&'a str> {
+    let (_, rest) = line.split_once(mark)?;
+    let word = rest.split([' ', ',']).next()?;
+    Some(word.trim_end_matches('.'))
 }
 
 /// The failures in the error of a join, which has the format of Go's `multierror`.

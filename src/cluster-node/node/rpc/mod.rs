@@ -382,6 +382,7 @@ impl Client {
     }
 
     /// Parses one complete answer or event from the received bytes; `None` if more bytes are needed. Stores events.
+    /// `answered`: the answer to the last request has a body.
     fn take(&mut self, answered: bool) -> Result<Option<Answer>, Error> {
         let Some(size) = codec::end(&self.unread)? else { return Ok(None) };
         let header: Header = read(&self.unread)?;
@@ -391,8 +392,8 @@ impl Client {
 
         // The first answer to a subscription has no body. All later ones are events with a body.
         let event = self.subscription == Subscription::Open(header.seq);
-        let bodied = event || answered && header.seq == self.seq && !has_no_body(&header.error);
-        let (body, size) = if bodied {
+        let is_awaited_body = answered && header.seq == self.seq && !has_no_body(&header.error);
+        let (body, size) = if event || is_awaited_body {
             let rest = self.unread.get(size..).unwrap_or_default();
             let Some(length) = codec::end(rest)? else { return Ok(None) };
             (rest.get(..length).unwrap_or_default(), size + length)

@@ -19,7 +19,8 @@ pub fn foreign_user(ours: SocketAddr, theirs: SocketAddr) -> io::Result<Option<u
 
     let owner =
         owner(&all, theirs, ours).ok_or_else(|| io::Error::other("the kernel does not report the peer's uid"))?;
-    Ok(Some(owner).filter(|user| *user != 0 && *user != geteuid().as_raw()))
+    let is_trusted = owner == 0 || owner == geteuid().as_raw();
+    Ok(if is_trusted { None } else { Some(owner) })
 }
 
 /// The user of the socket with the addresses `local` and `remote`.

@@ -49,9 +49,12 @@ pub fn resolve(paths: &Paths, config: &mut Config) {
     let Some(name) = config.discovery.advertised_name().map(str::to_owned) else { return };
     let known = config.discovery.advertised_address();
     let subnet = config.networking.subnet;
+
+    // The resolver has no timeout, so it runs in a thread. A thread that cannot be started counts as no answer.
     let (sender, receiver) = mpsc::channel();
     drop(thread::Builder::new().spawn(move || sender.send(look_up(&name, known, subnet))));
     let lookup = receiver.recv_timeout(INIT_TIMEOUT).unwrap_or_else(|_| Err("no answer".into()));
+
     if let Some(warning) = apply(paths, config, lookup) {
         warn!("{warning}");
     }
@@ -97,8 +100,14 @@ async fn follow(name: String, mut known: Option<IpAddr>, subnet: Subnet, lookups
     while !lookups.is_closed() {
         let name = name.clone();
         if let Ok(lookup) = spawn_blocking(move || look_up(&name, known, subnet)).await {
-            known = lookup.as_ref().ok().copied().or(known);
-            lookups.send_if_modified(|last| last.replace(lookup.clone()) != Some(lookup));
+            if let Ok(address) = &lookup {
+                known = Some(*address);
+            }
+            lookups.send_if_modified(|last| {
+                let has_changed = last.as_ref() != Some(&lookup);
+                *last = Some(lookup);
+                has_changed
+            });
         }
         sleep(LOOKUP_INTERVAL).await;
     }
@@ -117,7 +126,8 @@ fn apply(paths: &Paths, config: &mut Config, lookup: Lookup) -> Option<String> {
         }
     };
 
-    if address.replace(found) != Some(found) {
+    if *address != Some(found) {
+        *address = Some(found);
         let path = paths.advertised_json();
         if let Err(error) = FILE.write(paths, &Stored { name: name.clone(), address: found }) {
             warn!("unable to write {}: {error}; the next start resolves {name} again", path.display());

@@ -43,7 +43,7 @@ fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding
     let Some(present) = membership(paths, &alerts).as_ref().map(owner) else { return (alerts, None) };
     let owners = FILE.intact(paths).unwrap_or_default();
 
-    // The owner has signed cluster.yaml for one cluster, so that decides about its URLs.
+    // The owner has signed cluster.yaml for one cluster, and its URLs belong to that cluster.
     let history = shared_config::history(paths);
     let shared = history.layer().map(|layer| NodeYaml::parse(layer.file.as_bytes()).config.alerts());
     let has_moved = history.layer_version().is_some_and(|link| !present.keys.contains(&link.statement.cluster));
@@ -73,10 +73,11 @@ fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding
 fn record(paths: &Paths, config: &Config) {
     let alerts = config.alerts();
     let key = serf_config::gossip_key(config).ok().and_then(|key| Secret::new(&key));
-    // A file with another key is already meant for the next cluster.
-    let Some((stored, _)) = membership(paths, &alerts).zip(key).filter(|(stored, key)| stored.has_had(key)) else {
+    let (Some(stored), Some(key)) = (membership(paths, &alerts), key) else { return };
+    // A node.yaml with another key is already meant for the next cluster.
+    if !stored.has_had(&key) {
         return;
-    };
+    }
 
     if let Err(error) = FILE.update(paths, |owners| owners.record(alerts.urls(), &owner(&stored))) {
         let path = FILE.path(paths);
@@ -101,12 +102,11 @@ impl Follower {
     /// The usable settings. Without a configuration they are the last ones.
     pub fn usable(&mut self, config: Option<&Config>) -> Alerts {
         let paths = &self.paths;
-        let files = || [paths.membership(), shared_config::history_path(paths), FILE.path(paths)];
-        let inputs = config.map(|config| (config.alerts(), files().map(|file| files::stamp(&file))));
+        let Some(config) = config else { return self.usable.clone() };
 
-        if let Some(config) = config
-            && inputs != self.inputs
-        {
+        let watched = [paths.membership(), shared_config::history_path(paths), FILE.path(paths)];
+        let inputs = Some((config.alerts(), watched.map(|file| files::stamp(&file))));
+        if inputs != self.inputs {
             record(paths, config);
             self.inputs = inputs;
             self.usable = usable(paths, config).0;

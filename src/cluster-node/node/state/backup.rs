@@ -133,7 +133,7 @@ pub fn volume_directory(config: &Config) -> &str {
     configured.filter(|path| path.starts_with('/')).unwrap_or(LOCAL_PATH_DIRECTORY)
 }
 
-/// The directories of the volumes, in order. Hidden ones are those of restores.
+/// The directories of the volumes, in order. Hidden directories belong to restores, and are left out.
 pub fn volumes(paths: &Paths, config: &Config) -> Vec<PathBuf> {
     let directories = [volume_directory(config), LOCAL_PATH_DIRECTORY].map(|it| paths.resolve(Path::new(it)));
 
@@ -157,10 +157,12 @@ pub fn ignored_settings(paths: &Paths) -> Vec<Mistake> {
 
 /// The findings about backups.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    // Without a configuration, or during a restore, only the restore is reported.
     let (Some(config), None) = (config, node_restore::unfinished(paths)) else {
         let is_downloading = is_running(paths) && PROGRESS.intact(paths).is_some_and(|it| it.total_bytes > 0);
         return Vec::from_iter(node_restore::finding(paths, is_downloading));
     };
+
     match Settings::for_writing(paths, config) {
         Ok(Some(settings)) => {
             // A run may begin or end between the two tests of its lock.

@@ -21,7 +21,7 @@ const START_TIME_FIELD: usize = 19;
 pub const FILE: JsonFile<Boots> = JsonFile::new(|paths| paths.state("boots.json"), "a recent crash is not reported");
 
 /// This boot. A container has the boot id of its host, so the start time of PID 1 is a part of the id. A re-exec
-/// keeps that.
+/// of PID 1 does not change its start time.
 pub fn present_boot() -> Option<Boot> {
     let kernel = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let stat = fs::read_to_string("/proc/1/stat").ok()?;
@@ -32,9 +32,13 @@ pub fn present_boot() -> Option<Boot> {
 }
 
 fn enter(paths: &Paths, boots: &mut Boots, boot: &Boot) {
-    let marked = || FILE.path(paths).metadata().and_then(|file| file.modified()).ok();
-    let log = boots.has_crashed_before(boot).then(|| pstore::kernel_log(paths, marked()));
-    boots.start(boot, clock::unix_time(), &log.unwrap_or_default());
+    let log = if boots.has_crashed_before(boot) {
+        let marked_at = FILE.path(paths).metadata().and_then(|file| file.modified()).ok();
+        pstore::kernel_log(paths, marked_at)
+    } else {
+        String::new()
+    };
+    boots.start(boot, clock::unix_time(), &log);
 }
 
 /// Marks this boot, and records a crash before it.

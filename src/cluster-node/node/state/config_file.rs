@@ -48,7 +48,9 @@ struct RewordedLog(fn(&str) -> String);
 
 impl Write for RewordedLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(self.0(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
+        let reworded = self.0(&String::from_utf8_lossy(line));
+        io::stderr().write_all(reworded.as_bytes())?;
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -58,7 +60,9 @@ impl Write for RewordedLog {
 
 /// Loads the configuration: node.yaml if it exists, overridden by the environment.
 pub fn load(paths: &Paths) -> Result<Config, Failure> {
-    Ok(effective(paths, read(paths)?.unwrap_or_default())?.0.config)
+    let file = read(paths)?.unwrap_or_default();
+    let (file, _) = effective(paths, file)?;
+    Ok(file.config)
 }
 
 /// Applies the environment to `file`, and also returns what that changed. Fails if the node cannot run with the result.

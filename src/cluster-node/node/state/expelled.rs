@@ -31,7 +31,10 @@ impl Reader {
             }
             Err(error) => (None, Some(format!("{error}; the identities that were refused before still are"))),
         };
-        if let Some(cause) = last_error.as_ref().filter(|cause| Some(*cause) != self.last_error.as_ref()) {
+
+        if let Some(cause) = &last_error
+            && last_error != self.last_error
+        {
             warn!("unable to read {}: {cause}", self.path.display());
         }
         self.last_error = last_error;
@@ -45,6 +48,7 @@ pub fn write(paths: &Paths, all: &Expelled) -> io::Result<()> {
     let path = paths.expelled();
     let old = files::read(&path)?.unwrap_or_default();
     let (listed, _) = Expelled::parse(&old);
+
     let stays = |line: &&str| line.parse().ok().is_none_or(|one: Expulsion| all.of(&one.node_id).is_some());
     let new = all.iter().filter(|one| listed.of(&one.node_id).is_none()).map(ToString::to_string);
     let text: String = old.lines().filter(stays).map(str::to_owned).chain(new).map(|line| line + "\n").collect();

@@ -39,21 +39,27 @@ pub fn better(config: &Config, subnet: Subnet, own: &str, members: &[Member], la
     let others = members.iter().filter(|member| member.name != own).take(MAX_COMPARED_ROUTES);
     let source = |host: IpAddr| underlay::source((host.to_canonical(), config.discovery.bind_port).into());
     let sources = others.clone().filter_map(|member| source(member.addr));
+
     // A node that starts before its uplink finds only the bridge of its containers.
     if underlay::is_inner_address(shown) && sources.clone().all(|source| source != shown) {
         let found = underlay::announced(&peers(config), &config.networking.interface, subnet);
         return found.filter(|address| !underlay::is_inner_address(*address));
     }
 
-    // Without a router, a node leaves only a network on which no member has any address. Two nodes that share two
-    // networks would otherwise swap them for ever.
-    let of_members = || {
-        let candidate = sources.clone().find(|source| lans.contains(source) && !subnet.contains(*source))?;
-        let mut hosts =
-            others.flat_map(|member| [member.addr].into_iter().chain(other_addresses::read(&member.tags, subnet)));
-        hosts.all(|host| source(host) != Some(shown)).then_some(candidate)
+    let preferred = match underlay::preferred(&peers(config), &config.networking.interface, subnet) {
+        Some(preferred) => preferred,
+        None => {
+            let candidate = sources.clone().find(|source| lans.contains(source) && !subnet.contains(*source))?;
+            // Without a router, a node leaves only a network on which no member has any address. Two nodes that share
+            // two networks would otherwise swap them for ever.
+            let mut hosts =
+                others.flat_map(|member| [member.addr].into_iter().chain(other_addresses::read(&member.tags, subnet)));
+            if hosts.any(|host| source(host) == Some(shown)) {
+                return None;
+            }
+            candidate
+        }
     };
-    let preferred = underlay::preferred(&peers(config), &config.networking.interface, subnet).or_else(of_members)?;
     address_change::is_better(preferred, shown, lans, sources).then_some(preferred)
 }
 

@@ -25,10 +25,12 @@ impl HostsFile {
         if own.is_some_and(|own| matches!(own.status, Status::Leaving | Status::Left)) {
             return self.log_error(clear(paths));
         }
+
         let own = hosts::lines([(local.record.name.as_str(), local.record.address)]);
         let alone = members.len() < 2;
         let lines = hosts::lines(claims(local, roster));
-        self.log_error(change(paths, &lines, |file| alone && !own.is_empty() && hosts::block_contains(file, &own)));
+        let keeps_names = |file: &[u8]| alone && !own.is_empty() && hosts::block_contains(file, &own);
+        self.log_error(change(paths, &lines, keeps_names));
     }
 
     /// Removes the names of the mesh from `/etc/hosts`.
@@ -71,6 +73,7 @@ fn change(paths: &Paths, lines: &str, enough: impl Fn(&[u8]) -> bool) -> io::Res
     if enough(old) {
         return Ok(());
     }
+
     let Some(new) = hosts::with_block(old, lines) else { return Ok(()) };
     match files::replace_shared(&path, file.as_deref(), &new) {
         // A container image may have no /etc.

@@ -50,7 +50,9 @@ fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
         let text = files::read(path)?;
         // A truncation between two reads leaves the start of the file.
         let is_cut = text.as_ref().is_some_and(|text| !text.trim_end().ends_with(']'));
-        if !is_cut || began.elapsed() > REWRITE_TIMEOUT || !path.metadata()?.modified().is_ok_and(is_recent) {
+        let is_being_rewritten =
+            is_cut && began.elapsed() <= REWRITE_TIMEOUT && path.metadata()?.modified().is_ok_and(is_recent);
+        if !is_being_rewritten {
             return Ok(text);
         }
         std::thread::sleep(REWRITE_POLL_INTERVAL);
@@ -98,10 +100,15 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     }
 
     let primary = held.iter().flatten().chain([&key]).find_map(|key| Secret::new(key));
-    let mut stored = primary.map_or(Ok(None), |primary| membership_file::load(&paths.membership(), &primary))?;
+    let mut stored = match primary {
+        Some(primary) => membership_file::load(&paths.membership(), &primary)?,
+        None => None,
+    };
+
     let shown = path.display();
     let mut made_of = made_of.filter(|made_of| *made_of != configured);
-    // A node with seeds has met others, and has lost the record of that. A first node waits for no invitation.
+    // An older agent may have recorded the configured key before `init` applied it. That record is undone, except on a
+    // first node, which waits for no invitation, and on a node whose seeds show that it has met others.
     if let (Some(stored), Some(key)) = (&mut stored, Secret::new(&key))
         && config.discovery.bootstrap != Some(true)
         && seeds::read(paths).is_empty()
@@ -109,11 +116,13 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     {
         made_of = Some(stored.key.fingerprint().to_string());
     }
+
     let verdict = match (&made_of, Secret::new(&key)) {
         (Some(_), Some(key)) => Some(classify_configured_key(paths, stored.as_ref(), &key, held.is_some())?),
         // The operator has removed both files to return to the previous cluster.
         (None, Some(key)) if held.is_none() && stored.is_none() => {
-            Some(classify_configured_key(paths, None, &key, false)?).filter(|verdict| *verdict == Configured::Back)
+            let verdict = classify_configured_key(paths, None, &key, false)?;
+            if verdict == Configured::Back { Some(verdict) } else { None }
         }
         _ => None,
     };
@@ -122,7 +131,9 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     match (verdict, held, stored) {
         (Some(Configured::New), held, stored) => {
             // Move the statements aside first: they must never be found beside the key of another cluster.
-            stored.map_or(Ok(()), |stored| membership_file::set_aside(paths, &stored))?;
+            if let Some(stored) = stored {
+                membership_file::set_aside(paths, &stored)?;
+            }
             write(&path, &key)?;
             let made_of = made_of.unwrap_or_default();
             let held = held.unwrap_or_default();
@@ -169,9 +180,8 @@ fn classify_configured_key(
     Ok(match stored {
         Some(stored) => stored.classify(key, previous.as_ref()),
         // `node-agent start` has not run since the configured key changed, or the file was removed.
-        None if previous.is_some() => {
-            previous.filter(|previous| previous.has_had(key)).map_or(Configured::New, |_| Configured::Back)
-        }
+        None if previous.as_ref().is_some_and(|previous| previous.has_had(key)) => Configured::Back,
+        None if previous.is_some() => Configured::New,
         // An older version has expelled a node, and has not recorded the keys which that node knows.
         None if has_keyring && expelled::Reader::new(paths).read().is_some_and(|all| !all.is_empty()) => {
             Configured::Older

@@ -79,11 +79,16 @@ impl Node {
                 path.display()
             )));
         };
+
         let stored = StoredState::of(paths, &identity);
         // Uses the name with which gossip was started. The host name or node.yaml may have changed since then, and
         // address.json may be missing.
         let name = serf_config::name(paths).or_else(|| stored.as_ref().map(|stored| stored.name.clone()));
-        let name = name.map_or_else(|| self::name(config), Ok)?;
+        let name = match name {
+            Some(name) => name,
+            None => self::name(config)?,
+        };
+
         let started_password = serf_config::Gossip::read(paths).ok().map(|gossip| gossip.rpc_auth);
         Ok(Node { started_password, ..Node::with(paths, config.clone(), identity, name, stored)? })
     }
@@ -176,6 +181,7 @@ impl Node {
             return Ok(());
         }
 
+        // Sets a damaged file aside.
         if ADDRESS_FILE.read(paths).is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidData) {
             ADDRESS_FILE.read_for_update(paths)?;
         }
@@ -194,7 +200,10 @@ impl Node {
 
     /// The password of gossip's RPC. Only `node-agent init` changes it. The error names a missing key.
     pub fn rpc_password(&self) -> base::Result<Zeroizing<String>> {
-        self.started_password.clone().map_or_else(|| serf_config::rpc_password(&self.config), Ok)
+        match &self.started_password {
+            Some(password) => Ok(password.clone()),
+            None => serf_config::rpc_password(&self.config),
+        }
     }
 
     /// Increases the generation of the record, so that it is newer than all earlier ones.

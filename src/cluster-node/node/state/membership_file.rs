@@ -56,7 +56,7 @@ pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     moved.map_err(|error| failure::unwritable(&path, &error))
 }
 
-/// Records that the file `expelled` may be of another cluster, if the owner has removed all other traces of that one.
+/// Records that the file `expelled` may belong to a former cluster, if the owner has removed its other files.
 pub fn start_over(paths: &Paths, key: &[u8]) -> Result<(), Failure> {
     let is_left_over = paths.expelled().exists() && !paths.previous_membership().exists();
     if !is_left_over {

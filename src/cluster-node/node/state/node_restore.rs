@@ -3,8 +3,6 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use zeroize::Zeroizing;
-
 use crate::Paths;
 use crate::files::{self, json::JsonFile};
 use findings::{Finding, Kind, Severity};
@@ -34,7 +32,7 @@ pub fn unfinished(paths: &Paths) -> Option<Intent> {
     FILE.intact(paths).filter(|intent| intent.stage != Stage::Done)
 }
 
-/// Whether k3s must not start yet. A pod would take a volume that is still missing for a new one.
+/// Whether k3s must not start yet. A pod whose volume is not restored yet would start with an empty one.
 pub fn holds_k3s(paths: &Paths) -> bool {
     match FILE.read(paths) {
         Ok(intent) => intent.is_some_and(|intent| intent.stage < Stage::Etcd),
@@ -45,15 +43,17 @@ pub fn holds_k3s(paths: &Paths) -> bool {
 /// Passes the pending node.yaml to `store`, and removes it after that. Does nothing if there is none.
 pub fn adopt(paths: &Paths, store: impl FnOnce(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let path = pending_path(paths);
-    let content: Option<Zeroizing<Vec<u8>>> = unfinished(paths).map_or(Ok(None), |_| files::read_bytes(&path))?;
-    let Some(content) = content else { return Ok(()) };
+    if unfinished(paths).is_none() {
+        return Ok(());
+    }
+    let Some(content) = files::read_bytes(&path)? else { return Ok(()) };
 
     store(&content)?;
     fs::remove_file(&path)?;
     fs::File::open(directory(paths))?.sync_all()
 }
 
-/// The finding while a restore is under way. During a download, the obstacle is that of an earlier attempt.
+/// The finding while a restore is under way. During a download, the stored obstacle is from an earlier attempt.
 pub fn finding(paths: &Paths, is_downloading: bool) -> Option<Finding> {
     let Intent { name, obstacle, .. } = unfinished(paths)?;
     Some(match obstacle {

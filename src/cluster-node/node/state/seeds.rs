@@ -27,7 +27,7 @@ pub fn joined(paths: &Paths) -> Vec<String> {
     text.iter().flat_map(|text| text.split_whitespace()).take(MAX_SEEDS).map(str::to_owned).collect()
 }
 
-/// Adds to those targets.
+/// Puts `targets` at the front of the list that [`joined`] returns.
 pub fn add_joined(paths: &Paths, targets: &[String]) -> io::Result<()> {
     let earlier = joined(paths);
     let all = targets.iter().chain(earlier.iter().filter(|target| !targets.contains(target)));

@@ -33,7 +33,10 @@ fn file_of(paths: &Paths, name: &str) -> Option<PathBuf> {
 pub fn link(paths: &Paths, config: &Config) -> io::Result<()> {
     let link = paths.resolve(Path::new(LOCAL_TIME));
     let file = config.time_zone().and_then(|name| file_of(paths, &name)).or_else(|| file_of(paths, DEFAULT));
-    let Some(file) = file.filter(|file| fs::read_link(&link).ok().as_ref() != Some(file)) else { return Ok(()) };
+    let Some(file) = file else { return Ok(()) };
+    if fs::read_link(&link).is_ok_and(|target| target == file) {
+        return Ok(());
+    }
 
     let new = link.with_extension("new");
     // If a leftover stays, the link fails.
