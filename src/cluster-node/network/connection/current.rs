@@ -1,6 +1,7 @@
 //! Reads the last report, and adds the present state of gossip and of the device.
 
 use std::io::ErrorKind;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -50,7 +51,9 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }
 
-    if document.own.mode != Mode::word(None) && document.overlap.as_ref().is_none_or(|it| it.hides.is_empty()) {
+    let has_interface = document.own.mode != Mode::word(None);
+    let has_hidden_peers = document.overlap.as_ref().is_some_and(|overlap| !overlap.hides.is_empty());
+    if has_interface && !has_hidden_peers {
         document.overlap = runtime.block_on(diversion(&document)).or(document.overlap.take());
     }
     if let Some(overlap) = &document.overlap {
@@ -60,10 +63,10 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
         }
     }
 
-    if agent_lacks_interface || document.own.mode == Mode::word(None) {
-        document.findings.extend(
-            Step::Interface.failure(paths).map(|message| legacy_key::finding(Severity::Error, Kind::Mesh, message)),
-        );
+    if (agent_lacks_interface || !has_interface)
+        && let Some(message) = Step::Interface.failure(paths)
+    {
+        document.findings.push(legacy_key::finding(Severity::Error, Kind::Mesh, message));
     }
     Ok(document)
 }
@@ -71,17 +74,22 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
 /// Withdraws the outages of the peers whose kernel answers a ping. Only their agent is silent, and packets pass.
 async fn verify_outages(document: &mut Document) {
     let own = document.own.address;
-    let verify = async |peer: &mut Peer| {
-        if let Some(address) = peer.address
-            && crate::probe::path_mtu::answers(own, address).await
-            // A relay with ufw forwards pings, and nothing else.
-            && (peer.outage != Some(Outage::NotForwarded) || passage::test(own, address).await != Passage::OnlyPings)
-        {
-            peer.outage = None;
-            peer.connected = true;
-        }
-    };
-    join_all(document.peers.iter_mut().filter(|peer| peer.outage.is_some()).map(verify)).await;
+    let cut_off = document.peers.iter_mut().filter(|peer| peer.outage.is_some());
+    join_all(cut_off.map(|peer| verify_outage(own, peer))).await;
+}
+
+async fn verify_outage(own: Ipv4Addr, peer: &mut Peer) {
+    let Some(address) = peer.address else { return };
+    if !crate::probe::path_mtu::answers(own, address).await {
+        return;
+    }
+    // A relay with ufw forwards pings, and nothing else.
+    if peer.outage == Some(Outage::NotForwarded) && passage::test(own, address).await == Passage::OnlyPings {
+        return;
+    }
+
+    peer.outage = None;
+    peer.connected = true;
 }
 
 /// Asks the kernel for the route to each silent peer. Only that shows a rule which leads to another routing table.

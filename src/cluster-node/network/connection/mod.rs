@@ -18,18 +18,18 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
     let has_interface = mode != Mode::word(None);
 
     let mut all = Vec::from_iter(document.news.stale(uptime).map(|why| error("stale", why)));
-    all.extend(
-        document
-            .expelled_by
-            .iter()
-            .map(|by| Finding::from_message(Severity::Error, Kind::Membership, "expelled", expelled(by))),
-    );
+    if let Some(by) = &document.expelled_by {
+        all.push(Finding::from_message(Severity::Error, Kind::Membership, "expelled", expelled(by)));
+    }
     all.extend(document.findings.iter().cloned());
-    all.extend(
-        (!has_interface).then(|| error("interface", format!("{interface} is not up; run 'initctl restart wg0'"))),
-    );
-    let overlap = document.overlap.iter().filter(|clash| !clash.hides.is_empty());
-    all.extend(overlap.map(|clash| error("overlap", clash.to_string())));
+    if !has_interface {
+        all.push(error("interface", format!("{interface} is not up; run 'initctl restart wg0'")));
+    }
+    if let Some(clash) = &document.overlap
+        && !clash.hides.is_empty()
+    {
+        all.push(error("overlap", clash.to_string()));
+    }
 
     // A node that is shut out cannot see healthy members.
     if document.membership.standing == Standing::Member && document.expelled_by.is_none() {
@@ -98,8 +98,10 @@ pub fn notes(document: &Document, uptime: Time) -> Vec<(&'static str, String)> {
     notes.extend(document.reasons.iter().filter(is_unsaid).map(|reason| ("because", reason.clone())));
     notes.extend(document.peers.iter().filter_map(crate::probe::path_mtu::note).map(|note| ("mtu", note)));
     notes.extend(document.overlap.iter().map(|clash| ("overlap", clash.to_string())));
+
     let is_member = document.membership.standing == Standing::Member && document.expelled_by.is_none();
-    if is_member && document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2) {
+    let is_alone = document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2);
+    if is_member && is_alone {
         notes.push(("alone", search(document, uptime)));
     }
     notes

@@ -31,6 +31,7 @@ impl Events {
         let mut wake = None;
         loop {
             datagram.clear();
+            // Waits for the first event. After it, reads without waiting until the socket is empty.
             let received = match wake {
                 None => self.0.recv(&mut datagram).await,
                 Some(_) => self.0.socket_ref().recv(&mut datagram, 0).map(drop),

@@ -28,8 +28,8 @@ pub struct GuestTable {
 }
 
 impl GuestTable {
-    /// Gives the kernel these rules for the interface, and lets that forward. Without a guest the table is deleted. The
-    /// error has the cause and the remedy.
+    /// Gives the kernel these rules for the interface, and turns on its forwarding. Without a guest the table is
+    /// deleted. The error has the cause and the remedy.
     pub async fn load(&mut self, link: &Settings, filter: GuestFilter) -> base::Result<()> {
         let interface = &link.interface;
         // A recreated interface has lost the setting, although the table has stayed.

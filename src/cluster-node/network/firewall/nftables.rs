@@ -84,7 +84,9 @@ impl Message<'_> {
     }
 
     fn chain(&self) -> Option<String> {
-        Some(String::from_utf8_lossy(self.attribute(&[NFTA_CHAIN_NAME])?.strip_suffix(&[0])?).into_owned())
+        let value = self.attribute(&[NFTA_CHAIN_NAME])?;
+        let name = value.strip_suffix(&[0])?;
+        Some(String::from_utf8_lossy(name).into_owned())
     }
 
     /// The outcome of a request, if this message ends one.
@@ -148,6 +150,7 @@ impl Nftables {
                 ]);
             }
         }
+
         match self.commit(family, [requests, contents(name, chains)].concat()) {
             // Another program may have changed what cannot be changed back, such as the hook of a chain.
             Err(error) if !is_transient(&error) => self.commit(family, recreation(name, chains)),
@@ -262,9 +265,10 @@ impl Nftables {
 
             for message in messages(&datagram) {
                 match message.outcome() {
-                    Some(next) if !matches!(outcome, Some(Err(_))) => outcome = Some(next),
                     None => each(&message),
-                    Some(_) => {}
+                    // The first error stays.
+                    Some(_) if matches!(outcome, Some(Err(_))) => {}
+                    Some(next) => outcome = Some(next),
                 }
             }
         }

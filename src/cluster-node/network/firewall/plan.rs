@@ -63,7 +63,10 @@ impl Plan {
         status.rules = loaded.iter().map(|chain| chain.rules.len()).sum();
         status.ports_closed = status.allow.is_some() && error.is_none();
         let arp_cause = |error| format!("ARP for the mesh address is answered: {}", cause(error, "the family arp"));
-        status.cause = error.map(|error| cause(&error, "nft_ct")).or_else(|| arp_error.as_ref().map(arp_cause));
+        status.cause = match error {
+            Some(error) => Some(cause(&error, "nft_ct")),
+            None => arp_error.as_ref().map(arp_cause),
+        };
         Outcome { status, retry: arp_error.as_ref().is_some_and(is_transient) }
     }
 

@@ -64,12 +64,14 @@ impl Status {
             files::touch(&paths.firewall_json());
             return;
         }
+
         if self.cause.is_some() {
             log::warn!("unable to load the firewall: {}", self.text());
         }
         for mistake in &self.mistakes {
             log::warn!("unable to use all of {}: {mistake}", paths.node_yaml().display());
         }
+
         let path = paths.firewall_json();
         if let Err(error) = FILE.write(paths, self) {
             log::warn!("unable to write {}: {error}; 'node-agent status' does not show the firewall", path.display());
@@ -86,7 +88,10 @@ impl Status {
             (Mesh::Closed, Some(allow)) if self.ports_closed => format!("the mesh is closed; {}", open_ports(allow)),
             (Mesh::Closed, Some(_)) => "the mesh is closed, but every port is OPEN".to_owned(),
         };
-        self.cause.as_ref().map_or_else(|| state.clone(), |cause| format!("{state}: {cause}"))
+        match &self.cause {
+            Some(cause) => format!("{state}: {cause}"),
+            None => state,
+        }
     }
 
     /// Whether this TCP port is closed on the outer interfaces.

@@ -88,8 +88,9 @@ impl Task {
                         info!("another process has changed the firewall; it is restored while {} exists", self.link.interface);
                     }
                     // `node-agent wg0` may have loaded a newer section, which the old one must not replace.
-                    let newer = configured(&self.paths).filter(|section| !section.is_partial);
-                    self.section = newer.unwrap_or_else(|| self.section.clone());
+                    if let Some(newer) = configured(&self.paths).filter(|section| !section.is_partial) {
+                        self.section = newer;
+                    }
                     loaded = None;
                 }
                 // The virtual IP is renewed each second, and no rule depends on it.

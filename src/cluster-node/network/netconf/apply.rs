@@ -57,13 +57,16 @@ pub fn log_problem(problem: &Finding) {
 }
 
 /// Reads `network:` of node.yaml. Returns the defaults if the section is missing or invalid. Also returns the networks
-/// of the cluster, which are the default ones if the rest of the file is invalid.
+/// of the cluster, which are the default ones if the rest of the file is invalid. Errors are logged only if `logged`.
 pub fn read_settings(paths: &Paths, logged: bool) -> (Settings, Vec<(std::net::IpAddr, u8)>) {
     let file = config_file::read(paths).map(Option::unwrap_or_default);
-    let found = file.as_ref().map_err(Failure::clone).and_then(|file| {
-        let mistakes = file.mistakes_in(Part::Network);
-        if mistakes.is_empty() { Ok(file.network.clone()) } else { Err(config_file::unusable(paths, &mistakes)) }
-    });
+    let found = match &file {
+        Ok(file) => {
+            let mistakes = file.mistakes_in(Part::Network);
+            if mistakes.is_empty() { Ok(file.network.clone()) } else { Err(config_file::unusable(paths, &mistakes)) }
+        }
+        Err(failure) => Err(failure.clone()),
+    };
     let settings = found.unwrap_or_else(|failure| {
         if logged {
             error!("{failure}");
@@ -71,6 +74,7 @@ pub fn read_settings(paths: &Paths, logged: bool) -> (Settings, Vec<(std::net::I
         }
         Settings::default()
     });
+
     let config = file.and_then(|file| config_file::effective(paths, file)).map(|(file, _)| file.config);
     let config = if logged && settings != Settings::default() { config_file::or_warn(config) } else { config.ok() };
     (settings, firewall::cluster_networks(&config.unwrap_or_default()))
@@ -89,12 +93,12 @@ pub async fn interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<In
 
     let first = read_interfaces(links, settings).await?;
     let nics = || first.iter().filter(|interface| interface.is_nic);
-    let unsure =
-        settings.links.iter().any(|setting| setting.of == Selector::WithCarrier && !setting.addresses.is_empty())
-            && !nics().any(|interface| interface.has_address)
-            && nics().any(|interface| interface.carrier)
-            && !nics().all(|interface| interface.carrier);
-    if !unsure {
+    let needs_choice =
+        settings.links.iter().any(|setting| setting.of == Selector::WithCarrier && !setting.addresses.is_empty());
+    let is_chosen = nics().any(|interface| interface.has_address);
+    let may_be_negotiating = nics().any(|interface| interface.carrier) && nics().any(|interface| !interface.carrier);
+    let should_wait = needs_choice && !is_chosen && may_be_negotiating;
+    if !should_wait {
         return Ok(first);
     }
 
@@ -108,15 +112,15 @@ pub async fn read_interfaces(links: &Links, settings: &Settings) -> io::Result<V
     all.sort_by_key(|link| link.index);
     let held = links.every_address().await?;
 
-    let interface = |link: &Link| Interface {
+    let interfaces = all.iter().map(|link| Interface {
         name: link.name.clone(),
         index: link.index,
         mac: link.mac,
         is_nic: is_physical_ethernet(link),
         carrier: link.carrier,
         has_address: has_wanted_address(link, settings, &all, &held),
-    };
-    Ok(all.iter().map(interface).collect())
+    });
+    Ok(interfaces.collect())
 }
 
 /// Whether `link`, or its VLAN, has an address of the settings for the interface with carrier.

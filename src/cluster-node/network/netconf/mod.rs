@@ -98,8 +98,9 @@ async fn set(links: &Links, env_settings: &EnvSettings, (address, prefix): (Ipv4
 
     if let Some(gateway) = env_settings.gateway {
         // Hosting providers often assign a /32, whose gateway must be set `onlink`.
-        let set =
-            links.set_route(link.index, (Ipv4Addr::UNSPECIFIED.into(), 0), Some(gateway.into()), 0, prefix == 32).await;
+        let onlink = prefix == 32;
+        let default_route = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+        let set = links.set_route(link.index, default_route, Some(gateway.into()), 0, onlink).await;
         set.map_err(|cause| {
             let what = format!("set the default route over {gateway} on {name}");
             match cause.raw_os_error() {

@@ -29,12 +29,15 @@ pub async fn test(own: Ipv4Addr, peer: Ipv4Addr) -> Passage {
     if !path_mtu::answers(own, peer).await {
         return Passage::Silent;
     }
+
     let limit = MIN_TIMEOUT + 2 * began.elapsed();
     // One packet may be lost. A kernel answers with a reset if no program listens.
     for _ in 0..2 {
         let answer = timeout(limit, TcpStream::connect((peer, cluster::summary::PORT))).await;
-        if answer.is_ok_and(|answer| answer.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)) {
-            return Passage::Open;
+        match answer {
+            Ok(Ok(_)) => return Passage::Open,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Passage::Open,
+            Ok(Err(_)) | Err(_) => {}
         }
     }
     Passage::OnlyPings

@@ -26,7 +26,7 @@ use sys::socket::fragmentation;
 /// The number of peers that are measured at the same time.
 const MAX_CONCURRENT: usize = 8;
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the answer to a probe is awaited before the small ping is sent, and after that was answered.
+/// The wait for the answer to a large ping: once before the small ping is sent, and once after the small one's answer.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The number of pings that test whether a peer answers at all, and their interval. A command waits for them.
 const CHECK_PINGS: usize = 3;
@@ -55,7 +55,7 @@ impl Prober {
         Prober { reports, limits }
     }
 
-    /// Adds the known limits to the report, and has the peers in it measured that are due.
+    /// Adds the known limits to the report, and passes it to the task, which measures the peers that are due.
     pub fn follow(&self, document: &mut Document) {
         for peer in &mut document.peers {
             peer.mtu = peer.address.and_then(|address| self.limits.borrow().get(&address).copied());
@@ -77,9 +77,10 @@ pub(crate) fn note(peer: &Peer) -> Option<String> {
     let mtu = peer.mtu?;
     let ipv6 = if mtu < ula::MIN_MTU { "; IPv6 needs 1280" } else { "" };
     // A node that announces no version does not measure.
-    let older =
-        peer.version.is_none().then(|| format!("; {name} is of an older version, and needs networking.mtu: {mtu}"));
-    let older = older.unwrap_or_default();
+    let older = match peer.version {
+        Some(_) => String::new(),
+        None => format!("; {name} is of an older version, and needs networking.mtu: {mtu}"),
+    };
     Some(format!("the path to {name} has an MTU of {mtu}, so this node sends smaller packets there{ipv6}{older}"))
 }
 
@@ -128,8 +129,17 @@ async fn update(document: &Document, schedule: &mut Schedule, known: &mut Option
     let mut results = stream::iter(due).map(measure).buffer_unordered(MAX_CONCURRENT);
     let mut failure = None;
     while let Some((address, result)) = results.next().await {
-        let Some(mtu) = result.map_err(|error| failure = Some(error)).ok().flatten() else { continue };
-        if limits.insert(address, mtu).unwrap_or(link_mtu) != mtu {
+        let mtu = match result {
+            Ok(Some(mtu)) => mtu,
+            Ok(None) => continue,
+            Err(error) => {
+                failure = Some(error);
+                continue;
+            }
+        };
+
+        let previous = limits.insert(address, mtu).unwrap_or(link_mtu);
+        if previous != mtu {
             let peer = document.peers.iter().find(|peer| peer.address == Some(address));
             info!("the path to {} has an MTU of {mtu} now", peer.map_or("a peer", |peer| &peer.name));
         }
@@ -233,12 +243,14 @@ async fn probe(socket: &UdpSocket, size: usize) -> io::Result<Outcome> {
     let mut tokens = [Token::default(); 2];
     getrandom::fill(tokens.as_flattened_mut()).map_err(|error| io::Error::other(error.to_string()))?;
     let [large, small] = tokens;
+
     // A ping that the kernel refuses counts as lost.
     drop(socket.send(&echo_request(size, large)).await);
     // Two pings in a row may leave as one GSO packet, which a virtual link passes whatever its MTU is.
     if answer(socket, size, &[large], PAUSE).await.is_some() {
         return Ok(Outcome::Passed);
     }
+
     drop(socket.send(&echo_request(0, small)).await);
     Ok(match answer(socket, size, &tokens, PING_TIMEOUT).await {
         Some(token) if token == large || answer(socket, size, &[large], PAUSE).await.is_some() => Outcome::Passed,
@@ -266,10 +278,13 @@ fn echo_request(size: usize, token: Token) -> Vec<u8> {
     let mut packet = vec![0; size.saturating_sub(IP_HEADER_BYTES + token.len()).max(ICMP_HEADER_BYTES)];
     packet.extend(token);
     packet[0] = ECHO_REQUEST;
+
+    // The Internet checksum (RFC 1071).
     let word = |pair: &[u8]| u32::from(u16::from_be_bytes([pair[0], pair.get(1).copied().unwrap_or(0)]));
     let sum: u32 = packet.chunks(2).map(word).sum();
     let sum = (sum & 0xffff) + (sum >> 16);
-    packet[2..4].copy_from_slice(&(!((sum + (sum >> 16)) as u16)).to_be_bytes());
+    let checksum = !((sum + (sum >> 16)) as u16);
+    packet[2..4].copy_from_slice(&checksum.to_be_bytes());
     packet
 }
 

@@ -10,8 +10,8 @@ const MAX_NAMED: usize = 8;
 const LEFT_OUT: &str = "the key was changed on a node that did not know it, so if it is yours, configure it with the key \
                         of 'node-agent invite'; ";
 
-/// A note for each member, since only the sender of alerts reports those that it misses. It has a date and no age,
-/// because a machine logs each change.
+/// A finding for each missing member. It is only a note, because only the node that sends alerts reports missing
+/// members. It has a date and no age, because a machine logs each change of a finding.
 pub fn findings(missing: &[Missing]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = missing.iter().take(MAX_NAMED).map(missing_member).collect();
     if missing.len() > MAX_NAMED {
@@ -33,8 +33,8 @@ fn missing_member(Missing { name, last_seen, left, is_left_out, .. }: &Missing) 
     Finding::from_message(Severity::Note, Kind::Missing, name, message)
 }
 
-/// The warning while the absent identity `id` is a member with this node's name. No other node can report that one as
-/// missing, because its name is alive.
+/// The warning while the absent identity `id` is a member with this node's name. No other node can report `id` as
+/// missing, because gossip shows its name as alive.
 pub fn predecessor(id: &NodeId) -> Finding {
     let text = "another member has this node's name";
     let remedy = format!("rename one of the two, or, if that one is gone for good, type: node-agent remove {id}");
@@ -46,7 +46,7 @@ pub fn is_predecessor(finding: &Finding) -> bool {
     finding.kind == Kind::Membership && finding.is_warning()
 }
 
-/// Another node has chosen the name, and the owner pastes the advice into a shell.
+/// Quotes a name for a shell. Another node has chosen the name, and the owner pastes the advice into a shell.
 pub fn shell_word(name: &str) -> String {
     let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter));
     if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', "'\\''")) }

@@ -158,13 +158,14 @@ impl Document {
             .collect();
 
         let refused: BTreeMap<&str, _> = roster.refused().collect();
-        peers.extend(members.iter().filter(|member| !is_former_name(member, local, roster)).filter_map(|member| {
-            Some(Peer {
+        for member in members.iter().filter(|member| !is_former_name(member, local, roster)) {
+            let Some(reason) = refused.get(member.name.as_str()) else { continue };
+            peers.push(Peer {
                 node_id: claimed_id(member).map(|id| id.to_string()),
-                reason: Some(refused.get(member.name.as_str())?.to_string()),
+                reason: Some(reason.to_string()),
                 ..Peer::new(&member.name, member.status)
-            })
-        }));
+            });
+        }
         peers.sort_by(|a, b| a.name.cmp(&b.name));
 
         Document {
@@ -219,12 +220,15 @@ impl Document {
             peer.endpoint = seen.and_then(|seen| seen.endpoint).or(peer.endpoint);
 
             // After the clock was set forward the device has too early a time, and the agent's document the right one.
-            let corrected = seen.and_then(|seen| seen.handshake).and_then(|at| {
-                peer.handshake.filter(|known| *known > at && *known <= now && now.since(*known) <= SESSION_TIMEOUT)
-            });
+            let on_device = seen.and_then(|seen| seen.handshake);
+            let is_recent = |at: UnixTime| at <= now && now.since(at) <= SESSION_TIMEOUT;
+            let corrected = match (on_device, peer.handshake) {
+                (Some(at), Some(known)) if known > at && is_recent(known) => Some(known),
+                _ => None,
+            };
             // A device in user space forgets the handshake with the session. Then the value from the agent's document
             // stays.
-            peer.handshake = corrected.or(seen.and_then(|seen| seen.handshake)).or(peer.handshake);
+            peer.handshake = corrected.or(on_device).or(peer.handshake);
 
             // The session of a node that has failed stays valid for three minutes, so it does not show that the node is
             // alive.
@@ -247,7 +251,8 @@ impl Document {
         } else {
             self.name_conflict.clone()
         };
-        let is_refused = refusal.is_some() && self.counts().1 == 0;
+        let (_, connected) = self.counts();
+        let is_refused = refusal.is_some() && connected == 0;
         for peer in &mut self.peers {
             State::of(peer).word().clone_into(&mut peer.state);
             let is_silent = peer.present && peer.status == Status::Alive.word();
@@ -276,7 +281,7 @@ impl Document {
         }
     }
 
-    /// Adds since when each peer has been one, by name.
+    /// Adds the time at which each member became a peer, by name.
     pub fn since(&mut self, since: &BTreeMap<String, UnixTime>) {
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
             peer.since = since.get(&peer.name).copied();

@@ -45,12 +45,11 @@ impl Freshness {
         }
 
         let age = now.since(heard);
-        (age >= MAX_AGE).then(|| {
-            format!(
-                "this was seen {} ago, and node-agent has not written since; run 'initctl restart node-agent'",
-                format_secs(age.as_secs())
-            )
-        })
+        if age < MAX_AGE {
+            return None;
+        }
+        let age = format_secs(age.as_secs());
+        Some(format!("this was seen {age} ago, and node-agent has not written since; run 'initctl restart node-agent'"))
     }
 }
 

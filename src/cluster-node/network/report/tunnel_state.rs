@@ -68,6 +68,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
     if !peer.present {
         return Some(format!("it is not on {interface} yet"));
     }
+
     let Some(endpoint) = peer.endpoint else {
         return Some("its address is not known: it must begin".to_owned());
     };
@@ -91,7 +92,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
     }
 
     let silent = match (peer.handshake, peer.since) {
-        // A route there may divert the answers. But a tunnel that works one way has handshakes, too.
+        // A route on the peer may divert the answers. That is not certain: a one-way tunnel has handshakes, too.
         (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT => {
             "pings get no answer, so first see 'node-agent status' there".to_owned()
         }
@@ -103,6 +104,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
         (None, None) => return Some("waiting for the first one".to_owned()),
     };
 
+    let both_behind_nat = own.public_address.is_some() && (peer.nat || is_private(endpoint.ip()));
     // Received bytes without a completed handshake: the peer began one, but our answer did not reach it or was not
     // accepted.
     let cause = if peer.rx > 0 && peer.handshake.is_none() {
@@ -111,7 +113,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
     } else if own.public_address.is_none() && peer.nat {
         "its packets have come through NAT: is the WireGuard port of this node open to UDP, is its unit wg0 up?"
             .to_owned()
-    } else if own.public_address.is_some() && peer.outage.is_some() && (peer.nat || is_private(endpoint.ip())) {
+    } else if both_behind_nat && peer.outage.is_some() {
         "this node is behind NAT, and no peer forwards to it: both need a tunnel to one node whose WireGuard port is \
          open to UDP, and all three need this version"
             .to_owned()

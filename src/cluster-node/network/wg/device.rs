@@ -88,6 +88,8 @@ impl Device {
         if matches!(error, Error::Denied | Error::Absent(_)) || operations.len() < 2 {
             return Err(error);
         }
+
+        // Repeats the operations one by one, so that one bad peer does not hold up the others.
         let mut first = Ok(());
         for operation in operations {
             if let Err(cause) = self.attempt(std::slice::from_ref(operation)).await {
@@ -217,6 +219,7 @@ impl Changes {
     pub async fn next(&mut self) -> bool {
         while let Some(event) = self.messages.next().await {
             if self.is_relevant(&event) {
+                // Drains the waiting events. `is_relevant` records the alias from them.
                 while let Some(Some(more)) = self.messages.next().now_or_never() {
                     self.is_relevant(&more);
                 }
@@ -240,7 +243,8 @@ impl Changes {
 
     /// Whether the addresses and routes of an interface matter. Those of a veth change with every container.
     fn has_addresses_of(&self, name: &String) -> bool {
-        self.names.contains(name) || !node::underlay::is_inner_interface(name) && !name.starts_with("veth")
+        let leads_to_containers = node::underlay::is_inner_interface(name) || name.starts_with("veth");
+        self.names.contains(name) || !leads_to_containers
     }
 
     /// Whether the event concerns a watched interface. Remembers the alias of the first watched interface.

@@ -31,8 +31,10 @@ pub async fn enable(settings: &Settings) -> io::Result<()> {
 
 /// Turns on IPv6 forwarding for the mesh interface. Before Linux 6.17 the only switch is that of the whole host.
 pub async fn enable_ipv6(settings: &Settings, mark: &Path) -> io::Result<()> {
-    if settings.ula.is_none() || is_set("all", "forwarding") || set(&settings.interface, "force_forwarding", 1).is_ok()
-    {
+    if settings.ula.is_none() || is_set("all", "forwarding") {
+        return Ok(());
+    }
+    if set(&settings.interface, "force_forwarding", 1).is_ok() {
         return Ok(());
     }
     enable_host_ipv6(&settings.interface, mark).await

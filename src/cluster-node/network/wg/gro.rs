@@ -164,12 +164,18 @@ impl Segment {
             }
             _ => return None,
         };
+
         let flags = *packet.get(ip + TCP_FLAGS_OFFSET)?;
         let headers = ip + usize::from(packet.get(ip + 12)? >> 4) * 4;
         let payload = packet.len().checked_sub(headers).filter(|payload| *payload > 0)?;
         let sequence = u32::from(number(ip + 4)?) << 16 | u32::from(number(ip + 6)?);
-        let fits = protocol == TCP && length == packet.len() && headers >= ip + 20 && flags & !PSH == ACK;
-        fits.then_some(Segment { ip, headers, payload, sequence, pushes: flags & PSH != 0 })
+
+        let is_whole_tcp = protocol == TCP && length == packet.len() && headers >= ip + 20;
+        let has_plain_flags = (flags & !PSH) == ACK;
+        if !is_whole_tcp || !has_plain_flags {
+            return None;
+        }
+        Some(Segment { ip, headers, payload, sequence, pushes: flags & PSH != 0 })
     }
 }
 

@@ -77,15 +77,18 @@ impl PacketSplitter {
         }
 
         // The kernel's `hdr_len` is wrong for forwarded packets, so it is computed from the packet.
-        let headers = start
-            + match header.gso_type {
-                VIRTIO_NET_HDR_GSO_UDP_L4 => 8,
-                _ => usize::from(packet.get(start + 12)? >> 4) * 4,
-            };
+        let transport_header = match header.gso_type {
+            VIRTIO_NET_HDR_GSO_UDP_L4 => 8,
+            // TCP's data offset, in words of 32 bits.
+            _ => usize::from(packet.get(start + 12)? >> 4) * 4,
+        };
+        let headers = start + transport_header;
         header.hdr_len = u16::try_from(headers).ok()?;
 
         let size = usize::from(header.gso_size);
-        let count = (packet.len().checked_sub(headers)? + size).checked_sub(1)?.checked_div(size)?;
+        let payload = packet.len().checked_sub(headers)?;
+        // Rounds up. Unlike `div_ceil`, this does not panic if `size` is 0.
+        let count = (payload + size).checked_sub(1)?.checked_div(size)?;
         self.parts.extend((0..count).map(|_| SegmentBuffer(self.pool.zeroes(headers + size))));
         self.sizes.resize(count, 0);
         let ipv6 = packet.first()? >> 4 == 6;

@@ -112,6 +112,7 @@ impl Kernel {
         request.finalize();
         let mut bytes = Zeroizing::new(vec![0; request.buffer_len()]);
         request.serialize(&mut bytes);
+
         self.changes.send(&bytes, 0)?;
         let (answer, _) = self.changes.recv_from_full()?;
         let answer = NetlinkMessage::<GenlMessage<WireguardMessage>>::deserialize(&answer).map_err(io::Error::other)?;

@@ -56,16 +56,17 @@ pub struct LinkStatus {
 /// Reads the properties of the interface `name`; `ula` is its expected IPv6 address. Unknown values are `None` or
 /// false.
 pub async fn link_status(name: &str, ula: Option<Ipv6Addr>) -> LinkStatus {
-    let look = async || {
-        let links = Links::open()?;
-        let Some(link) = links.find(name).await? else { return Ok(LinkStatus::default()) };
-        let ipv6 = match ula {
-            Some(ula) => links.has(link.index, IpAddr::V6(ula)).await?,
-            None => false,
-        };
-        Ok::<_, io::Error>(LinkStatus { mtu: link.mtu, ipv6 })
+    read_link_status(name, ula).await.unwrap_or_default()
+}
+
+async fn read_link_status(name: &str, ula: Option<Ipv6Addr>) -> io::Result<LinkStatus> {
+    let links = Links::open()?;
+    let Some(link) = links.find(name).await? else { return Ok(LinkStatus::default()) };
+    let ipv6 = match ula {
+        Some(ula) => links.has(link.index, IpAddr::V6(ula)).await?,
+        None => false,
     };
-    look().await.unwrap_or_default()
+    Ok(LinkStatus { mtu: link.mtu, ipv6 })
 }
 
 /// The owner of the interface that has the configured name.

@@ -53,6 +53,7 @@ impl UdpTransportFactory for Sockets {
         // The kernel's WireGuard lets routers fragment its packets, too.
         let _ = sys::socket::fragmentation::allow(&socket.as_fd());
         reply_source::enable(&socket);
+
         let sources = Arc::default();
         let receiver = Receiver { socket: receiver, sources: Arc::clone(&sources) };
         Ok((Sender { socket, sources, has_gso: Arc::new(AtomicBool::new(true)) }, receiver))
@@ -123,7 +124,13 @@ impl Sender {
     fn source(&self, packets: &[(Packet, SocketAddr)]) -> Option<IpAddr> {
         let mut sources = self.sources.lock().ok()?;
         let now = Instant::now();
-        packets.iter().fold(None, |_, (packet, to)| sources.sending(packet, *to, now))
+
+        // `sending` must see every packet. The result for the last one counts.
+        let mut source = None;
+        for (packet, to) in packets {
+            source = sources.sending(packet, *to, now);
+        }
+        source
     }
 
     /// Sends `packets` as one message. They must satisfy the conditions of [`gso_batch_len`].
@@ -226,7 +233,8 @@ fn gso_batch_len(packets: impl Iterator<Item = (usize, SocketAddr)>) -> usize {
     for (size, to) in packets.take(MAX_GSO_SEGMENTS) {
         let (whole, target) = *first.get_or_insert((size, to));
         total += size;
-        if to != target || size > whole || size == 0 || total > MAX_SEND_BYTES {
+        let fits = (1..=whole).contains(&size) && total <= MAX_SEND_BYTES;
+        if to != target || !fits {
             break;
         }
         count += 1;

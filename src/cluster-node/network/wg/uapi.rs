@@ -93,13 +93,13 @@ async fn ask(socket: &Path, request: &str) -> io::Result<Zeroizing<String>> {
 fn requests(operations: &[Operation]) -> Vec<Zeroizing<String>> {
     let mut all = Vec::new();
     let mut text = Zeroizing::new(String::new());
-    let mut keys = BTreeSet::new();
+    let mut keys: BTreeSet<WgKey> = BTreeSet::new();
     for operation in operations {
-        if keys.len() >= MAX_OPERATIONS_PER_REQUEST || !keys.insert(*operation.key()) {
+        if keys.len() >= MAX_OPERATIONS_PER_REQUEST || keys.contains(operation.key()) {
             all.push(ended(&mut text));
             keys.clear();
-            keys.insert(*operation.key());
         }
+        keys.insert(*operation.key());
         put(&mut text, operation);
     }
     if !text.is_empty() {

@@ -439,6 +439,7 @@ async fn claim(path: &Path) -> Result<UnixListener, Error> {
         }
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(refused)?;
     }
+
     if uapi::answers(path).await {
         return Err(Error::Running(PathBuf::from(path)));
     }
