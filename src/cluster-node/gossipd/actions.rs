@@ -95,8 +95,10 @@ impl EventLoop {
         let from = self.sources.get(to, Instant::now());
         let to = map_for_socket(self.v6, to);
         let send = || reply_source::send(&self.resources.udp, &[IoSlice::new(bytes)], None, from, to);
-        // The socket may report the error of an earlier datagram instead of sending this one.
-        let _ = send().or_else(|_| send());
+        // The socket may report the error of an earlier datagram instead of sending this one, so it gets a second try.
+        if send().is_err() {
+            let _ = send();
+        }
     }
 
     /// Logs the results of finished scripts, and sends their output as responses to queries.

@@ -70,6 +70,7 @@ fn private(public: IpAddr) -> Option<IpAddr> {
     if !public.is_ipv4() || is_private(&public) {
         return None;
     }
+
     let interface = addresses().into_iter().find(|(_, ip)| *ip == public).map(|(interface, _)| interface);
     let all: Vec<_> = getifaddrs()
         .into_iter()
@@ -78,6 +79,7 @@ fn private(public: IpAddr) -> Option<IpAddr> {
         .filter_map(|found| Some((network(&found, false)?.own, found.interface_name)))
         .filter(|(ip, _)| is_private(ip))
         .collect();
+
     let near = all.iter().find(|(_, name)| Some(name) == interface.as_ref());
     near.or(all.first()).map(|(ip, _)| *ip)
 }
@@ -87,7 +89,9 @@ fn private(public: IpAddr) -> Option<IpAddr> {
 fn is_private(ip: &IpAddr) -> bool {
     let IpAddr::V4(ip) = ip else { return false };
     let [first, second, ..] = ip.octets();
-    ip.is_private() || (first == 100 && second & 0xc0 == 64) || (first == 198 && second & 0xfe == 18)
+    let is_carrier_grade_nat = first == 100 && (64..128).contains(&second);
+    let is_for_benchmarks = first == 198 && matches!(second, 18 | 19);
+    ip.is_private() || is_carrier_grade_nat || is_for_benchmarks
 }
 
 /// Whether the interface is a bridge or a VXLAN: these connect containers and virtual machines of this host.
@@ -106,10 +110,7 @@ fn default_source(v6: bool) -> Option<IpAddr> {
 
 /// The first address of an interface other than the loopback.
 fn first(v6: bool) -> Option<IpAddr> {
-    let usable = |ip: &IpAddr| match ip {
-        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
-        IpAddr::V6(ip) => v6 && !ip.is_loopback() && !ip.is_unicast_link_local(),
-    };
+    let usable = |ip: &IpAddr| (v6 || ip.is_ipv4()) && !ip.is_loopback() && !is_link_local(ip);
     let transient = transient();
     addresses().into_iter().map(|(_, ip)| ip).filter(usable).min_by_key(|ip| transient.contains(ip))
 }

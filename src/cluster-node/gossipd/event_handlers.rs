@@ -285,9 +285,11 @@ fn member(member: &Member) -> Vec<u8> {
     let clean = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace('\t', "\\t").replace('\n', "\\n").into_bytes();
     let tags = member.tags();
     let role = tags.get(&Name::from("role")).cloned().unwrap_or_default();
+
     let pair = |(tag, value): (&Name, &Name)| [tag.bytes(), b"=", value.bytes()].concat();
     let tags: Vec<_> = tags.iter().map(pair).collect();
     let address = member.addr.ip().map(|ip| ip.to_string()).unwrap_or_default();
+
     let fields = [clean(member.name.bytes()), address.into_bytes(), clean(role.bytes()), clean(&tags.join(&b','))];
     let mut line = fields.join(&b'\t');
     line.push(b'\n');

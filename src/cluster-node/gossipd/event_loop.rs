@@ -164,8 +164,7 @@ impl EventLoop {
                 return ExitCode::FAILURE;
             }
             if let Some((until, code)) = self.end
-                && (until <= now
-                    || self.connections.keys().all(|conn_id| self.resources.node.output(*conn_id).is_empty()))
+                && (until <= now || self.is_output_flushed())
             {
                 return ExitCode::from(code);
             }
@@ -185,6 +184,10 @@ impl EventLoop {
             }
             self.handle_ready(&watched);
         }
+    }
+
+    fn is_output_flushed(&self) -> bool {
+        self.connections.keys().all(|conn_id| self.resources.node.output(*conn_id).is_empty())
     }
 
     /// Updates the status at the supervisor after the node has moved to another address.
@@ -269,28 +272,31 @@ impl EventLoop {
         let listeners: &[RpcListener] = if accepting { clients } else { &[] };
         let (reads, writes) = scripts.fds();
 
-        Watched {
-            signals: wait.watch(signals.fd(), true, false),
-            resolver: wait.watch(resolver.fd(), true, false),
-            udp: wait.watch(udp.as_raw_fd(), true, false),
-            broadcast: broadcast.as_ref().map(|socket| wait.watch(socket.as_raw_fd(), true, false)),
-            tcp: accepting.then(|| wait.watch(tcp.as_raw_fd(), true, false)),
-            clients: listeners.iter().map(|listener| wait.watch(listener.fd(), true, false)).collect(),
-            scripts: reads
-                .map(|fd| wait.watch(fd, true, false))
-                .into_iter()
-                .chain(writes.map(|fd| wait.watch(fd, false, true)))
-                .collect(),
-            connections: self
-                .connections
-                .iter()
-                .map(|(conn_id, connection)| {
-                    let reads = !connection.connecting && node.wants_input(*conn_id);
-                    let writes = connection.connecting || !node.output(*conn_id).is_empty();
-                    (*conn_id, wait.watch(connection.stream.fd(), reads, writes))
-                })
-                .collect(),
+        let mut watch_input = |fd| wait.watch(fd, true, false);
+        let mut watched = Watched {
+            signals: watch_input(signals.fd()),
+            resolver: watch_input(resolver.fd()),
+            udp: watch_input(udp.as_raw_fd()),
+            broadcast: broadcast.as_ref().map(|socket| watch_input(socket.as_raw_fd())),
+            tcp: accepting.then(|| watch_input(tcp.as_raw_fd())),
+            clients: listeners.iter().map(|listener| watch_input(listener.fd())).collect(),
+            scripts: Vec::new(),
+            connections: Vec::with_capacity(self.connections.len()),
+        };
+
+        if let Some(fd) = reads {
+            watched.scripts.push(watch_input(fd));
         }
+        if let Some(fd) = writes {
+            watched.scripts.push(wait.watch(fd, false, true));
+        }
+
+        for (conn_id, connection) in &self.connections {
+            let reads = !connection.connecting && node.wants_input(*conn_id);
+            let writes = connection.connecting || !node.output(*conn_id).is_empty();
+            watched.connections.push((*conn_id, wait.watch(connection.stream.fd(), reads, writes)));
+        }
+        watched
     }
 
     /// Handles the ready descriptors.

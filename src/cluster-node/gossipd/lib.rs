@@ -249,12 +249,15 @@ fn broadcast(udp: &UdpSocket, logger: &mut Logger) -> Option<UdpSocket> {
     let bound = udp.local_addr().ok().filter(|bound| !bound.ip().is_unspecified())?;
     let mut all = address::networks(udp).first()?.all;
     all.set_port(bound.port());
-    sockets::broadcast(all)
-        .inspect_err(|error| {
-            let line = format!("agent: unable to receive the searches of other nodes at {all}: {}", reason(error));
+
+    match sockets::broadcast(all) {
+        Ok(socket) => Some(socket),
+        Err(error) => {
+            let line = format!("agent: unable to receive the searches of other nodes at {all}: {}", reason(&error));
             logger.write(Level::Warn, &line);
-        })
-        .ok()
+            None
+        }
+    }
 }
 
 /// Reads the keys from the keyring file or from `-encrypt`. `None` without encryption.

@@ -115,11 +115,13 @@ pub fn page() -> String {
     roff.heading("SETTINGS WITHOUT EFFECT");
     roff.paragraph("These settings of Serf are accepted, and cause a warning in the log:");
     for key in SETTINGS.iter().filter(|key| !key.has_effect) {
-        let names: Vec<String> =
-            [if key.flag.is_empty() { String::new() } else { format!("-{}", key.flag) }, key.key.to_owned()]
-                .into_iter()
-                .filter(|name| !name.is_empty())
-                .collect();
+        let mut names = Vec::new();
+        if !key.flag.is_empty() {
+            names.push(format!("-{}", key.flag));
+        }
+        if !key.key.is_empty() {
+            names.push(key.key.to_owned());
+        }
         roff.tagged(&names.join(", "), parts(key).1);
     }
 

@@ -167,11 +167,7 @@ fn texts(value: &Value, kind: ValueKind) -> Option<Vec<Zeroizing<String>>> {
         (ValueKind::Switch, Value::Bool(on)) => vec![on.to_string()],
         (ValueKind::Many, Value::Array(items)) => items.iter().map(scalar).collect::<Option<_>>()?,
         (ValueKind::Section, Value::Object(pairs)) => {
-            let pair = |(key, value): (&String, &Value)| match value {
-                Value::Bool(on) => Some(format!("{key}={on}")),
-                value => scalar(value).map(|value| format!("{key}={value}")),
-            };
-            pairs.iter().map(pair).collect::<Option<_>>()?
+            pairs.iter().map(|(key, value)| section_entry(key, value)).collect::<Option<_>>()?
         }
         (ValueKind::Many, Value::Object(pairs)) => {
             let pair = |(key, value): (&String, &Value)| scalar(value).map(|value| format!("{key}={value}"));
@@ -183,6 +179,14 @@ fn texts(value: &Value, kind: ValueKind) -> Option<Vec<Zeroizing<String>>> {
     };
 
     Some(texts.into_iter().map(Zeroizing::new).collect())
+}
+
+/// An entry of a [`ValueKind::Section`] as `KEY=VALUE`.
+fn section_entry(key: &str, value: &Value) -> Option<String> {
+    match value {
+        Value::Bool(on) => Some(format!("{key}={on}")),
+        value => scalar(value).map(|value| format!("{key}={value}")),
+    }
 }
 
 /// The text of a JSON string or number.

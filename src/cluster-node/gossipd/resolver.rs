@@ -89,10 +89,13 @@ impl Resolver {
 
     /// Returns the answers since the last call, and starts queued lookups.
     pub fn take(&mut self) -> Vec<Answer> {
+        // Discards the bytes that have woken the loop.
         let mut bytes = [0; 64];
         while matches!((&self.woken).read(&mut bytes), Ok(1..)) {}
+
         let mut answers: Vec<_> = self.answers.try_iter().collect();
         self.running = self.running.saturating_sub(answers.len());
+
         // Without a running lookup no later call would start the queued ones.
         while let Some(failed) = self.start_lookups() {
             answers.push(failed);

@@ -33,6 +33,7 @@ impl Signals {
     pub fn catch() -> io::Result<Signals> {
         let (waker, woken) = UnixStream::pair()?;
         woken.set_nonblocking(true)?;
+
         let flag = |signal| (signal, Arc::default());
         let flags = [Signal::Interrupt, Signal::Terminate, Signal::Hangup, Signal::Child, Signal::Counters].map(flag);
         for ((_, flag), number) in flags.iter().zip([SIGINT, SIGTERM, SIGHUP, SIGCHLD, SIGUSR1]) {
@@ -40,6 +41,7 @@ impl Signals {
             signal_hook::flag::register(number, Arc::clone(flag))?;
             signal_hook::low_level::pipe::register(number, waker.try_clone()?)?;
         }
+
         // By default these signals terminate a process, but not a Go program such as `serf agent`. They are caught
         // instead of ignored, since the event handlers would inherit `SIG_IGN`.
         for number in [SIGUSR2, SIGALRM, SIGIO] {
