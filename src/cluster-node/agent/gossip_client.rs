@@ -199,10 +199,9 @@ async fn announce_address(
     restarted_for: &mut Option<IpAddr>,
 ) -> Result<(), Error> {
     let me = members.iter().find(|member| member.name == own.name).map(|me| me.addr.to_canonical());
-    let Some(address) = own.advertise.borrow().filter(|address| me.is_some_and(|me| me != *address)) else {
-        return Ok(());
-    };
-    if *restarted_for == Some(address) {
+    let wanted = *own.advertise.borrow();
+    let (Some(address), Some(shown)) = (wanted, me) else { return Ok(()) };
+    if shown == address || *restarted_for == Some(address) {
         return Ok(());
     }
 

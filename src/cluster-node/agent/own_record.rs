@@ -37,12 +37,12 @@ pub(super) fn write_serf_json(paths: &Paths, node: &Node, present: &Config) -> R
     let tags = node.own().tags(&k3s_tags(paths, present));
     let path = paths.serf_json();
     let bind = gossip_bind(&node.config, advertise);
-    let text = node
-        .rpc_password()
-        .and_then(|password| {
-            serf_config::text(&node.config, &password, &paths.keyring(), &node.name, (bind, advertise), &join, &tags)
-        })
-        .map_err(|cause| Failure::configuration(format!("unable to make {}: {cause}", path.display())))?;
+    let unusable = |cause: base::Error| Failure::configuration(format!("unable to make {}: {cause}", path.display()));
+
+    let password = node.rpc_password().map_err(unusable)?;
+    let text =
+        serf_config::text(&node.config, &password, &paths.keyring(), &node.name, (bind, advertise), &join, &tags)
+            .map_err(unusable)?;
     files::replace(&path, &text, true, Location::Run).map_err(|error| unwritable(&path, &error))
 }
 

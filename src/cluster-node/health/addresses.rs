@@ -56,8 +56,8 @@ pub(crate) fn is_outdated(finding: &Finding, config: Option<&Config>) -> bool {
 }
 
 impl Tried {
-    /// Lists a failed post as a finding. The sender then has an alert that it cannot post, and ends the heartbeat. The
-    /// machines that read the channel report that one themselves.
+    /// Lists a failed post as a finding. The sender then has an alert that it cannot post, and ends the heartbeat. A
+    /// failure of the channel is not listed, because the machines that read the channel report it.
     pub fn publish(self, paths: &Paths) {
         if self.has_new_url {
             appliance_status::publish(paths, &Kind::Alerts, Vec::from_iter(self.post_failure));

@@ -12,7 +12,7 @@ use node::{Paths, clock, runtime};
 
 /// Timeout for the time of the peers. It is short, because peers of older versions never answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Has the time since the boot at which the clocks last agreed.
+/// Stores the uptime at which the clocks last agreed.
 const AGREED_FILE: &str = "/run/cluster-os/clocks-agreed";
 
 /// The finding about a clock that differs. The peers are not asked if all agreed within `max_age`.

@@ -36,8 +36,8 @@ pub fn file_system(paths: &Paths, point: &str, is_essential: bool) -> Option<Fil
     })
 }
 
-/// Recent kernels set no flag when ext4 stops writing after an error. Only a write shows it, and that would wake a
-/// healthy disk, so ext4 gets one only after it has counted an error.
+/// Recent kernels set no flag when ext4 stops writing after an error. Only a write shows that state. A write would
+/// wake a healthy disk, so it is tried only after ext4 has counted an error.
 fn has_aborted(path: &Path) -> bool {
     let probed = fs::metadata(path).and_then(|metadata| {
         if ext4_error_count(metadata.dev()).is_some_and(|count| count.trim() != "0") {

@@ -13,7 +13,7 @@ use upkeep::settings::change::State;
 use upkeep::settings::difference::Difference;
 
 const CHECKS: [Check; 4] = [Check::Peer, Check::Kubernetes, Check::PodTraffic, Check::Channel];
-/// A check that takes longer before the change was not seen to work.
+/// The timeout of the checks before the change. A check that takes longer does not count as working.
 const BEFORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which the checks must pass again.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
@@ -55,8 +55,14 @@ fn run_until(paths: &Paths, wanted: BTreeSet<Check>, deadline: Instant) -> Vec<R
     let (sender, receiver) = mpsc::channel();
     let paths = paths.clone();
     let count = wanted.len();
-    let run = move || wanted.into_iter().all(|check| sender.send(checks::run(&paths, Some(&[check].into()))).is_ok());
-    drop(thread::Builder::new().spawn(run));
+    drop(thread::Builder::new().spawn(move || {
+        for check in wanted {
+            let results = checks::run(&paths, Some(&[check].into()));
+            if sender.send(results).is_err() {
+                break;
+            }
+        }
+    }));
 
     (0..count).map_while(|_| receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()).collect()
 }

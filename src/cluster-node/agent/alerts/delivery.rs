@@ -1,4 +1,4 @@
-//! Sends an alert or a heartbeat. The agent leaves that to a child process, so that TLS and the CA certificates take no
+//! Sends an alert or a heartbeat. A child process of the agent sends it, so that TLS and the CA certificates take no
 //! memory at rest.
 
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(crate) fn send(paths: &Paths, request: &Request) -> Outcome {
     }
 }
 
-/// Has `node-agent alerts send` do [`send`], and waits for it.
+/// Runs `node-agent alerts send`, which calls [`send`], and waits for its outcome.
 pub(super) fn send_in_child(paths: &Paths, request: &Request) -> Outcome {
     // This path also works after an upgrade of the package has replaced the program.
     let mut command = Command::new("/proc/self/exe");

@@ -22,7 +22,9 @@ pub(super) struct Monitor(Option<(Instant, JoinHandle<()>)>);
 
 impl Monitor {
     pub(super) fn check_if_due(&mut self, paths: &Paths) {
-        if self.0.as_ref().is_none_or(|(began, thread)| began.elapsed() >= CHECK_INTERVAL && thread.is_finished()) {
+        let is_due =
+            self.0.as_ref().is_none_or(|(began, thread)| began.elapsed() >= CHECK_INTERVAL && thread.is_finished());
+        if is_due {
             let paths = paths.clone();
             self.0 = thread::Builder::new().spawn(move || check(&paths)).ok().map(|thread| (Instant::now(), thread));
         }

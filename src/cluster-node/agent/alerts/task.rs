@@ -30,7 +30,7 @@ use node::state::alert_urls;
 use node::state::stored::{ALERT_STATUS, ALERTS};
 use node::{Host, Paths, clock};
 
-/// Further datagrams are dropped, and the next round makes up for them.
+/// Further datagrams are dropped, and the next round repeats their content.
 const MAX_QUEUED_DATAGRAMS: usize = 256;
 /// The pause between two repetitions of a test post that has failed at an edit.
 const TEST_INTERVAL: Duration = Duration::from_secs(240);
@@ -168,6 +168,7 @@ impl Performer {
         }
 
         let (_, summary) = summary::parse_reply(self.nonce, datagram)?;
+        // A summary without a verdict on the health is ignored.
         summary.healthy?;
         Some(Event::Summary(self.name_of(*from.ip())?, Box::new(summary)))
     }
@@ -252,7 +253,9 @@ impl Performer {
         }
 
         let known = self.status.findings();
-        status.findings().iter().filter(|finding| !known.contains(finding)).for_each(|finding| warn!("{finding}"));
+        for finding in status.findings().iter().filter(|finding| !known.contains(finding)) {
+            warn!("{finding}");
+        }
         if status.sender != self.status.sender && self.machine.is_sender() {
             info!("this node sends the alerts now");
         }

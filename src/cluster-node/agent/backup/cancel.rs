@@ -1,6 +1,6 @@
 //! `node-agent restore --cancel`: gives up the files that a restore has not brought yet.
 //!
-//! The rest of the restore goes on. A server that left it would find no cluster, and found an empty one.
+//! The rest of the restore goes on. A server that skipped the rest would find no cluster, and create an empty one.
 
 use std::fs;
 use std::io::ErrorKind;

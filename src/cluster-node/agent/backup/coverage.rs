@@ -79,7 +79,7 @@ impl<'a> Coverage<'a> {
         named.chain(mounted).filter(|point| self.has_other_files(point))
     }
 
-    /// Whether the disk at `point` may have more than sources and the destination.
+    /// Whether the disk at `point` may have files outside the sources and the destination.
     fn has_other_files(&self, point: &Path) -> bool {
         let destination = self.destination();
         let known = || self.sources.iter().map(|source| source.path.as_path()).chain(destination.as_deref());
@@ -171,7 +171,7 @@ impl<'a> Coverage<'a> {
 /// Whether kubelet has mounted this as a volume that may hold lasting data.
 fn is_pod_volume(mount: &Mount) -> bool {
     let plugin = mount.point.split_once(POD_VOLUMES).and_then(|(_, rest)| rest.split('/').next());
-    plugin.is_some_and(|name| name == "local-volume" || name != "empty-dir" && mount.fstype != "tmpfs")
+    plugin.is_some_and(|name| name == "local-volume" || (name != "empty-dir" && mount.fstype != "tmpfs"))
 }
 
 /// The path at which the mount `other` shows the directory of `mount`, unless `other` belongs to a pod.

@@ -38,7 +38,7 @@ pub(super) enum Failure {
     Repository(base::Error),
     /// The disk is unwritable, or has too little space.
     Disk(base::Error),
-    /// It has filled the disk, so its stage is removed.
+    /// The download has filled the disk, so its stage is removed.
     TooLarge,
     /// The backup is damaged. The stage has what restic could fetch.
     Damaged(Files),
@@ -54,7 +54,7 @@ impl From<Failure> for base::Error {
     }
 }
 
-/// Returns the space that `snapshot` needs at `place`. Fails if that is lacking once `promised` bytes are taken too.
+/// Returns the space that `snapshot` needs at `place`. Fails if less is free, after deducting `promised` bytes.
 pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, promised: u64) -> base::Result<u64> {
     let Some(room) = room(place) else { return Ok(0) };
     let free = room.saturating_sub(promised);
@@ -141,7 +141,7 @@ pub(super) fn fetch(
     Ok(Some(format!("its disk has refused attributes of {} ({})", listed(refused.names.iter()), refused.cause)))
 }
 
-/// Returns the files that lack an attribute.
+/// Restores `snapshot` into `stage`, and retries while that makes progress. Returns the files that lack an attribute.
 fn fill(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage: &Path) -> Result<Files, Failure> {
     let mut progress = lock.step(format!("restoring {}", volume::name(&snapshot.path)), snapshot.bytes);
     let mut most_bytes = 0;
@@ -166,9 +166,10 @@ fn fill(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage: &Path) -> Resu
 
         let timeout = if has_advanced { RECONNECT_TIMEOUT } else { Duration::ZERO };
         reconnect(restic, timeout).map_err(|error| Failure::Repository(error.into()))?;
-        let is_confirmed = is_damaged && was_damaged && !has_advanced;
+
+        let is_damage_confirmed = is_damaged && was_damaged && !has_advanced;
         was_damaged = is_damaged;
-        if !is_confirmed && idle_attempts < MAX_IDLE_ATTEMPTS {
+        if !is_damage_confirmed && idle_attempts < MAX_IDLE_ATTEMPTS {
             info!("the download has stopped at {}; trying again", size::format(most_bytes));
             continue;
         }

@@ -21,7 +21,7 @@ use node::machine::data_mapping::{Mapped, dmsetup, tool};
 
 const SNAPSHOT: &str = "clusteros-snapshot";
 const MOUNT_POINT: &str = "/run/cluster-os/backup-snapshot";
-/// The store may take one of this many parts of the memory.
+/// The size of the store is the total memory divided by this number.
 const MEMORY_PARTS: u64 = 16;
 
 /// Why a directory is not saved from a snapshot.
@@ -49,20 +49,28 @@ pub(super) fn with<T: Send>(
 ) -> Result<T, Obstacle> {
     let place = locate(directory).ok_or(Obstacle::Unmapped)?;
 
-    let result = take(&place.data, directory).map_err(|error| reason(&error).into()).and_then(|snapshot| {
-        let in_view = || in_view(&snapshot, &place, directory, work).map_err(|error| reason(&error))?;
-        let result =
-            thread::scope(|scope| scope.spawn(in_view).join()).unwrap_or_else(|_| Err("it has crashed".into()));
-
-        // A valid snapshot reports its use as USED/TOTAL.
-        let status = dmsetup(&["status", SNAPSHOT]).map_err(|error| reason(&error))?;
-        if !status.contains('/') {
-            return Err("more was written meanwhile than a sixteenth of the memory holds".into());
-        }
-        result
-    });
+    let result = run_on_snapshot(&place, directory, work);
     release(lock);
     result.map_err(Obstacle::Failed)
+}
+
+/// Takes the snapshot, and runs `work` on it. Fails if the snapshot has become invalid meanwhile.
+fn run_on_snapshot<T: Send>(
+    place: &Place,
+    directory: &Path,
+    work: impl FnOnce() -> base::Result<T> + Send,
+) -> base::Result<T> {
+    let snapshot = take(&place.data, directory).map_err(|error| reason(&error))?;
+
+    let run = || -> base::Result<T> { in_view(&snapshot, place, directory, work).map_err(|error| reason(&error))? };
+    let result = thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|_| Err("it has crashed".into()));
+
+    // A valid snapshot reports its use as USED/TOTAL.
+    let status = dmsetup(&["status", SNAPSHOT]).map_err(|error| reason(&error))?;
+    if !status.contains('/') {
+        return Err("more was written meanwhile than a sixteenth of the memory holds".into());
+    }
+    result
 }
 
 /// Whether there is a snapshot. If no backup is running, a killed one has left it.

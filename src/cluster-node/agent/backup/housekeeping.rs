@@ -1,7 +1,7 @@
 //! What follows the saving: the weekly check, the retention, the tags, and the weekly prune.
 //!
-//! All but the check need the repository's exclusive lock. They are tried again after the next run, and fail none. A
-//! retention that keeps failing is a finding.
+//! All but the check need the repository's exclusive lock. A step that fails does not fail the run, and is tried again
+//! after the next run. A retention that keeps failing is a finding.
 
 use log::warn;
 

@@ -30,7 +30,7 @@ impl Lock {
         let file =
             open_and_lock(&path).map_err(|error| format!("{}: {}; run as root", path.display(), reason(&error)))?;
 
-        // The progress is only displayed, and the first step replaces a stale one.
+        // The progress is only displayed, and the first step overwrites a stale file.
         drop(fs::remove_file(PROGRESS.path(paths)));
         Ok(Lock { paths: paths.clone(), file })
     }

@@ -20,10 +20,12 @@ use upkeep::backup::node_restore::{MANIFEST, Manifest};
 const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registries.yaml");
 
 pub(super) fn gossip_key(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
-    keyring::read(&paths.keyring()).ok()??.keys().next().map(|key| Zeroizing::new(key.to_vec()))
+    let keyring = keyring::read(&paths.keyring()).ok()??;
+    let primary = keyring.keys().next()?;
+    Some(Zeroizing::new(primary.to_vec()))
 }
 
-/// Writes them into `directory`. `sources` becomes [`Manifest::sources`].
+/// Writes the settings and the manifest into `directory`. `sources` becomes [`Manifest::sources`].
 pub(super) fn stage_settings(
     paths: &Paths,
     config: &Config,
@@ -32,10 +34,6 @@ pub(super) fn stage_settings(
 ) -> io::Result<()> {
     let write =
         |name: &str, content: &[u8]| files::replace_bytes(&directory.join(name), content, true, Location::State);
-    let copy = |from: &Path, name: &str| match fs::read(from) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        content => write(name, &content?),
-    };
 
     if paths.is_machine() {
         let state = config_state::peek(paths)?;
@@ -45,13 +43,21 @@ pub(super) fn stage_settings(
         }
         save_partition(&directory.join("config"))?;
     } else {
-        copy(&paths.node_yaml(), "node.yaml")?;
+        copy_if_present(&paths.node_yaml(), &directory.join("node.yaml"))?;
     }
 
     for (from, name) in k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]) {
-        copy(&paths.resolve(Path::new(from)), name)?;
+        copy_if_present(&paths.resolve(Path::new(from)), &directory.join(name))?;
     }
     write(MANIFEST, &Zeroizing::new(serde_json::to_vec(&manifest(paths, config, sources))?))
+}
+
+fn copy_if_present(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::read(from) {
+        Ok(content) => files::replace_bytes(to, &content, true, Location::State),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 fn save_partition(directory: &Path) -> io::Result<()> {

@@ -20,12 +20,16 @@ fn of(process: &Path) -> Vec<Mount> {
 
 /// The mounts of the processes that have another mount namespace, and another root directory in it.
 pub(super) fn of_containers() -> impl Iterator<Item = Mount> {
-    let inode = |process: &Path, name| fs::metadata(process.join(name)).ok().map(|it| (it.dev(), it.ino()));
-    let differs =
-        move |process: &Path, name| inode(process, name).is_some_and(|it| Some(it) != inode(Path::new(SELF), name));
-
     let processes = files::entries("/proc").map(|entry| entry.path());
-    processes.filter(move |it| differs(it, "ns/mnt") && differs(it, "root")).flat_map(|process| of(&process))
+    let contained = processes.filter(|it| differs_from_own(it, "ns/mnt") && differs_from_own(it, "root"));
+    contained.flat_map(|process| of(&process))
+}
+
+/// Whether the link `name` in the `/proc` directory of `process` leads to another inode than this process's link.
+fn differs_from_own(process: &Path, name: &str) -> bool {
+    let inode = |directory: &Path| fs::metadata(directory.join(name)).ok().map(|it| (it.dev(), it.ino()));
+    let Some(other) = inode(process) else { return false };
+    Some(other) != inode(Path::new(SELF))
 }
 
 /// The mount that is on top at `path`.

@@ -50,7 +50,7 @@ struct Successor<'a> {
     intent: Intent,
 }
 
-/// Goes on as far as it can. `remove` removes a member. The error is that of a stage which has failed.
+/// Performs the stages until one waits or fails. `remove` removes a member from the cluster.
 pub(crate) fn advance(
     paths: &Paths,
     config: &Config,
@@ -105,7 +105,7 @@ impl Successor<'_> {
         Ok(Progress::Next(Stage::Done))
     }
 
-    /// Logs and stores why the stage has not ended, unless that is known.
+    /// Logs and stores why the stage has not ended, unless the same obstacle is stored already.
     fn store_obstacle(&mut self, obstacle: String) -> base::Result<()> {
         if self.intent.obstacle.as_ref() == Some(&obstacle) {
             return Ok(());
@@ -189,7 +189,7 @@ impl Successor<'_> {
             item.failure = None;
             return Ok(());
         }
-        // Each attempt would download all of it again.
+        // A failed item is not retried, because each attempt would download the whole snapshot again.
         if let Some(cause) = &item.failure {
             return Err(Obstacle::Backup(cause.as_str().into()));
         }

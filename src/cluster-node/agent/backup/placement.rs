@@ -62,7 +62,7 @@ pub(super) fn clear_stage(fetched: &Path) -> io::Result<()> {
     let Some(stage) = fetched.parent() else { return Ok(()) };
     files::ignore_missing(fs::remove_dir_all(stage))?;
 
-    // It stays if it has other stages.
+    // The directory of the stages stays if it has other stages.
     if let Some(stages) = stage.parent().filter(|it| it.ends_with(STAGE)) {
         drop(fs::remove_dir(stages));
     }
@@ -151,14 +151,17 @@ fn has_file_outside(directory: &Path, is_apart: &dyn Fn(&Path) -> bool) -> io::R
     for entry in entries {
         let entry = entry?;
         let path = entry.path();
-        if !entry.file_type()?.is_dir() || !is_apart(&path) && has_file_outside(&path, is_apart)? {
+        if !entry.file_type()?.is_dir() {
+            return Ok(true);
+        }
+        if !is_apart(&path) && has_file_outside(&path, is_apart)? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// Moves into `target` what it lacks of `fetched`, and removes the stage of that.
+/// Moves the files that `target` lacks from `fetched` into `target`, and removes the stage.
 pub(super) fn move_in(fetched: &Path, target: &Path) -> io::Result<()> {
     if fetched.symlink_metadata().is_ok() {
         merge(fetched, target)?;
@@ -248,9 +251,16 @@ impl Obstacles {
         let mounts = Vec::from_iter(points.iter().filter(|it| it.starts_with(&target) && **it != target).cloned());
 
         // The kept directories are mounted at their own paths, and so are the disks in them.
-        let root = target.to_str().and_then(|path| path.strip_suffix(KEPT)).map(|root| format!("{root}/"));
-        let kept = points.iter().filter_map(|point| Some(target.join(point.strip_prefix(root.as_ref()?).ok()?)));
-        let fixed = kept.chain(is_fixed(&target).then(|| target.clone())).collect();
+        let mut fixed = Vec::new();
+        if let Some(root) = target.to_str().and_then(|path| path.strip_suffix(KEPT)) {
+            let root = format!("{root}/");
+            let relative = points.iter().filter_map(|point| point.strip_prefix(&root).ok());
+            fixed.extend(relative.map(|path| target.join(path)));
+        }
+        if is_fixed(&target) {
+            fixed.push(target);
+        }
+
         Ok(Obstacles { mounts, fixed })
     }
 

@@ -77,10 +77,11 @@ impl Repository {
     /// Chooses the line of the node whose id begins with `id`.
     pub(super) fn choose(self, id: &str) -> base::Result<Repository> {
         let all = self.require("check the name")?;
-        let chosen = all.iter().map(|it| &it.node_id).find(|node_id| is_start(id, node_id)).cloned().ok_or_else(|| {
+        let Some(chosen) = all.iter().map(|it| &it.node_id).find(|node_id| is_start(id, node_id)).cloned() else {
             let name = &self.settings.node;
-            format!("{name} has no backup by a node with the id {id}; 'node-agent backup list --from {name}' shows the ids")
-        })?;
+            let remedy = format!("'node-agent backup list --from {name}' shows the ids");
+            return Err(format!("{name} has no backup by a node with the id {id}; {remedy}").into());
+        };
         Ok(Repository { chosen: Some(chosen), ..self })
     }
 
@@ -105,7 +106,7 @@ impl Repository {
 }
 
 fn is_start(text: &str, node_id: &str) -> bool {
-    text == node_id || text.len() >= ID_CHARS && node_id.starts_with(text)
+    text == node_id || (text.len() >= ID_CHARS && node_id.starts_with(text))
 }
 
 /// The name of the present or former member with this id.
@@ -123,7 +124,8 @@ fn member_name(paths: &Paths, id: &str) -> Option<String> {
 
 /// The id of this node; `None` before its first start.
 pub(super) fn own_id(paths: &Paths, config: &Config) -> Option<String> {
-    Some(local_node::identity(&paths.resolve(&config.identity.path)).ok()??.node_id().to_string())
+    let identity = local_node::identity(&paths.resolve(&config.identity.path)).ok()??;
+    Some(identity.node_id().to_string())
 }
 
 /// How a node signs its snapshots, and whose line they continue.
@@ -131,7 +133,7 @@ pub(super) struct Writer {
     pub node_id: String,
     /// `None` if there is none.
     pub predecessor: Option<Predecessor>,
-    /// Whether that is certainly another computer.
+    /// Whether the predecessor is certainly another computer.
     pub is_branch: bool,
 }
 

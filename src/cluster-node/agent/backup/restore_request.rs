@@ -261,16 +261,23 @@ fn fetch_settings(paths: &Paths, restic: &Restic, lock: &Lock, backups: &mut Bac
         let latest = saved.manifest;
         saved = fetch_readable(paths, restic, lock, backups, |backups| backups.settings)?;
 
-        let [new, old] = [&latest, &saved.manifest].map(|it| AuthKey::parse(it.auth_key.as_deref()?).ok());
-        let key =
-            new.map(|new| AuthKey::for_invitation(Some(new.clone()), new.gossip_key(), old.and_then(|it| it.token())));
-        let auth_key = key.map(|key| key.text().to_string());
+        let auth_key = merged_auth_key(&latest, &saved.manifest);
         saved.manifest = Manifest { auth_key, sources: saved.manifest.sources, k3s: saved.manifest.k3s, ..latest };
     }
     Ok(saved)
 }
 
-/// Fetches the `wanted` settings. If they are damaged, `backups` gets the last ones before them that are not.
+/// The key of the `latest` manifest, with the token of the `chosen` one.
+fn merged_auth_key(latest: &Manifest, chosen: &Manifest) -> Option<String> {
+    let parse = |manifest: &Manifest| AuthKey::parse(manifest.auth_key.as_deref()?).ok();
+    let key = parse(latest)?;
+    let token = parse(chosen).and_then(|it| it.token());
+
+    let merged = AuthKey::for_invitation(Some(key.clone()), key.gossip_key(), token);
+    Some(merged.text().to_string())
+}
+
+/// Fetches the `wanted` settings. If they are damaged, `backups` falls back to the last intact settings.
 fn fetch_readable<'a>(
     paths: &Paths,
     restic: &Restic,
@@ -324,7 +331,10 @@ fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8], state:
     // The successor's key has the token, but cluster.yaml may name the file again.
     let token = saved.manifest.auth_key.as_deref().and_then(|key| AuthKey::parse(key).ok()?.token());
     let file = NodeYaml::parse(&saved.node_yaml).config.k3s.token_file.filter(|file| file.starts_with("/var"));
-    if let Some((file, token)) = file.map(|file| paths.resolve(&file)).filter(|file| !file.exists()).zip(token) {
+    if let Some(file) = file.map(|file| paths.resolve(&file))
+        && !file.exists()
+        && let Some(token) = token
+    {
         files::replace(&file, token.as_str(), true, Location::State)?;
     }
 
@@ -353,10 +363,8 @@ fn restart(paths: &Paths) -> base::Result<()> {
         drop(print_text(&format!("{goes_on}\n")));
         let is_wanted =
             |unit: &&str| !matches!(supervisor::state(unit), Some(ActiveState::NotFound | ActiveState::Inactive));
-        supervisor::request(
-            Request::Restart,
-            &Vec::from_iter(UNITS.into_iter().filter(|unit| *unit != "k3s" || is_wanted(unit))),
-        )
+        let units = Vec::from_iter(UNITS.into_iter().filter(|unit| *unit != "k3s" || is_wanted(unit)));
+        supervisor::request(Request::Restart, &units)
     };
     requested.map_err(|error| format!("{error}; the restore begins at the next start of this node").into())
 }

@@ -41,18 +41,25 @@ fn as_living(node: &NodeState, own_id: Option<&str>) -> Option<Living> {
 
 /// Whether another host listens at `address`, and does not have this key.
 pub(super) fn has_stranger(address: &str, key: &[u8]) -> bool {
-    let is_remote =
-        |stream: TcpStream| stream.local_addr().ok().map(|it| it.ip()) != stream.peer_addr().ok().map(|it| it.ip());
-    connect(address).is_some_and(is_remote) && living(&[address.to_owned()], key, None).is_empty()
+    connect(address).is_some_and(|stream| is_remote(&stream)) && living(&[address.to_owned()], key, None).is_empty()
+}
+
+/// Whether the two ends of the connection have different addresses.
+fn is_remote(stream: &TcpStream) -> bool {
+    let local = stream.local_addr().ok().map(|it| it.ip());
+    let peer = stream.peer_addr().ok().map(|it| it.ip());
+    local != peer
 }
 
 fn connect(address: &str) -> Option<TcpStream> {
-    TcpStream::connect_timeout(&address.to_socket_addrs().ok()?.next()?, TIMEOUT).ok()
+    let socket = address.to_socket_addrs().ok()?.next()?;
+    TcpStream::connect_timeout(&socket, TIMEOUT).ok()
 }
 
 fn members(address: &str, keyring: &Keyring) -> Option<Vec<NodeState>> {
     let mut stream = connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+
     let layers = Layers { keyring: Some(keyring), compress: false };
     let mut nonce = SplitMix64(getrandom::u64().ok()?);
     stream.write_all(&Request::PushPull(PushPull::default()).encode(&layers, &mut nonce)).ok()?;

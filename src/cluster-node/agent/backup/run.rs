@@ -125,7 +125,11 @@ impl<'a> Run<'a> {
             Err(Error::NoRepository) => {
                 restic.init()?;
                 info!("made the repository {}; {KEEP_ADVICE}", settings.shown_repository());
-                state.lost = state.succeeded.take().map(|_| clock::unix_time()).or(state.lost);
+                // If a backup had succeeded before, its repository is lost.
+                if state.succeeded.is_some() {
+                    state.succeeded = None;
+                    state.lost = Some(clock::unix_time());
+                }
                 Vec::new()
             }
             all => all?,
@@ -315,7 +319,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Adds a new snapshot of `source` to the list, which spares a start of restic.
+    /// Adds a new snapshot of `source` to `all`, so that restic need not list the snapshots again.
     fn add(&mut self, source: &Source, snapshot: Snapshot) {
         let path = source.path.to_string_lossy().into_owned();
         self.all.push(Snapshot {

@@ -114,7 +114,10 @@ impl<'a> Saver<'a> {
         let result = frozen::with(self.lock, path, || {
             let copy = self.copy(self.complete, &Tree::of(path).contents, expected, Kind::Complete)?;
             made = Some(copy.clone());
-            copy.failure.clone().map_or(Ok(copy), |error| Err(error.into()))
+            match copy.failure.clone() {
+                Some(error) => Err(error.into()),
+                None => Ok(copy),
+            }
         });
 
         match result {

@@ -77,11 +77,9 @@ fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf>
     let resolved = |path: &str| paths.resolve(Path::new(path));
     let kept = kept_directories(paths);
 
-    let is_kept = |point: &PathBuf| {
-        kept.iter().any(|directory| {
-            point == directory || point.starts_with(directory) && *directory != resolved(FURTHER_DISKS)
-        })
-    };
+    let further_disks = resolved(FURTHER_DISKS);
+    let covers = |kept: &Path, point: &Path| point == kept || (point.starts_with(kept) && kept != further_disks);
+    let is_kept = |point: &PathBuf| kept.iter().any(|directory| covers(directory.as_path(), point.as_path()));
     let named = config.disks.keys().map(|point| resolved(point)).filter(is_kept);
 
     let table = mount_table::own();

@@ -42,7 +42,8 @@ pub(crate) async fn run(paths: Paths) {
         tokio::time::sleep(if is_restoring { RESTORE_INTERVAL } else { INTERVAL }).await;
 
         let ended = command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
-        if ended.is_some_and(|mut child| child.wait().is_ok_and(|status| status.code() == Some(1))) {
+        let has_failed = ended.is_some_and(|mut child| child.wait().is_ok_and(|status| status.code() == Some(1)));
+        if has_failed {
             tokio::time::sleep(if is_restoring { INTERVAL } else { FAILURE_PAUSE }).await;
         }
         if command.is_none() {
@@ -82,7 +83,10 @@ fn should_begin(host: &Host) -> bool {
 fn start_if_due(host: &Host) -> Option<Child> {
     let paths = &host.paths;
     let is_restoring = node_restore::unfinished(paths).is_some();
-    if backup::is_running(paths) || !is_restoring && !should_begin(host) {
+    if backup::is_running(paths) {
+        return None;
+    }
+    if !is_restoring && !should_begin(host) {
         return None;
     }
 

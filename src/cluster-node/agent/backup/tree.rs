@@ -76,7 +76,9 @@ impl Tree {
             contents.files += 1;
             contents.bytes = contents.bytes.saturating_add(entry.size());
         }
-        if entry.is_dir() || entry.nlink() == 1 || self.linked.insert(entry.ino()) {
+
+        let is_first_name = entry.is_dir() || entry.nlink() == 1 || self.linked.insert(entry.ino());
+        if is_first_name {
             self.disk_bytes = self.disk_bytes.saturating_add(entry.blocks() * BLOCK_BYTES);
         }
     }

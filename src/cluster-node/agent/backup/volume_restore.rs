@@ -142,7 +142,7 @@ fn choose<'a>(
     Ok((line, snapshot))
 }
 
-/// The directory that a claim has now. A claim that was created again has another than in its backup.
+/// The directory that a claim has now. A claim that was created again has a new directory name.
 fn present_directory(paths: &Paths, config: &Config, source: &str) -> base::Result<Option<PathBuf>> {
     let claim = volume::name(source);
     let mut found = backup::volumes(paths, config);
@@ -202,12 +202,12 @@ fn explained(failure: Failure, snapshot: &Snapshot, fetched: &Path, target: &Pat
     }
 }
 
-/// Fails if a container has mounted the directory, or a part of it. It would go on with the files that are set aside.
+/// Fails if a container has mounted the directory, or a part of it. The container would keep using the old files.
 fn require_unused(directory: &Path) -> base::Result<()> {
     let table = mount_table::own();
     let Some(place) = Place::of(&table, directory) else { return Ok(()) };
 
-    // kubelet mounts a volume before the container starts. Another directory may have mounts that are no pod's.
+    // kubelet mounts a volume before the container starts. For other directories, a bind mount does not prove a pod.
     let is_volume = volume::claim(&directory.to_string_lossy()).is_some();
     let is_bound = is_volume && table.iter().any(|mount| mount.point != place.mount.point && place.has(mount));
 

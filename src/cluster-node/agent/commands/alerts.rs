@@ -116,9 +116,16 @@ fn test(host: &Host) -> Result<(), Failure> {
     let name = running.map(|document| document.own.name).or_else(|| config.discovery.node_name.clone());
 
     let post = Request { url: alerts.url, text: Some(test_text(name.as_deref().unwrap_or("node-agent"))) };
-    let post = (post.url.is_some() || alerts.heartbeat.is_none()).then_some(("a test alert", post));
-    let heartbeat = alerts.heartbeat.map(|url| ("a heartbeat", Request { url: Some(url), text: None }));
-    for (what, request) in post.into_iter().chain(heartbeat) {
+    let mut requests = Vec::new();
+    // If both URLs are missing, the post is tried, and its error says what to set.
+    if post.url.is_some() || alerts.heartbeat.is_none() {
+        requests.push(("a test alert", post));
+    }
+    if let Some(url) = alerts.heartbeat {
+        requests.push(("a heartbeat", Request { url: Some(url), text: None }));
+    }
+
+    for (what, request) in requests {
         if let Some(cause) = delivery::send(paths, &request).cause() {
             return Err(Failure::failed(format!("unable to send {what}: {cause}")));
         }

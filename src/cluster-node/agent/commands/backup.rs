@@ -95,14 +95,11 @@ fn row(it: &Snapshot) -> [String; 6] {
 fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     let findings = backup::findings(paths, Some(config));
     let warnings = findings.iter().map(|finding| ("warning", finding.to_string()));
-    let print = |rows: Vec<(&str, String)>| {
-        print_text(&table(&Vec::from_iter(rows.into_iter().map(|(name, text)| [name.to_owned(), printable(&text)]))))
-    };
     let Ok(Some(settings)) = Settings::of(paths, config) else {
         if json {
             return print_json(&json!({"version": 1, "repository": null, "findings": findings}));
         }
-        return print([("repository", "none".to_owned())].into_iter().chain(warnings).collect());
+        return print_rows([("repository", "none".to_owned())].into_iter().chain(warnings).collect());
     };
 
     let state = settings.state(paths);
@@ -143,5 +140,11 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     let kept = format!("backup.to, backup.password, backup.env and the name {}, off site", settings.node);
     rows.push(("keep", kept));
     rows.extend(warnings);
-    print(rows)
+    print_rows(rows)
+}
+
+/// Prints labels and their texts as a table.
+fn print_rows(rows: Vec<(&str, String)>) -> Result<(), Failure> {
+    let cells = Vec::from_iter(rows.into_iter().map(|(label, text)| [label.to_owned(), printable(&text)]));
+    print_text(&table(&cells))
 }

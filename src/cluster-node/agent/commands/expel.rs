@@ -105,7 +105,8 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
     let failed = |cause: base::Error| Failure::failed(format!("unable to expel {}: {cause}", printable(wanted)));
 
     let census = census::read(paths).ok();
-    let wanted = census.as_ref().and_then(|census| census.abbreviated(wanted)).map_or(wanted, |host| host.id.as_str());
+    let abbreviated = census.as_ref().and_then(|census| census.abbreviated(wanted));
+    let wanted = abbreviated.map_or(wanted, |host| host.id.as_str());
 
     let members = members(paths).unwrap_or_default();
     if !force {
@@ -277,6 +278,7 @@ impl ExpelResult {
             1 => "refuse its identity for good, and ".to_owned(),
             count => format!("refuse its {count} identities for good, and "),
         };
+
         let count = nodes.len();
         let mut text = format!("{name} is expelled: {count} of {count} nodes {refuse}use another key, {}\n", self.key);
         text += &format!("with the new key: {}\n{}", nodes.join(", "), self.changed.away_lines());
@@ -291,7 +293,7 @@ impl ExpelResult {
 }
 
 impl LeftResult {
-    /// Lists the nodes that have left. A name that a remaining one of `members` has, too, comes with the node id.
+    /// Lists the nodes that have left. If a remaining member has the same name, the node id is added.
     fn describe(&self, members: &[NodeProgress]) -> String {
         let label = |(name, id): (&String, &NodeId)| {
             let is_taken = members.iter().any(|node| node.name == *name && !self.node_ids.contains(&node.node_id));
@@ -310,6 +312,7 @@ impl LeftResult {
         let Some(changed) = &self.changed else {
             return format!("left: {names}\n'node-agent expel --left' expels these nodes for good\n");
         };
+
         let mut text = format!("expelled for good: {names}\n");
         text += &format!("with the new key {}: {}\n{}", changed.key, changed.nodes.join(", "), changed.away_lines());
         text.extend(self.kubernetes.iter().map(|(name, deletion)| deletion.line(&printable(name))));

@@ -40,6 +40,10 @@ pub fn info(host: &Host, json: bool) -> Result<(), Failure> {
         });
     }
 
+    let ipv6 = match node.ula() {
+        Some(own) => format!("{own} in {}/{}", ula::network(node.subnet), ula::PREFIX_LENGTH),
+        None => "none: networking.ipv6 is false".to_owned(),
+    };
     print_text(&format!(
         "node          {}\nnode id       {}\nwireguard key {}\nmesh address  {} in {}\nmesh IPv6     {}\ncluster keys  {}\nversions      node-agent {}, member record {}\n",
         node.name,
@@ -47,9 +51,7 @@ pub fn info(host: &Host, json: bool) -> Result<(), Failure> {
         node.identity.wireguard_key(),
         node.address,
         node.subnet,
-        node.ula().map_or("none: networking.ipv6 is false".to_owned(), |own| {
-            format!("{own} in {}/{}", ula::network(node.subnet), ula::PREFIX_LENGTH)
-        }),
+        ipv6,
         node.keyring,
         env!("CARGO_PKG_VERSION"),
         mesh::record::VERSION,

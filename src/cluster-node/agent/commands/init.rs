@@ -28,7 +28,10 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn init(host: &Host) -> Result<(), Failure> {
     let paths = &host.paths;
     // Without its disk a machine also lacks node.yaml, and advice about that file would mislead.
-    if let Some(cause) = appliance_status::read(paths).filter(|it| it.disks.is_none()).and_then(|it| it.in_memory) {
+    if let Some(status) = appliance_status::read(paths)
+        && status.disks.is_none()
+        && let Some(cause) = status.in_memory
+    {
         return Err(Failure::configuration(format!("unable to start the node: {cause}")));
     }
 
@@ -109,7 +112,7 @@ fn identity(paths: &Paths, path: &Path) -> Result<Identity, Failure> {
 fn has_key(config: &Config, changes: &[Change]) -> bool {
     let from_environment = changes.iter().any(|change| change.key == "cluster.auth_key");
     let of_gossip = config.discovery.encrypt_key.is_some();
-    of_gossip || config.cluster.auth_key.is_some() && !from_environment
+    of_gossip || (config.cluster.auth_key.is_some() && !from_environment)
 }
 
 /// Writes node.yaml if it does not exist or if the environment has changed it. A failure is only logged: every command
@@ -153,9 +156,11 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
 fn move_virtual_ip(path: &Path) {
     let content = files::read_bytes(path).ok().flatten();
     let Some(moved) = content.and_then(|content| config::virtual_ip::stored_form(&content)) else { return };
+
     let written = files::read_bytes(path).ok().flatten().and_then(|content| config::tree::parse(&content).ok());
     let keys = config::virtual_ip::MOVED_KEYS.iter().filter(|key| written.iter().any(|tree| tree.get(**key).is_some()));
     let keys = keys.copied().collect::<Vec<_>>().join(", ");
+
     match files::replace_bytes(path, &moved, true, Location::Configuration) {
         Ok(()) => {
             info!("{}: {keys} is now below roles.capabilities, where older versions accept it", path.display())

@@ -1,6 +1,6 @@
 //! `node-agent join`: joins other nodes now, and stores the targets for the agent's search for missing members.
 
-use std::net::ToSocketAddrs;
+use std::net::{IpAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use log::{info, warn};
@@ -52,15 +52,8 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
 
     let port = host.config_or_warn().map_or(GOSSIP_PORT, |config| config.discovery.bind_port);
     let addresses = underlay::own();
-    let is_own = |target: &String| {
-        reconciler::socket(target, port)
-            .is_some_and(|at| at.port() == port && addresses.contains(&at.ip().to_canonical()))
-    };
-    let leads_here = |target: &String| {
-        let found = target.to_socket_addrs().or_else(|_| (target.as_str(), port).to_socket_addrs());
-        found.is_ok_and(|mut found| found.all(|at| addresses.contains(&at.ip().to_canonical())))
-    };
-    let others: Vec<String> = targets.iter().filter(|target| !is_own(target)).cloned().collect();
+    let others: Vec<String> =
+        targets.iter().filter(|target| !is_own_socket(target, port, &addresses)).cloned().collect();
     if others.is_empty() {
         return Err(failed(own.to_owned(), OWN_ADDRESS_ADVICE));
     }
@@ -77,7 +70,7 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
                 break (joined, Ok(()));
             }
             // A host name may also resolve to this node.
-            if members.len() < 2 || others.iter().all(leads_here) {
+            if members.len() < 2 || others.iter().all(|target| resolves_to_own_host(target, port, &addresses)) {
                 break (joined, Err((own, OWN_ADDRESS_ADVICE)));
             }
             if started.elapsed() > RETRY_TIMEOUT {
@@ -116,6 +109,17 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
         "joined through {joined} of {}; 'node-agent peers' shows the members that come in\n",
         targets.len()
     ))
+}
+
+/// Whether `target` is literally one of this host's `addresses`, with gossip's `port`.
+fn is_own_socket(target: &str, port: u16, addresses: &[IpAddr]) -> bool {
+    reconciler::socket(target, port).is_some_and(|at| at.port() == port && addresses.contains(&at.ip().to_canonical()))
+}
+
+/// Whether `target` resolves only to this host's `addresses`. `port` is for a target without one.
+fn resolves_to_own_host(target: &str, port: u16, addresses: &[IpAddr]) -> bool {
+    let found = target.to_socket_addrs().or_else(|_| (target, port).to_socket_addrs());
+    found.is_ok_and(|mut found| found.all(|at| addresses.contains(&at.ip().to_canonical())))
 }
 
 /// Joins through `targets`. If they have a key that this node has missed, fetches it, and joins again.

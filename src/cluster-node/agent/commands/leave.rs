@@ -48,7 +48,8 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
     info!("left the cluster");
 
     // A member that only shuts down keeps its claims, and an etcd is registered under the address for good.
-    if (by_hand || host.config_or_warn().is_some_and(|config| config.roles.is_ephemeral()))
+    let leaves_for_good = by_hand || host.config_or_warn().is_some_and(|config| config.roles.is_ephemeral());
+    if leaves_for_good
         && !k3s::has_etcd(paths)
         && let Err(error) = local_node::unsettle(paths)
     {

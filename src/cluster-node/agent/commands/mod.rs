@@ -133,6 +133,9 @@ fn run_keys(paths: &Paths, args: &KeysArgs) -> Result<(), Failure> {
         KeysAction::Use => Step::Use,
         KeysAction::Remove => Step::Remove,
     };
-    let origin = args.file.as_deref().map_or(Origin::Typed(args.key.as_deref().unwrap_or("-")), Origin::File);
+    let origin = match args.file.as_deref() {
+        Some(path) => Origin::File(path),
+        None => Origin::Typed(args.key.as_deref().unwrap_or("-")),
+    };
     keys::change(paths, step, origin, &args.serf_agents, args.force, args.json)
 }

@@ -83,7 +83,7 @@ fn run(host: &Host, args: &RemoveArgs, loses_volumes: bool) -> base::Result<Remo
     job.check_membership(&before)?;
 
     let has_kubernetes =
-        !servers.all.is_empty() || k3s::is_in_cluster(paths, config, report.as_ref()) && !k3s::is_missing(config);
+        !servers.all.is_empty() || (k3s::is_in_cluster(paths, config, report.as_ref()) && !k3s::is_missing(config));
     let lost_volumes = if has_kubernetes {
         job.perform_by_server(&servers, loses_volumes)?
     } else {
@@ -101,9 +101,9 @@ struct Job<'a> {
     goal: State,
     name: String,
     ids: Vec<NodeId>,
-    /// Whether this node is among them.
+    /// Whether this node is among the `ids`.
     is_own: bool,
-    /// Whether all of them are expelled already.
+    /// Whether all `ids` are expelled already.
     is_expelled: bool,
     /// Whether a remaining member has the same name.
     has_successor: bool,
@@ -147,7 +147,7 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Has a server of k3s do it, and returns the volumes that are lost.
+    /// Sends the request to a server of k3s, and returns the volumes that are lost.
     fn perform_by_server(&self, servers: &Servers<'_>, loses_volumes: bool) -> base::Result<Vec<LocalVolume>> {
         let ids = &self.ids;
         let check = || submit(servers, &Request::Check(ids.clone()), ids);
@@ -270,7 +270,7 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
     let mut asked = Instant::now();
 
     loop {
-        // A server that answers slowly needs its time for the removal.
+        // A server that answers slowly is polled less often, which leaves it time for the removal.
         sleep(asked.elapsed().clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
         asked = Instant::now();
 

@@ -36,7 +36,12 @@ pub(super) fn follow(problem: &Problem, reasons: &watch::Sender<Reasons>) {
 async fn test(port: Port, reasons: watch::Sender<Reasons>) {
     for failures in 1..=MAX_FAILURES {
         sleep(RETRY_INTERVAL).await;
-        if reasons.is_closed() || matches!(timeout(RETRY_INTERVAL, TcpStream::connect(port.address)).await, Ok(Ok(_))) {
+        if reasons.is_closed() {
+            break;
+        }
+
+        let connected = timeout(RETRY_INTERVAL, TcpStream::connect(port.address)).await;
+        if matches!(connected, Ok(Ok(_))) {
             break;
         }
         if failures == MIN_FAILURES {
@@ -48,8 +53,8 @@ async fn test(port: Port, reasons: watch::Sender<Reasons>) {
 
 /// The advice for the closed ports of living members. Behind NAT gossip uses the tunnel, which has its own advice.
 pub(crate) fn advice(reasons: &Reasons, document: &Document, members: &[Member]) -> Vec<Reason> {
-    let plain =
-        document.peers.iter().filter(|peer| peer.connected && peer.via.is_none() && !peer.nat && !peer.other_address);
+    let is_detoured = |peer: &network::report::Peer| peer.via.is_some() || peer.nat || peer.other_address;
+    let plain = document.peers.iter().filter(|peer| peer.connected && !is_detoured(peer));
     let living: Vec<&String> =
         plain.filter(|peer| peer.status == Status::Alive.word()).map(|peer| &peer.name).collect();
     // A member that has moved accepts no connection at its former address.

@@ -1,4 +1,4 @@
-//! Follows the counters of [`network::firewall::drops`], and gives those of one other node a packet to count.
+//! Follows the counters of [`network::firewall::drops`], and sends one peer a test packet for its counters.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;

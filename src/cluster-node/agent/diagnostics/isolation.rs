@@ -49,15 +49,17 @@ impl Declarations {
         hosts.len() <= 1 && alone_at.is_some_and(|alone_at| self.last <= alone_at + MAX_GAP)
     }
 
-    /// The problem of this node, which gossip shows as `own`, while there are too many.
+    /// The problem of this node, which gossip shows as `own`, while there are too many recent declarations.
     pub(crate) fn trouble(self, own: &Member, now: Time) -> Option<String> {
-        (self.count >= MIN_DECLARATIONS && now <= self.last + MAX_GAP).then(|| {
-            format!(
-                "{DECLARED_FAILED}: they get no answer at {}; is that an address which they \
-                 reach (NODE_ADVERTISE), and is the port open for UDP and TCP?",
-                SocketAddr::new(own.addr.to_canonical(), own.port)
-            )
-        })
+        if self.count < MIN_DECLARATIONS || now > self.last + MAX_GAP {
+            return None;
+        }
+
+        Some(format!(
+            "{DECLARED_FAILED}: they get no answer at {}; is that an address which they \
+             reach (NODE_ADVERTISE), and is the port open for UDP and TCP?",
+            SocketAddr::new(own.addr.to_canonical(), own.port)
+        ))
     }
 }
 

@@ -25,7 +25,10 @@ pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
     while !reasons.is_closed() {
         if let Ok(mut subscription) = Problems::subscribe(&own.rpc, &own.password).await {
             // Gossip has restarted, so the other nodes were right to declare it failed.
-            reasons.send_if_modified(|reasons| std::mem::take(&mut reasons.declarations) != reasons.declarations);
+            reasons.send_if_modified(|reasons| {
+                let before = std::mem::take(&mut reasons.declarations);
+                before != reasons.declarations
+            });
             while let Ok(problems) = subscription.receive().await {
                 for problem in problems {
                     reasons.send_if_modified(|reasons| reasons.add(&problem, clock::uptime()));

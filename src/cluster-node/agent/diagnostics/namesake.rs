@@ -42,7 +42,10 @@ impl Namesake {
         }
         self.seen.take_if(|(seen, _)| *seen != node);
         let (_, first) = self.seen.get_or_insert((node, now));
-        now >= *first + REPLACE_TIMEOUT || self.started < signed && signed <= now
+
+        let has_lasted = now >= *first + REPLACE_TIMEOUT;
+        let is_signed_since_start = self.started < signed && signed <= now;
+        has_lasted || is_signed_since_start
     }
 }
 

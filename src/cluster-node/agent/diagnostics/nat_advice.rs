@@ -35,8 +35,8 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
     // A missing interface or a second node with this name also silences UDP, and a member that is off answers nothing.
     let has_cause = document.own.mode == "absent" || reasons.iter().any(|reason| reason.kind == ReasonKind::Name);
     let is_alive = |name: &String| members.iter().any(|member| member.name == *name && member.status == Status::Alive);
-    reasons
-        .retain(|reason| reason.kind != ReasonKind::Udp || !has_cause && reason.member.as_ref().is_none_or(is_alive));
+    let is_udp_at_fault = |reason: &Reason| !has_cause && reason.member.as_ref().is_none_or(is_alive);
+    reasons.retain(|reason| reason.kind != ReasonKind::Udp || is_udp_at_fault(reason));
 }
 
 /// The advice for a tunnel to `name` that has never come up, where one of the two nodes is behind NAT.

@@ -87,8 +87,10 @@ impl Reasons {
     /// Records a reason. Returns whether it is new.
     pub(super) fn insert(&mut self, reason: Reason, now: Time) -> bool {
         let alike = self.reported.keys().filter(|other| other.kind == reason.kind).count();
-        (alike < MAX_REASONS_PER_KIND || self.reported.contains_key(&reason))
-            && self.reported.insert(reason, now).is_none()
+        if alike >= MAX_REASONS_PER_KIND && !self.reported.contains_key(&reason) {
+            return false;
+        }
+        self.reported.insert(reason, now).is_none()
     }
 
     /// The reasons that are valid at `now`, sorted. Failed joins are included only while this node is `alone`.

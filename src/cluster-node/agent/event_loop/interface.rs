@@ -65,7 +65,10 @@ impl Interface {
             observed = read_device(device, &mut self.clock, known).await?;
         }
 
-        if let (Some(before), Mode::Kernel, false) = (known, device.mode(), is_first_read) {
+        if let Some(before) = known
+            && device.mode() == Mode::Kernel
+            && !is_first_read
+        {
             let back = restore_endpoints(before, &observed);
             device.apply(&back).await?;
             apply_operations(&mut observed, &back);
@@ -120,7 +123,12 @@ impl Interface {
     pub fn release(&mut self, absent: bool) -> DeviceFailure {
         let held = self.device.take();
         self.kernel |= held.as_ref().is_some_and(|device| device.mode() == Mode::Kernel);
-        DeviceFailure { was_open: held.is_some(), link_deleted: absent && std::mem::take(&mut self.kernel) }
+
+        let link_deleted = absent && self.kernel;
+        if absent {
+            self.kernel = false;
+        }
+        DeviceFailure { was_open: held.is_some(), link_deleted }
     }
 
     /// Recreates a deleted interface. PID 1 restarts the unit wg0 and the units bound to it; if PID 1 cannot, the

@@ -18,7 +18,8 @@ use node::{Paths, clock, notify};
 
 /// Minimum interval between probes of the hosts that call this node with another key.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
-/// Gossip shows the former name of a renamed node as alive for some seconds. A member that outlasts this answers probes.
+/// Gossip shows the former name of a renamed node as alive for some seconds. A member that stays alive for longer is
+/// another computer.
 const FORMER_NAME_LIFETIME: Duration = Duration::from_secs(30);
 
 impl Agent<'_> {
@@ -76,7 +77,7 @@ impl Agent<'_> {
         }
     }
 
-    /// Adds the silence of gossip to the report of an earlier agent, by which the node would still pass its check.
+    /// Records in an earlier agent's report that gossip is silent. Otherwise the health check would still pass.
     fn mark_former_report(&mut self) {
         if let Some(since) = self.reconciler.history().silent_since
             && let Ok(Some(mut document)) = Document::read(self.paths)
@@ -127,7 +128,9 @@ impl Agent<'_> {
 
         if is_alone && !callers.is_empty() && is_due {
             self.outputs.probed = Some(clock::uptime());
-            callers.iter().for_each(|host| self.membership.resolve(host.to_string()));
+            for host in callers {
+                self.membership.resolve(host.to_string());
+            }
         }
     }
 

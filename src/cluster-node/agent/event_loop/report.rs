@@ -192,13 +192,8 @@ impl Agent<'_> {
     fn shared_address(&self) -> Option<SharedAddress> {
         let own = self.own_member()?;
         let at = own.addr.to_canonical();
-        let same = |member: &&Member| {
-            member.name != own.name
-                && member.status == Status::Alive
-                && member.addr.to_canonical() == at
-                && member.port == own.port
-        };
-        let other = &self.members().iter().find(same)?.name;
+        let mut living = self.members().iter().filter(|it| it.name != own.name && it.status == Status::Alive);
+        let other = &living.find(|it| it.addr.to_canonical() == at && it.port == own.port)?.name;
 
         if !underlay::own().contains(&at) {
             return Some(SharedAddress::OwnMistake(format!(

@@ -73,10 +73,9 @@ async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox)
         };
 
         let answer = if question.name == LIST_QUERY {
-            Reader::new(paths)
-                .read()
-                .unwrap_or_default()
-                .page(&String::from_utf8_lossy(&question.payload), MAX_ANSWER_BYTES)
+            let expelled = Reader::new(paths).read().unwrap_or_default();
+            let last_id = String::from_utf8_lossy(&question.payload);
+            expelled.page(&last_id, MAX_ANSWER_BYTES)
         } else {
             match obey(own, mailbox, question.payload).await {
                 Ok(()) => DONE.to_owned(),

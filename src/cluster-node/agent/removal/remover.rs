@@ -144,16 +144,18 @@ fn warning(view: &View, removal: &Removal) -> String {
 /// The lines for the Nodes of expelled identities that cannot be deleted.
 fn held_orphans(view: &View) -> impl Iterator<Item = String> {
     let orphans = view.deletions().filter(|(id, _)| view.record.open().all(|removal| removal.id != *id));
-    orphans
-        .filter_map(|(id, node)| Some(printable(&format!("{} is being removed: {}", node.name, view.hold(id)?)) + "\n"))
+    orphans.filter_map(|(id, node)| {
+        let hold = view.hold(id)?;
+        Some(printable(&format!("{} is being removed: {hold}", node.name)) + "\n")
+    })
 }
 
 /// Stores the warnings. If that fails, the next check tries again.
 fn publish(paths: &Paths, warnings: &str) {
     let path = paths.k3s_removals();
-    drop(if warnings.is_empty() {
-        fs::remove_file(path)
+    if warnings.is_empty() {
+        drop(fs::remove_file(path));
     } else {
-        files::replace(&path, warnings, false, Location::Run)
-    });
+        drop(files::replace(&path, warnings, false, Location::Run));
+    }
 }

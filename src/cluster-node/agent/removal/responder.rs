@@ -53,7 +53,9 @@ impl Responder {
     pub(crate) fn respond(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let (from, request) = envelope::open::<Request>(REQUEST, &self.identity, bytes)?;
         let peers = Document::read(&self.paths).ok()??.peers;
-        peers.iter().find(|peer| peer.verified && peer.key == Some(from.to_string()))?;
+        if !peers.iter().any(|peer| peer.verified && peer.key == Some(from.to_string())) {
+            return None;
+        }
 
         let nonce = request.nonce;
         let outcome = self.outcome(request);

@@ -28,15 +28,19 @@ const STRAY_LEASE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The content of a file that is parsed again only after a change.
 #[derive(Default)]
-struct Cached<T>(Option<Option<FileStamp>>, T);
+struct Cached<T> {
+    /// The file's stamp at the last read: `None` before the first read, and `Some(None)` for a missing file.
+    stamp: Option<Option<FileStamp>>,
+    content: T,
+}
 
 impl<T> Cached<T> {
     fn get(&mut self, path: &Path, read: impl FnOnce() -> Result<T, Failure>) -> Result<&T, Failure> {
         let present = Some(stamp(path));
-        if present != self.0 {
-            *self = Cached(present, read()?);
+        if present != self.stamp {
+            *self = Cached { stamp: present, content: read()? };
         }
-        Ok(&self.1)
+        Ok(&self.content)
     }
 }
 
@@ -45,16 +49,16 @@ impl Cached<History> {
     fn restored(&mut self, paths: &Paths, lock: &Lock) -> Result<&History, Failure> {
         shared_config::store_held(paths, lock);
         let present = Some(stamp(&shared_config::current_path(paths)));
-        if present != self.0 {
+        if present != self.stamp {
             let unusable = |error| shared_config::failure(paths, &error);
             let stored = shared_config::try_history(paths).map_err(unusable)?;
-            if stored.head().is_none() && self.1.head().is_some() {
-                shared_config::store_or_hold(paths, lock, &self.1).map_err(unusable)?;
+            if stored.head().is_none() && self.content.head().is_some() {
+                shared_config::store_or_hold(paths, lock, &self.content).map_err(unusable)?;
             } else {
-                *self = Cached(present, stored);
+                *self = Cached { stamp: present, content: stored };
             }
         }
-        Ok(&self.1)
+        Ok(&self.content)
     }
 }
 
@@ -73,7 +77,7 @@ pub(super) struct FollowerDriver {
 impl FollowerDriver {
     /// The stored versions, as of the last step.
     pub(super) fn history(&self) -> &History {
-        &self.history.1
+        &self.history.content
     }
 
     /// Takes a step, and stores and publishes its results; `None` while the node has not started.
@@ -122,14 +126,16 @@ impl FollowerDriver {
         }
 
         let view = self.follower.view(&facts, &history, &state);
-        self.history.1 = history;
+        self.history.content = history;
         drop(lock);
 
         if self.view.as_ref() != Some(&view) {
             shared_config::publish_view(paths, &view).map_err(config_state::failure)?;
             appliance_status::publish(paths, &Kind::SharedConfig, Vec::new());
             let known = self.view.as_ref().map(View::findings).unwrap_or_default();
-            view.findings().iter().filter(|finding| !known.contains(finding)).for_each(|finding| warn!("{finding}"));
+            for finding in view.findings().iter().filter(|finding| !known.contains(finding)) {
+                warn!("{finding}");
+            }
             self.view = Some(view);
         }
         self.release_stray_lease(paths, clock::uptime());

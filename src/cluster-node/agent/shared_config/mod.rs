@@ -43,7 +43,7 @@ type Answers = Option<(Report, Chain)>;
 /// A peer's poll: its id, and its newest version.
 type Poll = (String, Option<Digest>);
 
-/// The running task. It ends with this value.
+/// The running task. It is aborted when this value is dropped.
 pub(crate) struct Task {
     paths: Paths,
     identity: Arc<Identity>,
@@ -56,13 +56,17 @@ impl Task {
     /// Starts the task on a machine. Any other node only answers that it has no version.
     pub(crate) fn spawn(paths: &Paths, node: &Node) -> Task {
         let is_machine = paths.is_machine();
-        let (sender, answers) = watch::channel((!is_machine).then(Default::default));
+        let (sender, answers) = watch::channel(if is_machine { None } else { Some(Default::default()) });
         let (polls, received) = mpsc::channel(MAX_QUEUED_POLLS);
         let identity = Arc::clone(&node.identity);
         let port = node.config.discovery.bind_port;
-        let follower =
-            is_machine.then(|| follow(paths.clone(), node.name.clone(), Arc::clone(&identity), port, sender, received));
-        Task { paths: paths.clone(), identity, answers, polls, follower: follower.map(tokio::spawn) }
+
+        let follower = if is_machine {
+            Some(tokio::spawn(follow(paths.clone(), node.name.clone(), Arc::clone(&identity), port, sender, received)))
+        } else {
+            None
+        };
+        Task { paths: paths.clone(), identity, answers, polls, follower }
     }
 
     /// The response to a direct request; `None` unless it is a verified peer's request about cluster.yaml.

@@ -72,25 +72,32 @@ fn uptime() -> u64 {
     // The start time is field 22, and the name in field 2 may contain spaces.
     let ticks = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19)?.parse::<u64>().ok());
     let hertz = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|hertz| u64::try_from(hertz).ok());
-    clock::uptime()
-        .secs()
-        .saturating_sub(ticks.zip(hertz).and_then(|(ticks, hertz)| ticks.checked_div(hertz)).unwrap_or(0))
+
+    let started_secs = match (ticks, hertz) {
+        (Some(ticks), Some(hertz)) => ticks.checked_div(hertz).unwrap_or(0),
+        _ => 0,
+    };
+    clock::uptime().secs().saturating_sub(started_secs)
 }
 
 /// The memory of the container if its cgroup v2 has a limit, otherwise that of the host.
 fn memory() -> Option<Usage> {
-    let field = |text: &str, name| {
-        text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse::<u64>().ok()
-    };
     let info = read("/proc/meminfo");
-    let total = field(&info, "MemTotal:")? << 10;
-    let available = field(&info, "MemAvailable:")? << 10;
-    let cgroup = |file: &str, name| field(&read(&format!("/sys/fs/cgroup/memory.{file}")), name);
-    Some(match cgroup("max", "").filter(|limit| *limit < total).zip(cgroup("current", "")) {
-        Some((limit, current)) => {
+    let total = number_after(&info, "MemTotal:")? << 10;
+    let available = number_after(&info, "MemAvailable:")? << 10;
+
+    let cgroup = |file: &str, name: &str| number_after(&read(&format!("/sys/fs/cgroup/memory.{file}")), name);
+    match (cgroup("max", ""), cgroup("current", "")) {
+        (Some(limit), Some(current)) if limit < total => {
             let cache = ["active_file ", "inactive_file "].map(|name| cgroup("stat", name).unwrap_or(0));
-            Usage { used_bytes: current.saturating_sub(cache.iter().sum()), total_bytes: limit }
+            Some(Usage { used_bytes: current.saturating_sub(cache.iter().sum()), total_bytes: limit })
         }
-        None => Usage { used_bytes: total.saturating_sub(available), total_bytes: total },
-    })
+        _ => Some(Usage { used_bytes: total.saturating_sub(available), total_bytes: total }),
+    }
+}
+
+/// The number that follows `prefix` in the first line that begins with `prefix`.
+fn number_after(text: &str, prefix: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(prefix))?;
+    rest.split_whitespace().next()?.parse().ok()
 }

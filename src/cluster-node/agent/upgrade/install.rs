@@ -14,7 +14,7 @@ use node::{Failure, Paths, files};
 use upkeep::upgrade::progress::{Message, Transfer};
 use upkeep::upgrade::soak::{Soak, Stage};
 
-/// Opens or downloads an upgrade for this machine, unless that would refuse any file.
+/// Opens or downloads an upgrade for this machine, unless the machine cannot install any upgrade now.
 pub(crate) fn fetch(
     paths: &Paths,
     source: Source,
@@ -69,7 +69,7 @@ pub(crate) fn install_image(
 
     let result = call(paths, Step::Install, upgrade, progress);
 
-    // The record of a failed soak is about to be removed. Only it has kept that release from the other machines.
+    // The record of a failed soak is about to be removed. The ledger must now block that release instead.
     if result.is_ok()
         && !is_unattended
         && let Some(Record { soak, .. }) = &earlier

@@ -25,6 +25,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     let config = host.config().ok();
     let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
     let unproven = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
+
     let ledger = ledger(paths).ledger;
     let soak = soak_state::standing(host).and_then(|standing| match standing {
         Standing::Suspended(version) | Standing::Retry(version) if ledger.bars(&version) => None,
@@ -48,8 +49,10 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     [line].into_iter().chain(own).chain(of_channel).collect()
 }
 
-/// A rollback during the soak. The line `system` tells only of one after the trial boots.
+/// A rollback during the soak. The line `system` shows only a rollback after failed trial boots.
 fn late_rollback(paths: &Paths) -> Option<String> {
-    let finding = soak_state::FILE.intact(paths)?.soak.finding(&running_image(paths)?.0, None, clock::unix_time())?;
+    let record = soak_state::FILE.intact(paths)?;
+    let (version, _) = running_image(paths)?;
+    let finding = record.soak.finding(&version, None, clock::unix_time())?;
     finding.is_event.then(|| finding.to_string())
 }

@@ -67,7 +67,7 @@ impl Peers<'_> {
         }
     }
 
-    /// The same, with the dead members that gossip has forgotten, as it does after a day.
+    /// Like [`Peers::members`], with the dead members that gossip has forgotten, as it does after a day.
     pub fn all_members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
         let mut members = self.members()?;
         for missing in network::connection::current::read(self.paths)?.missing {
@@ -90,7 +90,7 @@ impl Peers<'_> {
         self.is_unattended || self.orders_soak
     }
 
-    /// Whether etcd would lose its quorum without `node`; `None` if that does not tell.
+    /// Whether etcd would lose its quorum without `node`; `None` if that node does not say.
     pub fn is_needed_by_etcd(&self, node: &str) -> Option<bool> {
         if node == self.own.name {
             return Some(k3s::etcd::quorum::needs_own(self.paths, &self.own.config));

@@ -16,8 +16,10 @@ pub(crate) fn drain_and_reboot(
     is_unattended: bool,
     announce: impl FnOnce(Option<String>) -> base::Result<()>,
 ) -> base::Result<()> {
-    // A node that the owner has drained stays so. The drain of a failed turn must not be undone during this one.
-    let _mark = (paths.rollout_drain().exists() || !paths.k3s_drained().exists()).then(|| mark(paths));
+    // The mark lets `undo_drain` uncordon this node, so the owner's own drain gets none. The mark of a failed turn is
+    // locked again, so that its drain is not undone during this turn.
+    let needs_mark = paths.rollout_drain().exists() || !paths.k3s_drained().exists();
+    let _mark = if needs_mark { mark(paths) } else { None };
 
     // Without Kubernetes no drain can succeed, and the image may be the fix.
     let was_broken = upgrade_state::stored_baseline(paths).is_some_and(|baseline| baseline.kubernetes.is_none());

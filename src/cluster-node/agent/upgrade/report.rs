@@ -28,7 +28,9 @@ pub(super) fn truncated(text: &str, max_chars: usize) -> String {
 /// The baseline of the running image, if that is marked good and its pods have not run with it yet.
 pub(super) fn unproven(paths: &Paths) -> Option<Baseline> {
     let (version, status) = running_image(paths)?;
-    status.filter(|status| *status != UpgradeStatus::OnTrial)?;
+    if status? == UpgradeStatus::OnTrial {
+        return None;
+    }
     upgrade_state::stored_baseline(paths).filter(|it| it.version == version.to_string() && it.kubernetes.is_some())
 }
 
@@ -104,11 +106,11 @@ pub(super) fn report(host: &Host) -> Report {
     }
 
     let unreachable = unreachable(&survey);
-    // A part of the names would excuse too much, so a list that is too long is left out.
+    // A truncated list would make the coordinator excuse too much, so a list that is too long is left out.
     if unreachable.iter().map(|name| name.len() + r#""","#.len()).sum::<usize>() <= MAX_UNREACHABLE_BYTES {
         report.unreachable = unreachable;
     }
-    // The names take the room of the problem.
+    // A response has room either for the problem or for the names of the budgets.
     if report.problem.is_none() {
         report.strict_budgets = budgets();
     }

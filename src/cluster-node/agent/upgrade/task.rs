@@ -113,7 +113,8 @@ impl Task {
         let Ok(members) = peers.members() else { return };
 
         let own = &peers.own.name;
-        if !(Survey { own, members: &members, can_drain: false }).has_soaked_for(own) {
+        let survey = Survey { own, members: &members, can_drain: false };
+        if !survey.has_soaked_for(own) {
             self.is_first = members.len() > 1;
         } else if let Some(mut record) = soak_state::FILE.intact(paths)
             && matches!(record.soak.stage, Stage::Running { .. })
@@ -171,6 +172,7 @@ fn tell_rollback(paths: &Paths) {
     let answers = peers.share_with_all(&own.ledger);
     if answers.iter().any(|(name, answer)| *name != peers.own.name && answer.ledger.is_some()) {
         // If this fails, the next check sends the rollback again.
+        // A ledger that has changed meanwhile still has news.
         drop(upgrade_state::update_ledger(paths, |now| now.has_news &= now.ledger != own.ledger));
     }
 }

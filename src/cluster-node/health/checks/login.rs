@@ -1,7 +1,7 @@
 //! Logs in by SSH, with a throwaway key.
 //!
 //! dropbear cannot restrict a key to a source address, so the running server never gets that key: it only has to greet.
-//! The login goes to a second process with the same program and arguments, in namespaces of its own. That one has no
+//! The login goes to a second process with the same program and arguments, in its own namespaces. That process has no
 //! interface but `lo`, and a private copy of the directory of keys, with the same owners and modes. No other process
 //! sees the key. The kernel removes everything when the first process of the namespaces ends, also after a crash.
 
@@ -42,7 +42,10 @@ pub(super) fn check(host: &Host, units: &[UnitStatus], stopped: &BTreeSet<&str>)
     let is_off = stopped.contains("ssh");
     let has_keys = host.paths.resolve(Path::new(AUTHORIZED_KEYS)).metadata().is_ok_and(|file| file.len() > 0);
     let wants_keys = || config_file::read_or_warn(&host.paths).is_none_or(|file| !file.login.keys.is_empty());
-    if is_off || !host.is_machine() || !has_keys && !wants_keys() {
+    if is_off || !host.is_machine() {
+        return None;
+    }
+    if !has_keys && !wants_keys() {
         return None;
     }
 
@@ -143,7 +146,8 @@ impl Drop for Process {
 }
 
 fn log_in(mut server: Command) -> io::Result<()> {
-    // The end of this PID 1 kills all others. It is dropped last, because it waits until they are reaped.
+    // `sleep` is PID 1 of the new namespace, so its exit kills the other processes there. It is dropped last, because
+    // its exit waits until they are reaped.
     let _timer = Process(Command::new("sleep").arg(LOGIN_TIMEOUT.as_secs().to_string()).spawn()?);
     output(Command::new("ip").args(["link", "set", "lo", "up"]))?;
 

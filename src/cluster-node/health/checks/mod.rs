@@ -46,7 +46,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         results.0.extend(expected.map(|check| (check.clone(), Err(silence.clone()))));
     }
 
-    // Settings that do not load have not turned a feature off.
+    // If the configuration does not load, a check that needs it fails instead of being skipped.
     let with_config = |check: &dyn Fn(&Config) -> Outcome| match &config {
         Ok(config) => check(config),
         Err(failure) => Some(Err(Finding::from_message(Severity::Error, Kind::InvalidConfig, "", &failure.text))),
@@ -54,6 +54,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let all_findings = LazyCell::new(|| Survey::without_kubernetes(host).findings);
     let mesh_fault =
         || all_findings.errors().find(|it| matches!(it.kind, Kind::Agent | Kind::Mesh | Kind::Tunnel)).cloned();
+
     // Only a machine has an image that could disable a unit.
     let is_stopped = |unit: &UnitStatus| if host.is_machine() { stopped.contains(&*unit.name) } else { unit.off() };
     let unit = |name: &str| units.iter().find(|unit| unit.name == name && !is_stopped(unit));
@@ -63,20 +64,24 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         }
         _ => kubernetes(paths, config, unit("k3s")?),
     };
+
     let checks: [(Check, &dyn Fn() -> Outcome); 8] = [
         (Check::Address, &|| Some(network::address())),
         (Check::K3sSupply, &|| k3s_supply(host)),
         (Check::Login, &|| login::check(host, &units, &stopped)),
         (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
         (Check::Kubernetes, &|| with_config(&of_kubernetes)),
-        (Check::NewPod, &|| only.and(unit("k3s")).and_then(|unit| new_pod(paths, unit))),
+        (Check::NewPod, &|| if only.is_some() { new_pod(paths, unit("k3s")?) } else { None }),
         (Check::PodTraffic, &|| with_config(&|config| unit("k3s").and_then(|_| network::pods(paths, config)))),
         (Check::Channel, &|| with_config(&|config| channel(paths, config))),
     ];
 
     let wanted = checks.into_iter().filter(|(check, _)| is_wanted(check));
     results.0.extend(wanted.filter_map(|(check, run)| Some((check, run()?))));
-    if let (Some(only), Ok(config), Some(_)) = (only, &config, unit("k3s")) {
+    if let Some(only) = only
+        && let Ok(config) = &config
+        && unit("k3s").is_some()
+    {
         results.0.extend(workloads(paths, config, only));
     }
     results.add_errors(only, || all_findings.clone());
@@ -137,7 +142,10 @@ fn k3s_supply(host: &Host) -> Outcome {
 
     let paths = &host.paths;
     let lack = k3s_binary::supply(paths).shortfall(k3s_binary::demand(paths));
-    Some(lack.or_else(|| k3s::built_in_refusal(paths)).map_or(Ok(()), Err))
+    match lack.or_else(|| k3s::built_in_refusal(paths)) {
+        Some(finding) => Some(Err(finding)),
+        None => Some(Ok(())),
+    }
 }
 
 fn kubernetes(paths: &Paths, config: &Config, unit: &UnitStatus) -> Outcome {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use node::state::backup::CHANGE_OF_PASSWORD;
 
-/// The minor version of restic that has brought its exit codes.
+/// The first minor version of restic that has distinct exit codes.
 pub(super) const MIN_VERSION: u32 = 17;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -32,8 +32,8 @@ impl Restic<'_> {
         Ok(list.lines().map(|line| line.trim_matches('"').to_owned()).collect())
     }
 
-    /// Removes the locks of killed runs, and returns whether it has. restic cannot remove single ones, so all stay while
-    /// one has a holder.
+    /// Removes the locks of killed runs, and returns whether it has. restic cannot remove a single lock, so all locks
+    /// stay while any of them has a holder.
     pub(in crate::backup) fn unlock(&self) -> Result<bool, Error> {
         let locks = self.locks()?;
         if !locks.iter().all(|id| self.is_stale(id)) {
@@ -70,7 +70,7 @@ impl Restic<'_> {
         }
     }
 
-    /// Runs a command that takes a lock, once more if a stale one was in its way.
+    /// Runs a command that takes a lock. If a stale lock blocks it, removes that lock and runs the command again.
     pub(super) fn locking(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
         let ending = match self.as_holder(arguments, output) {
             Err(Error::Cache) => self.unlock().and_then(|_| self.as_holder(arguments, output))?,

@@ -232,7 +232,8 @@ impl<'a> Restic<'a> {
         }
     }
 
-    /// Checks the structure of the repository, and reads back one part of its data. Its lock would be exclusive.
+    /// Checks the structure of the repository, and reads back one part of its data. It runs without a lock, because
+    /// restic would take an exclusive one.
     pub(super) fn check(&self, part: u32) -> Result<(), Error> {
         let subset = format!("--read-data-subset={part}/{CHECKED_PARTS}");
         self.output(&["check", "--no-lock", &subset], Timeout::None).map(drop)

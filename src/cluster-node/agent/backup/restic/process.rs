@@ -97,9 +97,14 @@ impl Restic<'_> {
         command
     }
 
-    /// The nice value belongs to a thread. The caller keeps its own, because writers pause while it takes a snapshot.
+    /// Starts restic from a new thread with a lower priority. The caller's thread keeps its priority, because writers
+    /// pause while that thread takes a snapshot.
     fn spawn(&self, arguments: &[&str]) -> io::Result<Child> {
-        let stdin = self.lock.map(Lock::shared).transpose()?.map_or_else(Stdio::null, Stdio::from);
+        let stdin = match self.lock {
+            Some(lock) => Stdio::from(lock.shared()?),
+            None => Stdio::null(),
+        };
+
         let mut command = self.command();
         command.args(arguments.first());
         if self.has_cache_failed.load(Ordering::Relaxed) {

@@ -81,7 +81,8 @@ impl Complaint {
 
     /// The error that restic would only repeat from now on.
     pub(super) fn lasting_error(&self) -> Option<Error> {
-        let is_of_a_write = self.file.is_some() && !self.is_of_attribute() || self.text.starts_with("Save(");
+        let is_of_content = self.file.is_some() && !self.is_of_attribute();
+        let is_of_a_write = is_of_content || self.text.starts_with("Save(");
 
         if self.has(FULL_SERVER) {
             Some(Error::FullServer)

@@ -111,7 +111,11 @@ fn check_own(paths: &Paths) -> Result<(), Failure> {
 
 /// Prints a value if it is valid. Then fails with every mistake in the file.
 fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<(), Failure> {
-    let file = source.map_or_else(|| config_file::read(paths).map(Option::unwrap_or_default), parse_file)?;
+    let file = match source {
+        Some(source) => parse_file(source)?,
+        None => config_file::read(paths)?.unwrap_or_default(),
+    };
+
     let lines: Vec<String> = match query {
         Query::Name => {
             let variable = if source.is_none() { std::env::var("NODE_NAME").ok() } else { None };

@@ -53,7 +53,7 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
         SharedConfigRequest::Edit(timeout) => {
             let on_trial = state.shared_trial().map(|trial| trial.layer.file.clone().into_bytes());
             let content = on_trial.unwrap_or_else(|| current_file(paths, &history, &state));
-            // An owner without an agent should learn that before the work, not after it.
+            // An owner without an agent should get this error before editing the file.
             if !ssh_agent::is_forwarded() {
                 return Err(unsigned("there is no SSH agent"));
             }
@@ -118,8 +118,10 @@ fn restored_file(paths: &Paths, state: &State) -> Option<Vec<u8>> {
 
 /// Whether a new version would begin with an empty file, although the cluster has one.
 fn is_lost(paths: &Paths, history: &History, state: &State) -> bool {
-    history.head().is_none() && (state.keys().is_some() || shared_config::is_damaged(paths))
-        || shared_config::cluster(paths).is_ok_and(|cluster| history.lost(&cluster, state.confirmed()).is_some())
+    if history.head().is_none() && (state.keys().is_some() || shared_config::is_damaged(paths)) {
+        return true;
+    }
+    shared_config::cluster(paths).is_ok_and(|cluster| history.lost(&cluster, state.confirmed()).is_some())
 }
 
 /// Splits a file from the signature that is appended to it.
@@ -231,7 +233,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     print_text(&format!("version {version} is in force on this machine, on trial\n"))
 }
 
-/// Fails if a machine verifies only signatures of Ed25519, unless the owner insists. Warns of those that may.
+/// Fails if a machine verifies only signatures of Ed25519, unless the owner insists. Warns of the machines that have
+/// not answered, because they may have the same limit.
 fn name_older_machines(paths: &Paths, name: &str, is_forced: bool) -> Result<(), Failure> {
     let effect = "an older image verifies only keys of the type ed25519, and takes neither this version nor a \
                   later one until its upgrade";

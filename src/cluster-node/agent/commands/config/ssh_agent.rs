@@ -83,7 +83,9 @@ fn sign_request(key: &[u8], data: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn signature(response: &[u8]) -> Option<Vec<u8>> {
-    Vec::<u8>::decode(&mut Decoder::from_bytes(response.strip_prefix(&[SIGN_RESPONSE])?).ok()?).ok()
+    let body = response.strip_prefix(&[SIGN_RESPONSE])?;
+    let mut decoder = Decoder::from_bytes(body).ok()?;
+    Vec::<u8>::decode(&mut decoder).ok()
 }
 
 fn ask(agent: &mut UnixStream, request: &[u8]) -> io::Result<Vec<u8>> {

@@ -97,10 +97,10 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
     let services = if args.services { firewall::service_network(&node.config, node.subnet) } else { None };
     let via = args.via.clone().or_else(|| args.endpoint.as_ref().map(|_| node.name.clone()));
     let key_made_here = private_key.is_some();
-    let endpoint = args
-        .endpoint
-        .as_ref()
-        .map(|given| given.port.map_or(given.host.clone(), |port| format!("{}:{port}", given.host)));
+    let endpoint = args.endpoint.as_ref().map(|given| match given.port {
+        Some(port) => format!("{}:{port}", given.host),
+        None => given.host.clone(),
+    });
     let request =
         GuestRequest { name: name.to_owned(), key, key_made_here, mesh: node.subnet, services, via, endpoint };
 
@@ -193,7 +193,7 @@ fn new_key() -> Result<(WgKey, Zeroizing<String>), Failure> {
     random(&mut bytes)?;
     // It is clamped as by `wg genkey`.
     bytes[0] &= 248;
-    bytes[31] = bytes[31] & 127 | 64;
+    bytes[31] = (bytes[31] & 127) | 64;
     let key = WgKey(PublicKey::from(&StaticSecret::from(*bytes)).to_bytes());
     Ok((key, Zeroizing::new(STANDARD.encode(bytes.as_slice()))))
 }
@@ -240,10 +240,14 @@ fn table(guests: &[GuestLine], now: UnixTime) -> String {
         ]
     }));
 
-    let review = |guest: &GuestLine| {
-        Some(Review { guest: guest.name.clone(), concern: guest.review.clone()?, renewal: guest.renewal.clone() })
-    };
-    guests.iter().filter_map(review).fold(columns::table(&rows), |text, review| format!("{text}{review}\n"))
+    let mut text = columns::table(&rows);
+    for guest in guests {
+        if let Some(concern) = guest.review.clone() {
+            let review = Review { guest: guest.name.clone(), concern, renewal: guest.renewal.clone() };
+            text += &format!("{review}\n");
+        }
+    }
+    text
 }
 
 /// Prints the names of the nodes for a guest's `/etc/hosts`, or with `ssh` for its `~/.ssh/config`.

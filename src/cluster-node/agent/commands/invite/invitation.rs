@@ -89,11 +89,11 @@ impl Invitation {
         let server = cluster_settings::settings(&config.k3s.server);
         let binary = config.roles.capabilities.as_ref().and_then(|all| all.get("k3s_binary"));
         let virtual_ip = config.roles.virtual_ip();
-        let capabilities = (binary.is_some() || virtual_ip.is_some()).then(|| Capabilities {
-            k3s_binary: binary.cloned(),
-            ephemeral: false,
-            virtual_ip,
-        });
+        let capabilities = if binary.is_some() || virtual_ip.is_some() {
+            Some(Capabilities { k3s_binary: binary.cloned(), ephemeral: false, virtual_ip })
+        } else {
+            None
+        };
 
         Invitation {
             cluster: Cluster { auth_key: key.text() },
@@ -122,7 +122,7 @@ impl Invitation {
         self.roles.as_ref()?.capabilities.as_ref()?.virtual_ip
     }
 
-    /// The text of node.yaml, whose values yield to cluster.yaml. `version` names this machine's version of that.
+    /// The text of node.yaml, whose values cluster.yaml may override. `version` is this machine's cluster.yaml.
     pub(super) fn yaml(&self, version: Option<&str>) -> base::Result<Zeroizing<String>> {
         // By default a join key would go on a line of its own, and an operator who copies the line `auth_key:` would
         // miss it.
@@ -131,7 +131,7 @@ impl Invitation {
         let body = Zeroizing::new(body.map_err(base::Error::new)?);
         let body = Zeroizing::new(inherited::invited(body.as_bytes(), b"", version)?);
         let body = String::from_utf8_lossy(&body);
-        let virtual_ip_note = self.virtual_ip().map_or("", |_| VIRTUAL_IP_NOTE);
+        let virtual_ip_note = if self.virtual_ip().is_some() { VIRTUAL_IP_NOTE } else { "" };
         Ok(Zeroizing::new([HEADER, virtual_ip_note, &body].concat()))
     }
 

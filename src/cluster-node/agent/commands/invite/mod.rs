@@ -162,8 +162,8 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
         }
     }
 
-    // The announced addresses are private behind NAT. The others have come through the join targets, or, if this node
-    // has none, through its public address.
+    // The announced addresses are private behind NAT. So the join targets come first, or else this node's public
+    // address: the other nodes have joined through those.
     if let Some(public) = report.and_then(|report| report.own.public_address) {
         let mut outer: Vec<String> =
             config.discovery.bootstrap_peers.iter().map(|target| with_port(target, port)).collect();

@@ -97,7 +97,8 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
             since = Instant::now();
         }
         let timeout = if obstacle.kind == ObstacleKind::Transient { CHANGE_TIMEOUT } else { OBSTACLE_TIMEOUT };
-        if obstacle.kind == ObstacleKind::Fatal || since.elapsed() >= timeout || started.elapsed() >= CHANGE_TIMEOUT {
+        let has_timed_out = since.elapsed() >= timeout || started.elapsed() >= CHANGE_TIMEOUT;
+        if obstacle.kind == ObstacleKind::Fatal || has_timed_out {
             match obstacle.kind {
                 ObstacleKind::Cosmetic => break,
                 ObstacleKind::Fatal => return Err(obstacle.text.into()),

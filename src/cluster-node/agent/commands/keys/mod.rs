@@ -182,11 +182,9 @@ impl Session {
         // Gossip lists an expelled or forgotten node as failed or left until it has pruned it. Such a node misses no key.
         let expelled = expelled::Reader::new(&self.paths).read().unwrap_or_default();
         let stored = membership_file::read(&self.paths.membership()).ok().flatten();
-        let is_removed = |member: &Member| {
-            claimed_id(member).is_some_and(|id| {
-                expelled.of(&id).is_some() || stored.as_ref().is_some_and(|stored| stored.is_forgotten(&id))
-            })
-        };
+        let is_forgotten = |id| stored.as_ref().is_some_and(|stored| stored.is_forgotten(&id));
+        let is_removed =
+            |member: &Member| claimed_id(member).is_some_and(|id| expelled.of(&id).is_some() || is_forgotten(id));
         members.retain(|member| member.status == Status::Alive || !is_removed(member));
 
         Ok((KeyDistribution::new(count, &own, &members), keys))
@@ -223,7 +221,8 @@ fn await_settled(paths: &Paths) -> Option<Progress> {
         let progress = control::ask(paths, &Command::Progress).ok()?.progress;
         let is_passing = progress.status.waiting.as_ref().is_some_and(|wait| !wait.needs_owner());
         let is_noticed = progress.outsiders.is_empty() || progress.status.waiting.is_some();
-        if !is_passing && is_noticed || started.elapsed() >= SETTLE_TIMEOUT {
+        let is_settled = !is_passing && is_noticed;
+        if is_settled || started.elapsed() >= SETTLE_TIMEOUT {
             return Some(progress);
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -343,10 +342,10 @@ pub(super) fn change(
     }
     let next = match step {
         Step::Install => format!("; 'node-agent keys use {name}' makes them use it"),
-        Step::Use => census
-            .primary()
-            .filter(|old| *old != name)
-            .map_or_else(String::new, |old| format!("; 'node-agent keys remove {old}' removes the old one")),
+        Step::Use => match census.primary() {
+            Some(old) if old != name => format!("; 'node-agent keys remove {old}' removes the old one"),
+            _ => String::new(),
+        },
         Step::Remove => String::new(),
     };
     print_text(&format!("{}{next}\n", done(step, name, nodes)))

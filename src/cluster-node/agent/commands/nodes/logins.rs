@@ -11,18 +11,29 @@ pub(super) fn warnings(paths: &Paths, nodes: &[Row]) -> Vec<String> {
     let history = shared_config::history(paths);
     let Some(version) = history.head().map(|head| head.name()) else { return Vec::new() };
     let listed = login_digests(&NodeYaml::parse(history.chain().file.as_bytes()).login.keys.join("\n"));
-    let named = |is_meant: &dyn Fn(&Row) -> bool| {
-        let names: Vec<&str> = nodes.iter().filter(|row| is_meant(row)).map(|row| row.name.as_str()).collect();
-        (!names.is_empty()).then(|| names.join(", "))
-    };
+
     let has_other = |row: &Row| row.summary.config.iter().flat_map(|it| &it.logins).any(|key| !listed.contains(key));
     // A node reports its logins before its health.
     let is_older = |row: &Row| row.summary.config.is_none() && row.summary.healthy.is_some();
-    let may_work = |names, why| format!("if you have removed an SSH key, it may still work on {names}: {why}");
-    let texts = [
-        named(&has_other).map(|names| format!("an SSH key that cluster.yaml {version} lacks still works on {names}")),
-        named(&is_older).map(|names| may_work(names, "of an older version")),
-        named(&|row| row.summary.config.is_none() && !is_older(row)).map(|names| may_work(names, "no answer in time")),
-    ];
-    texts.into_iter().flatten().collect()
+    let is_silent = |row: &Row| row.summary.config.is_none() && !is_older(row);
+    let may_work =
+        |names: String, why: &str| format!("if you have removed an SSH key, it may still work on {names}: {why}");
+
+    let mut texts = Vec::new();
+    if let Some(names) = names_where(nodes, has_other) {
+        texts.push(format!("an SSH key that cluster.yaml {version} lacks still works on {names}"));
+    }
+    if let Some(names) = names_where(nodes, is_older) {
+        texts.push(may_work(names, "of an older version"));
+    }
+    if let Some(names) = names_where(nodes, is_silent) {
+        texts.push(may_work(names, "no answer in time"));
+    }
+    texts
+}
+
+/// The names of the matching nodes, separated by commas; `None` if no node matches.
+fn names_where(nodes: &[Row], matches: impl Fn(&Row) -> bool) -> Option<String> {
+    let names: Vec<&str> = nodes.iter().filter(|row| matches(row)).map(|row| row.name.as_str()).collect();
+    if names.is_empty() { None } else { Some(names.join(", ")) }
 }

@@ -96,7 +96,7 @@ fn width() -> usize {
 /// The names of the other nodes that may refuse a signature by a key that is not of the type `ssh-ed25519`.
 #[derive(Default)]
 pub(super) struct Verifiers {
-    /// These machines take cluster.yaml, and refuse it.
+    /// These machines follow cluster.yaml, but refuse such a signature.
     pub older: Vec<String>,
     /// These nodes are older than cluster.yaml.
     pub oldest: Vec<String>,
@@ -154,7 +154,7 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     let is_gone = |peer: &Peer| {
         let Some(id) = &peer.node_id else { return false };
         let is_absent = peer.status != Status::Alive.word();
-        removed.contains(id) || is_absent && ephemeral.contains(id)
+        removed.contains(id) || (is_absent && ephemeral.contains(id))
     };
     for peer in document.peers.iter().filter(|peer| !is_gone(peer)) {
         let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
@@ -190,7 +190,9 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
 
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     let warnings = logins::warnings(paths, &nodes);
-    nodes.iter_mut().filter(|row| row.is_own).for_each(|row| row.summary.warnings.extend(warnings.clone()));
+    for row in nodes.iter_mut().filter(|row| row.is_own) {
+        row.summary.warnings.extend(warnings.clone());
+    }
     Ok(Nodes { version: 1, nodes })
 }
 

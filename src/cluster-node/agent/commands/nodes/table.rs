@@ -52,7 +52,7 @@ fn errors(Row { name, answered, summary, .. }: &Row) -> Vec<String> {
     [format!("{name}{silent}: {problem}")].into_iter().chain(further.map(|error| format!("{name}: {error}"))).collect()
 }
 
-/// The lines of its other findings.
+/// The lines for a node's findings that are not errors.
 fn warnings(Row { name, summary, .. }: &Row) -> Vec<String> {
     let more = |count| format!("warning: {name}: 'node-agent status' there has {count} more");
 
@@ -70,7 +70,9 @@ fn warning_line(name: &str, finding: &Finding) -> String {
 fn remove_column(rows: &mut [[String; 9]], name: &str) {
     let Some(at) = rows.first().and_then(|head| head.iter().position(|cell| cell == name)) else { return };
     for cells in rows.iter_mut().filter_map(|row| row.get_mut(at..)) {
-        cells.iter_mut().take(1).for_each(String::clear);
+        if let Some(cell) = cells.first_mut() {
+            cell.clear();
+        }
         cells.rotate_left(1);
     }
 }

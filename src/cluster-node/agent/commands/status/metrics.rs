@@ -56,6 +56,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
     let address = own.address.to_string();
     let info = labels(&[("node", &own.name), ("address", &address), ("wireguard", &own.mode), ("version", version)]);
     all.push(family("info", "This node, and its implementation of WireGuard.", [(info, 1.0)]));
+
     let age = document.news.heard.map(|at| uptime.since(at).as_secs() as f64);
     all.push(single("membership_age_seconds", "Time since the agent last read the members from gossip.", age));
     all.push(single("mtu_bytes", "MTU of the WireGuard interface.", own.mtu.map(f64::from)));
@@ -73,6 +74,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
         (labels(&[("status", status.word())]), document.gossip.get(status.word()).copied().unwrap_or(0) as f64)
     });
     all.push(family("members", "Members of gossip, including this node.", members));
+
     let peers = State::ALL.map(|state| {
         let count = document.peers.iter().filter(|peer| State::of(peer) == state).count();
         (labels(&[("state", state.word())]), count as f64)

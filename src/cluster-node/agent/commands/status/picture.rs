@@ -78,8 +78,10 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
 
     for (number, node) in nodes.iter().enumerate() {
         let (x, y) = position(number);
-        let (class, more) =
-            node.state.map_or(("plain", "rx=\"8\" stroke-width=\"3\""), |state| (line(state).0, "rx=\"8\""));
+        let (class, more) = match node.state {
+            Some(state) => (line(state).0, "rx=\"8\""),
+            None => ("plain", "rx=\"8\" stroke-width=\"3\""),
+        };
         svg.rect(
             class,
             Rect { x: x - wide / 2.0, y: y - BOX_HEIGHT / 2.0, width: wide, height: BOX_HEIGHT },

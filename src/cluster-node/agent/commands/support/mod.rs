@@ -244,5 +244,8 @@ fn tail(path: &Path) -> io::Result<String> {
     file.seek(SeekFrom::Start(start))?;
     file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    Ok(if start == 0 { &text } else { text.split_once('\n').unwrap_or_default().1 }.to_owned())
+
+    // If the start of the file is cut off, the first line is incomplete.
+    let whole_lines: &str = if start == 0 { &text } else { text.split_once('\n').unwrap_or_default().1 };
+    Ok(whole_lines.to_owned())
 }

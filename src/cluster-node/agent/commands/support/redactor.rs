@@ -68,6 +68,7 @@ impl Redactor {
         if secret.len() < MIN_SECRET_BYTES {
             return;
         }
+
         let hex = base::text::to_hex(secret);
         let list = format!("{secret:?}");
         let mut forms = vec![hex.to_uppercase(), hex, list.replace(' ', ""), list, bs58::encode(secret).into_string()];
@@ -77,9 +78,12 @@ impl Redactor {
             let base64 = STANDARD_NO_PAD.encode(rest);
             forms.extend([base64.replace('+', "%2B").replace('/', "%2F"), base64, URL_SAFE_NO_PAD.encode(rest)]);
         }
+
         for form in forms {
             self.windows.extend(form.as_bytes().windows(WINDOW_BYTES).map(<[u8]>::to_vec));
-            self.short.extend((MIN_SECRET_BYTES..WINDOW_BYTES).contains(&form.len()).then_some(form));
+            if (MIN_SECRET_BYTES..WINDOW_BYTES).contains(&form.len()) {
+                self.short.insert(form);
+            }
         }
     }
 
@@ -227,7 +231,8 @@ impl Redactor {
         let mut clean = String::with_capacity(text.len());
         let mut was_hidden = false;
         for (at, letter) in text.char_indices() {
-            let is_hidden = hidden[at] && letter != '\n' || was_hidden && letter == '=';
+            let is_padding = was_hidden && letter == '=';
+            let is_hidden = is_padding || (hidden[at] && letter != '\n');
             if !is_hidden {
                 clean.push(letter);
             } else if !was_hidden {
@@ -293,8 +298,8 @@ fn words(text: &str, belong: fn(u8) -> bool) -> impl Iterator<Item = Range<usize
 /// Whether a word contains as many random digits as a key has. Paths and identifiers have few capitals.
 fn looks_like_key(word: &str) -> bool {
     let share = |class: fn(&u8) -> bool| word.bytes().filter(class).count() * 6 >= word.len();
-    word.len() >= MIN_BASE64_CHARS && share(u8::is_ascii_uppercase) && share(u8::is_ascii_lowercase)
-        || words(word, |byte| byte.is_ascii_hexdigit()).any(|run| run.len() >= MIN_HEX_CHARS)
+    let is_base64 = word.len() >= MIN_BASE64_CHARS && share(u8::is_ascii_uppercase) && share(u8::is_ascii_lowercase);
+    is_base64 || words(word, |byte| byte.is_ascii_hexdigit()).any(|run| run.len() >= MIN_HEX_CHARS)
 }
 
 /// The values in `NAME=VALUE`, `NAME: VALUE`, `"NAME": "VALUE"`, `--NAME VALUE` and `Bearer VALUE`, for secret names.
@@ -308,7 +313,10 @@ fn value_after(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     let word = &text[name.clone()];
     let after = &text[name.end..];
     let is_scheme = ["Bearer", "Basic"].contains(&word);
-    if !after.starts_with(['=', ':', '"', ' ']) || !is_scheme && !is_secret_name(word) {
+    if !after.starts_with(['=', ':', '"', ' ']) {
+        return None;
+    }
+    if !is_scheme && !is_secret_name(word) {
         return None;
     }
 
@@ -324,14 +332,15 @@ fn value_after(text: &str, name: Range<usize>) -> Option<Range<usize>> {
         None if after.starts_with('"') => return None,
         None => (rest, rest.find([' ', '\t', '\n', '"', '\\']).unwrap_or(rest.len())),
     };
-    Some(text.len() - rest.len()..text.len() - rest.len() + length)
+    let start = text.len() - rest.len();
+    Some(start..start + length)
 }
 
 /// The position of the first `quote` that is not escaped, or else of the end of the line.
 fn closing_quote(text: &str, quote: u8) -> usize {
     let mut is_escaped = false;
     for (at, byte) in text.bytes().enumerate() {
-        if byte == b'\n' || byte == quote && !is_escaped {
+        if byte == b'\n' || (byte == quote && !is_escaped) {
             return at;
         }
         is_escaped = byte == b'\\' && !is_escaped;
@@ -344,7 +353,8 @@ fn credentials(text: &str) -> impl Iterator<Item = Range<usize>> {
     text.match_indices("://").filter_map(|(at, scheme)| {
         let start = at + scheme.len();
         let (user, _) = text[start..].split([' ', '\t', '\n', '"']).next()?.rsplit_once('@')?;
-        Some(start + user.find(':').map_or(0, |colon| colon + 1)..start + user.len())
+        let offset = user.find(':').map_or(0, |colon| colon + 1);
+        Some(start + offset..start + user.len())
     })
 }
 

@@ -37,8 +37,12 @@ pub(super) fn of_config(paths: &Paths, config: &Config, redactor: &mut Redactor)
         redactor.add_text(token.as_str());
     }
     let texts = [key.map(AuthKey::text), serf_config::rpc_password(config).ok()];
-    texts.into_iter().flatten().for_each(|text| redactor.add_text(&text));
-    [config.gossip_key(), key.map(AuthKey::gossip_key)].into_iter().flatten().for_each(|key| redactor.add_bytes(&key));
+    for text in texts.into_iter().flatten() {
+        redactor.add_text(&text);
+    }
+    for key in [config.gossip_key(), key.map(AuthKey::gossip_key)].into_iter().flatten() {
+        redactor.add_bytes(&key);
+    }
 
     let path = paths.resolve(&config.identity.path);
     let text = read(&path).unwrap_or_default();
@@ -58,9 +62,17 @@ pub(super) fn of_config(paths: &Paths, config: &Config, redactor: &mut Redactor)
 /// Learns the secrets of the node's state, of its tunnels, and of the environment.
 pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
     for stored in [paths.membership(), paths.previous_membership()].map(|path| read_json(&path)) {
-        ["key", "next"].iter().filter_map(|name| stored[name].as_str()).for_each(|key| redactor.add_text(key));
+        for key in ["key", "next"].iter().filter_map(|name| stored[name].as_str()) {
+            redactor.add_text(key);
+        }
     }
-    read(&paths.keyring()).unwrap_or_default().split('"').skip(1).step_by(2).for_each(|key| redactor.add_text(key));
+
+    // The keyring may be damaged, so every quoted string in it counts as a key.
+    let keyring = read(&paths.keyring()).unwrap_or_default();
+    for key in keyring.split('"').skip(1).step_by(2) {
+        redactor.add_text(key);
+    }
+
     redactor.add_text(read_json(&paths.serf_json())["rpc_auth"].as_str().unwrap_or_default());
     redactor.add_text(&read(&paths.resolve(Path::new(NODE_PASSWORD_PATH))).unwrap_or_default());
 
@@ -71,14 +83,17 @@ pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
 
     let Ok(Some(document)) = Document::read(paths) else { return };
     for peer in document.peers.iter().filter(|peer| peer.verified) {
-        [&peer.node_id, &peer.key].into_iter().flatten().for_each(|word| redactor.add_public(word));
+        for word in [&peer.node_id, &peer.key].into_iter().flatten() {
+            redactor.add_public(word);
+        }
     }
 
     let dump = async {
         let dump = async { Device::open(&document.own.interface).await.ok()?.dump().await.ok() };
         tokio::time::timeout(COMMAND_TIMEOUT, dump).await.ok()?
     };
-    for peer in runtime().ok().and_then(|runtime| runtime.block_on(dump)).into_iter().flat_map(|device| device.peers) {
+    let Some(device) = runtime().ok().and_then(|runtime| runtime.block_on(dump)) else { return };
+    for peer in device.peers {
         if peer.psk.is_some() {
             redactor.add_bytes(peer.psk.bytes());
         }

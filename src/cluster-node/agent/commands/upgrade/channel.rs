@@ -95,10 +95,10 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
         // The owner may end a rollout by changing node.yaml.
         let host = Host::new(paths);
         let config = host.config()?;
-        let (settings, url) =
-            upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths))
-                .zip(config.upgrade().channel)
-                .ok_or_else(|| failed(NO_CHANNEL))?;
+        let settings = upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths));
+        let (Some(settings), Some(url)) = (settings, config.upgrade().channel) else {
+            return Err(failed(NO_CHANNEL));
+        };
 
         let ledger = upgrade_state::ledger(paths).ledger;
         let step = if must_read { Step::Poll } else { scheduler.step(clock::unix_time(), &settings, &ledger) };
@@ -108,7 +108,9 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
 
         match step {
             Step::Survey => {
-                rollout_lock = rollout_lock.or_else(|| lock(paths).ok());
+                if rollout_lock.is_none() {
+                    rollout_lock = lock(paths).ok();
+                }
                 let lost = upgrade_state::lost_ledger(paths);
                 match (&rollout_lock, &lost) {
                     (Some(_), None) => keeper.survey()?,
@@ -161,7 +163,7 @@ impl Keeper<'_> {
         let comparison = runtime()?.block_on(peer_clocks::compare(paths, document.as_ref(), CLOCK_TIMEOUT));
         let reading = clock::reading(paths);
         // Soon after a boot, a time server may still correct the hardware clock.
-        let is_set = reading.source == Source::Server || reading.source == Source::Hardware && reading.is_established;
+        let is_set = reading.source == Source::Server || (reading.source == Source::Hardware && reading.is_established);
         Ok(Now { unix: clock::unix_time(), is_set, is_outvoted: comparison.is_own_wrong() })
     }
 
@@ -207,7 +209,7 @@ impl Keeper<'_> {
         let objection = File::open(&path).ok().and_then(|file| legacy_signers::objection(&self.peers, &file, &claim));
         let Some(objection) = objection else { return Ok(claim) };
 
-        // The copy includes its signature, and would hide a new one.
+        // A stored copy keeps its signature, so the file would not be fetched again after it is signed anew.
         channel_files::remove_or_warn(&path);
         Err(PollError::Refused(format!("{name}: {objection}")))
     }

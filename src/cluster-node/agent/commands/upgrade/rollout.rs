@@ -142,7 +142,7 @@ pub(super) struct Rollout<'a> {
     /// The new images, and what their manifests say.
     pub files: &'a [UpgradeFile],
     pub claims: &'a [Claim],
-    /// What a turn of the owner's command may cost etcd.
+    /// Decides whether a turn of the owner's command may interrupt etcd's quorum.
     pub urgency: Urgency,
 }
 
@@ -263,7 +263,7 @@ impl Rollout<'_> {
     }
 
     /// Takes the lease for the owner's upgrade of `node`, and records that in the ledgers. If the machine does not return,
-    /// no channel repeats the version. A channel's keeper has done both.
+    /// no channel repeats the version. Does nothing for a channel's keeper, which has taken these steps already.
     fn begin_turn(&self, node: &str, version: &Version, excused: &[String]) -> Result<(), Failure> {
         let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
         lease::await_turn(paths, &own.config, Reason::Image)
@@ -296,13 +296,13 @@ impl Rollout<'_> {
         if let Some(url) = upgrade.source.shared_url().filter(|url| !is_proxied(paths, url)) {
             return Ok(url.to_owned());
         }
-        upgrade
+        let served = upgrade
             .file
             .try_clone()
-            .and_then(|file| server::serve(file, own.address, &own.config.networking.interface))
-            .map_err(|error| {
-                failed(format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
-            })
+            .and_then(|file| server::serve(file, own.address, &own.config.networking.interface));
+        served.map_err(|error| {
+            failed(format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
+        })
     }
 
     /// Like [`Peers::ask`]. `meter` shows the progress while the node installs, and ends its line afterwards.
