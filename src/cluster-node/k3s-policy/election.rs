@@ -96,9 +96,10 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
         if missing > 0 {
             return Step::Wait(format!("{missing} of {needed} servers missing; here: {}", names(present())));
         }
-        let first = present().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id));
-        return match first {
-            Some(first) if is_stable => Step::Vote(first.id_prefix().to_owned()),
+
+        let leader = present().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id));
+        return match leader {
+            Some(leader) if is_stable => Step::Vote(leader.id_prefix().to_owned()),
             _ => Step::Wait(format!("all {needed} servers are here; about to vote")),
         };
     };
@@ -110,9 +111,9 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
         return Step::Wait(format!("this node has voted for {vote}, which gossip does not show; {REMEDY}"));
     }
 
-    let first = all().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id)).unwrap_or(own);
-    let count = voters(first.id_prefix());
-    let first = &first.name;
+    let leader = all().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id)).unwrap_or(own);
+    let count = voters(leader.id_prefix());
+    let first = &leader.name;
     if count >= needed {
         return Step::Wait(format!("{first} has all {needed} votes and begins the cluster"));
     }

@@ -84,10 +84,16 @@ pub fn is_joinable(role: Role, bootstrap: bool, has_data: bool) -> bool {
 /// `gone`. An operator lists the servers that are gone, since gossip cannot tell one that is permanently gone from one
 /// that is cut off.
 pub fn choose(shown: &[(Ipv4Addr, bool)], kept: Option<Ipv4Addr>, gone: &[Ipv4Addr]) -> Option<Ipv4Addr> {
-    let kept_is_shown = kept.filter(|kept| shown.iter().any(|(address, alive)| address == kept && *alive));
-    let least = |alive: bool| shown.iter().filter(move |(_, answers)| *answers == alive).map(|(address, _)| *address);
-    let silent = || least(false).filter(|address| !gone.contains(address)).min();
-    kept_is_shown.or_else(|| least(true).min()).or(kept).or_else(silent)
+    if let Some(kept) = kept
+        && shown.contains(&(kept, true))
+    {
+        return Some(kept);
+    }
+
+    let answering = shown.iter().filter(|(_, answers)| *answers).map(|(address, _)| *address);
+    let silent =
+        shown.iter().filter(|(address, answers)| !*answers && !gone.contains(address)).map(|(address, _)| *address);
+    answering.min().or(kept).or_else(|| silent.min())
 }
 
 #[cfg(test)]

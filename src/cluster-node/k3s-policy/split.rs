@@ -38,11 +38,18 @@ pub fn foreign_servers(
     has_data: bool,
     living: &[(Ipv4Addr, Option<Authority>)],
 ) -> Vec<Ipv4Addr> {
-    let outside = |home: &Authority| servers_outside(home, living);
-    let kept = own.filter(|own| has_data || outside(own).len() < living.len());
+    if let Some(own) = own {
+        let foreign = servers_outside(own, living);
+        if has_data || foreign.len() < living.len() {
+            return foreign;
+        }
+    }
+
     let answers = living.iter().filter_map(|(_, authority)| authority.as_ref());
-    let home = kept.or_else(|| answers.min_by_key(|it| (outside(it).len(), it.created)));
-    home.map(outside).unwrap_or_default()
+    match answers.min_by_key(|it| (servers_outside(it, living).len(), it.created)) {
+        Some(home) => servers_outside(home, living),
+        None => Vec::new(),
+    }
 }
 
 /// The servers that have answered with another CA than `home`.

@@ -59,9 +59,9 @@ pub struct OwnPort {
 pub fn of(objects: &Objects, members: &Members, ports: &[OwnPort]) -> Vec<Finding> {
     let mut all = Vec::from_iter(etcd(&objects.nodes, members));
     let mut add = |topic: &str, name: &str, message: Option<String>| {
-        all.extend(
-            message.map(|it| Finding::from_message(Severity::Warning, Kind::Kubernetes, format!("{topic}/{name}"), it)),
-        );
+        if let Some(message) = message {
+            all.push(Finding::from_message(Severity::Warning, Kind::Kubernetes, format!("{topic}/{name}"), message));
+        }
     };
 
     for node in &objects.nodes {
@@ -136,13 +136,14 @@ fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> 
     let waiting: Vec<String> =
         pods.iter().filter(|pod| pod.spec.node_name == name && waits_for_its_node(pod)).map(Pod::name).collect();
 
-    (!waiting.is_empty()).then(|| {
-        format!(
-            "stateful pods wait for {name}, which does not answer: {}; if {name} is really off, free them on a \
-             server: k3s kubectl taint node {name} {OUT_OF_SERVICE}={UNTIL_READY}:NoExecute",
-            names(&waiting)
-        )
-    })
+    if waiting.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "stateful pods wait for {name}, which does not answer: {}; if {name} is really off, free them on a \
+         server: k3s kubectl taint node {name} {OUT_OF_SERVICE}={UNTIL_READY}:NoExecute",
+        names(&waiting)
+    ))
 }
 
 /// Whether Kubernetes cannot replace `pod` while its node is dead.
@@ -168,27 +169,34 @@ fn without_member(node: &Node, members: &Members) -> Option<String> {
     let name = node.name();
     let has_member = members.has_name_of(node) || (node.is_ready() && node.has_address_in(&members.alive));
     // Another deletion would only hang. The removal says what holds the Node.
-    (!has_member && node.metadata.deletion_timestamp.is_none()).then(|| {
-        format!(
-            "Kubernetes has a Node {name}, but the cluster has no such member; if it is gone for good, on a server: \
-             k3s kubectl delete node {name}"
-        )
-    })
+    if has_member || node.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+
+    Some(format!(
+        "Kubernetes has a Node {name}, but the cluster has no such member; if it is gone for good, on a server: \
+         k3s kubectl delete node {name}"
+    ))
+}
+
+/// Whether `service` takes the port `own` on the nodes.
+fn takes_port(service: &Service, own: &OwnPort, nodes: &[Node], members: &Members) -> bool {
+    let Service { spec, status, .. } = service;
+    let addresses = || nodes.iter().flat_map(|node| &node.status.addresses).map(|it| &it.address).chain(&members.outer);
+
+    // MetalLB gives a Service an address of its own, on which any port is free.
+    let ingress = &status.load_balancer.ingress;
+    let mut given = ingress.iter().map(|it| &it.ip).chain(&spec.external_ips);
+    let is_on_nodes =
+        (spec.kind == "LoadBalancer" && ingress.is_empty()) || given.any(|ip| addresses().any(|it| it == ip));
+
+    let mut ports = spec.ports.iter().filter(|port| port.protocol == own.protocol);
+    ports.any(|port| port.node_port == own.number || (is_on_nodes && port.port == own.number))
 }
 
 fn claimed_port(objects: &Objects, members: &Members, own: &OwnPort) -> Option<String> {
     let &OwnPort { protocol, number, user } = own;
-    let addresses =
-        || objects.nodes.iter().flat_map(|node| &node.status.addresses).map(|it| &it.address).chain(&members.outer);
-    let services = objects.services.iter().filter(|Service { spec, status, .. }| {
-        // MetalLB gives a Service an address of its own, on which any port is free.
-        let ingress = &status.load_balancer.ingress;
-        let mut given = ingress.iter().map(|it| &it.ip).chain(&spec.external_ips);
-        let is_on_nodes =
-            (spec.kind == "LoadBalancer" && ingress.is_empty()) || given.any(|ip| addresses().any(|it| it == ip));
-        let mut ports = spec.ports.iter().filter(|port| port.protocol == protocol);
-        ports.any(|port| port.node_port == number || (is_on_nodes && port.port == number))
-    });
+    let services = objects.services.iter().filter(|service| takes_port(service, own, &objects.nodes, members));
 
     let pods = objects.pods.iter().filter(|pod| uses(pod, own));
     let services = services.map(|service| format!("Service {}", service.metadata.qualified_name()));
@@ -228,13 +236,14 @@ fn is_plain(pod: &Pod) -> bool {
 
 /// The warning about the result of [`strict_budgets`].
 pub fn budget_warning(budgets: &[String]) -> Option<String> {
-    (!budgets.is_empty()).then(|| {
-        format!(
-            "a PodDisruptionBudget that never allows an eviction stops a rolling upgrade: {}; add a replica, or give \
-             the budget 'maxUnavailable: 1'",
-            names(budgets)
-        )
-    })
+    if budgets.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "a PodDisruptionBudget that never allows an eviction stops a rolling upgrade: {}; add a replica, or give \
+         the budget 'maxUnavailable: 1'",
+        names(budgets)
+    ))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //!
 //! Each start of k3s applies its manifest of CoreDNS as a three-way merge, which keeps the fields that the manifest lacks.
 //! So a patch of the Deployment lasts. Helm would reset a patch of Traefik, or fail on the conflict and reinstall the
-//! chart. So Traefik gets a HelmChartConfig. The API's `managedFields` tell the owner's changes from k3s's and from these.
+//! chart. So Traefik gets a HelmChartConfig. The API's `managedFields` show which client has written each field.
 
 mod requests;
 #[cfg(test)]
@@ -107,7 +107,10 @@ impl Addons {
         let policy = chart.map_or("", |it| &it.spec.failure_policy);
         let deployment = self.unconfigured(TRAEFIK);
         let Some(HelmObject { metadata: config, spec }) = self.config() else {
-            return (is_bundled && can_double(deployment?, view)).then(|| requests::double_traefik(policy));
+            if is_bundled && can_double(deployment?, view) {
+                return Some(requests::double_traefik(policy));
+            }
+            return None;
         };
 
         if !is_ours(config, |it| it.values_content.is_some()) {
@@ -200,7 +203,11 @@ fn separate(deployment: &Deployment, view: &View, calm: Duration) -> Option<Chor
     let placed: Vec<Placed<'_>> = running().filter_map(|pod| Some((pod, view.node_of(pod)?))).collect();
     let mut others = view.nodes.iter().filter(|other| other.name() != node.name() && view.takes_pods(other));
     let is_steady = calm >= EVICTION_DELAY && stays.is_sibling(moves) && stays.is_serving() && moves.is_serving();
-    (is_steady && others.any(|other| placement::fits(moves, other, &placed))).then(|| Chore {
+    if !is_steady || !others.any(|other| placement::fits(moves, other, &placed)) {
+        return None;
+    }
+
+    Some(Chore {
         request: remove(&removal(moves, Method::Evict), node),
         text: format!("{} runs both replicas of {}: moving {}", node.name(), deployment.metadata.name, moves.name()),
     })

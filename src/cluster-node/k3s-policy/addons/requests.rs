@@ -51,7 +51,7 @@ pub fn autoscalers() -> Request {
     Request::get("/apis/autoscaling/v1/namespaces/kube-system/horizontalpodautoscalers")
 }
 
-/// Lists its pods.
+/// Lists the pods of `kube-system`.
 pub fn pods() -> Request {
     Request::get("/api/v1/namespaces/kube-system/pods")
 }

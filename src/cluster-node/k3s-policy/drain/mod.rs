@@ -359,10 +359,12 @@ impl Drain {
     fn decide(&mut self, now: Duration) -> Action {
         for (uid, verdict) in self.verdicts(now) {
             let Some(tracked) = self.tracked.get_mut(&uid) else { continue };
-            let returns = tracked.pod.controller().is_some()
+            let would_return = tracked.pod.controller().is_some()
                 && (tracked.pod.names_its_node() || placement::tolerates_cordon(&tracked.pod));
-            let is_left = matches!(&verdict, Verdict::Stay(obstacle) if *obstacle != Obstacle::Returns) && !returns;
-            tracked.verdict = if is_left && self.purpose == Purpose::Removal { Verdict::Withdraw } else { verdict };
+            let cannot_move = matches!(&verdict, Verdict::Stay(obstacle) if *obstacle != Obstacle::Returns);
+            // A removal also evicts a pod that cannot move, unless its replacement would run on this node again.
+            let must_evict = self.purpose == Purpose::Removal && cannot_move && !would_return;
+            tracked.verdict = if must_evict { Verdict::Withdraw } else { verdict };
         }
 
         let present = || self.tracked.values().filter(|tracked| !tracked.is_removed);
@@ -396,7 +398,7 @@ impl Drain {
     }
 
     /// Postpones the deadline while a pod uses its grace period. If k3s stopped now, the pod would get its hook and its
-    /// signal a second time. And a StatefulSet starts a replacement only after the pod's end, which takes the API.
+    /// signal a second time. And a StatefulSet starts a replacement only after the API has seen the pod end.
     fn extend(&mut self, now: Duration) {
         let is_late = now + POLL_INTERVAL >= self.within;
         let is_awaited = |pod: &&Pod| is_late || pod.is_controlled_by("StatefulSet");
@@ -525,11 +527,14 @@ impl Drain {
     /// Whether a replacement is still expected. If this node is the only server, nothing schedules a pod or adds it to
     /// a Service after its stop.
     fn awaits_replacement(&self) -> bool {
-        let is_due = |(tracked, fate): &(&Tracked, Fate)| {
-            tracked.verdict == Verdict::Move
-                && (*fate == Fate::Waiting || (*fate == Fate::Starting && tracked.pod.is_serving()))
-        };
-        self.targets().next().is_some() && self.replacements().iter().any(is_due)
+        if self.targets().next().is_none() {
+            return false;
+        }
+
+        self.replacements().iter().any(|(tracked, fate)| {
+            let is_pending = *fate == Fate::Waiting || (*fate == Fate::Starting && tracked.pod.is_serving());
+            tracked.verdict == Verdict::Move && is_pending
+        })
     }
 
     fn outcome(&self, error: Option<String>) -> Outcome {

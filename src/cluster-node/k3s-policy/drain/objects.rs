@@ -497,9 +497,9 @@ impl Pod {
     pub(crate) fn writable_host_path(&self) -> Option<&str> {
         let is_system = |path: &str| SYSTEM_PATHS.iter().any(|system| Path::new(path).starts_with(system));
         self.spec.volumes.iter().find_map(|volume| {
-            let source =
-                volume.host_path.as_ref().filter(|source| source.kind != "Socket" && !is_system(&source.path))?;
-            self.may_write(volume).then_some(source.path.as_str())
+            let source = volume.host_path.as_ref()?;
+            let can_hold_data = source.kind != "Socket" && !is_system(&source.path);
+            (can_hold_data && self.may_write(volume)).then_some(source.path.as_str())
         })
     }
 

@@ -78,7 +78,7 @@ fn lost_volume(volume: &Volume, leaving: &[&Node], staying: &[&Node], pods: &[Po
     // A hostPath volume need not name its node. Its data is where its pod runs.
     let mut claims = pods.iter().flat_map(Pod::claims).map(|claim| format!("{}/{}", claim.namespace, claim.name));
     let is_used = path.is_some() && claims.any(|used| Some(used) == claim);
-    let is_lost = is_used || fits(leaving) && !fits(staying);
+    let is_lost = is_used || (fits(leaving) && !fits(staying));
     is_lost.then(|| LocalVolume { name: metadata.name.clone(), claim, path })
 }
 

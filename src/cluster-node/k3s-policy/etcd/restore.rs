@@ -71,7 +71,9 @@ impl Mark {
         let mut parts = tag.split('.');
         // The limit leaves space for later epochs.
         let epoch = u64::from_str_radix(parts.next()?, 16).ok().filter(|epoch| *epoch < 1 << 56)?;
-        Some(Mark { epoch: Epoch(epoch), before: parse_id(parts.next()?).ok()?, after: parse_id(parts.next()?).ok()? })
+        let before = parse_id(parts.next()?).ok()?;
+        let after = parse_id(parts.next()?).ok()?;
+        Some(Mark { epoch: Epoch(epoch), before, after })
     }
 
     /// Whether the restore replaces the data of this cluster. A server that returns from an earlier cluster of the same
@@ -260,7 +262,10 @@ impl View {
 
     /// The restore for which k3s on this server has to stop.
     pub fn interruption(&self) -> Option<Epoch> {
-        self.open_intent().map(|intent| intent.mark.epoch).or_else(|| Some(self.newer()?.1.epoch))
+        if let Some(intent) = self.open_intent() {
+            return Some(intent.mark.epoch);
+        }
+        self.newer().map(|(_, mark)| mark.epoch)
     }
 
     /// The restore after which k3s on this agent has to restart: every server that is alive has followed it. Before

@@ -8,7 +8,7 @@ pub(super) fn is_suspect(cron: &Workload) -> bool {
     !cron.spec.suspend && cron.status.last_successful_time < cron.status.last_schedule_time
 }
 
-/// Why the last finished run has failed. That counts while the next one runs.
+/// Why the last finished run has failed. The failure is still reported during the next run.
 pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
     if !is_suspect(cron) {
         return None;
@@ -22,7 +22,10 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
     let template = &spec.job_template.spec;
     let Some((job, end)) = last else {
         // Kubernetes may miss the success of a Job that is deleted at once.
-        return (status.active.is_empty() && template.ttl_seconds_after_finished != Some(0)).then(|| Cause {
+        if !status.active.is_empty() || template.ttl_seconds_after_finished == Some(0) {
+            return None;
+        }
+        return Some(Cause {
             text: "its Job was deleted without a success".to_owned(),
             command: format!("describe cronjob {}", metadata.name),
         });

@@ -39,26 +39,33 @@ pub(super) struct Cause {
 /// The container that keeps exiting, even if it runs at this moment.
 pub(super) fn crash_loop(pod: &Pod, moment: Moment) -> Option<Cause> {
     let unfinished = pod.status.init_container_statuses.iter().filter(|it| !it.ready || it.state.running.is_some());
-    unfinished.chain(&pod.status.container_statuses).find_map(|container| {
-        // A reboot leaves the reason `Unknown`.
-        let end = container.last_state.terminated.as_ref().filter(|end| end.reason != "Unknown")?;
-        let run = match (moment.since(end.started_at.as_deref()), moment.since(end.finished_at.as_deref())) {
-            (Some(started), Some(finished)) => started.saturating_sub(finished),
-            _ => Duration::ZERO,
-        };
+    unfinished.chain(&pod.status.container_statuses).find_map(|container| container_crash_loop(pod, container, moment))
+}
 
-        // The limit keeps the wait for the proof from becoming an alert by itself.
-        let limit = Duration::from_secs(moment.after.as_secs() / 2).max(MARGIN.saturating_mul(2));
-        let proof = run.saturating_mul(2).saturating_add(MARGIN).min(limit);
-        let is_unproven = run < LONG_RUN && moment.uptime(container).is_none_or(|uptime| uptime < proof);
-        let is_held = container.state.waiting.as_ref().is_some_and(|it| it.reason == "CrashLoopBackOff");
+/// `None` unless this container of `pod` keeps exiting.
+fn container_crash_loop(pod: &Pod, container: &ContainerStatus, moment: Moment) -> Option<Cause> {
+    // A reboot leaves the reason `Unknown`.
+    let end = container.last_state.terminated.as_ref().filter(|end| end.reason != "Unknown")?;
+    let run = match (moment.since(end.started_at.as_deref()), moment.since(end.finished_at.as_deref())) {
+        (Some(started), Some(finished)) => started.saturating_sub(finished),
+        _ => Duration::ZERO,
+    };
 
-        // While a container is down, plain `logs` shows its last run, and the run before that may be deleted.
-        let name = &container.name;
-        (is_held || container.restart_count > 1 && is_unproven).then(|| Cause {
-            text: format!("its container {name} keeps exiting ({}, exit status {})", end.reason, end.exit_code),
-            command: format!("logs {} -c {name}", pod.metadata.name),
-        })
+    // A container has recovered once it has run for `recovery_time`. The limit keeps that wait from causing an alert.
+    let limit = Duration::from_secs(moment.after.as_secs() / 2).max(MARGIN.saturating_mul(2));
+    let recovery_time = run.saturating_mul(2).saturating_add(MARGIN).min(limit);
+    let may_crash_again = run < LONG_RUN && moment.uptime(container).is_none_or(|uptime| uptime < recovery_time);
+    let is_in_backoff = container.state.waiting.as_ref().is_some_and(|it| it.reason == "CrashLoopBackOff");
+    let keeps_exiting = is_in_backoff || (container.restart_count > 1 && may_crash_again);
+    if !keeps_exiting {
+        return None;
+    }
+
+    // While a container is down, plain `logs` shows its last run, and the run before that may be deleted.
+    let name = &container.name;
+    Some(Cause {
+        text: format!("its container {name} keeps exiting ({}, exit status {})", end.reason, end.exit_code),
+        command: format!("logs {} -c {name}", pod.metadata.name),
     })
 }
 

@@ -131,8 +131,9 @@ fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Mom
         bad.retain(|pod| !is_down(pod));
         status.current_number_scheduled.saturating_sub(bad.len())
     } else {
-        let overrated = bad.iter().filter(|pod| pod.is_serving()).count();
-        status.ready_replicas.saturating_sub(overrated).max(good.len())
+        // Kubernetes still counts a pod as ready if it keeps crashing, or if its node has just died.
+        let falsely_ready = bad.iter().filter(|pod| pod.is_serving()).count();
+        status.ready_replicas.saturating_sub(falsely_ready).max(good.len())
     };
     if ready >= wanted {
         return None;
@@ -140,8 +141,8 @@ fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Mom
 
     let crash = bad.iter().filter(|pod| !is_down(pod)).find_map(|pod| pods::crash_loop(pod, moment));
     let makes_progress = crash.is_none() && good.iter().any(|pod| pods::has_just_started(pod, moment));
-    let telling = bad.iter().min_by_key(|pod| (pod.is_terminating(), !is_down(pod)));
-    let cause = crash.or_else(|| telling.map(|pod| pods::obstacle(pod, is_down(pod))));
+    let most_relevant = bad.iter().min_by_key(|pod| (pod.is_terminating(), !is_down(pod)));
+    let cause = crash.or_else(|| most_relevant.map(|pod| pods::obstacle(pod, is_down(pod))));
 
     let state = format!("has {ready} of {wanted} pods ready");
     let finding = finding(workload, &state, &cause.unwrap_or_else(|| uncreated(workload)));

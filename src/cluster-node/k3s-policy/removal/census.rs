@@ -148,7 +148,10 @@ impl Census {
         if let Some(Presence::Up(at)) = self.host(id).map(|host| host.presence) {
             return Some(at);
         }
-        Some(address(id, self.subnet, 0)).filter(|at| self.hosts.iter().all(|host| host.presence != Presence::Up(*at)))
+
+        let derived = address(id, self.subnet, 0);
+        let is_taken = self.hosts.iter().any(|host| host.presence == Presence::Up(derived));
+        if is_taken { None } else { Some(derived) }
     }
 }
 

@@ -239,11 +239,13 @@ impl View {
             return Some(Step::Delete(node.name.clone()));
         }
 
-        let is_due = |(owner, node): &&(NodeId, Registration)| {
-            node.is_overdue && self.etcd_member(owner).is_none() && node.finalizers.iter().any(|name| is_of_k3s(name))
-        };
-        if let Some((_, node)) = self.deletions().find(is_due) {
-            return Some(Step::Finalize(node.name.clone()));
+        for (owner, node) in self.deletions() {
+            if node.is_overdue
+                && self.etcd_member(owner).is_none()
+                && node.finalizers.iter().any(|name| is_of_k3s(name))
+            {
+                return Some(Step::Finalize(node.name.clone()));
+            }
         }
 
         let own = &self.census.own;
@@ -276,7 +278,7 @@ impl View {
         self.nodes.iter().filter(move |(owner, node)| node.is_terminating && leaves(owner))
     }
 
-    /// Why the deletion of the Node of `id` is overdue, and the remedy; `None` if no owner is needed.
+    /// Why the deletion of the Node of `id` is overdue, and the remedy; `None` if the owner need not act.
     pub fn hold(&self, id: &NodeId) -> Option<String> {
         let Registration { name, finalizers, .. } = self.nodes_of(id).find(|node| node.is_overdue)?;
         if self.etcd_member(id).is_some() {
@@ -330,7 +332,8 @@ impl View {
                 if self.is_in_quorum(id) && self.record.open().any(is_ahead) {
                     return Err(Wait::Turn);
                 }
-                self.check_quorum(id).and_then(|()| advance(Stage::Deleting))
+                self.check_quorum(id)?;
+                advance(Stage::Deleting)
             }
             (_, Some(node)) => self.check_quorum(id).map(|()| Step::Delete(node.name.clone())),
             // One of two servers has to vote for its own removal, so its tunnel stays open until it has left etcd.

@@ -32,7 +32,10 @@ impl Shortfall {
 
     /// The shortfall after the tunnels to the server at `address` have closed. That server stays a member of etcd.
     pub fn after_expulsion(members: &[EtcdMember], address: Ipv4Addr) -> Option<Shortfall> {
-        members.iter().find(|member| member.address == address && member.votes)?;
+        let is_voter = members.iter().any(|member| member.address == address && member.votes);
+        if !is_voter {
+            return None;
+        }
         Shortfall::of(members.iter().map(|it| EtcdMember { is_up: it.is_up && it.address != address, ..*it }))
     }
 }
@@ -53,7 +56,7 @@ pub enum Need {
 }
 
 impl Need {
-    /// Why the server at `address` must not be wiped. The only server may be, unless it is to `rejoin`.
+    /// Why the server at `address` must not be wiped. A sole server may be wiped, unless it is to `rejoin`.
     pub fn of(members: &[EtcdMember], address: Ipv4Addr, rejoin: bool) -> Option<Need> {
         match Shortfall::after_expulsion(members, address)? {
             Shortfall { voters: 1, .. } => rejoin.then_some(Need::OnlyServer),

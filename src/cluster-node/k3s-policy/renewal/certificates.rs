@@ -182,12 +182,10 @@ impl Certificates {
     /// Collects the certificates of a node with this role. `read` returns the text of a file below the data directory.
     /// Missing and damaged files are left out: the files differ between versions, and k3s reports a damaged one.
     pub fn collect(role: Role, read: impl Fn(&str) -> Option<String>) -> Certificates {
-        let parse = |of_all: &[&'static str], of_servers: &[&'static str]| {
-            let further = if role == Role::Server { of_servers } else { &[] };
-            let files = of_all.iter().chain(further);
-            files.filter_map(|file| Some(Certificate { file, validity: Validity::parse(&read(file)?)? })).collect()
-        };
-        Certificates { leaves: parse(AGENT_FILES, SERVER_FILES), authorities: parse(AGENT_CAS, SERVER_CAS) }
+        Certificates {
+            leaves: read_all(role, AGENT_FILES, SERVER_FILES, &read),
+            authorities: read_all(role, AGENT_CAS, SERVER_CAS, &read),
+        }
     }
 
     /// The leaf that is nearest to its renewal.
@@ -220,7 +218,7 @@ impl Certificates {
             };
             let message =
                 format!("the k3s certificate {}; {next}; to renew it now: 'initctl restart k3s'", leaf.expiry(now));
-            // Until then the node renews it by itself.
+            // Before the stage `Urgent`, the node renews the certificate by itself.
             let severity = if leaf.validity.stage(now) >= Stage::Urgent { Severity::Warning } else { Severity::Note };
             findings.push(Finding::from_message(severity, Kind::Certificates, "leaf", message));
         }
@@ -253,6 +251,18 @@ impl Certificate {
             format!("{} expired {} ago", self.file, span(now.since(end)))
         }
     }
+}
+
+/// Parses the files `of_all`, and on a server also those `of_servers`.
+fn read_all(
+    role: Role,
+    of_all: &[&'static str],
+    of_servers: &[&'static str],
+    read: impl Fn(&str) -> Option<String>,
+) -> Vec<Certificate> {
+    let further = if role == Role::Server { of_servers } else { &[] };
+    let files = of_all.iter().chain(further);
+    files.filter_map(|file| Some(Certificate { file, validity: Validity::parse(&read(file)?)? })).collect()
 }
 
 fn span(time: Duration) -> String {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::role::Role;
 use base::{Time, UnixTime};
 use certificates::{Certificates, DAY, Stage};
-/// Its name in 0.1.0.
+/// The name of this module in 0.1.0.
 pub use legacy_lock as lock;
 use legacy_lock::{Cluster, Lock};
 

@@ -21,7 +21,7 @@ const UNIT_CGROUP: &str = "/k3s.service";
 const UNIFIED_REMEDY: &str =
     "start the host with systemd.unified_cgroup_hierarchy=1 or cgroup_no_v1=all on its kernel's command line";
 
-/// The findings of items 4 to 9.
+/// The findings about the cgroups and the environment.
 pub(super) fn all(checker: &Checker<'_>) -> Vec<Finding> {
     let unified = unified(checker);
     if !checker.facts.cgroup.unified {
@@ -50,10 +50,9 @@ pub(super) fn all(checker: &Checker<'_>) -> Vec<Finding> {
 /// cgroup, but PID 1 starts the unit in another one.
 pub fn unit_cgroup(cgroup: &Cgroup) -> &str {
     // A process that entered the cgroup namespace from outside sees its own cgroup as a path that begins with `/..`.
-    let entered = !cgroup.kernel_root
-        && cgroup.pid1 == INIT_CGROUP
-        && (cgroup.own == INIT_CGROUP || cgroup.own.starts_with("/.."));
-    if entered { UNIT_CGROUP } else { &cgroup.own }
+    let has_entered = cgroup.own == INIT_CGROUP || cgroup.own.starts_with("/..");
+    let is_in_container = !cgroup.kernel_root && cgroup.pid1 == INIT_CGROUP;
+    if is_in_container && has_entered { UNIT_CGROUP } else { &cgroup.own }
 }
 
 /// Why pods in the visible cgroups may belong to another node, and so must not be removed; `None` if they are this
@@ -72,9 +71,14 @@ fn host_tree_evidence(checker: &Checker<'_>) -> Option<String> {
 
 /// Like [`host_tree_evidence`], from the facts themselves.
 fn host_tree_evidence_from(container: bool, cgroup: &Cgroup, mounts: &[Mount]) -> Option<String> {
-    if !container || cgroup.kernel_root && cgroup.pid1 == INIT_CGROUP && cgroup.own.starts_with(INIT_CGROUP) {
+    if !container {
         return None;
     }
+    let is_in_init_scope = cgroup.pid1 == INIT_CGROUP && cgroup.own.starts_with(INIT_CGROUP);
+    if cgroup.kernel_root && is_in_init_scope {
+        return None;
+    }
+
     let root = covering(mounts, CGROUP_ROOT).map_or("", |mount| mount.root.as_str());
     let strange = |path: &str| !matches!(path, "/" | INIT_CGROUP);
     match (root, cgroup.pid1.as_str()) {

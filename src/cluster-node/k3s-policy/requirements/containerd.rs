@@ -27,12 +27,10 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
         return check.moot("k3s does not need it in a user namespace");
     }
 
-    if checker.facts.capabilities >> SYS_RESOURCE.0 & 1 == 1 {
-        if containerd
-            .settings
-            .as_ref()
-            .is_some_and(|text| text.starts_with(HEADER) && text.contains(RESTRICT_OOM_SCORE))
-        {
+    let has_capability = (checker.facts.capabilities >> SYS_RESOURCE.0) & 1 == 1;
+    if has_capability {
+        let settings = containerd.settings.as_deref().unwrap_or_default();
+        if settings.starts_with(HEADER) && settings.contains(RESTRICT_OOM_SCORE) {
             let fixes = vec![Fix::File { path: DROP_IN, text: format!("{HEADER}version = 3\n") }];
             let seen = "containerd still leaves the OOM score of pods unchanged";
             return checker.todo(check, seen, fixes, format!("remove {DROP_IN}"));
@@ -55,6 +53,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     }
 
     let includes = version.is_none_or(|version| version.includes_files());
+    // The template that the operator has to edit, if a drop-in would have no effect.
     let path = match theirs {
         None if version.is_none_or(|version| version.has_containerd_2()) => None,
         None => Some(OLD_TEMPLATE),
@@ -79,10 +78,8 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     let settings = format!("{HEADER}version = 3\n\n[plugins.'io.containerd.cri.v1.runtime']\n  {RESTRICT_OOM_SCORE}\n");
 
     let mut fixes = Vec::new();
-    if theirs.is_none()
-        && (!includes || containerd.template.is_some())
-        && containerd.template.as_ref() != Some(&template)
-    {
+    let needs_template = !includes || containerd.template.is_some();
+    if theirs.is_none() && needs_template && containerd.template.as_ref() != Some(&template) {
         fixes.push(Fix::File { path: TEMPLATE, text: template });
     }
     if containerd.settings.as_ref() != Some(&settings) {

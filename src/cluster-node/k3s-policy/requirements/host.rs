@@ -58,20 +58,19 @@ fn pids(facts: &Facts) -> Finding {
 fn node_name(facts: &Facts) -> Finding {
     let check = Check(19, "node-name", Need::Must);
     let name = &facts.node_name;
-    if is_hostname(name) {
-        if let Some(old) = &facts.registered_name
-            && let Some((cause, remedy)) =
-                rename::refusal(old, name, facts.name_suffix.as_deref(), facts.has(ETCD_WAL_DIR))
-        {
-            return check.cannot(cause, remedy);
-        }
-        check.fine(format!("this node is {name}"))
-    } else {
-        check.cannot(
+    if !is_hostname(name) {
+        return check.cannot(
             format!("{name:?} is not a name for a node of Kubernetes"),
             "set NODE_NAME to lower-case letters, digits and '-'",
-        )
+        );
     }
+
+    if let Some(old) = &facts.registered_name
+        && let Some((cause, remedy)) = rename::refusal(old, name, facts.name_suffix.as_deref(), facts.has(ETCD_WAL_DIR))
+    {
+        return check.cannot(cause, remedy);
+    }
+    check.fine(format!("this node is {name}"))
 }
 
 /// The password and the data directory belong together: if a node loses one of them, the server refuses it as a
@@ -92,8 +91,8 @@ fn node_password(checker: &Checker<'_>) -> Finding {
         return check.fine("it was kept");
     }
 
-    let again = password.in_data && !password.has_directory;
-    if password.joined && !again {
+    let can_be_relinked = password.in_data && !password.has_directory;
+    if password.joined && !can_be_relinked {
         let name = &checker.facts.node_name;
         return check.cannot(
             "this node was in a cluster, and /etc/rancher/node/password is lost",

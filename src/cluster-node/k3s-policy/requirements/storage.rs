@@ -95,8 +95,8 @@ fn mounts(checker: &Checker<'_>) -> Finding {
         missing.push("a tmpfs at /run");
     }
 
-    let sys = covering(&facts.mounts, "/sys").is_some_and(Mount::read_only);
-    if missing.is_empty() && sys {
+    let is_sys_read_only = covering(&facts.mounts, "/sys").is_some_and(Mount::read_only);
+    if missing.is_empty() && is_sys_read_only {
         let remedy = checker.remedy(Lack::Privilege("start the container with --privileged"));
         return checker.todo(check, "/sys is read-only", vec![Fix::Writable("/sys")], remedy);
     }

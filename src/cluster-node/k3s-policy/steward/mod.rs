@@ -139,11 +139,10 @@ impl Steward {
                 // Kubernetes withholds the taint if most nodes are silent, because the fault is then likely the network's.
                 let is_silent = node.taint(UNREACHABLE).is_some();
                 interval = interval.min(if is_silent { BUSY_INTERVAL } else { URGENT_INTERVAL });
-                if is_silent
-                    && (is_lost || !is_first_back)
-                    && !has_own_delay(pod, lookup)
-                    && can_run_elsewhere(pod, &view)
-                {
+
+                // After a power cut, the first node that is back must not get the pods of those that still boot.
+                let may_be_booting = !is_lost && is_first_back;
+                if is_silent && !may_be_booting && !has_own_delay(pod, lookup) && can_run_elsewhere(pod, &view) {
                     chores.push(replacement(pod, node));
                 }
             }

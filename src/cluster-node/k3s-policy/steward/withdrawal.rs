@@ -37,7 +37,7 @@ pub(super) fn dead_and_living<'a>(
     (names(lost), living)
 }
 
-/// Marks the pods on the `dead` nodes. A false suspicion must cost no request, so a pod stays ready unless a `living`
+/// Marks the pods on the `dead` nodes. A false alarm must make no request fail, so a pod stays ready unless a `living`
 /// node serves each of its Services.
 pub(super) fn chores(
     dead: &Names<'_>,
@@ -59,12 +59,12 @@ pub(super) fn chores(
     let mut pods = BTreeMap::new();
     for (service, endpoint) in endpoints().filter(|(_, it)| dead.contains(&*it.node_name)) {
         let target = &endpoint.target_ref;
-        let is_spare = pods.entry((&endpoint.node_name, &target.namespace, &target.name)).or_insert(true);
+        let is_dispensable = pods.entry((&endpoint.node_name, &target.namespace, &target.name)).or_insert(true);
         // No other pod answers for a name such as `db-0.db`.
-        *is_spare &= target.kind == "Pod" && endpoint.hostname.is_empty() && served.contains(&service);
+        *is_dispensable &= target.kind == "Pod" && endpoint.hostname.is_empty() && served.contains(&service);
     }
 
-    pods.retain(|_, is_spare| *is_spare);
+    pods.retain(|_, is_dispensable| *is_dispensable);
     let mut pods = Vec::from_iter(pods.into_keys());
     let servers = Names::from_iter(servers(nodes).map(Node::name));
     let on_servers: BTreeSet<_> = pods
@@ -100,7 +100,10 @@ fn edit(slice: &EndpointSlice, pods: &BTreeSet<(&String, &String)>) -> Option<Ch
         .map(|(index, it)| (index, it.name.as_str()))
         .collect();
 
-    (!marked.is_empty()).then(|| Chore {
+    if marked.is_empty() {
+        return None;
+    }
+    Some(Chore {
         request: requests::mark_endpoints(&slice.metadata, &marked),
         text: format!("taking a lost server's pods out of the EndpointSlice {}", slice.metadata.qualified_name()),
     })

@@ -233,8 +233,11 @@ fn escape(byte: u8) -> String {
 /// Splits a protobuf message into the contents of its first field, which has a length, and the further fields.
 fn protobuf_field(message: &[u8]) -> Option<(&[u8], &[u8])> {
     let after_tag = message.get(1..)?;
-    let (varint, rest) = after_tag.split_at(after_tag.iter().take(4).position(|byte| *byte < 0x80)? + 1);
-    rest.split_at_checked(varint.iter().rev().fold(0, |length, byte| length << 7 | usize::from(byte & 0x7f)))
+    // The length is a varint: seven bits in each byte, the lowest first. Only its last byte is below 0x80.
+    let last = after_tag.iter().take(4).position(|byte| *byte < 0x80)?;
+    let (varint, rest) = after_tag.split_at(last + 1);
+    let length = varint.iter().rev().fold(0, |length, byte| length << 7 | usize::from(byte & 0x7f));
+    rest.split_at_checked(length)
 }
 
 #[cfg(test)]

@@ -28,10 +28,12 @@ const MOUNT_PREFIXES: &[&str] = &["/run/k3s", "/var/lib/kubelet/pods", "/var/lib
 
 /// The mount points of all cgroup trees: one with cgroup v2, and with v1 one for each controller.
 pub fn trees(mounts: &[Mount]) -> Vec<&str> {
-    let is_tree = |mount: &&Mount| {
-        matches!(mount.fstype.as_str(), "cgroup" | "cgroup2") && mount.point.starts_with("/sys/fs/cgroup")
-    };
-    mounts.iter().filter(is_tree).map(|mount| mount.point.as_str()).collect()
+    mounts
+        .iter()
+        .filter(|mount| matches!(mount.fstype.as_str(), "cgroup" | "cgroup2"))
+        .filter(|mount| mount.point.starts_with("/sys/fs/cgroup"))
+        .map(|mount| mount.point.as_str())
+        .collect()
 }
 
 /// The descendants of the processes `roots`. `parents` maps each pid to the pid of its parent.
@@ -39,9 +41,9 @@ pub fn descendants(parents: &BTreeMap<i32, i32>, roots: &[i32]) -> BTreeSet<i32>
     let mut found: BTreeSet<i32> = roots.iter().copied().collect();
     loop {
         let known = found.len();
-        found.extend(
-            parents.iter().filter(|(_, parent)| found.contains(parent)).map(|(pid, _)| *pid).collect::<Vec<_>>(),
-        );
+        let children: Vec<i32> =
+            parents.iter().filter(|(_, parent)| found.contains(parent)).map(|(pid, _)| *pid).collect();
+        found.extend(children);
         if found.len() == known {
             break;
         }
@@ -73,6 +75,11 @@ fn is_pod_mount(point: &str, root: &str) -> bool {
     })
 }
 
+/// Whether a part of k3s has created `chain`. `of_cni` has the chains to which the rules of k3s's CNI network jump.
+fn is_k3s_chain(chain: &str, of_cni: &BTreeSet<String>) -> bool {
+    chain.starts_with("KUBE-") || chain.starts_with("FLANNEL-") || (chain.starts_with("CNI-") && of_cni.contains(chain))
+}
+
 /// The chain to which an iptables rule jumps; empty if it has none.
 fn target(rule: &str) -> String {
     let mut arguments = rule.split(' ').skip_while(|word| !matches!(*word, "-j" | "-g"));
@@ -91,10 +98,7 @@ pub fn rules(saved: &str) -> String {
 
         let of_cni: BTreeSet<String> =
             rules.iter().filter(|(_, rule)| rule.contains(CNI_NETWORK)).map(|(_, rule)| target(rule)).collect();
-        let ours = |chain: &str| {
-            ["KUBE-", "FLANNEL-"].iter().any(|prefix| chain.starts_with(prefix))
-                || chain.starts_with("CNI-") && of_cni.contains(chain)
-        };
+        let ours = |chain: &str| is_k3s_chain(chain, &of_cni);
 
         let foreign = rules.iter().filter(|(chain, _)| !ours(chain));
         let to_us = foreign.filter(|(_, rule)| {

@@ -19,9 +19,9 @@ pub const FULL_BUDGET: Duration = Duration::from_secs(60 * 60);
 /// The variable with the time that the `stop` command of `k3s-node` has for moving pods.
 pub const DRAIN_TIMEOUT_VARIABLE: &str = "CLUSTEROS_DRAIN_TIMEOUT";
 
-/// Its default.
+/// The default of [`DRAIN_TIMEOUT_VARIABLE`].
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
-/// The same if an operator runs the command.
+/// The default if an operator runs the command.
 const MANUAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Upper limit of the time that a drain keeps for writing its outcome.
 const MAX_DRAIN_RESERVE: Duration = Duration::from_secs(2);
