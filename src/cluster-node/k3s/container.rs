@@ -28,7 +28,8 @@ pub fn enable(host: &Host, config: &Config) {
         return;
     }
 
-    let problem = check(paths, config, role).and_then(|()| switch_on(paths)).err().map(|cause| {
+    let result = check(paths, config, role).and_then(|()| switch_on(paths));
+    let problem = result.err().map(|cause| {
         let message = format!("roles.k3s has no effect: {cause}");
         Finding::from_message(Severity::Warning, Kind::K3s, "roles.k3s-has-no-effect", message)
     });
@@ -38,7 +39,8 @@ pub fn enable(host: &Host, config: &Config) {
 /// Fails with the cause and the remedy if k3s cannot run here.
 fn check(paths: &Paths, config: &Config, role: Role) -> base::Result<()> {
     let binary = program();
-    if binary.is_none() && !(k3s_binary::has_list(paths) && supervisor::is_inactive("k3s-binary")) {
+    let can_fetch = || k3s_binary::has_list(paths) && supervisor::is_inactive("k3s-binary");
+    if binary.is_none() && !can_fetch() {
         bail!("there is no k3s in PATH; use the image cluster-os-node:k3s, or remove the key");
     }
 

@@ -28,7 +28,7 @@ pub(crate) fn has_data(paths: &Paths) -> bool {
 
 /// Whether k3s is enabled on this node, or has run here and is not disabled.
 pub(crate) fn is_here(paths: &Paths, config: &Config) -> bool {
-    config.is_k3s_enabled() || config.k3s_role() != Ok(None) && paths.k3s_address().exists()
+    config.is_k3s_enabled() || (config.k3s_role() != Ok(None) && paths.k3s_address().exists())
 }
 
 /// Whether the cluster runs k3s: on this node, or on a server that `report` shows.

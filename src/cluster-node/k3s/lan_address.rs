@@ -47,12 +47,12 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
         config.discovery.advertised_name().and(config.discovery.advertised_address())
     } else {
         // A host that has lost its lease is left with IPv6 until the next one.
-        host_address::routed(config, subnet, &[])
-            .filter(|now| now.is_ipv4() || !started.is_some_and(|old| old.is_ipv4()))
+        let had_ipv4 = started.is_some_and(|old| old.is_ipv4());
+        host_address::routed(config, subnet, &[]).filter(|now| now.is_ipv4() || !had_ipv4)
     };
     let Some(now) = watch.moved(started, address, clock::uptime()) else { return };
 
-    // The lease takes requests, which the agent's loop must go on to serve.
+    // Taking the lease blocks on requests to the members, and the agent's loop must keep running meanwhile.
     let paths = paths.clone();
     let config = config.clone();
     drop(tokio::spawn(async move {

@@ -70,7 +70,7 @@ impl<'a> Server<'a> {
         files::read(&self.paths.k3s_removal_serial()).ok().flatten().and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// A full disk must not hold a removal up, and the next call tries again.
+    /// Stores the highest serial. A failed write must not hold a removal up, and the next call tries again.
     fn remember(&self, serial: u64) {
         if serial > self.latest_serial() {
             drop(files::replace(&self.paths.k3s_removal_serial(), &serial.to_string(), false, Location::State));
@@ -81,7 +81,9 @@ impl<'a> Server<'a> {
         let identity = Node::with_config(self.paths, self.config)?.identity;
         // The time keeps the order after the ConfigMap was deleted or restored.
         let serial = record.serial.max(self.latest_serial()).saturating_add(1).max(clock::unix_time().secs());
-        self.send(&Record { serial, ..record }.write_request(&identity)).inspect(|()| self.remember(serial))
+        self.send(&Record { serial, ..record }.write_request(&identity))?;
+        self.remember(serial);
+        Ok(())
     }
 
     /// Reads what belongs to `record`. The census comes last, so that it knows each member that has a Node.
@@ -266,16 +268,17 @@ pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> base::Resul
 
 /// Fails if the cluster needs this node's copy of etcd, or if that is unknown.
 pub fn check_wipe(paths: &Paths, rejoin: bool) -> base::Result<()> {
-    let need = etcd_members(paths)?.and_then(|(members, own)| Need::of(&members, own, rejoin));
-    need.map_or(Ok(()), |need| Err(base::Error::new(need)))
+    let Some((members, own)) = etcd_members(paths)? else { return Ok(()) };
+    match Need::of(&members, own, rejoin) {
+        Some(need) => Err(base::Error::new(need)),
+        None => Ok(()),
+    }
 }
 
 /// Whether this node is known to be the only member of etcd.
 pub fn has_only_etcd(paths: &Paths) -> bool {
-    etcd_members(paths)
-        .ok()
-        .flatten()
-        .is_some_and(|(members, own)| Need::of(&members, own, true) == Some(Need::OnlyServer))
+    let Ok(Some((members, own))) = etcd_members(paths) else { return false };
+    Need::of(&members, own, true) == Some(Need::OnlyServer)
 }
 
 /// The members of etcd, and this node's address; `None` if its etcd is of no use to the cluster.

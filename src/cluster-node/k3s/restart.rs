@@ -106,7 +106,9 @@ pub(crate) fn failed(paths: &Paths, config: &Config) -> Option<Reason> {
     match RESTART.intact(paths) {
         Some(restart) => restart.trial.has_failed.then_some(restart.reason),
         None => {
-            (K3S_RENEWAL.intact(paths).is_some() && state(|| true) == State::Failing).then_some(Reason::Certificates)
+            let is_renewing = K3S_RENEWAL.intact(paths).is_some();
+            let has_failed = is_renewing && state(|| true) == State::Failing;
+            has_failed.then_some(Reason::Certificates)
         }
     }
 }

@@ -102,14 +102,13 @@ pub(crate) fn check(paths: &Paths, plan: &Plan) -> Result<Transition, Failure> {
         sleep(POLL_INTERVAL);
     }
 
-    judge(&change).map(|()| change).map_err(|objection| {
-        let text = format!("unable to start k3s: {}", objection.text());
-        if matches!(objection, Objection::ServersFirst(_)) {
-            Failure::internal(text)
-        } else {
-            Failure::configuration(text)
-        }
-    })
+    let Err(objection) = judge(&change) else { return Ok(change) };
+    let text = format!("unable to start k3s: {}", objection.text());
+    if matches!(objection, Objection::ServersFirst(_)) {
+        Err(Failure::internal(text))
+    } else {
+        Err(Failure::configuration(text))
+    }
 }
 
 /// Saves the snapshot that is due, and records the new setup. Only a new minor version depends on these writes,
@@ -137,7 +136,8 @@ pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
     }
 
     // These two files only feed findings.
-    drop(UNCHECKED.write(paths, &(change.last.is_none() && has_history(paths, change.role))));
+    let is_unchecked = change.last.is_none() && has_history(paths, change.role);
+    drop(UNCHECKED.write(paths, &is_unchecked));
     drop(fs::remove_file(OLDEST_SERVER.path(paths)));
     Ok(())
 }
@@ -155,7 +155,8 @@ fn fail_or_warn(change: &Transition, file: &Path, cause: &str) -> Result<(), Fai
 /// The versions of this agent and of a server, if the agent is too new for it.
 fn skew(paths: &Paths) -> Option<(Version, Version)> {
     let server = OLDEST_SERVER.intact(paths)?;
-    record(paths)?.version.filter(|own| own.minor > server.minor).map(|own| (own, server))
+    let own = record(paths)?.version?;
+    (own.minor > server.minor).then_some((own, server))
 }
 
 /// Compares a running agent with the servers until they are new enough. Before it has joined, it cannot ask them.

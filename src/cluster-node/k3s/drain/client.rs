@@ -44,10 +44,11 @@ pub(crate) struct Client<'a> {
 
 impl<'a> Client<'a> {
     pub(crate) fn new(paths: &'a Paths, api: &'a Api, by: Cordoner) -> Client<'a> {
-        // The last is tried first.
+        // The last reader is tried first. That is the admin for a coordinator, and never kubelet if another exists.
         let mut readers: Vec<_> =
             READER_KUBECONFIGS.iter().rev().filter_map(|file| api.with_credentials(file)).collect();
-        readers.insert(if by == Cordoner::Itself { 0 } else { readers.len() }, api.clone());
+        let position = if by == Cordoner::Itself { 0 } else { readers.len() };
+        readers.insert(position, api.clone());
         Client { paths, api, by, node_readers: readers.clone(), pod_readers: readers }
     }
 
@@ -78,7 +79,14 @@ impl<'a> Client<'a> {
                 Action::Cordon(node) => {
                     record(Step::Cordoning);
                     let result = api.read(&requests::cordon(&node, self.by), until());
-                    Event::Cordoned(result.map(|node| own = Some(node)).inspect(|()| record(Step::Cordoned)))
+                    match result {
+                        Ok(node) => {
+                            own = Some(node);
+                            record(Step::Cordoned);
+                            Event::Cordoned(Ok(()))
+                        }
+                        Err(error) => Event::Cordoned(Err(error)),
+                    }
                 }
                 Action::ReadVolumes(claims) => {
                     Event::VolumesRead(in_parallel(claims, |claim| volume(api, claim, until())))

@@ -81,9 +81,11 @@ impl Farewell {
         for server in servers {
             *self = Farewell { kubelet: self.kubelet.at(server), proxy: self.proxy.at(server), server: Some(server) };
             let now = Instant::now();
-            if answer.insert(ask(self, now + until.saturating_duration_since(now) / 2)).is_ok() {
-                break;
+            let result = ask(self, now + until.saturating_duration_since(now) / 2);
+            if result.is_ok() {
+                return Some(result);
             }
+            answer = Some(result);
         }
         answer
     }

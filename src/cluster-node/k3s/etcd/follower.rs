@@ -43,7 +43,9 @@ impl Follower {
         }
 
         let due = view.interruption();
-        if due.is_none() || due != self.interrupted && !is_converging(paths) && restart("etcd is being restored") {
+        if due.is_none() {
+            self.interrupted = None;
+        } else if due != self.interrupted && !is_converging(paths) && restart("etcd is being restored") {
             self.interrupted = due;
         }
         view.warning()

@@ -166,13 +166,19 @@ pub(super) fn write_new(path: &Path, write: impl FnOnce(&mut dyn Write) -> base:
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
     let mut file = opened.map_err(|error| reason(&error))?;
 
-    let result = write(&mut file).and_then(|()| {
-        let renamed = file.sync_all().and_then(|()| fs::rename(&partial, path));
-        renamed.and_then(|()| Ok(nix::unistd::syncfs(&file)?)).map_err(|error| reason(&error).into())
-    });
+    let result =
+        write(&mut file).and_then(|()| commit(&file, Path::new(&partial), path).map_err(|error| reason(&error).into()));
     // Only a failed write leaves this file, and the next attempt removes it, too.
     drop(fs::remove_file(&partial));
     result
+}
+
+/// Renames `file` from `partial` to `path`, and makes its content and its name durable.
+fn commit(file: &File, partial: &Path, path: &Path) -> io::Result<()> {
+    file.sync_all()?;
+    fs::rename(partial, path)?;
+    nix::unistd::syncfs(file)?;
+    Ok(())
 }
 
 /// Copies a snapshot, and verifies the bytes that were copied.

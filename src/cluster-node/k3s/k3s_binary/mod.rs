@@ -125,9 +125,10 @@ fn is_confirmed(paths: &Paths, request: Request) -> bool {
         Some(trial) if trial.proof != Proof::Owner => Some(trial.layer.clone()),
         _ => state.shared().cloned(),
     });
-    files::read_bytes(&paths.last_good_node_yaml()).ok().flatten().is_none_or(|content| {
-        Request::of(&NodeYaml::parse(&config::shared_config::effective(&content, layer.as_ref()))) == request
-    })
+
+    let Ok(Some(content)) = files::read_bytes(&paths.last_good_node_yaml()) else { return true };
+    let confirmed = NodeYaml::parse(&config::shared_config::effective(&content, layer.as_ref()));
+    Request::of(&confirmed) == request
 }
 
 /// How far the unit is with the binary that the active node.yaml names.
@@ -142,11 +143,8 @@ pub fn switch(paths: &Paths) -> Switch {
     match reported {
         Some(switch) if switch != Switch::Running => switch,
         _ if !is_unit_off() => Switch::Running,
-        None if wanted == Request::default()
-            || wanted.binary.is_some() && wanted.binary == Store::new(paths).selected() =>
-        {
-            Switch::Done
-        }
+        None if wanted == Request::default() => Switch::Done,
+        None if wanted.binary.is_some() && wanted.binary == Store::new(paths).selected() => Switch::Done,
         _ => Switch::Postponed("the unit k3s-binary does not run; type: initctl start k3s-binary".to_owned()),
     }
 }
@@ -186,7 +184,8 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
         listening: None,
         run_checks,
     };
-    host.store.remove_damaged(if host.chooser.is_some() { host.store.selected() } else { host.request.binary });
+    let to_verify = if host.chooser.is_some() { host.store.selected() } else { host.request.binary };
+    host.store.remove_damaged(to_verify);
 
     loop {
         let document = Document::read(paths).ok().flatten();
@@ -282,7 +281,10 @@ impl Host<'_> {
 
     /// Fails if a patch release has to wait for another machine, or has failed there.
     fn require_turn(&self) -> Result<(), Fault> {
-        self.chooser.as_ref().and_then(Chooser::hold).map_or(Ok(()), |cause| Err(Fault::Unavailable(cause)))
+        match self.chooser.as_ref().and_then(Chooser::hold) {
+            Some(cause) => Err(Fault::Unavailable(cause)),
+            None => Ok(()),
+        }
     }
 
     /// Loads the configuration for one action.
@@ -402,8 +404,8 @@ impl Host<'_> {
             }
             Action::Restart => {
                 info!("starting the selected k3s");
-                let restarted = restart().map_err(|cause| format!("{cause}; run 'initctl reload', or reboot"));
-                restarted.map_err(Fault::Unavailable).and_then(|()| unmark(MUST_RESTART))
+                restart().map_err(|cause| Fault::Unavailable(format!("{cause}; run 'initctl reload', or reboot")))?;
+                unmark(MUST_RESTART)
             }
             // The owner drains a node by stopping that unit.
             Action::Uncordon if supervisor::is_inactive("k3s-node") => unmark(MUST_UNCORDON),

@@ -69,7 +69,8 @@ impl Store {
 
     /// Whether the image has a k3s of its own.
     pub fn has_built_in(&self) -> bool {
-        self.has_program() && self.selected().is_none() || self.file(None).exists()
+        let is_in_place = self.has_program() && self.selected().is_none();
+        is_in_place || self.file(None).exists()
     }
 
     /// The checksum of the program `k3s`, if that is the image's own.
@@ -159,13 +160,21 @@ impl Store {
     /// Stores the content of `stream` if it is `wanted`, and a k3s that runs here. Returns its version.
     pub fn receive(&self, stream: Stream, wanted: Checksum) -> Result<Version, Fault> {
         let incoming = self.directory.join(INCOMING);
-        let stored = self.write(&incoming, stream, wanted).and_then(|()| version(&incoming)).and_then(|version| {
-            let named = fs::rename(&incoming, self.path(wanted)).and_then(|()| File::open(&self.directory)?.sync_all());
-            named.map(|()| version).map_err(|error| self.unwritable(&error))
-        });
+        let stored = self.receive_into(&incoming, stream, wanted);
         // Only a failed fetch leaves this file, and the next start of the unit removes it, too.
         drop(fs::remove_file(incoming));
         stored
+    }
+
+    /// Writes and verifies the file `incoming`, and then names it by its checksum.
+    fn receive_into(&self, incoming: &Path, stream: Stream, wanted: Checksum) -> Result<Version, Fault> {
+        self.write(incoming, stream, wanted)?;
+        let version = version(incoming)?;
+
+        let unwritable = |error: io::Error| self.unwritable(&error);
+        fs::rename(incoming, self.path(wanted)).map_err(unwritable)?;
+        File::open(&self.directory).and_then(|directory| directory.sync_all()).map_err(unwritable)?;
+        Ok(version)
     }
 
     fn write(&self, path: &Path, mut stream: Stream, wanted: Checksum) -> Result<(), Fault> {

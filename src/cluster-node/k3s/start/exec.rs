@@ -57,7 +57,8 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     }
 
     let role = plan.role.word();
-    if matches!(begin, Start::Join(_)) && !(has_data || facts.password.exists || facts.password.in_data) {
+    let is_fresh_disk = !has_data && !facts.password.exists && !facts.password.in_data;
+    if matches!(begin, Start::Join(_)) && is_fresh_disk {
         info!(
             "this disk has no data of the cluster: if a node {name} was in the cluster before, k3s is refused ({}) until that node is removed: 'node-agent status' names the command",
             refusal(plan.role),

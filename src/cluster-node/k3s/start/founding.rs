@@ -36,9 +36,11 @@ impl Founding {
         let is_fresh = !has_data(paths) && !paths.k3s_address().exists();
         let has_join_key = matches!(config.cluster.auth_key, Some(AuthKey::Join { .. }));
 
-        let waits =
-            is_fresh && !ignored.contains(OVERRIDE) && (has_join_key || has_network(config)) && has_agent(paths);
-        if !waits {
+        if !is_fresh || ignored.contains(OVERRIDE) {
+            return None;
+        }
+        let can_be_found = (has_join_key || has_network(config)) && has_agent(paths);
+        if !can_be_found {
             return None;
         }
 

@@ -58,7 +58,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
         let mut accepting: Vec<_> = to_probe(&shown).into_iter().filter(|server| accepts(*server)).collect();
 
         let living = Vec::from_iter(shown.iter().filter(|(_, is_alive)| *is_alive).map(|(server, _)| *server));
-        let is_up = |server| accepting.contains(&server) || living.len() == 1 && accepts(server);
+        let is_up = |server| accepting.contains(&server) || (living.len() == 1 && accepts(server));
         let foreign = split::foreign_servers(paths, &living, is_up);
         for other in foreign {
             warn!("not joining {other}, a server of another Kubernetes cluster; see 'node-agent status' there");

@@ -38,6 +38,7 @@ pub(crate) fn record<T>(
     thread::scope(|scope| {
         // A slow disk must not delay the signals to the pods.
         scope.spawn(move || watch(paths, containers, is_shutdown, &reports));
+        // Moved here, so that it is dropped before the scope waits for the thread.
         let sender = sender;
         stop(&sender)
     })

@@ -32,14 +32,15 @@ pub fn free_port(paths: &Paths, protocol: Protocol, address: SocketAddr) {
         return;
     }
     let sockets = socket_links(protocol, address.port());
-    if sockets.is_empty() || !address.ip().is_unspecified() && !is_taken(protocol, address) {
+    if sockets.is_empty() {
+        return;
+    }
+    // The sockets may be bound to other addresses of this host.
+    if !address.ip().is_unspecified() && !is_taken(protocol, address) {
         return;
     }
 
-    let holds = |pid: i32| {
-        let mut descriptors = files::entries(format!("/proc/{pid}/fd"));
-        descriptors.any(|entry| fs::read_link(entry.path()).is_ok_and(|target| sockets.contains(&target)))
-    };
+    let holds = |pid: i32| has_socket(pid, &sockets);
     for name in Pods::new(paths).kill_containers(holds) {
         warn!(
             "killed the container of {}: its pod has taken this node's port {}/{}; give the pod another port",
@@ -48,6 +49,12 @@ pub fn free_port(paths: &Paths, protocol: Protocol, address: SocketAddr) {
             protocol.word()
         );
     }
+}
+
+/// Whether the process has a file descriptor for one of the `sockets`.
+fn has_socket(pid: i32, sockets: &[PathBuf]) -> bool {
+    let mut descriptors = files::entries(format!("/proc/{pid}/fd"));
+    descriptors.any(|entry| fs::read_link(entry.path()).is_ok_and(|target| sockets.contains(&target)))
 }
 
 fn is_taken(protocol: Protocol, address: SocketAddr) -> bool {

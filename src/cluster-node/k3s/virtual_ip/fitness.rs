@@ -43,7 +43,8 @@ fn has_service_lb(paths: &Paths) -> bool {
 /// A stale report proves no tunnel: the agent's loop may hang.
 fn is_isolated(report: &Document) -> bool {
     let has_others = report.peers.iter().any(|peer| peer.verified) || !report.missing.is_empty();
-    report.news.stale(clock::uptime()).is_some() || has_others && !report.peers.iter().any(|peer| peer.connected)
+    let has_tunnel = report.peers.iter().any(|peer| peer.connected);
+    report.news.stale(clock::uptime()).is_some() || (has_others && !has_tunnel)
 }
 
 /// kubelet is part of the k3s process, so its answer also shows that a server's API does not hang.

@@ -74,7 +74,11 @@ fn is_answer<T>(result: &Result<T, api::Error>) -> bool {
 
 /// The server that k3s was started with, if that is gone, and another one that answers.
 fn better_server(paths: &Paths, api: Option<&Api>) -> Option<(Ipv4Addr, Ipv4Addr)> {
-    let joined = files::read(&paths.k3s_server()).ok()??.trim().parse().ok().filter(|server| !accepts(*server))?;
+    let stored = files::read(&paths.k3s_server()).ok()??;
+    let joined: Ipv4Addr = stored.trim().parse().ok()?;
+    if accepts(joined) {
+        return None;
+    }
     let other = living_servers(paths)?.into_iter().find(|server| *server != joined && answers(*server, api))?;
     Some((joined, other))
 }

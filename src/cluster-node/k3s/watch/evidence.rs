@@ -181,6 +181,7 @@ pub fn implied(paths: &Paths) -> Option<Expectation> {
 pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let config = config_file::or_warn(config_file::load(paths))?;
     let role = enabled_role(&config)?;
+    // Without kubelet's credentials, k3s has never run here.
     Api::of_kubelet(paths, &config).ok()??;
     if !matches!(supervisor::state("k3s"), Some(ActiveState::Active | ActiveState::Activating)) {
         return None;

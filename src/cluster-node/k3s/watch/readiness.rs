@@ -92,9 +92,10 @@ fn failures(paths: &Paths) -> Option<String> {
 
     let (what, why) = match failures.last() {
         _ if unit.state == UnitState::Failed => ("has failed", &unit.why),
-        Some(last) if failures.len() > 1 => {
-            (if unit.state == UnitState::Up { "is up, but has failed repeatedly" } else { "keeps failing" }, &last.why)
+        Some(last) if failures.len() > 1 && unit.state == UnitState::Up => {
+            ("is up, but has failed repeatedly", &last.why)
         }
+        Some(last) if failures.len() > 1 => ("keeps failing", &last.why),
         _ => return None,
     };
     let why = Step::K3s.failure(paths).or_else(|| why.clone());

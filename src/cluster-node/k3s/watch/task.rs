@@ -80,7 +80,7 @@ fn check(
         return (TRIAL_INTERVAL, None);
     }
 
-    // The repair of a failure needs the lease. This node's answers hold back the same restart elsewhere.
+    // A repair may need the lease. Other nodes still postpone the same restart, because this node reports its failure.
     lease::release(paths, reason);
     let (interval, warning) = tend(paths, config, role, renewal, checks);
     (if trial.is_some() { SHORT_INTERVAL } else { interval }, warning)
