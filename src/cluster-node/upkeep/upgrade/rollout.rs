@@ -342,11 +342,11 @@ impl MemberState {
     /// A member that is off, and that gossip no longer lists.
     pub const FORGOTTEN: MemberState = MemberState::Away("missing");
 
-    /// Whether it runs the image of `file`, and shows that it works.
+    /// Whether it runs the image of `file`, and shows that it works. A unit that fails anyway would hide the harm.
     fn has_soaked(&self, file: &Claim) -> bool {
         let MemberState::Report(report) = self else { return false };
         let is_alike = report.architecture == file.architecture && report.version == Some(file.version.to_string());
-        is_alike && report.vouches()
+        is_alike && report.vouches() && report.fitness != Fitness::Ailing
     }
 
     /// Whether it answers as a server of k3s on which Kubernetes does not work.
@@ -828,6 +828,7 @@ mod tests {
         assert!(is_untried(node("1")));
         assert!(is_untried(Report { soak: Some(Standing::Soaking(Duration::ZERO)), ..node("2") }));
         assert!(is_untried(Report { problem: Some("no disk".to_owned()), ..node("2") }));
+        assert!(is_untried(Report { fitness: super::Fitness::Ailing, ..node("2") }));
         assert!(!is_untried(node("2")));
     }
 
