@@ -12,7 +12,6 @@ use zeroize::Zeroizing;
 use super::ledger::{Guest, MAX_ENTRIES};
 use super::request::GuestRefusal;
 use crate::membership::Membership;
-use crate::membership::observation::Observation;
 use base::text::printable;
 use mesh::peers::NAT_KEEPALIVE_SECS;
 use mesh::{NodeId, Subnet, WgKey};
@@ -83,7 +82,8 @@ impl EntryNode {
 
 impl Membership {
     /// The live node `name` as a peer of a guest; `None` unless it is a member that admits guests and has an endpoint.
-    fn entry_node(&self, name: &str, seen: &Observation) -> Option<EntryNode> {
+    fn entry_node(&self, name: &str) -> Option<EntryNode> {
+        let seen = self.observed.get(name).filter(|seen| seen.is_alive())?;
         let record = seen.signed_record(name)?;
         if self.ledger.member_with(record.key)?.node != record.node_id {
             return None;
@@ -118,8 +118,7 @@ impl Membership {
     /// among those this one. An ephemeral node and one whose port seems closed come last. `has_endpoint`: the guest
     /// reaches the gateway at another address, and so not its LAN.
     pub(super) fn choose_entries(&self, via: Option<&str>, has_endpoint: bool) -> Result<Vec<EntryNode>, GuestRefusal> {
-        let live = self.observed.iter().filter(|(_, seen)| seen.is_alive());
-        let mut nodes: Vec<EntryNode> = live.filter_map(|(name, seen)| self.entry_node(name, seen)).collect();
+        let mut nodes: Vec<EntryNode> = self.observed.keys().filter_map(|name| self.entry_node(name)).collect();
         let is_closed = |node: &EntryNode| self.guests.unreached.contains(&node.key);
         let is_ephemeral = |node: &EntryNode| self.is_ephemeral(&node.node_id);
         nodes.sort_by_key(|node| {
