@@ -19,6 +19,7 @@ pub enum Step<T> {
 /// One operation on the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
+    /// Shows a message to the owner.
     Announce(String),
     /// Waits 100 ms, and loads the drivers of the devices that have appeared.
     AwaitDevices,
@@ -34,7 +35,7 @@ pub enum Action {
     Format(PathBuf),
     /// Checks the file system of a partition, and repairs what needs no decision.
     Check(PathBuf),
-    /// Mounts a data partition. Markers and data are those of this partition from now on.
+    /// Mounts a data partition. Later actions on markers and data refer to this partition.
     Mount(PathBuf),
     /// Mounts a data partition without writing to it, not even its journal.
     MountReadOnly(PathBuf),
@@ -53,13 +54,14 @@ pub enum Action {
     RemoveMarker(Marker),
     /// Overwrites the files with the node's secrets on the mounted data partition.
     OverwriteSecrets,
-    /// Gives a partition `config` this node.yaml, durably. If the file has no key, the other files of the old cluster
-    /// are erased.
+    /// Durably writes this node.yaml to a partition `config`. If the file has no cluster key, the other files of the
+    /// old cluster are erased.
     ResetConfig(PathBuf, String),
     /// Turns `install: erase` into `if-empty` on a partition `config`, durably.
     UseUpErase(PathBuf),
-    /// Records on a stick's partition `config` the data partition of the machine that it has installed, or that there
-    /// is none. This never fails: without the record, only a correction of the stick's node.yaml has no effect.
+    /// Records on a stick's partition `config` the GUID of the data partition that the stick has installed, or `None`.
+    /// This action never fails. If the record is lost, the only harm is that a later correction of the stick's
+    /// node.yaml does not reach the installed machine.
     RecordInstall(PathBuf, Option<Guid>),
     /// Deletes all of the mounted data but [`Marker::Installed`] and [`Marker::Machine`].
     DeleteData,
@@ -77,8 +79,8 @@ pub struct Range {
     pub bytes: u64,
 }
 
-/// The actions that replace the partition table of a disk. The copy that is in use is written last, so one copy is
-/// whole at every moment.
+/// The actions that replace the partition table of a disk. A GPT has two copies. The copy that is in use is written
+/// last, so that one copy is intact at every moment.
 pub fn write_table(disk: &Disk, table: &Table) -> base::Result<Vec<Action>> {
     let order = match disk.gpt {
         Some((_, Copy::Backup)) => [Copy::Primary, Copy::Backup],

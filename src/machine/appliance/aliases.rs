@@ -8,7 +8,7 @@ use base::text::pattern::matches_pattern_by;
 /// The lines of `modules.alias`.
 #[derive(Default)]
 pub struct Aliases<'a> {
-    /// The patterns with their modules, by the part of the pattern before its first wildcard.
+    /// Each pattern with its module. The key is the part of the pattern before its first wildcard, dash or underscore.
     by_prefix: BTreeMap<&'a str, Vec<(&'a str, &'a str)>>,
 }
 

@@ -14,7 +14,7 @@ const ORDER: &str = "BootOrder";
 
 /// The name of the disk in the boot menu.
 pub const DESCRIPTION: &str = "ClusterOS";
-/// In an `EFI_LOAD_OPTION` it follows the attributes and the length of the path.
+/// The offset of the description in an `EFI_LOAD_OPTION`: behind the attributes and the length of the path.
 const DESCRIPTION_OFFSET: usize = 6;
 /// `LOAD_OPTION_ACTIVE`.
 const ACTIVE: u32 = 1;
@@ -31,7 +31,8 @@ pub type Variables = BTreeMap<String, Vec<u8>>;
 /// A variable to write, with its value. An empty value deletes the variable.
 pub type Write = (String, Vec<u8>);
 
-/// The write that makes the next boot use the entry of this one. A choice in the boot menu holds for one boot only.
+/// The write that makes the next boot use the same entry as this boot. It is needed because a choice in the boot menu
+/// holds for one boot only.
 ///
 /// # Errors
 /// The firmware has not kept that entry.
@@ -42,9 +43,9 @@ pub fn boot_again(variables: &Variables) -> base::Result<Vec<Write>> {
     }
 }
 
-/// The writes that make the firmware boot the file `loader` of this ESP first. There are none if the boot order has
-/// that entry, because the owner may have moved it. The entries of earlier installs go, unless their ESP is among the
-/// partitions `present`.
+/// The writes that make the firmware boot the file `loader` of this ESP first. If the boot order has such an entry at
+/// any position, nothing is written, because the owner may have moved the entry on purpose. The entries of earlier
+/// installs are deleted, unless their ESP is among the partitions `present`.
 ///
 /// # Errors
 /// Every number is taken.
@@ -52,15 +53,15 @@ pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str, present: 
     let option = load_option(esp, loader);
     let order = numbers(variables, ORDER);
 
-    let is_own = |number: &u16| entry(variables, *number).is_some_and(|it| boots_from(it, esp.guid));
-    if order.iter().any(is_own) {
+    let boots_this_esp = |number: &u16| entry(variables, *number).is_some_and(|it| boots_from(it, esp.guid));
+    if order.iter().any(boots_this_esp) {
         return Ok(Vec::new());
     }
 
     // A power cut may have left the entry without its place in the order.
     let used = Vec::from_iter(variables.keys().filter_map(|name| number_of(name)));
     let is_free = |number: &u16| entry(variables, *number).is_none() && !order.contains(number);
-    let existing = used.iter().copied().find(is_own);
+    let existing = used.iter().copied().find(boots_this_esp);
     let number = existing.or_else(|| (0..=u16::MAX).find(is_free)).ok_or("it has no free number")?;
 
     let is_dead = |other: &u16| *other != number && entry(variables, *other).is_some_and(|it| is_orphan(it, present));
@@ -72,13 +73,13 @@ pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str, present: 
     Ok(writes)
 }
 
-/// Some firmware completes the device path, so an entry is recognised by the GUID.
+/// Whether an entry boots from `partition`. Some firmware extends the device path, so only the GUID is compared.
 fn boots_from(option: &[u8], partition: Guid) -> bool {
     let guid = partition.to_disk();
     option.windows(guid.len()).any(|bytes| bytes == guid)
 }
 
-/// Whether an install has written this entry, for none of the partitions `present`.
+/// Whether an install has written this entry, and its partition is not among those `present`.
 fn is_orphan(option: &[u8], present: &[Guid]) -> bool {
     let is_ours = option.get(DESCRIPTION_OFFSET..).is_some_and(|rest| rest.starts_with(&ucs2(DESCRIPTION)));
     is_ours && !present.iter().any(|partition| boots_from(option, *partition))
@@ -112,6 +113,7 @@ fn load_option(esp: &Partition, loader: &str) -> Vec<u8> {
     [ACTIVE.to_le_bytes().as_slice(), &(path.len() as u16).to_le_bytes(), &ucs2(DESCRIPTION), &path].concat()
 }
 
+/// A node of a device path. Its header has 4 bytes: the type, the subtype and the length.
 fn node(kind: [u8; 2], data: &[u8]) -> Vec<u8> {
     let length = 4 + data.len() as u16;
     [kind.as_slice(), &length.to_le_bytes(), data].concat()

@@ -1,7 +1,7 @@
 //! The names in `/dev/serial/by-id` and `/dev/disk/by-id`. They are those of udev's rules, because the guides of
 //! applications print them.
 
-/// The offset of the data of IDENTIFY DEVICE in the SCSI page 0x89, and the bytes of the model and the serial in it.
+/// The offset of the IDENTIFY DEVICE data in the SCSI page 0x89. The two ranges below are relative to that data.
 const IDENTIFY_OFFSET: usize = 60;
 const ATA_MODEL: std::ops::Range<usize> = 54..94;
 const ATA_SERIAL: std::ops::Range<usize> = 20..40;
@@ -51,13 +51,15 @@ impl Disk {
     pub fn names(&self) -> Vec<String> {
         let model = self.model.as_deref().map(encode);
         let serial = self.serial.as_deref().map(encode);
-        let both = model.zip(serial.as_ref()).map(|(model, serial)| format!("{model}_{serial}"));
+        let model_and_serial = model.zip(serial.as_ref()).map(|(model, serial)| format!("{model}_{serial}"));
         let wwid = self.wwid.as_deref().map(encode);
 
         let names = match self.name.as_bytes() {
             [b'v', b'd', ..] => vec![serial.map(|serial| format!("virtio-{serial}"))],
-            [b'n', b'v', b'm', b'e', ..] => [both, wwid].map(|id| id.map(|id| format!("nvme-{id}"))).to_vec(),
-            [b'm', b'm', b'c', ..] => vec![both.map(|id| format!("mmc-{id}"))],
+            [b'n', b'v', b'm', b'e', ..] => {
+                [model_and_serial, wwid].map(|id| id.map(|id| format!("nvme-{id}"))).to_vec()
+            }
+            [b'm', b'm', b'c', ..] => vec![model_and_serial.map(|id| format!("mmc-{id}"))],
             _ => {
                 let naa = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa."));
                 let usb = self.usb.as_ref().map(|(usb, instance)| format!("{}-{instance}", usb.id()));
@@ -84,7 +86,7 @@ impl Disk {
     }
 }
 
-/// A device chooses these texts, so none of them may become a path.
+/// Makes a text safe as a part of a file name. The device supplies the text, which must not become a path.
 fn encode(text: &str) -> String {
     let joined = Vec::from_iter(text.trim_matches('\0').split_ascii_whitespace()).join("_");
     let is_kept = |it: char| !it.is_ascii() || it.is_ascii_alphanumeric() || "#+-.:=@_".contains(it);

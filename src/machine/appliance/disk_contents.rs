@@ -18,9 +18,9 @@ pub enum Contents {
     NoSignature,
     /// The partitions of another system.
     OtherSystem,
-    /// A node that boots.
+    /// A bootable installation with a node.
     Node,
-    /// Our partitions without such a node, with their description: a new image, or an unfinished install.
+    /// ClusterOS partitions without a bootable node, with their description: a new image, or an unfinished install.
     Image(&'static str),
     /// A file system without partitions, or another signature, by blkid's name.
     Signature(String),
@@ -29,10 +29,10 @@ pub enum Contents {
 impl Contents {
     /// Decides by blkid's signature, or by the samples of a disk without one. `disk` is `None` if it cannot be opened.
     pub fn of(signature: Option<&str>, disk: Option<&Disk>, sample: impl FnOnce() -> Bytes) -> Contents {
-        let own = disk.and_then(|disk| disk.table()?.own_contents());
+        let clusteros_contents = disk.and_then(|disk| disk.table()?.own_contents());
         let has_node = disk.is_some_and(|disk| disk.is_bootable && disk.partition(DATA).is_some());
 
-        match (signature, own) {
+        match (signature, clusteros_contents) {
             // blkid does not look for a GPT behind a damaged first sector.
             (None | Some(PARTITIONS), Some(_)) if has_node => Contents::Node,
             (None | Some(PARTITIONS), Some(description)) => Contents::Image(description),
@@ -51,7 +51,8 @@ impl Contents {
         *self != Contents::Empty
     }
 
-    /// Whether `install: erase` may overwrite this. Neither a node nor a disk that `disks` has formatted is foreign.
+    /// Whether `install: erase` may overwrite this. It may overwrite neither a node nor a disk that the key `disks` of
+    /// node.yaml has formatted.
     pub fn is_foreign(&self) -> bool {
         matches!(self, Contents::OtherSystem | Contents::NoSignature)
     }

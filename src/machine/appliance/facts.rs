@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use crate::gpt::{self, Copy};
 use crate::layout::{self, ESP, Guid, Partition, SECTOR_BYTES, Table};
 
-/// The part of the data area that tells an unused one from a damaged file system: the superblock and the first group
-/// descriptors of ext4.
+/// How much of the data area is read to tell an unused area from a damaged file system. It covers the superblock and
+/// the first group descriptors of ext4.
 const DATA_PROBE_BYTES: usize = 64 << 10;
 
-/// Boot code that makes a BIOS try the next device: `int 0x18`, and `hlt` in a loop. A BIOS would execute zeros, and hang.
+/// Boot code that makes a BIOS try the next device: `int 0x18`, and `hlt` in a loop. Without it, a BIOS would execute
+/// the zeros of the sector, and hang.
 pub const SKIP_DISK: [u8; 5] = [0xcd, 0x18, 0xf4, 0xeb, 0xfd];
 
 /// The state of the machine, read again after each step.
@@ -54,23 +55,25 @@ impl Facts {
     }
 }
 
-/// A file at the top of a data partition that records the state of an install or a reset. Older images read these
-/// files after a rollback, so names and contents are fixed.
+/// A file at the top of a data partition that records the state of an install or a reset. A marker that refers to a
+/// disk contains the GUID of that disk's data partition. Older images read these files after a rollback, so names and
+/// contents are fixed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Marker {
-    /// The disk with this data partition is being prepared.
+    /// The named disk is being prepared.
     Preparing,
-    /// The disk with this data partition is prepared. The node is on the stick, and the next boot copies it.
+    /// The named disk is prepared. The node is still on the stick, and the next boot copies it.
     Prepared,
-    /// The copy on this data partition is complete, and is the node. Renaming [`Marker::Prepared`] to it is the commit.
+    /// The copy on the named disk is complete, and is the node from now on. Renaming [`Marker::Prepared`] to this
+    /// marker is the commit.
     Installed,
-    /// The ids of the machine that has that disk, one on each line.
+    /// The ids of the machine that has the installed disk, one on each line.
     Machine,
-    /// The copy to this data partition has failed.
+    /// The copy to the named disk has failed.
     Failed,
     /// [`Marker::Reset`] is being written.
     ResetDraft,
-    /// The owner has ordered a reset. The marker has the node.yaml for the time after it.
+    /// The owner has ordered a reset. The marker contains the node.yaml that applies after the reset.
     Reset,
     /// The partition `config` is reset, and the data may be partly destroyed.
     Wiping,
@@ -129,7 +132,8 @@ pub struct Disk {
     pub grub_esp: Option<Guid>,
     /// Whether the ESP has its boot sector, without which no firmware mounts it.
     pub is_bootable: bool,
-    /// The GUID behind [`SKIP_DISK`]: that of the data partition that an unfinished install is about to create.
+    /// The GUID by which an unfinished install has claimed this disk: that of the data partition that it is about to
+    /// create. It is stored in sector 0, behind [`SKIP_DISK`].
     pub claim: Option<Guid>,
     /// What is at the position of the data partition.
     pub data_area: DataArea,
@@ -156,7 +160,8 @@ impl Disk {
         };
         let is_bootable = boot_sector.is_some_and(|bytes| !is_zero(&bytes));
 
-        // Another partitioner keeps the boot code, and writes the signature of an MBR.
+        // A claim counts only in a sector without the signature of an MBR. Another partitioning tool keeps the boot
+        // code, and with it the claim, but writes that signature.
         let unsigned = read(0, 512).filter(|sector| sector.ends_with(&[0, 0]));
         let claim = unsigned.and_then(|code| Some(Guid::from_disk(*code.strip_prefix(&SKIP_DISK)?.first_chunk()?)));
         let grub_esp = gpt::unchecked_guid(ESP, &read);

@@ -23,6 +23,7 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
     }
 
     let first_cluster = table_offset + field(16, 1)? * table_bytes;
+    // The byte offset of the first cluster, which follows all copies of the table.
     let table = read(table_offset, usize::try_from(table_bytes).ok()?)?;
     let mut ranges = vec![Range { start: 0, end: first_cluster.next_multiple_of(BLOCK_BYTES) }];
     // The first two entries stand for no cluster.
@@ -34,6 +35,7 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
         }
 
         let start = first_cluster + index * cluster_bytes;
+        // The cluster, rounded outwards to whole blocks.
         let blocks = start / BLOCK_BYTES * BLOCK_BYTES..(start + cluster_bytes).next_multiple_of(BLOCK_BYTES);
         match ranges.last_mut() {
             Some(last) if last.end >= blocks.start => last.end = blocks.end,

@@ -37,7 +37,8 @@ pub fn decode(copy: Copy, sectors: u64, read: &impl Fn(u64, usize) -> Option<Vec
 
     let length = (header.number_of_partition_entries * ENTRY_BYTES) as usize;
     let mut array = read(header.partition_entry_lba.checked_mul(SECTOR_BYTES)?, length)?;
-    // `gptman` reads as many bytes for an entry as its type has in memory, which are more than on the disk.
+    // `gptman` reads as many bytes for an entry as its type has in memory. That is more than an entry has on the disk,
+    // so the array is padded.
     array.resize(length + size_of::<GPTPartitionEntry>(), 0);
     let header = GPTHeader { partition_entry_lba: 0, ..header };
     let entries = header.read_partitions(&mut Cursor::new(array), SECTOR_BYTES).ok()?;
@@ -64,6 +65,7 @@ fn decode_entry(entry: &GPTPartitionEntry) -> Partition {
 /// The GUID of a partition as GRUB reads it: from the primary copy, without verifying the checksums.
 pub fn unchecked_guid(number: u32, read: &impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Guid> {
     let header = read(SECTOR_BYTES, 512).filter(|header| header.starts_with(b"EFI PART"))?;
+    // The header has the sector of the entries at offset 72, and an entry has its GUID at offset 16.
     let entries_sector = u64::from_le_bytes(*header.get(72..)?.first_chunk()?);
     let entries = read(entries_sector.checked_mul(SECTOR_BYTES)?, 512)?;
     let entry = entries.chunks(ENTRY_BYTES as usize).nth(number.checked_sub(1)? as usize)?;
@@ -71,7 +73,7 @@ pub fn unchecked_guid(number: u32, read: &impl Fn(u64, usize) -> Option<Vec<u8>>
 }
 
 /// Encodes one copy for a disk of `sectors`, as offsets with their bytes. The primary copy includes the protective MBR.
-/// The first usable sector is 34: Windows moves the entries of a table that has another.
+/// The first usable sector is 34: Windows moves the entries of a table with any other value.
 pub fn encode(copy: Copy, sectors: u64, table: &Table) -> base::Result<Vec<(u64, Vec<u8>)>> {
     let invalid = |error: gptman::Error| format!("its partition table is invalid: {error}");
     if sectors < MIN_DISK_SECTORS || table.partitions.values().any(|partition| partition.end > sectors) {
@@ -103,12 +105,14 @@ pub fn encode(copy: Copy, sectors: u64, table: &Table) -> base::Result<Vec<(u64,
     }
     gpt.write_into(&mut disk).map_err(invalid)?;
 
+    // Only the writes of the wanted copy are kept. Those of the primary copy lie before the first usable sector.
     let primary_end = gpt.header.first_usable_lba * SECTOR_BYTES;
     disk.writes.retain(|(offset, _)| (*offset < primary_end) == (copy == Copy::Primary));
     Ok(disk.writes)
 }
 
-/// Collects what `gptman` writes. It writes both copies at once, and a power cut must find one of them whole.
+/// Collects what `gptman` writes, in place of a disk. `gptman` writes both copies in one call, but they must reach the
+/// disk one after the other, so that a power cut leaves one of them intact.
 struct Recorder {
     size: u64,
     position: u64,

@@ -42,7 +42,7 @@ pub enum Action {
     Freeze,
     /// Thaw all file systems, and call [`Agent::thawed`].
     Thaw,
-    /// Thaw all file systems, because the host has not.
+    /// Thaw all file systems, because the freeze has timed out.
     EndFreeze,
     /// Call [`Agent::interfaces`].
     ListInterfaces,
@@ -65,7 +65,7 @@ enum Freeze {
     #[default]
     Thawed,
     Until(Duration),
-    /// The host has yet to learn that its snapshot may be of a file system in use.
+    /// The freeze has timed out. The host is told at its next thaw that its snapshot may be inconsistent.
     TimedOut,
 }
 
@@ -85,7 +85,7 @@ impl Agent {
         self.input.extend(bytes);
     }
 
-    /// When [`Agent::next`] has an action without further input.
+    /// The time at which [`Agent::next`] has an action even without further input.
     pub const fn deadline(&self) -> Option<Duration> {
         if let Freeze::Until(deadline) = self.freeze { Some(deadline) } else { None }
     }
@@ -148,6 +148,7 @@ impl Agent {
             let delimiter = self.input.iter().position(|byte| *byte == DELIMITER);
             let part = self.input.get(..delimiter.unwrap_or(self.input.len()))?;
             let mut values = serde_json::Deserializer::from_slice(part).into_iter::<Value>();
+            // The number of bytes to remove, and the request that they contain.
             let (length, request) = match (values.next(), delimiter) {
                 (Some(Ok(request)), _) => (values.byte_offset(), Some(request)),
                 (Some(Err(error)), _) if !error.is_eof() => {
@@ -191,7 +192,8 @@ impl Agent {
             "guest-fsfreeze-freeze" => return Some(Action::Freeze),
             "guest-fsfreeze-thaw" => return Some(Action::Thaw),
             "guest-get-time" => return Some(Action::GetTime),
-            // The new time is stored on the disk, so the agent would wait for its own thaw.
+            // Setting the time writes to the disk. That write would block until a thaw, which only this agent can
+            // perform.
             "guest-set-time" if is_frozen => Err("the file systems are frozen; thaw them first".into()),
             "guest-set-time" => match request.pointer("/arguments/time").map(Value::as_u64) {
                 Some(None) => Err("the argument 'time' is no number of nanoseconds since 1970".into()),
@@ -207,7 +209,7 @@ impl Agent {
                 _ => Err("the mode is none of powerdown, reboot and halt".into()),
             },
             _ => {
-                // libvirt skips an optional command by this class.
+                // This error class makes libvirt skip an optional command.
                 self.send(
                     "error",
                     json!({"class": "CommandNotFound", "desc": format!("this agent has no command {name}")}),

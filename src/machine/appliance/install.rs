@@ -2,8 +2,9 @@
 //! the ESP and `config`. The next boot moves the node there. Until then the disk lacks the boot sector of its ESP, so UEFI
 //! skips it, and under a BIOS its GRUB boots the stick.
 //!
-//! `install: erase` is used up before the first write to the disk, so no power cut leaves it for a second one. That
-//! first write claims the disk, and an interrupted install needs no permission to go on with a disk that it has claimed.
+//! `install: erase` permits one erase. It is turned into `if-empty` before the first write to the disk, so that it
+//! cannot erase a second disk after a power cut. That first write marks the disk as claimed by this install. An
+//! interrupted install resumes on a claimed disk without a new permission.
 
 use std::fmt::{self, Display, Formatter};
 use std::ops;
@@ -173,9 +174,11 @@ impl Install {
 
         Ok(match &self.phase {
             Phase::Start => {
-                let own = facts.disk(source).and_then(Disk::table);
-                let table = self.table(facts, disk, own.ok_or_else(|| Refusal::SourceDamaged(source.clone()))?)?;
-                // Rewriting the marker could leave it empty, and the disk would then count as another's.
+                let source_table = facts.disk(source).and_then(Disk::table);
+                let table =
+                    self.table(facts, disk, source_table.ok_or_else(|| Refusal::SourceDamaged(source.clone()))?)?;
+                // A resumed install keeps its marker. A power cut during a rewrite could leave the marker empty, and
+                // the disk would then no longer be recognised as claimed.
                 let mark = if is_resumed(facts, disk) {
                     Vec::new()
                 } else {
@@ -191,7 +194,8 @@ impl Install {
             Phase::UseUpErase(table) => {
                 Some((Phase::Copy(table.clone()), self.copy(facts, disk, table).map_err(unwritable)?))
             }
-            // The boot would not find such a disk, and a unit would install again after each reboot.
+            // The disk has lost the table. The boot would not find it, and an installing unit would install again after
+            // each reboot.
             Phase::Copy(table) if disk.table() != Some(table) => {
                 return Err(unwritable("it does not keep what is written to it".into()));
             }
@@ -205,7 +209,7 @@ impl Install {
     }
 
     /// The partition table for the target, if the node can be installed there.
-    fn table(&self, facts: &Facts, disk: &Disk, own: &Table) -> Result<Table, Refusal> {
+    fn table(&self, facts: &Facts, disk: &Disk, source_table: &Table) -> Result<Table, Refusal> {
         let request = &self.request;
         let path = || disk.path.clone();
         let is_resumed = is_resumed(facts, disk);
@@ -229,10 +233,10 @@ impl Install {
             return Err(Refusal::HasData(path(), request.contents.clone()));
         }
 
-        let mut table = own.with_guids(&self.guids);
+        let mut table = source_table.with_guids(&self.guids);
         table
             .partitions
-            .retain(|number, _| [ESP, CONFIG].contains(number) || (*number == BIOS && own.bios().is_some()));
+            .retain(|number, _| [ESP, CONFIG].contains(number) || (*number == BIOS && source_table.bios().is_some()));
         let resumed_guid: Option<Guid> = if is_resumed { facts.named_by(Marker::Preparing) } else { None };
         let guid = resumed_guid.unwrap_or(self.guids.data);
 
@@ -251,7 +255,8 @@ impl Install {
         let zero = |offset: u64, bytes: u64| Action::Write(disk.path.clone(), offset, vec![0; bytes as usize]);
         let flush = || Action::Flush(disk.path.clone());
 
-        // An older image on the target must stop booting before any of it is overwritten.
+        // First the disk is claimed, and the boot sector of its ESP is zeroed: an older image on the target must stop
+        // booting before any of it is overwritten.
         let is_partitioned = is_named(facts, Marker::Preparing, disk);
         let mut claim = [SKIP_DISK.as_slice(), &data.guid.to_disk()].concat();
         if !is_partitioned {
@@ -270,6 +275,7 @@ impl Install {
             actions.extend(write_table(&Disk { gpt: None, ..disk.clone() }, table)?);
         }
 
+        // The used parts of the ESP are copied without its boot sector, and then all of `config`.
         let used = self.request.esp_ranges.clone().unwrap_or_else(|| vec![ops::Range { start: 0, end: esp.bytes() }]);
         let used = used.iter().map(|range| (esp, range.start.max(SECTOR_BYTES), range.end.min(esp.bytes())));
         let ranges = used.chain([(config, 0, config.bytes())]).map(|(partition, start, end)| {
@@ -279,7 +285,7 @@ impl Install {
         let copy = |ranges| Action::CopyRanges(self.request.source.clone(), disk.path.clone(), ranges);
 
         actions.push(Action::RereadPartitions(disk.path.clone()));
-        // The boot code comes after the core image that it loads.
+        // The boot code in sector 0 is written after GRUB's core image, which it loads.
         if let Some(bios) = table.bios() {
             for (offset, bytes) in [(bios.offset(), bios.bytes()), (0, BOOT_CODE_BYTES)] {
                 actions.extend([copy(vec![Range { from: offset, to: offset, bytes }]), flush()]);

@@ -60,16 +60,19 @@ impl Boot<'_> {
     /// # Errors
     /// The cause and the remedy, if the owner would expect an install.
     pub fn installs(self, permission: Permission) -> Result<bool, &'static str> {
-        // The same file must not make a machine on an internal disk take its second one.
+        // Only a machine that runs from a stick installs. The installed machine has the same node.yaml, and must not
+        // install onto its second disk.
         if self.own_disk != Some(Attachment::Usb) {
             return Ok(false);
         }
 
-        // The mistake may be in `disks` or in the login, and the owner may have replaced the applied file.
+        // The mistake may be in `disks` or in the login, and the owner may have meant to replace the file that is
+        // applied.
         if self.has_config_fault {
             return Err("the configuration has a fault; correct it, and reboot");
         }
-        // A PC with two disks would otherwise erase the second one at the boot after the first has died.
+        // A refusal is remembered. Otherwise, a PC that was refused for having two disks would erase the second disk at
+        // the first boot after the other has died.
         if self.was_refused(permission) {
             return Err("it was refused at an earlier boot; use 'node-agent install', or change or remove the key");
         }
@@ -79,11 +82,13 @@ impl Boot<'_> {
         Ok(true)
     }
 
-    /// A record of 0.3.0 names no machine, and holds for all.
+    /// Whether an earlier boot of this machine has refused an install with this permission. A record of 0.3.0 names no
+    /// machine, and applies to all machines.
     fn was_refused(self, permission: Permission) -> bool {
         let lines = Vec::from_iter(self.refused.unwrap_or_default().lines());
         let Some((word, ids)) = lines.split_first() else { return false };
 
+        // Without ids on either side, the machines cannot be told apart, and the refusal applies.
         let is_here = self.machine_ids.iter().any(|id| ids.contains(&id.as_str()));
         *word == permission.word() && (is_here || ids.is_empty() || self.machine_ids.is_empty())
     }
@@ -95,7 +100,8 @@ pub fn refusal_record(permission: Permission, machine_ids: &[String]) -> String 
     format!("{}{ids}", permission.word())
 }
 
-/// The record of the last refusal, whose value was `word`. 0.3.0 stores only the word, and leaves an older record.
+/// The record of the last refusal, for which `install` had the value `word`. 0.3.0 stores only the word, and leaves an
+/// older `record` in place, so a record that begins with another word is ignored.
 pub fn last_refusal(word: String, record: Option<String>) -> String {
     record.filter(|record| record.lines().next() == Some(&word)).unwrap_or(word)
 }
@@ -140,7 +146,7 @@ pub enum Obstacle {
     Node {
         /// The name of that disk.
         name: String,
-        /// Whether the kernel sees no other.
+        /// Whether the kernel sees no other internal disk.
         is_only_disk: bool,
     },
     /// The firmware hides an NVMe disk.
@@ -157,8 +163,9 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether later boots must not try again. When the other disks fail or are removed, one internal disk is left, and
-    /// the owner has not agreed to erase it. `has_disk` says whether the kernel sees an internal disk now.
+    /// Whether the refusal must also apply to later boots. If the other disks fail or are removed, exactly one internal
+    /// disk is left, but the owner has not agreed to erase that disk. `has_disk` says whether the kernel sees an
+    /// internal disk now.
     pub const fn lasts(&self, has_disk: bool) -> bool {
         match self {
             Obstacle::Node { is_only_disk, .. } => !*is_only_disk,
@@ -216,8 +223,8 @@ pub fn choose<'a>(internal: &'a [Candidate], devices: &[PciDevice]) -> Result<&'
     }
 }
 
-/// Whether `install: erase` takes a disk with these contents. If node.yaml has `disks`, it may be one of those, whose
-/// mount has failed.
+/// Whether `install: erase` may overwrite a disk with these contents. It may not if node.yaml has `disks`, because the
+/// disk may be one of those data disks, whose mount has failed.
 pub fn is_erasable(contents: &Contents, has_data_disks: bool) -> bool {
     contents.is_foreign() && !has_data_disks
 }

@@ -35,6 +35,7 @@ impl<'a> Record<'a> {
         let priority = numbers.next()??;
         let sequence = numbers.next()??;
         let time = Time::ZERO + Duration::from_micros(numbers.next()??);
+        // The priority is the facility times 8, plus the level.
         Some(Record { level: u8::try_from(priority % 8).ok()?, sequence, time, text })
     }
 }
@@ -61,7 +62,7 @@ impl Bucket {
 pub struct Filter {
     /// The sequence number of the first record that has not been handled.
     pub next: u64,
-    /// Before this time the kernel was booting. Its hundreds of informational lines are the same at each boot.
+    /// The end of the boot. Informational lines before it are left out: they are hundreds, and the same at each boot.
     booted: Time,
     /// Errors have a bucket of their own, so that chatter does not displace them.
     errors: Bucket,
@@ -78,6 +79,7 @@ impl Filter {
 
     /// The lines to log for a record, in the format of `dmesg`; `None` if it is left out.
     pub fn lines(&mut self, record: Record<'_>) -> Option<String> {
+        // A gap in the sequence counts as lost. A record that was handled before is left out.
         self.lost = self.lost.saturating_add(record.sequence.checked_sub(self.next)?);
         self.next = record.sequence.saturating_add(1);
 

@@ -144,7 +144,7 @@ impl Table {
         self.partitions.get(&number)
     }
 
-    /// The BIOS boot partition. On a disk with systemd-boot, the owner may have given its number to another.
+    /// The BIOS boot partition. On a disk with systemd-boot, the owner may have given its number to another partition.
     pub fn bios(&self) -> Option<&Partition> {
         self.get(BIOS).filter(|partition| partition.kind == BIOS_TYPE)
     }

@@ -9,8 +9,8 @@ use upkeep::rejoin::text;
 /// The sections of node.yaml without which the owner could not reach the machine.
 const ACCESS_SECTIONS: [&str; 4] = ["network", "login", "firewall", "kernel_arguments"];
 
-/// A file on the partition `config` that remembers an install while the data partition is formatted. Without it, a unit
-/// that installs would run again, and erase another disk.
+/// A file on the partition `config` that remembers an install while the data partition is formatted. Without the file,
+/// an installing unit would run again, and erase another disk.
 pub const WAS_INSTALLED: &str = "installed.tmp";
 
 /// The actions that order a reset. A power cut leaves the whole order, or none.
@@ -23,14 +23,15 @@ pub fn order(node_yaml: String) -> Vec<Action> {
     ]
 }
 
-/// Whether a machine that leaves its cluster keeps this entry of the partition `config`. Without its record, a volume
-/// `cidata` would bring the old node.yaml back.
+/// Whether a machine that leaves its cluster keeps this entry of the partition `config`. The records `cidata*.json`
+/// stay, because a volume `cidata` would otherwise bring the old node.yaml back.
 pub fn stays(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     ["units.d", "upgrade.pub", "cidata.json", "cidata-2.json", WAS_INSTALLED].contains(&name.as_str())
 }
 
-/// The node.yaml of a machine that leaves its cluster. It has no key, and none of the comments, which may have one.
+/// The node.yaml of a machine that leaves its cluster. It has no cluster key. The old comments are dropped, too,
+/// because they may contain the key.
 pub fn leaving(current: &[u8]) -> base::Result<String> {
     let sections = tree::parse(current).map_err(|mistakes| joined(&mistakes))?;
     let kept = ACCESS_SECTIONS.into_iter().filter_map(|name| Some((name.to_owned(), sections.get(name)?.clone())));

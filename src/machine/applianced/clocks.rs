@@ -18,7 +18,7 @@ pub fn hardware_time(paths: &Paths) -> Option<UnixTime> {
     text.trim_end().parse().ok().map(UnixTime::from_secs)
 }
 
-/// Reads all clocks; `None` if this process was held up between two of them.
+/// Reads all clocks; `None` if this process was held up for a second or more between the reads.
 pub fn sample(paths: &Paths) -> Option<Sample> {
     let began = Instant::now();
     let sample = Sample { hardware: hardware_time(paths), system: clock::unix_time(), since_boot: clock::uptime() };
@@ -37,7 +37,7 @@ pub fn set(paths: &Paths, to: UnixTime, origin: &str, source: Source) -> base::R
 /// Makes the clock's new time last over a reboot.
 pub fn keep(paths: &Paths, source: Source) {
     clock::record_step(paths, source);
-    // A guess in the hardware clock would pass for a real time at the next boot.
+    // A guessed time is not written to the hardware clock, where the next boot would take it for a real time.
     if source == Source::Guess || !paths.resolve("/dev/rtc0".as_ref()).exists() {
         return;
     }

@@ -28,7 +28,7 @@ pub fn update() {
     }
 }
 
-/// A link that fails is tried again at the next uevent.
+/// Makes `directory` have exactly the `wanted` links. A link that fails is tried again at the next uevent.
 fn converge(directory: &Path, wanted: &Links) {
     let target = |device: &String| Path::new("../..").join(device);
     for link in entries(directory).filter(|link| fs::read_link(link).ok() != wanted.get(&name_of(link)).map(target)) {
@@ -95,15 +95,15 @@ fn disks() -> Links {
 /// None of these attributes wakes a disk that sleeps.
 fn disk(directory: &Path, name: &str) -> Disk {
     let device = fs::canonicalize(directory.join("device")).unwrap_or_default();
-    let own = |name| attribute(directory, name).or_else(|| attribute(&device, name));
+    let read = |name| attribute(directory, name).or_else(|| attribute(&device, name));
 
     Disk {
         name: name.to_owned(),
-        model: own("model").or_else(|| own("name")),
-        serial: own("serial"),
-        wwid: own("wwid"),
+        model: read("model").or_else(|| read("name")),
+        serial: read("serial"),
+        wwid: read("wwid"),
         ata_page: fs::read(device.join("vpd_pg89")).unwrap_or_default(),
-        usb: enclosure(&device, own("vendor"), own("model")),
+        usb: enclosure(&device, read("vendor"), read("model")),
     }
 }
 

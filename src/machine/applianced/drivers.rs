@@ -17,8 +17,8 @@ pub struct Drivers {
 }
 
 impl Drivers {
-    /// Loads the drivers of all devices that are new since the last call. A device behind another one appears only once
-    /// that has its driver, so this repeats until none is new.
+    /// Loads the drivers of all devices that are new since the last call. A device behind a controller appears only
+    /// once the controller has its driver, so this repeats until no device is new.
     pub fn load(&mut self) {
         let mut new = self.new_aliases();
         if new.is_empty() {

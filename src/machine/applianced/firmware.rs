@@ -21,14 +21,15 @@ const ATTRIBUTES: [u8; 4] = 7_u32.to_le_bytes();
 /// The boot loader on the ESP.
 const LOADER: &str = if cfg!(target_arch = "aarch64") { r"\EFI\BOOT\BOOTAA64.EFI" } else { r"\EFI\BOOT\BOOTX64.EFI" };
 
-/// efivarfs, mounted until this value is dropped. A stray `rm` in it can leave a PC unable to boot.
+/// efivarfs, mounted until this value is dropped. It does not stay mounted, because a stray `rm` in it can leave a PC
+/// unable to boot.
 pub struct Store {
-    /// Whether the owner has not mounted it before.
+    /// Whether this value has mounted efivarfs. If the owner has mounted it before, it stays mounted.
     is_own_mount: bool,
 }
 
 impl Store {
-    /// Mounts it with these flags.
+    /// Mounts efivarfs with these flags.
     pub fn open(flags: MsFlags) -> io::Result<Store> {
         match mount(Some("efivarfs"), MOUNT_POINT, Some("efivarfs"), flags, None::<&str>) {
             Ok(()) => Ok(Store { is_own_mount: true }),
@@ -47,7 +48,8 @@ impl Store {
         Ok(bytes.get(ATTRIBUTES.len()..).unwrap_or_default().to_vec())
     }
 
-    /// An unreadable variable is an error: it would count as absent, and be overwritten.
+    /// The global variables whose names begin with `Boot`. An unreadable variable is an error, because it would
+    /// otherwise count as absent, and be overwritten.
     fn boot_variables(&self) -> io::Result<Variables> {
         let mut variables = Variables::new();
         for entry in fs::read_dir(MOUNT_POINT)? {
@@ -76,7 +78,8 @@ impl Drop for Store {
     }
 }
 
-/// Makes the next boot return to the present disk. Under a BIOS, the GRUB of an unfinished disk does that.
+/// Makes the next boot return to the present disk. Under a BIOS, the GRUB of an unfinished disk returns to the stick by
+/// itself.
 pub fn boot_again() -> base::Result<()> {
     change(boot_variables::boot_again)
 }

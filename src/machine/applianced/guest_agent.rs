@@ -53,7 +53,7 @@ pub fn link_port() {
 
 /// Runs until SIGTERM.
 pub fn run(paths: &Paths) -> Result<(), Failure> {
-    // A freeze outlasts the process, and the one before may have been killed.
+    // A freeze outlasts the process that has begun it, and the previous agent may have been killed during one.
     thaw();
     let served = serve(paths);
     thaw();
@@ -71,7 +71,7 @@ fn serve(paths: &Paths) -> io::Result<()> {
     let mut port = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     let events = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     events.add(&signals, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
-    // The port reports a hangup for as long as the host has no client, so only changes may wake this process.
+    // Edge-triggered, because the port reports a hangup for as long as the host has no client.
     events.add(&port, EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLET, 0))?;
 
     let mut agent = Agent::default();
@@ -107,8 +107,9 @@ fn serve(paths: &Paths) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes as much as the port takes. It takes nothing until the driver has learnt of a new client, which may be after
-/// that client's request. Waiting here would delay the end of a freeze.
+/// Writes as much as the port takes. The port takes nothing until the driver has learnt of a new client, which may be
+/// after that client's request. This function does not wait for that, because the timeout of a freeze must still be
+/// handled.
 fn flush(port: &mut File, output: &mut Vec<u8>) -> io::Result<()> {
     while !output.is_empty() {
         match port.write(output) {
@@ -163,8 +164,8 @@ fn file_systems() -> io::Result<Vec<String>> {
     Ok(mounts.into_iter().map(|mount| mount.point).collect())
 }
 
-/// Freezes all file systems or none, and returns their number. The last mount is the first, because it may be stored
-/// in a file of an earlier one.
+/// Freezes all file systems or none, and returns their number. They are frozen in reverse order, because a later mount
+/// may be backed by a file on an earlier one.
 fn freeze() -> base::Result<usize> {
     let points = file_systems().map_err(|error| format!("unable to list the mounts: {}", reason(&error)))?;
     let mut count = 0;

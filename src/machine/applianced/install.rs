@@ -25,7 +25,7 @@ use upkeep::machine_status::Disks;
 
 /// Why a disk was not prepared.
 pub(crate) enum Refusal {
-    /// Another command has a lock. That says nothing about the disk.
+    /// Another command has a lock. The disk itself may be usable.
     Busy(String),
     /// `install:` of node.yaml finds no disk to take.
     Choice(Obstacle),
@@ -57,7 +57,7 @@ pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {
     run(paths, disk.copied(), arguments.contains(&"--erase")).map_err(|refusal| report(paths, &refusal.to_string()))
 }
 
-/// The failure of the command for a refusal. A unit also publishes it.
+/// Turns a refusal into the failure of the command. If a unit runs the command, the refusal also goes into the status.
 pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
     let text = format!("unable to install: {cause}");
     // The messages of a unit would reach only its log.
@@ -109,10 +109,11 @@ pub(crate) fn was_installed(paths: &Paths) -> bool {
         return false;
     }
 
-    let own = disks.node.display();
+    let node_disk = disks.node.display();
     let installed = installed.display();
-    Display::Command
-        .announce(&format!("this node was installed on {own} before; to move it again, delete {installed} first"));
+    Display::Command.announce(&format!(
+        "this node was installed on {node_disk} before; to move it again, delete {installed} first"
+    ));
     true
 }
 
@@ -166,7 +167,7 @@ impl Job {
 
     /// Overwrites the disk.
     pub fn prepare(mut self) -> Result<Prepared, Refusal> {
-        // This comes first, so that the boot after a power cut returns to the stick too.
+        // The firmware is told first, so that the machine also returns to the stick after a power cut.
         let refusal = firmware::boot_again().err();
         self.storage.run(|facts, result| self.install.next(facts, result)).map_err(Refusal::Disk)?;
 
@@ -193,7 +194,8 @@ fn device(name: &str) -> PathBuf {
     Path::new("/dev").join(name)
 }
 
-/// Takes a lock in the runtime directory, which `holder` may have. It lasts until the file is closed.
+/// Takes the lock file `name` in the runtime directory, until the returned file is closed. `holder` tells the owner who
+/// has the lock if it is taken.
 pub fn lock(paths: &Paths, name: &str, holder: &str) -> base::Result<File> {
     let path = paths.resolve(Path::new("/run/cluster-os")).join(name);
     let failed = |error: std::io::Error| format!("{}: {}", path.display(), reason(&error));
@@ -250,10 +252,10 @@ pub(crate) fn describe(name: &str) -> String {
 }
 
 /// The table of this machine's disks.
-fn list(own: &Disks) -> String {
+fn list(own_disks: &Disks) -> String {
     let rows = block::names().into_iter().map(|name| {
         let disk = device(&name);
-        let contents = if [&own.boot, &own.node].contains(&&disk) {
+        let contents = if [&own_disks.boot, &own_disks.node].contains(&&disk) {
             "this system".to_owned()
         } else {
             examine(name.clone()).contents.to_string()

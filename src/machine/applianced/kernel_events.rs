@@ -1,5 +1,6 @@
 //! The unit `kernel-events`: logs the kernel's messages, gives new devices their drivers and links, and watches the
-//! power button. One process does all three, to save memory and boot time. Each has a thread, because the first two may block.
+//! power button. One process does all three, to save memory and boot time. Each job has a thread, because logging and
+//! loading drivers may block.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -81,7 +82,7 @@ fn subscribe() -> Result<OwnedFd, Errno> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let uevents =
         socket::socket(AddressFamily::Netlink, SockType::Datagram, flags, SockProtocol::NetlinkKObjectUEvent)?;
-    // With the default buffer an overflow only comes sooner.
+    // A failure is ignored: the default buffer only overflows sooner, and an overflow is handled.
     socket::setsockopt(&uevents, sockopt::RcvBufForce, &UEVENT_BUFFER_BYTES).unwrap_or_default();
     socket::bind(uevents.as_raw_fd(), &NetlinkAddr::new(0, KERNEL_GROUP))?;
     Ok(uevents)

@@ -1,5 +1,6 @@
-//! The unit `new-stick`, for which gossip and k3s wait. A stick that is meant to install may be taken out and written
-//! anew at any time. As a member it would then be missing for good, and as a server it would take its etcd along.
+//! The unit `new-stick`, which keeps a stick with `install:` out of the cluster: gossip and k3s wait for it. Such a
+//! stick may be taken out and written anew at any time. If it had joined, the cluster would miss that member for good,
+//! and a server would take its member of etcd with it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,8 +27,8 @@ const KEY: &str = "new-stick";
 /// How often the unit checks node.yaml.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Lets the unit run if the node is on a USB disk, was not installed there, and has never run. Returns whether it will
-/// hold the node back.
+/// Lets the unit run if the node is on a USB disk, was not installed there, and has never run. Returns whether the unit
+/// will keep the node out of the cluster.
 pub fn prepare(paths: &Paths, status: &ApplianceStatus) -> io::Result<bool> {
     let disk = status.disks.as_ref().and_then(|disks| disks.node.file_name()?.to_str());
     let is_stick = disk.is_some_and(|name| self_install::attachment(name) == Attachment::Usb);
@@ -41,7 +42,7 @@ pub fn prepare(paths: &Paths, status: &ApplianceStatus) -> io::Result<bool> {
     Ok(wants_install(paths))
 }
 
-/// Whether the agent waits for this unit. No trial can be judged meanwhile.
+/// Whether the agent still waits for this unit. Until then no trial can pass or fail, because the node has no peers.
 pub fn holds_node(units: &[UnitStatus]) -> bool {
     units.iter().any(|unit| unit.name == UNIT && matches!(unit.state, UnitState::Waiting | UnitState::Starting))
 }

@@ -42,6 +42,7 @@ pub fn command(name: &str, arguments: &[&str]) -> Result<(), Failure> {
 /// Starts the shutdown, and does not wait for it.
 pub fn request(goal: Goal, urgency: Urgency) -> Result<(), Failure> {
     let (signal, mode) = match goal {
+        // PID 1 takes these signals as systemd does.
         Goal::Halt => (RTMIN + 3, RebootMode::RB_HALT_SYSTEM),
         Goal::PowerOff | Goal::Exit => (RTMIN + 4, RebootMode::RB_POWER_OFF),
         Goal::Reboot => (RTMIN + 5, RebootMode::RB_AUTOBOOT),
@@ -115,7 +116,8 @@ impl Buttons {
 
         if is_pressed && self.last_press.is_none_or(|at| at.elapsed() > BUTTON_DEBOUNCE) {
             self.last_press = Some(Instant::now());
-            // PID 1 stops this unit at once, so the line is written first. A hung disk may block that write.
+            // PID 1 stops this unit at once, so the line is written first. A thread writes it, because a hung disk may
+            // block the write.
             let (done, written) = mpsc::channel();
             drop(thread::Builder::new().spawn(move || {
                 info!("the power button was pressed");

@@ -1,5 +1,6 @@
-//! `node-agent reset`: says what a reset destroys, orders it, and reboots. The boot wipes the machine before any unit
-//! starts, so no broken service can hold the reset up. Only this command writes the order: no peer can ask for it.
+//! `node-agent reset`: says what a reset destroys, leaves a marker that orders it, and reboots. The boot wipes the
+//! machine before any unit starts, so no broken service can hold the reset up. Only this command writes the order: no
+//! peer can ask for it.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -38,7 +39,8 @@ pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Resu
     let mut prepared = prepare(paths, rejoin, force).map_err(refused)?;
     print_text(&consequences(paths, rejoin))?;
     if !is_confirmed {
-        // The answer may take hours. An upgrade must not wait for it, and another server may fail meanwhile.
+        // The locks are released, because the answer may take hours, and an upgrade must not wait for it. The checks
+        // are repeated after the answer, because another server may have failed meanwhile.
         drop(prepared);
         prepared = match confirm("Reset this machine?") {
             Some(true) => prepare(paths, rejoin, force).map_err(refused)?,
@@ -73,7 +75,7 @@ fn prepare(paths: &Paths, rejoin: bool, force: bool) -> base::Result<Prepared> {
     Ok(Prepared { node_yaml: next_node_yaml(paths, &disks(paths)?, rejoin)?, _locks: locks })
 }
 
-/// The machine's disks, if the next boot is sure to find and to understand the order.
+/// The machine's disks, if the next boot is sure to find and to understand the marker that orders the reset.
 fn disks(paths: &Paths) -> base::Result<Disks> {
     let status = appliance_status::read(paths).unwrap_or_default();
     let (Some(disks), None) = (status.disks.clone(), &status.in_memory) else {

@@ -26,13 +26,15 @@ use upkeep::settings::change::State;
 
 /// The unit runs only if the boot has created this file.
 const WANTED: &str = "/run/appliance/install";
-/// The value of `install` that was refused. 0.3.0 compares the whole file, so the machine is named in a second one.
+/// The file with the value of `install` that was refused. 0.3.0 compares the whole file with that value, so the ids of
+/// the machine are in a second file, [`REFUSAL_RECORD`].
 const REFUSED: &str = "/var/install-refused";
 const REFUSAL_RECORD: &str = "/var/install-refused-on";
 /// How often the unit checks the address and node.yaml.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Lets the unit run if it is due. Returns whether it will, or the finding about an ignored key.
+/// Lets the unit run if this boot is to install. Returns whether it will run. The error is a warning that says why
+/// `install` is ignored.
 pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Finding]) -> Result<bool, Box<Finding>> {
     // The boot reports the error among `config_problems`.
     let Some(permission) = config_file::load(paths).ok().and_then(|config| config.install) else { return Ok(false) };
@@ -119,7 +121,8 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
         let has_address = underlay::has_lan_address(|_| true);
         let missing = Readiness { file, is_on_trial: present.deadline().is_some(), has_address }.finding(&description);
 
-        // The owner may have logged in meanwhile, and a login hides the page with the countdown.
+        // A warning is also written directly to the terminal, because a login of the owner would hide the page with the
+        // countdown.
         if countdown == Countdown::Waiting && missing.is_none() {
             let text = format!("{description} is overwritten in {} s; the power button cancels", COUNTDOWN.as_secs());
             Display::Boot.show("warning", &text);
@@ -138,12 +141,13 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
         return Ok(Attempt::Outdated);
     }
     let job = job()?;
-    // PID 1 may not have stopped this unit yet.
+    // The owner may have cancelled with the power button, and PID 1 may not have stopped this unit yet.
     if supervisor::fresh_status().is_some_and(|status| status.goal.is_some()) {
         return Ok(Attempt::Cancelled);
     }
 
-    // After a power cut the file has `if-empty`, which an earlier boot may have refused.
+    // Earlier refusals are forgotten. After a power cut node.yaml has `if-empty`, and a refusal of that value would
+    // keep the install from resuming.
     for path in [REFUSED, REFUSAL_RECORD] {
         files::remove_or_warn(Path::new(path), "an interrupted install may not resume");
     }
@@ -186,14 +190,14 @@ fn publish(paths: &Paths, progress: Option<InstallProgress>, waiting: Option<Fin
 }
 
 fn refuse(paths: &Paths, file: &NodeYaml, permission: Permission, refusal: Refusal) -> Result<(), Failure> {
-    let (cause, lasts) = match &refusal {
+    let (cause, applies_to_later_boots) = match &refusal {
         Refusal::Busy(_) => (refusal.to_string(), false),
         Refusal::Choice(obstacle) => (refusal.to_string(), obstacle.lasts(!internal_disks().is_empty())),
         Refusal::Disk(refusal) => (install_target::explain(refusal, !file.config.disks.is_empty()), true),
         Refusal::Other(_) => (refusal.to_string(), true),
     };
 
-    if lasts {
+    if applies_to_later_boots {
         let record = install_target::refusal_record(permission, &storage::machine_ids());
         for (path, text) in [(REFUSAL_RECORD, record.as_str()), (REFUSED, permission.word())] {
             if let Err(error) = files::replace(Path::new(path), text, false, Location::State) {
@@ -212,7 +216,8 @@ pub(crate) fn attachment(name: &str) -> Attachment {
     Attachment::of(&device.to_string_lossy(), block::number(name, "removable") != 0, kind.as_deref())
 }
 
-/// An NVMe disk that may have several controllers is below its subsystem, a virtual device with a link to each.
+/// The controller of an NVMe disk that may have several. In sysfs such a disk is not below its controller, but below
+/// its subsystem: a virtual device with a link to each controller.
 fn nvme_controller(disk: &Path) -> Option<PathBuf> {
     let subsystem = disk.parent().filter(|parent| parent.to_string_lossy().contains("/nvme-subsystem/"))?;
     fs::canonicalize(entries(subsystem).find(|entry| entry.join("transport").exists())?).ok()

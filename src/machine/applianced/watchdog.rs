@@ -65,15 +65,16 @@ fn feed() -> io::Result<()> {
     }
 }
 
-/// Pods, or a unit with a long `stop-timeout`, may need more time than the watchdog allows.
+/// Feeds the watchdog until the other units have stopped. Pods, or a unit with a long `stop-timeout`, may need more
+/// time than the watchdog allows.
 fn outlast_units(mut device: File) -> io::Result<()> {
-    let stops = |unit: &UnitStatus| unit.name != "watchdog" && unit.state == UnitState::Stopping;
+    let is_stopping = |unit: &UnitStatus| unit.name != "watchdog" && unit.state == UnitState::Stopping;
     // PID 1's status file may still be from before the shutdown, so the first read asks for a fresh one.
     let mut status = supervisor::fresh_status();
     let mut ping = Ping::send();
     let mut sent = Instant::now();
 
-    while status.is_some_and(|status| status.goal.is_some() && status.units.iter().any(stops)) {
+    while status.is_some_and(|status| status.goal.is_some() && status.units.iter().any(is_stopping)) {
         if ping.take_if(|ping| ping.is_answered()).is_some() {
             device.write_all(b".")?;
         }

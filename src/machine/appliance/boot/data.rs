@@ -9,13 +9,14 @@ use crate::gpt::Copy;
 use crate::layout::{DATA, DATA_NAME, ESP, Table, UNFORMATTED_NAME};
 use findings::{Finding, Kind, Severity, key_of};
 
-/// The partition grows if the disk has more unused sectors than these behind it.
+/// The partition grows if more than this number of sectors is unused behind it.
 const MIN_GROWTH_SECTORS: u64 = 4096;
-/// The file system grows if its partition is larger by more than this. ext4 leaves out a last group that is smaller.
+/// The file system grows if its partition is larger by more than this. ext4 leaves a smaller last block group unused.
 const MIN_GROWTH_BYTES: u64 = 8 << 20;
 
 impl Boot {
-    /// Begins to prepare the data partition of `disk`, which has the node unless its markers say otherwise.
+    /// Begins to prepare the data partition of `disk`. The node is assumed to be on this disk, unless the markers there
+    /// say that it has moved.
     pub(super) fn prepare_data(&mut self, disk: &Disk) -> Step<Outcome> {
         self.node_disk = Some(disk.path.clone());
         let name = disk.path.display();
@@ -28,15 +29,16 @@ impl Boot {
         }
 
         match &disk.gpt {
-            // The kernel has then found no partitions.
+            // The primary GPT is damaged. The kernel reads only that copy, so it has found no partitions.
             Some((table, Copy::Backup)) => {
-                let news = format!("restoring the GPT of {name} from its backup");
-                self.change_table(disk, Some(table.clone()), DataPhase::RestoreTable, news)
+                let announcement = format!("restoring the GPT of {name} from its backup");
+                self.change_table(disk, Some(table.clone()), DataPhase::RestoreTable, announcement)
             }
             _ => self.find_partition(disk),
         }
     }
 
+    /// Takes the result of the step `phase`, and returns the next step.
     pub(super) fn advance_data(&mut self, facts: &Facts, phase: DataPhase, result: base::Result<()>) -> Step<Outcome> {
         let disk = match self.node_disk(facts) {
             Ok(disk) => disk,
@@ -104,7 +106,8 @@ impl Boot {
         let is_unused = table.get(ESP).is_some_and(|esp| esp.guid.is_of_image()) || disk.data_area == DataArea::Blank;
 
         match table.get(DATA) {
-            // Every disk from one image has the same GUIDs, also if the owner has changed them in the image.
+            // The first boot. Every disk from one image has the same GUIDs, even if the owner has changed them in the
+            // image, so this disk gets new GUIDs.
             None if is_unused => {
                 let table = table.with_guids(&self.guids).with_data(disk.sectors, self.guids.data, UNFORMATTED_NAME);
                 self.change_table(
@@ -114,7 +117,8 @@ impl Boot {
                     format!("making the partition for data on {name}"),
                 )
             }
-            // A partition editor deletes only the entry. The file system with the identity is still there.
+            // The disk was used before. A partition editor deletes only the GPT entry, so the file system with the
+            // node's identity is still there, and must not be formatted.
             None => {
                 let key = key_of(format!("the-partition-for-data-was-missing-in-the-GPT-of {name}"));
                 self.warn(&key, format!("the partition for data was missing in the GPT of {name}: it is added again"));
@@ -142,12 +146,18 @@ impl Boot {
     }
 
     /// Writes `table`, which is `None` if the data partition does not fit.
-    fn change_table(&mut self, disk: &Disk, table: Option<Table>, phase: DataPhase, news: String) -> Step<Outcome> {
+    fn change_table(
+        &mut self,
+        disk: &Disk,
+        table: Option<Table>,
+        phase: DataPhase,
+        announcement: String,
+    ) -> Step<Outcome> {
         let table = table.ok_or_else(|| "there is no space after the partition config".into());
         match table.and_then(|table| write_table(disk, &table)) {
             Ok(writes) => {
                 let reread = vec![Action::RereadPartitions(disk.path.clone())];
-                self.step(phase, [vec![Action::Announce(news)], writes, reread].concat())
+                self.step(phase, [vec![Action::Announce(announcement)], writes, reread].concat())
             }
             Err(cause) => self.fail_table(disk, cause),
         }
@@ -164,10 +174,11 @@ impl Boot {
         let grown = disk.table().and_then(|table| grown_table(table, disk.sectors));
         match grown.and_then(|table| write_table(disk, &table).ok()) {
             Some(writes) => {
-                let news = Action::Announce("the disk has more space than before: the data takes it".to_owned());
+                let announcement =
+                    Action::Announce("the disk has more space than before: the data takes it".to_owned());
                 self.step(
                     DataPhase::Grow,
-                    [vec![news], writes, vec![Action::RereadPartitions(disk.path.clone())]].concat(),
+                    [vec![announcement], writes, vec![Action::RereadPartitions(disk.path.clone())]].concat(),
                 )
             }
             None => self.step(DataPhase::Mount, vec![Action::Mount(disk.partition_path(DATA))]),

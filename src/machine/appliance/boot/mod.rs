@@ -1,7 +1,7 @@
 //! The boot of a machine up to a mounted `/var`, as a state machine. It finds the disk, prepares the data partition
-//! (`data`), and completes an install (`relocation`) or a reset (`wipe`). Every state in which a power cut can leave
-//! the disk is a valid start. If the data cannot be used, the machine runs from memory, and never replaces the node's
-//! identity.
+//! (`data`), and completes an install (`relocation`) or a reset (`wipe`). The boot can start from every state in which
+//! a power cut may leave the disk. If the data cannot be used, the machine runs from memory, and never replaces the
+//! node's identity.
 
 mod data;
 mod relocation;
@@ -16,9 +16,10 @@ use state::Phase;
 pub use state::{Boot, Loader, Outcome};
 use upkeep::machine_status::Disks;
 
-/// How often the boot waits 100 ms for its own disk.
+/// How many times the boot waits 100 ms for its own disk.
 const MAX_DISK_WAITS: u32 = 300;
-/// How often the first boot waits 100 ms for another disk from the same image, which may be on a slow bus.
+/// How many times the first boot waits 100 ms for a twin: a second disk from the same image, which may be on a slow
+/// bus.
 const TWIN_WAITS: u32 = 50;
 
 impl Boot {

@@ -1,8 +1,8 @@
 //! The part of the boot that moves the node from a stick to the disk that `node-agent install` has prepared.
 //!
 //! Renaming one marker is the commit: a power cut before it leaves the node on the stick, and one after it on the disk.
-//! The disk becomes bootable only after the commit, and the stick is emptied only after that. So there is always exactly
-//! one place from which the node can run.
+//! The disk becomes bootable only after the commit, and the stick is emptied only when the disk is bootable. So there
+//! is always exactly one place from which the node can run.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::facts::{Disk, Facts, Marker};
 use crate::layout::{CONFIG, DATA, ESP, SECTOR_BYTES, partition_path};
 use findings::{Finding, Kind, Severity, key_of};
 
-/// How often the boot waits 100 ms for the other disk, which may need another driver.
+/// How many times the boot waits 100 ms for the target disk, which may need another driver than the stick.
 const MAX_TARGET_WAITS: u32 = 150;
 
 impl Boot {
@@ -43,7 +43,8 @@ impl Boot {
             }
             (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, cause),
             (RelocationPhase::Commit(_), Ok(())) => self.find_target(facts, MAX_TARGET_WAITS),
-            // The next boot may find either name. Until then neither copy of the node may change.
+            // The rename may or may not be durable, so the next boot may find either marker. Until then neither copy of
+            // the node may change.
             (RelocationPhase::Commit(target), Err(cause)) => {
                 let target = target.display();
                 let cause = format!("unable to move this node to {target}: the stick has failed: {cause}; reboot");
@@ -57,7 +58,7 @@ impl Boot {
                 self.notify(&key, message);
                 self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
-            // The secrets go first, because deleted files could not be overwritten.
+            // The secrets are overwritten first, because a file cannot be overwritten once it is deleted.
             (RelocationPhase::CheckTarget(target), Ok(())) => {
                 let actions = vec![Action::OverwriteSecrets, Action::Sync, Action::DeleteData, Action::Sync];
                 self.relocate(RelocationPhase::EmptyStick(target), actions)
@@ -105,6 +106,7 @@ impl Boot {
         self.problems.push(Finding::from_message(Severity::Warning, Kind::Install, key, message));
     }
 
+    /// Looks for the disk that a marker on the stick names, and continues the move where it has stopped.
     fn find_target(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {
         let pending = [Marker::Installed, Marker::Prepared].into_iter().find(|one| facts.markers.contains_key(one));
         let Some(marker) = pending else { return self.use_mounted_data(facts) };
@@ -115,7 +117,7 @@ impl Boot {
             (_, []) if waits < MAX_TARGET_WAITS => {
                 self.relocate(RelocationPhase::FindTarget { waits: waits + 1 }, vec![Action::AwaitDevices])
             }
-            // The stick is an earlier copy of the one that has completed this install.
+            // The target boots already, so this stick is an old copy of the stick that has completed the install.
             (Marker::Prepared, [target]) if target.is_bootable => self.abandon(&target.path, "it has a node already"),
             (Marker::Prepared, [target]) => self.copy(facts, target),
             (Marker::Prepared, _) => {
@@ -127,6 +129,7 @@ impl Boot {
             }
             (_, [target]) if target.is_bootable => self.empty_stick(facts, target.path.clone()),
             (_, [target]) => self.make_bootable(facts, target),
+            // The stick was emptied, and is in another machine now. It becomes a new node.
             (_, []) if !facts.has_state && !is_same_machine(facts) => {
                 let config = partition_path(&self.node_disk.clone().unwrap_or_default(), CONFIG);
                 let forget = vec![
@@ -151,7 +154,8 @@ impl Boot {
             Action::Format(target.partition_path(DATA)),
             Action::CopyData(target.partition_path(DATA)),
             Action::Flush(target.path.clone()),
-            // A disk may lose writes without an error, and after the commit the stick no longer runs the node.
+            // The copy is checked, because a disk may lose writes without an error, and after the commit the stick no
+            // longer runs the node.
             Action::Check(target.partition_path(DATA)),
             Action::WriteMarker(Marker::Machine, facts.machine_ids.iter().map(|id| format!("{id}\n")).collect()),
             Action::Sync,
@@ -159,7 +163,8 @@ impl Boot {
         self.relocate(RelocationPhase::Copy(target.path.clone()), actions)
     }
 
-    /// Leaves the node on the stick. The marker keeps a unit from installing and rebooting again.
+    /// Gives up the move, and leaves the node on the stick. [`Marker::Failed`] keeps an installing unit from installing
+    /// and rebooting again.
     fn abandon(&mut self, target: &std::path::Path, cause: impl Display) -> Step<Outcome> {
         let name = target.display();
         let key = key_of(format!("unable-to-move-this-node-to {name}"));
@@ -170,6 +175,7 @@ impl Boot {
         )
     }
 
+    /// Copies the boot sector of the ESP to the target. The install has left that sector out.
     fn make_bootable(&mut self, facts: &Facts, target: &Disk) -> Step<Outcome> {
         let stick = match self.node_disk(facts) {
             Ok(stick) => stick,
@@ -192,13 +198,14 @@ impl Boot {
         if !facts.has_state {
             return self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount]);
         }
-        // The stick keeps its copy if the one on the disk cannot be read.
+        // The data on the target is checked first. If it is damaged, the stick keeps its copy.
         let check = Action::Check(partition_path(&target, DATA));
         self.relocate(RelocationPhase::CheckTarget(target), vec![check])
     }
 }
 
-/// Whether this is the machine on which the stick has installed its node. In any other the stick becomes a new node.
+/// Whether this is the machine on which the stick has installed its node. In any other machine the stick becomes a new
+/// node.
 fn is_same_machine(facts: &Facts) -> bool {
     let stored = facts.markers.get(&Marker::Machine).map_or("", String::as_str);
     stored.lines().any(|line| facts.machine_ids.iter().any(|id| id == line))

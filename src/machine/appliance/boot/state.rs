@@ -10,14 +10,16 @@ use findings::Finding;
 /// What the boot loader has told the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loader {
-    /// The PARTUUID of the ESP from which it was started. A label would also fit a second disk.
+    /// The PARTUUID of the ESP from which the boot loader was started. A label would be ambiguous, because a second
+    /// disk may have the same one.
     pub esp: Option<Guid>,
-    /// Whether it counts this boot as an attempt of a new image.
+    /// Whether the boot loader counts this boot as an attempt of a new image.
     pub is_trial: bool,
 }
 
 impl Loader {
-    /// Reads the arguments that `images/appliance/disk/grub.cfg` gives the kernel; `None` if GRUB has not started it.
+    /// Reads the arguments that `images/appliance/disk/grub.cfg` gives the kernel; `None` if GRUB has not started the
+    /// kernel.
     pub fn from_arguments(command_line: &str) -> Option<Loader> {
         let esp = command_line.split_whitespace().find_map(|word| word.strip_prefix("clusteros.esp="))?;
         let is_trial = command_line.split_whitespace().any(|word| word == "clusteros.trial");
@@ -25,6 +27,7 @@ impl Loader {
     }
 }
 
+/// How the boot ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The data partition is mounted on `/var`.
@@ -32,7 +35,7 @@ pub enum Outcome {
     /// `/var` stays in memory, for this reason.
     InMemory(String),
     /// The machine must reboot, for this reason. A new image that lacks a driver then uses up a boot attempt, instead
-    /// of running as no node.
+    /// of running without the node's data.
     Reboot(String),
 }
 
@@ -49,6 +52,7 @@ pub(crate) enum Phase {
     Ending(Outcome),
 }
 
+/// The state machine of the boot.
 #[derive(Clone, Debug)]
 pub struct Boot {
     pub(super) loader: Loader,
@@ -69,7 +73,8 @@ impl Boot {
         Step::Perform(actions)
     }
 
-    /// Gives up on writing to the data partition. The node stays the same if its files can be read.
+    /// Gives up on writing to the data partition. The node runs from memory, and keeps its identity if its files can be
+    /// read.
     pub(super) fn run_from_memory(&mut self, disk: &Disk, cause: String) -> Step<Outcome> {
         if self.loader.is_trial {
             return Step::Done(Outcome::Reboot(cause));

@@ -1,7 +1,7 @@
 //! The part of the boot that performs `node-agent reset`.
 //!
-//! A marker on the data partition repeats the steps after a power cut. The format destroys that marker, so the
-//! partition is first named as unformatted. From then on the boot is a first boot.
+//! A marker on the data partition makes the next boot repeat the steps after a power cut. Formatting destroys that
+//! marker, so the partition first gets the GPT name of an unformatted one. From then on the boot is like a first boot.
 
 use std::fmt::Display;
 
@@ -22,8 +22,11 @@ impl Boot {
             Some(node_yaml) if node_yaml.is_empty() => self.cancel_reset("its order cannot be read"),
             Some(node_yaml) => {
                 let config = crate::layout::partition_path(&self.node_disk.clone().unwrap_or_default(), CONFIG);
-                let news = Action::Announce("resetting this machine".to_owned());
-                self.perform(Phase::Wipe(WipePhase::Config), vec![news, Action::ResetConfig(config, node_yaml.clone())])
+                let announcement = Action::Announce("resetting this machine".to_owned());
+                self.perform(
+                    Phase::Wipe(WipePhase::Config),
+                    vec![announcement, Action::ResetConfig(config, node_yaml.clone())],
+                )
             }
         }
     }
@@ -66,14 +69,14 @@ impl Boot {
         }
     }
 
-    /// Keeps the node, whose data is still whole and has its last good node.yaml.
+    /// Cancels the reset. The node stays: its data is still intact, and includes the last good node.yaml.
     fn cancel_reset(&mut self, cause: &str) -> Step<Outcome> {
         let text = format!("unable to reset this machine: {cause}; it keeps its data: repeat 'node-agent reset'");
         self.problems.push(Finding::from_message(Severity::Error, Kind::Disk, "unable-to-reset-this-machine", text));
         self.perform(Phase::Wipe(WipePhase::Marker), vec![Action::RemoveMarker(Marker::Reset), Action::Sync])
     }
 
-    /// Ends the boot without a node, because the old one may have lost some of its keys.
+    /// Ends the boot without a node, because the reset may have overwritten some of the old node's keys.
     pub(super) fn interrupt_reset(&mut self, cause: impl Display) -> Step<Outcome> {
         let cause = format!("unable to complete the reset: {cause}; the next boot tries again");
         self.end_in_memory(cause, vec![Action::Unmount])

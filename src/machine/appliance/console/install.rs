@@ -1,4 +1,4 @@
-//! What the page says while `install:` of node.yaml is about to write to a disk, or does.
+//! What the page says while the key `install:` of node.yaml counts down or writes to a disk.
 
 use super::layout::{Colour, Section, Size};
 use crate::install_countdown::COUNTDOWN;

@@ -69,6 +69,7 @@ impl Line {
     }
 }
 
+/// A block of rows about one subject.
 pub(super) struct Section {
     lines: Vec<Line>,
     columns: usize,
@@ -106,7 +107,7 @@ impl Section {
         let mut prefix = first.to_owned();
         let mut rest = text.as_str();
         loop {
-            // Two columns take any character, so each row makes progress.
+            // Any character fits into two columns, so each row takes at least one character.
             let (head, tail) = split_at_column(rest, self.columns.saturating_sub(width(&prefix)).max(2));
             let is_in_word = !tail.is_empty() && !tail.starts_with(' ');
             let end = if is_in_word { head.rfind(' ').unwrap_or(head.len()) } else { head.len() };
@@ -121,7 +122,7 @@ impl Section {
         }
     }
 
-    /// Cuts the section to `rows`, the last of which then names the command for the rest.
+    /// Cuts the section to `rows`. The last row then names the command that shows the rest.
     fn shorten(&mut self, rows: usize) {
         if self.lines.len() > rows {
             let more = format!("  ... {} more lines: {}", self.lines.len() + 1 - rows, self.command);
@@ -157,8 +158,10 @@ impl Page {
         let footer_rows = usize::from(footer.is_some());
         let available = rows.saturating_sub(1 + footer_rows);
         let wanted: usize = sections.iter().map(|section| section.lines.len()).sum();
+        // The empty line between two sections, if there is room for all of them.
         let gap = (wanted + sections.len() + footer_rows <= available).then(|| Line::plain(""));
 
+        // In each round, a section gets as many further rows as its weight says.
         let mut shares = vec![0; sections.len()];
         let mut left = available.min(wanted);
         while left > 0 {

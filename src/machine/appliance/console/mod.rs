@@ -51,7 +51,7 @@ pub struct Facts {
     pub passes_check: bool,
     /// Problems that do not go away by waiting, each with its remedy.
     pub errors: Vec<String>,
-    /// Why the check fails, if that is none of `errors`. A node that is starting has such a cause, too.
+    /// Why the check fails, if the cause is not among `errors`. A node that is still starting has such a cause, too.
     pub pending: Option<String>,
     /// What the node waits for, if it is starting and nothing is wrong. That may last beyond [`STARTUP_END`].
     pub waits_for: Option<String>,
@@ -147,20 +147,20 @@ impl Facts {
         }
     }
 
-    /// The facts without durations and without the states that a unit passes through. The log gets the page when these
-    /// change.
+    /// The facts without durations and without the transient states of units. The page is written to the log only when
+    /// the result of this function changes.
     pub fn news(&self) -> Facts {
-        let timeless = |text: &String| text.replace(|letter: char| letter.is_ascii_digit(), "");
+        let without_digits = |text: &String| text.replace(|letter: char| letter.is_ascii_digit(), "");
         let peer = |peer: &Peer| Peer { why: None, ..peer.clone() };
         let failed = self.units.iter().filter(|unit| unit.has_failed());
         Facts {
             uptime: if self.verdict() == Verdict::Starting { Time::ZERO } else { STARTUP_END },
             peers: self.peers.as_ref().map(|peers| peers.iter().map(peer).collect()),
             units: failed.map(|unit| Unit { why: None, ..unit.clone() }).collect(),
-            errors: self.errors.iter().map(timeless).collect(),
-            pending: self.pending.as_ref().map(timeless),
-            waits_for: self.waits_for.as_ref().map(timeless),
-            warnings: self.warnings.iter().map(timeless).collect(),
+            errors: self.errors.iter().map(without_digits).collect(),
+            pending: self.pending.as_ref().map(without_digits),
+            waits_for: self.waits_for.as_ref().map(without_digits),
+            warnings: self.warnings.iter().map(without_digits).collect(),
             notes: Vec::new(),
             install: self.install.clone().map(install::without_percent),
             ..self.clone()
@@ -196,12 +196,14 @@ impl Facts {
     fn machine(&self, size: Option<Size>) -> Section {
         let mut section = Section::new(size, "ip address; node-agent status");
 
-        let has_ipv4 = |name: &str| self.addresses.iter().any(|own| own.interface == name && own.ip.is_ipv4());
+        let has_ipv4 =
+            |name: &str| self.addresses.iter().any(|address| address.interface == name && address.ip.is_ipv4());
+        // An interface shows its IPv6 addresses only if it has no IPv4 address.
         let mut shown: Vec<&Address> =
-            self.addresses.iter().filter(|own| own.ip.is_ipv4() || !has_ipv4(&own.interface)).collect();
-        shown.sort_by_key(|own| own.is_mesh);
-        for own in shown {
-            section.add(&own.interface, Colour::Plain, &format!("{}/{}", own.ip, own.prefix));
+            self.addresses.iter().filter(|address| address.ip.is_ipv4() || !has_ipv4(&address.interface)).collect();
+        shown.sort_by_key(|address| address.is_mesh);
+        for address in shown {
+            section.add(&address.interface, Colour::Plain, &format!("{}/{}", address.ip, address.prefix));
         }
 
         if let Some(fingerprint) = &self.ssh_fingerprint {
@@ -227,7 +229,7 @@ impl Facts {
         section
     }
 
-    /// The heading of the peers, and the peers with those first that are not connected.
+    /// The heading of the section, and the peers. Those that are not connected come first.
     fn peer_heading(&self, size: Option<Size>) -> (Section, Vec<&Peer>) {
         let mut section = Section::new(size, "node-agent peers");
         let mut peers: Vec<&Peer> = self.peers.iter().flatten().collect();
@@ -264,7 +266,7 @@ impl Facts {
         section
     }
 
-    /// The units that are not up. Those that only wait for another come last.
+    /// The units that are not up. Those that only wait for another unit come last.
     fn units(&self, size: Option<Size>) -> Section {
         let mut section = Section::new(size, "initctl status");
         let mut down: Vec<&Unit> = self.units.iter().filter(|unit| unit.is_down()).collect();
@@ -285,7 +287,7 @@ impl Facts {
         let mut section = Section::new(size, "node-agent status");
         section.weight = 2;
 
-        if self.addresses.iter().all(|own| own.is_mesh) {
+        if self.addresses.iter().all(|address| address.is_mesh) {
             let text = match self.cards_without_driver.join(", ") {
                 cards if cards.is_empty() => "no address yet: is there a cable, and a DHCP server?".to_owned(),
                 cards => format!("no address: this image has no driver for {cards}; use another network card"),

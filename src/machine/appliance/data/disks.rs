@@ -2,7 +2,8 @@
 //!
 //! A disk is formatted only if the entry says so, exactly one disk has its serial number, and that disk has no
 //! partition, no signature, and zeros in every sample. The serial number is recorded before mke2fs runs, and forgotten
-//! before the first mount. So a power cut leads to another mke2fs only on a disk that was empty, and was never mounted.
+//! before the first mount. So after a power cut, mke2fs runs again only on a disk that was empty and has never been
+//! mounted.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -20,6 +21,7 @@ const FILE_SYSTEMS: [&str; 4] = ["ext4", "ext3", "ext2", "xfs"];
 pub struct Volume {
     /// The path of the device.
     pub path: String,
+    /// The device number.
     pub number: String,
     /// The signature that blkid finds, such as `ext4`, `gpt` or `crypto_LUKS`.
     pub signature: Option<String>,
@@ -39,9 +41,11 @@ pub struct Drive {
     pub whole: Volume,
     pub partitions: Vec<Volume>,
     pub serial: Option<String>,
-    /// Whether it has the partitions of an appliance, of this machine or of another. Its label `data` is no match.
+    /// Whether it is the system disk of this or another appliance. No entry matches its partitions, not even by the
+    /// label `data`.
     pub is_system: bool,
-    /// Its bytes; `None` unless it has neither partitions nor a signature, and an entry may format it.
+    /// What samples of its bytes show. They are read only if it has neither partitions nor a signature, and an entry
+    /// may format it.
     pub bytes: Option<Bytes>,
 }
 
@@ -80,7 +84,7 @@ pub enum Step<'a> {
     Report(Obstacle<'a>),
 }
 
-/// Why an entry is not as it should be.
+/// Why the disk of an entry cannot be mounted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle<'a> {
     /// No disk matches. The machine has these.
@@ -93,7 +97,7 @@ pub enum Obstacle<'a> {
     System(&'a Volume),
     /// The disk has no signature, and the entry allows no format.
     Unformatted(&'a Volume),
-    /// The disk has something, but no file system that matches. The entry has this label.
+    /// The disk has data, but no file system that matches. The second field is the label of the entry.
     NotEmpty(&'a Drive, Option<String>),
     /// The disk cannot be read.
     Unreadable(&'a Volume),
@@ -112,18 +116,18 @@ pub fn next<'a>(wanted: &WantedDisk, facts: Facts<'a>) -> Step<'a> {
         let is_mounted = |volume: &Volume| volume.number == mounted;
         match facts.drives.iter().flat_map(Drive::volumes).find(|volume| is_mounted(volume)) {
             None => return Step::Detach,
-            // A failed read says nothing about the label, and must not take a disk from its users.
+            // The probe has failed, so the label is unknown. That is no reason to unmount a disk that is in use.
             Some(volume) if !volume.has_file_system() => return Step::Report(Obstacle::Unreadable(volume)),
             Some(_) if !matches.iter().copied().any(is_mounted) => return Step::Unmount,
             Some(_) => {}
         }
     }
 
-    let whole = || drives.iter().map(|drive| &drive.whole).collect();
+    let whole_disks = || drives.iter().map(|drive| &drive.whole).collect();
     match (wanted.serial.is_some(), drives.as_slice(), matches.as_slice()) {
         // Some USB enclosures of one model share a serial number. A label tells their disks apart.
         (true, [_, _, ..], _) if wanted.label.is_none() || matches.is_empty() => {
-            Step::Report(Obstacle::SameSerial(whole()))
+            Step::Report(Obstacle::SameSerial(whole_disks()))
         }
         (_, _, [_]) if facts.mounted.is_some() => Step::Keep,
         (_, _, [volume]) => Step::Mount(volume),
@@ -133,6 +137,7 @@ pub fn next<'a>(wanted: &WantedDisk, facts: Facts<'a>) -> Step<'a> {
     }
 }
 
+/// The step for the only disk with the entry's serial number, which has no matching file system.
 fn without_file_system<'a>(wanted: &WantedDisk, drive: &'a Drive, is_formatting: bool) -> Step<'a> {
     let disk = &drive.whole;
     let not_empty = || Obstacle::NotEmpty(drive, wanted.label.clone());
@@ -155,7 +160,7 @@ fn without_file_system<'a>(wanted: &WantedDisk, drive: &'a Drive, is_formatting:
     }
 }
 
-/// A disk with what an entry could name, such as `/dev/sdb (serial A, ext4, label b)`.
+/// Describes a disk by what an entry can select, such as `/dev/sdb (serial A, ext4, label b)`.
 fn describe(drive: &Drive) -> String {
     let mut parts: Vec<String> = drive.serial.iter().map(|serial| format!("serial {serial}")).collect();
     for volume in drive.volumes() {

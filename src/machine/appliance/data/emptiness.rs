@@ -1,5 +1,5 @@
-//! Decides whether a disk without a signature is empty. A signature is too little: an encrypted disk may have none, and
-//! a damaged file system has lost it. Reading all of a large disk would take hours, so it is sampled.
+//! Decides whether a disk without a signature is empty. A missing signature does not prove that: an encrypted disk may
+//! have none, and a damaged file system has lost it. Reading all of a large disk would take hours, so it is sampled.
 
 const MIB: u64 = 1 << 20;
 /// This much of each end is read. Partition tables and the headers of RAID, LVM, LUKS and ZFS are there.
@@ -28,6 +28,7 @@ pub enum Bytes {
 /// Samples a disk of `size` bytes. `read` gets an offset and a length.
 pub fn examine(size: u64, read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Bytes {
     let ends = [(0, END_BYTES), (size.saturating_sub(END_BYTES), END_BYTES), (BACKUP_SUPERBLOCK_OFFSET, 2 * MIB)];
+    // The samples are evenly spaced, and begin at a multiple of 1 MiB.
     let spread = (1..SAMPLES).map(|index| (size / SAMPLES * index / MIB * MIB, SAMPLE_BYTES));
 
     // Each sample is a range, with the verdict that applies if the range is not all zeros.

@@ -1,5 +1,6 @@
-//! Decides where the files for k3s on the partition `config` are copied. A copy is known by its path or its prefix, so
-//! a file that is removed from the partition is removed there, too, and the owner's other files stay.
+//! Decides where the files for k3s on the partition `config` are copied to. A copy can be recognised by its directory
+//! or by the prefix of its name. So the copy of a file that has left the partition can be removed, while the owner's
+//! other files stay.
 #![expect(clippy::result_large_err, reason = "the error is a finding, and rare")]
 
 use base::text::{self, printable};
@@ -7,7 +8,7 @@ use findings::{Finding, Kind, Severity, key_of};
 
 /// The directory of the copies of `registries.yaml` and `certs`. It is in memory, because they have passwords.
 pub const REGISTRY_DIRECTORY: &str = "/run/appliance/k3s";
-/// The directory of the copies of manifests. k3s also searches the subdirectories of its own.
+/// The directory of the copies of manifests. k3s also searches the subdirectories of its manifest directory.
 pub const MANIFEST_DIRECTORY: &str = "/var/lib/rancher/k3s/server/manifests/config-partition";
 /// The directory of image archives. k3s 1.21 does not search its subdirectories.
 pub const IMAGE_DIRECTORY: &str = "/var/lib/rancher/k3s/agent/images";

@@ -19,8 +19,9 @@ const REWRITTEN: [&str; 9] = [
     "/usr/libexec/kubernetes",
 ];
 
-/// The machine's paths in memory that a container has mounted writable. `/run` and `/dev` are expected to be lost. All
-/// of `/` or `/etc` is mounted to inspect the host, and the host's own files would count as the pod's.
+/// The host's paths in memory that a container has mounted writable. `/run` and `/dev` are left out, because nobody
+/// expects them to survive a reboot. So are mounts of all of `/` or `/etc`: they serve to inspect the host, and the
+/// host's files would count as the pod's.
 pub fn volumes_in_memory(host: &[Mount], container: &[Mount]) -> Vec<String> {
     let memory: Vec<&Mount> = ["/", "/tmp"]
         .into_iter()
@@ -32,17 +33,17 @@ pub fn volumes_in_memory(host: &[Mount], container: &[Mount]) -> Vec<String> {
 
 /// The host's path of a container's mount, if that is on one of the file systems `memory`.
 fn path_on_host(memory: &[&Mount], mount: &Mount) -> Option<String> {
-    let own = memory.iter().find(|own| own.device == mount.device)?;
-    let path = format!("{}{}", own.point.trim_end_matches('/'), mount.root.trim_end_matches('/'));
+    let host_mount = memory.iter().find(|host_mount| host_mount.device == mount.device)?;
+    let path = format!("{}{}", host_mount.point.trim_end_matches('/'), mount.root.trim_end_matches('/'));
     Some(path).filter(|path| !matches!(path.as_str(), "" | "/etc"))
 }
 
-/// Whether a file that is not the image's would be missed after a reboot.
+/// Whether a file that is not part of the image would be missed after a reboot.
 pub fn is_lost(file: &Path) -> bool {
     !REWRITTEN.iter().any(|path| file.starts_with(path))
 }
 
-/// The warning about a volume with such a file.
+/// The warning about a volume with a file that [`is_lost`].
 pub fn warning(pod: &str, path: &str) -> Finding {
     let key = key_of(format!("the-pod {pod} writes-to {path}, which-is-in-memory-and-is-lost-at-a-reboot"));
     let message = printable(&format!(

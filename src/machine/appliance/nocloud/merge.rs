@@ -24,8 +24,9 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// Reduces a volume to its network if one of its files has become unusable. That file may have given the name, the
-    /// logins or the cluster key, and a typo must not take them back. Likewise, a mistyped SSH key replaces no other.
+    /// Reduces a volume to its network settings if one of its files has become unusable. That file may have set the
+    /// name, the logins or the cluster key, and a typo must not remove them. For the same reason, no SSH key is removed
+    /// while one is mistyped.
     pub fn protect(&self, seed: &mut Seed) {
         let removed: Vec<_> = self.keys.iter().filter(|key| !seed.keys.contains(key)).cloned().collect();
         if seed.has_invalid_key && !removed.is_empty() {
@@ -51,8 +52,9 @@ impl Applied {
         );
     }
 
-    /// Completes a record of 0.1.0c in a trial boot. That version has translated `network-config` differently, so an
-    /// unchanged file would look changed, and the upgrade alone would move the machine.
+    /// Completes a record that version 0.1.0c has written, in a trial boot. That version has translated
+    /// `network-config` differently, so an unchanged file would look changed, and the upgrade alone would change the
+    /// machine's addresses.
     pub fn inherit_network(&mut self, seed: &mut Seed) {
         if let (None, Some(section)) = (&self.network, seed.settings.get(&Setting::Network)) {
             self.network = Some(seed.network.keys.digests());
@@ -88,24 +90,26 @@ impl Applied {
 
 /// Returns the new node.yaml. A changed node.yaml on the volume replaces `current`. A changed setting replaces that
 /// setting. What the volume no longer has is removed, unless the owner has changed it since, or the volume's node.yaml
-/// has it. A second merge of the same volume changes nothing more, so a power cut may lose the record.
+/// has it. A second merge of the same volume changes nothing more, so it does no harm if a power cut loses the record.
 ///
 /// # Errors
 /// The syntax errors of `current`.
 pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<Vec<u8>> {
     let after = before.after(seed);
     let nothing = Applied::default();
+    // A new node.yaml on the volume is a fresh start: all settings of the volume apply to it again.
     let (base, before) = match &seed.file {
         Some(file) if after.file != before.file => (file.as_slice(), &nothing),
         _ => (current, before),
     };
 
-    let own_file = seed.file.as_deref().unwrap_or_default();
-    let own_tree = tree::parse(own_file).unwrap_or_default();
-    let own_keys = NodeYaml::parse(own_file).login.keys;
+    let volume_file = seed.file.as_deref().unwrap_or_default();
+    let volume_tree = tree::parse(volume_file).unwrap_or_default();
+    let volume_keys = NodeYaml::parse(volume_file).login.keys;
     let old_keys = NodeYaml::parse(base).login.keys;
     let mut keys = old_keys.clone();
-    keys.retain(|key| after.keys.contains(key) || own_keys.contains(key) || !before.keys.contains(key));
+    // The SSH keys that the volume has withdrawn are removed, and its new keys are added.
+    keys.retain(|key| after.keys.contains(key) || volume_keys.contains(key) || !before.keys.contains(key));
     keys.extend(after.keys.iter().filter(|key| !before.keys.contains(key) && !old_keys.contains(key)).cloned());
 
     let mut dropped = Vec::new();
@@ -117,7 +121,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
             let is_untouched = old.is_some() && present.as_ref() == old;
             let has_changed = after.settings.get(&setting) != old;
             if has_changed && (new.is_some() || is_untouched) {
-                set_key(file, section, key, new.or(get_key(own_tree.get(section), key)).cloned());
+                set_key(file, section, key, new.or(get_key(volume_tree.get(section), key)).cloned());
             }
         }
 
@@ -143,14 +147,14 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
 fn merge_network(file: &mut Map<String, Value>, before: &Applied, seed: &Seed) -> Vec<String> {
     let current = Keys::of(file.get("network"));
     // 0.1.0c has written the section as a whole, and has recorded one digest for it.
-    let whole = before.settings.get(&Setting::Network).filter(|digest| {
+    let unedited_section = before.settings.get(&Setting::Network).filter(|digest| {
         let mut section = file.get("network").and_then(Value::as_object).cloned().unwrap_or_default();
         section.remove("ntp");
         **digest == digest_of(&section.into())
     });
     let digests = match &before.network {
         Some(digests) => digests.clone(),
-        None if whole.is_some() => current.digests(),
+        None if unedited_section.is_some() => current.digests(),
         None => Digests::new(),
     };
 

@@ -1,7 +1,7 @@
 //! NoCloud: a volume with the label `cidata`, by which a hypervisor configures a machine.
 //!
-//! The volume is no second configuration. The boot writes what is new on it into node.yaml, once. So the owner's later
-//! edits stay, and the volume may be removed, as virt-install does after the first boot.
+//! The volume is not a second configuration. The boot writes each change of the volume into node.yaml, once. So the
+//! owner's later edits of node.yaml stay, and the volume may be removed, as virt-install does after the first boot.
 
 pub mod merge;
 mod network;
@@ -52,5 +52,5 @@ fn other_keys(map: &Value, known: &[&str]) -> Vec<String> {
     others.map(|(key, _)| key.chars().take(MAX_QUOTED_KEY_LETTERS).collect()).collect()
 }
 
-/// A longer key is cut off in a message, since it may be a secret that has lost its key.
+/// A longer key is cut off in a message, since it may be a secret that was written without the name before it.
 const MAX_QUOTED_KEY_LETTERS: usize = 21;

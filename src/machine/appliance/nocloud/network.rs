@@ -34,6 +34,7 @@ const SUBNET_KEYS: [&str; 10] =
 pub struct Translation {
     /// The section `network:`.
     pub section: Value,
+    /// The other names by which node.yaml may refer to an interface, each with the interface's name in `section`.
     pub aliases: Vec<(String, String)>,
 }
 
@@ -80,7 +81,7 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
         }
     }
 
-    // The first interface gets the keys for which node.yaml names none.
+    // The main interface is sorted first. It gets the keys of node.yaml that name no interface.
     links.sort_by_key(|link| (link.gateways.is_empty(), !link.has_dhcp4, link.is_unnumbered()));
     let mut aliases = Vec::new();
     let mut first = None;
@@ -127,7 +128,8 @@ impl Link {
         !self.has_dhcp4 && self.addresses.is_empty()
     }
 
-    /// Declares that a router is on the link. node.yaml needs a route for that only beside an IPv4 subnet.
+    /// Declares that a router is on the link. node.yaml needs a route to the router only if the interface has an IPv4
+    /// subnet.
     fn add_on_link(&mut self, router: String) {
         let has_subnet = self.addresses.iter().any(|address| !address.contains(':') && !address.ends_with("/32"));
         let is_routed = self.routes.iter().any(|(to, _)| to.trim_end_matches("/32") == router);
@@ -175,7 +177,8 @@ impl Link {
     }
 }
 
-/// Without such a device the addresses would be on the wrong network, so none of the file applies.
+/// The error for a kind of device or subnet that is not supported. Without the device, the addresses would be on the
+/// wrong network, so the whole file is ignored.
 fn unsupported(kind: &str) -> Invalid {
     Invalid::new(
         format!("{kind:?} is not supported"),

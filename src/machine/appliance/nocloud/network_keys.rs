@@ -100,20 +100,21 @@ struct Entry<'a> {
 pub(super) struct Offer {
     /// The keys of `network-config`.
     pub keys: Keys,
-    /// The other names by which node.yaml may mean an interface, each with its name in `keys`.
+    /// The other names by which node.yaml may refer to an interface, each with its name in `keys`.
     pub aliases: Vec<(String, String)>,
     /// The keys of the volume's node.yaml.
     pub file: Keys,
-    /// Whether `file` counts more than `keys`, because it is user data.
+    /// Whether `file` takes precedence over `keys`. It does if it is the user data.
     pub file_wins: bool,
 }
 
 impl Offer {
-    /// Names the interfaces as `network-config` does. Of two entries for one interface, only one would have an effect.
+    /// Returns `keys` with the interfaces named as in `network-config`. Otherwise one interface could have two entries,
+    /// of which only one takes effect.
     fn aligned(&self, keys: &Keys) -> Keys {
         let mut aligned = keys.clone();
         for (alias, link) in self.aliases.iter().filter(|(_, link)| keys.get(link, "address").is_none()) {
-            // With an address of its own, the entry is for a further interface.
+            // If both entries have an address, the alias refers to a further interface, and stays.
             if aligned.get(link, "address").is_some() && aligned.get(alias, "address").is_some() {
                 continue;
             }
@@ -127,7 +128,8 @@ impl Offer {
         aligned
     }
 
-    /// Whether the user data overrides a key of `network-config`. A gateway also yields to an address that it does not fit.
+    /// Whether the user data overrides a key of `network-config`. An address in the user data also overrides a key that
+    /// does not fit it, such as a gateway in another network.
     fn is_overridden(&self, link: &str, key: &str, value: &Value) -> bool {
         let mut file = self.aligned(&self.file);
         let is_set = file.get(link, key).is_some();
@@ -144,12 +146,12 @@ impl Offer {
 
     /// The conflict between an entry of `network-config` and the same key in `file`, if their values differ.
     fn conflict(&self, file: &Keys, Entry { link, key, value }: Entry<'_>) -> Option<(String, &'static str)> {
-        let own = file.get(link, key);
-        if own.is_some_and(|own| own == value || json!([own]) == *value) {
+        let in_file = file.get(link, key);
+        if in_file.is_some_and(|in_file| in_file == value || json!([in_file]) == *value) {
             None
         } else if self.is_overridden(link, key, value) {
             Some((format!("{} in network-config", path(link, key)), "user-data overrides it; remove one"))
-        } else if own.is_some() {
+        } else if in_file.is_some() {
             Some((format!("{} in vendor-data", path(link, key)), "network-config overrides it; remove one"))
         } else {
             None
@@ -170,7 +172,8 @@ impl Offer {
             return (merged, Vec::new());
         }
 
-        // An invalid section would cost every address. So it is rebuilt from the volume, with each key that fits.
+        // With an invalid section the machine would have no address. So the section is rebuilt from the volume's keys,
+        // and each other key is added if the result stays valid.
         let mut valid = self.keys.clone();
         let mut dropped = Vec::new();
         for Entry { link, key, value } in merged.all() {
@@ -185,7 +188,7 @@ impl Offer {
         (valid, dropped)
     }
 
-    /// Takes back the keys that `network-config` no longer has, unless the owner has edited them.
+    /// Removes the keys that `network-config` no longer has, unless the owner has edited them.
     fn without_withdrawn(&self, current: &Keys, before: &Digests) -> Keys {
         let mut kept = current.clone();
         let file = self.aligned(&self.file);
@@ -203,9 +206,10 @@ impl Offer {
                 continue;
             }
 
-            // The interface has left the volume, so the keys of the volume's node.yaml return to their own place.
+            // The interface has left the volume. The keys of the volume's node.yaml were moved to that interface by
+            // `aligned`, and now return to the entry that the file gives them.
             for Entry { link: place, key, value } in self.file.all().filter(|entry| LINK_KEYS.contains(&entry.key)) {
-                if kept.get(link, key).is_none_or(|own| own == value)
+                if kept.get(link, key).is_none_or(|present| present == value)
                     && kept.get(place, key).is_none()
                     && !self.is_settled(place, current)
                 {

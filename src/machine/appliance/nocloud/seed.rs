@@ -102,7 +102,8 @@ fn parse(bytes: &[u8]) -> base::Result<Value> {
     tree::parse_leniently(bytes).map_err(|mistakes| format!("it has a mistake: {}", joined(&mistakes)).into())
 }
 
-/// Parses a tree as node.yaml, and returns its first mistake without the line, which is not that of the volume's file.
+/// Parses a tree as node.yaml, and returns its first mistake without the line number, which would not match the
+/// volume's file.
 fn validate(file: &Value) -> Result<NodeYaml, Invalid> {
     let mut file = NodeYaml::parse(file.to_string().as_bytes());
     let mistakes = std::mem::take(&mut file.mistakes);
@@ -113,7 +114,8 @@ fn validate(file: &Value) -> Result<NodeYaml, Invalid> {
 }
 
 impl Seed {
-    /// Translates a volume. Vendor data counts least, then `meta-data` and `network-config`, and user data most.
+    /// Translates a volume. User data takes precedence over `meta-data` and `network-config`, and those over vendor
+    /// data.
     pub fn read(files: Files) -> Seed {
         let mut seed = Seed::default();
         let user = seed.usable("user-data", Data::parse(files.user_data)).unwrap_or(Data::CloudConfig(Value::Null));
@@ -150,6 +152,7 @@ impl Seed {
         seed
     }
 
+    /// The content of the file `name`. If it is an error, the file is recorded as unusable.
     fn usable<T>(&mut self, name: &str, content: base::Result<T>) -> Option<T> {
         match content {
             Ok(content) => Some(content),
@@ -166,8 +169,9 @@ impl Seed {
         self.network.file = Keys::of(tree.get("network"));
     }
 
-    /// Replaces the volume's name by that of the node.yaml `current`. To Kubernetes a renamed node is another one, without
-    /// the local volumes of the first. Only a `node_name` in the volume's node.yaml renames it.
+    /// Replaces the name on the volume by the name in the node.yaml `current`. Kubernetes takes a renamed node for a
+    /// new node, which lacks the local volumes of the old one. Only a `node_name` in the volume's node.yaml can rename
+    /// the node.
     pub fn keep_name_of(&mut self, current: &[u8]) {
         let name_in = |file: &[u8]| NodeYaml::parse(file).config.discovery.node_name.map(Value::from);
         let name = name_in(current);
@@ -176,7 +180,7 @@ impl Seed {
                 self.ignore("the host name", "k3s knows this node by its present one; give that on the volume");
             }
             Some(_) => {}
-            // A node.yaml without a name would replace the one that has it.
+            // The volume's node.yaml has no name, and may replace `current`. So the name is set again below.
             None if self.file.as_deref().is_some_and(|file| name_in(file).is_none()) => {}
             None => {
                 self.invalid.insert(Setting::Name);
@@ -294,16 +298,18 @@ impl Seed {
             self.settings.remove(&Setting::Name);
         }
 
-        // The default user of a cloud image may do all that root may.
+        // These keys are for the default user of a cloud image, who may do all that root may. So root gets them.
         self.add_keys_of(config);
         if let Some(hash) = field(config, "password") {
             self.set_password(&hash);
         }
         for user in items(config, "user") {
-            self.read_user(user, true);
+            let is_default = true;
+            self.read_user(user, is_default);
         }
         for user in items(config, "users") {
-            self.read_user(user, false);
+            let is_default = false;
+            self.read_user(user, is_default);
         }
 
         let passwords = config.get("chpasswd").unwrap_or(&Value::Null);
@@ -323,6 +329,7 @@ impl Seed {
         }
 
         let others = other_keys(config, &CLOUD_CONFIG_KEYS);
+        // A misspelt `ssh_authorized_keys` counts as an invalid key.
         self.has_invalid_key |= others.iter().any(|key| nearest(key, ["ssh_authorized_keys"]).is_some());
         if !others.is_empty() {
             let why = "only the host name, SSH keys and the password apply; remove the rest, or write a node.yaml";
@@ -333,6 +340,7 @@ impl Seed {
     /// Gives root the logins of a user that could become root. virt-install writes the default user without a name.
     fn read_user(&mut self, user: &Value, is_default: bool) {
         let name = text(user).or_else(|| field(user, "name")).filter(|name| name != "default" && name != "root");
+        // Only a rule without any restriction counts, such as `ALL=(ALL) NOPASSWD:ALL`.
         let has_sudo = items(user, "sudo").iter().filter_map(text).any(|rule| {
             let words: Vec<&str> = rule.split([' ', ':', '=', '(', ')']).filter(|word| !word.is_empty()).collect();
             words.len() > 1 && words.iter().all(|word| matches!(*word, "ALL" | "NOPASSWD" | "root"))

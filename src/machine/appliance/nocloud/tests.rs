@@ -35,6 +35,7 @@ config:
       - 'lan'
 ";
 
+/// The user data that Proxmox writes. `key` is the comment of the SSH key, and `more` has further lines.
 fn proxmox(name: &str, key: &str, more: &str) -> String {
     format!(
         "#cloud-config\nhostname: {name}\nmanage_etc_hosts: true\nfqdn: {name}.lan\n{more}ssh_authorized_keys:\n  - {KEY} {key}\n\
@@ -42,6 +43,7 @@ fn proxmox(name: &str, key: &str, more: &str) -> String {
     )
 }
 
+/// A machine across several boots. `text` is its node.yaml, and `ignored` has the warnings of the last boot.
 struct Machine {
     text: String,
     applied: Applied,
@@ -79,6 +81,7 @@ fn network(section: &str) -> Settings {
     file.network
 }
 
+/// The comments of the SSH keys, by which the tests tell the keys apart.
 fn comments(file: &NodeYaml) -> Vec<&str> {
     file.login.keys.iter().map(|key| key.strip_prefix(KEY).unwrap().trim()).collect()
 }
@@ -166,6 +169,7 @@ fn a_node_of_k3s_keeps_its_name() {
 fn a_node_of_k3s_keeps_its_name_when_the_volume_has_none_any_more() {
     let changed = format!("{CLUSTER}roles: {{k3s: true}}");
     let named = format!("{CLUSTER}discovery: {{node_name: new}}");
+    // The vendor data of the first boot, that of the later boots, and the expected name.
     for (first, later, name) in
         [("", "", "old"), (CLUSTER, CLUSTER, "old"), (CLUSTER, &changed, "old"), ("", &named, "new")]
     {
@@ -226,6 +230,7 @@ fn both_versions_of_network_config_are_read() {
     let v2 = |ethernets: &str| format!("network:\n  version: 2\n  ethernets: {{{ethernets}}}");
     let v1 = |subnets: &str| format!("{{version: 1, config: [{{type: physical, name: ens3, subnets: [{subnets}]}}]}}");
 
+    // The file, the expected section `network:`, and the start of the expected warning.
     for (config, expected, ignored) in [
         (
             v2(
@@ -338,6 +343,7 @@ fn a_machine_with_an_owner_trusts_only_its_hypervisor() {
 
 #[test]
 fn the_label_is_found_in_either_case_and_place() {
+    // Recognises a device of zeros that has these bytes at these offsets.
     let format = |parts: &[(usize, &[u8])]| {
         let mut device = vec![0; 64 << 10];
         for (at, bytes) in parts {
@@ -400,6 +406,7 @@ fn the_network_is_merged_key_by_key() {
 #[test]
 fn a_key_that_two_files_set_is_named() {
     let own = &*format!("{CLUSTER}network: {{dns: 10.0.0.53, address: 10.2.0.7/24, gateway: 10.2.0.1}}");
+    // The user data, the vendor data, the 10.`net`.0.0/24 that wins, and the file whose keys are ignored.
     for (user, vendor, net, loser) in [(own, "", 2, "network-config"), ("", own, 1, "vendor-data")] {
         let mut machine = Machine::new(TEMPLATE);
         assert_eq!(machine.boot([user, "", &one_card(1, 1), vendor]).network, with_card(1, net, ""));
@@ -409,6 +416,7 @@ fn a_key_that_two_files_set_is_named() {
 
 #[test]
 fn a_record_without_the_keys_of_the_network_still_counts() {
+    // The address after the owner's edit, the later `network-config`, and the expected address.
     for (edit, later, expected) in [("10.1.0.8", one_card(1, 1), "10.1.0.8"), ("10.1.0.7", one_card(2, 2), "10.2.0.7")]
     {
         let mut machine = Machine::new(CLUSTER);

@@ -40,6 +40,7 @@ fn fat_labels(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<Vec<u8
     let sector = read(0, 512)?;
     let number = |offset, length| little_endian(&sector, offset, length);
 
+    // The offset of the label, the sectors of one table, and the first sector of the root directory behind the tables.
     // FAT32 has the length of its table at offset 36, and its root directory in a cluster. Clusters count from 2.
     let (label, table_sectors, root_sector) = match number(22, 2)? {
         0 => (71, number(36, 4)?, number(44, 4)?.checked_sub(2)? * number(13, 1)?),
@@ -49,9 +50,11 @@ fn fat_labels(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<Vec<u8
         return None;
     }
 
+    // The root directory follows the reserved sectors (offset 14) and the tables (16). Offset 11 has the sector size.
     let root = (number(14, 2)? + number(16, 1)? * table_sectors + root_sector) * number(11, 2)?;
     let root = read(root, ROOT_BYTES).unwrap_or_default();
-    // A part of a long name has all of the four low attributes.
+    // The label's entry has the attribute 8. An entry of a long name has it too, but together with the three lower
+    // bits.
     let entries = root.as_chunks::<32>().0.iter().filter(|entry| entry.get(11).is_some_and(|flags| flags & 0x0f == 8));
     let labels = entries.filter_map(|entry| entry.get(..11)).chain(sector.get(label..label + 11));
     Some(labels.map(<[u8]>::to_vec).collect())
@@ -68,8 +71,8 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Whether only the hypervisor can have written the volume. It could also write to the machine's disk, so it is
-    /// trusted. Any other volume may configure only a machine that [`is_unclaimed`].
+    /// Whether only the hypervisor can have written the volume. The hypervisor is trusted, because it could write to
+    /// the machine's disk anyway. Any other volume may configure only a machine that [`is_unclaimed`].
     pub const fn is_of_hypervisor(self) -> bool {
         self.is_virtual && !self.is_usb && (self.is_optical || self.bytes <= MAX_SEED_DISK_BYTES)
     }
@@ -85,18 +88,18 @@ pub struct Volume {
 }
 
 /// Gives each volume its verdict: at most one may configure the machine, and the others have the reason why not. The
-/// hypervisor's volumes come first, so that a stick cannot displace them. `own` and `has_had_key` are those of
+/// hypervisor's volumes come first, so that a stick cannot displace them. `node_yaml` and `has_had_key` are those of
 /// [`is_unclaimed`].
 pub fn choose(
     mut volumes: Vec<Volume>,
-    own: Option<&[u8]>,
+    node_yaml: Option<&[u8]>,
     has_had_key: bool,
 ) -> Vec<(Volume, Result<(), &'static str>)> {
     volumes.sort_by_key(|volume| (!volume.attachment.is_of_hypervisor(), volume.device.clone()));
 
     let mut verdicts = Vec::new();
     for (index, volume) in volumes.into_iter().enumerate() {
-        let verdict = if !volume.attachment.is_of_hypervisor() && !is_unclaimed(own, has_had_key) {
+        let verdict = if !volume.attachment.is_of_hypervisor() && !is_unclaimed(node_yaml, has_had_key) {
             Err("this machine is configured already; remove it, and use 'node-agent config apply'")
         } else if index > 0 {
             Err("there is another one; remove one of them")
@@ -108,13 +111,13 @@ pub fn choose(
     verdicts
 }
 
-/// Whether a machine has no owner yet. `own` is its node.yaml, if that can be read. `has_had_key` says that it has a
-/// last good file, or a key on the kernel's command line. A file with a mistake may hide a key.
-pub fn is_unclaimed(own: Option<&[u8]>, has_had_key: bool) -> bool {
+/// Whether a machine has no owner yet. `node_yaml` is its node.yaml, if that can be read. `has_had_key` says that it
+/// has a last good file, or a key on the kernel's command line. A file with a mistake may hide a key.
+pub fn is_unclaimed(node_yaml: Option<&[u8]>, has_had_key: bool) -> bool {
     if has_had_key {
         return false;
     }
-    let Some(file) = own.map(NodeYaml::parse) else { return false };
+    let Some(file) = node_yaml.map(NodeYaml::parse) else { return false };
     file.mistakes.is_empty() && file.missing_key().is_some() && file.login.described().is_empty()
 }
 

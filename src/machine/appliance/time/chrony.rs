@@ -91,6 +91,7 @@ impl Attempts {
 
     /// Takes the answers that chronyd has. Returns whether a new chronyd must replace it.
     pub fn observe(&mut self, answers: &[Answer], now: Time) -> bool {
+        // How long this chronyd has run; `None` if a start is due.
         let age = self.started.map(|started| now.since(started));
         if age.is_some() && answers.iter().any(|answer| answer.is_selected && answer.agrees()) {
             self.progress = Progress::Synchronized;
@@ -104,6 +105,7 @@ impl Attempts {
             self.progress = if answers.is_empty() { Progress::Silent } else { Progress::Undecided };
         }
 
+        // A running chronyd is replaced after the delay, unless a server agrees with the clock.
         let is_due = age.is_none_or(|age| age >= self.restart_delay && !answers.iter().any(Answer::agrees));
         if is_due {
             self.started = Some(now);

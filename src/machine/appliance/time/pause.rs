@@ -36,7 +36,7 @@ pub enum Jump {
     Stepped,
     /// It has fallen behind the hardware clock since the last sample.
     Paused,
-    /// It still lacks this time, so the hardware clock was not just misread.
+    /// It is still behind by this time at the next sample, so the hardware clock was not just misread.
     Behind(Duration),
 }
 
@@ -56,6 +56,7 @@ impl Detector {
 
     pub fn observe(&mut self, sample: Sample) -> Option<Jump> {
         let last = self.last.replace(sample)?;
+        // The computed time of the boot changes only if the system clock is set.
         if last.boot_time().abs_diff(sample.boot_time()).as_secs() > MAX_NOISE_SECS {
             self.usual_lead = None;
             return Some(Jump::Stepped);
@@ -63,8 +64,9 @@ impl Detector {
 
         let lead = sample.lead()?;
         let is_steady = last.lead().is_some_and(|last| last.abs_diff(lead) <= MAX_NOISE_SECS);
+        // The seconds that the system clock has lost against the hardware clock.
         let lost = self.usual_lead.and_then(|usual| u64::try_from(lead.saturating_sub(usual)).ok()).unwrap_or(0);
-        // A hardware clock that has jumped to the system's time was set from it.
+        // If the two clocks agree now, the hardware clock was set from the system clock, and there was no pause.
         if lost > MAX_NOISE_SECS && lead.unsigned_abs() > MAX_NOISE_SECS {
             return Some(if is_steady { Jump::Behind(Duration::from_secs(lost)) } else { Jump::Paused });
         }

@@ -1,5 +1,6 @@
-//! Loads the driver of Intel's GPUs if `gpu: true` has put its argument on the kernel's command line. So a driver that
-//! crashes the machine fails a trial boot, and the next boot does without it.
+//! Loads the driver of Intel's GPUs if `gpu: true` has put its argument on the kernel's command line. New kernel
+//! arguments get a trial boot. So if the driver crashes the machine, the trial fails, and the next boot does not load
+//! it.
 
 use std::fs;
 use std::process::{Command, Stdio};

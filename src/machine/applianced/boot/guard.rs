@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::storage::Display;
 
-/// A step of the boot may take longer than this if it reads or writes a disk, or collects entropy. A disk controller
-/// may be silent for 3 minutes while its driver loads.
+/// The boot counts as stalled after this time without disk I/O or new entropy. A disk controller may be silent for 3
+/// minutes while its driver loads.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// The interval between two checks of the progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,7 +30,8 @@ fn reboot_when_stalled() {
         before = now;
     }
 
-    // The write may block: Ctrl-S on the console may be what has stopped the boot.
+    // The message is shown by another thread, because the write may block: Ctrl-S on the console may be what has
+    // stopped the boot.
     let message = "the boot has made no progress for 5 minutes: the machine reboots";
     drop(Builder::new().spawn(|| Display::Boot.show("error", message)));
     sleep(MESSAGE_TIME);
@@ -43,6 +44,7 @@ fn reboot_when_stalled() {
 fn progress() -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let disks = read("/proc/diskstats");
+    // Counted from 0, the fields 3, 7 and 14 are the completed reads, writes and discards.
     let completed = disks.lines().flat_map(|line| [3, 7, 14].map(|field| line.split_whitespace().nth(field)));
     completed.flatten().collect::<Vec<_>>().join(" ") + &read("/proc/sys/kernel/random/entropy_avail")
 }

@@ -36,7 +36,8 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     // The console is the serial port. Without this line the screen would be empty until the unit `screen` runs.
     Display::write_to_screen("This machine is starting. That may take a minute.\n");
 
-    // Until the child has mounted /var, nothing may create an identity there.
+    // The status says "in memory" until the child has mounted /var, so that no unit creates an identity there if the
+    // child fails.
     let cause = "the boot has failed before the disk was mounted, and the serial port shows why; reboot";
     if let Err(error) = appliance_status::update(paths, |status| status.in_memory = Some(cause.to_owned())) {
         let path = paths.appliance_json();
@@ -71,9 +72,10 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
 
     let status = appliance_status::read(paths).unwrap_or_default();
     let mut pid1 = Command::new("/usr/bin/clusteros-init");
-    // Only pods need this much. Every other unit is limited by its own stop-timeout.
+    // Only the pods need so long a budget to stop. Every other unit is limited by its own stop-timeout.
     pid1.args(["--budget", &base::duration::short(k3s_policy::stop_budget::FULL_BUDGET)]);
-    // Without its data a server would begin a second cluster, and the images of pods would fill the memory.
+    // k3s stays off while /var is in memory. Without its data a server would begin a second cluster, and the images of
+    // pods would fill the memory.
     if status.runs_k3s || status.in_memory.is_some() {
         pid1.env("NODE_K3S_ENABLED", status.in_memory.is_none().to_string());
     }

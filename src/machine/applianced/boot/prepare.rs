@@ -24,7 +24,7 @@ use node::machine::{appliance_status, pstore};
 use node::{Failure, Paths};
 use upkeep::machine_status::ApplianceStatus;
 
-/// The file systems of the boot. ext4 does not name the checksum as a dependency.
+/// The modules for the file systems of the boot. ext4 needs `crc32c_generic`, but does not name it as a dependency.
 const MODULES: [&str; 6] = ["efivarfs", "crc32c_generic", "ext4", "vfat", "nls_cp437", "nls_ascii"];
 /// The vendor GUID of the variables of the Boot Loader Interface.
 const LOADER_VENDOR: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
@@ -85,16 +85,16 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         status.problems.extend(add_boot_entry(&status, storage.facts()));
     }
 
-    let own = |path: &Path| status.disks.as_ref().is_some_and(|disks| disks.node == path);
-    let others: Vec<PathBuf> = storage
+    let is_node_disk = |path: &Path| status.disks.as_ref().is_some_and(|disks| disks.node == path);
+    let other_config_partitions: Vec<PathBuf> = storage
         .facts()
         .disks
         .iter()
-        .filter(|disk| !own(&disk.path))
+        .filter(|disk| !is_node_disk(&disk.path))
         .filter(|disk| disk.partition(CONFIG).is_some_and(|partition| partition.name == "config"))
         .map(|disk| disk.partition_path(CONFIG))
         .collect();
-    let loaded = settings::load_at_boot(paths, status.disks.as_ref(), &others);
+    let loaded = settings::load_at_boot(paths, status.disks.as_ref(), &other_config_partitions);
     let installs = self_install::prepare(paths, &status, &loaded.problems).unwrap_or_else(|finding| {
         status.problems.push(*finding);
         false
@@ -105,7 +105,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         false
     });
 
-    // No install begins in a trial boot, and no trial passes without gossip. So the arguments wait for the next boot.
+    // Trying new arguments takes a trial boot. An install does not begin in a trial boot, and a stick that is held out
+    // of the cluster has no gossip, without which no trial passes. In both cases the arguments wait for the next boot.
     if let Some(wanted) = &loaded.kernel_arguments
         && !is_after_crash
         && !installs
@@ -113,7 +114,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
-    // A machine that installs itself boots again. Without /var, the units would make a new identity.
+    // A machine that installs itself skips this step, because it boots again. If /var cannot be mounted again, the
+    // machine reboots, because the units would otherwise make a new identity.
     if status.in_memory.is_none()
         && !is_after_crash
         && !installs
@@ -136,7 +138,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     status.problems.extend(loaded.problems);
     status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none(), loader.is_trial));
 
-    // The stored k3s is linked by now. The unit `upgrade` must see the same program, or it waits for a held k3s.
+    // This comes after the stored k3s is linked. The unit `upgrade` later checks the same program, and must reach the
+    // same result: otherwise it would wait for a k3s that these units hold back.
     if loader.is_trial {
         write_trial_units(paths);
     }
@@ -160,8 +163,9 @@ fn write_trial_units(paths: &Paths) {
     }
 }
 
-/// Gives the disk of the node its boot entry, if a stick has booted it. The move is complete by now: an earlier entry
-/// could keep the stick from booting again, and so from losing the node's private key.
+/// Adds a firmware boot entry for the node's disk, if the machine has booted from a stick. This happens only after the
+/// move is complete. An earlier entry could keep the stick from booting again, and the node's private key would then
+/// stay on the stick.
 fn add_boot_entry(status: &ApplianceStatus, facts: &Facts) -> Option<Finding> {
     let disks = status.disks.as_ref()?;
     if disks.boot == disks.node || status.in_memory.is_some() {
@@ -265,6 +269,7 @@ fn generated_name() -> String {
     if !stored.trim().is_empty() {
         return stored.trim().to_owned();
     }
+    // The top 24 bits of a GUID are random, and give six digits.
     let name = format!("node-{:06x}", storage::new_guids().disk.0 >> 104);
     // On a full disk the machine has this name until its next boot.
     drop(files::replace(path, &format!("{name}\n"), false, Location::State));

@@ -47,13 +47,14 @@ fn attribute(device: &Path, name: &str) -> String {
     fs::read_to_string(device.join(name)).unwrap_or_default().trim().to_owned()
 }
 
-/// Whether a watchdog with this `max_timeout` is of no use. That of a Raspberry Pi has 15 s. With 0, the kernel feeds
-/// the hardware for as long as the timeout needs.
+/// Whether a watchdog with this `max_timeout` is of no use. The watchdog of a Raspberry Pi has 15 s. With a
+/// `max_timeout` of 0, the kernel feeds the hardware for as long as the timeout needs.
 fn is_too_short(max_timeout: &str) -> bool {
     max_timeout.parse().is_ok_and(|seconds| (1..MIN_HARDWARE_TIMEOUT_SECS).contains(&seconds))
 }
 
-/// Makes [`DEVICE`] the kernel's timer, or removes it. The driver stays loaded, because a Raspberry Pi reboots through it.
+/// Replaces [`DEVICE`] by a link to the kernel's software watchdog, or removes it if there is none. The hardware's
+/// driver stays loaded, because a Raspberry Pi reboots through it.
 fn substitute_softdog() {
     modprobe(&["softdog"]);
     files::remove_or_warn(Path::new(DEVICE), "its short timeout may reset the machine");
@@ -66,7 +67,8 @@ fn substitute_softdog() {
     }
 }
 
-/// The kernel's log level for the console. The kernel reports a watchdog that stays armed at close as a critical fault.
+/// The kernel's log level for the console. The boot lowers it, because the kernel logs a critical message when a
+/// watchdog is closed while armed.
 pub struct ConsoleLevel(Option<String>);
 
 impl ConsoleLevel {

@@ -27,13 +27,15 @@ const POD_INTERFACES: [&str; 4] = ["cni", "flannel", "kube-", "veth"];
 /// The unit that performs `install:` of node.yaml.
 const INSTALL_UNIT: &str = "self-install";
 
-/// The inputs that are cheap to read. The others need requests to gossip, WireGuard and k3s.
+/// The inputs of the page that are cheap to read, and so can be polled. The other inputs need requests to gossip,
+/// WireGuard and k3s.
 #[derive(PartialEq, Eq)]
 pub struct Inputs {
     addresses: Vec<Address>,
     units: Vec<Unit>,
     findings: Findings,
     has_login: bool,
+    /// The stamps of the status files, by which a change of their contents is noticed.
     documents: [Option<FileStamp>; 3],
 }
 
@@ -75,14 +77,15 @@ impl Inputs {
             has_login: self.has_login,
             access: self.access(&file),
             lacks_first_server: only_joins(&file.config) && !paths.k3s_address().exists(),
-            // A unit that was stopped leaves its last step in the document.
+            // A stopped unit leaves its last step in the document, so the step counts only while the unit runs.
             install: if self.is_installing() { status.install } else { None },
             details: system.map(|system| ("system", system)).into_iter().collect(),
             units: self.units.clone(),
             ..Facts::default()
         };
 
-        // The health checks may take seconds, which the countdown does not have.
+        // The health checks are skipped during an install: they may take seconds, and the countdown is drawn each
+        // second.
         if facts.install.is_some() {
             return facts;
         }
@@ -108,15 +111,16 @@ impl Inputs {
 
 /// Whether k3s is enabled, and node.yaml names neither a role nor a way to create a cluster.
 fn only_joins(config: &Config) -> bool {
-    let may_found = config.discovery.bootstrap == Some(true) || config.discovery.expect.is_some();
-    config.is_k3s_enabled() && config.roles.enabled.is_empty() && !may_found
+    let may_create_cluster = config.discovery.bootstrap == Some(true) || config.discovery.expect.is_some();
+    config.is_k3s_enabled() && config.roles.enabled.is_empty() && !may_create_cluster
 }
 
 fn add_findings(facts: &mut Facts, survey: &Survey) {
     let Survey { findings, report, .. } = survey;
 
     facts.passes_check = findings.problem().is_none();
-    facts.errors = findings.errors().filter(|error| !may_pass(error, report.is_ok())).map(Finding::to_string).collect();
+    facts.errors =
+        findings.errors().filter(|error| !may_be_transient(error, report.is_ok())).map(Finding::to_string).collect();
     // Until the agent has written a report, the units say what is missing.
     facts.pending = if facts.errors.is_empty() && report.is_ok() { findings.problem() } else { None };
     facts.waits_for = survey.waits_for();
@@ -124,7 +128,7 @@ fn add_findings(facts: &mut Facts, survey: &Survey) {
 }
 
 /// Whether the error may end by itself. A node that is starting lacks its report, its peers and its k3s for a while.
-fn may_pass(error: &Finding, has_report: bool) -> bool {
+fn may_be_transient(error: &Finding, has_report: bool) -> bool {
     let is_usual_at_start = match error.kind {
         Kind::Agent | Kind::Tunnel | Kind::K3s => true,
         Kind::Mesh => ["alone", "interface", "stale"].contains(&error.key.as_str()),
@@ -140,8 +144,8 @@ fn add_report(facts: &mut Facts, document: &Document) {
     let notes = network::connection::notes(document, facts.uptime).into_iter();
     facts.notes.extend(notes.map(|(label, text)| (label, Platform::Machine.advice(&text))));
 
-    for own in &mut facts.addresses {
-        own.is_mesh = own.interface == document.own.interface;
+    for address in &mut facts.addresses {
+        address.is_mesh = address.interface == document.own.interface;
     }
 
     facts.lacks_first_server &= !document.peers.iter().any(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));

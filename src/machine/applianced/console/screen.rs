@@ -1,5 +1,5 @@
-//! The unit `screen`: keeps the page on the first virtual terminal, and logs it after each change that lasts, and
-//! at each step of an install.
+//! The unit `screen`: keeps the page on the first virtual terminal, and logs it after each change that has lasted
+//! [`LOG_DELAY`], and at each step of an install.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -18,9 +18,10 @@ const TERMINAL: &str = "tty1";
 
 /// The interval at which the inputs that are cheap to read are compared.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// The same during an install, whose countdown shows each second.
+/// The same interval during an install, whose countdown changes each second.
 const INSTALL_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which the page is drawn without such a change: tunnels age, and the kernel writes to the screen.
+/// The interval at which the page is drawn even if those inputs are unchanged. The state of the tunnels changes with
+/// time, and the kernel may have written over the page.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// A change is logged when it has lasted this long.
 const LOG_DELAY: Duration = Duration::from_secs(10);
@@ -60,7 +61,7 @@ impl Screen {
         terminal::size(&self.0).map_or(Size::VGA, |(columns, rows)| Size { columns, rows })
     }
 
-    /// Scroll Lock makes the write fail. The next refresh draws the whole page again.
+    /// Writes, and ignores a failure: Scroll Lock causes one, and the next refresh draws the whole page again.
     fn write(&mut self, text: &str) {
         drop(self.0.write_all(text.as_bytes()));
     }
@@ -94,28 +95,28 @@ impl Screen {
 pub fn run(paths: &Paths) -> Result<(), Failure> {
     let mut screen = Screen::open();
     let mut last_inputs = None;
-    let mut refreshed = Instant::now();
+    let mut refreshed_at = Instant::now();
     let mut facts = Facts::default();
-    let mut changed = Instant::now();
+    let mut changed_at = Instant::now();
     let mut logged = Facts::default();
 
     loop {
         let inputs = Inputs::read(paths);
         let interval = if inputs.is_installing() { INSTALL_POLL_INTERVAL } else { POLL_INTERVAL };
         let has_changed = last_inputs.as_ref() != Some(&inputs);
-        if has_changed || refreshed.elapsed() >= REFRESH_INTERVAL || facts.install.is_some() {
+        if has_changed || refreshed_at.elapsed() >= REFRESH_INTERVAL || facts.install.is_some() {
             let before = std::mem::replace(&mut facts, inputs.facts(paths));
             last_inputs = Some(inputs);
-            refreshed = Instant::now();
+            refreshed_at = Instant::now();
             if before.news() != facts.news() {
-                changed = refreshed;
+                changed_at = refreshed_at;
             }
             if let Some(screen) = &mut screen {
                 screen.write(&facts.page(Some(screen.size())).drawn());
             }
         }
 
-        let is_log_due = changed.elapsed() >= LOG_DELAY || facts.install.is_some();
+        let is_log_due = changed_at.elapsed() >= LOG_DELAY || facts.install.is_some();
         if is_log_due && logged != facts.news() {
             logged = facts.news();
             // Standard output is the log, so a failure cannot be logged.
@@ -142,6 +143,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
                 continue;
             }
         }
+        // The next round draws the page again.
         last_inputs = None;
     }
 }

@@ -35,8 +35,8 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     }
 }
 
-/// Opens the port for blocking reads of whole lines, whichever mode the last login has left. A cable with three wires
-/// has no carrier.
+/// Opens the port for blocking reads of whole lines, whichever mode the last login has left. The carrier is ignored,
+/// because a cable with three wires has none.
 fn open(name: &str) -> io::Result<File> {
     let port = open_terminal(name)?;
     let mut mode = tcgetattr(&port)?;

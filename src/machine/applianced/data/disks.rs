@@ -26,7 +26,7 @@ use upkeep::machine_status::ApplianceStatus;
 
 /// The serial numbers of the disks whose format has begun, and that were not mounted since, one on each line.
 const FORMATTING: &str = "/var/lib/cluster-os/formatting";
-/// An entry needs at most a step each to unmount, format and mount, and one that finds nothing left to do.
+/// The steps of one entry: at most an unmount, a format, a mount, and a last step that finds nothing left to do.
 const MAX_STEPS: usize = 4;
 const RETRY: &str = "run 'initctl restart data-disks'";
 
@@ -43,13 +43,14 @@ pub struct Outcome {
 pub struct Mounter {
     paths: Paths,
     wanted: WantedDisks,
+    /// Whether `/var` is on the data partition, and not in memory.
     is_on_disk: bool,
     /// The disks as they were listed when `drives` was read.
     listed: Option<Vec<Listed>>,
     drives: Vec<Drive>,
     /// Why a format or a mount has failed, by mount point. It is tried again when the disks change.
     failures: BTreeMap<String, base::Error>,
-    /// The mount points whose disks were found to be new. A full `/var` cannot record that.
+    /// The mount points whose disks were found to be new. They are kept here because a full `/var` cannot record them.
     new_disks: BTreeSet<String>,
 }
 
@@ -68,7 +69,7 @@ impl Mounter {
         }
     }
 
-    /// Does all that can be done now. While `is_early`, a missing disk is only a warning.
+    /// Brings each entry as close to node.yaml as is possible now. While `is_early`, a missing disk is only a warning.
     pub fn converge(&mut self, is_early: bool) -> Outcome {
         let mut outcome = Outcome::default();
         for point in mount_points::guarded().iter().rev().filter(|point| !self.wanted.contains_key(*point)) {
@@ -98,6 +99,8 @@ impl Mounter {
                 continue;
             }
 
+            // For the match below, `is_missing` is about this entry alone. The earlier entries are added again after
+            // it.
             let was_missing = std::mem::take(&mut outcome.is_missing);
             let result = self.converge_entry(&point, &wanted, &mut outcome.is_missing);
             let name = printable(&disks::name(&wanted));
@@ -133,8 +136,8 @@ impl Mounter {
         }
     }
 
-    /// Unmounts the guard if the disk is new, and the guard hides files in its mount point, which are still the current
-    /// ones. Returns whether it did.
+    /// Unmounts the guard (see [`mount_points`]) if the disk is new, and the guard hides files. Those files are still
+    /// the current ones. Returns whether the guard was unmounted.
     fn lift_guard(&self, point: &str, wanted: &WantedDisk) -> bool {
         let is_on_top = mount_points::is_guarded(point) && mount_points::disk_at(point).is_none();
         let hides_files = is_on_top && mount_points::hiding_marker(point).exists();
@@ -197,8 +200,8 @@ impl Mounter {
                     Err(format!("{} does not keep what is written; replace it", disk.path).into())
                 }
                 Step::Format(_) if !self.is_on_disk => Err("a machine that runs from memory formats no disk".into()),
-                // The check of an earlier entry may have taken minutes, and another disk may have this name now. The
-                // change has caused an event, and so another pass.
+                // Checking an earlier entry may have taken minutes, and another disk may have this device name by now.
+                // Such a change has caused an event in /dev, so another pass follows.
                 Step::Format(_) if self.listed != Some(probe::list()) => {
                     *is_missing = true;
                     base::bail!("the disks have changed; {RETRY}");
@@ -224,12 +227,12 @@ impl Mounter {
     fn mount(&mut self, point: &str, wanted: &WantedDisk, volume: &Volume) -> base::Result<()> {
         let device = &volume.path;
         let kind = volume.signature.as_deref().unwrap_or_default();
-        let drive = self.drives.iter().find(|drive| drive.volumes().any(|own| own == volume));
+        let drive = self.drives.iter().find(|drive| drive.volumes().any(|other| other == volume));
         if let Some(serial) = drive.and_then(|drive| drive.serial.as_ref()) {
             record_format(serial, false)?;
         }
 
-        // The owner's own unit may have mounted it elsewhere, or a pod may still have it.
+        // A volume in use is not checked. A unit of the owner may have mounted it elsewhere, or a pod may still use it.
         if kind != "xfs" && !storage::block::is_in_use(Path::new(device)) {
             storage::tools::check(Path::new(device))
                 .map_err(|error| format!("{device}: {}; run 'e2fsck {device}', then {RETRY}", reason(&error)))?;
@@ -295,9 +298,11 @@ fn failed_disk(point: &str, name: &str, cause: &base::Error) -> Finding {
     Finding::from_message(Severity::Error, Kind::DataDisks, key, format!("{what}: {cause}"))
 }
 
-/// The warning about files on the data partition that are hidden by a disk which may have been in use before.
+/// The warning about files on the data partition that a mounted disk hides. They were not moved, because the disk may
+/// have been in use before.
 fn hidden_files(point: &str) -> Option<Finding> {
-    // No other path leads to the files below a mount in /var.
+    // Outside /var, the hidden files can still be reached in /var/kept. Files below a mount in /var have no such second
+    // path.
     if point.starts_with("/var/") {
         if !mount_points::hiding_marker(point).exists() {
             return None;

@@ -36,8 +36,8 @@ pub fn iscsid(host: &Host) -> Result<(), Failure> {
     Err(failed(reason(&Command::new("/usr/bin/iscsid").arg("--foreground").exec())))
 }
 
-/// Targets grant access by this name, so it follows from the node's id alone, and must never change. An IQN has no
-/// upper case, which the id needs.
+/// The iSCSI name of this node. Targets grant access by it, so it depends only on the node's id, and must never change.
+/// The id is hashed, because it has upper case, which an IQN does not allow.
 fn initiator_name(node_id: &str) -> String {
     let digits = base::text::to_hex(Sha256::digest(node_id).get(..8).unwrap_or_default());
     format!("iqn.2016-04.com.open-iscsi:{digits}")
@@ -66,7 +66,7 @@ fn link_of(disk: &Path) -> Option<(PathBuf, PathBuf)> {
     let device = fs::canonicalize(disk.join("device")).ok()?;
     let lun = device.file_name()?.to_str()?.rsplit(':').next()?;
     let session = device.ancestors().find_map(|path| path.file_name()?.to_str()?.strip_prefix("session"))?;
-    // The portal chooses the name of a target.
+    // The remote portal chooses the name of a target, so a text with a slash is refused.
     let read = |path: String| fs::read_to_string(path).ok().filter(|text| !text.contains('/'));
     let target = read(format!("/sys/class/iscsi_session/session{session}/targetname"))?;
     let portal = |key: &str| read(format!("/sys/class/iscsi_connection/connection{session}:0/persistent_{key}"));

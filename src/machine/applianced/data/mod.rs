@@ -1,5 +1,5 @@
-//! The owner's data on a machine: the kept directories, the disks of node.yaml, and the volumes of pods.
-//! [`appliance::data`] decides.
+//! The owner's data on a machine: the kept directories (those of the root that survive a reboot), the disks of
+//! node.yaml, and the volumes of pods. [`appliance::data`] decides.
 
 mod disks;
 mod iscsi;
@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 const PARTITION_SCAN_TIME: Duration = Duration::from_millis(500);
 
 /// Before any unit starts: mounts the kept directories and links the stored k3s if `/var` is on the disk, and guards
-/// the mount points of disks.
+/// the mount points of disks (see [`mount_points`]).
 pub fn prepare(paths: &Paths, is_on_disk: bool, is_trial: bool) -> Vec<Finding> {
     let problems = if is_on_disk { mount_points::bind_kept_directories() } else { Vec::new() };
     let file = config_file::read_or_warn(paths).unwrap_or_default();
@@ -50,7 +50,9 @@ pub fn prepare(paths: &Paths, is_on_disk: bool, is_trial: bool) -> Vec<Finding> 
     }
 
     for (point, disk) in &file.config.disks {
-        // A long copy would fail the trial of a good image. The unit `data-disks` reports a guard that has failed.
+        // A trial boot leaves the mount point of a new disk without a guard, which postpones the copy of its files. A
+        // long copy would fail the trial of a good image. A failure of the guard is ignored here, because the unit
+        // `data-disks` reports it.
         let postpones_copy =
             is_trial && takeover::stage(paths, point, disk) == Stage::New && mount_points::has_files(point);
         if !postpones_copy {
@@ -85,6 +87,7 @@ fn watch(paths: &Paths, mut mounter: disks::Mounter, runs_k3s: bool) -> io::Resu
     let began = Instant::now();
     let mut is_ready = false;
     let mut pods = pod_files::Volumes::default();
+    // The unit becomes ready after the timeout even if the loop below hangs in a disk.
     std::thread::Builder::new().spawn(|| {
         std::thread::sleep(BUSY_TIMEOUT);
         notify::ready("");

@@ -1,4 +1,5 @@
-//! Mounts the kept directories, and the guards of mount points.
+//! Mounts the kept directories, and the guards of mount points. A kept directory is one of the root, which is in
+//! memory, that is bind-mounted from the data partition, and so survives a reboot.
 //!
 //! A guard is an empty, read-only tmpfs. A disk is mounted on top of it, so the mount point takes no writes before the
 //! disk has come, or after it has gone. The guards in the mount table are also the record of what `disks:` has mounted.
@@ -21,9 +22,10 @@ use node::files;
 const KEPT: &str = "/var/kept";
 /// Root's home is kept too, but is no place for a disk.
 const HOME: &str = "/root";
-/// The source of a guard. PID 1 unmounts only sources in `/dev`, and a guard would keep the mount below it busy.
+/// The source of a guard in the mount table. It is in `/dev` because PID 1 unmounts only such sources at shutdown, and
+/// a guard that stayed would keep the file system below it busy.
 const GUARD_SOURCE: &str = "/dev/no-disk";
-/// The start of the paths of the markers of mount points that had files when they got their guard.
+/// The path prefix of the marker files. A mount point has a marker if it had files when it got its guard.
 const HIDING_PREFIX: &str = "/run/appliance/hiding";
 
 /// The mounts of this process.
@@ -36,7 +38,8 @@ pub fn table_of(process: &Path) -> Vec<Mount> {
     mounts::read(&String::from_utf8_lossy(&fs::read(process.join("mountinfo")).unwrap_or_default()))
 }
 
-/// Where the data partition has the files of a path in a kept directory, also while a mount hides them.
+/// The path on the data partition that backs `path`, which is in a kept directory. The files can be reached there even
+/// while a mount hides them at `path`.
 pub fn kept(path: &str) -> PathBuf {
     PathBuf::from(format!("{KEPT}{path}"))
 }
@@ -57,7 +60,8 @@ fn prepare_home() -> io::Result<()> {
     Ok(())
 }
 
-/// Binds the directories of the data partition. With links, the mount table would have other paths than node.yaml.
+/// Bind-mounts the kept directories. Symbolic links would not do: the mount table would then show other paths than
+/// node.yaml.
 pub fn bind_kept_directories() -> Vec<Finding> {
     let mounted = table();
 

@@ -13,7 +13,8 @@ use findings::Finding;
 /// A file that has the mtime of all files of the image.
 const FILE_OF_IMAGE: &str = "/usr/bin/busybox";
 
-/// The volumes in memory that pods have had. The files of a pod that has ended are lost all the same.
+/// The volumes in memory that pods have had. Those of ended pods stay listed, because a reboot would lose their files,
+/// too.
 #[derive(Default)]
 pub struct Volumes {
     /// The name of a pod, by the path on the host.
@@ -36,12 +37,12 @@ impl Volumes {
                 continue;
             }
 
-            // runc has the host's mounts until it has changed its root.
+            // A container that is still starting is skipped: runc has the host's mounts until it has changed its root.
             let mounts = mount_points::table_of(&process);
             let has_host_root = mounts
                 .iter()
                 .filter(|mount| mount.point == "/")
-                .any(|root| host.iter().any(|own| own.point == "/" && own.device == root.device));
+                .any(|root| host.iter().any(|host_root| host_root.point == "/" && host_root.device == root.device));
             if has_host_root {
                 continue;
             }

@@ -18,12 +18,13 @@ const VPD_HEADER_BYTES: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     name: String,
-    /// It differs for another medium of the same name.
+    /// The kernel's `diskseq`, which changes when another medium gets the same name.
     sequence: u64,
     partitions: Vec<String>,
 }
 
-/// The local disks. A volume of a pod, attached by iSCSI or NBD, has whatever label that pod has given it.
+/// The local disks. Volumes of pods, attached by iSCSI or NBD, are left out, because a pod can give its volume any
+/// label.
 pub fn list() -> Vec<Listed> {
     block::names().into_iter().filter(|name| is_local(name)).map(with_partitions).collect()
 }
@@ -71,7 +72,8 @@ fn read_serial(path: PathBuf, skipped: usize) -> Option<String> {
         .filter(|serial| !serial.is_empty())
 }
 
-/// Asks blkid. Only its clear "nothing" gives no signature: it also fails for two signatures, or for a read error.
+/// Reads the signature and the label with blkid. The volume counts as having no signature only if blkid clearly finds
+/// nothing. blkid also fails for two signatures or a read error, and the signature is then `unknown`.
 fn volume(name: &str) -> Volume {
     let path = format!("/dev/{name}");
     let output = Command::new("/usr/bin/blkid").args(["-p", "-o", "udev", &path]).stdin(Stdio::null()).output().ok();
@@ -92,7 +94,7 @@ fn volume(name: &str) -> Volume {
     }
 }
 
-/// Decodes blkid's escapes, such as `\x20`. A backslash of the label is one of them.
+/// Decodes blkid's escapes, such as `\x20`. A backslash in the label is escaped, too, so each `\x` begins an escape.
 fn decode(text: &str) -> String {
     let mut parts = text.split("\\x");
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();

@@ -1,7 +1,7 @@
 //! Moves the files of a mount point to its new disk, by the stages of [`upkeep::disk_takeover`].
 //!
 //! The boot has put the guard over the files before any unit started, so no process changes them meanwhile. A thread
-//! reaches them, and the disk, in a mount namespace of its own.
+//! with a mount namespace of its own removes the guard there, and mounts the disk.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -49,13 +49,13 @@ fn store_stage(paths: &Paths, point: &str, disk: &WantedDisk, stage: Stage) -> i
     DISK_TAKEOVERS.write(paths, &record)
 }
 
-/// Whether the mount point has files that may be in use, and that the disk would hide.
+/// Whether the disk must wait for the next boot, because it would hide files in its mount point that may be in use.
 pub fn awaits_boot(paths: &Paths, point: &str, disk: &WantedDisk) -> bool {
     !mount_points::is_guarded(point) && mount_points::has_files(point) && stage(paths, point, disk).may_be_new()
 }
 
 /// Moves the files below the guard of `point` to the disk, which `mount_disk` mounts on a directory. `is_new` is set if
-/// the disk turns out to be empty. The files stay hidden if it is neither new nor empty.
+/// the disk turns out to be empty. The files stay hidden if the disk is neither new nor empty.
 pub fn move_files(
     paths: &Paths,
     point: &str,
@@ -93,7 +93,7 @@ fn transfer(paths: &Paths, point: &str, disk: &WantedDisk, is_new: &mut bool) ->
             return Ok(());
         }
 
-        // A full /var is to fail before the copy, and not after it.
+        // The stage is stored once before the copy, so that a full /var fails the move at once, and not after the copy.
         record(paths, point, disk, Stage::New)?;
         copy(from, to)?;
         record(paths, point, disk, Stage::Copied)?;
@@ -116,7 +116,7 @@ fn sync(directory: &Path) -> io::Result<()> {
     Ok(syncfs(File::open(directory)?)?)
 }
 
-/// Each boot tries the move again, so a disk that is too small must not be filled first.
+/// Fails if the files do not fit on the disk. Each boot tries the move again, and should not fill the disk each time.
 fn check_room(from: &Path, to: &Path) -> io::Result<()> {
     let usage = String::from_utf8_lossy(&tools::tool("du", &["-sxk"], from)?.stdout).into_owned();
     let needed_kib: u64 = usage.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or_default();
@@ -147,7 +147,8 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     }
     copied?;
 
-    // A database checks the owner and the mode of its directory, which the root of an empty disk replaces.
+    // The root of an empty disk takes the place of the directory, so it gets the directory's owner and mode. A database
+    // checks both.
     if names(to)?.is_empty() {
         let original = from.metadata()?;
         chown(to, Some(original.uid()), Some(original.gid()))?;

@@ -24,7 +24,8 @@ pub(super) struct Chronyd {
 struct Process(Child);
 
 impl Drop for Process {
-    /// After SIGKILL the clock would keep the speed of a correction that is under way.
+    /// Stops chronyd with SIGTERM. After SIGKILL, the clock would keep running at the speed of an unfinished
+    /// correction.
     fn drop(&mut self) {
         kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM).unwrap_or_default();
         drop(self.0.wait());

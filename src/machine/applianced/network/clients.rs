@@ -46,14 +46,16 @@ impl Clients {
     /// its first request is not lost.
     pub(super) fn update(&mut self, paths: &Paths, state: &NetworkState) {
         self.0.retain(|name, client| {
+            // An exited process is reaped. Its entry is removed after the interval, so that the loop below starts it
+            // again.
             client.process.take_if(|process| !matches!(process.try_wait(), Ok(None)));
             let is_due = client.process.is_none() && client.started.elapsed() >= RESTART_INTERVAL;
             !is_due && state.plan.link(name).is_some_and(|link| link.uses_dhcp())
         });
         for link in state.plan.links.iter().filter(|link| link.uses_dhcp() && link.has_carrier) {
             self.0.entry(link.name.clone()).or_insert_with(|| {
-                let held = state.leases.get(&link.name).map(|lease| lease.address);
-                let process = start(&link.name, held.or_else(|| last_address::read(paths, &link.name)));
+                let leased = state.leases.get(&link.name).map(|lease| lease.address);
+                let process = start(&link.name, leased.or_else(|| last_address::read(paths, &link.name)));
                 let log = |error: &_| warn!("unable to run udhcpc on {}: {}; trying again", link.name, reason(error));
                 Client { process: process.inspect_err(log).ok(), started: Instant::now() }
             });
@@ -74,14 +76,16 @@ impl Clients {
     }
 }
 
-/// Starts udhcpc, which asks for the address `held` again. Without a server it pauses for 10 s after three requests.
-fn start(link: &str, held: Option<Ipv4Addr>) -> io::Result<Child> {
+/// Starts udhcpc, which asks for the address `previous` again. Without a server it pauses for 10 s after three
+/// requests.
+fn start(link: &str, previous: Option<Ipv4Addr>) -> io::Result<Child> {
     let mut command = Command::new("/usr/bin/udhcpc");
     command.args(["-f", "-A", "10", "-t", "3", "-T", "2", "-i", link, "-s", HOOK]);
     command.args(REQUESTED_OPTIONS.iter().flat_map(|option| ["-O", option]));
-    command.args(held.iter().flat_map(|address| ["-r".to_owned(), address.to_string()]));
+    command.args(previous.iter().flat_map(|address| ["-r".to_owned(), address.to_string()]));
     command.arg("-x").arg(format!("hostname:{}", gethostname()?.to_string_lossy()));
-    // The hook would take a variable from the kernel's command line, such as `domain`, for an option of the lease.
+    // The environment is cleared. Otherwise the hook would take a variable from the kernel's command line, such as
+    // `domain`, for an option of the lease.
     command.env_clear().env("PATH", "/usr/bin");
     // Without a server udhcpc writes a line to stderr every few seconds. The hook logs the changes to stdout.
     command.stdin(Stdio::null()).stderr(Stdio::null()).spawn()

@@ -49,7 +49,8 @@ async fn run(paths: &Paths) -> io::Result<()> {
         retry: None,
     };
     daemon.configure().await?;
-    // A change of node.yaml may leave the stored state as it is.
+    // The command that has changed node.yaml waits for a new stamp of this file, but the change may have left its
+    // content as it was.
     node::files::touch(&paths.network_json());
 
     loop {
@@ -120,7 +121,7 @@ impl Daemon<'_> {
             // The cable may lead to another router now.
             if link.has_carrier {
                 self.clients.renew(name);
-                // Routers also advertise unasked.
+                // A failure does no harm, because routers also advertise without a solicitation.
                 solicit_routers(link.index).unwrap_or_default();
             }
         }
@@ -134,7 +135,8 @@ impl Daemon<'_> {
         Ok(())
     }
 
-    /// Takes the option of a router advertisement, unless it comes from a pod, and removes the expired ones.
+    /// Records the DNS option of a router advertisement, unless it comes from a pod's interface. Removes the options
+    /// that have expired.
     fn learn(&self, option: Option<DnsOption>) {
         let mut store = Store::open(self.paths);
         let now = clock::uptime();
@@ -168,7 +170,7 @@ fn read_link_state(interface: &Interface) -> Seen {
 /// Sets the kernel's parameters of an interface. Those of IPv6 are missing if it is disabled.
 fn set_sysctls(link: &str) {
     for (family, name, value) in [
-        // The cable may move to another NIC, and then the routes of the first one must not count.
+        // The cable may move to another NIC. The routes of the NIC without a cable must then be ignored.
         ("ipv4", "ignore_routes_with_linkdown", "1"),
         ("ipv6", "ignore_routes_with_linkdown", "1"),
         // k3s enables forwarding, with which the kernel would ignore router advertisements.

@@ -49,6 +49,7 @@ impl KernelEvents {
                 Err(error) => return Err(error),
             };
 
+            // The bytes 4 and 5 of the header are `nlmsg_type`.
             let Some((&[_, _, _, _, k0, k1, ..], payload)) = message.split_first_chunk::<HEADER_BYTES>() else {
                 continue;
             };

@@ -10,7 +10,8 @@ use base::logging::reason;
 use node::Paths;
 use node::files::{self, Location};
 
-/// The name has the MAC address, so that a copy of this disk does not ask for the address of the original.
+/// The file with the address of `link`. Its name includes the MAC address, so that a copy of this disk does not ask for
+/// the original's address.
 fn path(paths: &Paths, link: &str) -> PathBuf {
     let mac = fs::read_to_string(format!("/sys/class/net/{link}/address")).unwrap_or_default();
     paths.resolve(Path::new(&format!("/var/lib/cluster-os/dhcp-{link}-{}", mac.trim().replace(':', ""))))

@@ -50,14 +50,14 @@ async fn run(paths: &Paths) -> io::Result<()> {
     let mut next_poll = Instant::now();
     let mut peers = Vec::new();
     let mut last_connectivity = None;
-    let mut due = Instant::now();
+    let mut next_comparison = Instant::now();
 
     loop {
-        // The lock waits for a change of the kernel that is under way.
+        // Opening the store takes its lock, and so waits while another process changes the kernel's network.
         let network = Store::open(paths).state;
         if network.time_servers() != chronyd.servers {
             chronyd = Chronyd::new(network.time_servers());
-            due = Instant::now();
+            next_comparison = Instant::now();
             next_poll = Instant::now();
         }
 
@@ -66,7 +66,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
         let connectivity = Some((network.owned, fs::read(paths.resolv_conf()).ok()));
         if connectivity != last_connectivity {
             last_connectivity = connectivity;
-            due = Instant::now();
+            next_comparison = Instant::now();
             if chronyd.attempts.progress != Progress::Synchronized {
                 chronyd.attempts.start_over();
             }
@@ -77,7 +77,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
 
         let document = Document::read(paths).ok().flatten();
         let reachable = document.as_ref().map(peer_clocks::reachable).unwrap_or_default();
-        if reachable != peers || due <= Instant::now() {
+        if reachable != peers || next_comparison <= Instant::now() {
             peers = reachable;
             let comparison = peer_clocks::compare(paths, document.as_ref(), ANSWER_TIMEOUT).await;
             // Until the machine has an address, a lease may still bring a time server.
@@ -99,7 +99,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
                     interval = RETRY_DELAY;
                 }
             }
-            due = Instant::now() + interval;
+            next_comparison = Instant::now() + interval;
         }
 
         let changed = async {
@@ -116,8 +116,8 @@ async fn run(paths: &Paths) -> io::Result<()> {
         tokio::select! {
             _ = terminate.recv() => return Ok(()),
             () = files.changed() => {}
-            () = sleep_until(due) => {}
-            () = changed => due = Instant::now(),
+            () = sleep_until(next_comparison) => {}
+            () = changed => next_comparison = Instant::now(),
         }
     }
 }

@@ -29,8 +29,8 @@ pub const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Writes the copy of node.yaml, the SSH keys, the password and the time zone. Without a login its file is removed, which
-/// disables it.
+/// Writes the copy of node.yaml, the SSH keys, the password and the time zone. If there are no keys, or no password,
+/// the file for them is removed, which disables that kind of login.
 pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result<()> {
     way_back::follow(paths, content);
     let keys: String = file.login.keys.iter().map(|key| format!("{key}\n")).collect();
@@ -45,12 +45,14 @@ pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result
     written.into_iter().collect()
 }
 
-/// The keys that were last written to [`AUTHORIZED_KEYS`]. Without this file, the next activation undoes any edit.
+/// The path of the record of the keys that were last written to [`AUTHORIZED_KEYS`]. If the record is missing, the next
+/// activation writes the keys again, and so undoes the owner's edits.
 pub fn written_keys(paths: &Paths) -> PathBuf {
     state::directory(paths).join("written-keys")
 }
 
-/// Writes the keys if node.yaml has changed them. Another change must not bring back a key that the owner has deleted.
+/// Writes the keys only if node.yaml has changed them. A change of another setting must not bring back a key that the
+/// owner has deleted from the file by hand.
 fn put_keys(paths: &Paths, keys: &str) -> io::Result<()> {
     let path = paths.resolve(Path::new(AUTHORIZED_KEYS));
     if path.exists() && fs::read_to_string(written_keys(paths)).is_ok_and(|written| written == keys) {
@@ -61,6 +63,7 @@ fn put_keys(paths: &Paths, keys: &str) -> io::Result<()> {
     put(&written_keys(paths), keys.as_bytes(), Location::Run)
 }
 
+/// Writes a private file, or removes it if `content` is empty.
 fn put(path: &Path, content: &[u8], location: Location) -> io::Result<()> {
     if !content.is_empty() {
         return files::replace_bytes(path, content, true, location);
@@ -85,8 +88,9 @@ impl Awaited {
     }
 }
 
-/// Applies a file on a running machine, and adds to `awaited`. It returns when the new addresses and the new
-/// firewall apply. A unit that hangs delays it, and a rollback, by at most [`EFFECT_TIMEOUT`].
+/// Applies a node.yaml on a running machine, and adds the files that the restarted units will touch to `awaited`.
+/// Returns when the new addresses and the new firewall apply. A unit that hangs delays the return, and so a rollback,
+/// by at most [`EFFECT_TIMEOUT`].
 pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, awaited: &mut Awaited) -> io::Result<()> {
     let file = NodeYaml::parse(content);
     // A request would also start a unit that the owner's table disables.
@@ -94,11 +98,13 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     let is_disabled =
         |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
     let is_new_stick = new_stick::holds_node(&table);
+    // The enabled units of those of the `chosen` effects that this change has.
     let units = |chosen: &[Effect]| -> Vec<&str> {
         let all = chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied();
         // Without the unit `dhcp`, the unit `network` sets the static addresses.
         let all = all.map(|name| if name == "dhcp" && is_disabled(name) { "network" } else { name });
-        // The agent of a new stick waits, and the unit `wg0` loads the firewall, too.
+        // On a new stick the agent does not run yet. The unit `wg0` loads the firewall, too, so it is restarted
+        // instead.
         let wg0_replaces_agent = is_new_stick && !effects.contains(&Effect::WireGuard);
         let all = all.map(|name| if name == "node-agent" && wg0_replaces_agent { "wg0" } else { name });
         all.filter(|name| !is_disabled(name)).collect()
@@ -123,8 +129,8 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
 
     let results = [(Effect::Network, paths.network_json()), (Effect::Agent, paths.firewall_json())];
     // With NODE_ADDRESS, `network:` has no effect.
-    let is_fixed = std::env::var_os("NODE_ADDRESS").is_some_and(|address| !address.is_empty());
-    let is_ignored = |effect: Effect| is_fixed && effect == Effect::Network;
+    let has_fixed_address = std::env::var_os("NODE_ADDRESS").is_some_and(|address| !address.is_empty());
+    let is_ignored = |effect: Effect| has_fixed_address && effect == Effect::Network;
     let is_awaited = |effect: Effect| !units(&[effect]).is_empty() && !is_ignored(effect);
     let results = results.into_iter().filter(|(effect, _)| is_awaited(*effect));
     awaited.0.extend(results.map(|(_, path)| (stamp(&path), path)));

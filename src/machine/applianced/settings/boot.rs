@@ -44,7 +44,8 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
         None => State::default(),
     };
 
-    // A USB stick may have appeared since the boot has listed the disks. The unit `node-yaml` searches it.
+    // A USB stick may have appeared since the boot has listed the disks. It is not recorded as searched, so the unit
+    // `node-yaml` searches it.
     let mut media = repair::media();
     media.retain(|medium| {
         repair::config_partitions(medium).iter().all(|device| other_config_partitions.contains(device))
@@ -80,8 +81,8 @@ fn unwritable(error: io::Error) -> Finding {
     )
 }
 
-/// Reads the machine's own partition, after a repair if one of `others` has the file for it, and after the
-/// changes of a volume `cidata`.
+/// Reads the machine's own partition `config`. Before that, it applies a repair file from one of the partitions
+/// `others`, and the changes of a volume `cidata`.
 fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf]) -> State {
     // Only a shell on the machine uses this link, so a failure is ignored. The name `config` is not unique.
     let link = paths.resolve(Path::new("/dev/config"));
@@ -122,17 +123,20 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
 
     let last_good = state::last_good(paths);
     let content = content.map_err(String::from);
-    let own = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
-    let Choice { content, problem } = source::choose(own, last_good.as_deref().map(Vec::as_slice), has_key_variable);
+    let on_partition = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
+    let Choice { content, problem } =
+        source::choose(on_partition, last_good.as_deref().map(Vec::as_slice), has_key_variable);
 
     let may_rewrite = problem.is_none() && warning.is_none() && !state::may_roll_back(paths);
     let is_stored = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
+    // Some keys are moved to their stored place in the file. The new form is used only if it could be stored.
     let moved = match config::virtual_ip::stored_form(content) {
         Some(moved) if may_rewrite && is_stored(&moved) => Some(moved),
         _ => None,
     };
     let content = moved.as_deref().map_or(content, Vec::as_slice);
-    // The previous image needs its own last good file if the owner has edited node.yaml for this one.
+    // During a trial boot, an existing last good file stays. The owner may have edited node.yaml for this image, and
+    // the previous image needs a file that it accepts.
     if problem.is_none() && (last_good.is_none() || !state::may_roll_back(paths)) {
         state::keep_as_last_good(paths, content);
     }

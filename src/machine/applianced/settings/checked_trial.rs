@@ -1,5 +1,6 @@
-//! A change of node.yaml that restarts k3s: takes the maintenance lease before it, and stores the former file again after
-//! a failure. The agent checks the change, and releases the lease. A server also takes it for a change of its network.
+//! The trial of a change of node.yaml that restarts k3s. This module takes the cluster's maintenance lease before the
+//! change, and stores the former file again after a failure. The agent checks the change, and releases the lease. A
+//! server also takes the lease before a change of its network.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -44,8 +45,8 @@ impl Drop for UnusedLease<'_> {
     }
 }
 
-/// Takes the lease if a change of the network can cut a running server off from etcd. Nothing holds up the repair of a
-/// machine that has lost its peers, or the correction of a trial.
+/// Takes the lease if a change of the network can cut a running server off from etcd. No lease is needed to repair a
+/// machine that has lost its peers, or to correct a file that is on trial.
 pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> Result<(), Obstacle> {
     let is_connected = working.contains(&Check::Peer) && !state.tries_node_yaml();
     // A node.yaml that does not load is no error here: the change may be its repair.
@@ -67,8 +68,8 @@ pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> 
     Ok(())
 }
 
-/// Takes the lease if `content` restarts k3s, and returns what works before that. With `is_forced`, or if k3s is not up
-/// anyway, the change goes on without a lease that cannot be had at once.
+/// Takes the lease if `content` restarts k3s, and returns the results of the health checks before the restart. With
+/// `is_forced`, or if k3s is not up anyway, the change does not wait for the lease.
 pub fn prepare(paths: &Paths, state: &State, content: &[u8], is_forced: bool) -> Result<Option<Examination>, Obstacle> {
     let restarts_k3s = appliance_status::read(paths).is_some_and(|status| status.runs_k3s)
         && Difference::between(state.effective(), &state.effective_with(content)).effects.contains(&Effect::K3s);
@@ -102,8 +103,8 @@ pub fn remember(paths: &Paths, state: &State) {
     }
 }
 
-/// Resumes a trial that a reboot has interrupted. In the trial boot of an image it ends instead, because the checks
-/// could not tell which of the two changes has failed.
+/// Resumes a trial that a reboot has interrupted. In the trial boot of an image the trial of node.yaml ends instead,
+/// because the checks could not tell whether the image or the file has failed.
 pub fn resume(paths: &Paths) -> io::Result<()> {
     let record = fs::read(paths.resolve(Path::new(UNPROVEN))).map(Zeroizing::new);
     match record.and_then(|record| Ok(serde_json::from_slice(&record)?)) {

@@ -29,7 +29,8 @@ use upkeep::settings::origins;
 use upkeep::settings::store::Write;
 use upkeep::settings::way_in::Lockout;
 
-/// The name under which a trial keeps a node.yaml that was edited on the partition, and was never applied.
+/// The name under which a node.yaml is set aside that the owner has edited on the partition, and that was never
+/// applied.
 const UNTRIED: &str = "before-trial.yaml";
 
 /// The device of this machine's partition `config`.
@@ -144,14 +145,15 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
             ))
         })?;
     }
-    let before = checked_trial::prepare(paths, &state, content, is_forced).map_err(|obstacle| {
+    let health_before = checked_trial::prepare(paths, &state, content, is_forced).map_err(|obstacle| {
         refusal(format!("unable to restart k3s for {name}: {obstacle}; nothing was changed; to insist, add --force"))
     })?;
 
-    // Releasing the lease asks the peers. The guard is declared first, so that it is dropped after the lock.
+    // The guard is declared before the lock, so that it is dropped after it: releasing the lease asks the peers, which
+    // must not happen under the lock.
     let mut lease = checked_trial::UnusedLease(None);
     let (lock, mut state) = lock_state(paths)?;
-    let may_hold_lease = before.is_some() || difference.changes_network();
+    let may_hold_lease = health_before.is_some() || difference.changes_network();
     if state.tries_nothing() && may_hold_lease {
         lease.0 = Some(paths);
     }
@@ -173,11 +175,12 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         }
     }
 
-    if let Some(before) = &before {
-        state.begin_checked_trial(clock::uptime(), &former, before);
+    if let Some(health_before) = &health_before {
+        state.begin_checked_trial(clock::uptime(), &former, health_before);
     }
     lock.publish(paths, &state).map_err(failure)?;
     drop((partition, lock));
+    // The change has begun, so the agent releases the lease from here on.
     lease.0 = None;
     addresses.publish(paths);
 
@@ -196,7 +199,8 @@ fn propose(paths: &Paths, state: &State, name: &str, content: &[u8]) -> Result<P
     })
 }
 
-/// Stores the confirmed file again if the owner has edited the partition by hand, or a reboot would be no rollback.
+/// If the owner has edited node.yaml on the partition by hand, sets that file aside, and stores the confirmed file
+/// again. Otherwise a reboot during the trial would not return to the confirmed file.
 fn set_untried_aside(partition: &Partition, state: &State) -> io::Result<()> {
     let Some(stored) = partition.node_yaml().content.ok().filter(|stored| state.is_untried(stored)) else {
         return Ok(());
@@ -206,10 +210,10 @@ fn set_untried_aside(partition: &Partition, state: &State) -> io::Result<()> {
 }
 
 /// Describes a change before it is made, because the session may not survive it.
-fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeout: Duration) -> String {
-    let own_keys = NodeYaml::parse(own).login.keys;
-    let replaced = state.shared().and_then(|layer| origins::replaced(own, layer));
-    let content = &state.effective_with(own);
+fn preview(paths: &Paths, state: &State, proposed: &[u8], procedure: Procedure, timeout: Duration) -> String {
+    let proposed_keys = NodeYaml::parse(proposed).login.keys;
+    let replaced = state.shared().and_then(|layer| origins::replaced(proposed, layer));
+    let content = &state.effective_with(proposed);
     let Difference { mut lines, mut effects, .. } = Difference::between(state.effective(), content);
     let status = appliance_status::read(paths).unwrap_or_default();
     let mut file = NodeYaml::parse(content);
@@ -217,7 +221,7 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
     if lines.is_empty() {
         lines.push("no setting changes".to_owned());
     }
-    if own_keys != file.login.keys {
+    if proposed_keys != file.login.keys {
         lines.push("the SSH keys of cluster.yaml replace those of this file; change them with --all".to_owned());
     }
     lines.extend(replaced);
@@ -253,7 +257,7 @@ fn preview(paths: &Paths, state: &State, own: &[u8], procedure: Procedure, timeo
 
     lines.extend(k3s::ignored_taints(paths, content));
     let shared = state.shared().map_or("", |layer| &layer.file);
-    lines.extend(file.warnings.drain(..).map(|warning| origins::located(&warning, own, shared)));
+    lines.extend(file.warnings.drain(..).map(|warning| origins::located(&warning, proposed, shared)));
     lines.extend(config_summary::warnings(&file));
 
     let seconds = timeout.as_secs();
@@ -282,7 +286,8 @@ fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]
     Ok(())
 }
 
-/// Fails if the cluster.yaml on trial has broken what worked before it, because a confirmation would pass it on.
+/// Fails if the cluster.yaml on trial has broken what worked before it, because a confirmation would pass the file on
+/// to the other nodes.
 fn require_traffic(paths: &Paths, connection: Option<u64>) -> Result<(), Failure> {
     let (_, state) = lock_state(paths)?;
     let now = clock::uptime();
@@ -290,7 +295,7 @@ fn require_traffic(paths: &Paths, connection: Option<u64>) -> Result<(), Failure
         return Ok(());
     }
 
-    // After the rollback the checks would pass.
+    // The checks must end before the trial does: after the rollback they would pass, and prove nothing.
     let left = state.deadline().unwrap_or(now).since(now);
     let Some(problem) = traffic::regression(paths, &state.worked_before, left.min(RECOVERY_TIMEOUT)) else {
         return Ok(());

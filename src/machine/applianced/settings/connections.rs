@@ -16,7 +16,8 @@ use units::boot::proc_stat::ProcStat;
 use upkeep::settings::change::State;
 use upkeep::settings::connections::{allowed_keys, logged_key};
 
-/// In this time the command that has removed a key prints its result, and a login that has begun reaches the log.
+/// The delay before connections are ended. It lets the command that has removed the key print its result, and a login
+/// that has just begun reach the log.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 const LOG: &str = "/var/log/cluster-os/ssh.log";
 
@@ -28,8 +29,9 @@ pub struct Connections {
 }
 
 struct Removal {
-    /// A connection that began later, in clock ticks since boot, cannot have used the key.
+    /// The time of the removal, in clock ticks since boot. A connection that began later cannot have used the key.
     ticks: u64,
+    /// When the connections are ended.
     due: Time,
 }
 
@@ -66,7 +68,7 @@ impl Connections {
     }
 }
 
-/// The processes of the connections: dropbear has a child for each.
+/// The pids of the SSH connections that began at `ticks` or before. dropbear has a child for each connection.
 fn begun_until(ticks: u64) -> Vec<i32> {
     let units = supervisor::units();
     let server = units.iter().find(|unit| unit.name == "ssh").and_then(|unit| unit.pid);

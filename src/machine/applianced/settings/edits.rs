@@ -41,7 +41,8 @@ fn text(paths: &Paths, path: &str) -> Zeroizing<String> {
     Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Whether the copy of node.yaml has other settings. `node-agent init` writes the variables of PID 1 into the copy.
+/// Whether the copy of node.yaml in `/etc` has other settings than the applied file. PID 1's variables are applied to
+/// both before the comparison, because `node-agent init` writes them into the copy.
 fn is_copy_edited(paths: &Paths, state: &State) -> bool {
     let copy = Zeroizing::new(fs::read(paths.node_yaml()).unwrap_or_default());
     let variables = text(paths, "/proc/1/environ");
@@ -71,7 +72,7 @@ pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
     find(paths, state).iter().map(Edit::warning).collect()
 }
 
-/// There are no edits while the unit `node-yaml` writes the files.
+/// Finds the edits. While the unit `node-yaml` is writing the files, a difference is no edit, so none is reported.
 fn find(paths: &Paths, state: &State) -> Vec<Edit> {
     if !state.is_converged() {
         return Vec::new();
@@ -111,7 +112,8 @@ pub fn warn_at_prompt(paths: &Paths) {
     let Ok(state) = state::peek(paths) else { return };
     let record = state::directory(paths).join("shown-edits");
     let mut warnings = warnings(paths, &state);
-    // The unit `node-yaml` is about to store an appended key, unless it has already given up, and has published that.
+    // There is no warning about an appended key that the unit `node-yaml` is about to store. If the unit has given up,
+    // it has published the warning, and the warning is shown.
     let about_keys = Edit::SshKeys.warning();
     let published = appliance_status::read(paths).unwrap_or_default().problems;
     let has_given_up = published.iter().any(|problem| problem.to_string() == about_keys);
@@ -119,7 +121,8 @@ pub fn warn_at_prompt(paths: &Paths) {
         warnings.retain(|text| *text != about_keys);
     }
 
-    // A script's SSH command, whose stderr nobody reads, must not use up the warning of the owner's shell.
+    // The record begins with the id of the session. Otherwise a script's SSH command, whose stderr nobody reads, would
+    // mark a warning as shown for the owner's shell.
     let session = format!("{}\n", getsid(None).map_or(0, i32::from));
     let shown = fs::read_to_string(&record).unwrap_or_default();
     let shown = shown.strip_prefix(&session).unwrap_or_default();
@@ -138,7 +141,7 @@ fn with_appended_keys(paths: &Paths, state: &State) -> Option<Zeroizing<Vec<u8>>
     let keys = text(paths, AUTHORIZED_KEYS);
     let content = Zeroizing::new(edits::with_appended_keys(state.wanted(), &keys)?);
     let is_settled = state.is_converged() && state.deadline().is_none() && !state::may_roll_back(paths);
-    // The owner may have taken a key back while the files were parsed.
+    // The keys are read again, because the owner may have removed one while the files were parsed.
     (is_settled && !is_copy_edited(paths, state) && keys == text(paths, AUTHORIZED_KEYS)).then_some(content)
 }
 

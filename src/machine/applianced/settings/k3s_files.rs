@@ -87,7 +87,8 @@ fn failure(key: &str, what: &str, error: &io::Error) -> Finding {
     Finding::from_message(Severity::Error, Kind::K3sFiles, key, printable(&message))
 }
 
-/// Adds the files below a directory of the partition. It fails at any error, or a file would count as removed.
+/// Adds the files below a directory of the partition. It fails at any error, because a file that is missing from the
+/// list would count as removed.
 pub(super) fn list(partition: &Partition, directory: &str, names: &mut Vec<String>) -> io::Result<()> {
     for entry in fs::read_dir(partition.path(directory))? {
         let entry = entry?;

@@ -15,8 +15,8 @@ pub(super) fn find(paths: &Paths, state: &State, content: &[u8]) -> Option<Strin
     Some(Platform::Machine.advice(&cause))
 }
 
-/// Like [`find`], for a file from a stick. At the boot no file is applied yet, so a fault that the present file has too
-/// would count as new, and keep a locked-out owner from the repair.
+/// Like [`find`], for a repair file from a stick. A fault that the present file has too is ignored. At the boot no file
+/// is applied yet, so that fault would count as new, and would keep a locked-out owner from the repair.
 pub(super) fn find_in_repair(paths: &Paths, state: &State, content: &[u8]) -> Option<String> {
     let cause = find(paths, state, content)?;
     if find(paths, state, state.wanted()).as_ref() == Some(&cause) { None } else { Some(cause) }
@@ -28,7 +28,8 @@ fn refused_settings(paths: &Paths, state: &State, content: &[u8]) -> Option<Stri
     verdict.err().map(String::from)
 }
 
-/// Why this machine cannot take the new name that `content` gives it.
+/// Why this machine cannot take the new name that `content` gives it. A refusal that applies to the present file, too,
+/// does not count.
 fn refused_rename(paths: &Paths, state: &State, content: &[u8]) -> Option<String> {
     let refusal = refused_name(paths, content)?;
     if refused_name(paths, state.wanted()).as_ref() == Some(&refusal) { None } else { Some(refusal) }

@@ -22,24 +22,25 @@ use node::Paths;
 use upkeep::settings::source;
 use upkeep::settings::store::Write;
 
-/// The record of the last volume. It is beside node.yaml, so that a boot without `/var` does not undo the owner's edits.
-/// The two names take turns, so that a power cut leaves one record whole.
+/// The files with the record of the last volume. They are beside node.yaml, and not in `/var`, so that a boot without
+/// `/var` does not apply the volume again and undo the owner's edits. The two names are written alternately, so that a
+/// power cut leaves one record intact.
 const RECORDS: [&str; 2] = ["cidata.json", "cidata-2.json"];
 /// The name under which the replaced node.yaml is kept.
 const REPLACED: &str = "before-cidata.yaml";
 /// Proxmox has this limit, too.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Applies a volume to the partition `own`, and returns what the owner should know.
-pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> Vec<Finding> {
+/// Applies a volume to `config_device`, the machine's partition `config`. Returns what the owner should know.
+pub fn apply(paths: &Paths, lock: &Lock, config_device: &Path, has_key_variable: bool) -> Vec<Finding> {
     let last_good = state::last_good(paths);
     let has_had_key = last_good.is_some() || has_key_variable;
-    let volumes = find(own, has_had_key);
+    let volumes = find(config_device, has_had_key);
     if volumes.is_empty() {
         return Vec::new();
     }
 
-    let stored = Partition::open(lock, own).ok().and_then(|partition| partition.node_yaml().content.ok());
+    let stored = Partition::open(lock, config_device).ok().and_then(|partition| partition.node_yaml().content.ok());
     let stored = stored.as_deref().map(Vec::as_slice);
     let current = source::choose(stored.ok_or(""), last_good.as_deref().map(Vec::as_slice), has_key_variable).content;
 
@@ -50,7 +51,7 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
             if paths.k3s_address().exists() {
                 seed.keep_name_of(current);
             }
-            store(paths, lock, own, current, &mut seed).map(|()| seed.ignored)
+            store(paths, lock, config_device, current, &mut seed).map(|()| seed.ignored)
         });
 
         let mut warn = |key: &str, message: String| {
@@ -72,7 +73,8 @@ pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> 
     problems
 }
 
-/// x86 has a CPU flag for every hypervisor. On arm64, QEMU shows by its virtio devices.
+/// Whether this is a virtual machine. x86 has a CPU flag for every hypervisor. On arm64, QEMU is recognised by its
+/// virtio devices.
 fn is_virtual() -> bool {
     entries(Path::new("/sys/bus/virtio/devices")).next().is_some()
         || fs::read_to_string("/proc/cpuinfo")
@@ -80,10 +82,11 @@ fn is_virtual() -> bool {
 }
 
 /// The volumes on the drives that the kernel has found by now. The boot waits for no other.
-fn find(own: &Path, has_had_key: bool) -> Vec<Volume> {
+fn find(config_device: &Path, has_had_key: bool) -> Vec<Volume> {
     let name_of = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
     let optical = entries(Path::new("/sys/block")).filter_map(|path| name_of(&path));
-    // A real drive takes seconds to spin up, for a disc that would be refused.
+    // The optical drive of a physical machine that has an owner is skipped. It takes seconds to spin up, and its disc
+    // would be refused anyway.
     let optical = optical.filter(|name| name.starts_with("sr") && (!has_had_key || is_virtual()));
 
     let mut volumes = Vec::new();
@@ -92,7 +95,7 @@ fn find(own: &Path, has_had_key: bool) -> Vec<Volume> {
         let partitions = entries(&directory).filter(|path| path.join("partition").exists());
         let names = partitions.filter_map(|path| name_of(&path)).chain([name.clone()]);
         let devices: Vec<PathBuf> = names.map(|name| Path::new("/dev").join(name)).collect();
-        if devices.iter().any(|device| device == own) {
+        if devices.iter().any(|device| device == config_device) {
             continue;
         }
 
@@ -122,7 +125,8 @@ fn read(lock: &Lock, volume: &Volume) -> base::Result<Seed> {
 
     let file = |name: &str| read_file(&mounted, name);
 
-    // A volume whose names are cut to 8.3 must not count as one that revokes all logins.
+    // `user-data` is required. A volume whose file names are cut to 8.3 would otherwise look empty, and revoke all
+    // logins.
     let user_data =
         file("user-data")?.ok_or("it has no file user-data; add one, with Rock Ridge or Joliet names on a CD")?;
     let optional = |name: &str| file(name).map(|content| content.unwrap_or_else(|| Zeroizing::new(Vec::new())));
@@ -146,9 +150,9 @@ fn read_file(mounted: &Partition, name: &str) -> Result<Option<Zeroizing<Vec<u8>
 }
 
 /// Stores node.yaml, and then the record. An unchanged volume causes no write.
-fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed) -> base::Result<()> {
+fn store(paths: &Paths, lock: &Lock, config_device: &Path, current: &[u8], seed: &mut Seed) -> base::Result<()> {
     let unwritable = |error: io::Error| base::Error::from(format!("the partition config: {}", explain(&error)));
-    let stored = Partition::open(lock, own).map_err(unwritable)?;
+    let stored = Partition::open(lock, config_device).map_err(unwritable)?;
     let parsed = |name: &str| serde_json::from_slice::<Applied>(&stored.read(name).ok()??).ok();
     let [first, second] = RECORDS;
     let (record, old_name, new_name) = match parsed(first) {
@@ -168,7 +172,8 @@ fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed
         return Ok(());
     }
 
-    // The image before an upgrade may have ignored this volume. The upgrade must not rename the node, or move it.
+    // The image before an upgrade may have ignored this volume, and so left no record. The volume is then only
+    // recorded: the upgrade must not rename the node, or change its addresses.
     let is_inherited = record.is_none() && state::may_roll_back(paths);
     let merged = if is_inherited {
         current.to_vec()
@@ -179,7 +184,7 @@ fn store(paths: &Paths, lock: &Lock, own: &Path, current: &[u8], seed: &mut Seed
         base::bail!("it would change node.yaml during the trial boot of an image; reboot to apply it");
     }
 
-    let partition = Partition::open_writable(lock, own).map_err(unwritable)?;
+    let partition = Partition::open_writable(lock, config_device).map_err(unwritable)?;
     if merged != current {
         let replaced = partition.node_yaml().content.unwrap_or_default();
         // A full partition must not prevent the change.

@@ -1,4 +1,5 @@
-//! Copies the partition `config` for a backup, and gives a successor the settings of its predecessor at the boot.
+//! Copies the partition `config` for a backup. At the boot of a machine that replaces another, restores the settings of
+//! that predecessor.
 
 use std::path::Path;
 use std::{fs, io};
@@ -31,8 +32,8 @@ fn copy_all(paths: &Paths, directory: &Path) -> io::Result<()> {
     names.iter().try_for_each(|name| copy(&partition.path(name), &directory.join(name)))
 }
 
-/// Stores the node.yaml of a restore on the partition `device`, with the predecessor's files for k3s. Its units stay
-/// out, because one of them may be an unattended install, which erases a disk.
+/// Stores the node.yaml of a restore on the partition `device`, with the predecessor's files for k3s. The predecessor's
+/// units are left out, because one of them may be an unattended install, which erases a disk.
 pub fn adopt(paths: &Paths, lock: &Lock, device: &Path) -> Option<Finding> {
     let adopted = node_restore::adopt(paths, |content| {
         let partition = Partition::open_writable(lock, device)?;
@@ -52,7 +53,8 @@ pub fn adopt(paths: &Paths, lock: &Lock, device: &Path) -> Option<Finding> {
     Some(Finding::from_message(Severity::Warning, Kind::Config, key, text))
 }
 
-/// A file that the partition has already stays. A power cut may have left an empty one.
+/// Copies the files for k3s to the partition. A file that the partition has already stays, unless it is empty, as a
+/// power cut may leave it.
 fn copy_k3s_files(saved: &Path, prefix: &str, partition: &Partition) -> io::Result<()> {
     for entry in files::entries(saved.join(prefix)) {
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());

@@ -17,8 +17,8 @@ use node::files;
 use upkeep::settings::source::{self, Listed};
 use upkeep::settings::store::{self, JOURNAL, Write};
 
-/// The type and the mount options of FAT. After a power cut, a file may have clusters that are marked free. Its removal
-/// must not end all writes.
+/// The type and the mount options of FAT. After a power cut, a file may have clusters that are marked free. Without
+/// `errors=continue`, removing that file would make the file system read-only.
 const FAT: (&str, &str) = ("vfat", "umask=077,utf8,errors=continue");
 
 /// A mounted partition. The mount is detached, so it ends with this value or with the process, and is never in the way

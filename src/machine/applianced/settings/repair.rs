@@ -27,12 +27,12 @@ const REPLACED: &str = "before-repair.yaml";
 /// Stands for the stick's node.yaml in the key of a finding.
 const STICK_KEY: &str = "the-stick-s-node.yaml";
 
-/// Repairs the partition `own` from the first acceptable file on `others`. Returns the new node.yaml, and adds what the
-/// owner should know to `problems`.
+/// Repairs node.yaml on `own_device` from the first acceptable file on `others`. Returns the new node.yaml, and adds
+/// what the owner should know to `problems`.
 pub fn repair(
     paths: &Paths,
     lock: &Lock,
-    own: &Path,
+    own_device: &Path,
     others: &[PathBuf],
     problems: &mut Vec<Finding>,
 ) -> Option<Zeroizing<Vec<u8>>> {
@@ -48,13 +48,13 @@ pub fn repair(
         for File { name, target, content } in files {
             let source = format!("{name} on {}", device.display());
             let subject = format!("{} on {}", if target.is_some() { &name } else { STICK_KEY }, device.display());
-            let previous = Partition::open(lock, own).ok().and_then(|own| own.node_yaml().content.ok());
+            let previous = Partition::open(lock, own_device).ok().and_then(|own| own.node_yaml().content.ok());
             if let Err(cause) = check(paths, previous.as_deref(), target.as_deref(), &content) {
                 warn(&key_of(format!("{subject} is-not-used")), format!("{source} is not used: {cause}"));
                 continue;
             }
 
-            let stored = Partition::open_writable(lock, own).and_then(|own| {
+            let stored = Partition::open_writable(lock, own_device).and_then(|own| {
                 own.store(&content)?;
                 if let Some(old) = previous {
                     // A full partition must not prevent the repair.
@@ -75,7 +75,7 @@ pub fn repair(
                 warn(&key, format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {cause}"));
             }
 
-            // The stick's node.yaml is marked as used, too, or it would undo the repair at the next boot.
+            // The stick's node.yaml is marked as used, too. Otherwise it would undo the repair at the next boot.
             let marked = Partition::open_writable(lock, device).and_then(|partition| {
                 stick::mark_used(paths, &partition)?;
                 if let Some(target) = &target {
@@ -92,7 +92,7 @@ pub fn repair(
     None
 }
 
-/// Checks a file that is to replace `stored`. `target` is that of a [`File`].
+/// Checks a file that is to replace `stored`. `target` is the field of [`File`] with that name.
 fn check(paths: &Paths, stored: Option<&Vec<u8>>, target: Option<&str>, content: &[u8]) -> base::Result<()> {
     let machine = machine(paths, stored);
     match target {

@@ -19,7 +19,7 @@ const FILLER: &str = "zeros.tmp";
 /// The filler grows and shrinks by this much between two syncs. FAT has no journal, so a power cut may leak that space.
 const STEP_BYTES: usize = 1 << 20;
 
-/// The applied node.yaml. Fails if a reset could not store another one on `device`.
+/// The applied node.yaml. Fails if a reset could not store a new node.yaml on `device`.
 pub fn current(paths: &Paths, device: &Path) -> base::Result<Zeroizing<Vec<u8>>> {
     let lock = Lock::take(paths).map_err(failure)?;
     let state = lock.load().map_err(failure)?;
@@ -58,7 +58,7 @@ pub fn reset(device: &Path, node_yaml: &str, was_installed: bool) -> io::Result<
     partition.store(node_yaml.as_bytes())
 }
 
-/// Overwrites the free space, which has every earlier node.yaml.
+/// Overwrites the free space, which may still contain every earlier node.yaml.
 fn fill_with_zeros(partition: &Partition) -> io::Result<()> {
     let mut filler = File::create(partition.path(FILLER))?;
     let zeros = vec![0; STEP_BYTES];
@@ -70,7 +70,7 @@ fn fill_with_zeros(partition: &Partition) -> io::Result<()> {
             written => written?,
         }
     }
-    // The kernel has refused a whole page, which may be more than the last free clusters.
+    // The kernel has refused a whole page, but a few clusters may still be free. Single sectors fill them.
     while filler.write_all(&[0; 512]).is_ok() {}
     partition.sync()
 }

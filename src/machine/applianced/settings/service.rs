@@ -37,7 +37,8 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
     events.add_watch(&state::directory(paths), AddWatchFlags::IN_MOVED_TO)?;
     events.add_watch("/dev", AddWatchFlags::IN_CREATE)?;
 
-    // This is `Some` while a unit has yet to apply a trial. A login before that would prove nothing.
+    // The files that restarted units have yet to touch, while the file on trial does not apply in full. A login before
+    // that would not prove that the change is safe.
     let mut pending: Option<Awaited> = None;
     let mut connections = Connections::default();
     checked_trial::resume(paths)?;

@@ -15,14 +15,15 @@ use node::machine::appliance_status;
 use upkeep::settings::change::State;
 use upkeep::settings::difference::Difference;
 
-/// Stores the copies, unless node.yaml has them. While a change or the image is on trial, it stores only new SSH keys,
-/// which a rollback must not undo.
+/// Writes the values of cluster.yaml into node.yaml, unless it has them already. While a change or the image is on
+/// trial, it stores only new SSH keys, which a rollback must not undo.
 pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
     let is_on_trial = state.deadline().is_some() || state::may_roll_back(paths);
-    let copy = |own: &[u8]| with_copies(state, own, is_on_trial);
+    let copy = |node_yaml: &[u8]| with_copies(state, node_yaml, is_on_trial);
     let Some(content) = copy(state.confirmed()) else { return };
 
-    // The previous image has a last good file of its own.
+    // The new file becomes the last good one only outside a trial. Otherwise the existing last good file, which the
+    // previous image may need, gets the copies itself.
     let is_good = !is_on_trial && NodeYaml::parse(&content).is_bootable();
     let last_good = if is_good { Some(content.clone()) } else { state::last_good(paths).and_then(|it| copy(&it)) };
     match store_on_partition(paths, lock, copy) {
@@ -49,12 +50,12 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
     }
 }
 
-/// The node.yaml `own` with the copies that it lacks; `None` if there is nothing to store.
-fn with_copies(state: &State, own: &[u8], is_on_trial: bool) -> Option<Zeroizing<Vec<u8>>> {
+/// `node_yaml` with the copies that it lacks; `None` if there is nothing to store.
+fn with_copies(state: &State, node_yaml: &[u8], is_on_trial: bool) -> Option<Zeroizing<Vec<u8>>> {
     if is_on_trial {
-        state.keys().filter(|keys| keys.replacing(own).is_some())?.mirrored(own).map(Zeroizing::new)
+        state.keys().filter(|keys| keys.replacing(node_yaml).is_some())?.mirrored(node_yaml).map(Zeroizing::new)
     } else {
-        state.following(own).map(Zeroizing::new)
+        state.following(node_yaml).map(Zeroizing::new)
     }
 }
 

@@ -46,7 +46,8 @@ pub fn end_trial_boot(paths: &Paths) -> io::Result<()> {
     lock.save(&state)
 }
 
-/// The last good file with the keys that [`legacy_last_good`] leaves out. It exists only if there are such keys.
+/// The path of the complete last good file. The ordinary one lacks the keys that [`legacy_last_good`] leaves out for
+/// older images. The complete one exists only if there are such keys.
 fn whole_last_good(paths: &Paths) -> PathBuf {
     paths.last_good_node_yaml().with_extension("whole.yaml")
 }
@@ -54,7 +55,8 @@ fn whole_last_good(paths: &Paths) -> PathBuf {
 /// The last good file; `None` if there is none, or if it cannot be read.
 pub fn last_good(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
     let reduced = files::read_bytes(&paths.last_good_node_yaml()).ok()??;
-    // An older image may have stored another file since.
+    // The complete file counts only if it matches the reduced one. An older image may have replaced the reduced file
+    // since.
     let is_current = |whole: &Zeroizing<Vec<u8>>| Zeroizing::new(legacy_last_good::reduced(whole)) == reduced;
     match files::read_bytes(&whole_last_good(paths)) {
         Ok(Some(whole)) if is_current(&whole) => Some(whole),

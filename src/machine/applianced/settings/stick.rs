@@ -64,18 +64,19 @@ pub fn own_record(paths: &Paths, stick: &Partition) -> Option<Record> {
     let record = record(stick)?;
 
     let disks = appliance_status::read(paths)?.disks?;
-    let own = block::probe(disks.node.file_name()?.to_str()?)?.partition(DATA)?.guid;
-    (Guid::parse(&record.node) == Some(own)).then_some(record)
+    let data_guid = block::probe(disks.node.file_name()?.to_str()?)?.partition(DATA)?.guid;
+    (Guid::parse(&record.node) == Some(data_guid)).then_some(record)
 }
 
-/// Keeps the present node.yaml of this machine's own stick from applying again, and from erasing the next PC.
+/// Marks the node.yaml on the stick that has installed this machine as used. The file is then not applied again, and
+/// does not erase the next PC.
 pub fn mark_used(paths: &Paths, stick: &Partition) -> io::Result<()> {
     let (Some(record), Ok(content)) = (own_record(paths, stick), stick.node_yaml().content) else { return Ok(()) };
     if !record.is_outdated(&content) {
         return Ok(());
     }
 
-    // The owner may have corrected the file of which all sticks have a copy.
+    // The owner may have copied a corrected master file onto the stick, which brings `install: erase` back.
     if let Ok(Some(edited)) = stick::without_erase(&content) {
         stick.store(&Zeroizing::new(edited))?;
     }

@@ -33,7 +33,7 @@ struct Mirror {
     table: Files,
     /// The files of the partition, as of the last update.
     copied: Files,
-    /// The files of the table that those hide.
+    /// The files of the table that a file of the partition hides.
     hidden: Files,
 }
 
@@ -58,7 +58,7 @@ impl Mirror {
 }
 
 /// Updates the table. Returns the warnings of `initctl check`; `None` if nothing has changed. A table with a mistake
-/// would leave the machine without its own units, so it is undone, and the error names the mistake.
+/// would leave the machine without its own units, so the update is undone, and the error names the mistake.
 pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result<Option<Vec<Finding>>> {
     let table = paths.resolve(Path::new(TABLE));
     let copied = lock.directory().join(COPIED);
@@ -88,8 +88,8 @@ pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result
 
 /// Copies the partition's applied files into `directory`. Returns whether there are any.
 pub fn copy_own_units(paths: &Paths, directory: &Path) -> io::Result<bool> {
-    let own = read(&state::directory(paths).join(COPIED))?;
-    write(directory, &Files::new(), &own).map(|()| !own.is_empty())
+    let applied = read(&state::directory(paths).join(COPIED))?;
+    write(directory, &Files::new(), &applied).map(|()| !applied.is_empty())
 }
 
 /// The units on the partition, also if this image has left them out.

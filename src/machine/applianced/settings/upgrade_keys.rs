@@ -28,6 +28,7 @@ pub fn upgrade_keys(paths: &Paths) -> base::Result<Option<String>> {
     found.map_err(|error| format!("unable to read {FILE} on the partition config: {}", explain(&error)))?
 }
 
+/// Reads the file. The outer error is one of I/O, and the inner one says that the file is misnamed.
 fn read(directory: &Path) -> io::Result<base::Result<Option<String>>> {
     if let Some(text) = files::read(&directory.join(FILE))? {
         return Ok(Ok(Some(text.to_string())));

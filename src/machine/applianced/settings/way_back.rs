@@ -1,7 +1,7 @@
 //! Lets the rollback of a new cluster key return the node to its cluster.
 //!
-//! A node that has met others under a new key takes its former key for an outdated one, and stays with them
-//! ([`Stored::judge`]). That is wrong for a trial, so the key to which a trial may return is recorded.
+//! A node that has met other nodes under a new key regards its former key as outdated, and stays with those nodes
+//! ([`Stored::judge`]). The rollback of a trial must still work, so the key from before the trial is recorded.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -52,6 +52,7 @@ pub fn probe(name: &str) -> Option<Disk> {
     let path = PathBuf::from(format!("/dev/{name}"));
     let read = reader(&path).ok()?;
     let is_supported = number(name, "queue/logical_block_size") == SECTOR_BYTES;
+    // A disk with another sector size is listed, but as one without a partition table.
     let read = |offset, length| if is_supported { read(offset, length) } else { None };
     Some(Disk::probe(path, number(name, "size"), number(name, "ro") != 0, read))
 }
@@ -79,8 +80,8 @@ pub fn reader(device: &Path) -> io::Result<impl Fn(u64, usize) -> Option<Vec<u8>
     })
 }
 
-/// Opens a device for reading, and drops its page cache. That cache misses what was written through a partition, and
-/// would hide a write that the disk has lost.
+/// Opens a device for reading, and drops its page cache. The cache does not show what was written through a partition,
+/// and would hide a write that the disk has lost.
 fn open_uncached(device: &Path) -> io::Result<File> {
     let file = File::open(device)?;
     for advice in [PosixFadviseAdvice::POSIX_FADV_DONTNEED, PosixFadviseAdvice::POSIX_FADV_RANDOM] {

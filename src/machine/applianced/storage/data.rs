@@ -34,7 +34,7 @@ const SECRET_DIRECTORIES: [(&str, bool); 4] = [
 ];
 
 fn is_named(path: &Path, name: &str) -> bool {
-    path.file_name().is_some_and(|own| own == name)
+    path.file_name().is_some_and(|file_name| file_name == name)
 }
 
 /// Reads the markers at the top of `data`, and whether anything else is there.
@@ -63,13 +63,13 @@ pub fn add_skeleton(image: &Path, data: &Path) {
     }
 }
 
-/// Copies the node's files from `data` to `var`, which is in memory. If a vital one cannot be read, the machine is left
-/// without the identity, and is no node.
+/// Copies the node's files from `data` to `var`, which is in memory. If a vital one cannot be read, the copy of the
+/// identity is removed, so that the machine does not act as the node.
 pub fn copy_node(data: &Path, var: &Path) {
     let from = data.join(STATE);
     let to = var.join(STATE);
     let listed: io::Result<Vec<_>> = fs::read_dir(&from).and_then(Iterator::collect);
-    let mut is_whole = listed.is_ok();
+    let mut is_complete = listed.is_ok();
 
     // A download would fill the memory, and so would the data of k3s that `new-identity` has set aside.
     let is_large = |name: &str| name == "upgrade.part" || name.starts_with(BACKUP_PREFIX);
@@ -79,11 +79,11 @@ pub fn copy_node(data: &Path, var: &Path) {
         if copy_tree(&path, &copy).is_err() {
             // This only frees the memory of a partial copy.
             drop(fs::remove_file(&copy).or_else(|_| fs::remove_dir_all(&copy)));
-            is_whole &= !VITAL_FILES.iter().any(|name| is_named(&path, name));
+            is_complete &= !VITAL_FILES.iter().any(|name| is_named(&path, name));
         }
     }
 
-    if !is_whole {
+    if !is_complete {
         node::files::remove_or_warn(&to.join("identity.json"), "the node may run with an old key");
     }
 }
@@ -129,7 +129,8 @@ fn copy_files(data: &Path, target: &Path, display: Display) -> io::Result<()> {
     let markers = Marker::ALL.map(|marker| target.join(marker.file_name()));
     markers.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?;
     fs::create_dir_all(target.join(STATE))?;
-    // The shutdown removes the mark of this boot only from the original, so the copy would report a crash.
+    // `boots.json` marks this boot as running, and the shutdown clears that mark only in the original. The copy would
+    // report a crash.
     node::files::ignore_missing(fs::remove_file(target.join(STATE).join("boots.json")))?;
     File::create(target.join(INSTALLED))?;
     Ok(nix::unistd::syncfs(top)?)
@@ -141,7 +142,7 @@ fn with_progress(display: Display, from: &Path, to: &Path, copy: impl FnOnce() -
     let mut progress = Progress::new(display, used_bytes(from));
     let empty = used_bytes(to);
     std::thread::scope(|scope| {
-        // Without the thread the copy is only silent.
+        // If the thread cannot start, the copy only shows no progress.
         drop(std::thread::Builder::new().spawn_scoped(scope, move || {
             while ended.recv_timeout(Duration::from_secs(5)) == Err(RecvTimeoutError::Timeout) {
                 progress.show(used_bytes(to).saturating_sub(empty));

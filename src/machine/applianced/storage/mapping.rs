@@ -15,10 +15,11 @@ use node::Paths;
 use node::machine::data_mapping::{Mapped, NAME, Partition, dmsetup};
 use node::state::{backup, config_file};
 
-/// A machine that has had the settings of backups has this file, below the top of the partition.
+/// The file that exists once a machine has had settings for backups, relative to the top of the data partition.
 const BACKUP_STATE: &str = "lib/cluster-os/backup.json";
 
-/// Replaces the mount at `data`. If the mapping fails, the partition is mounted as before, and backups are live copies.
+/// Mounts the partition at `data` again, through a mapping. If the mapping fails, the partition is mounted as before,
+/// and backups copy the live files instead of a snapshot.
 pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
     let table = mounts::read(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
     let Some(mount) = table.iter().rfind(|mount| Path::new(&mount.point) == data) else { return Ok(()) };
@@ -38,8 +39,8 @@ pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
     })
 }
 
-/// Maps `/var` at the first boot with the settings of backups, which are read only after its mount. No process may use
-/// it yet. After an error it is not mounted.
+/// Maps `/var` at the first boot that has settings for backups. The settings are read only after `/var` is mounted, so
+/// it is mounted again here. No process may use it yet. After an error, `/var` is not mounted.
 pub(crate) fn interpose_for_new_settings(paths: &Paths) -> io::Result<()> {
     let has_settings = config_file::read_or_warn(paths).is_some_and(|file| file.config.backup() != Ok(None));
     if !has_settings || backup::FILE.path(paths).exists() {

@@ -81,7 +81,8 @@ impl Storage {
                 std::thread::sleep(DEVICE_WAIT);
                 self.drivers.load();
             }
-            // The kernel reports a failed write only to a descriptor that was open at the time.
+            // The write is synced at once, because the kernel reports a failed write only to a descriptor that was open
+            // at the time.
             Action::Write(disk, offset, bytes) => {
                 let disk = File::options().write(true).open(disk)?;
                 disk.write_all_at(bytes, *offset)?;
@@ -143,7 +144,7 @@ pub fn new_guids() -> NewGuids {
     }
 }
 
-/// Without the kernel's generator, the time and `index` make the GUID unique.
+/// A random GUID from the kernel. If that cannot be read, the time and `index`, which is below 8, make the GUID unique.
 fn random_guid(index: u128) -> Guid {
     let text = fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap_or_default();
     let now = || std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();

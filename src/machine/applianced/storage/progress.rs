@@ -51,7 +51,7 @@ impl Display {
     }
 }
 
-/// The work goes on if the reader has gone, as when an SSH session ends.
+/// Writes, and ignores a failure. The work must go on if the reader has gone, as when an SSH session ends.
 fn write_to_stdout(text: &str) {
     let mut stdout = std::io::stdout();
     drop(stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()));
@@ -62,7 +62,7 @@ pub struct Progress {
     display: Display,
     total_bytes: u64,
     last_line: Instant,
-    /// Whether the cursor stands after a figure that the next one overwrites.
+    /// Whether the cursor is at the end of a progress line that the next one overwrites.
     is_line_open: bool,
 }
 

@@ -17,10 +17,11 @@ use upkeep::upgrade::boot_loader::BootLoader;
 use upkeep::upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
 use upkeep::upgrade::{Version, kernel_arguments, legacy_grub, uki};
 
-/// After a power cut, a leftover may point to free clusters. By default its removal would make the ESP read-only.
+/// After a power cut, a leftover file may point to free clusters. Without `errors=continue`, its removal would make the
+/// ESP read-only.
 const MOUNT_OPTIONS: &str = "umask=077,errors=continue";
 
-/// The length of the start of a UKI that has its stub and its command line.
+/// How much of a UKI (unified kernel image) is read to get its stub and its command line.
 const UKI_START_BYTES: u64 = 1 << 20;
 
 /// A function that plans a change for the running image.

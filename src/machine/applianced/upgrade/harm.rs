@@ -1,4 +1,5 @@
-//! Performs the decisions of [`upkeep::upgrade::harm`].
+//! Records and watches the harm of a failed release: the checks that it may have broken for good, so that they also
+//! fail after the rollback. [`upkeep::upgrade::harm`] decides.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -26,7 +27,8 @@ pub(super) fn record(paths: &Paths, running: &Version, failed: impl IntoIterator
     }
 }
 
-/// Forgets what the owner has turned off, before the install of `version`. Its boot would start a stopped unit again.
+/// Before the install of `version`, drops the suspected checks of what the owner has turned off. This cannot wait for
+/// the boot of `version`, which would start a stopped unit again.
 pub(super) fn forget_excused(paths: &Paths, version: &Version) {
     let Some(mut harm) = harm(paths) else { return };
     let results = health::checks::run(paths, Some(&harm.expected(version)));

@@ -1,4 +1,4 @@
-//! Makes, reads and stores the baseline with which a trial boot is compared.
+//! Makes, reads and stores the baseline: what has worked before an upgrade, and must work in the trial boot, too.
 
 use log::warn;
 
@@ -19,7 +19,8 @@ pub(super) fn present(paths: &Paths, version: &Version) -> Baseline {
     Baseline { own_units: Some(own_units::lasting(paths)), ..Baseline::new(version.to_string(), checks, cards) }
 }
 
-/// The baseline for an upgrade to `version`. An image on trial may be broken, so its baseline is included.
+/// The baseline for an upgrade to `version`. If the running image is itself on trial, it may be broken, so the baseline
+/// of that trial is included.
 pub(super) fn for_upgrade(paths: &Paths, version: &Version) -> Baseline {
     let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
     let inherited = match of_running_trial(paths) {
@@ -30,7 +31,7 @@ pub(super) fn for_upgrade(paths: &Paths, version: &Version) -> Baseline {
         harm::forget_excused(paths, version);
     }
 
-    // The probe runs until the checks are done, since it may be the only pod that can answer.
+    // The probe pod is kept until the checks are done, since it may be the only pod that can answer them.
     let expectation = if inherited.kubernetes.is_none() { evidence::expectation(paths) } else { None };
     let (observed, _probe) = expectation.unzip();
     let mut baseline = Baseline { kubernetes: inherited.kubernetes.or(observed), ..present(paths, version) };
@@ -47,7 +48,8 @@ fn settled_workloads(paths: &Paths) -> Vec<Check> {
     pods.into_iter().flatten().filter(|pod| pod.is_settled).map(|pod| Check::Workload(pod.revision)).collect()
 }
 
-/// The baseline for the trial boot of `running`, with what the image that has installed it may not have known.
+/// The baseline for the trial boot of `running`. The previous image has stored it, and may not have known all of its
+/// fields, so those are filled in.
 pub(super) fn for_trial(paths: &Paths, stored: Option<Baseline>, running: &Version) -> Baseline {
     let mut baseline = with_harm(paths, stored, running);
     if baseline.own_units.is_none() && baseline.is_of_upgrade() {
@@ -70,12 +72,12 @@ fn with_harm(paths: &Paths, stored: Option<Baseline>, running: &Version) -> Base
     baseline
 }
 
-/// Lets the trial of an installed image do without the units that the owner has just removed.
+/// Removes from the baseline of a pending trial the units that the owner has just removed.
 pub(crate) fn forget_removed_units(paths: &Paths) {
     let Some((mut baseline, image)) = stored_baseline(paths).zip(RunningImage::read(paths)) else { return };
     let before = baseline.clone();
-    if let Some(own) = &mut baseline.own_units {
-        own.forget_removed(&own_units::lasting(paths));
+    if let Some(units) = &mut baseline.own_units {
+        units.forget_removed(&own_units::lasting(paths));
     }
     if baseline != before && baseline.is_for_newer_than(&image.version) {
         store_baseline(paths, &baseline);

@@ -46,7 +46,8 @@ impl<'a> NewImage<'a> {
 
         let signer = appended.as_ref().and_then(|text| SshSignature::parse(text, NAMESPACE).ok()).map(|it| it.key);
 
-        // One trusted signature is enough, so the appended one counts only if that of the manifest does not.
+        // One trusted signature is enough. The appended SSH signature is checked only if the manifest's own signature
+        // is not accepted.
         let (manifest, appended) = match (Manifest::parse(&start, &running.product, &keys), appended) {
             (Err(_), Some(appended)) => (Manifest::parse_unverified(&start, &running.product)?, Some(appended)),
             (manifest, _) => (manifest?, None),
@@ -55,20 +56,20 @@ impl<'a> NewImage<'a> {
             return Err(unreadable(not_as_signed()).into());
         }
 
-        // The digest has the manifest as it was parsed, since the file may have changed.
+        // The digest covers the bytes of the manifest that were parsed. A second read could find a changed file.
         let parsed = start.get(..manifest.length).unwrap_or_default();
         let signatures = Signatures { manifest: String::from_utf8_lossy(parsed).into_owned(), signer };
-        let mut whole = appended.map(|text| (text, Sha512::new_with_prefix(parsed)));
+        let mut appended_check = appended.map(|text| (text, Sha512::new_with_prefix(parsed)));
         let image = NewImage { manifest, signatures, paths, demand: k3s_binary::demand(paths), file, progress };
 
         let digest = |chunk: &[u8]| {
-            if let Some((_, digest)) = &mut whole {
+            if let Some((_, digest)) = &mut appended_check {
                 digest.update(chunk);
             }
             Ok(())
         };
         image.read(Stage::Verify, digest).map_err(unreadable)?;
-        if let Some((text, digest)) = whole {
+        if let Some((text, digest)) = appended_check {
             ssh_signature::verify(&text, &digest.finalize(), &keys)?;
         }
         Ok(image)
@@ -83,8 +84,10 @@ impl<'a> NewImage<'a> {
         self.read_from(copy, 0, Stage::ReadBack, |_| Ok(()))
     }
 
-    /// Fails with cause and remedy if the machine would lose its k3s. If the image does not tell, its trial boot decides.
+    /// Fails with cause and remedy if the machine would lose its k3s. If the image does not say what it has for k3s,
+    /// its trial boot decides.
     pub fn check_k3s(&self) -> base::Result<()> {
+        // A machine that lacks its k3s already has nothing to lose.
         if k3s_binary::supply(self.paths).shortfall(self.demand).is_some() {
             return Ok(());
         }

@@ -49,7 +49,8 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
     let plan = esp.facts().map_err(unwritable)?.try_again(&running, &running, wanted);
     let plan = plan.ok_or("the boot loader prefers another image; reboot, or type 'node-agent rollback'")?;
 
-    // The record counts only once the trial is certain. It is written first, so that a full disk prevents the trial.
+    // The record is written under a temporary name before the ESP changes, so that a full disk prevents the trial. It
+    // gets its real name only when the trial is certain.
     let planned = record.with_extension("planned");
     files::replace(&planned, &line, false, Location::State).map_err(unwritable)?;
     // The image stays the same, so it cannot lose k3s.

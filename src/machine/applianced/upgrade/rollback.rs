@@ -45,7 +45,8 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
     roll_back(paths, Caller::Owner)
 }
 
-/// Leaves an image that has failed its soak. The previous one is asked about node.yaml only if that has changed since.
+/// Rolls back an image that has failed its soak, the period of observation after an upgrade. The previous image checks
+/// node.yaml only if the file has changed since the upgrade.
 pub(super) fn after_soak(paths: &Paths, has_new_settings: bool) -> Result<(), Failure> {
     roll_back(paths, Caller::Soak { has_new_settings })
 }
@@ -58,7 +59,8 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     // The node.yaml that the previous image has to accept; `None` skips that check.
     let content = match caller {
         Caller::Owner => Some(crate::settings::stored_node_yaml(paths)),
-        // The owner may be unable to log in and repair an unreadable file. The trial boot then decides without it.
+        // An unreadable file does not stop this rollback, because the owner may be unable to log in and repair it. The
+        // trial boot then decides.
         Caller::Soak { has_new_settings: true } => crate::settings::stored_node_yaml(paths).ok().map(Ok),
         Caller::Soak { has_new_settings: false } => None,
     };
@@ -94,9 +96,11 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
         check_configuration(paths, &esp, facts.loader(), &previous, content).map_err(refusal)?;
     }
 
-    // An image that does not know kernel_arguments marks itself good without them, so its trial must lack them too.
-    let is_plain = content.is_some_and(|content| NodeYaml::parse(&content).config.added_arguments().is_empty());
-    let plan = facts.try_again(&running, &previous, if is_plain { &[] } else { &facts.arguments });
+    // An image that does not know `kernel_arguments` would mark itself good without them. So if node.yaml adds none,
+    // the trial gets none either.
+    let adds_no_arguments =
+        content.is_some_and(|content| NodeYaml::parse(&content).config.added_arguments().is_empty());
+    let plan = facts.try_again(&running, &previous, if adds_no_arguments { &[] } else { &facts.arguments });
     harm::record(paths, &running, None);
     health::store_baseline(paths, &Baseline { is_rollback: true, ..health::present(paths, &previous) });
     if caller == Caller::Owner {
@@ -148,8 +152,8 @@ fn check_configuration(
     })?;
 
     if !answer.status.success() {
-        let said = printable(String::from_utf8_lossy(&answer.stderr).replace(PREVIOUS_ROOT, "").trim());
-        bail!("{previous} refuses node.yaml; change it with 'node-agent config edit'. That image says: {said}");
+        let message = printable(String::from_utf8_lossy(&answer.stderr).replace(PREVIOUS_ROOT, "").trim());
+        bail!("{previous} refuses node.yaml; change it with 'node-agent config edit'. That image says: {message}");
     }
     if String::from_utf8_lossy(&answer.stdout).lines().count() < NodeYaml::parse(content).login.keys.len() {
         bail!(
@@ -157,16 +161,17 @@ fn check_configuration(
              begins with '- '"
         );
     }
-    if let Some(said) = unit_mistakes {
+    if let Some(message) = unit_mistakes {
         bail!(
             "{previous} would leave out all your units; change units.d on the partition config, and type 'initctl \
-             reload'. That image says: {said}"
+             reload'. That image says: {message}"
         );
     }
     Ok(())
 }
 
-/// What the image in `root` says if it refuses the owner's units. Its trial boot would succeed without them.
+/// What the image in `root` says if it refuses the owner's units. The trial boot would not reveal that: it would
+/// succeed without the units.
 fn unit_mistakes(paths: &Paths, root: &Path) -> io::Result<Option<String>> {
     let settings = root.join("etc/cluster-os");
     if !crate::settings::copy_own_units(paths, &settings.join("units.d"))? {

@@ -12,7 +12,8 @@ use node::{Paths, files};
 use upkeep::upgrade::TrustedKeys;
 use upkeep::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 
-/// The keys of the image and of the owner. It fails if the owner's are not known, since they may exclude the image's.
+/// The keys of the image and of the owner. Fails if the owner's keys cannot be read, because the owner's file may
+/// exclude the image's keys.
 pub(super) fn trusted_keys(paths: &Paths) -> base::Result<TrustedKeys> {
     let path = paths.resolve(Path::new("/etc/cluster-os/upgrade.pub"));
     let image = files::read(&path)

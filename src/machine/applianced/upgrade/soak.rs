@@ -1,5 +1,6 @@
-//! The unit `upgrade-soak`: performs the decisions of [`upkeep::upgrade::soak`]. It needs neither gossip nor the agent,
-//! since the image may break those.
+//! The unit `upgrade-soak`, which watches a new image for a while after its trial boot (the soak), and rolls it back if
+//! it fails. [`upkeep::upgrade::soak`] decides. The unit needs neither gossip nor the agent, since the image may break
+//! those.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -27,7 +28,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// Most checks fail without these units.
 const MESH_UNITS: [&str; 3] = ["wg0", "gossip", "node-agent"];
 
-/// Records at the trial boot of `running` what a rollback depends on.
+/// At the trial boot of `running`, records the facts that a later rollback depends on.
 pub(super) fn prepare(paths: &Paths, running: &Version) {
     let baseline = baseline(paths, running);
     let stored = FILE.intact(paths).filter(|record| record.soak.version == *running);
@@ -46,7 +47,8 @@ pub(super) fn prepare(paths: &Paths, running: &Version) {
     record.store(paths);
 }
 
-/// 0.2.0 stores neither a record nor checks. Its ledger shows that a rollout has brought the image.
+/// The record for an image that 0.2.0 has installed. That version stores neither a record nor checks, but its ledger
+/// shows whether a rollout has brought the image.
 fn legacy_record(paths: &Paths, running: &Version, baseline: &Baseline) -> Option<Record> {
     let is_rolled_out = upgrade_state::ledger(paths).ledger.open_attempt().is_some_and(|it| it.version == *running);
     let has_window = Host::new(paths).config_or_warn().is_some_and(|config| config.upgrade().window.is_some());
@@ -74,8 +76,8 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
         sleep(MIN_PAUSE);
     }
 
-    let own = FILE.intact(paths).filter(|record| record.soak.version == running);
-    if let Some(record) = own
+    let stored = FILE.intact(paths).filter(|record| record.soak.version == running);
+    if let Some(record) = stored
         && let Some(ended) = watch(paths, record)
         && ended.soak.stage != Stage::Passed
     {
@@ -117,7 +119,7 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
                 harm::record(paths, &version, observed.results.regressions(expected).map(|(check, _)| check.clone()));
             }
 
-            // The keepers wait for a success that is stored.
+            // A pass counts only once it is stored, because other nodes wait for the stored result.
             if !record.store(paths) && record.soak.stage == Stage::Passed {
                 record.soak = before;
             }
@@ -137,7 +139,8 @@ fn results(paths: &Paths, record: &Record, expected: &BTreeSet<Check>) -> Result
     results
 }
 
-/// Counts the crashes at once, since the next one may come before the first checks. No soak passes without those.
+/// Counts the crashes at once, because the machine may crash again before the first checks. A pass is not stored here:
+/// a soak passes only after checks.
 fn count_crashes(paths: &Paths, record: &mut Record) {
     let mut soak = record.soak.clone();
     let observed = observation(paths, Results::default(), Duration::ZERO);
@@ -154,12 +157,13 @@ fn observation(paths: &Paths, results: Results, elapsed: Duration) -> Look {
     Look { now: clock::unix_time(), elapsed, results, crashes }
 }
 
-/// Only a previous image that boots, and reads the record, can give the release another try.
+/// Whether the failed release can get another try. That needs a previous image that boots, and that reads the record.
 fn can_be_excused(record: &Record) -> bool {
     record.installer.is_some() && record.obstacle.is_none()
 }
 
-/// After an upgrade from 0.2.0, the measure is what works at the end of the trial.
+/// The checks that must pass during the soak. 0.2.0 has stored none, so after an upgrade from it they are those that
+/// pass at the end of the trial boot.
 fn expected_checks(paths: &Paths, version: &Version) -> BTreeSet<Check> {
     let Baseline { checks, units, .. } = baseline(paths, version);
     if !checks.is_empty() {
@@ -188,6 +192,7 @@ fn go_back(paths: &Paths, mut record: Record) {
     if let Some(finding) = record.soak.finding(&version, record.obstacle.as_deref(), clock::unix_time()) {
         warn!("{finding}");
     }
+    // The release is blocked, unless it is to get another try, and the record says so.
     if record.soak.bars() || !can_be_excused(&record) || !record.store(paths) {
         upgrade_state::record_rollback(paths, &version);
     }
@@ -200,7 +205,8 @@ fn go_back(paths: &Paths, mut record: Record) {
     }
     // A later release may have come meanwhile.
     if FILE.intact(paths).is_some_and(|stored| stored.soak.version == version) {
-        // This image boots again only if the previous one fails its trial, and must not go back a second time.
+        // The obstacle prevents a second rollback, in case the previous image fails its trial and this image boots
+        // again.
         record.obstacle = Some("if this machine does not roll back now, publish a corrected release".to_owned());
         record.store(paths);
 

@@ -1,4 +1,4 @@
-//! The unit `upgrade`: performs the decisions of [`upkeep::upgrade::trial`].
+//! The unit `upgrade`: marks a new image good after its trial boot, or reboots. [`upkeep::upgrade::trial`] decides.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -26,10 +26,10 @@ use upkeep::upgrade::{UpgradeStatus, Version};
 
 /// Interval between polls of the units.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The same if Kubernetes is asked, too. Each poll lists the pods of a node that is busy starting them.
+/// The longer interval if Kubernetes is polled, too. Each poll lists the pods of a node that is busy starting them.
 const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a good image does to the ESP.
+/// The plans that tidy the ESP once an image is good.
 const TIDY: [Plan; 2] = [EspFacts::remove_leftovers, EspFacts::extend_loader];
 
 /// Publishes the status of the running image. In a trial boot, waits until the image is healthy, and marks it good, or
@@ -53,6 +53,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
 
     // An install publishes its status before it releases the ESP, so the status is read after the entries.
     let published = appliance_status::read(paths).and_then(|status| status.upgrade);
+    // Whether the boot loader has seen these entries: it has booted this disk, and no install has changed them since.
     let has_loader_seen = disks.boot == disks.node && matches!(published, None | Some(UpgradeStatus::Skipped(..)));
 
     let mut baseline = match health::in_place_of_damaged(paths, &version) {
@@ -111,7 +112,7 @@ fn end_ordinary_boot(paths: &Paths, version: &Version, status: UpgradeStatus) {
     publish(paths, status);
 }
 
-/// Mounts the ESP for writing only if `facts` shows something to clean.
+/// Tidies the ESP. It is mounted for writing only if `facts` shows something to clean.
 fn tidy(paths: &Paths, device: &Path, version: &Version, facts: &EspFacts) {
     if TIDY.iter().all(|plan| plan(facts, version).is_empty()) {
         return;
@@ -173,29 +174,31 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
     let mut observer = trial.expectation().map(|expectation| Observer::new(paths, expectation.probe_image.clone()));
     let began = Instant::now();
     let is_stored = paths.trial().exists();
-    let mut due = trial.checks();
+    let mut open_checks = trial.checks();
     let mut shown = None;
 
     loop {
-        // A check may take long, and only what is seen after the timeout makes a verdict.
+        // The time is taken before the checks, which may be slow. The trial must fail only by checks that began after
+        // the timeout.
         let elapsed = began.elapsed();
         let kubernetes = observer.as_ref().and_then(Observer::observe);
-        let mut checks = ::health::checks::run(paths, Some(&due));
+        let mut checks = ::health::checks::run(paths, Some(&open_checks));
         let units = supervisor::units();
         trial.add_vanished(&mut checks, &units);
         trial.baseline().excuse_edits(&mut checks, &units, &own_units::present(paths));
         if let Some(signatures) = trial.signatures()
-            && due.contains(&Check::Signature)
+            && open_checks.contains(&Check::Signature)
         {
             let product = RunningImage::read(paths).map(|image| image.product).unwrap_or_default();
             checks.0.insert(Check::Signature, signatures.check(&product, signature::trusted_keys(paths)));
         }
-        due.retain(|check| !check.is_costly() || checks.0.get(check) != Some(&Ok(())));
+        // A costly check is not repeated once it has passed.
+        open_checks.retain(|check| !check.is_costly() || checks.0.get(check) != Some(&Ok(())));
 
-        // The owner waives the checks by deleting the baseline. A later problem creates that file again.
+        // The owner waives the checks by deleting the file of the baseline. A later problem creates that file again.
         if is_stored && !paths.trial().exists() {
             trial.waive();
-            due = trial.checks();
+            open_checks = trial.checks();
             observer = None;
         }
 
