@@ -40,6 +40,7 @@ fn is_field(word: &str) -> bool {
 fn split_schedule(line: &str) -> (Fields<'_>, &str) {
     let words: Vec<&str> = line.split_ascii_whitespace().take(8).collect();
     let is_weekday = |word: &str| is_field(word) || Schedule::parse(&format!("* * * * {word}")).is_ok();
+    // The number of fields: a name such as `@daily`, supercronic's seven or six, or cron's five.
     let count = match words[..] {
         _ if line.starts_with('@') => 1,
         [_, _, _, _, _, weekday, year, _] if is_weekday(weekday) && is_field(year) => 7,
@@ -84,7 +85,7 @@ pub(crate) fn is_job(line: &str) -> bool {
     schedule == AT_START || Schedule::parse(&schedule).is_ok()
 }
 
-/// The name of the job of each of `lines`, if that job exists already.
+/// For each of `lines`, the name of its job, if that job exists already. Equal lines get different names.
 fn former_names<'a>(path: &str, lines: &[(String, &str)], host: &Host<'a>) -> Vec<Option<&'a String>> {
     let mut jobs: Vec<_> = host.context.jobs.iter().filter(|(file, ..)| file == path).collect();
     let mut take = |line: &str| Some(&jobs.remove(jobs.iter().position(|(_, former, _)| former == line)?).2);
@@ -98,10 +99,11 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
     (!name.is_empty() && name.chars().all(is_word)).then_some((name, unquoted.unwrap_or(value)))
 }
 
-/// Whether the jobs name a user. Images keep files of both kinds anywhere, even in `cron.d`, so the words have to tell.
-/// A word such as `node` may be both a user and a program.
+/// Whether the jobs have a column with the user. Images keep crontabs with and without that column anywhere, even in
+/// `cron.d`, so the word behind each schedule decides. A word such as `node` may be both a user and a program, and
+/// decides nothing.
 fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> base::Result<bool> {
-    let mut search = host.context.variables.get("PATH").map(String::as_str);
+    let mut search_path = host.context.variables.get("PATH").map(String::as_str);
     // The first word that is only a user, only a command, and neither, each with its place.
     let mut user = None;
     let mut command = None;
@@ -109,14 +111,15 @@ fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut P
 
     for (place, line) in lines {
         if let Some(("PATH", value)) = assignment(line) {
-            search = Some(value);
+            search_path = Some(value);
         } else if is_job(line) {
             let (word, rest) = first_word(split_schedule(line).1);
-            let is_name =
+            let could_be_user =
                 !rest.is_empty() && !rest.starts_with(['-', '>', '|', '&']) && !word.contains(['/', '(', '$']);
-            let runs =
-                !is_name || !is_program(word) || candidates(word, search, "/").iter().any(|file| (host.exists)(file));
-            let first = match (is_name && host.user(word).is_some(), runs) {
+            let could_be_command = !could_be_user
+                || !is_program(word)
+                || candidates(word, search_path, "/").iter().any(|file| (host.exists)(file));
+            let first = match (could_be_user && host.user(word).is_some(), could_be_command) {
                 (true, true) => continue,
                 (true, false) => &mut user,
                 (false, true) => &mut command,
@@ -149,10 +152,13 @@ fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut P
 
 /// Checks the `schedule` of `line`. Returns false for a day that never comes, which is a usual way to disable a job.
 fn is_ever_due(schedule: &str, line: &str) -> base::Result<bool> {
-    let Some((cause, next)) = Schedule::parse(schedule).err().filter(|_| schedule != AT_START) else { return Ok(true) };
+    if schedule == AT_START {
+        return Ok(true);
+    }
+    let Err((cause, next)) = Schedule::parse(schedule) else { return Ok(true) };
     let fields: Vec<&str> = schedule.split(' ').collect();
     let is_valid_without = |field: usize| {
-        let others = fields.iter().enumerate().map(|(at, own)| if at == field { "*" } else { own });
+        let others = fields.iter().enumerate().map(|(at, text)| if at == field { "*" } else { text });
         Schedule::parse(&others.collect::<Vec<_>>().join(" ")).is_ok()
     };
     // The day and the month are each valid, but not together.
@@ -168,6 +174,7 @@ fn is_ever_due(schedule: &str, line: &str) -> base::Result<bool> {
 /// Adds the jobs of the crontab at `path` to `plan`.
 pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<()> {
     let lines = lines::entries(path, text)?;
+    // The crontab of one user is named after that user.
     let owner = Some(file_name(path)).filter(|name| {
         SPOOLS.contains(&parent(path)) || file_name(parent(path)) == "crontabs" && host.user(name).is_some()
     });
@@ -235,13 +242,13 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         if let Some(name) = user {
             let found =
                 host.user(name).ok_or_else(|| format!("{place}: /etc/passwd has no user {name}; add the user"))?;
-            let changes = plan.change_of_user(&place, host.context.user, found.uid).is_some();
-            if changes {
+            let changes_user = plan.change_of_user(&place, host.context.user, found.uid).is_some();
+            if changes_user {
                 job.set_text("user", name);
                 plan.note(path, "unlike under cron, the jobs of all users get the container's variables");
                 script = with_own_output(script, &place, plan);
             }
-            if changes || found.uid == host.context.user {
+            if changes_user || found.uid == host.context.user {
                 variables.entry("HOME".to_owned()).or_insert(found.home);
                 variables.insert("LOGNAME".to_owned(), name.to_owned());
             }
@@ -258,6 +265,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
 
 /// The script for the `command` of a job. A `%` ends the command, and the text after it is the standard input.
 fn script(command: &str, place: &str, plan: &mut Plan) -> String {
+    // A bare `%` becomes a line break, and `\%` a percent sign. A double backslash escapes no `%`.
     let unescape = |part: &str| part.split("\\%").map(|part| part.replace('%', "\n")).collect::<Vec<_>>().join("%");
     let text = command.split("\\\\").map(unescape).collect::<Vec<_>>().join("\\\\");
     let Some((command, input)) = text.split_once('\n') else { return text };
@@ -266,8 +274,8 @@ fn script(command: &str, place: &str, plan: &mut Plan) -> String {
     format!("printf '%s\\n' '{input}' | {{ {command}\n}}")
 }
 
-/// Replaces the paths of PID 1's output, which another user may not open. `/dev/stdout` would not do, because it follows
-/// the redirections in `script`.
+/// Replaces the paths of PID 1's output, which another user may not open, by a copy of the job's stdout on
+/// descriptor 7. `/dev/stdout` would not do, because it follows the redirections in `script`.
 fn with_own_output(script: String, place: &str, plan: &mut Plan) -> String {
     let replaced = script.replace("/proc/1/fd/1", "/dev/fd/7").replace("/proc/1/fd/2", "/dev/fd/7");
     if replaced == script {

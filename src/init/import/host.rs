@@ -8,7 +8,8 @@ use base::text::pattern::{is_pattern, matches_pattern};
 use units::unit::account;
 use units::unit::table::attributes::DEFAULT_PATH;
 
-/// The state in which the container was started. A later translation uses the same, not that of its caller.
+/// The state in which the container was started. A later translation, as for a reload, uses this state too, and not the
+/// state of the process that asks for it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Context {
     /// The environment.

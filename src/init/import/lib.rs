@@ -1,5 +1,6 @@
-//! Translates a `supervisord.conf`, a Procfile or a crontab into a unit table. A setting keeps its meaning, or a note
-//! names it. Pure: the caller provides the environment and the files, as a [`Host`].
+//! Translates a `supervisord.conf`, a Procfile or a crontab into a unit table. Each setting either keeps its meaning,
+//! or gets a note: a warning that says how it differs. Pure: the caller provides the environment and the files, as a
+//! [`Host`].
 //!
 //! Each format adds its programs to one [`Plan`], which becomes the table. `initctl run` stores the plan, because
 //! `supervisorctl` needs what a table does not have: supervisord's names, groups and `startsecs`.
@@ -83,7 +84,9 @@ pub fn translate(files: &[(String, String)], host: &Host<'_>) -> base::Result<Pl
         supervisor::configuration::translate(&configurations, host, &mut plan)?;
     }
 
-    let user = plan.process.user.filter(|_| host.context.helper.is_some()).unwrap_or(host.context.user);
+    // Only `initctl run` changes to the user of `[supervisord]`.
+    let changed_user = if host.context.helper.is_some() { plan.process.user } else { None };
+    let user = changed_user.unwrap_or(host.context.user);
     let host = &Host { context: &Context { user, ..host.context.clone() }, ..*host };
     for (path, text) in others {
         match Format::of(&path, text) {
@@ -93,6 +96,7 @@ pub fn translate(files: &[(String, String)], host: &Host<'_>) -> base::Result<Pl
         }
     }
 
+    // A program without a priority does not come from supervisord.
     let is_known = |name: &&String| plan.programs.iter().any(|one| one.priority.is_none() && one.group == **name);
     match host.context.only.iter().find(|name| !is_known(name)) {
         Some(name) => Err(format!("--only: no Procfile has a process {name}; write the name before a colon").into()),

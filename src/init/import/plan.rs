@@ -14,12 +14,14 @@ use units::unit::{JOBD, is_valid_name, literal};
 
 /// The unit that writes the log files of the programs, and the command of `initctl` that it runs.
 const LOG_FILES: &str = "log-files";
-/// The unit behind the socket, the listeners and the private directory, and the command of `initctl` that it runs.
+/// The unit that serves the socket, feeds the listeners and keeps the private directory. This is also the command of
+/// `initctl` that it runs.
 pub const SERVER: &str = "supervisor-server";
-/// The server knows for which program a listener has ended the container.
+/// The keys of the server's unit if there are listeners. The server sets the container's exit status, because it knows
+/// after the exit of which program a listener has ended the container.
 const SERVER_RULES: &str = "supervisor = { start-time = \"0s\", start-retries = 1000, sets-status = true }\n";
-/// The variable in which `initctl launch` gets its command. If the command were in `exec`, PID 1 would take a child that
-/// the program leaves behind for its daemon, and would not restart the program.
+/// The variable in which `initctl launch` gets its command. The command is not in `exec`, because PID 1 would then
+/// mistake a child that the program leaves behind for its daemon, and would not restart the program.
 pub const COMMAND_VARIABLE: &str = "INITCTL_COMMAND";
 /// The descriptor on which `initctl launch` reports that it is ready.
 pub const READY_FD: i32 = 3;
@@ -187,7 +189,8 @@ impl Plan {
         }
     }
 
-    /// The uid to which a program has to change in order to run as `wanted`, if PID 1 runs as `own`.
+    /// The uid to which a program has to change in order to run as `wanted`, if PID 1 runs as `own`. Only root can
+    /// change the user, so any other `own` gets a note, and `None`.
     pub(crate) fn change_of_user(&mut self, place: &str, own: u32, wanted: u32) -> Option<u32> {
         if own != 0 && own != wanted {
             self.note(place, &format!("user is ignored: only root can change it, and all programs run as uid {own}"));
@@ -200,8 +203,8 @@ impl Plan {
         self.notes.iter().map(|(text, places)| printable(&format!("{}: {text}", places.join(", "))))
     }
 
-    /// The seconds for a shutdown in which each program gets its `stopwaitsecs`; `None` without such a program. A unit
-    /// that others wait for gets only half of the time that is left.
+    /// The seconds for a shutdown in which each program gets its `stopwaitsecs`; `None` without such a program. Each
+    /// time counts twice, because PID 1 gives a unit that others wait for only half of the time that is left.
     pub fn budget_seconds(&self) -> Option<u64> {
         let programs = self.programs.iter().filter(|program| program.priority.is_some());
         programs
@@ -231,7 +234,8 @@ impl Plan {
             let has_listeners = self.programs.iter().any(|program| program.pool.is_some());
             let exec = list([initctl, SERVER, directory]);
             let rules = if has_listeners { SERVER_RULES } else { "" };
-            // A reload has its own process group. If it ended with the server, the programs would stay stopped.
+            // `kill = "group"` spares a running reload, which has its own process group. If the reload ended with the
+            // server, the programs would stay stopped.
             server = Some(format!(
                 "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nkill = \"group\"\n{rules}"
             ));

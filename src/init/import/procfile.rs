@@ -105,7 +105,7 @@ fn inspect_env_file(path: &str, host: &Host<'_>, plan: &mut Plan) -> base::Resul
         let (name, value) = whole.split_once('=').unwrap_or_default();
         let line = lines.get(assignment.line.saturating_sub(1) as usize).unwrap_or(&"");
 
-        if host.context.variables.get(name).is_some_and(|own| own != value) {
+        if host.context.variables.get(name).is_some_and(|inherited| inherited != value) {
             plan.note(
                 path,
                 &format!("{name} overrides the container's variable; remove it from this file to use that"),

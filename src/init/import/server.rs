@@ -82,8 +82,12 @@ pub struct Pool {
 impl Server {
     /// The options with which `initctl log-files` also copies the programs' output to the log of supervisord.
     pub(crate) fn copy_options(&self) -> Vec<String> {
+        if self.level != Level::Debug {
+            return Vec::new();
+        }
+
         let file = self.log.iter().map(|log| format!("--copy={}", log.argument()));
-        file.chain((!self.is_silent).then(|| "--show".to_owned())).filter(|_| self.level == Level::Debug).collect()
+        file.chain((!self.is_silent).then(|| "--show".to_owned())).collect()
     }
 }
 
@@ -121,13 +125,13 @@ impl Login {
         format!("Basic {}", STANDARD.encode(format!("{}:{}", self.user, self.password)))
     }
 
-    /// Whether that `header` has this login.
+    /// Whether `header`, a value of `Authorization`, has this login.
     pub fn admits(&self, header: &str) -> bool {
         let encoded = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
         let text = encoded.and_then(|(_, text)| String::from_utf8(STANDARD.decode(text.trim()).ok()?).ok());
         let Some((user, password)) = text.as_ref().and_then(|text| text.split_once(':')) else { return false };
 
-        // The time that a comparison of hashes takes does not reveal the start of the password.
+        // Hashes are compared, so that the time of the comparison does not reveal the start of the password.
         let hash = |text: &str| Sha1::from(text).digest().to_string();
         let expected = self.password.strip_prefix("{SHA}").map_or_else(|| hash(&self.password), str::to_lowercase);
         hash(&hash(password)) == hash(&expected) && user == self.user

@@ -14,6 +14,7 @@ use units::control::{Status, UnitStatus};
 use units::unit::table::attributes::UserOrGroup;
 use units::unit::{ExitReason, Kill, Log, Reason, Restart, Unit, UnitId, UnitState, parse_table};
 
+/// The files and directories of the imagined container, with their contents.
 const FILES: &[(&str, &str)] = &[
     ("/etc/passwd", "www:x:33:34::/srv:\nnode:x:1000:1000::/home/node:\n"),
     ("/srv", ""),
@@ -34,6 +35,7 @@ fn translated(path: &str, text: &str, user: u32) -> base::Result<(Plan, Vec<Unit
     translated_in(path, text, &|context| context.user = user)
 }
 
+/// Like [`translated`], in a context that `adjust` has changed.
 fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> base::Result<(Plan, Vec<Unit>)> {
     let mut context = Context {
         variables: [("X".to_owned(), "a b".to_owned())].into(),
@@ -69,6 +71,7 @@ fn program(lines: &str) -> (Plan, Vec<Unit>) {
     translated("/etc/s.conf", &format!("[program:a]\ncommand=a\n{lines}"), 0).unwrap()
 }
 
+/// The unit of the program `a`, with these further lines.
 fn unit(lines: &str) -> Unit {
     program(lines).1.into_iter().find(|unit| unit.name == "a").unwrap()
 }
@@ -176,6 +179,7 @@ fn a_call_comes_back_as_it_was_and_has_limits() {
 fn states_between_two_documents_are_reported_once() {
     use UnitState::{Backoff, Done, Starting, Up, Waiting};
     let (plan, _) = program("");
+    // Two runs, with the times in milliseconds: the first exits before `startsecs`, and the second after it.
     let states = [(0, Starting), (1, Up), (9, Backoff), (1009, Waiting), (1009, Starting), (1010, Up), (3000, Done)];
     let history =
         states.map(|(at, state)| HistoryEntry { at, state, pid: (state == Up).then_some(7), why: None }).into();
@@ -187,6 +191,7 @@ fn states_between_two_documents_are_reported_once() {
 
     let mut observer = Observer::default();
     let events = observer.observe(&plan, &status);
+    // The first two events are about the group and about supervisord itself.
     let texts = events[2..].iter().map(|event| event.payload.replace("processname:a groupname:a", &event.name));
     let expected = [
         "PROCESS_STATE_STARTING from_state:STOPPED tries:0",
@@ -223,6 +228,7 @@ fn two_exits_in_one_document_keep_their_own_codes() {
 
 #[test]
 fn a_crontab_may_have_the_fields_of_supercronic() {
+    // The fields in the crontab, and the schedule and the script of the unit.
     for (fields, schedule, script) in [
         ("0 5 3 ? * MON *", "5 3 * * MON", "x 5%"),
         ("30 * * * * * *", "* * * * *", "sleep 30; x 5%"),
@@ -292,6 +298,7 @@ fn only_a_check_names_keys_that_supervisord_ignores() {
 
 #[test]
 fn sections_may_be_appended_to_the_missing_file_of_the_package() {
+    // The appended text, the names of the programs joined, and the number of notes.
     for (text, names, notes) in [
         ("[program:b]\ncommand=b", "ab", 0),
         ("[supervisord]\nnodaemon=true", "a", 0),
@@ -340,6 +347,7 @@ fn a_procfile_runs_whole_lines_after_its_release() {
 
 #[test]
 fn a_crontab_may_name_users() {
+    // The crontab, the line behind its schedule, and the user and the script of the job.
     for (path, line, user, script) in [
         ("/etc/cron.d/a", "node a >/proc/1/fd/1", Some("node"), "exec 7>&1; a >/dev/fd/7"),
         ("/etc/cron.d/a", "root a >b 2>/proc/1/fd/1", None, "a >b 2>/proc/1/fd/1"),
@@ -364,6 +372,8 @@ fn a_crontab_may_name_users() {
 #[test]
 fn the_state_depends_on_startsecs() {
     let (plan, _) = program("startsecs=5");
+    // The unit's state and reason, the seconds since its start, Supervisor's state, and the end of the line of
+    // `status`.
     for (state, reason, seconds, expected, end) in [
         (UnitState::Up, None, 4, State::Starting, "STARTING  "),
         (UnitState::Up, None, 90_061, State::Running, "RUNNING   pid 7, uptime 1 day, 1:01:01"),
@@ -433,6 +443,7 @@ fn a_chosen_port_goes_to_web() {
 
 #[test]
 fn a_job_starts_in_the_home_of_its_user_only_if_it_runs_as_that_user() {
+    // The uid of PID 1, and the job's directory. 33 is `www`, and 7 can change to no other user.
     for (uid, directory) in [(0, "/srv"), (33, "/srv"), (7, "/app")] {
         let job = translated("/etc/crontab", "@reboot www x", uid).unwrap().1.remove(0);
         assert_eq!((job.attributes.cwd.unwrap().as_str(), job.env.contains_key("LOGNAME")), (directory, uid != 7));

@@ -412,7 +412,7 @@ pub(crate) fn without_duplicates(names: Vec<String>) -> Vec<String> {
     unique
 }
 
-/// The names of the pages.
+/// The names of the man pages.
 pub(crate) const PAGES: &[&str] = &["initctl", "clusteros-init", "logd", "units", "systemctl", "journalctl"];
 
 #[cfg(test)]

@@ -24,7 +24,8 @@ impl Terminal {
         let is_tty = out.is_terminal();
         let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_none_or(|value| value.is_empty() || value == "dumb");
-        let (width, height) = terminal::size(&out).filter(|_| is_tty).unwrap_or((DEFAULT_COLUMNS, usize::MAX));
+        let size = if is_tty { terminal::size(&out) } else { None };
+        let (width, height) = size.unwrap_or((DEFAULT_COLUMNS, usize::MAX));
         Terminal { width, height, colours: is_tty && !dumb && !set("NO_COLOR"), is_tty }
     }
 }

@@ -67,8 +67,9 @@ impl Claim {
         &self.suffix
     }
 
-    /// Claims a set of files if none is ours, or if the index of ours was deleted. Returns whether the set has changed,
-    /// and the choice if it is to be logged: not if this logd continues the set of its predecessor, or cannot write.
+    /// Claims a set of files if none is ours, or if the index of our set was deleted. Returns whether the set has
+    /// changed, and the choice to log. There is no choice to log if this logd continues the set of its predecessor, or
+    /// cannot write.
     pub fn hold(&mut self, now: Instant) -> (bool, Option<Choice>) {
         if self.next_check.is_some_and(|next_check| now < next_check) {
             return (false, None);
@@ -89,7 +90,10 @@ impl Claim {
             }
             None => {
                 let (suffix, index, choice) = self.find();
-                let is_new = index.is_some() && std::mem::replace(&mut self.held_suffix, suffix.clone()) != suffix;
+                let is_new = index.is_some() && self.held_suffix != suffix;
+                if is_new {
+                    self.held_suffix.clone_from(&suffix);
+                }
                 (suffix, index, is_new.then_some(choice))
             }
         };
@@ -107,10 +111,10 @@ impl Claim {
 
     /// The set whose index names our PID 1. A logd that was killed may still hold its lock for a moment.
     fn known(&self) -> Option<(String, Option<Index>)> {
-        let there =
+        let indexes =
             (1..).map(start_index::suffix).map_while(|suffix| Some((fs::read(self.index_of(&suffix)).ok()?, suffix)));
         let ours = |(index, _): &(Vec<u8>, String)| start_index::owner(index).is_some_and(|owner| owner == self.owner);
-        let (_, suffix) = there.into_iter().find(ours)?;
+        let (_, suffix) = indexes.into_iter().find(ours)?;
         match Index::take(&self.index_of(&suffix), &self.owner) {
             // The kernel reuses the numbers of pid namespaces, so another user's earlier PID 1 may have had our name.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
@@ -242,7 +246,7 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
 pub(super) fn is_same_file(file: &File, path: &Path) -> bool {
     let which = |known: fs::Metadata| (known.dev(), known.ino());
     let open = file.metadata().map(which);
-    fs::symlink_metadata(path).map(which).is_ok_and(|there| open.is_ok_and(|open| open == there))
+    fs::symlink_metadata(path).map(which).is_ok_and(|named| open.is_ok_and(|open| open == named))
 }
 
 #[cfg(test)]

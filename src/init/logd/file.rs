@@ -12,7 +12,7 @@ use units::unit::Log;
 
 /// How long logd waits before it tries to write a file again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// An upper bound for the number of rotated files that a unit table can configure.
+/// The upper bound for the number of rotated files that a unit table can configure.
 const MAX_ROTATED_FILES: u16 = 100;
 
 /// How much of a log is kept. A file exceeds its size only if it cannot be rotated, or if a single write is larger: up
@@ -113,11 +113,12 @@ impl LogFile {
             (Ok(()), Some(write_failure)) => {
                 Some(FileEvent::Recovered(sys::file::safe_directory::display_path(&self.path), write_failure.lost))
             }
-            (Err((error, kept)), before) => {
+            (Err((error, kept)), earlier_failure) => {
                 self.open = None;
-                let lost = before.as_ref().map_or(0, |write_failure| write_failure.lost) + lines.saturating_sub(kept);
+                let lost =
+                    earlier_failure.as_ref().map_or(0, |write_failure| write_failure.lost) + lines.saturating_sub(kept);
                 self.write_failure = Some(WriteFailure { lost, retry_at: now + RETRY_DELAY });
-                before
+                earlier_failure
                     .is_none()
                     .then(|| FileEvent::Unwritable(sys::file::safe_directory::display_path(&self.path), error))
             }
@@ -158,16 +159,16 @@ impl LogFile {
 
     /// Writes `text`. An error comes with the number of lines that were written nevertheless.
     fn write(&mut self, text: &[u8], now: Instant, mark: impl FnOnce(FileState)) -> Result<(), (io::Error, u64)> {
-        let none = |error| (error, 0);
+        let nothing_written = |error| (error, 0);
         let mut file = match self.open.take() {
             Some(file) if is_same_file(&file, &self.path) => file,
-            Some(_) | None => self.open_at_line_start().map_err(none)?,
+            Some(_) | None => self.open_at_line_start().map_err(nothing_written)?,
         };
-        let mut known = file.metadata().map_err(none)?;
+        let mut known = file.metadata().map_err(nothing_written)?;
         let size = known.len() + text.len() as u64;
-        if known.len() > 0 && size > self.retention.size && self.try_rotate(size, now).map_err(none)? {
-            file = self.open_at_line_start().map_err(none)?;
-            known = file.metadata().map_err(none)?;
+        if known.len() > 0 && size > self.retention.size && self.try_rotate(size, now).map_err(nothing_written)? {
+            file = self.open_at_line_start().map_err(nothing_written)?;
+            known = file.metadata().map_err(nothing_written)?;
         }
         mark(FileState { inode: known.ino(), size: known.len() });
         if let Err(error) = file.write_all(text) {

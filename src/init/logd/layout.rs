@@ -27,12 +27,13 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// `sources` has the name of each pipe, and whether its unit has `prefix = false`. Such a unit writes for a program,
-    /// so without an `output` our own lines and those of `/dev/log` then go to standard error.
+    /// `sources` has the name of each pipe, and whether its unit has `prefix = false`. The output of such a unit is
+    /// read by a program. So if there is one, and no `output` is given, the lines of PID 1, logd, jobd and `/dev/log`
+    /// go to standard error.
     pub fn new(mut sources: Vec<(String, bool)>, has_syslog_unit: bool, output: Option<Output>) -> Layout {
         let default = if sources.iter().any(|(_, is_bare)| *is_bare) { Output::Stderr } else { Output::Stdout };
         sources.push((OWN_NAME.to_owned(), false));
-        // The width depends on the unit table alone.
+        // `syslog` is left out, so that the width depends on the unit table alone.
         let width = sources.iter().filter(|(name, _)| name != syslog::NAME).map(|(name, _)| name.len()).max();
         Layout { sources, has_syslog_unit, width: width.unwrap_or(0), output: output.unwrap_or(default) }
     }

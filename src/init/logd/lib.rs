@@ -128,6 +128,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         && !has_syslog_unit
         && let Some(socket) = syslog::open()
     {
+        // PID 1 may have passed a socket that no longer has the name `/dev/log`. The new socket replaces it.
         match pipes.iter_mut().find(|(_, name, _)| name == syslog::NAME) {
             Some((unreachable, ..)) => *unreachable = socket,
             None => {
@@ -276,7 +277,11 @@ fn parse_pipe(text: &str) -> Result<Pipe, String> {
 
 /// Parses a number that has only digits.
 fn count(text: &str) -> Option<u64> {
-    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    text.parse().ok()
 }
 
 /// Parses the number of a descriptor above 2.

@@ -35,24 +35,25 @@ impl LineSplitter {
         while let Some(end) = find_newline(bytes) {
             let (line, after) = bytes.split_at(end);
             bytes = after.get(1..).unwrap_or_default();
-            let whole = line.strip_suffix(SEPARATOR_TEXT);
+            let before_separator = line.strip_suffix(SEPARATOR_TEXT);
             // Most lines need no copy.
-            if self.rest.is_empty() && whole.is_none() && line.len() <= MAX_LINE_BYTES {
+            if self.rest.is_empty() && before_separator.is_none() && line.len() <= MAX_LINE_BYTES {
                 each(Item::Line(Line { text: line, goes_on: false }));
                 continue;
             }
 
-            self.add(whole.unwrap_or(line), &mut each);
+            self.add(before_separator.unwrap_or(line), &mut each);
             // A separator may be split between two reads.
             let is_split = line.len() < SEPARATOR_TEXT.len() && self.rest.ends_with(SEPARATOR_TEXT);
             if is_split {
                 self.rest.truncate(self.rest.len() - SEPARATOR_TEXT.len());
             }
-            let start = whole.is_some() || is_split;
-            if !(start && self.rest.is_empty()) {
+            let is_start = before_separator.is_some() || is_split;
+            // A separator on a line of its own adds no empty line.
+            if !(is_start && self.rest.is_empty()) {
                 each(Item::Line(Line { text: &self.rest, goes_on: false }));
             }
-            if start {
+            if is_start {
                 each(Item::Start);
             }
             self.rest.clear();

@@ -23,8 +23,9 @@ use sys::{Errno, memory};
 const SLOT_COUNT: u64 = 1024;
 /// The size of the head, which describes the current turn.
 const HEADER_BYTES: u64 = 4096;
-/// The size of a slot, which has the name of its pipe and two buffers for the partial line. A page takes memory only
-/// once it is written to.
+/// The size of a slot. It begins with three numbers of 8 bytes: the index of the valid buffer, and the length of the
+/// text in each buffer. The name of its pipe follows, and then two buffers for the partial line. A page takes memory
+/// only once it is written to.
 const SLOT_BYTES: u64 = 4096 + 2 * MAX_LINE_BYTES as u64;
 /// The offset of the bytes of the turn. If the file ends here, no turn is in progress.
 const DATA_OFFSET: u64 = HEADER_BYTES + SLOT_COUNT * SLOT_BYTES;
@@ -41,8 +42,9 @@ pub struct Stage {
     file: File,
 }
 
-/// PID 1 takes the modification time of the stage for the last progress of logd. Each turn sets it by its writes. The
-/// access time tells PID 1 that logd waits for a reader that makes progress, and must not be killed.
+/// Reports logd's progress to PID 1 through the times of the stage. PID 1 reads the modification time as logd's last
+/// progress; each turn sets it by its writes. The access time tells PID 1 that logd is waiting for a reader that makes
+/// progress, and must not be killed.
 #[derive(Debug)]
 pub struct Heartbeat(File);
 
@@ -241,11 +243,13 @@ impl Stage {
 
     /// Completes the turn. `rest` is the partial line that remains.
     pub fn commit(&self, slot: Slot, rest: &[u8]) -> io::Result<()> {
-        // `rest` goes into the other buffer, because a logd that repeats the turn needs what the first one has.
+        // `rest` goes into the other buffer. If logd is killed now, the next one repeats the turn, and needs the valid
+        // buffer unchanged.
         let [_, which, before] = self.numbers(TURN_OFFSET)?;
         if before > 0 || !rest.is_empty() {
             let other = 1 - which.min(1);
             self.file.write_all_at(rest, slot.rest(other))?;
+            // The new length is written first, and then the index that makes the buffer valid.
             self.set(slot.at() + 8 * (1 + other), &[rest.len() as u64])?;
             self.set(slot.at(), &[other])?;
         }

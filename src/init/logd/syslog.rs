@@ -33,6 +33,7 @@ pub fn open() -> Option<OwnedFd> {
 /// Lets [`read`] wait for a message, for a limited time. Without a timeout the socket must not block.
 pub fn with_timeout(socket: OwnedFd) -> OwnedFd {
     let socket = UnixDatagram::from(socket);
+    // The socket blocks only if the timeout could be set.
     let _ = socket.set_nonblocking(socket.set_read_timeout(Some(RECEIVE_TIMEOUT)).is_err());
     socket.into()
 }

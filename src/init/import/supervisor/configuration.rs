@@ -64,11 +64,13 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
         }
     }
 
+    // supervisord applies its umask only when it goes into the background.
+    let umask = main.umask()?;
     let shared = Shared {
         host: Host { context: &context, ..*host },
         variables,
         server_url: plan.server.sockets.first().map(|socket| socket.address.url()),
-        umask: main.umask()?.or(Some(0o22)).filter(|_| plan.process.detaches),
+        umask: if plan.process.detaches { Some(umask.unwrap_or(0o22)) } else { None },
         prints_log_events: of_kind(&ini, "eventlistener").any(|section| listener::prints_log_events(&main.of(section))),
     };
 
@@ -114,7 +116,8 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
 
     for pattern in patterns.split_whitespace().map(|pattern| join(directory, pattern)) {
         let paths = host.glob(&pattern);
-        // An empty conf.d is usual, and so is a pattern for directories that come later.
+        // A pattern without a match gets a note, except in two usual cases: its directory is empty, as a new conf.d is,
+        // or its directory is itself a pattern, for directories that come later.
         if paths.is_empty()
             && !is_pattern(parent(&pattern))
             && (!is_pattern(&pattern) || (host.list)(parent(&pattern)).is_none_or(|all| !all.is_empty()))
@@ -154,7 +157,9 @@ fn own_process(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> base::R
         context.user = plan.process.user.unwrap_or(context.user);
     }
     // supervisord changes its directory and its umask only when it goes into the background.
-    if let Some(directory) = main.text("directory")?.filter(|_| plan.process.detaches) {
+    if let Some(directory) = main.text("directory")?
+        && plan.process.detaches
+    {
         context.directory = join(&context.directory, &directory);
     }
     Ok(context)
@@ -178,7 +183,7 @@ fn own_log(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> base::Resul
     server.level = level.unwrap_or_default();
     // `silent` with `logfile=/dev/stdout` is the usual way to get each line once.
     server.is_silent = main.flag("silent", false)? && (!is_stream || path.as_deref() == Some("/dev/null"));
-    server.log = path.filter(|_| !is_stream).map(|path| LogFile::new(path, max_bytes, backups));
+    server.log = if is_stream { None } else { path.map(|path| LogFile::new(path, max_bytes, backups)) };
     if main.text("logfile")?.as_deref() == Some("syslog") {
         server.log = Some(LogFile { syslog: Some(String::new()), ..LogFile::new("/dev/null".to_owned(), 0, 0) });
     }

@@ -43,7 +43,7 @@ impl State {
         format!("{self:?}").to_ascii_uppercase()
     }
 
-    /// Whether `start` has nothing to do, and `stop` has.
+    /// Whether the process counts as started: `start` has nothing to do, and `stop` stops it.
     pub fn is_started(self) -> bool {
         matches!(self, State::Starting | State::Running | State::Backoff)
     }
@@ -73,7 +73,7 @@ impl<'a> Process<'a> {
         self.unit.history.iter().rfind(|entry| entry.state == UnitState::Starting).map_or(0, |entry| entry.at)
     }
 
-    /// The milliseconds that its present or last run lacks for `startsecs`.
+    /// The milliseconds by which its present or last run falls short of `startsecs`.
     pub fn missing_ms(&self) -> u64 {
         let start = self.last_start();
         let end = if self.unit.pid.is_some() { self.now } else { self.unit.since };
@@ -88,7 +88,11 @@ impl<'a> Process<'a> {
     /// What is wrong with the file of the program, as the fault of `start` and in the words of `status`.
     pub fn file_error(&self) -> Option<(Code, String)> {
         let file = &self.program.executable;
-        match self.unit.last_exit.filter(|_| self.cannot_run())? {
+        if !self.cannot_run() {
+            return None;
+        }
+
+        match self.unit.last_exit? {
             _ if self.unit.reason() == Some(Reason::ExecFailed) => Some((Code::NO_FILE, self.unit.why.clone()?)),
             ExitReason::Code(NOT_FOUND) => Some((Code::NO_FILE, format!("can't find command '{file}'"))),
             ExitReason::Code(NOT_EXECUTABLE) => {
@@ -131,7 +135,8 @@ impl<'a> Process<'a> {
         let end = unit.history.windows(2).rfind(|pair| runs(pair[0].state) && !runs(pair[1].state));
         let has_failed = matches!(state, State::Backoff | State::Fatal);
 
-        let exit_status = match unit.last_exit.filter(|_| unit.pid.is_none() && !has_failed) {
+        let last_exit = if unit.pid.is_none() && !has_failed { unit.last_exit } else { None };
+        let exit_status = match last_exit {
             Some(ExitReason::Code(code)) => i32::from(code),
             Some(_) => -1,
             None => 0,
@@ -184,6 +189,7 @@ impl<'a> Process<'a> {
                 let hour = minutes / 60 % 24;
                 let month = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(' ').nth(month as usize - 1);
                 let half = if hour < 12 { "AM" } else { "PM" };
+                // Such as `Jan 31 12:05 AM`, with the hours from 1 to 12.
                 format!("{} {day:02} {:02}:{:02} {half}", month.unwrap_or_default(), (hour + 11) % 12 + 1, minutes % 60)
             }
         }
@@ -192,6 +198,7 @@ impl<'a> Process<'a> {
 
 /// The lines of `status`. `offset` is that of the local time, in seconds.
 pub fn status_lines(processes: &[Process<'_>], offset: i64) -> Vec<String> {
+    // As in supervisorctl, the column of names is at least 30 wide, with a gap of 3.
     let width = processes.iter().map(|process| process.program.full_name().chars().count()).fold(30, usize::max) + 3;
     let line = |process: &Process<'_>| {
         let state = process.state().name();

@@ -27,16 +27,17 @@ pub fn packaged_file(path: &str, host: &Host<'_>) -> Option<&'static str> {
     (!(host.exists)(path) && (host.exists)(parent(pattern))).then_some(text)
 }
 
-/// The settings that precede `text`, the main file at `path`. A script that appends to the missing file of the package
-/// creates one without `[supervisord]`, which Supervisor would refuse, or one without anything to run.
+/// The default settings to read before `text`, which is the main file at `path`. A script may append to the package's
+/// main file, which is missing in this image. The result then lacks `[supervisord]`, which Supervisor would refuse, or
+/// has nothing to run. In both cases the package's settings are read first.
 pub(super) fn preceding(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<Ini> {
-    let mut own = Ini::default();
+    let mut main_file = Ini::default();
     let mut before = Ini::default();
     let package = PACKAGES.iter().find(|(file, pattern, _)| *file == path && (host.exists)(parent(pattern)));
     let Some((_, pattern, packaged)) = package else { return Ok(before) };
 
-    own.read(path, text)?;
-    let has = |start: &str| own.sections.iter().any(|section| section.name.starts_with(start));
+    main_file.read(path, text)?;
+    let has = |start: &str| main_file.sections.iter().any(|section| section.name.starts_with(start));
     let omits_files = !has("include") && !host.glob(pattern).is_empty();
     if !has("supervisord") || omits_files && !has("program:") {
         before.read(path, packaged)?;

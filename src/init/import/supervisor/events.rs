@@ -1,5 +1,5 @@
-//! Derives Supervisor's events from PID 1's status documents. A document has the last transitions of each unit, so a
-//! state is also reported if it was too short for any document to show it.
+//! Derives Supervisor's events from PID 1's status documents. A document has the last transitions of each unit. So a
+//! state is reported even if it has begun and ended between two documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,7 +45,8 @@ pub fn ticks(before: u64, now: u64) -> impl Iterator<Item = Event> {
     due.map(move |period| Event::new(&format!("TICK_{period}"), format!("when:{}", now - now % period)))
 }
 
-/// The time from `status` until the next program has run for `startsecs`. PID 1 writes no document for that.
+/// The time from `status` until the next program has run for `startsecs`. The caller needs a timer for that moment,
+/// because PID 1 writes no document then.
 pub fn next_running(plan: &Plan, status: &Status) -> Option<Duration> {
     let processes = plan.programs.iter().filter_map(|program| Process::find(program, status));
     let missing = processes.filter(|process| process.unit.state == UnitState::Up).map(|process| process.missing_ms());
@@ -58,7 +59,8 @@ pub struct Observer {
     groups: BTreeSet<String>,
     /// Whether PID 1 shuts down; `None` before the first document.
     is_stopping: Option<bool>,
-    /// By the name of the unit and the time of its first start, which tells it from an earlier unit of that name.
+    /// The last run of each unit. The key is the name and the time of the first start, which tells the unit from an
+    /// earlier one of that name.
     runs: BTreeMap<(String, u64), Run>,
 }
 
@@ -125,6 +127,7 @@ impl Run {
     /// Adds the unreported changes of `process` to `changes`, each with its time.
     fn follow(&mut self, process: Process<'_>, now: u64, changes: &mut Vec<(u64, Event)>) {
         let unit = process.unit;
+        // The history is split at each start. The last part is run number `restarts + 1`.
         let runs: Vec<_> = unit.history.chunk_by(|_, next| next.state != UnitState::Starting).collect();
         for (index, entries) in runs.iter().enumerate() {
             let later = &runs[index + 1..];
@@ -136,9 +139,12 @@ impl Run {
                 continue;
             }
 
-            let present = unit.pid.filter(|_| later.is_empty());
-            self.pid = entries.iter().find_map(|entry| entry.pid).or(present).unwrap_or(self.pid);
+            let current_pid = if later.is_empty() { unit.pid } else { None };
+            self.pid = entries.iter().find_map(|entry| entry.pid).or(current_pid).unwrap_or(self.pid);
+            // The status says only whether the last start has failed. A later exit has replaced the verdict on this
+            // run.
             let has_failed = (!later.iter().copied().flatten().any(is_exit)).then_some(unit.failed_starts.is_some());
+            // The status has the last two exits. A later run that is still going on has none yet.
             let is_last_exit = later.len() <= usize::from(unit.pid.is_some() || unit.state == UnitState::Starting);
             let exit = if is_last_exit { unit.last_exit } else { unit.previous_exit };
             for (at, state) in self.states(process.program, entries, has_failed, now) {
@@ -149,7 +155,8 @@ impl Run {
         }
     }
 
-    /// The states of this run so far. `has_failed` is PID 1's verdict on its start, unless a later one has replaced that.
+    /// The states of this run so far, each with its time. `has_failed` says whether PID 1 counts its start as failed;
+    /// it is `None` if the status has that verdict only for a later run.
     fn states(
         &self,
         program: &Program,
@@ -161,12 +168,13 @@ impl Run {
         let is_stop = |entry: &HistoryEntry| entry.state == UnitState::Stopping && entry.pid.is_some();
         let end = entries.iter().find(|entry| is_exit(entry) || is_stop(entry) || is_idle(entry));
         let idle = entries.iter().find(is_idle);
-        let due = self.started + u64::from(program.start_seconds) * 1000;
+        let running_at = self.started + u64::from(program.start_seconds) * 1000;
         let has_lasted = self.reported.contains(&State::Running)
-            || entries.iter().any(|entry| entry.state == UnitState::Up) && end.map_or(now, |end| end.at) >= due;
+            || entries.iter().any(|entry| entry.state == UnitState::Up) && end.map_or(now, |end| end.at) >= running_at;
 
         let mut states = vec![(self.started, State::Starting)];
         match end {
+            // The start has failed.
             Some(end)
                 if is_exit(end) && has_failed.unwrap_or(!has_lasted) || self.reported.contains(&State::Backoff) =>
             {
@@ -177,11 +185,13 @@ impl Run {
                     _ => {}
                 }
             }
+            // The program has exited by itself, after a successful start.
             Some(end) if !is_stop(end) && !self.reported.contains(&State::Stopping) => {
-                states.extend([(due.min(end.at), State::Running), (end.at, State::Exited)]);
+                states.extend([(running_at.min(end.at), State::Running), (end.at, State::Exited)]);
             }
+            // The program still runs, or was stopped on request.
             _ => {
-                states.extend(has_lasted.then_some((due, State::Running)));
+                states.extend(has_lasted.then_some((running_at, State::Running)));
                 states.extend(end.map(|end| (end.at, State::Stopping)));
                 states.extend(idle.map(|idle| (idle.at, State::Stopped)));
             }

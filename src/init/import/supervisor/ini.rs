@@ -61,7 +61,7 @@ impl Ini {
 
         let mut section = None::<usize>;
         let mut key = String::new();
-        let mut level = 0;
+        let mut key_indent = 0;
         let mut blanks = 0;
 
         for (whole, number) in text.lines().zip(1..) {
@@ -73,14 +73,14 @@ impl Ini {
 
             let gap = "\n".repeat(1 + std::mem::take(&mut blanks));
             let indent = whole.chars().take_while(|letter| letter.is_whitespace()).count();
-            if indent > level
+            if indent > key_indent
                 && let Some(entry) = section.and_then(|index| self.sections[index].entries.get_mut(&key))
             {
                 entry.value.push_str(&(gap + &located(line)));
                 continue;
             }
 
-            level = indent;
+            key_indent = indent;
             let place = format!("{path}:{number}");
             let wrong = |text: &str| base::Error::from(format!("{place}: {text}{}", advice(line, 1)));
             self.count += 1;
@@ -107,8 +107,8 @@ impl Ini {
     }
 }
 
-/// Cuts `line` at a `;` or `#` that follows a blank, even in quotes. Python looks at the first of each of the two
-/// characters, then at the second of each, and so on.
+/// Cuts `line` at a `;` or `#` that follows a blank, even in quotes. Like Python, it tries the first `;` and the first
+/// `#`, then the second of each, and so on. So the cut is not always at the leftmost sign.
 fn without_comment(line: &str) -> &str {
     let start = |sign: char| {
         let mut positions = line.match_indices(sign).map(|(at, _)| at).enumerate();

@@ -42,7 +42,8 @@ pub fn translate(
         return Ok(Vec::new());
     }
 
-    // A unit has either the pipe to `logd` or the container's output.
+    // A unit has either the pipe to `logd` or the container's output. It gets the latter if a stream is written
+    // directly, or if `initctl log-files` handles all of its output.
     let helper = shared.host.context.helper.as_ref();
     program.has_no_log = sinks.iter().any(|sink| matches!(sink, Sink::Stream(_)))
         || helper.is_some()
@@ -98,7 +99,7 @@ fn sink(
     let path = settings.expand(&key, settings.text(&key)?.as_deref().unwrap_or("auto"))?;
     let size = settings.size(&size_key)?;
     let backups = settings.count(&backups_key, 10)?;
-    // This is for a listener, which has its own note.
+    // The value is only validated. It matters to a listener, and the listener gets the note.
     settings.size(&format!("{stream}_capture_maxbytes"))?;
 
     let word = path.to_lowercase();
@@ -113,6 +114,7 @@ fn sink(
         "/proc/1/fd/1" | "/proc/1/fd/2" => Sink::Stream(word),
         "" | "none" | "off" | "/dev/null" if !is_copied => Sink::Nothing,
         "" | "none" | "off" | "/dev/null" | "auto" | "syslog" => {
+            // The size in KiB. 0 means unlimited, and PID 1 accepts from 64 KiB to 1 GiB.
             let size = size.map(|bytes| if bytes == 0 { u64::MAX } else { bytes >> 10 });
             let possible = size.map(|size| size.clamp(64, 1 << 20));
             let keep = settings.take(&backups_key).then(|| format!("keep = {}", backups.min(99)));

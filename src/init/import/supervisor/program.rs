@@ -67,8 +67,8 @@ pub fn translate(
         }
     }
 
-    for (own, process) in processes {
-        let stem = if own.contains(&name) { own } else { format!("{name}-{own}") };
+    for (process_name, process) in processes {
+        let stem = if process_name.contains(&name) { process_name } else { format!("{name}-{process_name}") };
         plan.add(&stem, process).context(&settings.section.place)?;
     }
     Ok(())
@@ -76,11 +76,11 @@ pub fn translate(
 
 /// The `user` of a section, if a process that runs as the user of `host` has to change to it.
 pub fn other_user(settings: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> base::Result<Option<User>> {
-    let own = host.context.user;
-    let Some(name) = settings.text("user")?.filter(|name| *name != own.to_string()) else { return Ok(None) };
+    let current_uid = host.context.user;
+    let Some(name) = settings.text("user")?.filter(|name| *name != current_uid.to_string()) else { return Ok(None) };
     let unknown = || settings.mistake("user", format!("/etc/passwd has no user {name:?}; add the user to the image"));
     let user = host.user(&name).ok_or_else(unknown)?;
-    Ok(plan.change_of_user(&settings.header(), own, user.uid).map(|_| user))
+    Ok(plan.change_of_user(&settings.header(), current_uid, user.uid).map(|_| user))
 }
 
 /// Completes `program` as one process of the section.
@@ -99,7 +99,7 @@ fn process(
     let mut argv = split_command(&settings.required("command")?).map_err(|cause| settings.mistake("command", cause))?;
     let user = other_user(&settings, &shared.host, plan)?;
 
-    // This script of Supervisor is gone with Python.
+    // Supervisor's script `pidproxy` is missing in an image without Python.
     let is_proxied = argv.len() > 2 && file_name(&argv[0]) == "pidproxy";
     if is_proxied && let Some(helper) = &context.helper {
         argv.splice(..1, [&helper.initctl, "pidproxy", "--"].map(str::to_owned));
@@ -168,7 +168,7 @@ fn process(
         program.set_text("ready", &format!("fd:{READY_FD}"));
         program.set_surroundings("/", &variables);
     } else {
-        // With a name, PID 1 would set HOME and USER, which supervisord does not.
+        // The user is given by number. With a name, PID 1 would set HOME and USER, which supervisord does not.
         if let Some(user) = user {
             program.set("user", user.uid);
             program.set("group", user.gid);

@@ -23,7 +23,7 @@ impl<'a> Settings<'a> {
         Settings { section, defaults: ini.section(DEFAULTS), environment, names: BTreeMap::new() }
     }
 
-    /// Another section with the same expansions.
+    /// The settings of another section, with the same expansions.
     pub fn of(&self, section: &'a Section) -> Settings<'a> {
         Settings { section, ..self.clone() }
     }

@@ -15,7 +15,9 @@ pub fn expand<'a>(text: &str, value_of: &dyn Fn(&str) -> Option<&'a String>) -> 
     let mut expanded = String::new();
     let mut rest = text;
 
-    while let Some((before, after)) = rest.split_once('%').filter(|_| expanded.len() <= MAX_VALUE_BYTES) {
+    while expanded.len() <= MAX_VALUE_BYTES
+        && let Some((before, after)) = rest.split_once('%')
+    {
         expanded.push_str(before);
         if let Some(after) = after.strip_prefix('%') {
             expanded.push('%');
@@ -124,6 +126,7 @@ pub fn variables(text: &str) -> base::Result<BTreeMap<String, String>> {
     }
 
     let mut variables = BTreeMap::new();
+    // Each variable has four tokens: the name, `=`, the value and the comma.
     for tokens in tokens.chunks(4) {
         match tokens {
             [name, sign, value, ..] if sign == "=" => {

@@ -23,11 +23,11 @@ use units::unit::{Diagnostic, Table, UnitId, parse_table};
 /// Checks `files` as one unit table, or without files the table of the node under `root`. If all `files` belong to the
 /// node's own table, the whole table is checked: one file may refer to units in the others.
 pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
-    let own = node_table_paths(root, &mut |text| warn!("{text}"));
+    let node_paths = node_table_paths(root, &mut |text| warn!("{text}"));
     let real = |path: &PathBuf| fs::canonicalize(path).ok();
-    let known: Vec<PathBuf> = own.iter().flatten().filter_map(real).collect();
-    let all_own = files.iter().all(|file| real(file).is_some_and(|file| known.contains(&file)));
-    let paths = if all_own { own } else { Ok(files.to_vec()) };
+    let known: Vec<PathBuf> = node_paths.iter().flatten().filter_map(real).collect();
+    let are_node_files = files.iter().all(|file| real(file).is_some_and(|file| known.contains(&file)));
+    let paths = if are_node_files { node_paths } else { Ok(files.to_vec()) };
 
     let unable = |text| Error::new(CONFIGURATION, text);
     let texts = paths.and_then(|paths| read_files(&paths));
@@ -41,14 +41,14 @@ pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
         }
         Err(_) if texts.iter().any(|(path, text)| Format::of(path, text) != Format::Table) => print_table(&texts),
         Err(mistakes) => {
-            let theirs = unit_files(texts);
-            let next = match theirs[..] {
+            let systemd_files = unit_files(texts);
+            let next = match systemd_files[..] {
                 [] => "PID 1 would refuse it whole",
                 _ => "standard output has it as a unit table: write that into a file that ends in .toml",
             };
             let refused = report_mistakes(&mistakes, next);
             // The exit code says that the table is wrong, whether or not its translation is read.
-            drop(print(unit_file_import::translate(&theirs)));
+            drop(print(unit_file_import::translate(&systemd_files)));
             Err(refused)
         }
     }
@@ -93,7 +93,7 @@ pub(crate) fn print_json(root: &Path) -> Result<u8, Error> {
 }
 
 /// Passes to `report` what is wrong or doubtful in a table that has been parsed. Returns whether its env-files are
-/// valid. The time zone of the node is taken from our own `TZ`.
+/// valid. The time zone of the node is taken from the `TZ` of this process.
 fn inspect(root: &Path, texts: &[(String, String)], table: &Table, report: &mut dyn FnMut(Level, String)) -> bool {
     lint(texts).iter().for_each(|warning| report(Level::Warn, printable(&warning.to_string())));
     if table.units.is_empty() {

@@ -83,6 +83,7 @@ fn validate(mut bytes: Vec<u8>) -> Findings {
     }
 
     bytes.push(0);
+    // `in_place` converts the text to UTF-8, and asks for a second buffer if it needs more room.
     let mut more = Vec::new();
     let buffer = &mut more;
     let Ok(text) = text::in_place(&mut bytes, move |size| {
@@ -126,7 +127,9 @@ fn braced_variable(value: &str) -> Option<&str> {
     value.match_indices("${").find_map(|(at, _)| {
         let rest = value.get(at..)?;
         let end = rest.find('}')?;
-        rest.get(2..end)?.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_').then_some(())?;
+        if !rest.get(2..end)?.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_') {
+            return None;
+        }
         rest.get(..=end)
     })
 }

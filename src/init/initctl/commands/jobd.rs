@@ -41,7 +41,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// A PID 1 that has a runtime directory may be too busy to answer for this long, as in the boot of a slow machine.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time before its own SIGKILL at which `jobd` stops waiting for the last runs.
+/// `jobd` stops waiting for the last runs this long before PID 1 would kill it.
 const STOP_MARGIN: Duration = Duration::from_millis(500);
 
 /// An earlier time means that the clock is not set yet, as after the boot of a host without an RTC. No job is due until
@@ -75,7 +75,8 @@ pub(crate) fn run() -> Result<u8, Error> {
     }
 }
 
-/// Waits until PID 1 has a status document. Without a writable directory it has none, and a restart would not help.
+/// Waits until PID 1 has a status document. PID 1 has none without a writable directory. `jobd` does not exit then,
+/// because a restart would not help.
 fn wait_for_document() -> (Document, ParsedStatus) {
     let began = Instant::now();
     let mut delay = Duration::ZERO;
@@ -92,7 +93,9 @@ fn wait_for_document() -> (Document, ParsedStatus) {
             }
         }
 
-        if (!has_directory || began.elapsed() >= BUSY_TIMEOUT) && !std::mem::replace(&mut is_logged, true) {
+        let is_overdue = !has_directory || began.elapsed() >= BUSY_TIMEOUT;
+        if is_overdue && !is_logged {
+            is_logged = true;
             error!(
                 "unable to start any job: PID 1 has written no status; it needs free space in /run, /dev/shm or /tmp \
                  (docker run --tmpfs /tmp)"
@@ -117,7 +120,7 @@ struct Daemon {
     /// The jobs that are failed now, each with its number of starts.
     failed: BTreeSet<(String, u32)>,
     /// The jobs whose process ignores the SIGTERM of the shutdown.
-    deaf: BTreeSet<String>,
+    ignoring_sigterm: BTreeSet<String>,
 }
 
 impl Daemon {
@@ -129,9 +132,10 @@ impl Daemon {
         }
         let mut zones = Zones::of_environment(Path::new("/"));
         self.log_news(status, &mut zones, now);
-        self.jobs.follow(known_jobs(status, &self.deaf), now, now - uptime_secs(status), &self.stored);
+        self.jobs.follow(known_jobs(status, &self.ignoring_sigterm), now, now - uptime_secs(status), &self.stored);
         let offset = |zone: Option<&str>, at| zones.offset(zone, at);
-        let document = document.filter(|_| status.goal.is_none());
+        // No job starts during a shutdown.
+        let document = if status.goal.is_none() { document } else { None };
         if let Some(document) = document {
             start(self.jobs.due(now, &offset), status, document);
         }
@@ -139,8 +143,8 @@ impl Daemon {
         document.and_then(|_| self.jobs.next(&offset))
     }
 
-    /// Follows the runs with `catch-up` that can still reach their end during a shutdown. They would be repeated after
-    /// the next start otherwise.
+    /// During a shutdown, waits for the running jobs with `catch-up` that can still finish, and records their ends.
+    /// Otherwise these runs would be repeated after the next start.
     fn record_last_runs(&mut self, document: &Document) -> Result<(), Error> {
         // A run that has just ended is not in the document yet.
         if !self.jobs.awaits_an_end() || document.refresh().is_err() {
@@ -152,14 +156,16 @@ impl Daemon {
             let jobs = || status.units.iter().filter(|unit| unit.catch_up.is_some());
             let ignores_term =
                 |pid| read_proc(pid, "status").is_ok_and(|text| lists_signal(&text, "SigIgn:", libc::SIGTERM));
-            self.deaf.extend(jobs().filter(|job| job.pid.is_some_and(ignores_term)).map(|job| job.name.clone()));
+            self.ignoring_sigterm
+                .extend(jobs().filter(|job| job.pid.is_some_and(ignores_term)).map(|job| job.name.clone()));
             self.handle(&status, None);
 
             let may_end = |job: &UnitStatus| {
-                job.state == UnitState::Starting || (job.state == UnitState::Stopping && self.deaf.contains(&job.name))
+                job.state == UnitState::Starting
+                    || (job.state == UnitState::Stopping && self.ignoring_sigterm.contains(&job.name))
             };
-            let killed = status.units.iter().find(|unit| unit.name == JOBD).and_then(|own| own.until);
-            let left = Duration::from_millis(killed.unwrap_or(0).saturating_sub(status.written));
+            let killed_at = status.units.iter().find(|unit| unit.name == JOBD).and_then(|jobd| jobd.until);
+            let left = Duration::from_millis(killed_at.unwrap_or(0).saturating_sub(status.written));
             let left = left.saturating_sub(age(&status) + STOP_MARGIN);
 
             if status.goal.is_none()
@@ -262,14 +268,14 @@ fn starts(unit: &UnitStatus) -> u32 {
     unit.last_start.map_or(0, |_| unit.restarts.saturating_add(1))
 }
 
-/// The jobs in `status`. The jobs `deaf` ignore SIGTERM. Another one that exits with 0 after it may have given up its
-/// work.
-fn known_jobs(status: &Status, deaf: &BTreeSet<String>) -> Vec<JobSpec> {
+/// The jobs in `status`. `ignoring_sigterm` names those that ignore SIGTERM, so their exit 0 during a shutdown is a
+/// complete run. Any other job that exits with 0 after SIGTERM may have given up its work.
+fn known_jobs(status: &Status, ignoring_sigterm: &BTreeSet<String>) -> Vec<JobSpec> {
     let jobs = status.units.iter().filter_map(|unit| {
         let history: Vec<UnitState> = unit.history.iter().map(|entry| entry.state).collect();
         let has_succeeded = unit.state == UnitState::Off && unit.last_exit == Some(ExitReason::Code(0));
         let run = match Run::of(unit.state, &history, unit.pending.is_some(), status.goal.is_some()) {
-            Run::CutOff if has_succeeded && deaf.contains(&unit.name) => Run::EndedBeforeShutdown,
+            Run::CutOff if has_succeeded && ignoring_sigterm.contains(&unit.name) => Run::EndedBeforeShutdown,
             run => run,
         };
 

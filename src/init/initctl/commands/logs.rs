@@ -142,10 +142,10 @@ impl Printer {
 
             if log_reader.is_empty() && printer.options.journal.is_none() {
                 let status = Document::open(&printer.options.target).and_then(|document| document.read());
-                let silent = status.is_ok_and(|read| read.status.units.iter().any(|unit| unit.name == *name));
+                let is_in_table = status.is_ok_and(|read| read.status.units.iter().any(|unit| unit.name == *name));
                 let directory = printer.files.directory.display();
                 let next = advice(name, &known);
-                match (silent, printer.options.follow) {
+                match (is_in_table, printer.options.follow) {
                     (true, true) => {}
                     (true, false) => warn!("{name} has written nothing yet"),
                     (false, true) => {
@@ -174,6 +174,7 @@ impl Printer {
 
     /// Prints the last lines; with `--follow` also new ones, until PID 1 exits or the output pipe is closed.
     fn run(&mut self) -> Result<(), Error> {
+        // Each reader keeps its last `count` lines. The oldest of all those are skipped, so that `count` remain.
         let mut skip = 0;
         if self.options.range == TimeRange::default() {
             let mut left = 0;
@@ -247,9 +248,9 @@ impl Printer {
 
         let mut all = Vec::new();
         for (index, last) in starts.iter().enumerate() {
-            let own =
+            let unit_lines =
                 self.with_reader(index, |log_reader| previous_logs::lines(log_reader, &path, last, &watch, count))?;
-            all.extend(own.into_iter().map(|entry| (index, entry)));
+            all.extend(unit_lines.into_iter().map(|entry| (index, entry)));
         }
 
         if starts.len() > 1 {
@@ -323,13 +324,13 @@ impl Printer {
         let Some(watch) = &self.watch else { return Ok(false) };
 
         let mut wait = Wait::default();
-        let reader = stdout_pipe();
+        let output_pipe = stdout_pipe();
         watch.descriptor().into_iter().for_each(|fd| wait.add(fd));
         let pidfd = self.pidfd.as_ref().map(|pidfd| pidfd.as_fd().as_raw_fd());
-        pidfd.into_iter().chain(reader).for_each(|other| wait.add(other));
+        pidfd.into_iter().chain(output_pipe).for_each(|other| wait.add(other));
         wait.sleep(watch.poll_interval()).map_err(|errno| self.unable(&errno.into()))?;
 
-        if reader.is_some_and(|out| wait.ready(out)) {
+        if output_pipe.is_some_and(|out| wait.ready(out)) {
             return Ok(false);
         }
         if pidfd.is_some_and(|pidfd| wait.ready(pidfd)) {

@@ -35,15 +35,15 @@ pub(crate) fn reexec(target: &Target, timeout: Duration) -> Result<u8, Error> {
 
     loop {
         let status = document.read()?.status;
-        let was = &before.renewals;
-        let is = &status.renewals;
-        if is.refused > was.refused {
-            let why = is.refusal.as_deref().unwrap_or("unable to upgrade PID 1: it gave no reason; see its log");
+        let earlier = &before.renewals;
+        let current = &status.renewals;
+        if current.refused > earlier.refused {
+            let why = current.refusal.as_deref().unwrap_or("unable to upgrade PID 1: it gave no reason; see its log");
             return Err(Error::new(FAILURE, why.to_owned()));
         }
 
         // The upgrade includes `logd` and `jobd`: wait until the new ones run.
-        if is.done > was.done && (!daemon_is_restarting(&status) || sent.elapsed() >= timeout) {
+        if current.done > earlier.done && (!daemon_is_restarting(&status) || sent.elapsed() >= timeout) {
             return print_ok(&format!("went on as {}\n", printable(&status.program)));
         }
 

@@ -47,14 +47,14 @@ pub(crate) fn apply(target: &Target) -> Result<Vec<Change>, Error> {
         |code, cause: String| Error::new(code, format!("unable to tell whether the unit table was reloaded: {cause}"));
 
     // A reload that was already in progress may have read the old files: wait for the next one.
-    let ended = before.ended + 1 + u64::from(before.reading);
+    let awaited_count = before.ended + 1 + u64::from(before.reading);
     let since = Instant::now();
     let mut resend_at = RESEND_INTERVAL;
 
     loop {
         let status = document.read()?.status;
         let table = &status.table;
-        if table.ended >= ended {
+        if table.ended >= awaited_count {
             warn_of_replaced(target, &status);
             return outcome(table);
         }

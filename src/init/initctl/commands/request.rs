@@ -56,16 +56,17 @@ pub(crate) fn shut_down(name: &str, target: &Target) -> Result<u8, Error> {
         Error::new(code, format!("unable to ask process {pid} for a shutdown: {cause}; nothing was changed"))
     };
 
-    let answers = document.as_ref().is_ok_and(|document| document.refresh().is_ok());
+    let is_answering = document.as_ref().is_ok_and(|document| document.refresh().is_ok());
     // A PID 1 that could not write a document, for example without /run, is recognised by its name.
-    let ours = answers || is_clusteros_init(pid).unwrap_or(false);
+    let is_our_init = is_answering || is_clusteros_init(pid).unwrap_or(false);
     let is_machine = pid == 1 && process::is_in_initial_namespace("1").unwrap_or(false);
 
     // In a container, a PID 1 that runs a single command writes no document and passes signals on to the command. TERM
     // makes the command exit; the other signals would kill it.
-    let signal = if answers || is_machine { shutdown_signal(name) } else { libc::SIGTERM };
-    let expected = answers || pid_handles_signal(pid, signal).map_err(|error| unable(UNAVAILABLE, &reason(&error)))?;
-    if !ours || !expected {
+    let signal = if is_answering || is_machine { shutdown_signal(name) } else { libc::SIGTERM };
+    let handles_signal =
+        is_answering || pid_handles_signal(pid, signal).map_err(|error| unable(UNAVAILABLE, &reason(&error)))?;
+    if !is_our_init || !handles_signal {
         return Err(unable(UNAVAILABLE, "it is not clusteros-init, or does not answer"));
     }
 
@@ -78,7 +79,7 @@ pub(crate) fn shut_down(name: &str, target: &Target) -> Result<u8, Error> {
     })
 }
 
-/// The signal that requests the shutdown `name`. In a container all of them have the same effect.
+/// The signal that requests the shutdown `name`, as in systemd. In a container all of them have the same effect.
 fn shutdown_signal(name: &str) -> i32 {
     match name {
         "halt" => RTMIN + 3,
@@ -115,7 +116,13 @@ impl<'a> PendingRequests<'a> {
             queue_request(&document, pid, number)?;
         }
         let count = |name: &str| before.units.iter().find(|unit| unit.name == name).map_or(0, |unit| unit.requests);
-        let open = units.into_iter().map(|name| (count(&name), name)).map(|(count, name)| (name, count)).collect();
+        let open = units
+            .into_iter()
+            .map(|name| {
+                let requests = count(&name);
+                (name, requests)
+            })
+            .collect();
         Ok(PendingRequests { options, document, before, open, since: Instant::now(), code: OK })
     }
 
@@ -145,6 +152,7 @@ impl<'a> PendingRequests<'a> {
         let refused = status.requests.refused > self.before.requests.refused;
 
         let mut code = OK;
+        // The closure returns whether the request stays open.
         self.open.retain(|(unit, before)| match outcome(operation, unit, *before, status) {
             Outcome::Sent if replaced && refused => {
                 error!("unable to {} {unit}: the unit table was replaced meanwhile; ask again", operation.word());

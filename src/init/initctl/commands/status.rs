@@ -98,9 +98,9 @@ fn show(parsed: &ParsedStatus, options: &StatusOptions) -> Result<u8, Error> {
     print(&text)?;
 
     let units = &parsed.status.units;
-    let well = units.iter().all(|unit| unit.off() || unit.well());
-    let named = options.units.iter().all(|name| units.iter().any(|unit| unit.name == *name && unit.well()));
-    Ok(match (options.units.as_slice(), well, named) {
+    let are_all_well = units.iter().all(|unit| unit.off() || unit.well());
+    let are_named_well = options.units.iter().all(|name| units.iter().any(|unit| unit.name == *name && unit.well()));
+    Ok(match (options.units.as_slice(), are_all_well, are_named_well) {
         ([], true, _) | ([_, ..], _, true) => OK,
         ([], false, _) => FAILURE,
         ([_, ..], _, false) => UNIT_DOWN,

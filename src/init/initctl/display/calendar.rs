@@ -47,6 +47,7 @@ pub fn format_time(millis: u64) -> String {
 /// Formats a duration in milliseconds in its two largest units: `5min 3s`, `1 day 2h`.
 pub fn format_duration(millis: u64) -> String {
     let long = |count: u64, name: &str| format!("{count} {name}{}", if count == 1 { "" } else { "s" });
+    // The largest unit, and the count and the text of the next smaller one.
     let (first, rest) = match millis {
         YEAR_MS.. => (
             long(millis / YEAR_MS, "year"),
@@ -122,11 +123,14 @@ fn parse_date_time(text: &str, midnight: u64) -> Option<u64> {
         None => (parse_date(bare)?.checked_mul(DAY_MS)?, 0),
     };
 
-    let right = |word: &str| {
+    let is_that_weekday = |word: &str| {
         let name = weekday(day / DAY_MS);
         word.eq_ignore_ascii_case(name) || name.get(..3).is_some_and(|short| word.eq_ignore_ascii_case(short))
     };
-    named.is_none_or(right).then_some(())?;
+    if !named.is_none_or(is_that_weekday) {
+        return None;
+    }
+
     day.checked_add(time)
 }
 
@@ -139,7 +143,8 @@ fn parse_date(text: &str) -> Option<u64> {
     if parts.next().is_some() || !(1970..10_000).contains(&year) || !(1..=12).contains(&month) || day == 0 {
         return None;
     }
-    // Years begin in March, as in `date`.
+    // This is Howard Hinnant's `days_from_civil`. Years begin in March, as in `date`. An era has 400 years, or 146,097
+    // days, and 1970-01-01 is day 719,468.
     let (year, month_from_march) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let in_era = year % 400 * 365 + year % 400 / 4 - year % 400 / 100 + (153 * month_from_march + 2) / 5 + day - 1;
     let days = (year / 400 * 146_097 + in_era).checked_sub(719_468)?;

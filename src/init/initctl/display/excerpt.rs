@@ -19,8 +19,8 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
     for (key, value) in root.get_ref() {
         let DeValue::Table(units) = value.get_ref() else { continue };
         for (unit, value) in units {
-            let is_own = key.get_ref() == "unit" && unit.get_ref() == name;
-            let owner = if is_own { LineOwner::Requested } else { LineOwner::Other };
+            let is_requested = key.get_ref() == "unit" && unit.get_ref() == name;
+            let owner = if is_requested { LineOwner::Requested } else { LineOwner::Other };
             let mut add = |start: usize, end: usize| {
                 let last = line(end.saturating_sub(1).max(start));
                 found.iter_mut().take(last + 1).skip(line(start)).for_each(|line| *line = (*line).max(owner));
@@ -28,7 +28,7 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
             add(unit.span().start, unit.span().end);
             spans(value, &mut add);
             let is_header = |at: usize| lines.get(at).is_some_and(|line| line.trim_start().starts_with('['));
-            if is_own && !is_header(line(unit.span().start)) {
+            if is_requested && !is_header(line(unit.span().start)) {
                 headers.push(line(key.span().start));
             }
         }
@@ -41,6 +41,7 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
     }
 
     let mut out = String::new();
+    // The owner of the last line before the present one; `None` until the requested unit has had a line.
     let mut before = None;
     // The comments and empty lines since the last line that belongs to any unit.
     let mut between: Vec<&str> = Vec::new();

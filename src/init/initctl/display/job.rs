@@ -15,12 +15,13 @@ pub fn cells(status: &Status, unit: &UnitStatus) -> [String; 6] {
     }
     let span = |from: u64, to: u64| short(Duration::from_secs(to.saturating_sub(from) / 1000));
     let runs = matches!(unit.state, UnitState::Starting | UnitState::Stopping);
-    let last = unit.last_start.filter(|_| !runs).map(|start| {
+    let last_start = if runs { None } else { unit.last_start };
+    let last = last_start.map(|start| {
         let ended = unit.last_exit.map_or_else(String::new, |exit| format!(": {}", exit.notation()));
         format!("ran {} ago{ended}", span(start, status.written))
     });
     let next = unit.next_start.map(|next| format!("next in {}", span(status.written, next)));
-    let why = unit.why.as_deref().filter(|_| !runs).map(printable);
+    let why = if runs { None } else { unit.why.as_deref().map(printable) };
     let parts: Vec<String> = [why, last, next].into_iter().flatten().collect();
     let [.., why] = &mut row;
     *why = parts.join("; ");

@@ -43,7 +43,8 @@ pub(super) fn check(draft: &Draft, drafts: &[Draft], found: &mut Vec<RawDiagnost
         warn("env", text, format!("write time-zone = {}, too", literal(zone)));
     }
 
-    if let Some(rule) = unit.give_up.filter(|_| unit.counts_failed_runs())
+    if let Some(rule) = unit.give_up
+        && unit.counts_failed_runs()
         && let Some(span) = shortest_span(&schedule, rule.after).filter(|span| *span > rule.within)
     {
         let after = rule.after;

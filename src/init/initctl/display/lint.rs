@@ -53,7 +53,8 @@ fn check_disabled_dependencies(draft: &Draft, drafts: &[Draft], found: &mut Vec<
     }
 }
 
-/// The commands of `unit`, each with its key, and the name that it has in that key.
+/// The commands of `unit`. Each comes with its key in the unit, and with the innermost key, which the messages name:
+/// `probe` for a command inside `ready` or `health`.
 fn commands(unit: &Unit) -> [(&'static str, &'static str, Option<&Vec<String>>); 5] {
     [
         ("exec", "exec", Some(&unit.exec)),
@@ -69,13 +70,15 @@ fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
     let Unit { name, env, .. } = &draft.unit;
     let position = |key: &str| draft.key_positions.get(key).copied().unwrap_or(draft.name_position);
 
-    for (key, own, command) in commands(&draft.unit) {
+    for (key, inner_key, command) in commands(&draft.unit) {
         let is_plain = |argv: &&Vec<String>| !argv.iter().any(|word| is_shell(word)) && unsplit(argv).is_none();
         let Some(argv) = command.filter(is_plain) else { continue };
         let text = match (argv.iter().find_map(|word| variable(word)), operator(argv)) {
-            (Some(variable), _) => format!("{own} of unit {name} has {variable} in it, and no shell expands it"),
+            (Some(variable), _) => format!("{inner_key} of unit {name} has {variable} in it, and no shell expands it"),
             (None, Some(operator)) => {
-                format!("{own} of unit {name} has {operator:?} in it, which is an argument where there is no shell")
+                format!(
+                    "{inner_key} of unit {name} has {operator:?} in it, which is an argument where there is no shell"
+                )
             }
             (None, None) => continue,
         };
@@ -94,12 +97,12 @@ fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
         found.push(RawDiagnostic {
             position: position(key),
             text,
-            suggestion: Some(format!("write {own} = [{next}]")),
+            suggestion: Some(format!("write {inner_key} = [{next}]")),
         });
     }
 
-    for (variable, value) in env.iter().filter_map(|(own, value)| Some((variable(value)?, own))) {
-        let text = format!("env of unit {name} has {variable} in the value of {value}, and nothing expands it");
+    for (variable, env_name) in env.iter().filter_map(|(env_name, value)| Some((variable(value)?, env_name))) {
+        let text = format!("env of unit {name} has {variable} in the value of {env_name}, and nothing expands it");
         found.push(RawDiagnostic {
             position: position("env"),
             text,
@@ -178,7 +181,7 @@ fn check_variable_names(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
 
 /// Warns of a script such as `exec migrate && serve`, whose second command never runs.
 fn check_early_exec(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
-    for (key, own, command) in commands(&draft.unit) {
+    for (key, inner_key, command) in commands(&draft.unit) {
         let Some([shell, _, script]) = command.map(Vec::as_slice) else { continue };
         // A redirection alone does not replace the shell, and an operator in quotes belongs to an argument.
         let rest = script
@@ -188,7 +191,7 @@ fn check_early_exec(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
         if is_shell(shell) && (plain.contains("&&") || plain.trim_end_matches([' ', ';']).contains(';')) {
             found.push(RawDiagnostic {
                 position: draft.key_positions.get(key).copied().unwrap_or(draft.name_position),
-                text: format!("{own} of unit {} runs only the first command of its script", draft.unit.name),
+                text: format!("{inner_key} of unit {} runs only the first command of its script", draft.unit.name),
                 suggestion: Some("move the word exec before the last command".to_owned()),
             });
         }
@@ -214,12 +217,12 @@ fn check_condition(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
 
 /// Warns of commands whose first word is no program.
 fn check_unsplit_commands(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
-    for (key, own, command) in commands(&draft.unit) {
+    for (key, inner_key, command) in commands(&draft.unit) {
         let Some((problem, argv)) = command.and_then(|argv| unsplit(argv)) else { continue };
         found.push(RawDiagnostic {
             position: draft.key_positions.get(key).copied().unwrap_or(draft.name_position),
-            text: format!("{own} of unit {} {problem}", draft.unit.name),
-            suggestion: Some(format!("write {own} = [{}]", argv.join(", "))),
+            text: format!("{inner_key} of unit {} {problem}", draft.unit.name),
+            suggestion: Some(format!("write {inner_key} = [{}]", argv.join(", "))),
         });
     }
 }
@@ -279,8 +282,8 @@ fn quoted(word: &str) -> String {
     }
     let mut text = "\"".to_owned();
     for (at, letter) in word.char_indices() {
-        let is_own = letter == '$' && word.get(at..).and_then(variable_length).is_some();
-        if "\"\\`$".contains(letter) && !is_own {
+        let begins_variable = letter == '$' && word.get(at..).and_then(variable_length).is_some();
+        if "\"\\`$".contains(letter) && !begins_variable {
             text.push('\\');
         }
         text.push(letter);

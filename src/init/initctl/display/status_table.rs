@@ -30,8 +30,8 @@ pub fn fitted(status: &Status, limit: usize, colours: bool) -> String {
     fitted_to_height(status, limit, usize::MAX, colours)
 }
 
-/// Like [`Status::fitted`], in at most `rows` lines. Units that are settled or switched off are left out first,
-/// starting at the end of the table.
+/// Like [`fitted`], in at most `rows` lines. Units that are settled or switched off are left out first, starting at the
+/// end of the table.
 pub fn fitted_to_height(status: &Status, limit: usize, rows: usize, colours: bool) -> String {
     let limit = limit.max(MIN_TABLE_COLUMNS);
     let summary = wrap_words(status.summary().split(' '), limit, "", "  ");
@@ -108,6 +108,7 @@ fn fit(mut columns: Vec<Column>, limit: usize) -> Vec<Column> {
         .saturating_sub(total(&columns, |column| if [NAME, WHY].contains(&column.header) { 0 } else { column.width }));
 
     if name + why > available {
+        // WHY gets what UNIT leaves, but at least half of the space.
         let why = why.min(available.saturating_sub(name).max(available / 2));
         for column in &mut columns {
             match column.header {

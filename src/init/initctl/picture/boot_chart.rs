@@ -24,7 +24,7 @@ struct UnitBoot<'a> {
     waiting: u64,
     starting: Option<u64>,
     ready: Option<u64>,
-    /// The unit does not run although it should, or restarts repeatedly.
+    /// Whether the unit is down although it should run, or restarts repeatedly.
     fails: bool,
 }
 
@@ -111,7 +111,9 @@ impl<'a> Chart<'a> {
 
         let y = bottom + MARGIN_PX + 4.0;
         let mut classes = vec![("wait", "waiting"), ("begin", "starting"), ("ready", "up or done")];
-        classes.extend(Some(("fail", "failing")).filter(|_| self.boots.iter().any(|boot| boot.fails)));
+        if self.boots.iter().any(|boot| boot.fails) {
+            classes.push(("fail", "failing"));
+        }
         for (index, (class, name)) in classes.into_iter().enumerate() {
             let at = left + to_f64(index) * 120.0;
             svg.rect(class, Rect { x: at, y: y - 10.0, width: 22.0, height: 12.0 }, "", name);
@@ -185,7 +187,8 @@ impl UnitBoot<'_> {
         let to = edge(cell + 1);
         let starting = self.starting.unwrap_or(u64::MAX);
         let ready = self.ready.unwrap_or(u64::MAX);
-        // Even the shortest start gets a cell.
+        // The cell covers the times `from..to`. It shows a failure, a start, the time up, or the wait, in this order of
+        // precedence. Even the shortest start gets a cell.
         if self.fails && starting < from && self.ready.is_none_or(|ready| ready <= from) {
             '×'
         } else if starting < to && (ready > from || starting >= from) {
@@ -207,10 +210,10 @@ fn fails(unit: &UnitStatus, now: u64) -> bool {
     use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
     let states: Vec<UnitState> = unit.history.iter().map(|passage| passage.state).collect();
     // A requested restart has a `stopping` between the two starts.
-    let ended = states.windows(2).any(|pair| matches!(pair, [Up | Starting, Starting] | [Backoff, _]));
+    let has_restarted_itself = states.windows(2).any(|pair| matches!(pair, [Up | Starting, Starting] | [Backoff, _]));
     match unit.state {
         Backoff | Failed | Stuck => true,
-        Starting | Up => ended && now.saturating_sub(unit.since) < recovered,
+        Starting | Up => has_restarted_itself && now.saturating_sub(unit.since) < recovered,
         Off | Skipped | Waiting | Done | Stopping => false,
     }
 }
@@ -218,6 +221,7 @@ fn fails(unit: &UnitStatus, now: u64) -> bool {
 /// The tick marks of the axis: round times from 0 to `end`, about `max_count` of them.
 fn ticks(end: u64, max_count: usize) -> impl Iterator<Item = u64> {
     let min_step = end / u64::try_from(max_count.max(1)).unwrap_or(1);
+    // The step is the first of 1, 2, 5, 10, 20, 50 and so on that is large enough.
     let mut step: u64 = 1;
     let mut factors = [2, 5, 10].into_iter().cycle();
     let mut power: u64 = 1;

@@ -35,6 +35,7 @@ pub(super) struct Route {
 /// A unit, or a dummy vertex where an edge passes through a layer.
 struct Vertex {
     layer: usize,
+    /// Whether it is a unit, and not a dummy.
     unit: bool,
     /// Neighbours in the layer before, and in the layer after.
     before: Vec<usize>,
@@ -152,7 +153,8 @@ fn arrange(vertices: &mut [Vertex], layers: &mut [Vec<usize>]) {
     }
 }
 
-/// The average height of the neighbours of a vertex: those in the layer before (`Some(true)`), after, or both.
+/// The average height of the neighbours of a vertex: those in the layer before (`Some(true)`), in the layer after
+/// (`Some(false)`), or in both (`None`).
 fn barycentre(vertices: &[Vertex], vertex: usize, before: Option<bool>) -> f64 {
     let this = &vertices[vertex];
     let near: Vec<usize> = match before {
@@ -185,6 +187,7 @@ fn position_near(vertices: &mut [Vertex], layer: &[usize], targets: &[f64]) {
         while let Some((members, last, sum)) = groups.pop() {
             let start = |members: &[usize], sum: f64| sum / members.len() as f64;
             let gap = last + min_distance(vertices, members[members.len() - 1], group.0[0]);
+            // The group above leaves enough room. Otherwise the two are merged below.
             if start(&members, sum) + gap <= start(&group.0, group.2) {
                 groups.push((members, last, sum));
                 break;

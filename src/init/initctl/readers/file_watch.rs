@@ -60,7 +60,7 @@ impl FileWatch {
     pub fn was_replaced(&mut self) -> io::Result<bool> {
         if let Some(inotify) = &self.inotify {
             inotify.read_events()?;
-            // The directory may be the next to go, and the watch with it.
+            // The directory may be removed next, and the watch would end with it. So polling begins again.
             if inotify.is_removed() {
                 self.inotify = None;
                 self.polling_since = Instant::now();

@@ -102,7 +102,8 @@ impl LogReader {
             }
 
             match newer.iter().position(|other| other.inode == open.inode) {
-                // What was found since may be newer than this file. The older ones follow again.
+                // A rotation has renamed this file since it was first found. The files found in between may be newer
+                // than it, so they are dropped. The older ones among them are found again.
                 Some(at) => drop(newer.drain(..at)),
                 None => {
                     newer.push_front(open);
@@ -117,8 +118,8 @@ impl LogReader {
             Some(open) => open.file.get_ref().metadata()?.nlink() == 0,
             None => false,
         };
-        let joined = found || (deleted && oldest == 0);
-        let missed = known.is_some() && !joined && !newer.is_empty();
+        let is_continuous = found || (deleted && oldest == 0);
+        let missed = known.is_some() && !is_continuous && !newer.is_empty();
 
         self.files.append(&mut newer);
         if let Some(OpenFile { file, .. }) = self.files.back_mut() {
@@ -360,8 +361,8 @@ impl TimeRange {
     }
 }
 
-/// The log files of a node. If several PID 1s write into its directory, these are the files whose index names this PID
-/// 1.
+/// The log files of a node. If several PID 1s write into its directory, each has its own suffix, and the index with
+/// that suffix names it.
 pub(crate) fn files(target: &Target) -> LogFiles {
     let directory = spare_logs::find(target).unwrap_or_else(|| target.root().join("var/log/cluster-os"));
     let files = |number| LogFiles { directory: directory.clone(), suffix: start_index::suffix(number) };
@@ -371,8 +372,8 @@ pub(crate) fn files(target: &Target) -> LogFiles {
     let Ok(namespace) = process::namespace(target.pid) else { return files(1) };
     let pid = Document::open(target).and_then(|document| document.read()).map_or(1, |parsed| parsed.status.pid);
     let owner = format!("{namespace} {pid}");
-    let there = (1..).map(files).map_while(|files| Some((read_text(&files.index(), libc::O_NOFOLLOW).ok()?, files)));
-    let mut ours = there.filter(|(index, _)| start_index::owner(index.as_bytes()) == Some(&owner));
+    let present = (1..).map(files).map_while(|files| Some((read_text(&files.index(), libc::O_NOFOLLOW).ok()?, files)));
+    let mut ours = present.filter(|(index, _)| start_index::owner(index.as_bytes()) == Some(&owner));
     ours.next().map_or_else(|| files(1), |(_, files)| files)
 }
 

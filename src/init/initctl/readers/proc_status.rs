@@ -43,5 +43,7 @@ pub(crate) fn handles_signal(proc_status: &str, signal: i32) -> bool {
 /// Whether the mask `name` in `proc_status` has `signal`.
 pub(crate) fn lists_signal(proc_status: &str, name: &str, signal: i32) -> bool {
     let line = proc_status.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0) & 1 << (signal - 1) != 0
+    let mask = line.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0);
+    // Bit 0 stands for signal 1.
+    mask & (1 << (signal - 1)) != 0
 }

@@ -38,7 +38,7 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
     let mut all = directories(within(RUNTIME_DIR));
     let mut user_directories = user_directories(&within(USER_RUNTIME_DIR_PREFIX));
 
-    let is_served = all.iter().any(|(_, owner)| match *owner {
+    let is_run_in_use = all.iter().any(|(_, owner)| match *owner {
         Owner::Process(pid) | Owner::Container(pid) => {
             target.pid.map_or(*owner == Owner::Process(pid), |wanted| wanted == pid)
         }
@@ -46,11 +46,12 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
     });
 
     for prefix in FALLBACK_RUNTIME_DIR_PREFIXES {
-        // `/tmp` may be large, so it is listed only if no PID 1 uses `/run`. A user's own PID 1 may run below one that does.
-        if !is_served {
+        // `/tmp` may be large, so it is listed only if no PID 1 uses `/run`. Otherwise only this user's directory is
+        // tried there: a user's own PID 1 may run below the one that uses `/run`.
+        if !is_run_in_use {
             user_directories.extend(self::user_directories(&within(prefix)));
         } else if let user @ 1.. = process::own_user() {
-            user_directories.extend(Some(within(&format!("{prefix}{user}"))).filter(|own| own.is_dir()));
+            user_directories.extend(Some(within(&format!("{prefix}{user}"))).filter(|directory| directory.is_dir()));
         }
     }
 
@@ -73,8 +74,9 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
     choose(all, target.pid, &ancestors)
 }
 
-/// Whether the owner `pid` of `directory` runs below another init in this container: as our user or as that of PID 1, and
-/// not with other mounts. The containers of a pod may share their pids and `/dev/shm`.
+/// Whether `pid`, the owner of `directory`, is an init that runs below another one in this container. It must run as
+/// our user or as the user of PID 1, and must not be in another mount namespace. The latter is checked because the
+/// containers of a pod may share their pids and `/dev/shm`.
 fn is_of_this_container(directory: &Path, pid: i32) -> bool {
     let user = |path: &Path| path.symlink_metadata().ok().map(|file| file.uid());
     let is_known = |uid| uid == process::own_user() || user(Path::new("/proc/1")) == Some(uid);
@@ -83,8 +85,8 @@ fn is_of_this_container(directory: &Path, pid: i32) -> bool {
         && mounts(&pid.to_string()).is_none_or(|theirs| mounts("self") == Some(theirs))
 }
 
-/// Whether `directory` and `first`, which is the same or its parent, belong to the user of the lock file. In a directory
-/// of another user, a link may lead to the lock of PID 1.
+/// Whether `directory` and `first`, which is the same directory or its parent, belong to the user who owns the lock
+/// file. Otherwise another user could have put a link to the lock of PID 1 there.
 fn belongs_to_lock_owner(first: &Path, directory: &Path) -> bool {
     let user = |path: &Path| path.symlink_metadata().ok().filter(|file| !file.is_symlink()).map(|file| file.uid());
     user(&directory.join(LOCK_FILE))

@@ -154,10 +154,14 @@ impl Document {
         Ok(parsed)
     }
 
-    /// Whether `logd` leaves lines unread. If the new `status` suggests that, it gets [`RESPONSE_TIMEOUT`] to read them.
+    /// Whether `logd` leaves lines unread. If the new `status` suggests that, `logd` gets [`RESPONSE_TIMEOUT`] to read
+    /// them.
     pub fn is_logd_stalled(&self, status: &Status) -> bool {
         let is_up = status.units.iter().any(|unit| unit.name == LOGD && unit.state == UnitState::Up);
-        let Some(since) = status.logd_idle_since.filter(|_| is_up) else { return false };
+        if !is_up {
+            return false;
+        }
+        let Some(since) = status.logd_idle_since else { return false };
 
         let began = Instant::now();
         while began.elapsed() < RESPONSE_TIMEOUT {

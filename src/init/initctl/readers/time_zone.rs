@@ -43,7 +43,7 @@ impl Zones {
         Zones { root: root.to_owned(), node_zone, directory: directory.into(), loaded: BTreeMap::new() }
     }
 
-    /// The zones under `root`, with our own `TZ` and `TZDIR`.
+    /// The zones under `root`, with the `TZ` and `TZDIR` of this process.
     pub fn of_environment(root: &Path) -> Zones {
         Zones::new(root, std::env::var("TZ").ok(), std::env::var("TZDIR").ok())
     }
@@ -73,7 +73,7 @@ impl Zones {
         Schedule::parse(schedule).ok()?.next(after, &|at| self.offset(name, at))
     }
 
-    /// The problem of a job whose times depend on a zone that is unknown.
+    /// The name of the zone, if a job's times depend on a zone that is unknown.
     fn problem(&mut self, schedule: &str, name: Option<&str>) -> Option<String> {
         if !matches!(Schedule::parse(schedule), Ok(Schedule::At(_))) || self.load(name) {
             return None;

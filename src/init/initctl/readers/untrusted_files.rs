@@ -17,7 +17,8 @@ pub(crate) fn open_regular(path: &Path, flags: i32) -> io::Result<Option<File>> 
         return Ok(None);
     }
     match File::open(format!("/proc/self/fd/{}", handle.as_raw_fd())) {
-        // Without /proc, no path leads to the files of another container.
+        // /proc is not mounted, so the file is opened by its path. That is safe enough: without /proc, no path leads to
+        // the files of another container.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             File::options().read(true).custom_flags(flags | libc::O_NONBLOCK).open(path).map(Some)
         }

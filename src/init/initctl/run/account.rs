@@ -11,14 +11,15 @@ use units::unit::account;
 /// The gid for a uid that `/etc/passwd` does not have.
 const NO_GROUP: u32 = 65_534;
 
-/// Does `work` as the user `uid`, if this process may. So root needs no capability for that user's files and processes.
+/// Does `work` as the user `uid` if this process is root, and otherwise as itself. So root needs no capability to reach
+/// that user's files and processes.
 pub(super) fn as_user<T>(uid: u32, work: impl FnOnce() -> T) -> T {
-    let own = geteuid();
-    let has_changed = own.is_root() && seteuid(Uid::from_raw(uid)).is_ok();
+    let original = geteuid();
+    let has_changed = original.is_root() && seteuid(Uid::from_raw(uid)).is_ok();
     let result = work();
     if has_changed {
         // The real uid is still root's, so this cannot fail.
-        let _ = seteuid(own);
+        let _ = seteuid(original);
     }
     result
 }

@@ -1,5 +1,5 @@
-//! The actions of `supervisorctl`, with Supervisor's output and exit codes. As there, the errors of single programs go to
-//! standard output, and the last one decides the exit code.
+//! The actions of `supervisorctl`, with Supervisor's output and exit codes. As in Supervisor, the errors of single
+//! programs go to standard output, and the last error decides the exit code.
 
 use std::cell::Cell;
 
@@ -122,8 +122,9 @@ impl Action<'_> {
     fn pids(&self, names: &[&str]) -> Result<(), Fault> {
         let status = self.session.current()?;
         for (selector, name) in Selector::parse(names).into_iter().zip(names) {
-            let programs =
-                selector.select(&self.session.record.plan).ok().filter(|_| !matches!(selector, Selector::Group(_)));
+            // `pid` takes no name of a group.
+            let is_group = matches!(selector, Selector::Group(_));
+            let programs = if is_group { None } else { selector.select(&self.session.record.plan).ok() };
             let Some(programs) = programs else {
                 self.fail(FAILURE, &format!("No such process {name}"));
                 continue;
@@ -178,20 +179,23 @@ impl Action<'_> {
     fn start(&self, names: &[&str]) -> Result<(), Fault> {
         for selector in Selector::parse(names) {
             let programs = self.select(selector, if matches!(selector, Selector::One(_)) { FAILURE } else { USAGE });
-            self.report(selector, "started", self.session.start(programs, true)?);
+            let waits = true;
+            self.report(selector, "started", self.session.start(programs, waits)?);
         }
         Ok(())
     }
 
     fn stop(&self, names: &[&str]) -> Result<(), Fault> {
         for selector in Selector::parse(names) {
-            self.report(selector, "stopped", self.session.stop(self.select(selector, FAILURE), true)?);
+            let waits = true;
+            self.report(selector, "stopped", self.session.stop(self.select(selector, FAILURE), waits)?);
         }
         Ok(())
     }
 
     fn tail(&self, amount: &str, words: &[&str]) {
         let (name, stream) = match words {
+            // The stream is 0 for stdout, and 1 for stderr.
             [] => return self.fail(FAILURE, "Error: too few arguments"),
             [name] | [name, "stdout"] => (name, 0),
             [name, "stderr"] => (name, 1),

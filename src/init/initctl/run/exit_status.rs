@@ -1,8 +1,9 @@
-//! Decides the container's exit status. If a listener ends the container because a program has exited, that is the
-//! program's status, so that `restart: on-failure` works. The server exits with it, and PID 1 takes it over.
+//! Decides the container's exit status. If a listener ends the container because a program has exited, the container
+//! gets that program's status, so that `restart: on-failure` works. The server exits with the status, and PID 1 adopts
+//! it.
 //!
-//! The sender of a signal may have exited before PID 1 could identify it. So a shutdown is attributed to the event that a
-//! listener was handling when it began.
+//! The sender of a signal may have exited before PID 1 could identify it. So a shutdown is attributed to the event that
+//! a listener was handling when the shutdown began.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ const MAX_HANDLING_TIME: Duration = Duration::from_secs(10);
 /// The exits of programs on which listeners may be acting.
 #[derive(Default)]
 pub(super) struct Causes {
-    /// By the pid of the listener: when it has got the event, and the status.
+    /// The exit that each listener is handling, by the listener's pid: when it got the event, and the program's status.
     open: BTreeMap<u32, (Instant, u8)>,
     decided: Option<u8>,
 }

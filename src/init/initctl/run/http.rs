@@ -31,7 +31,8 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
         let hosts = fs::read_to_string("/etc/hosts").ok()?;
         hosts.lines().find_map(|line| {
             let mut words = line.split('#').next()?.split_whitespace();
-            words.next()?.parse::<Ipv4Addr>().ok().filter(|_| words.any(|name| name.eq_ignore_ascii_case(host)))
+            let address = words.next()?.parse::<Ipv4Addr>().ok()?;
+            words.any(|name| name.eq_ignore_ascii_case(host)).then_some(address)
         })
     };
     let address = match host {
@@ -43,15 +44,16 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     Ok(SocketAddr::new(IpAddr::V4(address), port))
 }
 
-/// Whether a client of `address` means the server on `own`. For example, `/var/run` is usually a link to `/run`.
-pub(super) fn leads_to(address: &Address, own: &Address) -> bool {
+/// Whether a client that connects to `address` reaches the server that listens on `server`. The two may differ: for
+/// example, `/var/run` is usually a link to `/run`.
+pub(super) fn leads_to(address: &Address, server: &Address) -> bool {
     let real = |path: &str| Some(fs::canonicalize(parent(path)).ok()?.join(Path::new(path).file_name()?));
-    match (address, own) {
-        _ if address == own => true,
-        (Address::Unix(path), Address::Unix(own)) => real(path).is_some_and(|path| Some(path) == real(own)),
-        (Address::Tcp(host, port), Address::Tcp(own, own_port)) if port == own_port => {
-            let ips = [host, own].map(|host| resolve(host, *port).map(|address| address.ip()));
-            matches!(ips, [Ok(ip), Ok(own)] if ip == own || ip.is_loopback() && own.is_unspecified())
+    match (address, server) {
+        _ if address == server => true,
+        (Address::Unix(path), Address::Unix(server)) => real(path).is_some_and(|path| Some(path) == real(server)),
+        (Address::Tcp(host, port), Address::Tcp(server, server_port)) if port == server_port => {
+            let ips = [host, server].map(|host| resolve(host, *port).map(|address| address.ip()));
+            matches!(ips, [Ok(ip), Ok(server)] if ip == server || ip.is_loopback() && server.is_unspecified())
         }
         _ => false,
     }
@@ -88,7 +90,8 @@ pub(super) fn listen(socket: &Socket) -> io::Result<Accept> {
     umask(mask);
     bound?;
 
-    // Until the file has its owner, the mode applies to our own group, so nobody may connect yet.
+    // The socket listens only after the chown. Until then the mode applies to the group of this process, which must not
+    // be able to connect.
     socket.owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), group))?;
     socket::listen(&listener, Backlog::MAXCONN)?;
     let listener = UnixListener::from(listener);
@@ -136,7 +139,7 @@ pub(super) fn read_request(
     }
 
     if login.is_some_and(|login| !login.admits(header("authorization"))) {
-        // A client that is still writing would not see the refusal.
+        // The body is read first, because a client that is still writing would not see the refusal.
         drop(io::copy(&mut reader.take(length), &mut io::sink()));
         return Err(Some(UNAUTHORIZED));
     }

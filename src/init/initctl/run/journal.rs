@@ -27,7 +27,7 @@ pub(super) struct Journal {
     log: Option<Writer>,
     shown: StreamCopy,
     is_json: bool,
-    /// Whether an earlier server has reported what the next document has.
+    /// Whether this server has replaced an earlier one, which has already reported the events of the next document.
     is_repeated: bool,
 }
 

@@ -33,7 +33,8 @@ use sys::spawn::missing_interpreter;
 use units::logs::syslog;
 use units::unit::{self, SpawnError, messages};
 
-/// How often to look whether a FIFO has its reader, and how often the private directory may be lost meanwhile.
+/// The interval at which a FIFO is checked for its reader, and how many other failures are retried meanwhile, as when
+/// the private directory is being replaced.
 const FIFO_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_FIFO_FAILURES: u32 = 100;
 
@@ -52,7 +53,8 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
         Err(cause) => warn!("unable to open a pipe in /proc: {}; stdin is /dev/null", reason(&cause)),
     }
 
-    // Node.js makes its output non-blocking. A program that shared that flag would lose lines to a slow reader.
+    // The output is opened again, to get status flags of its own. Node.js makes its output non-blocking, and a program
+    // that shared that flag would lose lines to a slow reader.
     let _ = reopened(libc::STDOUT_FILENO).map(dup2_stdout);
     let _ = reopened(libc::STDERR_FILENO).map(dup2_stderr);
 
@@ -75,16 +77,17 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
     let file =
         find(program).map_err(|(code, errno)| unable(code, "execute", program, io::Error::from_raw_os_error(errno)))?;
 
-    let own_errors = io::stderr().as_fd().try_clone_to_owned();
+    let original_stderr = io::stderr().as_fd().try_clone_to_owned();
     report_ready();
     let cause = exec(&mut command, arguments);
-    // glibc runs a script without an interpreter line by the shell, and musl does not. The streams are in place by now.
+    // glibc runs a script without an interpreter line by the shell, and musl does not, so that is done here. The failed
+    // exec has already put the streams in place.
     if cause.raw_os_error() == Some(libc::ENOEXEC) && !is_binary(&file) {
         exec(Command::new("/bin/sh").arg(&file), arguments);
     }
 
-    // The message belongs into the container's output.
-    let _ = own_errors.map(dup2_stderr);
+    // stderr is restored, so that the message goes to the container's output, and not to the program's log.
+    let _ = original_stderr.map(dup2_stderr);
     Err(Error::new(NOT_FOUND, format!("unable to execute {program}: {}", explain(program, &file, &cause))))
 }
 
@@ -110,19 +113,21 @@ fn explain(program: &str, file: &str, cause: &io::Error) -> String {
 
 /// The stream behind `fd`, with flags of its own. A socket, and a pipe of another user, cannot be opened again.
 fn reopened(fd: RawFd) -> Option<OwnedFd> {
-    descriptor::reopen_for_writing(fd).ok().filter(|own| descriptor::clear_status_flags(own.as_raw_fd()).is_ok())
+    descriptor::reopen_for_writing(fd)
+        .ok()
+        .filter(|reopened| descriptor::clear_status_flags(reopened.as_raw_fd()).is_ok())
 }
 
 /// Opens `path` as the output of a program.
 fn open_sink(path: &str) -> io::Result<File> {
     // The container's output may be a socket, or belong to another user, so it is not opened again.
     let duplicate = |is_stdout: bool| {
-        let own = if is_stdout {
+        let duplicate = if is_stdout {
             io::stdout().as_fd().try_clone_to_owned()
         } else {
             io::stderr().as_fd().try_clone_to_owned()
         };
-        own.map(File::from)
+        duplicate.map(File::from)
     };
 
     let link = Path::new(path).read_link().unwrap_or_default();
@@ -160,15 +165,16 @@ fn open_private_fifo(directory: &Path, name: &OsStr) -> io::Result<File> {
     let path = directory.join(name);
     create_fifo(&path)?;
 
+    // This non-blocking open is the test for a reader.
     let _writer = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&path)?;
-    // A program that is also a reader gets no SIGPIPE while the real reader restarts.
+    // The FIFO is opened for reading, too, so that the program gets no SIGPIPE while the real reader restarts.
     File::options().read(true).write(true).open(&path)
 }
 
 fn open_output(path: &Path) -> io::Result<File> {
     // This waits for the reader of a FIFO. Without one, the output of a short program would be lost at its exit.
     let file = File::options().append(true).custom_flags(libc::O_NOCTTY).open(path)?;
-    // A program that is also a reader gets no SIGPIPE while the real reader restarts.
+    // A FIFO is opened for reading, too, so that the program gets no SIGPIPE while the real reader restarts.
     let is_fifo = file.metadata()?.file_type().is_fifo();
     Ok(if is_fifo { File::options().read(true).write(true).open(path).unwrap_or(file) } else { file })
 }
@@ -193,6 +199,7 @@ fn find(program: &str) -> Result<String, (u8, i32)> {
     for path in candidates(program, env::var("PATH").ok().as_deref(), ".") {
         match Path::new(&path).metadata() {
             Ok(file) if file.is_file() && access(path.as_str(), AccessFlags::X_OK).is_ok() => return Ok(path),
+            // The file is missing. A directory of PATH that may not be searched counts as that, too.
             Err(cause) if cause.kind() != io::ErrorKind::PermissionDenied || !program.contains('/') => {}
             _ => result = Err((NOT_EXECUTABLE, libc::EACCES)),
         }

@@ -1,8 +1,8 @@
 //! Feeds event listeners by Supervisor's protocol.
 //!
 //! A listener is a unit, so its parent is the init, which it may signal. At each start, `initctl launch` creates two
-//! FIFOs, and names them to the server through a private socket. The socket itself would not do, because scripts open
-//! `/dev/stdin`.
+//! FIFOs, and tells the server about them through a private socket. The socket cannot carry the events itself, because
+//! scripts open `/dev/stdin`, and a socket cannot be opened.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -26,7 +26,7 @@ use sys::descriptor;
 
 /// The longest line or result that is read from a listener.
 const MAX_ANSWER_BYTES: u64 = 64 << 10;
-/// A shutdown that begins this soon after a listener's `READY` is still its doing.
+/// A shutdown that begins this soon after a listener's `READY` is still attributed to that listener.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(100);
 
 /// The FIFOs for the stdin and the stdout of the listener `pid`.
@@ -48,6 +48,7 @@ pub(super) fn join(directory: &Path, pool: &str) -> io::Result<(File, File)> {
     let directory = private_directory::open(directory)?;
     let paths = fifos(&directory, pid);
     paths.iter().try_for_each(|path| create_fifo(path))?;
+    // Without a reader, the open for writing below would fail.
     let _reader = open_end(&paths[1], false)?;
     let ends = (open_end(&paths[0], false)?, open_end(&paths[1], true)?);
 
@@ -103,7 +104,8 @@ impl Pools {
     /// Queues `events` for the pools that ask for them.
     pub fn publish(&self, events: &[Event]) {
         let State { identifier, serial, queues, .. } = &mut *self.lock();
-        // Events come in batches, which no listener could have taken yet. So only older ones count against the limit.
+        // Events come in batches, and no listener has had a chance to take the new batch. So only the events of earlier
+        // batches count against the limit.
         for (name, queue) in queues.iter_mut() {
             let excess = queue.messages.len().saturating_sub(queue.pool.capacity as usize);
             if excess > 0 && events.iter().any(|event| queue.wants(event)) {
@@ -144,24 +146,26 @@ impl Pools {
         self.lock().causes.decide()
     }
 
-    /// Checks whether the listener `pid` has left the container running after the exit of a program.
-    fn settle(&self, pid: u32, goes_on: &dyn Fn() -> bool) {
-        if !self.lock().causes.is_open(pid) || !goes_on() {
+    /// If the listener `pid` has handled the exit of a program, and no shutdown follows within [`SHUTDOWN_GRACE`],
+    /// forgets that exit as a cause of the container's status.
+    fn settle(&self, pid: u32, keeps_running: &dyn Fn() -> bool) {
+        if !self.lock().causes.is_open(pid) || !keeps_running() {
             return;
         }
         thread::sleep(SHUTDOWN_GRACE);
-        if goes_on() {
+        if keeps_running() {
             self.lock().causes.close(pid);
         }
     }
 
-    /// Answers [`join`], and feeds that listener until it exits. `goes_on` asks PID 1 whether no shutdown has begun.
+    /// Answers [`join`], and feeds that listener until it exits. `keeps_running` asks PID 1 whether no shutdown has
+    /// begun.
     pub fn feed(
         &self,
         directory: &Path,
         mut launcher: UnixStream,
         greeting: &str,
-        goes_on: &dyn Fn() -> bool,
+        keeps_running: &dyn Fn() -> bool,
     ) -> io::Result<()> {
         let (pid, pool) = greeting.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
         let pid = pid.parse().map_err(io::Error::other)?;
@@ -172,7 +176,7 @@ impl Pools {
         drop(directory);
         launcher.write_all(b"\n")?;
 
-        let result = match self.converse(pool, pid, &mut events, &mut answers, goes_on) {
+        let result = match self.converse(pool, pid, &mut events, &mut answers, keeps_running) {
             Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
                 warn_without_waiting(&format!(
                     "the listener {pool} gets no more events: {cause}; make it write other text to stderr"
@@ -181,26 +185,27 @@ impl Pools {
             }
             result => result,
         };
-        self.settle(pid, goes_on);
+        self.settle(pid, keeps_running);
         result
     }
 
+    /// Speaks the protocol with one listener: waits for `READY`, sends an event, and reads the result.
     fn converse(
         &self,
         pool: &str,
         pid: u32,
         events: &mut File,
         answers: &mut BufReader<File>,
-        goes_on: &dyn Fn() -> bool,
+        keeps_running: &dyn Fn() -> bool,
     ) -> io::Result<()> {
         loop {
             let ready = line(answers)?;
             if ready != "READY" {
                 return Err(unexpected(&ready, "READY"));
             }
-            // The grace must not delay the events that wait.
+            // The grace period is skipped while events are queued, so that it does not delay them.
             let is_idle = || self.lock().queues.get(pool).is_none_or(|queue| queue.messages.is_empty());
-            self.settle(pid, &|| is_idle() && goes_on());
+            self.settle(pid, &|| is_idle() && keeps_running());
 
             let Some(message) = self.next(pool, answers.get_ref()) else { return Ok(()) };
             if let Some(status) = message.exit_status {
@@ -208,6 +213,7 @@ impl Pools {
             }
 
             let outcome = events.write_all(message.text.as_bytes()).and_then(|()| is_accepted(answers));
+            // An event that was rejected, or not delivered, is offered again.
             if !matches!(outcome, Ok(true))
                 && let Some(queue) = self.lock().queues.get_mut(pool)
             {

@@ -42,7 +42,8 @@ pub(super) fn create_fifo(path: &Path) -> io::Result<()> {
         Err(errno) => return Err(errno.into()),
     }
 
-    // Even a chmod that changes nothing causes another repair.
+    // The mode is set only if it differs. Even a chmod that changes nothing would trigger another repair of the
+    // directory.
     if path.metadata()?.mode() & 0o777 == FIFO_MODE {
         return Ok(());
     }
@@ -61,7 +62,7 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
     let signals = SigSet::from(Signal::SIGTERM);
     signals.thread_block()?;
     let stop = SignalFd::new(&signals)?;
-    let (mut damage, own) = DamageWatch::new(Path::new(&directory))?;
+    let (mut damage, private) = DamageWatch::new(Path::new(&directory))?;
 
     let removed_outputs = removed_outputs();
     let mut streams = Vec::new();
@@ -71,10 +72,10 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
         let readers = readers.filter_map(|(_, link)| open_reader(link).ok()).collect();
         let mut fifo = Fifo { path, readers, writer: None };
         let writer = Writer::new(log);
-        fifo.open(&own)?;
+        fifo.open(&private)?;
         streams.push((fifo, writer));
     }
-    drop(own);
+    drop(private);
 
     let mut copy = copy.map(Writer::new);
     let mut stderr = StreamCopy::new(libc::STDERR_FILENO, "supervisorctl tail");
@@ -114,7 +115,7 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
             });
         }
 
-        damage.repair(&wait, |own| streams.iter_mut().try_for_each(|(fifo, _)| fifo.open(own)));
+        damage.repair(&wait, |private| streams.iter_mut().try_for_each(|(fifo, _)| fifo.open(private)));
         stderr.flush();
         if is_stopping {
             return Ok(stderr.finish()?);
@@ -126,8 +127,8 @@ fn open_reader(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)
 }
 
-/// The removed FIFOs that processes have as stdout or stderr: the former path of each, and a link that leads to it. An
-/// earlier `log-files` has read them, and their programs would block without a reader.
+/// The deleted FIFOs that processes still have as stdout or stderr: the former path of each, and a link in `/proc` that
+/// leads to it. An earlier `log-files` has read them. This one must continue, or their programs would block.
 fn removed_outputs() -> Vec<(PathBuf, PathBuf)> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let links = processes.flat_map(|process| ["fd/1", "fd/2"].map(|name| process.path().join(name)));
@@ -142,7 +143,8 @@ fn removed_outputs() -> Vec<(PathBuf, PathBuf)> {
 
 struct Fifo {
     path: PathBuf,
-    /// The read ends of the removed FIFOs that programs still have, and last that of the present one.
+    /// The read ends of the deleted FIFOs that programs still write to. The last element is the read end of the present
+    /// FIFO.
     readers: Vec<File>,
     /// Keeps the present FIFO from reaching its end.
     writer: Option<File>,
@@ -211,11 +213,11 @@ impl Writer {
             _ => {}
         }
 
-        let own;
+        let private;
         let path = match private_directory::split(Path::new(path)) {
             Some((directory, name)) => {
-                own = private_directory::open(directory)?;
-                own.join(name)
+                private = private_directory::open(directory)?;
+                private.join(name)
             }
             None => PathBuf::from(path),
         };

@@ -50,6 +50,7 @@ impl<'a> Parameters<'a> {
         self.word()?.parse().map_err(|_| Code::INCORRECT_PARAMETERS.of(""))
     }
 
+    /// The optional parameter `wait`, which is true by default.
     fn waits(&mut self) -> bool {
         self.0.next().is_none_or(|value| *value != false && *value != 0)
     }
@@ -60,8 +61,8 @@ pub(super) fn call(session: &Session, method: &str, mut parameters: Parameters<'
         Some(name) if NAMES.split(' ').any(|known| known == name) => name,
         _ if method == ACTION => return Ok(json!(action(session, parameters.text()?))),
         _ if method == "system.listMethods" => {
-            let own = ["system.listMethods", "system.multicall"].map(str::to_owned);
-            return Ok(NAMES.split(' ').map(|name| format!("supervisor.{name}")).chain(own).collect());
+            let system = ["system.listMethods", "system.multicall"].map(str::to_owned);
+            return Ok(NAMES.split(' ').map(|name| format!("supervisor.{name}")).chain(system).collect());
         }
         _ => return Err(Code::UNKNOWN_METHOD.of("")),
     };
@@ -145,7 +146,8 @@ fn configurations(session: &Session) -> Result<Value, Fault> {
 
 /// Performs a `method` that starts, stops, signals or clears one program, a group or all.
 fn operate(session: &Session, method: &str, mut parameters: Parameters<'_>) -> Result<Value, Fault> {
-    let selector = match (!method.contains("All")).then(|| parameters.text()).transpose()? {
+    let name = if method.contains("All") { None } else { Some(parameters.text()?) };
+    let selector = match name {
         None => Selector::All,
         Some(name) if method.ends_with("Group") => Selector::Group(name),
         Some(name) => name.strip_suffix(":*").or(name.strip_suffix(':')).map_or(Selector::One(name), Selector::Group),
@@ -173,7 +175,8 @@ fn operate(session: &Session, method: &str, mut parameters: Parameters<'_>) -> R
     Ok(outcomes.into_iter().filter_map(describe).collect())
 }
 
-/// As in Supervisor, a program that is stopping counts as not running. So repeated calls do not use up the connections.
+/// Stops `programs`. As in Supervisor, a program that is already stopping counts as not running. So a repeated call
+/// returns at once, and does not tie up a connection.
 fn stop<'a>(session: &Session, programs: Vec<&'a Program>, waits: bool) -> Result<Outcomes<'a>, Fault> {
     let status = session.current()?;
     let is_stopping =
@@ -197,7 +200,8 @@ fn read(log: Option<Log<'_>>, mut parameters: Parameters<'_>) -> Result<Value, F
     Ok(String::from_utf8_lossy(&text.map_err(|_| Code::NO_FILE.of(""))?).into())
 }
 
-/// The end of a log that has grown beyond an offset, its size, and whether it has grown by more than a length.
+/// Takes an offset and a length. Returns the last `length` bytes of the log if it has grown beyond the offset, its
+/// size, and whether it has grown by more than `length`.
 fn tail(log: Option<Log<'_>>, mut parameters: Parameters<'_>) -> Result<Value, Fault> {
     let [offset, length] = [parameters.number()?, parameters.number()?].map(|number| number.max(0).unsigned_abs());
     let found = log.and_then(|log| {

@@ -4,8 +4,8 @@
 //! table, which is how `supervisorctl` finds the `record` beside it. PID 1 only removes that directory at its exit.
 //!
 //! A `session` performs Supervisor's operations. `actions` presents them as `supervisorctl`, and `methods` as XML-RPC.
-//! The unit `server` has the sockets, the `listeners` and the `journal`. It also keeps the `private_directory` whole,
-//! and knows the container's environment, which no file has.
+//! The unit `server` has the sockets, the `listeners` and the `journal`. It also repairs the `private_directory`, and
+//! knows the container's environment, which is stored in no file.
 
 mod account;
 mod actions;

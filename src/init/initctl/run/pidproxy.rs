@@ -22,7 +22,8 @@ pub(crate) fn run(pid_file: &Path, program: &str, arguments: &[String]) -> Resul
 }
 
 fn relay(pid_file: &Path, program: &str, arguments: &[String]) -> io::Result<()> {
-    // Blocked first: once the child exists, a signal that ended the proxy would leave it behind.
+    // The signals are blocked before the child starts. Otherwise a signal could end the proxy, and leave the child
+    // behind.
     let signals = SigSet::from_iter([SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2]);
     let inherited = signals.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     let child = spawn(program, arguments, &inherited)?;
@@ -31,7 +32,8 @@ fn relay(pid_file: &Path, program: &str, arguments: &[String]) -> io::Result<()>
         let signal = signals.wait()?;
         // A file from an earlier run of the container may name this process.
         let send = |pid: i32| pid > 1 && pid != sys::process::own_pid() && kill(Pid::from_raw(pid), signal).is_ok();
-        // A stop has to work before the daemon has written its file.
+        // The signal goes to the pid in the file, or else to the child: a stop has to work before the daemon has
+        // written its file.
         if signal != SIGCHLD && !read_text(pid_file, 0).is_ok_and(|text| text.trim().parse().is_ok_and(send)) {
             send(child.as_raw());
         }

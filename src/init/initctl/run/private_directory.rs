@@ -75,11 +75,11 @@ fn create_in(parent: &Path) -> Option<PathBuf> {
 
 /// Opens `directory`. Fails if it belongs to another user, or others may enter it.
 pub(super) fn open(directory: &Path) -> io::Result<OwnDirectory> {
-    let own = OwnDirectory::open(directory)?;
-    if !own.has_mode(MODE) {
+    let opened = OwnDirectory::open(directory)?;
+    if !opened.has_mode(MODE) {
         return Err(io::Error::new(ErrorKind::PermissionDenied, "its mode was changed"));
     }
-    Ok(own)
+    Ok(opened)
 }
 
 /// The private directory that contains `file`, and the name of `file` in it; `None` for a file of the user.
@@ -104,9 +104,10 @@ pub(super) fn is_intact(directory: &Path, user: u32) -> bool {
     directory.symlink_metadata().is_ok_and(is_right)
 }
 
-/// Whether a killed init has left `directory`, and we may remove it. An entrypoint may have given that of root to
-/// another user since. Its pid means nothing if it runs in another container. A directory without the file of the lock
-/// is new, or belongs to an older version.
+/// Whether a killed init has left `directory` behind, and this process may remove it. Root may remove any, because an
+/// entrypoint may have given root's directory to another user since. The lock must be free, since the pid alone says
+/// nothing about an init in another container. A directory without a lock file is new, or belongs to an older version,
+/// and stays.
 fn is_dead(directory: &Path) -> bool {
     let may_remove = |known: fs::Metadata| known.is_dir() && (geteuid().is_root() || known.uid() == geteuid().as_raw());
     let is_free = |lock: File| lock.try_lock().is_ok();
@@ -141,16 +142,17 @@ pub(super) fn restore(directory: &Path) -> io::Result<OwnDirectory> {
     open(directory)
 }
 
-/// Gives `directory` its mode again, if others could only read it. So its logs stay.
+/// Restores the mode of `directory` if others could only read it, and cannot have changed it. It then need not be
+/// removed, and its logs stay.
 fn close_if_unchanged(directory: &Path) -> Option<()> {
-    let own = OwnDirectory::open(directory).ok()?;
-    for entry in fs::read_dir(&*own).ok()? {
+    let opened = OwnDirectory::open(directory).ok()?;
+    for entry in fs::read_dir(&*opened).ok()? {
         let entry = entry.ok()?;
         if entry.file_type().ok()?.is_file() {
-            own.open_file(entry.file_name()).ok()?;
+            opened.open_file(entry.file_name()).ok()?;
         }
     }
-    own.into_file().set_permissions(Permissions::from_mode(MODE)).ok()
+    opened.into_file().set_permissions(Permissions::from_mode(MODE)).ok()
 }
 
 /// Connects to the server of `directory`.

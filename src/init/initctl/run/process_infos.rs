@@ -27,8 +27,8 @@ struct Parsed {
     plan: Plan,
     status: Status,
     time_offset: i64,
-    /// How far the time of `status` may still advance. Only a new document shows that a program has lasted for
-    /// `startsecs`, and the server asks for one then.
+    /// How far the time of `status` may still be advanced: up to just before a program has run for `startsecs`. Only a
+    /// new document can show that the program is still up then, and the server asks for one at that time.
     validity: Duration,
 }
 
@@ -53,7 +53,8 @@ impl ProcessInfos {
 
 impl Parsed {
     fn read(target: &Target, directory: &Path) -> Result<Parsed, Error> {
-        // An update writes the record before PID 1 writes a document, so this order misses none.
+        // The watch starts first, and the record is read last. An update writes the record before PID 1 writes a
+        // document, so this order misses no update.
         let document = Document::open(target)?;
         document.start_watch();
         let status = document.read()?.status;

@@ -46,7 +46,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Record {
     /// The absolute paths or patterns of the translated files.
     pub files: Vec<String>,
-    /// It has no variables, which may be secrets, unless 0.3.0 or an earlier version has started the init.
+    /// The context of the translation. Its variables are left out, because they may be secrets. Only an init that 0.3.0
+    /// or an earlier version has started has them here.
     pub context: Context,
     pub plan: Plan,
 }
@@ -59,7 +60,7 @@ fn directory_of(target: &Target) -> Option<PathBuf> {
 
 /// Whether `directory` belongs to `user`, and has its files. The server restores the record last.
 fn is_whole(directory: &Path, user: u32) -> bool {
-    // Another user cannot look into it.
+    // For another user the test fails with EACCES, which counts as present.
     private_directory::is_intact(directory, user) && !matches!(directory.join(RECORD).try_exists(), Ok(false))
 }
 
@@ -81,8 +82,8 @@ fn await_repair_for(target: &Target) {
     }
 }
 
-/// Makes this process the owner of `directory`. Its record names files to read, and root must not open them for another
-/// user.
+/// Makes this process run as the user who owns `directory`. The record there names files to read, and root must not
+/// open them on behalf of another user.
 pub(super) fn become_owner(directory: &Path) -> Result<(), Error> {
     become_user(directory.symlink_metadata().map_err(|cause| file_error("read", directory, &cause))?.uid())
 }
@@ -93,8 +94,9 @@ pub(super) fn target(directory: &Path) -> Option<Target> {
 }
 
 /// Finds a running init of `initctl run` that this user may control, and its directory. Among several, the first choice
-/// is that with `file` or `address`, and the next an ancestor. With `is_exact`, one with other sockets or programs
-/// does not count: a request for an instance that has exited must not go to another one.
+/// is the one that runs `file` or listens on `address`, and the next is the nearest ancestor of this process. With
+/// `is_exact`, an init with other sockets or programs does not count: a request for an instance that has exited must
+/// not go to another one.
 pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: bool) -> Option<(Target, PathBuf)> {
     if !private_directory::list().any(|directory| is_whole(&directory, geteuid().as_raw())) {
         await_repair_for(&Target::default());
@@ -112,8 +114,9 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
 
         let sockets = &record.plan.server.sockets;
         let is_named = sockets.iter().any(|socket| address.is_some_and(|address| leads_to(address, &socket.address)))
-            || file.is_some() && record.files.iter().any(|own| fs::canonicalize(own).ok() == file);
+            || file.is_some() && record.files.iter().any(|translated| fs::canonicalize(translated).ok() == file);
         let distance = ancestors.iter().position(|pid| Some(*pid) == target.pid).unwrap_or(usize::MAX);
+        // The lowest rank is best: the named init, the nearest ancestor, one of this user or PID 1, the lowest pid.
         let rank = (!is_named, distance, is_foreign && target.pid != Some(1), target.pid);
         let may_be_meant =
             || (address.is_none() || sockets.is_empty()) && has_programs_of(&record.plan, file.as_deref());
@@ -122,28 +125,30 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
 
     let mut found: Vec<_> = private_directory::list().filter_map(rank).collect();
     found.sort_by_key(|(rank, ..)| *rank);
-    // The directory of a killed instance is still there.
+    // The directory of a killed instance is still there. If it is the named one, no other instance may stand in for it.
     if is_exact && found.first().is_some_and(|((is_other, ..), ..)| !is_other) {
         found.retain(|((is_other, ..), ..)| !is_other);
     }
 
-    // A new init has no document yet, and the last document outlives its init.
+    // Each candidate must answer. The document alone proves nothing: a new init has none yet, and the last one outlives
+    // its init.
     found.into_iter().find_map(|(_, owner, target, directory)| {
         let is_own = owner == geteuid().as_raw();
-        // Another user may have written any pid, which only the lock proves to be an init.
+        // Another user may have written any pid into the directory, so only the lock proves that the process is an
+        // init.
         let document = Document::open(&target).ok().filter(|document| document.is_locked() || is_own)?;
         (as_user(owner, || document.refresh()).is_ok() && directory_of(&target)? == directory)
             .then_some((target, directory))
     })
 }
 
-/// Whether `plan` has a program of `file`, or `file` has none, as when it cannot be translated. One is enough, because
-/// the file may include more than the init was started with.
+/// Whether `plan` has a program of `file`. Also true if `file` has no programs, as when it cannot be translated. One
+/// common program is enough, because the file may include more by now than the init was started with.
 fn has_programs_of(plan: &Plan, file: Option<&Path>) -> bool {
     let context = own_context();
     let texts = file.and_then(|file| read_node_files(&[file.to_owned()]).ok()).unwrap_or_default();
-    let theirs = import::translate(&texts, &host(&context)).unwrap_or_default();
-    theirs.programs.is_empty() || theirs.programs.iter().any(|program| plan.has_group(&program.group))
+    let of_file = import::translate(&texts, &host(&context)).unwrap_or_default();
+    of_file.programs.is_empty() || of_file.programs.iter().any(|program| plan.has_group(&program.group))
 }
 
 fn file_error(verb: &str, path: &Path, cause: &io::Error) -> Error {
@@ -168,7 +173,7 @@ impl Record {
     /// Reads the record. Fails if another user may have written it.
     pub fn read(directory: &Path) -> Result<Record, Error> {
         let unable = |cause: io::Error| file_error("read", &directory.join(RECORD), &cause);
-        let file = private_directory::open(directory).and_then(|own| own.open_file(RECORD)).map_err(unable)?;
+        let file = private_directory::open(directory).and_then(|private| private.open_file(RECORD)).map_err(unable)?;
         serde_json::from_str(&io::read_to_string(file).map_err(unable)?).map_err(|cause| unable(cause.into()))
     }
 
@@ -194,7 +199,8 @@ impl Record {
         })
     }
 
-    /// The checked table. The record may be lost before the server has read it, so the server gets the inputs.
+    /// The checked table. It passes the inputs of the translation to the server in a variable, because the record may
+    /// be deleted before the server has read it.
     fn table(&self) -> Result<String, Error> {
         let mut text = table(&self.plan, &self.context)?;
         let context = Context { variables: BTreeMap::new(), ..self.context.clone() };
@@ -211,17 +217,17 @@ impl Record {
 
     /// Writes those of the two files that were removed, or that another user may have changed.
     pub fn restore(&self, directory: &Path) -> Result<(), Error> {
-        let own = private_directory::open(directory).map_err(|cause| file_error("open", directory, &cause))?;
+        let private = private_directory::open(directory).map_err(|cause| file_error("open", directory, &cause))?;
         let is_lost = |cause: io::Error| matches!(cause.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
         let missing: Vec<_> =
-            [TABLE, RECORD].into_iter().filter(|name| own.open_file(name).is_err_and(is_lost)).collect();
-        // An update may be using the other draft.
+            [TABLE, RECORD].into_iter().filter(|name| private.open_file(name).is_err_and(is_lost)).collect();
+        // The temporary file has another name than that of `write`, because an update may be running.
         self.write_files(directory, &missing, "restored")
     }
 
     fn write_files(&self, directory: &Path, names: &[&str], draft: &str) -> Result<(), Error> {
-        let own = private_directory::open(directory).map_err(|cause| file_error("open", directory, &cause))?;
-        let draft = own.join(draft);
+        let private = private_directory::open(directory).map_err(|cause| file_error("open", directory, &cause))?;
+        let draft = private.join(draft);
         for name in names {
             let path = directory.join(name);
             let unable = |cause: io::Error| file_error("write", &path, &cause);
@@ -229,14 +235,15 @@ impl Record {
                 TABLE => self.table()?,
                 _ => serde_json::to_string(self).map_err(|cause| unable(cause.into()))?,
             };
-            write_new(&draft, &text).and_then(|()| fs::rename(&draft, own.join(name))).map_err(unable)?;
+            write_new(&draft, &text).and_then(|()| fs::rename(&draft, private.join(name))).map_err(unable)?;
         }
         Ok(())
     }
 
     /// The environment with which the container was started.
     fn variables(&self) -> Result<BTreeMap<String, String>, Error> {
-        let Some(helper) = self.context.helper.as_ref().filter(|_| self.context.variables.is_empty()) else {
+        // The record of an older version has the variables. Otherwise the server knows them.
+        let (Some(helper), true) = (&self.context.helper, self.context.variables.is_empty()) else {
             return Ok(self.context.variables.clone());
         };
         let answer = private_directory::connect(Path::new(&helper.directory)).and_then(|mut server| {

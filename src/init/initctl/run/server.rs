@@ -1,5 +1,4 @@
-//! `initctl supervisor-server`: the unit that serves supervisord's sockets, feeds its listeners and writes its log.
-//! For any kind of file, it also keeps the private directory whole.
+//! For any kind of file, not only a `supervisord.conf`, it also repairs the private directory.
 //!
 //! The main thread follows PID 1's status. Each client and each listener has a thread, so none holds up another.
 
@@ -40,7 +39,8 @@ use import::supervisor::xml_rpc::{self, Code, Fault};
 use sys::{Wait, process};
 use units::control::Status;
 
-/// The connections of one socket. A further one replaces the oldest that is not being answered.
+/// The most connections that one socket keeps open. A further connection replaces the oldest one that is not being
+/// answered.
 const MAX_CONNECTIONS: usize = 64;
 /// How long a client may leave a response unread.
 const WRITE_TIMEOUT: TimeVal = TimeVal::new(5, 0);
@@ -84,12 +84,13 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
     let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGHUP]);
     signals.thread_block().map_err(|errno| unable(errno.into()))?;
     let record = Record::recover(&directory)?;
-    let (damage, own) = DamageWatch::new(&directory).map_err(unable)?;
-    let is_repeated = fs::remove_file(own.join(SOCKET)).is_ok();
-    let mut files = PrivateFiles::create(&own).map_err(unable)?;
+    let (damage, private) = DamageWatch::new(&directory).map_err(unable)?;
+    // An old socket shows that an earlier server has run, and has reported the events so far.
+    let is_repeated = fs::remove_file(private.join(SOCKET)).is_ok();
+    let mut files = PrivateFiles::create(&private).map_err(unable)?;
     // The watch does not report what was removed before it began.
-    drop(files.restore(&own));
-    drop(own);
+    drop(files.restore(&private));
+    drop(private);
     drop(record.restore(&directory));
 
     let mut sockets = Vec::new();
@@ -127,7 +128,8 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     thread::Builder::new().spawn(work).map(drop)
 }
 
-/// Waits for the next document, but at most for `limit`. Only the main thread has the stack that the trim expects.
+/// Waits for the next document, but at most for `limit`. After [`TRIM_DELAY`] without a change it returns unused
+/// memory. Only the main thread may call this, because the trim expects that thread's stack.
 fn wait_for_change(document: &Document, limit: Option<Duration>) -> io::Result<bool> {
     if limit.is_some_and(|limit| limit <= TRIM_DELAY) {
         return document.wait_for_change(limit);
@@ -140,11 +142,12 @@ fn wait_for_change(document: &Document, limit: Option<Duration>) -> io::Result<b
     document.wait_for_change(limit.map(|limit| limit - TRIM_DELAY))
 }
 
-/// The environment of the init. Ours lacks the variables that it keeps from its units, such as `NOTIFY_SOCKET`.
+/// The environment of the init. The environment of this process lacks the variables that the init withholds from its
+/// units, such as `NOTIFY_SOCKET`.
 fn container_variables() -> BTreeMap<String, String> {
     let mut variables = own_context().variables;
     // In the `/proc` of another pid namespace, the pid of our parent is that of another process.
-    if fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&process::own_pid().to_string())) {
+    if fs::read_link("/proc/self").is_ok_and(|link| link == Path::new(&process::own_pid().to_string())) {
         let bytes = fs::read(format!("/proc/{}/environ", process::parent())).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
@@ -177,7 +180,7 @@ impl PrivateFiles {
         Ok(PrivateFiles { socket: UnixListener::bind(directory.join(SOCKET))?, _lock: lock })
     }
 
-    /// Creates these files again if they were removed, and that with the pid of the init.
+    /// Creates these files again if they were removed, and also the file with the pid of the init.
     fn restore(&mut self, directory: &Path) -> io::Result<()> {
         if !directory.join(SOCKET).exists() {
             self.socket = UnixListener::bind(directory.join(SOCKET))?;
@@ -243,16 +246,18 @@ impl Server {
 
             let plan = &journal.record.plan;
             let mut kinds = plan.programs.iter().flat_map(|program| &program.pool).flat_map(|pool| &pool.events);
-            let has_ticks = kinds.any(|kind| kind == "EVENT" || is_kind_of(kind, "TICK"));
-            let tick = has_ticks.then(|| Duration::from_secs((last_tick + 1).next_multiple_of(TICK_SECONDS[0])) - now);
-            let running = next_running(plan, &status).map(|time| time.saturating_sub(age(&status)));
+            let wants_ticks = kinds.any(|kind| kind == "EVENT" || is_kind_of(kind, "TICK"));
+            let until_tick =
+                wants_ticks.then(|| Duration::from_secs((last_tick + 1).next_multiple_of(TICK_SECONDS[0])) - now);
+            let until_running = next_running(plan, &status).map(|time| time.saturating_sub(age(&status)));
             let pause = journal.pause();
             drop(journal);
 
-            if running.is_some_and(|time| time.is_zero()) && document.refresh().is_ok() {
+            if until_running.is_some_and(|time| time.is_zero()) && document.refresh().is_ok() {
                 continue;
             }
-            wait_for_change(document, [tick, running, pause].into_iter().flatten().min()).map_err(unable_to_follow)?;
+            wait_for_change(document, [until_tick, until_running, pause].into_iter().flatten().min())
+                .map_err(unable_to_follow)?;
         }
     }
 
@@ -260,7 +265,7 @@ impl Server {
         while signals.wait() == Ok(Signal::SIGHUP) {
             self.reload();
         }
-        // The log still lacks the last stops.
+        // The last stops have not been logged yet.
         let mut journal = self.journal();
         if let Ok(status) = self.session().and_then(|session| session.current()) {
             journal.observe(&status);
@@ -309,8 +314,8 @@ impl Server {
             if wait.ready(files.socket.as_raw_fd()) && files.socket.accept().and_then(answer).is_err() {
                 thread::sleep(ACCEPT_PAUSE);
             }
-            damage.repair(&wait, |own| {
-                files.restore(own)?;
+            damage.repair(&wait, |private| {
+                files.restore(private)?;
                 self.journal().record.restore(&self.directory).map_err(|error| io::Error::other(error.to_string()))
             });
         }
@@ -322,8 +327,9 @@ impl Server {
         if greeting == ENVIRONMENT_REQUEST {
             return { &client }.write_all(&serde_json::to_vec(&container_variables())?);
         }
-        let goes_on = || self.session().and_then(|session| session.current()).is_ok_and(|status| status.goal.is_none());
-        self.pools.feed(&self.directory, client, &greeting, &goes_on)
+        let keeps_running =
+            || self.session().and_then(|session| session.current()).is_ok_and(|status| status.goal.is_none());
+        self.pools.feed(&self.directory, client, &greeting, &keeps_running)
     }
 
     fn accept(&'static self, accept: &Accept, login: Option<Login>) {
@@ -365,9 +371,10 @@ impl Server {
         let mut reader = BufReader::new(&connection.stream);
         loop {
             let request = http::read_request(&mut reader, login)?;
-            // During an exit this blocks, so a replaced password opens nothing.
+            // During an exit this blocks, so no further call is accepted with a password that has been replaced.
             let call = self.calls.read();
-            let Some(body) = request.body.filter(|_| request.path.starts_with("/RPC2")) else {
+            let body = if request.path.starts_with("/RPC2") { request.body } else { None };
+            let Some(body) = body else {
                 drop(call);
                 return self.follow_log(&connection.stream, &request.path).ok_or(Some(NOT_FOUND));
             };

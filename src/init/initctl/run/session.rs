@@ -25,7 +25,7 @@ use import::supervisor::xml_rpc::{Code, Fault};
 use units::control::Status;
 use units::unit::{Operation, UnitState};
 
-/// The longest pause between two looks at a program that starts or stops.
+/// The longest pause between two checks of a program that starts or stops.
 const MAX_PAUSE_MS: u64 = 1000;
 
 /// The result of an operation for each of its programs.
@@ -83,7 +83,7 @@ pub(super) struct Session {
     directory: PathBuf,
     document: Document,
     pub record: Record,
-    /// Whether the document is the unused answer to [`record::find`].
+    /// Whether [`record::find`] has just made PID 1 write the document, so that the next status needs no request.
     is_fresh: Cell<bool>,
 }
 
@@ -134,7 +134,7 @@ impl Session {
             if programs.is_empty() {
                 return Ok(());
             }
-            // The end of `startsecs` changes nothing in PID 1.
+            // PID 1 writes no document at the end of `startsecs`, so the wait is limited to that time.
             let missing = programs.iter().filter_map(|program| Some(Process::find(program, &status)?.missing_ms()));
             let pause = Duration::from_millis(missing.filter(|ms| *ms > 0).fold(MAX_PAUSE_MS, u64::min));
             let waited = self.document.wait_for_change(Some(pause));
@@ -155,11 +155,11 @@ impl Session {
         let starts = |process: Process<'_>| process.unit.restarts + u32::from(process.unit.first_start_us.is_some());
         self.wait(if waits { others } else { Vec::new() }, &|program, process| {
             // A whole run may have passed between two documents.
-            let is_again = starts(process) > Process::find(program, &before).map_or(0, starts) + 1;
+            let has_restarted = starts(process) > Process::find(program, &before).map_or(0, starts) + 1;
             let code = match process.state() {
                 State::Running | State::Exited => return true,
-                State::Starting if is_again && process.unit.failed_starts.is_some() => Code::SPAWN_ERROR,
-                State::Starting if is_again || process.unit.state == UnitState::Backoff => return true,
+                State::Starting if has_restarted && process.unit.failed_starts.is_some() => Code::SPAWN_ERROR,
+                State::Starting if has_restarted || process.unit.state == UnitState::Backoff => return true,
                 State::Starting | State::Stopping if process.unit.state != UnitState::Stuck => return false,
                 State::Stopped => Code::ABNORMAL_TERMINATION,
                 _ => process.file_error().map_or(Code::SPAWN_ERROR, |(code, _)| code),
@@ -240,7 +240,8 @@ impl Session {
         self.record.translate_again().map_err(|error| Code::CANT_REREAD.of(error))
     }
 
-    /// Runs the plan that `change` makes of the running one. Returns the groups that differ, which begin anew.
+    /// Runs the plan that `change` makes of the running one. Returns the groups that differ. Their programs are
+    /// restarted.
     pub fn update(&self, change: &dyn Fn(&Plan) -> Result<Plan, Fault>) -> Result<BTreeMap<String, Change>, Fault> {
         let _lock = record::lock(&self.directory)?;
         let old = Record::read(&self.directory)?.plan;
@@ -284,7 +285,8 @@ impl Session {
         }
     }
 
-    /// Makes PID 1 run the plan `new`. The programs that `restarts` selects begin anew, whichever setting has changed.
+    /// Makes PID 1 run the plan `new`. The programs that `restarts` selects are restarted, whichever setting has
+    /// changed.
     fn replace(&self, old: &Plan, new: Plan, restarts: &dyn Fn(&Program) -> bool) -> Result<(), Error> {
         let record = Record { files: self.record.files.clone(), context: self.record.context.clone(), plan: new };
         let status = self.current()?;

@@ -25,7 +25,7 @@ pub(super) fn provide(init: &mut Command, private: &Path) {
     }
 }
 
-/// That directory of the init `target`, if it has one.
+/// The spare directory for logs of the init `target`, if it has one.
 pub(crate) fn find(target: &Target) -> Option<PathBuf> {
     let table = Document::open(target).ok()?.read().ok()?.status.table.file?;
     let private = Path::new(&table).parent()?.strip_prefix("/").ok()?;

@@ -27,7 +27,7 @@ use units::control::{Status, UnitStatus};
 use units::logs::syslog;
 
 const INIT: &str = "clusteros-init";
-/// How often, and how many times, to look whether an init in the background has published its status.
+/// The interval and the number of the checks whether an init in the background has published its status.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLLS: u32 = 1000;
 
@@ -67,7 +67,8 @@ fn start_in(
     context.helper = helper(directory);
     let mut plan = translate(&texts, &context)?;
     if let Some(uid) = plan.process.user {
-        // That user needs a directory in a place where it can remove and restore it. The table has its path.
+        // The directory is created anew as that user, in a place where the user can remove and restore it. The table
+        // contains its path, so the files are translated again.
         drop(fs::remove_dir(&directory));
         *directory = as_user(uid, private_directory::create)?;
         context.helper = helper(directory);
@@ -99,10 +100,10 @@ fn start_in(
         init.arg("--budget").arg(time);
     }
 
-    let own = plan.process.clone();
-    raise_limit("minfds", Resource::RLIMIT_NOFILE, own.min_files.into());
-    raise_limit("minprocs", Resource::RLIMIT_NPROC, own.min_processes.into());
-    own.user.map_or(Ok(()), become_user)?;
+    let settings = plan.process.clone();
+    raise_limit("minfds", Resource::RLIMIT_NOFILE, settings.min_files.into());
+    raise_limit("minprocs", Resource::RLIMIT_NPROC, settings.min_processes.into());
+    settings.user.map_or(Ok(()), become_user)?;
     spare_logs::provide(&mut init, directory);
     if is_supervisord && !plan.uses_syslog() {
         init.env(syslog::DISABLING_VARIABLE, "1");
@@ -112,11 +113,11 @@ fn start_in(
     Record { files, context, plan }.write(directory)?;
 
     let publish = |pid: u32| {
-        if is_supervisord && own.pid_file.is_none() {
-            // Listeners read this default. The file has not asked for it, so a read-only directory is no mistake.
+        if is_supervisord && settings.pid_file.is_none() {
+            // Listeners read this default file. The configuration has not asked for it, so a failure is ignored.
             drop(fs::write("supervisord.pid", format!("{pid}\n")));
         }
-        for path in own.pid_file.iter().map(PathBuf::from).chain([directory.join(PID)]) {
+        for path in settings.pid_file.iter().map(PathBuf::from).chain([directory.join(PID)]) {
             if let Err(cause) = fs::write(&path, format!("{pid}\n")) {
                 warn!("unable to write the pidfile {}: {}; going on", path.display(), reason(&cause));
             }
@@ -124,7 +125,7 @@ fn start_in(
     };
 
     let name = name.map_or_else(|| init.get_program().to_owned(), |name| name.into());
-    if own.detaches {
+    if settings.detaches {
         detach(&initctl, name, &init, &publish)
             .map_err(|cause| unable("start clusteros-init in the background", &cause))?;
         return Ok(OK);
@@ -145,7 +146,7 @@ pub(crate) fn run_detached(name: OsString, program: OsString, arguments: Vec<OsS
 }
 
 /// Starts `init` in the background under `name`, and returns once `supervisorctl` can reach it. `publish` gets its pid
-/// before any program can look for that.
+/// before any program runs that might read the pid file.
 fn detach(initctl: &str, name: OsString, init: &Command, publish: &dyn Fn(u32)) -> io::Result<()> {
     let mut command = Command::new(initctl);
     command.args(["detached", "--"]).arg(name).arg(init.get_program()).args(init.get_args());
@@ -178,7 +179,8 @@ fn detach(initctl: &str, name: OsString, init: &Command, publish: &dyn Fn(u32)) 
 
 /// Finds the program `name` beside this one, or in `PATH`.
 fn program(name: &str, context: &Context) -> Result<String, Error> {
-    let beside = env::current_exe().ok().map(|own| own.with_file_name(name)).filter(|path| path.is_file());
+    let beside =
+        env::current_exe().ok().map(|this_program| this_program.with_file_name(name)).filter(|path| path.is_file());
     beside.map(|path| path.display().to_string()).or_else(|| host(context).program(name)).ok_or_else(|| {
         Error::new(FAILURE, format!("unable to find {name}: it is neither beside this program nor in PATH; install it"))
     })

@@ -1,5 +1,5 @@
-//! Writes to a stream of the container without blocking. Its stderr may have no reader: supervisord writes nothing there,
-//! so an image may rely on that.
+//! Writes to a stream of the container without blocking. The container's stderr may never be read: supervisord writes
+//! nothing there, and an image may rely on that.
 
 use std::os::fd::RawFd;
 use std::time::{Duration, Instant};
@@ -45,7 +45,11 @@ impl StreamCopy {
 
     /// How much longer the caller should hold back further bytes, if at all.
     pub fn pause(&self) -> Option<Duration> {
-        STALL_TIMEOUT.checked_sub(self.last_progress.elapsed()).filter(|_| self.pending.len() >= MAX_PENDING_BYTES)
+        if self.pending.len() < MAX_PENDING_BYTES {
+            return None;
+        }
+
+        STALL_TIMEOUT.checked_sub(self.last_progress.elapsed())
     }
 
     /// Queues `bytes`, unless the reader has stalled.
@@ -97,7 +101,9 @@ impl StreamCopy {
     /// Writes the rest, for a limited time.
     pub fn finish(&mut self) -> Result<(), Errno> {
         let deadline = self.last_progress + STALL_TIMEOUT;
-        while let Some(left) = deadline.checked_duration_since(Instant::now()).filter(|_| !self.pending.is_empty()) {
+        while !self.pending.is_empty()
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+        {
             let mut wait = Wait::default();
             self.watch(&mut wait);
             wait.sleep(Some(left))?;

@@ -66,7 +66,11 @@ pub(crate) fn run(program: &Path, arguments: Vec<OsString>) -> u8 {
     if let Some(words) = matches.get_many::<String>("ACTION") {
         return client.run(&words.cloned().collect::<Vec<_>>().join(" "));
     }
-    let prompt = || drop(io::stdin().is_terminal().then(|| print("supervisor> ")));
+    let prompt = || {
+        if io::stdin().is_terminal() {
+            drop(print("supervisor> "));
+        }
+    };
     prompt();
     for line in io::stdin().lines().map_while(Result::ok).take_while(|line| !["exit", "quit"].contains(&line.trim())) {
         if !line.trim().is_empty() {
@@ -127,7 +131,7 @@ impl Client {
         let password = option("password").or_else(|| Some(login?.password)).unwrap_or_default();
         Client {
             is_exact: typed.is_some() || option("configuration").is_some(),
-            file: file.filter(|_| typed.is_none()),
+            file: if typed.is_none() { file } else { None },
             address: typed.or(address).or_else(inherited),
             login: user.map(|user| Login { user, password }),
         }

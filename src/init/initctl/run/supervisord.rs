@@ -68,11 +68,11 @@ fn start(program: &Path, matches: &ArgMatches) -> Result<u8, Error> {
     let flags =
         FLAGS.iter().filter(|(key, _)| matches.get_flag(key)).map(|(key, _)| ((*key).to_owned(), "true".to_owned()));
     context.options = values.chain(flags).collect();
-    // A container would end with its first process.
+    // As PID 1 it stays in the foreground, because a container ends with its first process.
     context.may_detach = std::process::id() != 1;
     let file =
         matches.get_one::<String>("configuration").map_or_else(|| default_file(program), |file| Ok(file.into()))?;
-    // The command line of a script has its whole path.
+    // The real supervisord is a script, whose command line shows its whole path. The init gets the same name.
     let name = host(&context).program(&program.to_string_lossy()).map_or_else(|| program.to_owned(), PathBuf::from);
     start::start(&[file], context, None, Some(&name))
 }

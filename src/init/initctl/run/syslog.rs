@@ -5,7 +5,7 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::time::Duration;
 
 const SOCKET: &str = "/dev/log";
-/// The daemon may itself be waiting until we read its output.
+/// The timeout of a write. The syslog daemon may itself be blocked until this process reads its output.
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(1));
 
 /// Sends each line of `bytes` after `prefix`. It connects each time, because a daemon that starts replaces the socket.

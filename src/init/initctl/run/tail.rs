@@ -16,7 +16,7 @@ use units::logs::line::text_after_time;
 
 /// The number of bytes that `tail` prints by default.
 pub(super) const DEFAULT_BYTES: u64 = 1600;
-/// The number of lines that stands for as many bytes.
+/// The number of lines that corresponds to [`DEFAULT_BYTES`], for a log that is read by lines.
 const DEFAULT_LINES: u64 = 20;
 /// How often `tail -f` looks for new output, as in Supervisor.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
@@ -69,7 +69,8 @@ impl Log<'_> {
         }
     }
 
-    /// Passes its end and all that is added to `show`, also if that is nothing, until `show` returns false.
+    /// Passes the end of the log, and then all that is added, to `show`, until `show` returns false. `show` is also
+    /// called with an empty text, so that it can notice a client that has left.
     pub fn follow(&self, show: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
         match *self {
             Log::File(path) => follow_file(path, show),

@@ -46,7 +46,7 @@ pub(super) fn host(context: &Context) -> Host<'_> {
     }
 }
 
-/// See [`Host::is_stream`]. A link to `/dev/stdout` counts whatever this process has there.
+/// See [`Host::is_stream`]. A link to `/dev/stdout` counts as a stream, whatever the stdout of this process is.
 fn is_stream(path: &str) -> bool {
     let links = iter::successors(Some(PathBuf::from(path)), |link| Some(link.parent()?.join(link.read_link().ok()?)));
     let is_descriptor =

@@ -48,11 +48,11 @@ impl RunningTable {
 
         // PID 1 stores copies of the files. The original of a copy is the file with the same text. If there is none,
         // the file was changed: then the order decides, unless files were added or removed.
-        let as_many = now.len() == texts.len();
+        let has_same_count = now.len() == texts.len();
         let files = texts.into_iter().enumerate().map(|(index, (copy, text))| {
             let same = now.iter().find(|(_, now)| now.as_deref() == Some(text.as_str()));
             let path = same
-                .or_else(|| now.get(index).filter(|(_, now)| as_many && now.is_some()))
+                .or_else(|| now.get(index).filter(|(_, now)| has_same_count && now.is_some()))
                 .map(|(path, _)| path.clone());
             let path = path.unwrap_or_else(|| PathBuf::from(copy));
             TableFile { name: on_node(&root, &path), text, changed: same.is_none() }

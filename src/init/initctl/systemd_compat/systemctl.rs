@@ -175,16 +175,18 @@ impl CommandLine {
             Err(Error::new(FAILURE, format!("unable to take {option}: {name} has no such option here; {instead}")))
         };
 
-        match verb.unit_count().contains(&self.units.len()) {
-            false if self.units.is_empty() => return Err(usage_error(format!("{name} needs the name of a unit"))),
-            false => return Err(usage_error(format!("one argument too many after {name}"))),
-            true if self.wait && verb != Verb::IsSystemRunning => {
-                return refuse("--wait", "start, stop and restart wait by themselves, unless --no-block is given");
-            }
-            true if self.now && !matches!(verb, Verb::Enable | Verb::Disable | Verb::Reenable) => {
-                return refuse("--now", "only enable and disable accept it");
-            }
-            true => {}
+        if !verb.unit_count().contains(&self.units.len()) {
+            return Err(usage_error(if self.units.is_empty() {
+                format!("{name} needs the name of a unit")
+            } else {
+                format!("one argument too many after {name}")
+            }));
+        }
+        if self.wait && verb != Verb::IsSystemRunning {
+            return refuse("--wait", "start, stop and restart wait by themselves, unless --no-block is given");
+        }
+        if self.now && !matches!(verb, Verb::Enable | Verb::Disable | Verb::Reenable) {
+            return refuse("--now", "only enable and disable accept it");
         }
 
         let value = self.value || !self.value_of.is_empty();

@@ -176,10 +176,12 @@ pub(super) fn is_enabled(options: &SystemctlOptions) -> CommandResult {
     let states: Vec<&str> =
         units.iter().map(|(_, unit)| unit.map_or("not-found", |unit| running_table.origin(&unit.name).state)).collect();
     print_unless_quiet(options, &states.iter().map(|enablement| format!("{enablement}\n")).collect::<String>())?;
-    Ok(match () {
-        () if states.iter().any(|enablement| !["disabled", "not-found"].contains(enablement)) => OK,
-        () if states.iter().all(|enablement| *enablement == "not-found") => NO_SUCH_UNIT,
-        () => FAILURE,
+    Ok(if states.iter().any(|enablement| !["disabled", "not-found"].contains(enablement)) {
+        OK
+    } else if states.iter().all(|enablement| *enablement == "not-found") {
+        NO_SUCH_UNIT
+    } else {
+        FAILURE
     })
 }
 
@@ -200,7 +202,8 @@ pub(super) fn enable_or_disable(verb: &str, options: &SystemctlOptions) -> Comma
             continue;
         };
 
-        if running_table.origin(&unit.name).state == if on { "disabled" } else { "enabled" } {
+        let opposite = if on { "disabled" } else { "enabled" };
+        if running_table.origin(&unit.name).state == opposite {
             let table = format!("the unit table switches it {}", if on { "off" } else { "on" });
             let next =
                 format!("write enabled = {on} under [unit.{}] into a file of /etc/cluster-os/units.d", unit.name);
@@ -306,7 +309,7 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
     }
 
     let ask = |(operation, units)| {
-        let wait = Some(REQUEST_TIMEOUT).filter(|_| options.wait);
+        let wait = options.wait.then_some(REQUEST_TIMEOUT);
         report_as_systemd(request::run(&UnitRequest {
             operation,
             units,
@@ -402,18 +405,19 @@ fn select_units<'a>(status: &'a Status, options: &SystemctlOptions) -> Vec<Selec
 
 /// The units that match the patterns, types and states of a list, sorted by name.
 fn matching_units<'a>(status: &'a Status, options: &SystemctlOptions) -> Vec<&'a UnitStatus> {
-    let kind = options.kinds.is_empty() || options.kinds.iter().any(|kind| kind == "service");
-    let among = |unit: &UnitStatus| {
+    let wants_services = options.kinds.is_empty() || options.kinds.iter().any(|kind| kind == "service");
+    let has_wanted_state = |unit: &UnitStatus| {
         let systemd = systemd_state(unit);
         let state = |state: &String| [systemd.active, systemd.sub, "loaded"].contains(&state.as_str());
         options.states.is_empty() || options.states.iter().any(state)
     };
-    let called = |unit: &UnitStatus| {
+    let has_wanted_name = |unit: &UnitStatus| {
         let matches =
             |pattern: &String| matches_pattern(pattern, &unit_id(&unit.name)) || matches_pattern(pattern, &unit.name);
         options.units.is_empty() || options.units.iter().any(matches)
     };
-    let mut units: Vec<&UnitStatus> = status.units.iter().filter(|unit| kind && among(unit) && called(unit)).collect();
+    let mut units: Vec<&UnitStatus> =
+        status.units.iter().filter(|unit| wants_services && has_wanted_state(unit) && has_wanted_name(unit)).collect();
     units.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     units
 }

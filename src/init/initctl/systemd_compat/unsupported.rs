@@ -122,10 +122,10 @@ const OPTIONS_WITH_VALUE: [&str; 12] = [
 pub(super) fn without_options<'a>(arguments: &'a [OsString], known: &Command) -> impl Iterator<Item = &'a str> {
     let has_value =
         |argument: &str| OPTIONS_WITH_VALUE.contains(&argument) || takes_next_word(known, argument.as_ref());
-    let mut value = false;
+    let mut is_value_next = false;
     arguments.iter().filter_map(|argument| argument.to_str()).filter(move |argument| {
-        let is_operand = !value && !argument.starts_with('-');
-        value = has_value(argument);
+        let is_operand = !is_value_next && !argument.starts_with('-');
+        is_value_next = has_value(argument);
         is_operand
     })
 }

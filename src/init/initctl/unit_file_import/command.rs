@@ -58,7 +58,7 @@ impl Command {
                 }
             }
 
-            // `!!` has an effect only on kernels without ambient capabilities.
+            // Of the prefixes, `!!` is ignored: it has an effect only on kernels without ambient capabilities.
             let may_fail = prefix.contains('-');
             let is_unconfined = prefix.contains('+');
             let is_privileged = is_unconfined || prefix.matches('!').count() == 1;
@@ -121,7 +121,10 @@ impl Command {
     pub fn signal(&self) -> Option<String> {
         let (target, words) = self.words.split_last()?;
         let [Piece::Variable(target) | Piece::Words(target)] = target.as_slice() else { return None };
-        let argv = Command { words: words.to_vec(), ..self.clone() }.argv().filter(|_| target == "MAINPID")?;
+        if target != "MAINPID" {
+            return None;
+        }
+        let argv = Command { words: words.to_vec(), ..self.clone() }.argv()?;
         let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
         let name = match argv.split_first().filter(|(program, _)| program.rsplit('/').next() == Some("kill"))?.1 {
             [] => "TERM",
@@ -164,7 +167,10 @@ pub fn invocation(commands: &[Command], keeps_pid: bool, defaults: &Variables, g
     let Some((last, first)) = commands.split_last() else { return vec!["/bin/true".to_owned()] };
     let replaces_shell = keeps_pid || !last.may_fail;
     let is_alone = first.is_empty() && defaults.is_empty() && guard.is_empty();
-    if let Some(argv) = last.argv().filter(|_| is_alone && replaces_shell) {
+    if is_alone
+        && replaces_shell
+        && let Some(argv) = last.argv()
+    {
         return argv;
     }
 

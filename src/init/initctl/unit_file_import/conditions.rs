@@ -24,7 +24,7 @@ pub fn convert(file: &UnitFile, is_job: bool, unit: &mut Draft) -> String {
             let when = format!("{{ path = {} }}", literal(&path));
             let fits = !is_job && key == "ConditionPathExists" && path.starts_with('/') && !unit.has("when");
 
-            if let Some(test) = shell_test(file, condition).filter(|_| is_job) {
+            if is_job && let Some(test) = shell_test(file, condition) {
                 guard.push_str(&test);
                 unit.note(format!("{key}: the command tests it, as its user; a skipped run counts as a success"));
             } else if fits && unit.try_set("when", when) {

@@ -8,16 +8,17 @@ use super::values::{duration, is_unlimited, word};
 const BOOT_TARGETS: [&str; 6] =
     ["multi-user.target", "default.target", "graphical.target", "basic.target", "sysinit.target", "timers.target"];
 
-/// Converts the dependencies. `names` are the units of this table; only a comment names others, or it would be invalid.
-/// `needs` has the units that this one needs besides.
+/// Converts the dependencies. `names` are the units of this table. A dependency on any other unit becomes a comment,
+/// because it would make the table invalid. `needs` has further units that this one needs.
 pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: &mut Draft) {
     let after = file.take_units("After");
     let mut binds = Vec::new();
     let mut wants = Vec::new();
+    // The services that a stronger key has named already.
     let mut covered = Vec::new();
 
     for key in ["BindsTo", "Requires", "Wants", "After"] {
-        let (table_key, live) = match key {
+        let (table_key, dependencies) = match key {
             "BindsTo" => ("binds", &mut binds),
             "Requires" => ("needs", &mut needs),
             _ => ("wants", &mut wants),
@@ -27,7 +28,9 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
         for other in file.take_units(key).into_iter().filter(|other| !covered.contains(other)).collect::<Vec<_>>() {
             match other.strip_suffix(".service").map(unit_name) {
                 // Without `After=` systemd starts both at once, and the other one may be ordered after this one.
-                Some(name) if names.contains(&name) && after.contains(&other) && name != unit.name => live.push(name),
+                Some(name) if names.contains(&name) && after.contains(&other) && name != unit.name => {
+                    dependencies.push(name);
+                }
                 Some(name) => absent.push(name),
                 None => unit.leave_out(&format!("{key}={other}")),
             }
@@ -66,7 +69,7 @@ pub fn name_the_rest(file: &UnitFile, unit: &mut Draft) {
         });
     }
     for setting in file.untaken() {
-        // The service may have the same key, and that may have been converted.
+        // A key of a timer is marked as such, because its service may have the same key, which may have been converted.
         let owner = if file.is_timer() && setting.section == "Unit" { " of the timer" } else { "" };
         unit.leave_out(&format!("{}{owner}", setting.key));
     }

@@ -57,7 +57,7 @@ impl Draft {
     }
 
     pub fn has(&self, key: &str) -> bool {
-        self.settings.iter().any(|(own, _)| *own == key)
+        self.settings.iter().any(|(name, _)| *name == key)
     }
 
     /// Adds a dependency on `units`, if there are any.

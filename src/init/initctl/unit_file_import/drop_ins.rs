@@ -65,13 +65,16 @@ fn read_one(path: PathBuf) -> base::Result<(String, String)> {
     Ok(read_node_files(&[path])?.pop().unwrap_or_default())
 }
 
-/// The directories with drop-ins for the unit `name`. Of two drop-ins with one name, that in the earlier one counts.
+/// The directories with drop-ins for the unit `name`. Of two drop-ins with one name, the one in the earlier directory
+/// counts.
 fn directories(parents: &[&Path], name: &str) -> Vec<PathBuf> {
     let Some((stem, kind)) = name.rsplit_once('.') else { return Vec::new() };
     let prefix = stem.split('@').next().unwrap_or(stem);
     let template = stem.contains('@').then(|| format!("{prefix}@"));
+    // `a-b-c` also gets the drop-ins of `a-b-` and of `a-`.
     let families = prefix.rmatch_indices('-').filter_map(|(at, _)| prefix.get(..=at)).map(str::to_owned);
     let stems: Vec<String> = [stem.to_owned()].into_iter().chain(template).chain(families).collect();
-    let own = parents.iter().flat_map(|parent| stems.iter().map(move |stem| parent.join(format!("{stem}.{kind}.d"))));
-    own.chain(parents.iter().map(|parent| parent.join(format!("{kind}.d")))).collect()
+    let by_name =
+        parents.iter().flat_map(|parent| stems.iter().map(move |stem| parent.join(format!("{stem}.{kind}.d"))));
+    by_name.chain(parents.iter().map(|parent| parent.join(format!("{kind}.d")))).collect()
 }

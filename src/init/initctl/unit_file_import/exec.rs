@@ -64,6 +64,7 @@ impl Commands {
             }
         }
 
+        // The values that are certain now. An env-file may replace those of `Environment=`.
         let mut known = variables.clone();
         known.extend(assigned.clone());
         known.retain(|name, _| !has_file || !assigned.contains_key(name));
@@ -86,6 +87,7 @@ impl Commands {
 
             for command in &mut commands {
                 command.is_unconfined |= is_start_only && command.key != "ExecStart";
+                // A prefix matters only if the unit has a restriction that it lifts.
                 command.is_privileged = has_account && (command.is_privileged || command.is_unconfined)
                     || is_confined && command.is_unconfined;
             }
@@ -172,7 +174,8 @@ impl Commands {
         };
 
         let groups: Vec<&[Command]> = self.start.chunk_by(|a, b| a.is_privileged == b.is_privileged).collect();
-        // Only what follows the job can share its schedule, so the job is the first `ExecStart`.
+        // The commands are grouped by their user, and one group becomes the unit itself: usually the last. For a job it
+        // is the group with the first `ExecStart`, because only the units after the job can share its schedule.
         let has_start = |group: &&[Command]| is_job && group.iter().any(|command| command.key == "ExecStart");
         let (earlier, rest) =
             groups.split_at(groups.iter().position(has_start).unwrap_or(groups.len().saturating_sub(1)));
@@ -248,7 +251,9 @@ impl Commands {
         let stop_signal = signal(&self.stop).map(|name| literal(&name));
         let kill_signal = file.take("KillSignal");
         if stop_signal.is_some() {
-            kill_signal.filter(|name| one_signal(name) != stop_signal).inspect(|_| unit.leave_out("KillSignal"));
+            if kill_signal.is_some_and(|name| one_signal(name) != stop_signal) {
+                unit.leave_out("KillSignal");
+            }
             unit.set("ExecStop", "stop-signal", stop_signal.clone());
         } else if let Some(name) = kill_signal {
             unit.set("KillSignal", "stop-signal", one_signal(name));
@@ -352,7 +357,8 @@ fn environment_file(file: &UnitFile, unit: &mut Draft) -> bool {
         unit.note(format!("EnvironmentFile={other} is not read: a unit has one env-file"));
     }
     let path = last.strip_prefix('-').map_or_else(|| last.clone(), |path| format!("{path}?"));
-    unit.set("EnvironmentFile", "env-file", word(&path).filter(|_| !last.contains(['*', '?', '['])));
+    let is_pattern = last.contains(['*', '?', '[']);
+    unit.set("EnvironmentFile", "env-file", if is_pattern { None } else { word(&path) });
     if unit.has("env-file") {
         unit.note(
             r"EnvironmentFile: unlike in systemd, A=a # c sets a, and A=a\ b keeps the \; check lines with #, \, export or two quoted parts"

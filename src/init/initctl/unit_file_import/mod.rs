@@ -43,10 +43,11 @@ pub(super) fn translate(files: &[(String, String)]) -> String {
             return format!("# {what} {file} is left out, as there is a unit {name} already: convert it alone\n");
         }
 
-        let (own, others) = timers.drain(..).partition(|timer| timer::service_name(timer) == service.file_name());
+        let (its_timers, others) =
+            timers.drain(..).partition(|timer| timer::service_name(timer) == service.file_name());
         timers = others;
-        let own: Vec<UnitFile> = own;
-        service::convert(service, &own, &names)
+        let its_timers: Vec<UnitFile> = its_timers;
+        service::convert(service, &its_timers, &names)
     };
 
     services.iter().map(convert).collect::<Vec<_>>().join("\n")
@@ -57,6 +58,7 @@ fn with_drop_ins(files: &[(String, String)]) -> Vec<UnitFile> {
     let parsed = || files.iter().map(|source| (source, UnitFile::parse(&source.0, &source.1)));
     let (given, whole): (Vec<_>, Vec<_>) = parsed().partition(|(_, file)| file.is_drop_in);
     let merge = |((path, _), mut file): (&(String, String), UnitFile)| {
+        // A drop-in stays a file of its own only if its unit file is not given.
         if file.is_drop_in {
             return whole.iter().all(|(_, other)| other.file_name() != file.file_name()).then_some(file);
         }

@@ -80,7 +80,7 @@ pub fn convert(file: &UnitFile, timers: &[UnitFile], names: &[String]) -> String
     dependencies::convert(file, names, before.last().map(|last| last.name.clone()).into_iter().collect(), unit);
     [file].into_iter().chain(timers).for_each(|file| dependencies::name_the_rest(file, unit));
 
-    // A condition, or a missing schedule, also holds back the unit's other commands.
+    // A condition, or a missing schedule, also applies to the oneshots that have the service's other commands.
     let others = |mut other: Draft| {
         other.inherit(unit, &["when", "enabled"]);
         other.text()
@@ -195,7 +195,7 @@ fn timeouts(file: &UnitFile, unit: &mut Draft) {
 fn user(file: &UnitFile, unit: &mut Draft) {
     let is_dynamic = file.take("DynamicUser").is_some_and(is_true);
     let [user, group] = ["User", "Group"].map(|key| file.take(key).map(|name| file.expand(name)));
-    if let Some(group) = group.filter(|_| !is_dynamic) {
+    if !is_dynamic && let Some(group) = group {
         unit.set("Group", "group", Some(account(&group)));
     } else if let Some(id) = user.as_ref().filter(|user| user.parse::<u32>().is_ok() && !is_dynamic) {
         unit.note(format!("User={id}: a numeric user needs a group; correct it if /etc/passwd has another"));
@@ -262,9 +262,11 @@ fn attributes(file: &UnitFile, unit: &mut Draft) {
     }
 
     for (key, target) in [("StandardOutput", Some(output)), ("StandardError", errors)] {
-        target
-            .filter(|target| !is_logged(target))
-            .inspect(|target| unit.note(format!("{key}={target}: it goes to the log")));
+        if let Some(target) = target
+            && !is_logged(target)
+        {
+            unit.note(format!("{key}={target}: it goes to the log"));
+        }
     }
 }
 

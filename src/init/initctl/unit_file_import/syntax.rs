@@ -43,7 +43,7 @@ impl UnitFile {
     /// Parses the file at `path`. A file in `NAME.service.d` has the name of that directory.
     pub fn parse(path: &str, text: &str) -> UnitFile {
         let mut components = path.rsplit('/');
-        let own = components.next().unwrap_or_default();
+        let base_name = components.next().unwrap_or_default();
         let overridden = components.next().and_then(|directory| directory.strip_suffix(".d"));
         let overridden = overridden.filter(|name| name.ends_with(".service") || name.ends_with(".timer"));
 
@@ -62,7 +62,7 @@ impl UnitFile {
         }
 
         UnitFile {
-            file_name: overridden.unwrap_or(own).to_owned(),
+            file_name: overridden.unwrap_or(base_name).to_owned(),
             is_drop_in: overridden.is_some(),
             drop_ins: Vec::new(),
             settings,
@@ -145,7 +145,7 @@ impl UnitFile {
         let mut expanded = String::new();
         let mut letters = text.chars().peekable();
         while let Some(letter) = letters.next() {
-            let next = letters.peek().copied().filter(|_| letter == '%');
+            let next = if letter == '%' { letters.peek().copied() } else { None };
             match next.and_then(|next| self.specifier(next)) {
                 Some(value) => {
                     expanded.push_str(&value);
@@ -184,9 +184,9 @@ fn logical_lines(text: &str) -> Vec<String> {
     let mut whole = String::new();
     for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         let backslashes = line.len() - line.trim_end_matches('\\').len();
-        match line.strip_suffix('\\').filter(|_| backslashes % 2 == 1) {
-            Some(start) => whole.extend([start, " "]),
-            None => lines.push(std::mem::take(&mut whole) + line),
+        match line.strip_suffix('\\') {
+            Some(start) if backslashes % 2 == 1 => whole.extend([start, " "]),
+            _ => lines.push(std::mem::take(&mut whole) + line),
         }
     }
     lines.push(whole);
@@ -232,7 +232,11 @@ fn split(text: &str, escape: Escape) -> Option<Vec<Word<'_>>> {
             }
         }
 
-        let (source, later) = rest.split_at_checked(at).filter(|_| quote.is_none())?;
+        if quote.is_some() {
+            return None;
+        }
+
+        let (source, later) = rest.split_at_checked(at)?;
         words.push(Word { text: String::from_utf8(bytes).ok()?, source });
         rest = later.trim_ascii_start();
     }
@@ -248,6 +252,7 @@ fn push_escape(bytes: &mut Vec<u8>, rest: &[u8], escape: Escape) -> usize {
     length
 }
 
+/// An [`Escape`] for C's escapes: `\xHH`, `\OOO`, `\uHHHH`, `\UHHHHHHHH`, and single letters. NUL is refused.
 fn escape(rest: &[u8]) -> Option<(Vec<u8>, usize)> {
     let number = |from: usize, to: usize, radix: u32| {
         let digits = str::from_utf8(rest.get(from..to)?).ok()?;

@@ -70,6 +70,7 @@ description = "Secure shell"
 
 #[test]
 fn programs_get_the_arguments_that_systemd_gives_them() {
+    // The arguments in the unit file, and what the program gets, with each argument between `<` and `>`.
     for (arguments, expected) in [
         (r#"--x='b c' "d\"e" 5%% \; a\.b"#, r#"<--x=b c><d"e><5%><;><a\.b>"#),
         (r"\x41\101\u00e4\s '\t' ''", "<AAä ><\t><>"),
@@ -172,6 +173,7 @@ fn a_comment_names_a_setting_that_changes() {
                     Type=forking PIDFile=/a ExecStartPost=/a ExecCondition=/a SupplementaryGroups=a ExecOwn=/a \
                     ExecStop=/a ExecStartPre=/a EnvironmentFile=/a CapabilityBoundingSet=CAP_KILL";
 
+    // The list is split at blanks, so the blank of `ExecStop=/a ${MAINPID}` is put back here.
     for setting in settings.split_whitespace().map(|setting| setting.replace("/a$", "/a $")) {
         let key = setting.split('=').next().unwrap();
         let lines = service(&setting);
@@ -190,6 +192,7 @@ fn a_comment_names_a_setting_that_changes() {
 
 #[test]
 fn each_command_runs_as_the_user_that_systemd_chooses() {
+    // For each unit in the order of its start: its name, its command, and whether it runs as `User=`.
     let users = |settings: &str| -> Vec<(String, String, bool)> {
         let (_, table) = convert(&[("web.service", &format!("[Service]\nUser=www\n{settings}"))]);
         let in_order = table.order().into_iter().map(|id| &table.units[id.index()]);
@@ -211,6 +214,7 @@ fn each_command_runs_as_the_user_that_systemd_chooses() {
 
 #[test]
 fn a_command_of_root_does_not_take_the_directories_from_the_user() {
+    // The units that create the directory. Each must run as the user.
     let owners = |settings: &str| -> Vec<String> {
         let (_, table) = convert(&[("web.service", &format!("[Service]\nUser=www\nStateDirectory=a\n{settings}"))]);
         let in_order = table.order().into_iter().map(|id| &table.units[id.index()]);
@@ -224,6 +228,7 @@ fn a_command_of_root_does_not_take_the_directories_from_the_user() {
 
 #[test]
 fn a_command_of_root_keeps_the_limits_and_only_plus_may_gain_privileges() {
+    // `nice`, `oom-score-adj` and `no-new-privileges` of the unit that runs `ExecStartPre=`.
     let first = |settings: &str| {
         let text = format!("[Service]\nNice=5\nOOMScoreAdjust=9\nNoNewPrivileges=yes\n{settings}\nExecStart=/b");
         let (_, table) = convert(&[("web.service", &text)]);
@@ -311,6 +316,7 @@ fn every_start_command_of_a_timer_keeps_the_schedule() {
     let (text, table) = convert(&[DAILY, ("b.service", lines)]);
 
     let in_order = table.order().into_iter().map(|id| &table.units[id.index()]).filter(|unit| unit.name != "jobd");
+    // The name, the program, whether it runs as `User=`, and whether it has the schedule.
     let units: Vec<_> = in_order
         .map(|unit| (&*unit.name, &*unit.exec[0], unit.attributes.user.is_some(), unit.schedule.is_some()))
         .collect();
@@ -391,6 +397,7 @@ fn any_text_becomes_a_valid_table() {
     let mut rng = SplitMix64(1);
     let mut below = |limit: usize| rng.next() as usize % limit;
 
+    // Random settings from awkward pieces. `convert` panics if the table is invalid.
     for _ in 0..1000 {
         let mut text = "[Service]\n".to_owned();
         for _ in 0..below(8) {

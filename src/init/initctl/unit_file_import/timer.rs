@@ -34,6 +34,7 @@ pub fn convert(timers: &[UnitFile], unit: &mut Draft) {
 
         let is_time = |key: &str| key == "OnCalendar" || key.starts_with("On") && key.ends_with("Sec");
         let mut times = timer.take_where(|setting| setting.section == "Timer" && is_time(&setting.key));
+        // `OnCalendar` comes first, and the keys for the start last, because they need a schedule.
         times.sort_by_key(|time| (time.key != "OnCalendar", AT_START_KEYS.contains(&time.key.as_str())));
 
         for time in times {

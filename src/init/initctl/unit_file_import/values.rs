@@ -71,8 +71,11 @@ pub fn limit(value: &str) -> Option<String> {
     let one = |part: &str| {
         let digits = part.trim_end_matches(['K', 'M', 'G', 'T']);
         let power = ["", "K", "M", "G", "T"].iter().position(|suffix| part.strip_prefix(digits) == Some(suffix))?;
-        // A signed `LimitNICE=` is a nice value, not the raw limit.
-        let count: u64 = digits.parse().ok().filter(|_| !digits.starts_with('+'))?;
+        // A signed `LimitNICE=` is a nice value, not the raw limit, and has no counterpart.
+        if digits.starts_with('+') {
+            return None;
+        }
+        let count: u64 = digits.parse().ok()?;
         count.checked_mul(1 << (10 * power)).map(|count| count.to_string())
     };
     let parts = value.split(':').map(|part| if part == "infinity" { Some("unlimited".to_owned()) } else { one(part) });

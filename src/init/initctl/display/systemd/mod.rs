@@ -149,9 +149,9 @@ pub fn is_starting_up(status: &Status) -> bool {
         blocked = found;
     }
 
-    let comes =
+    let can_become_ready =
         |unit: &UnitStatus| in_first_start(unit) && !first_start_fails(unit) && !blocked.contains(unit.name.as_str());
-    status.goal.is_none() && status.units.iter().any(comes)
+    status.goal.is_none() && status.units.iter().any(can_become_ready)
 }
 
 /// How the last run of a unit's main process ended.

@@ -155,9 +155,9 @@ pub fn list(units: &[&UnitStatus], style: Style) -> String {
     };
 
     let head = ["UNIT", "LOAD", "ACTIVE", "SUB", "DESCRIPTION"].map(str::to_owned);
-    let heads = usize::from(style.legend && !shown.is_empty());
-    let rows: Vec<[String; 5]> = [head].into_iter().take(heads).chain(shown.iter().map(row)).collect();
-    let units = std::iter::repeat_n(None, heads).chain(shown.iter().map(Some));
+    let header_rows = usize::from(style.legend && !shown.is_empty());
+    let rows: Vec<[String; 5]> = [head].into_iter().take(header_rows).chain(shown.iter().map(row)).collect();
+    let units = std::iter::repeat_n(None, header_rows).chain(shown.iter().map(Some));
 
     let mut text = String::new();
     for (line, unit) in aligned(&rows, " ").iter().zip(units) {

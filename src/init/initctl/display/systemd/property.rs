@@ -139,7 +139,8 @@ impl PropertyFilter {
         let mut text = String::new();
         for (name, value) in properties {
             let named = self.names.iter().any(|wanted| wanted == name);
-            if !named && !self.names.is_empty() || value.is_empty() && !named && !self.all {
+            let is_selected = named || (self.names.is_empty() && (self.all || !value.is_empty()));
+            if !is_selected {
                 continue;
             }
             let value = printable(&value);
