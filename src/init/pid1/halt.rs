@@ -13,7 +13,7 @@ use sys::process;
 use units::unit::{Goal, Verdict};
 
 /// If the sync makes no progress for this long, the shutdown continues without it. An unmount gets a quarter of this
-/// time, halved after each one that hangs; the root file system gets a full quarter again.
+/// time. That limit is halved after each unmount that hangs; the root file system gets a full quarter again.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Completes the shutdown as `verdict` requests. Returns the exit status in a container, or if the kernel refuses

@@ -1,5 +1,5 @@
-//! `clusteros-wrap`: the command line of `clusteros-init`, without unit tables. The linker leaves out all that only these
-//! need.
+//! `clusteros-wrap`: the command line of `clusteros-init`, without unit tables. The linker leaves out all code that
+//! only unit tables need.
 
 use std::path::Path;
 
@@ -54,7 +54,8 @@ pub fn run(version: &'static str) -> u8 {
     }
 }
 
-/// Whether an option is one for a unit table. That includes an upgrade in place of a `clusteros-init`.
+/// Whether an option needs support for unit tables. That includes the options with which a `clusteros-init` upgrades
+/// itself in place.
 fn asks_for_table(options: &Options) -> bool {
     options.task != Task::Run
         || options.units.is_some()
@@ -63,8 +64,8 @@ fn asks_for_table(options: &Options) -> bool {
         || options.resume.or(options.check_snapshot).is_some()
 }
 
-/// Whether `clusteros-init` would start a table in our place. As Docker's or Podman's init we ignore it: the command may
-/// be the one that runs it.
+/// Whether `clusteros-init` would start a table in our place. As Docker's or Podman's init we ignore the table, because
+/// our command may be the `clusteros-init` that runs it.
 fn has_default_table(options: &Options) -> bool {
     options.wrap.peer.is_none()
         && process::own_pid() == 1

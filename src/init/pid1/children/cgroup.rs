@@ -22,7 +22,7 @@ use units::unit::table::cgroup::Knob;
 use units::unit::table::{UnenforcedLimits, unenforced_limits};
 use units::unit::{Errno, Kill, Role, Table, Unit};
 
-/// The cause and the remedy if nothing tells PID 1 to which unit a daemon belongs.
+/// The end of a message, with cause and remedy, for a system on which PID 1 cannot tell to which unit a daemon belongs.
 pub const WITHOUT_MARKS: &str = "there are no cgroups, and none of the limits rttime, rss and locks can be set to mark \
                                  a unit's processes; leave one of these limits unlimited";
 
@@ -44,7 +44,8 @@ pub struct Cgroups {
     oom_kills_at_start: BTreeMap<String, u64>,
     /// Units whose cgroup is to be removed when it is empty.
     pending_removal: BTreeSet<String>,
-    /// Units whose cgroup was created by this program and has not been killed since.
+    /// Units whose cgroup was created since the last exec of PID 1, and has not been killed through `cgroup.kill`
+    /// since.
     unkilled: BTreeSet<String>,
 }
 
@@ -80,12 +81,12 @@ impl Cgroups {
         cgroups
     }
 
-    /// Restores the state from a snapshot. `root` is the directory of the cgroups, if there is one; `killed` is, by
+    /// Restores the state from a snapshot. `root` is the directory of the cgroups, if there is one; `oom_kills` is, by
     /// unit, the number of out-of-memory kills at its start.
-    pub fn take_over(root: Option<String>, killed: Vec<(String, u64)>) -> Cgroups {
+    pub fn take_over(root: Option<String>, oom_kills: Vec<(String, u64)>) -> Cgroups {
         let done = |root: String| Delegation::Done { root: root.into(), refused: Vec::new() };
         let mut cgroups = Cgroups::new(root.map_or(Delegation::Without(Reason::Before), done));
-        cgroups.oom_kills_at_start = killed.into_iter().collect();
+        cgroups.oom_kills_at_start = oom_kills.into_iter().collect();
         cgroups
     }
 
@@ -118,7 +119,8 @@ impl Cgroups {
             log::warn!("unable to follow or stop programs that go into the background: {WITHOUT_MARKS}");
         }
 
-        // A supervisord.conf cannot ask for anything that needs cgroups.
+        // One warning is enough. For a supervisord.conf nothing is logged, because it cannot ask for anything that
+        // needs cgroups.
         if self.warn(table) || is_unmarked || table.units.iter().any(|unit| unit.supervisor.is_some()) {
             return;
         }
@@ -173,13 +175,13 @@ impl Cgroups {
     pub fn membership(&mut self, unit: &Unit, role: Role) -> Option<Membership> {
         let directory = self.unit_path(&unit.name)?;
         self.pending_removal.remove(&unit.name);
-        let old = exists(&directory);
+        let existed = exists(&directory);
 
         let mut target = directory.clone();
         if role == Role::Main {
-            let count = if old { count_oom_kills(&directory) } else { 0 };
+            let count = if existed { count_oom_kills(&directory) } else { 0 };
             self.oom_kills_at_start.insert(unit.name.clone(), count);
-            if old {
+            if existed {
                 target = choose_cgroup(&directory, unit.kill == Kill::Cgroup);
             }
         } else if has_enabled_controllers(&directory) {
@@ -188,24 +190,24 @@ impl Cgroups {
             return None;
         }
 
-        let text = |path: &Path| CString::new(path.as_os_str().as_bytes()).ok();
+        let c_path = |path: &Path| CString::new(path.as_os_str().as_bytes()).ok();
         let mut settings = Vec::new();
         for knob in &self.knobs {
             let mut configured = (0..).zip(&unit.attributes.cgroup);
             let (value, detail) = match configured.find(|(_, setting)| setting.knob == *knob) {
                 Some((at, setting)) => (setting.text.as_str(), Some(at)),
                 // A limit set by an earlier start is reset.
-                None if old => (knob.default(), None),
+                None if existed => (knob.default(), None),
                 None => continue,
             };
-            settings.push((text(&directory.join(knob.file()))?, CString::new(value).ok()?, detail));
+            settings.push((c_path(&directory.join(knob.file()))?, CString::new(value).ok()?, detail));
         }
 
-        if !old {
+        if !existed {
             self.unkilled.insert(unit.name.clone());
         }
         let killed = !self.unkilled.contains(&unit.name);
-        Some(Membership { procs: text(&target.join("cgroup.procs"))?, directory: text(&target)?, killed, settings })
+        Some(Membership { procs: c_path(&target.join("cgroup.procs"))?, directory: c_path(&target)?, killed, settings })
     }
 
     /// Kills all processes in the unit's cgroup.
@@ -252,12 +254,12 @@ impl Cgroups {
     /// unit. A cgroup that cannot be removed yet is tried again at the next call.
     pub fn remove_empty(&mut self, busy: impl Fn(&str) -> bool) {
         let Some(root) = self.root().map(Path::to_owned) else { return };
-        let killed = &mut self.oom_kills_at_start;
+        let oom_kills = &mut self.oom_kills_at_start;
         let unkilled = &mut self.unkilled;
         self.pending_removal.retain(|name| {
             let stays = busy(name) || !remove_if_empty(&root.join(format!("{name}{UNIT_SUFFIX}")));
             if !stays {
-                killed.remove(name);
+                oom_kills.remove(name);
                 unkilled.remove(name);
             }
             stays
@@ -307,8 +309,9 @@ fn tree(directory: &Path) -> Vec<PathBuf> {
 /// The processes in the cgroup and below it. The kernel lists pids of our own PID namespace, even if `/proc` shows
 /// another one.
 fn pids(directory: &Path) -> Vec<i32> {
-    let texts =
-        tree(directory).into_iter().map(|one| kernel_files::read_text(one.join("cgroup.procs")).unwrap_or_default());
+    let texts = tree(directory)
+        .into_iter()
+        .map(|cgroup| kernel_files::read_text(cgroup.join("cgroup.procs")).unwrap_or_default());
     texts.flat_map(|text| members(&text).pids).collect()
 }
 
@@ -317,9 +320,9 @@ fn remove_if_empty(directory: &Path) -> bool {
     if is_populated(directory) {
         return false;
     }
-    for one in tree(directory) {
+    for cgroup in tree(directory) {
         // Fails for a cgroup that is still in use, and for those above it.
-        let _ = fs::remove_dir(one);
+        let _ = fs::remove_dir(cgroup);
     }
     !exists(directory)
 }
@@ -375,8 +378,8 @@ fn format_refused(refused: &[(String, i32)]) -> String {
 /// Disables all controllers that a unit has enabled for cgroups below `directory`, so that `directory` accepts
 /// processes again.
 fn disable_controllers(directory: &Path) {
-    for one in tree(directory) {
-        let file = one.join("cgroup.subtree_control");
+    for cgroup in tree(directory) {
+        let file = cgroup.join("cgroup.subtree_control");
         for name in controllers(&kernel_files::read_text(&file).unwrap_or_default()) {
             // If this is refused, the process fails to enter the cgroup, and that is reported.
             let _ = write_control(&file, &format!("-{name}"));

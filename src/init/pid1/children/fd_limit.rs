@@ -12,8 +12,8 @@ const FDS_PER_UNIT: u64 = 8;
 /// The maximum number of descriptors that PID 1 holds for itself.
 const OWN_FDS: u64 = 64;
 
-/// From this many units on, PID 1 keeps their descriptors under high numbers. A new process then starts without them,
-/// which takes less time than to copy and close them.
+/// From this many units on, PID 1 keeps their descriptors under high numbers. A new process then does not inherit these
+/// descriptors, which is faster than copying and closing them.
 const MIN_UNITS_FOR_HIGH_FDS: usize = 128;
 
 /// Raises the limit of open files for this number of units. On a machine, also gives all processes the limits that
@@ -47,8 +47,9 @@ pub fn cause(errno: Errno, units: usize) -> String {
     )
 }
 
-/// The limit of open files for a process of `unit`, if it is not the present limit of PID 1: the one that PID 1 was
-/// started with. `logd`, the unit with `last`, needs as many descriptors as PID 1.
+/// The limit of open files to set for a process of `unit`: the one that PID 1 was started with. `None` if the process
+/// keeps the present limit of PID 1. `logd`, the unit with `last`, keeps it, because it needs as many descriptors as
+/// PID 1.
 pub fn limit(unit: &Unit) -> Option<(u64, u64)> {
     own_limits::inherited().filter(|_| !unit.last)
 }

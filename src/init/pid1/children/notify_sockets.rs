@@ -23,10 +23,10 @@ struct UnitSocket {
     unit: UnitId,
     path: PathBuf,
     socket: NotifySocket,
-    /// Set while another process reads a datagram with descriptors. It hangs up when that is done; then the next
-    /// datagram can be read.
+    /// Set while a helper process reads a datagram that carries descriptors. This descriptor hangs up when the helper
+    /// has read the datagram; then PID 1 can read the next one.
     receiver_done: Option<OwnedFd>,
-    /// Processes that have read such datagrams and still run: closing the received descriptors may take long.
+    /// Helper processes that have read a datagram and still run: closing the received descriptors may take long.
     receivers: Vec<i32>,
     /// The next datagram has descriptors, and no process could be created to read it.
     stuck: bool,
@@ -49,7 +49,8 @@ impl UnitSocket {
     }
 }
 
-/// Whether a unit uses sd_notify. With a `pid-file` its main process is named by a message.
+/// Whether a unit needs a notify socket. A unit with a `pid-file` does, because a message on that socket tells PID 1
+/// the main process.
 fn uses_notify(unit: &Unit) -> bool {
     unit.ready == Ready::Notify || unit.watchdog.is_some() || unit.attributes.pid_file.is_some()
 }
@@ -220,8 +221,8 @@ impl NotifySockets {
         self.all.iter().any(|unit_socket| unit_socket.stuck)
     }
 
-    /// Creates a process that reads the next datagram of `unit`, which has descriptors. If that fails, the error is
-    /// true for the first failure in a row, so that the caller logs only that one.
+    /// Creates a process that reads the next datagram of `unit`, which has descriptors. If that fails, the error value
+    /// tells whether this is the first failure in a row; the caller logs only the first.
     fn discard_in_child(&mut self, unit: UnitId) -> Result<(), bool> {
         let Some(unit_socket) = self.all.iter_mut().find(|unit_socket| unit_socket.unit == unit) else { return Ok(()) };
         unit_socket.receivers.retain(|receiver| process::is_child(*receiver));
@@ -244,28 +245,29 @@ impl NotifySockets {
         }
     }
 
-    /// Reads the units' messages, oldest first, from the sockets for which `chosen` returns true. `kin` tells whether
-    /// the sender may notify for the unit although it is not the main process. Also returns the units whose next
-    /// datagram has descriptors, which PID 1 never receives itself.
+    /// Reads the units' messages, oldest first, from the sockets for which `should_read` returns true. `may_notify`
+    /// tells whether the sender may notify for the unit although it is not the main process. Also returns the units
+    /// whose next datagram has descriptors, which PID 1 never receives itself.
     pub fn receive(
         &self,
-        chosen: impl Fn(UnitId, RawFd) -> bool,
-        kin: impl Fn(UnitId, &PeekedMessage) -> bool,
+        should_read: impl Fn(UnitId, RawFd) -> bool,
+        may_notify: impl Fn(UnitId, &PeekedMessage) -> bool,
     ) -> (Vec<Event>, Vec<UnitId>) {
         let mut events = Vec::new();
         let mut with_descriptors = Vec::new();
         let mut bytes = [0; 4096];
 
         for unit_socket in self.all.iter().filter(|unit_socket| unit_socket.receiver_done.is_none()) {
-            if !unit_socket.stuck && !chosen(unit_socket.unit, unit_socket.socket.as_raw_fd()) {
+            if !unit_socket.stuck && !should_read(unit_socket.unit, unit_socket.socket.as_raw_fd()) {
                 continue;
             }
             for _ in 0..MAX_DATAGRAMS_PER_TURN {
                 let Ok(next) = unit_socket.socket.receive(&mut bytes) else { break };
                 let notices = notify::parse(bytes.get(..next.length).unwrap_or_default());
+                // The datagram that a stuck socket begins with was already handled in an earlier turn.
                 let is_repeated = next.has_descriptors && unit_socket.stuck;
                 if !notices.is_empty() && !is_repeated {
-                    let kin = kin(unit_socket.unit, &next);
+                    let kin = may_notify(unit_socket.unit, &next);
                     events.push(Event::Notify { unit: unit_socket.unit, pid: Pid(next.pid), kin, notices });
                 }
                 if next.has_descriptors {
@@ -315,17 +317,17 @@ impl Node {
     /// Passes a message of a unit to the state machine. If the message names a new main process, PID 1 starts to track
     /// it first, so that its exit is not missed.
     fn handle_message(&mut self, mut event: Event) {
-        let mut named = Vec::new();
+        let mut new_main_pids = Vec::new();
         if let Event::Notify { unit, notices, .. } = &mut event {
             for notice in notices {
                 if let Notice::MainPid { pid, group } = notice {
                     *group = self.track(*unit, pid.0).map(Pid);
-                    named.extend(group.map(|_| (*unit, *pid)));
+                    new_main_pids.extend(group.map(|_| (*unit, *pid)));
                 }
             }
         }
         self.dispatch(event);
-        named.into_iter().for_each(|(unit, pid)| self.confirm_main_process(unit, pid));
+        new_main_pids.into_iter().for_each(|(unit, pid)| self.confirm_main_process(unit, pid));
     }
 
     /// Starts to track `pid` if it is a process of the unit, and returns its process group.
@@ -337,8 +339,8 @@ impl Node {
         Some(group)
     }
 
-    /// Stops tracking `pid` if it did not become the main process. If it did, its newline is still to come on the
-    /// readiness descriptor that the former main process was given.
+    /// Stops tracking `pid` if it did not become the main process. If it did, it takes over the readiness descriptor of
+    /// the former main process, on which the unit has yet to write its newline.
     pub(crate) fn confirm_main_process(&mut self, unit: UnitId, pid: Pid) {
         if self.machine.main_process(unit) != Some(pid) {
             self.processes.remove(pid.0);
@@ -354,7 +356,7 @@ impl Node {
         }
     }
 
-    /// Restarts the watchdog of `unit`, whose messages PID 1 cannot read for now. `is_first_failure`: this is logged.
+    /// Restarts the watchdog of `unit`, whose messages PID 1 cannot read for now. Logs a warning if `is_first_failure`.
     fn handle_stuck_socket(&mut self, unit: UnitId, is_first_failure: bool) {
         let name = self.machine.unit(unit).map_or("", |unit| unit.name.as_str());
         if is_first_failure {
@@ -378,17 +380,20 @@ impl Node {
         let pid = sender.pid;
         let unit = self.machine.unit(id);
         let Some(unit) = unit.filter(|unit| unit.notify_from == NotifyFrom::Cgroup) else { return false };
-        let joined = |group| self.machine.main_group(id) == Some(Pid(group));
+        let is_main_group = |group| self.machine.main_group(id) == Some(Pid(group));
         let group = process::group(pid);
         // `systemd-notify` has often exited by now. Its message then counts if it ran as our user or as that of the
         // main process, and if the socket is a file: an abstract socket can be reached from other containers, too.
-        let gone = || {
-            let named = self.notify_sockets.path(id).is_some_and(Path::is_absolute);
+        let is_trusted_exited_sender = || {
+            let socket_is_file = self.notify_sockets.path(id).is_some_and(Path::is_absolute);
             let main = || self.machine.main_process(id);
-            let ours = |user| user == process::own_user() || main().is_some_and(|main| runs_as(main.0, user));
-            pid > 0 && group.is_none() && named && sender.user.is_some_and(ours)
+            let is_trusted_user =
+                |user| user == process::own_user() || main().is_some_and(|main| runs_as(main.0, user));
+            pid > 0 && group.is_none() && socket_is_file && sender.user.is_some_and(is_trusted_user)
         };
-        self.cgroups.has(&unit.name, pid).unwrap_or(false) || group.is_some_and(joined) || gone()
+        self.cgroups.has(&unit.name, pid).unwrap_or(false)
+            || group.is_some_and(is_main_group)
+            || is_trusted_exited_sender()
     }
 }
 

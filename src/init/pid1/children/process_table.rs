@@ -56,7 +56,8 @@ impl Processes {
         self.starting.iter().filter_map(|pid| Some((*pid, self.all.get(pid)?)))
     }
 
-    /// Removes settled processes from `starting`. Returns how many of the others still share our descriptors.
+    /// Removes the processes from `starting` that have nothing more to report. Returns how many of the others still
+    /// share our descriptors.
     pub fn drop_started(&mut self) -> usize {
         let all = &self.all;
         self.starting

@@ -185,7 +185,7 @@ mod tests {
             let text = [std::io::IoSlice::new(b"x")];
             match sendmsg::<()>(write.as_raw_fd(), &text, &[ControlMessage::ScmRights(&passed)], flags, None) {
                 Ok(_) => assert_eq!(ready_fd.read_once(), ReadOutcome::Noise, "{flags:?}"),
-                // Kernels before 5.15 do not support it.
+                // Kernels before 5.15 do not support out-of-band data on Unix sockets.
                 Err(errno) => assert_eq!((errno, flags), (Errno::EOPNOTSUPP, MsgFlags::MSG_OOB)),
             }
         }

@@ -25,14 +25,13 @@ use units::unit::ExitReason;
 
 /// `CLUSTEROS_REAP=loop` makes the loop reap, even if the kernel can.
 const VARIABLE: &str = "CLUSTEROS_REAP";
-/// How long PID 1 waits for another process to reap one of ours, if PID 1 cannot learn earlier how our process has
-/// exited.
+/// How long PID 1 waits for the parent of an adopted process to reap it, if the exit status cannot be read before that.
 const PARENT_REAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of exits that are handled before signals are read again.
 const MAX_EXITS_PER_TURN: usize = 512;
 
-/// Whether the kernel is to reap our children, if it can. It does not report the exits of orphans, so PID 1 reaps if
-/// these are logged.
+/// Whether the kernel should reap our children, if it can. The kernel does not report the exits of orphans, so PID 1
+/// reaps by itself at the log level `debug`, which logs those exits.
 pub fn prefers_kernel() -> bool {
     !log::log_enabled!(log::Level::Debug) && std::env::var_os(VARIABLE).is_none_or(|value| value != "loop")
 }
@@ -46,8 +45,8 @@ pub struct Reaping {
     epoll: Option<Epoll>,
     /// Pidfds, sorted by pid.
     held: Vec<(i32, Pidfd)>,
-    /// Processes that have exited and are not reaped by their parent yet, so it is not known how they exited. Each has
-    /// the time until which PID 1 waits for that.
+    /// Processes that have exited and are not reaped by their parent yet, so it is not known how they exited. Each
+    /// comes with the time until which PID 1 waits for the parent to reap it.
     unreaped: Vec<(i32, Time)>,
     /// Processes that have another parent, and no pidfd.
     pub polled: PolledProcesses,
@@ -68,7 +67,7 @@ impl Reaping {
         }
 
         reaping.epoll = retry_once(|| Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)).ok();
-        let mut missing = false;
+        let mut lacks_pidfd = false;
         // These pids are not reused yet: a child that exits now is reaped by the loop.
         let others = pids.filter(|pid| process::is_child(*pid) && !held.iter().any(|(known, _)| known == pid));
         let open = |pid| match Pidfd::of(pid)? {
@@ -80,11 +79,11 @@ impl Reaping {
         for (pid, descriptor) in held.into_iter().map(|(pid, held)| (pid, Ok(held.into()))).chain(others) {
             match descriptor.and_then(|descriptor| reaping.watch(pid, &descriptor, false).map(|()| descriptor)) {
                 Ok(descriptor) => reaping.hold(pid, descriptor),
-                Err(_) => missing = true,
+                Err(_) => lacks_pidfd = true,
             }
         }
 
-        if wanted && !missing && reaping.epoll.is_some() {
+        if wanted && !lacks_pidfd && reaping.epoll.is_some() {
             signal::enable_kernel_reaping();
             reaping.kernel = true;
         }
@@ -113,37 +112,37 @@ impl Reaping {
     ) -> Result<Spawned, Errno> {
         let unsaved = AtomicI32::new(-1);
         let fd_slot = fd_slot.unwrap_or(&unsaved);
-        let mut made = match spawn(program, spawn_record, self.kernel.then_some(fd_slot)) {
+        let mut spawned = match spawn(program, spawn_record, self.kernel.then_some(fd_slot)) {
             Err(errno) if self.kernel && !is_shortage(errno) => {
                 self.disable_kernel_reaping();
                 spawn(program, spawn_record, None)?
             }
-            made => made?,
+            spawned => spawned?,
         };
 
         // There are too few descriptors for a pidfd of each process, so the loop reaps from now on.
-        if made.pidfd.as_ref().is_some_and(|descriptor| own_limits::is_scarce(&descriptor.as_fd())) {
+        if spawned.pidfd.as_ref().is_some_and(|descriptor| own_limits::is_scarce(&descriptor.as_fd())) {
             self.disable_kernel_reaping();
         }
 
-        let descriptor = made.pidfd.take().map(|descriptor| descriptor.move_high(fd_slot));
-        let known = match &descriptor {
-            _ if self.of(made.pid).is_some() || self.polled.start_time(made.pid).is_some() => Err(Errno::EAGAIN),
-            Some(descriptor) => self.watch(made.pid, descriptor, true),
+        let descriptor = spawned.pidfd.take().map(|descriptor| descriptor.move_high(fd_slot));
+        let watched = match &descriptor {
+            _ if self.of(spawned.pid).is_some() || self.polled.start_time(spawned.pid).is_some() => Err(Errno::EAGAIN),
+            Some(descriptor) => self.watch(spawned.pid, descriptor, true),
             None => Ok(()),
         };
 
-        if let Err(errno) = known {
+        if let Err(errno) = watched {
             // Without a pidfd, the child is reaped by the loop, so its pid is not reused yet.
-            let by_number = || signal::send(made.pid, SIGKILL);
+            let by_number = || signal::send(spawned.pid, SIGKILL);
             let _ = descriptor.as_ref().map_or_else(by_number, |descriptor| descriptor.send(SIGKILL));
             return Err(errno);
         }
 
         if let Some(descriptor) = descriptor {
-            self.hold(made.pid, descriptor);
+            self.hold(spawned.pid, descriptor);
         }
-        Ok(made)
+        Ok(spawned)
     }
 
     /// The index of `pid` in `held`, or the index at which to insert it.
@@ -151,6 +150,7 @@ impl Reaping {
         self.held.binary_search_by_key(&pid, |(pid, _)| *pid)
     }
 
+    /// The pidfd of `pid`, if PID 1 holds one.
     fn of(&self, pid: i32) -> Option<&Pidfd> {
         self.index_of(pid).ok().and_then(|at| self.held.get(at)).map(|(_, descriptor)| descriptor)
     }
@@ -161,12 +161,12 @@ impl Reaping {
         }
     }
 
-    /// Makes `epoll` report the exit of `pid`. `made`: it is known to be our child.
-    fn watch(&self, pid: i32, descriptor: &Pidfd, made: bool) -> Result<(), Errno> {
+    /// Makes `epoll` report the exit of `pid`. With `is_own_child`, the caller already knows that `pid` is our child.
+    fn watch(&self, pid: i32, descriptor: &Pidfd, is_own_child: bool) -> Result<(), Errno> {
         // Without requested events, epoll reports only the hang-up, when the child is reaped. `EPOLLIN` would be
         // reported when it exits, which its tracer may still have to handle. A process that is not our child gets
         // `EPOLLIN`, because its parent may never reap it.
-        let flags = if made || process::is_child(pid) { EpollFlags::empty() } else { EpollFlags::EPOLLIN };
+        let flags = if is_own_child || process::is_child(pid) { EpollFlags::empty() } else { EpollFlags::EPOLLIN };
         let event = EpollEvent::new(flags, u64::from(pid.unsigned_abs()));
         let epoll = self.epoll.as_ref().ok_or(Errno::EBADF)?;
         retry_once(|| epoll.add(descriptor, event))
@@ -194,12 +194,13 @@ impl Reaping {
         });
         let reported = reported.filter(|(pid, _)| !expired.contains(pid));
         let all = reported.chain(expired.iter().map(|pid| (*pid, true)));
-        exited.extend(all.filter_map(|(pid, last)| Some((pid, self.exit_reason(pid, last, now)?))));
+        exited.extend(all.filter_map(|(pid, is_last_report)| Some((pid, self.exit_reason(pid, is_last_report, now)?))));
         exited
     }
 
-    /// How `pid` exited; the outer `None` if that is to be reported later. `last`: there is no later report.
-    fn exit_reason(&mut self, pid: i32, last: bool, now: Time) -> Option<Option<ExitReason>> {
+    /// How `pid` exited. Returns `None` if the exit is to be reported later, and `Some(None)` if the exit status is
+    /// unknown. `is_last_report` says that epoll will not report this process again.
+    fn exit_reason(&mut self, pid: i32, is_last_report: bool, now: Time) -> Option<Option<ExitReason>> {
         let descriptor = self.of(pid)?;
         let exit_reason = descriptor.exit_reason();
         // The exit of a child that is not reaped yet is reported later: here, or to the loop.
@@ -208,9 +209,11 @@ impl Reaping {
         }
         // The process may be reaped between these calls.
         let exit_reason = exit_reason.or_else(|| process::zombie_exit_reason(pid)).or_else(|| descriptor.exit_reason());
-        if exit_reason.is_none() && !last && pidfd::reports_exit_status() {
-            let mut hangs_up = EpollEvent::new(EpollFlags::empty(), u64::from(pid.unsigned_abs()));
-            if self.epoll.as_ref().is_some_and(|epoll| epoll.modify(descriptor, &mut hangs_up).is_ok()) {
+        // The pidfd will have the exit status once the parent has reaped the process. Wait for that, for a limited
+        // time.
+        if exit_reason.is_none() && !is_last_report && pidfd::reports_exit_status() {
+            let mut hangup_only = EpollEvent::new(EpollFlags::empty(), u64::from(pid.unsigned_abs()));
+            if self.epoll.as_ref().is_some_and(|epoll| epoll.modify(descriptor, &mut hangup_only).is_ok()) {
                 self.unreaped.push((pid, now + PARENT_REAP_TIMEOUT));
                 return None;
             }
@@ -251,7 +254,7 @@ impl Reaping {
     }
 
     /// Sends `signal` to the process group that our process `pid` leads. If there is no such group, the process gets
-    /// the signal itself: it is about to create its group, or has left it. Not if it has exited (`has_exited`).
+    /// the signal itself: it is about to create its group, or has left it. With `has_exited`, only the group is tried.
     pub fn signal_group(&self, pid: i32, signal: i32, has_exited: bool) -> Result<(), Errno> {
         let sent = match self.of(pid).map(|descriptor| descriptor.send_group(signal)) {
             None if self.polled.is_reused(pid) => Err(Errno::ESRCH),

@@ -1,5 +1,5 @@
-//! Tells which processes have got a stop signal that was sent to their process group. They get no SIGTERM on top: many
-//! servers take a second signal for "stop now".
+//! Tells which processes have got a stop signal that was sent to their process group. These processes get no additional
+//! SIGTERM, because many servers take a second signal for "stop now".
 
 use std::fs::File;
 
@@ -19,7 +19,8 @@ const IGNORED_BY_DEFAULT: SignalSet = SignalSet::of(&[SIGCHLD, SIGCONT, SIGURG, 
 pub struct StoppedGroup {
     pub group: i32,
     signal: i32,
-    /// The clock tick of the signal, and the last pid before it, which orders the processes of that tick.
+    /// When the signal was sent: the clock tick, and the last pid that the kernel had given out. The pid tells which of
+    /// the processes that were started within that tick are older than the signal.
     moment: (u64, i32),
 }
 
@@ -30,8 +31,9 @@ impl StoppedGroup {
         StoppedGroup { group, signal, moment: (clock::boottime() / NANOS_PER_TICK, last_pid) }
     }
 
-    /// Whether the signal has reached `pid`, which is in the group now. It has not if the process is younger, or if we
-    /// may not signal it, or if it ignores the signal, as a shell's background job ignores INT and QUIT.
+    /// Whether the signal has reached `pid`, which is in the group now. The signal has not reached a process that was
+    /// started after the signal, that we may not signal, or that ignores the signal, as a shell's background job
+    /// ignores INT and QUIT.
     pub fn has_reached(&self, pid: i32) -> bool {
         let is_older =
             ProcStat::parse(&kernel_files::process_stat(pid)).is_some_and(|stat| (stat.start_time, pid) <= self.moment);
@@ -58,5 +60,6 @@ fn is_ignored(pid: i32, signal: i32) -> bool {
         let digits = status.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         u64::from_str_radix(digits.trim(), 16).is_ok_and(|set| SignalSet(set).has(signal))
     };
+    // Either the process ignores the signal, or the default is to ignore it and it is neither caught nor blocked.
     is_listed("SigIgn:") || IGNORED_BY_DEFAULT.has(signal) && !is_listed("SigCgt:") && !is_listed("SigBlk:")
 }

@@ -70,7 +70,8 @@ impl Sweep {
         self.stopped_groups.push(StoppedGroup::new(group, signal));
     }
 
-    /// Forgets the stop signals so far: the groups have outlived them.
+    /// Forgets the recorded stop signals. To be called if the groups kept running after them, so that the signals were
+    /// no stop.
     pub fn forget_stops(&mut self) {
         self.stopped_groups.clear();
     }
@@ -106,10 +107,12 @@ impl Sweep {
             return None;
         };
 
-        // A child that the kernel is reaping is still listed for a moment, but its exit is never reported.
-        let spares = |pid: i32| self.foreign.iter().any(|one| one.pid == pid && start_time(pid) == Some(one.started));
-        let ours = |pid: &i32| !spared(*pid) && !spares(*pid) && process::is_child(*pid);
-        self.left = children.into_iter().filter(ours).collect();
+        // `is_child` excludes a child that the kernel is reaping: it is still listed for a moment, but its exit is
+        // never reported.
+        let is_foreign =
+            |pid: i32| self.foreign.iter().any(|child| child.pid == pid && start_time(pid) == Some(child.started));
+        let is_target = |pid: &i32| !spared(*pid) && !is_foreign(*pid) && process::is_child(*pid);
+        self.left = children.into_iter().filter(is_target).collect();
 
         for pid in &self.left {
             let is_new = self.signalled.insert((*pid, wanted));
@@ -167,10 +170,10 @@ pub fn read_children(path: impl AsRef<Path>) -> Option<Vec<i32>> {
         if last.is_empty() {
             break;
         }
-        let now = read_again(&file, &last);
-        let whole = last.is_subset(&now);
-        all.append(&mut std::mem::replace(&mut last, now));
-        if whole {
+        let current = read_again(&file, &last);
+        let is_complete = last.is_subset(&current);
+        all.append(&mut std::mem::replace(&mut last, current));
+        if is_complete {
             break;
         }
     }

@@ -16,6 +16,7 @@ use sys::{Errno, Pidfd, process, signal};
 use units::boot::proc_stat::ProcStat;
 use units::unit::{Event, Kill, Leftover, NewMainProcess, Pid, Role, SignalScope, UnitId};
 
+/// Whether the process `pid` has the mark of the unit `name`.
 fn has_mark(pid: i32, name: &str) -> bool {
     mark::of_process(pid).is_some_and(|marks| marks.contains(&Some(mark::of_unit(name))))
 }
@@ -63,11 +64,11 @@ impl Member {
 
     /// Sends the signal `wanted` to the process, unless its pid was reused.
     fn signal(&self, wanted: i32) {
-        let still = || Member::exists(self.pid, self.started);
+        let still_exists = || Member::exists(self.pid, self.started);
         let sent = match Pidfd::of(self.pid) {
-            Ok(descriptor) if still() => descriptor.send(wanted),
+            Ok(descriptor) if still_exists() => descriptor.send(wanted),
             // There are no pidfds before Linux 5.3, and some containers do not allow them.
-            Err(Errno::ENOSYS | Errno::EPERM) if still() => signal::send(self.pid, wanted),
+            Err(Errno::ENOSYS | Errno::EPERM) if still_exists() => signal::send(self.pid, wanted),
             Ok(_) | Err(_) => Ok(()),
         };
         refused_signals::report(self.pid, sent);
@@ -97,9 +98,9 @@ impl Orphans {
     }
 }
 
-/// The unit and the process that becomes its main process, if `looked` names one.
-pub fn new_main(looked: &Event) -> Option<(UnitId, Pid)> {
-    match looked {
+/// The unit and the process that becomes its main process, if `search_result` names one.
+pub fn new_main(search_result: &Event) -> Option<(UnitId, Pid)> {
+    match search_result {
         Event::LeftoversFound { unit, new_main: Some(new_main), .. } => Some((*unit, new_main.pid)),
         _ => None,
     }
@@ -139,7 +140,7 @@ impl Node {
         let mut living = Vec::new();
         let mut ended = BTreeSet::new();
         for _ in 0..MAX_LIST_PASSES {
-            let known = ended.len();
+            let ended_before = ended.len();
             let pids = match self.cgroups.root_path() {
                 Some(_) => self.cgroups.members(&unit.name).unwrap_or_default(),
                 None => {
@@ -163,7 +164,7 @@ impl Node {
                 }
             }
 
-            if ended.len() == known {
+            if ended.len() == ended_before {
                 break;
             }
             *orphans = Orphans::default();
@@ -185,20 +186,21 @@ impl Node {
         orphans: &mut Orphans,
     ) -> Result<Option<NewMainProcess>, ()> {
         let file = self.machine.unit(id).and_then(|unit| unit.attributes.pid_file.as_deref()).map(Path::new);
-        let named = file.filter(|file| !members.is_empty() && is_nonblocking(file)).and_then(pid_file::read);
+        let pid_from_file = file.filter(|file| !members.is_empty() && is_nonblocking(file)).and_then(pid_file::read);
 
-        let claim = |one: &Member| {
-            let joined = one.group == group.0;
-            let in_pid_file = named == Some(one.pid);
-            let left = Leftover { name: &one.name, joined, execed: one.execed, in_pid_file };
+        let claim = |member: &Member| {
+            let joined = member.group == group.0;
+            let in_pid_file = pid_from_file == Some(member.pid);
+            let left = Leftover { name: &member.name, joined, execed: member.execed, in_pid_file };
             self.machine.continues_as(id, left)
         };
 
-        let claims = members.iter().filter_map(|one| Some((claim(one)?, one.started, one.pid)));
+        // Only a child of PID 1 can become the main process. The best claim wins, then the oldest process.
+        let claims = members.iter().filter_map(|member| Some((claim(member)?, member.started, member.pid)));
         let first = claims.filter(|(.., pid)| orphans.get(self).contains(pid)).min().map(|(.., pid)| pid);
         let new_main = first.and_then(|pid| Some(NewMainProcess { pid: Pid(pid), group: Pid(self.track(id, pid)?) }));
 
-        let all_exist = || members.iter().all(|one| Member::exists(one.pid, one.started));
+        let all_exist = || members.iter().all(|member| Member::exists(member.pid, member.started));
         if new_main.is_some() || all_exist() { Ok(new_main) } else { Err(()) }
     }
 
@@ -211,8 +213,8 @@ impl Node {
         scope: SignalScope,
         orphans: &mut Orphans,
     ) -> Event {
-        let searched = self.machine.unit(id).is_some_and(|unit| unit.searches_whole_unit(scope));
-        let mut members = if searched { self.members(id, orphans) } else { Vec::new() };
+        let searches_whole_unit = self.machine.unit(id).is_some_and(|unit| unit.searches_whole_unit(scope));
+        let mut members = if searches_whole_unit { self.members(id, orphans) } else { Vec::new() };
 
         let mut new_main = None;
         if scope == SignalScope::None {
@@ -230,10 +232,10 @@ impl Node {
             return Event::LeftoversFound { unit: id, left: false, new_main: None };
         };
         let wanted = [self.machine.stop_signal(id).unwrap_or(unit.stop_signal).0, libc::SIGCONT];
-        let in_group = self.group_is_alive(id, group) || members.iter().any(|one| one.group == group.0);
+        let in_group = self.group_is_alive(id, group) || members.iter().any(|member| member.group == group.0);
 
         if scope == SignalScope::None {
-            // Any of them may still write the `pid-file`, whatever `kill` says.
+            // Any remaining process may still write the `pid-file`, whatever `kill` says.
             let may_write = unit.attributes.pid_file.is_some() && !members.is_empty();
             let left = may_write || unit.waits_for(in_group, !members.is_empty());
             return Event::LeftoversFound { unit: id, left, new_main };
@@ -245,22 +247,22 @@ impl Node {
             }
         }
 
-        let others: Vec<Member> = members.into_iter().filter(|one| one.group != group.0).collect();
+        let others: Vec<Member> = members.into_iter().filter(|member| member.group != group.0).collect();
         let left = unit.waits_for(in_group, !others.is_empty());
         let known = std::mem::take(&mut self.stop_signalled);
         self.stop_signalled = known.into_iter().filter(|(pid, started)| Member::exists(*pid, *started)).collect();
-        for one in &others {
-            if self.stop_signalled.insert((one.pid, one.started)) {
-                wanted.into_iter().for_each(|wanted| one.signal(wanted));
+        for member in &others {
+            if self.stop_signalled.insert((member.pid, member.started)) {
+                wanted.into_iter().for_each(|wanted| member.signal(wanted));
             }
         }
 
         Event::LeftoversFound { unit: id, left, new_main: None }
     }
 
-    /// Whether the process group `group` of the unit still has a process. If a process with the pid `group` exists, it
-    /// counts if it is a main process that has named another one, or a process of the unit that PID 1 has not created.
-    /// Any other process reused the pid after the group was gone.
+    /// Whether the process group `group` of the unit still has a process. A process whose pid is `group` counts in two
+    /// cases: it is a former main process, which has named a successor, or it is a process of the unit that PID 1 has
+    /// not created. Any other process reused the pid after the group was gone.
     fn group_is_alive(&self, id: UnitId, group: Pid) -> bool {
         group_has_process(group).unwrap_or_else(|| match self.processes.contains_key(&group.0) {
             true => !self.is_tracked(group.0),
@@ -277,13 +279,13 @@ impl Node {
     /// Sends `signal` to the process group `group`, in which the main process `pid` was when the unit named it. If
     /// `pid` has left the group, sends it to `pid`, too.
     pub(crate) fn signal_joined(&self, pid: Pid, group: Pid, signal: i32) {
-        let is_in_it = self.reaping.signal(pid.0, 0).is_ok() && process::group(pid.0) == Some(group.0);
+        let is_in_group = self.reaping.signal(pid.0, 0).is_ok() && process::group(pid.0) == Some(group.0);
         // As long as `pid` is in the group, the group id is not reused.
         let unit = self.processes.get(&pid.0).map(|process| process.unit);
-        if is_in_it || unit.map_or(group_has_process(group) == Some(true), |unit| self.group_is_alive(unit, group)) {
+        if is_in_group || unit.map_or(group_has_process(group) == Some(true), |unit| self.group_is_alive(unit, group)) {
             refused_signals::report(group.0, signal::send_group(group.0, signal));
         }
-        if !is_in_it {
+        if !is_in_group {
             refused_signals::report(pid.0, self.reaping.signal(pid.0, signal));
         }
     }
@@ -312,6 +314,7 @@ impl Node {
         let group = process::group(pid).filter(|group| *group > 1 && !self.processes.contains_key(&pid))?;
         let joined = self.machine.main_group(id) == Some(Pid(group));
         let belongs = self.cgroups.has(&unit.name, pid).unwrap_or_else(|| joined || self.is_marked(id, pid));
+        // PID 1's own group is never returned, because a signal to it would reach PID 1.
         (belongs && process::group(process::own_pid()) != Some(group)).then_some(group)
     }
 }

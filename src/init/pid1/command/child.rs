@@ -22,7 +22,7 @@ pub struct Child {
     pidfd: Option<Pidfd>,
 }
 
-/// What is known of its exec.
+/// What is known about the exec of the command.
 enum Exec {
     Pending(Spawned),
     Succeeded,
@@ -37,7 +37,7 @@ impl Child {
         Ok(Child { pid: spawned.pid, program: name.unwrap_or_default(), exec: Exec::Pending(spawned), pidfd: None })
     }
 
-    /// Takes over the process from the program that has crashed.
+    /// Takes over the process after PID 1 has crashed and executed itself again.
     pub fn adopt(pid: i32, pidfd: Option<RawFd>) -> Child {
         let pidfd = pidfd.and_then(|number| inherited::take(number).ok()).map(Pidfd::from);
         Child { pid, program: String::new(), exec: Exec::Succeeded, pidfd }
@@ -69,11 +69,13 @@ impl Child {
         [self.exec_pipe(), self.pidfd_number()]
     }
 
-    /// Makes `wait` end when the kernel has reaped it, and `with_exec` also at its exec. Otherwise PID 1 does not wake up
-    /// in the middle of the exec, where it would take the command's CPU.
+    /// Makes `wait` end when the kernel has reaped the process. With `with_exec`, `wait` also ends at the exec of the
+    /// process. That is optional because PID 1 would wake up in the middle of the exec, and take the CPU from the
+    /// command.
     pub fn watch(&self, wait: &mut Wait, with_exec: bool) {
         if let Some(pidfd) = self.pidfd_number() {
-            // It hangs up when the process is reaped. It is readable earlier, while a tracer still holds the process.
+            // Only the hang-up is watched, which comes when the process is reaped. The pidfd is readable earlier, while
+            // a tracer still holds the process.
             wait.watch(pidfd, false, false);
         }
         if let Some(pipe) = self.exec_pipe().filter(|_| with_exec) {
@@ -87,7 +89,7 @@ impl Child {
         self.pidfd.as_ref().filter(|pidfd| wait.ready(pidfd.as_fd().as_raw_fd()))?.exit_reason()
     }
 
-    /// Returns the result of the exec, once.
+    /// Returns the result of the exec. `None` while it is pending, and after it has been returned once.
     pub fn read_exec_outcome(&mut self) -> Option<Result<(), SpawnError>> {
         let Exec::Pending(Spawned { exec, shared_with_child, .. }) = &mut self.exec else { return None };
         let mut reports = StartReports::default();
@@ -102,7 +104,7 @@ impl Child {
         Some(Err(error))
     }
 
-    /// The status that a shell reports if it has exited in this way.
+    /// The status that a shell would report for the command, which has exited as `how` says.
     pub fn status(&self, how: ExitReason) -> u8 {
         if let Exec::Failed(status) = self.exec { status } else { shell_status(how) }
     }

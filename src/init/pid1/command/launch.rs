@@ -1,4 +1,4 @@
-//! What a command without a unit table is started from.
+//! The data that is needed to start a command without a unit table.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -22,8 +22,8 @@ impl Launch {
         Launch { command, signal_state, directory: None }
     }
 
-    /// Changes PID 1's working directory to `/`: the file system of the present one could not be unmounted. The command
-    /// still starts in the present one.
+    /// Changes PID 1's working directory to `/`, so that PID 1 does not keep a file system from being unmounted. The
+    /// command still starts in the original directory.
     pub fn leave_working_directory(&mut self) {
         let directory = sys::file::open_handle(".".as_ref(), O_DIRECTORY);
         // If the directory cannot be opened, PID 1 stays in it, so that the command starts there.

@@ -1,7 +1,8 @@
 //! Runs one command without a unit table, or only reaps (`-P`). That needs no state machine, status or snapshot file.
 //!
-//! Only what the command needs comes before its start. What serves a long life follows when PID 1 has settled: the
-//! kernel takes over the reaping, and the memory of the startup is returned.
+//! Before the command starts, PID 1 does only what the command needs. The rest only pays off in a long run, and follows
+//! when PID 1 has settled (see `SETTLE_DELAY`): the kernel takes over the reaping, and the memory of the startup is
+//! freed.
 
 mod child;
 mod compat;
@@ -42,8 +43,9 @@ use units::unit::{self, ExitReason, Goal, messages};
 const SETTLE_DELAY: Duration = Duration::from_millis(200);
 /// The pause after a failed fork or a failed wait.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Without `--kill-after`, a stop signal other than TERM counts if the command exits within this time.
-const DOUBTFUL_STOP_TIME: Duration = Duration::from_secs(5);
+/// Without `--kill-after`, a signal other than TERM is taken for a stop signal only if the command exits within this
+/// time.
+const STOP_SIGNAL_WINDOW: Duration = Duration::from_secs(5);
 /// The key under which the log throttle limits the message of a failed fork. It is not a signal number.
 const FORK_THROTTLE_KEY: i32 = 0;
 /// The maximum number of children reaped in one turn, before signals are read again.
@@ -58,7 +60,7 @@ enum Command {
     Exited(u8),
 }
 
-/// How far PID 1 has prepared for a long life.
+/// How far PID 1 has prepared for a long run. See [`Wrapper::settle`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Age {
     Young,
@@ -67,7 +69,7 @@ enum Age {
     Trimmed,
 }
 
-/// PID 1 with a command, or in a pause.
+/// The state of PID 1 while it runs a command, or only reaps (`-P`).
 struct Wrapper {
     wrap: WrapOptions,
     limits: Limits,
@@ -78,7 +80,8 @@ struct Wrapper {
     launch: Option<Launch>,
     shutdown: Option<Shutdown>,
     sweep: Sweep,
-    /// If the command outlives the last stop signal until then, that was no stop: Java prints its threads at QUIT.
+    /// If the command still runs at this time, the last forwarded stop signal did not stop it. For example, Java only
+    /// prints its threads at QUIT.
     stop_expires: Option<Time>,
     foreign: Vec<ForeignChild>,
     age: Age,
@@ -87,7 +90,7 @@ struct Wrapper {
     /// Whether a child may have exited that neither SIGCHLD nor the command's pidfd will report.
     has_more_exits: bool,
     faults: FaultTimes,
-    /// What the next program continues from after a fault.
+    /// The progress that was last saved for the recovery from a fault.
     saved: Option<Progress>,
     log_throttle: LogThrottle,
 }
@@ -111,7 +114,8 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
         }
     };
 
-    // It is never dropped: the bare reaper closes its descriptors, and otherwise the process exits next.
+    // The wrapper is leaked because it never needs a drop: either the process exits next, or it becomes the bare reaper
+    // (see `rescue`), which closes all descriptors itself.
     let wrapper = Box::leak(Box::new(Wrapper {
         limits: Limits::new(&options.wrap, options.budget),
         wrap: options.wrap,
@@ -143,7 +147,8 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
     } else {
         let mut launch = Launch::new(options.command, signal_state);
         if wrapper.wrap.peer.is_some_and(CompatInit::changes_to_root_directory) {
-            // Without `/proc`, that needs our path, which may be relative.
+            // This comes before the change of directory: without `/proc`, our program is opened by its path, which may
+            // be relative.
             open_own_program();
             launch.leave_working_directory();
         }
@@ -209,7 +214,7 @@ impl Wrapper {
         }
     }
 
-    /// Closes the descriptors that are not ours. A reader of one of them waits for its end.
+    /// Closes the descriptors that PID 1 has inherited. Otherwise the reader of an inherited pipe would never get EOF.
     fn close_inherited(&self) {
         let child = match &self.command {
             Command::Running(child) => child.descriptors(),
@@ -255,14 +260,15 @@ impl Wrapper {
         })
     }
 
-    /// Prepares for a long life.
+    /// Prepares for a long run: opens our own program for the recovery from a fault, and lets the kernel reap if it
+    /// can.
     fn settle(&mut self) {
         self.age = Age::Settled;
         logger::reopen();
         self.read_exec_outcome();
         open_own_program();
 
-        // The kernel does not report the exits of orphans, so PID 1 reaps if these are logged.
+        // The kernel does not report the exits of orphans, so PID 1 reaps by itself if it has to log those exits.
         if !self.wrap.reports_exits() && reaping::prefers_kernel() && pidfd::supports_kernel_reaping() {
             self.kernel_reaps = match &mut self.command {
                 Command::Running(child) => child.open_pidfd(),
@@ -272,7 +278,7 @@ impl Wrapper {
         if self.kernel_reaps {
             self.save_progress();
             signal::enable_kernel_reaping();
-            // A child that has exited just before stays a zombie.
+            // The kernel does not reap a child that has exited before this call, so the loop checks once more.
             self.has_more_exits = true;
         }
     }
@@ -310,7 +316,7 @@ impl Wrapper {
                 log::debug!("passing {} on to pid {}", name(passed), child.pid);
                 if self.wrap.stops_group(number) {
                     self.sweep.record_stop(child.pid, passed.0);
-                    let grace = self.wrap.grace().unwrap_or(DOUBTFUL_STOP_TIME);
+                    let grace = self.wrap.grace().unwrap_or(STOP_SIGNAL_WINDOW);
                     self.stop_expires = (number != Signal::TERM.0).then(|| time() + grace);
                 }
                 // A terminal stops the whole group, so SIGCONT goes to the whole group.
@@ -413,7 +419,7 @@ impl Wrapper {
         }
     }
 
-    /// Does what is due in a shutdown. Returns the exit status once that is complete.
+    /// Performs the steps of the shutdown that are due. Returns the exit status once the shutdown is complete.
     fn advance_shutdown(&mut self) -> Option<u8> {
         loop {
             let mut shutdown = self.shutdown?;
@@ -434,7 +440,8 @@ impl Wrapper {
                 (Step::KillCommand, Command::Running(child)) => {
                     let is_forced = shutdown.repeats > 1;
                     log::warn!("{}", messages::killing("main", time().since(shutdown.began), is_forced));
-                    // The rest of its group becomes orphans, which have their own grace.
+                    // Unless the shutdown is forced, only the command is killed. The rest of its group become orphans,
+                    // which have their own grace period.
                     child.signal(Signal::KILL, if is_forced { self.wrap.recipient() } else { Recipient::Child });
                 }
                 (Step::StopOrphans, Command::Running(child)) => {
@@ -457,7 +464,8 @@ impl Wrapper {
         self.sweep.signal(signal.0, |_| false).map_or_else(sweep::any_process_left, |left| left > 0)
     }
 
-    /// The status of the command. Without one, it is 1 if something had to be killed.
+    /// The exit status of PID 1, which is that of the command. If the command has not exited or never started, the
+    /// status is 1 if something had to be killed.
     fn exit_status(&self, last_step: Step) -> u8 {
         match self.command {
             Command::Exited(status) => status,

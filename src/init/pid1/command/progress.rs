@@ -11,7 +11,7 @@ use units::control::command_shutdown::{Shutdown, Step};
 /// The times of the last faults in nanoseconds since boot, newest first; 0 for none.
 pub type FaultTimes = [u64; RECORDED_FAULTS];
 
-/// All that the next program has to know.
+/// The state that PID 1 passes to itself when it executes its program again after a fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub(super) pid: Option<i32>,
@@ -24,6 +24,7 @@ pub struct Progress {
 impl Progress {
     /// Parses the output of [`Progress::to_string`].
     pub fn parse(text: &str) -> Option<Progress> {
+        // `next` returns `None` if a field is missing, and `Some(None)` if the field is empty.
         let mut fields = text.split(':').map(|field| field.parse::<u64>().ok());
         let mut progress = Progress {
             pid: fields.next()?.and_then(|pid| pid.try_into().ok()),

@@ -14,7 +14,8 @@ impl Wrapper {
     pub(super) fn save_progress(&mut self) {
         let mut progress = Progress { shutdown: self.shutdown, faults: self.faults, ..Progress::default() };
         match &self.command {
-            // The next program could not restore what the command inherits.
+            // No recovery is prepared before the command has started: after an exec, PID 1 could not restore the state
+            // that the command has to inherit.
             Command::NotStarted if self.launch.is_some() => return,
             Command::NotStarted => {}
             Command::Running(child) => {

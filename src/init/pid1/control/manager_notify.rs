@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub struct Manager {
     address: Option<SocketAddr>,
     announced: Announced,
-    /// The state machine's stamp at the last check: while it is the same, no unit has changed.
+    /// The value of `Machine::stamp` at the last check. While that value stays the same, no unit has changed.
     stamp: Option<u64>,
     /// When to send again, if the socket was full.
     retry_at: Option<Time>,
@@ -62,6 +62,7 @@ impl Node {
         let text = if is_stopping {
             "STOPPING=1"
         } else if ready || self.manager.stamp.replace(self.machine.stamp()) == Some(self.machine.stamp()) {
+            // `READY=1` was sent already, or no unit has changed since the last check.
             return;
         } else if self.machine.is_up() {
             "READY=1"

@@ -6,8 +6,8 @@
 //! a number. If `/run/cluster-os` is that of another user's PID 1, the PID 1s of one user share `/run/cluster-os-UID` in
 //! the same way. If `/run` is read-only or forbidden, that directory is in `/dev/shm` or `/tmp`.
 //!
-//! Files that are removed there are created again. After a `chown -R` or `chmod -R`, PID 1 takes the directory back, and
-//! removes all of them but the sockets itself.
+//! Files that are removed there are created again. After a `chown -R` or `chmod -R`, PID 1 restores the owner and the
+//! mode of the directory ("takes it back"), and replaces all its files except the sockets.
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -43,7 +43,7 @@ const REPAIR_DELAY: Duration = Duration::from_millis(50);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// A process that may write to the directory could replace our files by links or FIFOs.
+/// Only the owner may write to the directory. Another writer could replace our files by links or FIFOs.
 const DIRECTORY_MODE: u32 = 0o755;
 /// Daemons of other users can reach their sockets by name, but cannot list or replace them.
 const NOTIFY_MODE: u32 = 0o711;
@@ -61,7 +61,7 @@ const OWN_FILES: [&str; 6] = {
 pub struct RuntimeDirectory {
     held: Option<LockedDirectory>,
     /// When to check the directory.
-    due: Option<Time>,
+    check_at: Option<Time>,
     /// The last pause between two failed attempts.
     pause: Duration,
 }
@@ -134,7 +134,7 @@ impl RuntimeDirectory {
             None => try_lock(number, directory),
         });
         // If the directory is not usable now, for example because it was removed, it is created again.
-        RuntimeDirectory { held: held.ok().flatten(), due: Some(now), pause: Duration::ZERO }
+        RuntimeDirectory { held: held.ok().flatten(), check_at: Some(now), pause: Duration::ZERO }
     }
 
     /// Removes the directory at shutdown. In the first one below `/run` the last status stays, because people look for it
@@ -183,18 +183,19 @@ impl RuntimeDirectory {
 
     /// Plans a check of the directory, after a file in it was removed, or has got another owner or mode.
     pub fn schedule_check(&mut self, now: Time) {
-        self.due.get_or_insert(now + REPAIR_DELAY);
+        self.check_at.get_or_insert(now + REPAIR_DELAY);
     }
 
     /// When to call [`Node::repair_runtime_directory`] at the latest.
     pub fn deadline(&self) -> Option<Time> {
-        self.due
+        self.check_at
     }
 
-    /// Plans a check at once, if another user may write to the directory. The kernel reports only a recursive change.
+    /// Plans a check at once if the directory has another owner or mode. The kernel reports only changes of the
+    /// sockets' directory, so it misses a `chown` or `chmod` without `-R`.
     pub fn check_if_changed(&mut self, now: Time) {
         if self.held.as_ref().is_some_and(LockedDirectory::is_changed) {
-            self.due = Some(now);
+            self.check_at = Some(now);
         }
     }
 
@@ -202,7 +203,7 @@ impl RuntimeDirectory {
     fn try_later(&mut self, now: Time, error: &io::Error) {
         if is_shortage(error) {
             self.pause = (self.pause * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-            self.due = Some(now + self.pause);
+            self.check_at = Some(now + self.pause);
         }
     }
 }
@@ -262,12 +263,12 @@ impl Node {
     /// one.
     pub(crate) fn repair_runtime_directory(&mut self) {
         let now = time();
-        let in_doubt = self.status_writer.is_retried(now);
-        if !in_doubt && self.runtime.due.is_none_or(|due| due > now) {
+        let status_write_failed = self.status_writer.is_retried(now);
+        if !status_write_failed && self.runtime.check_at.is_none_or(|check_at| check_at > now) {
             return;
         }
 
-        self.runtime.due = None;
+        self.runtime.check_at = None;
         if self.runtime.held.as_ref().is_some_and(LockedDirectory::take_back) {
             self.status_writer.write_again(now);
         }
@@ -291,7 +292,7 @@ impl Node {
 
         let Some(held) = &self.runtime.held else { return };
         if !held.owns_lock() {
-            self.runtime.due = Some(now + MIN_RETRY_DELAY);
+            self.runtime.check_at = Some(now + MIN_RETRY_DELAY);
         }
 
         let directory = held.directory.as_path();
@@ -322,13 +323,13 @@ fn take_back_sockets(directory: &Path) -> io::Result<()> {
 
     for entry in fs::read_dir(&*notify)? {
         let entry = entry?;
-        let known = entry.metadata()?;
-        let is_lock = known.is_file() && Path::new(LOCK_FILE).ends_with(entry.file_name());
+        let metadata = entry.metadata()?;
+        let is_lock = metadata.is_file() && Path::new(LOCK_FILE).ends_with(entry.file_name());
         let mode = if is_lock { LOCK_MODE } else { SOCKET_MODE };
 
-        if known.nlink() > 1 || !(is_lock || known.file_type().is_socket()) {
+        if metadata.nlink() > 1 || !(is_lock || metadata.file_type().is_socket()) {
             remove(&entry)?;
-        } else if known.uid() != process::own_user() || known.mode() & 0o777 != mode {
+        } else if metadata.uid() != process::own_user() || metadata.mode() & 0o777 != mode {
             lchown(entry.path(), Some(process::own_user()), None)?;
             fs::set_permissions(entry.path(), Permissions::from_mode(mode))?;
         }
@@ -350,8 +351,8 @@ fn is_of_running_instance(entry: &fs::DirEntry) -> bool {
 /// The directory of the first PID 1 of our user.
 fn base() -> PathBuf {
     let first = PathBuf::from(RUNTIME_DIR);
-    let other = fs::symlink_metadata(&first).is_ok_and(|found| found.uid() != process::own_user());
-    if other { own_base() } else { first }
+    let has_other_owner = fs::symlink_metadata(&first).is_ok_and(|found| found.uid() != process::own_user());
+    if has_other_owner { own_base() } else { first }
 }
 
 /// The directory of the first PID 1 of our user, if another user owns [`RUNTIME_DIR`].
@@ -364,7 +365,7 @@ fn fallback_bases() -> [PathBuf; 2] {
     FALLBACK_RUNTIME_DIR_PREFIXES.map(|prefix| PathBuf::from(format!("{prefix}{}", process::own_user())))
 }
 
-/// The first instances with a unit table that run as root or as our user.
+/// The running PID 1s with a unit table that hold a first (unnumbered) runtime directory, of root or of our user.
 pub fn instances() -> impl Iterator<Item = Holder> {
     let directories = [RUNTIME_DIR.into(), own_base()].into_iter().chain(fallback_bases());
     directories.filter_map(|directory| holder(&directory))
@@ -376,17 +377,20 @@ fn is_shortage(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|number| scarce.contains(&Errno::from_raw(number)))
 }
 
-/// Takes a directory that no other PID 1 holds: the one with the number `wanted`, if that is free. Removes nothing. The
-/// error is that of `/run`. `former` is a directory of ours that was removed, in which clients still look.
+/// Takes a directory that no other PID 1 holds: the one with the number `wanted`, if that is free. Removes nothing. If
+/// the fallback directories fail, too, the error is the one for `/run`. `former` is a directory of ours that was
+/// removed, in which clients still look.
 fn claim(wanted: u32, former: Option<&Path>) -> io::Result<LockedDirectory> {
     let mut first = base();
     if first != Path::new(RUNTIME_DIR) && !is_in_use(Path::new(RUNTIME_DIR)) {
-        // An entrypoint has probably given it away, with all of `/run`.
+        // `/run/cluster-os` belongs to another user, but no PID 1 uses it. An entrypoint has probably changed the owner
+        // of all of `/run`, so try to take the directory back.
         first = RUNTIME_DIR.into();
     }
 
     let claimed = claim_below(&first, wanted).or_else(|error| match base() {
-        // We may not take it back, or the PID 1 of another user has created it at the same moment.
+        // Use the directory of our own user: we may not take `/run/cluster-os` back, or the PID 1 of another user has
+        // created it at the same moment.
         own if own != first => claim_below(&own, wanted),
         _ => Err(error),
     });
@@ -446,7 +450,7 @@ fn try_lock(number: u32, directory: PathBuf) -> io::Result<Option<LockedDirector
     let own = OwnDirectory::take_back(&directory, DIRECTORY_MODE)?;
     let notify = own.join(NOTIFY_DIR);
     let found = fs::symlink_metadata(&notify);
-    if !found.as_ref().is_ok_and(|known| known.is_dir() && known.uid() == process::own_user()) {
+    if !found.as_ref().is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == process::own_user()) {
         if found.is_ok() {
             // The entry may be a symlink from an earlier run in which other users could write here.
             let _ = fs::remove_file(&notify).or_else(|_| fs::remove_dir_all(&notify));
@@ -502,7 +506,7 @@ fn watch(directory: &Path) -> Option<File> {
 
 /// Whether `path` leads to the open `file`.
 fn is_same_file(file: &File, path: &Path) -> bool {
-    let id = |known: fs::Metadata| (known.dev(), known.ino());
+    let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
     file.metadata().map(id).ok().zip(fs::symlink_metadata(path).map(id).ok()).is_some_and(|(file, at)| file == at)
 }
 
@@ -513,17 +517,17 @@ fn clear(directory: &Path) -> io::Result<()> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(&*directory)? {
         let entry = entry?;
-        let other = is_of_running_instance(&entry);
-        entries.push((entry, other));
+        let is_other_instance = is_of_running_instance(&entry);
+        entries.push((entry, is_other_instance));
     }
 
-    let shared = entries.iter().any(|(entry, other)| *other || is_of_running_agent(entry));
-    for (entry, other) in entries {
+    let is_shared = entries.iter().any(|(entry, is_other_instance)| *is_other_instance || is_of_running_agent(entry));
+    for (entry, is_other_instance) in entries {
         let name = entry.file_name();
         if name == NOTIFY_DIR {
             remove_all(&entry.path(), |name| Path::new(NOTIFY_DIR).join(name) != Path::new(LOCK_FILE))?;
-        } else if !other
-            && (!shared || OWN_FILES.iter().any(|own| name == *own) || name.to_str().and_then(number_of).is_some())
+        } else if !is_other_instance
+            && (!is_shared || OWN_FILES.iter().any(|own| name == *own) || name.to_str().and_then(number_of).is_some())
         {
             remove(&entry)?;
         }
@@ -548,9 +552,10 @@ fn holder(directory: &Path) -> Option<Holder> {
     lock::holder(&lock).ok().filter(|holder| *holder != Holder::Free)
 }
 
-/// Takes `directory` back, and removes the files that PID 1 writes there, except those named `kept`.
-fn remove_own_files(directory: &Path, kept: &[&str]) {
-    let is_removed = |name: &Path| name.to_str().is_some_and(|name| OWN_FILES.contains(&name) && !kept.contains(&name));
+/// Takes `directory` back, and removes the files that PID 1 writes there, except those named `except`.
+fn remove_own_files(directory: &Path, except: &[&str]) {
+    let is_removed =
+        |name: &Path| name.to_str().is_some_and(|name| OWN_FILES.contains(&name) && !except.contains(&name));
     // The next claim of the directory reports a failure.
     let _ = OwnDirectory::take_back(directory, DIRECTORY_MODE).and_then(|directory| remove_all(&directory, is_removed));
 }

@@ -17,8 +17,8 @@ use units::unit::Machine;
 
 /// The minimum time between two writes. Changes within that time are written together.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
-/// That time, for each unit, if a client waits. It is about the time of a write, so a flood of requests gets at most half
-/// of PID 1's time.
+/// The minimum time between two writes if a client waits, per unit of the table. A write takes about that long, so a
+/// flood of requests gets at most half of PID 1's time.
 const PROMPT_INTERVAL_PER_UNIT: Duration = Duration::from_micros(20);
 /// The delay before a change that no request caused is written: a unit that is restarted passes several states within a
 /// few milliseconds. There is no delay after an exit that starts no process.
@@ -40,7 +40,8 @@ pub struct StatusWriter {
     pub node: Node,
     /// The hash of the state that was last written.
     written: u64,
-    /// The hash of the state machine's stamp and of the node at the last check.
+    /// The hash of `Machine::stamp` and of the node at the last check. It is cheap to compute, and tells whether
+    /// anything may have changed.
     stamp: u64,
     /// The number of requests at the last check.
     requests: u64,
@@ -113,8 +114,9 @@ impl StatusWriter {
         answer.into_iter().chain(self.due).min()
     }
 
-    /// Answers a request for the status, and writes the document if something has changed. Unless a client waits for
-    /// it, either is delayed if it was done within the last 100 ms. `is_busy`: more changes follow at once.
+    /// Answers a request for the status, and writes the document if something has changed. Answers and writes are each
+    /// at least 100 ms apart, unless a client waits. `is_busy` says that more changes follow at once, which delays the
+    /// write.
     pub fn refresh(&mut self, now: Time, machine: &Machine, cgroups: &Cgroups, is_busy: bool) {
         let units = u32::try_from(machine.table().units.len()).unwrap_or(u32::MAX);
         self.prompt_interval = PROMPT_INTERVAL_PER_UNIT.saturating_mul(units);
@@ -174,9 +176,9 @@ impl StatusWriter {
         self.first_change = None;
         self.skips_debounce = false;
 
-        let seen = self.hashed(machine.digest());
-        if seen != self.written || self.retry.is_some() {
-            self.write(now, machine, &|_| None, seen, false);
+        let state_hash = self.hashed(machine.digest());
+        if state_hash != self.written || self.retry.is_some() {
+            self.write(now, machine, &|_| None, state_hash, false);
         } else {
             self.due = None;
         }
@@ -207,7 +209,14 @@ impl StatusWriter {
     }
 
     /// Writes the document, with the resource usage of the units, and prints the table if `print` is set.
-    fn write(&mut self, now: Time, machine: &Machine, usage: &dyn Fn(&str) -> Option<Usage>, seen: u64, print: bool) {
+    fn write(
+        &mut self,
+        now: Time,
+        machine: &Machine,
+        usage: &dyn Fn(&str) -> Option<Usage>,
+        state_hash: u64,
+        print: bool,
+    ) {
         let node = Node { requests: machine.request_counts().clone(), ..self.node.clone() };
         let views = machine.views(now);
         let goal = machine.goal();
@@ -219,7 +228,7 @@ impl StatusWriter {
 
         self.due = None;
         self.last = Some(now);
-        self.written = seen;
+        self.written = state_hash;
 
         let Some(file) = &mut self.file else { return };
         let written = file.replace(&Status::text(&views, goal, now, wall_clock_millis, &node, usage));

@@ -1,6 +1,7 @@
 //! Replaces the file of the status document, also on a full file system.
 //!
-//! Each document is a new file. If there is no space for one, two spare files take turns, whose space was reserved.
+//! Each document is a new file. If there is no space for a new file, the document is written alternately to two spare
+//! files, whose space was reserved earlier.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -37,7 +38,7 @@ impl StatusFile {
         &self.path
     }
 
-    /// Has the next write create the spare files again.
+    /// Makes the next write create the spare files again.
     pub fn forget_reserve(&mut self) {
         self.reserved = 0;
     }
@@ -76,11 +77,12 @@ impl StatusFile {
     fn write_spare(&self, text: &str) -> Option<PathBuf> {
         SPARES.iter().map(|name| self.path.with_file_name(name)).find(|path| {
             let Ok(spare) = open(path, &mut File::options()) else { return false };
-            let Some(known) = spare.metadata().ok().filter(|known| known.nlink() == 1) else { return false };
+            // The spare file that is the present document has a second link.
+            let Some(metadata) = spare.metadata().ok().filter(|metadata| metadata.nlink() == 1) else { return false };
 
             // Padded, since a shorter file would give up its space.
             let mut padded = text.as_bytes().to_vec();
-            padded.resize(text.len().max(known.len().try_into().unwrap_or(0)), b' ');
+            padded.resize(text.len().max(metadata.len().try_into().unwrap_or(0)), b' ');
             spare.write_all_at(&padded, 0).is_ok()
         })
     }

@@ -22,7 +22,8 @@ use units::unit::{IdMap, Log, Role, Table, Unit, UnitId};
 
 /// How long `logd` may leave lines unread, as on a busy disk, before the status says so.
 const LOGD_STALL_TIME: Duration = Duration::from_secs(5);
-/// `logd` sets the access time of its stage twenty times a second while it waits for its reader.
+/// `logd` sets the access time of its memory file (the stage) twenty times a second while it waits for the reader of
+/// our output. After this time without an update, it no longer counts as waiting.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The log pipe of a unit or of PID 1.
@@ -57,7 +58,7 @@ pub struct LogPipes {
     stage: Option<OwnedFd>,
     /// Descriptors that are not used any more. They stay open as long as the last snapshot names them.
     retired: Vec<OwnedFd>,
-    /// Increased by each change of what the next program takes over.
+    /// Increased by each change that has to go into the snapshot.
     changes: u32,
 }
 
@@ -82,7 +83,8 @@ impl LogPipes {
             warn(errno, table);
         }
 
-        // Further down than directly below another init, this process may run beside the log service of a host.
+        // `/dev/log` is bound only if this process is PID 1 or its direct child. Any other process may run beside the
+        // log service of a host.
         if process::parent() <= 1
             && !has_syslog_unit(table)
             && let Some(read) = dev_log::bind()
@@ -139,7 +141,7 @@ impl LogPipes {
         self.changes
     }
 
-    /// The descriptor of the memory of `logd`.
+    /// The descriptor of the memory file of `logd`.
     pub fn stage(&self) -> Option<RawFd> {
         self.stage.as_ref().map(AsRawFd::as_raw_fd)
     }
@@ -148,26 +150,27 @@ impl LogPipes {
     fn create_missing(&mut self, table: &Table) -> Result<bool, Errno> {
         let mut changed = false;
         self.changes = self.changes.wrapping_add(1);
-        let left = self.pipes.iter().any(|pipe| pipe.owner == Owner::Gone);
+        let has_gone_pipes = self.pipes.iter().any(|pipe| pipe.owner == Owner::Gone);
 
-        let mut has_one = vec![false; table.units.len()];
+        let mut has_pipe = vec![false; table.units.len()];
         for pipe in &self.pipes {
             if let Owner::Unit(unit) = pipe.owner
-                && let Some(has_one) = has_one.get_mut(unit.index())
+                && let Some(has_pipe) = has_pipe.get_mut(unit.index())
             {
-                *has_one = true;
+                *has_pipe = true;
             }
         }
 
-        for ((number, unit), has_one) in (0..).zip(&table.units).zip(has_one) {
+        for ((number, unit), has_pipe) in (0..).zip(&table.units).zip(has_pipe) {
             let owner = Owner::Unit(UnitId(number));
-            if !needs_pipe(unit) || has_one {
+            if !needs_pipe(unit) || has_pipe {
                 continue;
             }
 
             // The unit was removed and is back. Its pipe may still contain lines.
-            let former = |pipe: &&mut Pipe| pipe.owner == Owner::Gone && pipe.name == unit.name && pipe.write.is_some();
-            if left && let Some(pipe) = self.pipes.iter_mut().find(former) {
+            let is_former_pipe =
+                |pipe: &&mut Pipe| pipe.owner == Owner::Gone && pipe.name == unit.name && pipe.write.is_some();
+            if has_gone_pipes && let Some(pipe) = self.pipes.iter_mut().find(is_former_pipe) {
                 changed |= pipe.log != unit.log;
                 pipe.owner = owner;
                 pipe.log = unit.log;
@@ -201,8 +204,8 @@ impl LogPipes {
 
         let mut changed = false;
         self.changes = self.changes.wrapping_add(1);
-        let read = |pipe: &Pipe| pipe.write.is_none() && descriptor::is_at_eof(&pipe.read);
-        while let Some(at) = self.pipes.iter().position(read) {
+        let is_drained = |pipe: &Pipe| pipe.write.is_none() && descriptor::is_at_eof(&pipe.read);
+        while let Some(at) = self.pipes.iter().position(is_drained) {
             self.retired.push(self.pipes.remove(at).read);
         }
 
@@ -273,6 +276,7 @@ impl LogPipes {
         if unit.attributes.changes_identity() {
             let _ = descriptor::make_world_writable(write);
         }
+        // An earlier process may have set `O_NONBLOCK` on the write end, which all processes of the unit share.
         if std::mem::replace(&mut pipe.used, true) {
             let _ = descriptor::clear_status_flags(write);
         }
@@ -294,22 +298,24 @@ impl LogPipes {
 
     /// The Unix time in milliseconds of the last progress of `logd`, if that was long ago and lines wait for it.
     pub fn idle_since(&self) -> Option<u64> {
-        let known = fstat(self.stage.as_ref()?).ok()?;
-        let last = Duration::new(known.st_mtime.try_into().ok()?, known.st_mtime_nsec.try_into().ok()?);
-        if is_within(last, LOGD_STALL_TIME) {
+        let stage_stat = fstat(self.stage.as_ref()?).ok()?;
+        let last_progress =
+            Duration::new(stage_stat.st_mtime.try_into().ok()?, stage_stat.st_mtime_nsec.try_into().ok()?);
+        if is_within(last_progress, LOGD_STALL_TIME) {
             return None;
         }
 
         // Unlike FIONREAD, poll does not take the lock of a pipe, which a writer may hold for ever in splice(2).
         let mut wait = Wait::default();
         self.pipes.iter().filter(|pipe| pipe.write.is_some()).for_each(|pipe| wait.add(pipe.read.as_raw_fd()));
-        u64::try_from(last.as_millis()).ok().filter(|_| wait.sleep(Some(Duration::ZERO)) == Ok(true))
+        u64::try_from(last_progress.as_millis()).ok().filter(|_| wait.sleep(Some(Duration::ZERO)) == Ok(true))
     }
 
-    /// Whether `logd` waits for the reader of our output. It gives up by itself on a reader that is stuck.
+    /// Whether `logd` waits for the reader of our output. If that reader is stuck, `logd` stops waiting by itself.
     pub fn logd_waits_for_reader(&self) -> bool {
-        let Some(known) = self.stage.as_ref().and_then(|stage| fstat(stage).ok()) else { return false };
-        u64::try_from(known.st_atime).is_ok_and(|last| is_within(Duration::from_secs(last), HEARTBEAT_TIMEOUT))
+        let Some(stage_stat) = self.stage.as_ref().and_then(|stage| fstat(stage).ok()) else { return false };
+        u64::try_from(stage_stat.st_atime)
+            .is_ok_and(|heartbeat| is_within(Duration::from_secs(heartbeat), HEARTBEAT_TIMEOUT))
     }
 
     /// Whether the processes of `unit` cannot write, because the reader of our output is slower than they are.
@@ -318,6 +324,7 @@ impl LogPipes {
         let Some(write) = pipe.and_then(|pipe| pipe.write.as_ref()) else { return false };
 
         let mut wait = Wait::default();
+        // Polls the write end for writability only.
         wait.watch(write.as_raw_fd(), false, true);
         let is_full = wait.sleep(Some(Duration::ZERO)) == Ok(false);
         is_full && self.logd_waits_for_reader()

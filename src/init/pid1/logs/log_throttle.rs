@@ -1,5 +1,5 @@
-//! Limits log lines about signals that were ignored, refused or obeyed: a sender that repeats one without pause does
-//! not fill the log.
+//! Limits log lines about signals that were ignored, refused or obeyed, so that a sender that repeats a signal without
+//! pause does not fill the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -59,7 +59,8 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
 /// The arguments that start our program as the reaper.
 fn reaper_arguments(platform: Platform, foreign: &[ForeignChild]) -> Vec<CString> {
     let fixed = [crate::logs::logger::PROGRAM, "--mode", platform.word(), "--rescue"];
-    let fixed = fixed.map(str::to_owned).into_iter().chain(foreign.iter().map(|one| format!("{SPARE_OPTION}{one}")));
+    let fixed =
+        fixed.map(str::to_owned).into_iter().chain(foreign.iter().map(|child| format!("{SPARE_OPTION}{child}")));
     fixed.filter_map(|word| CString::new(word).ok()).collect()
 }
 
@@ -100,7 +101,8 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
 
         if let Some(until) = deadline {
             let wanted = if killing { SIGKILL } else { SIGTERM };
-            if sweep.signal(wanted, |_| false).map_or_else(|| !sweep::any_process_left(), |left| left == 0) {
+            let all_gone = sweep.signal(wanted, |_| false).map_or_else(|| !sweep::any_process_left(), |left| left == 0);
+            if all_gone {
                 break;
             }
             if clock::boottime() >= until {
@@ -130,8 +132,8 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
         while let Some(received) = signals.as_ref().ok().and_then(Signals::next) {
             if is_shutdown_signal(received.signal) && deadline.is_none() {
                 deadline = Some(clock::deadline_after(TERM_GRACE));
-                // `logd` exits only when no process can write to it any more. Otherwise it would use up the grace
-                // period.
+                // Close our ends of the log pipes. `logd` exits only when no process can write to it any more, so it
+                // would otherwise use up the grace period.
                 descriptor::close_all_but(signals.as_ref().map_or(-1, AsRawFd::as_raw_fd));
             }
         }

@@ -26,8 +26,8 @@ use units::unit::{Event, Table};
 
 pub(crate) const LOG_DIRECTORY: &str = "/var/log/cluster-os";
 
-/// Starts a new node with the table that was `read`. Not inlined: the stack frame of the caller exists as long as the
-/// node, that of this function does not.
+/// Starts a new node with the table that was `read`. It is not inlined, so that its locals do not stay in the caller's
+/// stack frame, which exists as long as the node.
 ///
 /// # Errors
 /// The exit status, if nothing was started.
@@ -112,8 +112,8 @@ pub(crate) fn assemble(table: Table, logd: Option<&str>, command: &[OsString]) -
 /// Finds the program `logd`, beside our own program or in `PATH`.
 fn find_logd() -> Option<String> {
     // Without `/proc`, our program's directory is taken from `argv[0]`, if that is a path.
-    let called = || Some(PathBuf::from(arguments::own_name())).filter(|own| own.components().count() > 1);
-    let own = fs::read_link("/proc/self/exe").ok().or_else(called);
+    let from_argv = || Some(PathBuf::from(arguments::own_name())).filter(|own| own.components().count() > 1);
+    let own = fs::read_link("/proc/self/exe").ok().or_else(from_argv);
     let beside = own.and_then(|own| Some(own.parent()?.join("logd")));
     let found = beside.filter(|path| path.is_file()).or_else(|| first_in_path("logd"));
     if found.is_none() {
@@ -124,10 +124,11 @@ fn find_logd() -> Option<String> {
     found.map(|path| path.display().to_string())
 }
 
-/// Warns if `PATH` leads to another `initctl` than `ours`. Base images of Ubuntu have one that only exits with 0.
+/// Warns if `PATH` leads to another `initctl` than `ours`. Base images of Ubuntu have an `initctl` that only exits with
+/// 0.
 fn warn_of_other_initctl(ours: &str) {
     let Some(first) = first_in_path("initctl").filter(|first| first != Path::new(ours)) else { return };
-    // A copy or a link of ours has its length.
+    // A file of the same length is taken for a copy of our `initctl`, or for a link to it.
     let length = |path: &Path| fs::metadata(path).map(|file| file.len()).ok();
     if length(Path::new(ours)).is_some_and(|own| Some(own) != length(&first)) {
         log::warn!(

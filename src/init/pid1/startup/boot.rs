@@ -34,27 +34,27 @@ pub const MOUNTINFO: &str = "/proc/thread-self/mountinfo";
 pub fn run(appliance: bool) -> (Vec<String>, Option<String>) {
     let (facts, mounts) = facts(appliance);
     let steps = plan(&facts);
-    let changes = steps.iter().any(|step| matches!(step.action, BootAction::Mount { .. }));
-    (perform(steps), mounts.filter(|_| !changes))
+    let changes_mounts = steps.iter().any(|step| matches!(step.action, BootAction::Mount { .. }));
+    (perform(steps), mounts.filter(|_| !changes_mounts))
 }
 
 /// Collects the facts that the plan depends on. Also returns the text of [`MOUNTINFO`], if it was read.
 fn facts(appliance: bool) -> (Facts, Option<String>) {
-    let select = |paths: &[&str], is: fn(&str) -> bool| {
-        paths.iter().filter(|path| is(path)).map(|path| (*path).to_owned()).collect::<BTreeSet<_>>()
+    let select = |paths: &[&str], predicate: fn(&str) -> bool| {
+        paths.iter().filter(|path| predicate(path)).map(|path| (*path).to_owned()).collect::<BTreeSet<_>>()
     };
 
     let writable = select(WRITABLE_CHECKS, |path| access(path, AccessFlags::W_OK).is_ok());
     let is_usable = |path: &&str| writable.contains(*path) || is_mounted(path);
-    let lacks_none = !appliance && MOUNT_CHECKS.iter().all(is_usable);
-    let mounts = if lacks_none { None } else { kernel_files::read_text(MOUNTINFO) };
+    let needs_no_mount = !appliance && MOUNT_CHECKS.iter().all(is_usable);
+    let mounts = if needs_no_mount { None } else { kernel_files::read_text(MOUNTINFO) };
     let modules = if appliance { fs::read_to_string(MODULES_FILE).unwrap_or_default() } else { String::new() };
 
     let facts = Facts {
         appliance,
         mounted: match &mounts {
             Some(mounts) => mount_points(mounts),
-            None if lacks_none => MOUNT_CHECKS.iter().map(|path| (*path).to_owned()).collect(),
+            None if needs_no_mount => MOUNT_CHECKS.iter().map(|path| (*path).to_owned()).collect(),
             None => BTreeSet::new(),
         },
         writable,
@@ -94,13 +94,15 @@ fn attempt(action: &BootAction, modules: &mut Modules) -> Result<(), String> {
     match action {
         BootAction::Mount { source, target, fstype, flags, data, newer } => {
             let flags = flags.iter().fold(MsFlags::empty(), |all, flag| all | bit(*flag));
-            let with = |count| {
+            let mount_with = |count| {
                 let options = [*data].into_iter().chain(newer.iter().take(count).copied());
                 let options: Vec<_> = options.filter(|option| !option.is_empty()).collect();
                 mount_one(source, target, fstype, flags, &options.join(","))
             };
-            let known = |result: &Result<(), Errno>| *result != Err(Errno::EINVAL);
-            match (1..=newer.len()).rev().map(with).find(known).unwrap_or_else(|| with(0)) {
+            // An older kernel refuses an unknown option with EINVAL. So try all `newer` options, then one fewer each
+            // time.
+            let is_understood = |result: &Result<(), Errno>| *result != Err(Errno::EINVAL);
+            match (1..=newer.len()).rev().map(mount_with).find(is_understood).unwrap_or_else(|| mount_with(0)) {
                 // The same file system is already mounted there.
                 Ok(()) | Err(Errno::EBUSY) => Ok(()),
                 Err(errno) => Err(format!("unable to mount {fstype} on {target}: {}", errno.desc())),
@@ -182,8 +184,8 @@ impl Modules {
 
         for file in order {
             if self.loaded.insert(file.to_owned()) {
-                let own = index.order(name).is_some_and(|order| order.last() == Some(&file));
-                let parameters = if own { wanted.parameters.as_str() } else { "" };
+                let is_wanted_module = index.order(name).is_some_and(|order| order.last() == Some(&file));
+                let parameters = if is_wanted_module { wanted.parameters.as_str() } else { "" };
                 insert(&Path::new(&self.directory).join(file), parameters)?;
             }
         }

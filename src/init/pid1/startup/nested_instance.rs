@@ -15,12 +15,13 @@ use sys::process;
 
 /// The ancestor of this process that already runs the unit table `file`, if there is one.
 pub fn ancestor_running(file: &Path) -> Option<i32> {
-    // Compares lengths: an instance under the name of another init may run a copy of this program.
+    // Our program is recognized by the length of its file, not by its inode: an instance that runs under the name of
+    // another init may be a copy.
     let length = |path: String| fs::metadata(path).map(|program| program.len()).ok();
     let own = length("/proc/self/exe".to_owned())?;
     let is_ours = |pid: &i32| length(format!("/proc/{pid}/exe")) == Some(own);
-    let runs_it = |pid: &i32| table_of(*pid).as_deref() == Some(file) && is_same(*pid, file);
-    process::ancestors().into_iter().filter(is_ours).find(runs_it)
+    let runs_table = |pid: &i32| table_of(*pid).as_deref() == Some(file) && is_same(*pid, file);
+    process::ancestors().into_iter().filter(is_ours).find(runs_table)
 }
 
 /// Warns if files of the default table exist, but neither this instance nor another one runs them. `chosen` is the file
@@ -58,8 +59,8 @@ fn table_of(pid: i32) -> Option<PathBuf> {
         // Only PID 1 reads the default table unasked. If it has a command, it may have found no table at startup: the command
         // may be an entrypoint that wrote the table later.
         None => {
-            let wraps = || options.wrap.pause || !options.command.is_empty() && !holds_lock(pid);
-            (pid == 1 && !wraps()).then(|| table_files::TABLE_FILE.into())
+            let has_no_table = || options.wrap.pause || !options.command.is_empty() && !holds_lock(pid);
+            (pid == 1 && !has_no_table()).then(|| table_files::TABLE_FILE.into())
         }
     }
 }

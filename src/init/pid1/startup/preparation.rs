@@ -37,7 +37,7 @@ fn process_name() -> &'static CStr {
     if Path::new(arguments::own_name()).ends_with("supervisord") { c"supervisord" } else { c"clusteros-init" }
 }
 
-/// Takes the name of an init, and handles its faults from now on.
+/// Sets the name of this process, and installs the handlers for panics and faults.
 pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
     process::set_name(process_name());
     rescue::arm(platform, foreign);
@@ -53,7 +53,7 @@ pub fn adopt_orphans(options: &Options) {
     }
 }
 
-/// Applies `-p`. After a fault it is still in effect.
+/// Sets the parent-death signal of `-p`. After a recovery from a fault, that signal is still set, and nothing is done.
 ///
 /// # Errors
 /// The exit status, if `parent` has exited already.

@@ -53,6 +53,7 @@ fn reads_table(options: &Options) -> bool {
 /// Reads the table; `None` if there is none.
 pub fn read(options: &Options, host: Host) -> Result<Option<Loaded>, Failure> {
     let has_own_name = options.wrap.peer.is_none();
+    // The default table is passed over, for `--units FILE` or for a command below another init. That may be a mistake.
     if options.units.is_some() || !reads_table(options) && options.has_command() && has_own_name {
         nested_instance::warn_of_unread_table(chosen_file(options).as_deref());
     }

@@ -8,8 +8,8 @@ use crate::children::spawn::{self, SpawnContext};
 use crate::startup::detect_container::Platform;
 use units::unit::{Table, Unit, When};
 
-/// The units to skip, each with the reason why its `when` does not hold. May block on a disk. A file in `switches`
-/// stands for the unset variable of its name.
+/// The units to skip, each with the reason why its `when` does not hold. May block on a disk. If `when` names a
+/// variable that is unset or empty, a file of that name in the directory `switches` counts as yes.
 pub fn skips(
     table: &Table,
     context: &SpawnContext,
@@ -28,7 +28,8 @@ fn skip(when: &When, context: &SpawnContext, platform: Platform, switches: Optio
         }
     } else if let Some(name) = &when.env {
         let value = context.variable(name).unwrap_or_default();
-        if is_off(value) && !(value.is_empty() && switches.is_some_and(|directory| directory.join(name).is_file())) {
+        let has_switch_file = value.is_empty() && switches.is_some_and(|directory| directory.join(name).is_file());
+        if is_off(value) && !has_switch_file {
             return Some(format!("the variable {name} is not set, or says no"));
         }
     }

@@ -51,7 +51,8 @@ impl Node {
     pub(crate) fn handle_reader_exit(&mut self, pid: i32, how: ExitReason) -> bool {
         let Some(reader) = self.state.reader.take_if(|reader| reader.pid == pid) else { return false };
         self.status_writer.node.table.reading = false;
-        // If the new table crashes PID 1, the next program does not read it again.
+        // Save that the reading has ended. Otherwise, if the new table crashed PID 1, the next program would read it
+        // again.
         self.save_snapshot();
         match reader.result(how).map_err(Refusal::Files).and_then(|found| self.reload(found)) {
             Ok(differences) => self.reloaded(&differences),
@@ -107,8 +108,9 @@ impl Node {
 
     /// Records, publishes and logs a successful reload.
     fn reloaded(&mut self, differences: &[Difference]) {
-        let stops = |found: &Difference| found.fate == ReloadEffect::Added || found.keys.contains(&"stop-timeout");
-        if differences.iter().any(stops) {
+        let affects_budget =
+            |found: &Difference| found.fate == ReloadEffect::Added || found.keys.contains(&"stop-timeout");
+        if differences.iter().any(affects_budget) {
             self.warn_of_short_budget();
         }
         let changes: Vec<Change> =
@@ -168,7 +170,7 @@ impl Node {
     }
 }
 
-/// Counts the units by fate: `1 added, 2 restarted`.
+/// Counts the units by what the reload does to them: `1 added, 2 restarted`.
 fn summary(differences: &[Difference]) -> String {
     let count = |fate| differences.iter().filter(|found| found.fate == fate).count();
     let counted: Vec<String> = ReloadEffect::ALL

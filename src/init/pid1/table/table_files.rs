@@ -73,8 +73,9 @@ pub fn texts(chosen: Option<&Path>) -> Result<FileTexts, String> {
         Some(path) => paths.push(path.to_owned()),
         None => {
             // A dangling link is an error. It does not mean that there is no table.
-            let none = fs::symlink_metadata(TABLE_FILE).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-            paths.extend((!none).then(|| PathBuf::from(TABLE_FILE)));
+            let is_missing =
+                fs::symlink_metadata(TABLE_FILE).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+            paths.extend((!is_missing).then(|| PathBuf::from(TABLE_FILE)));
             let mut drop_ins = entries(Path::new(DROP_IN_DIRECTORY))
                 .map_err(|error| format!("unable to read {DROP_IN_DIRECTORY}: {}", logger::cause(&error)))?;
             drop_ins.retain(|path| is_drop_in(path));
@@ -83,12 +84,12 @@ pub fn texts(chosen: Option<&Path>) -> Result<FileTexts, String> {
         }
     }
 
-    let mut left = MAX_TABLE_BYTES;
-    let read = |path: PathBuf| match retry_once(|| read_at_most(&path, left)) {
-        Ok(bytes) if bytes.len() > left => Err(format!("unable to read {}: {TOO_LARGE_MESSAGE}", path.display())),
-        Ok(bytes) => match text::decode(&bytes).inspect(|_| left -= bytes.len()) {
+    let mut bytes_left = MAX_TABLE_BYTES;
+    let read = |path: PathBuf| match retry_once(|| read_at_most(&path, bytes_left)) {
+        Ok(bytes) if bytes.len() > bytes_left => Err(format!("unable to read {}: {TOO_LARGE_MESSAGE}", path.display())),
+        Ok(bytes) => match text::decode(&bytes).inspect(|_| bytes_left -= bytes.len()) {
             Ok(text) => Ok((path.display().to_string(), text.into_owned())),
-            Err(foreign) => Err(format!("unable to read {}: {foreign}", path.display())),
+            Err(invalid_byte) => Err(format!("unable to read {}: {invalid_byte}", path.display())),
         },
         Err(error) => {
             let cause = dangling(&path, &error).unwrap_or_else(|| logger::cause(&error));
@@ -110,7 +111,8 @@ fn read_at_most(path: &Path, count: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Opens a file of the table. That of `initctl run` is below `/run` or `/tmp`, which may belong to another user by now.
+/// Opens a file of the table. The table of `initctl run` is below `/run` or `/tmp`, which may belong to another user by
+/// now.
 fn open(path: &Path) -> io::Result<fs::File> {
     match (private_directory_of(path), path.file_name()) {
         (Some(directory), Some(name)) => OwnDirectory::open(directory)?.open_file(name),
@@ -232,7 +234,7 @@ pub fn console() -> FileTexts {
     vec![("the console".to_owned(), text.to_owned())]
 }
 
-/// An interactive shell ignores TERM, so HUP stops it.
+/// The text of [`console`]. Its stop signal is HUP, because an interactive shell ignores TERM.
 const CONSOLE_TABLE: &str = r#"[unit.console]
 exec = ["/bin/sh", "-c", "exec /bin/sh -i </dev/console >/dev/console 2>&1"]
 stop-signal = "HUP"

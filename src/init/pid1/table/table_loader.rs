@@ -118,20 +118,20 @@ impl Host {
     /// Does `work`, which may block on a disk, in a worker process. Aborts it after [`READ_TIMEOUT_SECONDS`] seconds,
     /// or when a container receives a shutdown signal.
     fn in_worker<T: 'static>(self, work: impl FnOnce() -> T + 'static) -> Result<T, Aborted> {
-        let ends = |signal: &i32| matches!(meaning(*signal, Mode::Container), SignalAction::Shutdown(_));
-        let until = match self.platform {
-            Platform::Container => (1..=MAX_SIGNAL).filter(ends).collect(),
+        let is_shutdown = |signal: &i32| matches!(meaning(*signal, Mode::Container), SignalAction::Shutdown(_));
+        let abort_signals = match self.platform {
+            Platform::Container => (1..=MAX_SIGNAL).filter(is_shutdown).collect(),
             // A machine completes its boot first, and handles the signal then.
             Platform::Appliance => SignalSet::EMPTY,
         };
-        worker_process::run(Duration::from_secs(READ_TIMEOUT_SECONDS.into()), until, work)
+        worker_process::run(Duration::from_secs(READ_TIMEOUT_SECONDS.into()), abort_signals, work)
     }
 
     /// Saves `texts` as the last good table, in case the table gets damaged.
     pub fn save_last_good(self, texts: &FileTexts) {
         let texts = texts.clone();
-        let kept = self.in_worker(move || table_files::save_last_good(&texts).map_err(|error| logger::cause(&error)));
-        if let Err(cause) = kept.unwrap_or_else(|_| Err("the disk does not answer".to_owned())) {
+        let saved = self.in_worker(move || table_files::save_last_good(&texts).map_err(|error| logger::cause(&error)));
+        if let Err(cause) = saved.unwrap_or_else(|_| Err("the disk does not answer".to_owned())) {
             log::warn!("unable to save a copy of the unit table, for the case that it gets damaged: {cause}; going on");
         }
     }
@@ -185,14 +185,18 @@ pub fn warn_if_empty(table: &Table, texts: &FileTexts) {
 /// on a server or a pipe, so it needs no worker process, which would take a tenth of the startup time.
 fn are_nonblocking(chosen: Option<&Path>) -> bool {
     let accepted = [SFlag::S_IFREG, SFlag::S_IFDIR, SFlag::empty()];
-    let is_file = |path: &Path| nonblocking_file_type(path).is_some_and(|found| accepted.contains(&found));
+    let is_nonblocking = |path: &Path| nonblocking_file_type(path).is_some_and(|found| accepted.contains(&found));
     if let Some(path) = chosen {
-        return std::path::absolute(path).is_ok_and(|path| is_file(&path));
+        return std::path::absolute(path).is_ok_and(|path| is_nonblocking(&path));
     }
-    let more = Path::new(table_files::DROP_IN_DIRECTORY);
-    let parts = || std::fs::read_dir(more).is_ok_and(|parts| parts.flatten().all(|part| is_file(&part.path())));
-    is_file(Path::new(table_files::TABLE_FILE))
-        && nonblocking_file_type(more).is_some_and(|found| found == SFlag::empty() || parts())
+    let drop_in_directory = Path::new(table_files::DROP_IN_DIRECTORY);
+    let drop_ins_are_nonblocking = || {
+        std::fs::read_dir(drop_in_directory)
+            .is_ok_and(|entries| entries.flatten().all(|entry| is_nonblocking(&entry.path())))
+    };
+    is_nonblocking(Path::new(table_files::TABLE_FILE))
+        && nonblocking_file_type(drop_in_directory)
+            .is_some_and(|found| found == SFlag::empty() || drop_ins_are_nonblocking())
 }
 
 /// The type of the file `path`, found without blocking; no bits if it does not exist. `None` if it is neither on the

@@ -73,8 +73,9 @@ impl Reader {
         }
         let mut programs = vec![c"/proc/self/exe".to_owned()];
         programs.extend(CString::new(sys::program::arguments::own_name().as_encoded_bytes()).ok());
-        let made = reaping.spawn(&context.own(programs, &argv, found.as_raw_fd())?, &SpawnRecord::default(), None)?;
-        Ok(Reader { pid: made.pid, exec: made.exec, found })
+        let spawned =
+            reaping.spawn(&context.own(programs, &argv, found.as_raw_fd())?, &SpawnRecord::default(), None)?;
+        Ok(Reader { pid: spawned.pid, exec: spawned.exec, found })
     }
 
     /// Returns the result of the reader, after its process has exited with the reason `how`.
