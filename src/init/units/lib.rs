@@ -26,7 +26,8 @@
 //!
 //! - **A default `give-up`.** An unattended node must retry forever, every 30 s.
 //! - **Breaking dependency cycles at boot.** A table with a cycle is refused, and a machine runs its last good table.
-//! - **A meaning for seven Ctrl-Alt-Del within 2 s.** The second shortens all timeouts, and the third kills.
+//! - **An immediate reboot after seven Ctrl-Alt-Del within 2 s, as in systemd.** Here the second Ctrl-Alt-Del shortens
+//!   all timeouts, and the third kills.
 //! - **A control directory.** Requests are queued signals, so no file can fill a disk, be forged or be left behind.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::expect_used, clippy::unwrap_used))]

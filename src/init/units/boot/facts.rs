@@ -7,7 +7,7 @@ use base::mounts;
 
 /// Directories that are tested for write access.
 pub const WRITABLE_CHECKS: &[&str] = &["/run", "/tmp"];
-/// The mount points that a container needs. The list of all mounts is only read if it lacks one.
+/// The mount points that a container needs. The list of all mounts is only read if the container lacks one of them.
 pub const MOUNT_CHECKS: &[&str] = &["/proc", "/sys", "/dev/pts", "/dev/shm", "/run", "/tmp"];
 /// Paths that are tested for existence.
 pub const EXISTENCE_CHECKS: &[&str] = &["/dev/fd", "/dev/stdin", "/dev/stdout", "/dev/stderr", "/var/run"];
@@ -17,8 +17,8 @@ pub const EXISTENCE_CHECKS: &[&str] = &["/dev/fd", "/dev/stdin", "/dev/stdout", 
 pub struct Facts {
     /// True on a machine, false in a container.
     pub appliance: bool,
-    /// Mount points. If each of [`MOUNT_CHECKS`] is mounted or writable in a container, just these. Empty if there is
-    /// no /proc to read them from: then only the root is mounted.
+    /// The mount points. In a container in which each of [`MOUNT_CHECKS`] is mounted or writable, the real list is not
+    /// read, and this is [`MOUNT_CHECKS`]. Empty if there is no /proc to read them from: then only the root is mounted.
     pub mounted: BTreeSet<String>,
     /// The directories of [`WRITABLE_CHECKS`] that are writable.
     pub writable: BTreeSet<String>,

@@ -58,8 +58,8 @@ impl Index {
         // Each entry is a file, and whether its dependencies are already in `order`. `seen` ends the loop if a damaged
         // index contains a cycle.
         let mut todo = vec![(file.as_str(), false)];
-        while let Some((file, ready)) = todo.pop() {
-            if ready {
+        while let Some((file, has_dependencies_listed)) = todo.pop() {
+            if has_dependencies_listed {
                 order.push(file);
             } else if seen.insert(file) {
                 todo.push((file, true));

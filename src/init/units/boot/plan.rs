@@ -208,13 +208,13 @@ fn container(facts: &Facts) -> Vec<BootStep> {
     let mut steps = Vec::new();
     let mut add = |action, consequence| steps.push(BootStep { severity: Severity::May, action, consequence });
 
-    for (_, action, consequence, given) in MOUNTS {
+    for (_, action, consequence, is_for_containers) in MOUNTS {
         let BootAction::Mount { target, .. } = action else { continue };
         // A new mount would hide the mounts below it, which are mostly secrets below /run.
         let below = format!("{target}/");
-        let taken = facts.mounted.iter().any(|point| point.starts_with(&below));
-        let usable = taken || is_mounted(action, facts) || facts.writable.contains(*target);
-        if *given && !usable {
+        let has_mounts_below = facts.mounted.iter().any(|point| point.starts_with(&below));
+        let usable = has_mounts_below || is_mounted(action, facts) || facts.writable.contains(*target);
+        if *is_for_containers && !usable {
             add(action.clone(), *consequence);
         }
     }

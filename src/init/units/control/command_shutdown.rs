@@ -55,7 +55,7 @@ impl Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shutdown {
     pub began: Time,
-    /// How often it was requested again, up to twice.
+    /// How often the shutdown was requested again: 0, 1 or 2.
     pub repeats: u8,
     /// The present step.
     pub step: Step,
@@ -71,7 +71,8 @@ impl Shutdown {
         shutdown
     }
 
-    /// Handles a further request. The second one shortens every grace, and the third one ends it.
+    /// Handles a further request. The second request shortens every grace period, and the third one ends the grace
+    /// periods at once.
     pub fn hurry(&mut self, now: Time) {
         self.repeats = (self.repeats + 1).min(2);
         if matches!(self.step, Step::StopCommand | Step::StopOrphans) {
@@ -93,14 +94,16 @@ impl Shutdown {
     }
 
     fn enter(&mut self, step: Step, now: Time, limits: Limits) {
-        let chosen = limits.kill_after.map(|grace| self.began + grace);
+        let kill_after_deadline = limits.kill_after.map(|grace| self.began + grace);
         let latest = (self.began + limits.budget).min(now + self.longest_grace());
 
         self.step = step;
         self.deadline = match step {
-            Step::StopCommand => chosen.unwrap_or(latest).min(latest),
+            Step::StopCommand => kill_after_deadline.unwrap_or(latest).min(latest),
             // If the command has used up the time of `--kill-after`, the orphans still get the usual grace.
-            Step::StopOrphans => chosen.filter(|chosen| *chosen > now).unwrap_or(now + ORPHAN_GRACE).min(latest),
+            Step::StopOrphans => {
+                kill_after_deadline.filter(|deadline| *deadline > now).unwrap_or(now + ORPHAN_GRACE).min(latest)
+            }
             Step::KillCommand | Step::KillOrphans => now + KILL_TIMEOUT,
             Step::GiveUp => now,
         };

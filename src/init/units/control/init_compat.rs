@@ -81,10 +81,10 @@ impl CompatInit {
             return Some(CompatInit::Tini);
         }
         let file = name.rsplit(|byte| *byte == b'/').next()?;
-        let is = |known: &[u8]| {
+        let has_name = |known: &[u8]| {
             file.strip_prefix(known).is_some_and(|rest| rest.first().is_none_or(|next| b"-_.".contains(next)))
         };
-        NAMES.iter().find(|(known, _)| is(known)).map(|(_, peer)| *peer)
+        NAMES.iter().find(|(known, _)| has_name(known)).map(|(_, peer)| *peer)
     }
 
     /// The recipient of forwarded signals, unless an option sets it.
@@ -121,7 +121,8 @@ impl CompatInit {
         match self {
             CompatInit::Tini if signal != libc::SIGTSTP && JOB_CONTROL_SIGNALS.contains(&signal) => None,
             CompatInit::Catatonit if JOB_CONTROL_SIGNALS.contains(&signal) => None,
-            // The kernel ignores the default action of these three in an orphaned process group, but not STOP.
+            // In an orphaned process group, the kernel does not stop a process for TSTP, TTIN or TTOU. So STOP is sent
+            // instead.
             CompatInit::DumbInit if to == Recipient::Group && JOB_CONTROL_SIGNALS.contains(&signal) => {
                 Some(Signal(libc::SIGSTOP))
             }
@@ -129,7 +130,8 @@ impl CompatInit {
         }
     }
 
-    /// Whether it prints messages. Those of catatonit are for its developers.
+    /// Whether this program imitates the messages of that init. Those of catatonit are left out, because they are meant
+    /// for its developers.
     pub fn has_messages(self) -> bool {
         self != CompatInit::Catatonit
     }

@@ -75,6 +75,7 @@ macro_rules! objects {
             fn write(&self, out: &mut String) {
                 let $type { $($field),* } = self;
                 out.push('{');
+                // The condition is `true`, or `true & FIELD.is_some()` for a member that may be left out.
                 $(if true $(& $field.$there())? {
                     $crate::control::json::name(stringify!($field), out);
                     $crate::control::json::Json::write($field, out);

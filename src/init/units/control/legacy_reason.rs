@@ -1,5 +1,5 @@
-//! Derives the reason for a unit's state from the text `why`, for the status of a PID 1 that writes no `reason`. That
-//! PID 1 runs between the installation of new programs and `initctl reexec`, or in an older container.
+//! Derives the reason for a unit's state from the text `why`, for the status of a PID 1 that writes no `reason`. Such
+//! an older PID 1 still runs between the installation of new programs and `initctl reexec`, or in an older container.
 
 use crate::unit::Reason;
 

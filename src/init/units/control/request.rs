@@ -9,8 +9,8 @@ use base::signal::RTMIN;
 /// The signal of requests. Real-time signals are queued, so none is merged with another or lost.
 pub const SIGNAL: i32 = RTMIN + 8;
 
-/// The version of the layout, which is from the lowest bit: 16 bits unit, 2 operation, 6 generation, 4 checksum, 4
-/// layout.
+/// The version of the layout. From the lowest bit up, a number has 16 bits for the unit, 2 for the operation, 6 for the
+/// generation, 4 for the checksum, and 4 for this version.
 const LAYOUT: u32 = 0xA;
 /// The version that later programs use for requests that do not fit into this layout.
 const NEXT_LAYOUT: u32 = 0xB;
@@ -36,11 +36,11 @@ pub fn number(request: Request, generation: u64) -> i32 {
         Operation::Restart => 2,
         Operation::Reload => 3,
     };
-    let bare = u32::from(request.unit.0)
+    let payload = u32::from(request.unit.0)
         | wish << OPERATION_SHIFT
-        | low(generation) << GENERATION_SHIFT
+        | generation_bits(generation) << GENERATION_SHIFT
         | LAYOUT << LAYOUT_SHIFT;
-    (bare | checksum(bare) << CHECKSUM_SHIFT).cast_signed()
+    (payload | checksum(payload) << CHECKSUM_SHIFT).cast_signed()
 }
 
 /// Decodes `number` for the unit table of this generation, which has `units` units.
@@ -49,9 +49,9 @@ pub fn number(request: Request, generation: u64) -> i32 {
 /// Why the number is refused.
 pub fn read(number: Option<i32>, generation: u64, units: usize) -> Result<Request, String> {
     let bits = number.ok_or(NOT_A_REQUEST)?.cast_unsigned();
-    let bare = bits & !(0xf << CHECKSUM_SHIFT);
+    let payload = bits & !(0xf << CHECKSUM_SHIFT);
     match bits >> LAYOUT_SHIFT {
-        _ if bits >> CHECKSUM_SHIFT & 0xf != checksum(bare) => return Err(NOT_A_REQUEST.to_owned()),
+        _ if bits >> CHECKSUM_SHIFT & 0xf != checksum(payload) => return Err(NOT_A_REQUEST.to_owned()),
         LAYOUT => {}
         NEXT_LAYOUT => return Err(UNKNOWN_LAYOUT.to_owned()),
         _ => return Err(NOT_A_REQUEST.to_owned()),
@@ -64,7 +64,7 @@ pub fn read(number: Option<i32>, generation: u64, units: usize) -> Result<Reques
         _ => Operation::Reload,
     };
 
-    if bits >> GENERATION_SHIFT & GENERATION_MASK != low(generation) {
+    if bits >> GENERATION_SHIFT & GENERATION_MASK != generation_bits(generation) {
         return Err(STALE_GENERATION.to_owned());
     }
 
@@ -76,13 +76,13 @@ pub fn read(number: Option<i32>, generation: u64, units: usize) -> Result<Reques
 }
 
 /// The lowest 6 bits of a generation. An outdated number is accepted by mistake only after 64 reloads.
-fn low(generation: u64) -> u32 {
+fn generation_bits(generation: u64) -> u32 {
     (generation & u64::from(GENERATION_MASK)) as u32
 }
 
-/// A checksum: the exclusive or of all nibbles of `bare`. It detects a change of any single nibble.
-fn checksum(bare: u32) -> u32 {
-    (0..8).fold(0x5, |folded, nibble| folded ^ (bare >> (4 * nibble) & 0xf))
+/// A checksum: the exclusive or of all nibbles of `payload`. It detects a change of any single nibble.
+fn checksum(payload: u32) -> u32 {
+    (0..8).fold(0x5, |folded, nibble| folded ^ (payload >> (4 * nibble) & 0xf))
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ pub const VERSION: u32 = 1;
 /// The runtime directory of PID 1, which contains the document. If several PID 1s share `/run`, each further one uses a
 /// subdirectory of it whose name is a number.
 pub const RUNTIME_DIR: &str = "/run/cluster-os";
-/// At a reload, a file in this directory stands for the unset variable of its name in a `when`. So a unit can turn others
-/// on by its own configuration.
+/// At a reload, a `when` that names an unset variable holds if this directory has a file with the name of the variable.
+/// So a unit can turn on other units, depending on its own configuration.
 pub const SWITCH_DIR: &str = "/run/cluster-os/switches";
 /// The runtime directory if [`RUNTIME_DIR`] belongs to another user: this prefix, then the uid of PID 1.
 pub const USER_RUNTIME_DIR_PREFIX: &str = "/run/cluster-os-";
@@ -31,10 +31,10 @@ pub const FALLBACK_RUNTIME_DIR_PREFIXES: [&str; 2] = ["/dev/shm/cluster-os-", "/
 pub const NOTIFY_DIR: &str = "notify";
 /// The file on which PID 1 holds a lock as long as it runs, relative to the runtime directory.
 pub const LOCK_FILE: &str = "notify/lock";
-/// The file there on which `node-agent start` holds a flock, also under another init.
+/// The file in the runtime directory on which `node-agent start` holds a flock, also under another init.
 pub const AGENT_LOCK_FILE: &str = "agent.lock";
 
-/// The document does not have to grow for units of up to this length.
+/// The space that is reserved for each unit in the text of the document, so that the buffer rarely has to grow.
 const USUAL_UNIT_BYTES: usize = 640;
 
 /// The start of the name of the private directory of `initctl run`, in which PID 1 then finds its table.
@@ -117,8 +117,8 @@ pub struct Status {
     pub time_zone_directory: Option<String>,
     /// The name of the signal that has begun the shutdown, such as `TERM`.
     pub shutdown_signal: Option<String>,
-    /// When `logd` last made progress, if that was long ago and lines waited at the last request for the status. They
-    /// may only just have come, so `logd` is stalled only if this stays.
+    /// When `logd` last made progress, if that was long ago and lines waited at the last request for the status. The
+    /// lines may have arrived just before, so `logd` is stalled only if a later document has the same value.
     pub logd_idle_since: Option<u64>,
     /// The units in the order of the table. Requests refer to a unit by its index.
     pub units: Vec<UnitStatus>,
@@ -148,7 +148,7 @@ pub struct UnitStatus {
     pub catch_up: Option<bool>,
     /// `time-zone` of a job.
     pub time_zone: Option<String>,
-    /// True for a job that has given up: its schedule does not start it until a request has.
+    /// True for a job that has given up: its schedule does not start it again until a request has started it.
     pub gave_up: Option<bool>,
     /// True for a job that waits for a unit that is down.
     pub blocked: Option<bool>,
@@ -269,8 +269,8 @@ impl Status {
     fn with_units(&self, units: impl Iterator<Item = impl Json>) -> String {
         let mut text = String::with_capacity((units.size_hint().0 + 1) * USUAL_UNIT_BYTES);
         text.push('{');
-        let mut member = |known: &str, value: &dyn Json| {
-            name(known, &mut text);
+        let mut member = |key: &str, value: &dyn Json| {
+            name(key, &mut text);
             value.write(&mut text);
         };
 
@@ -293,8 +293,8 @@ impl Status {
             ("time_zone_directory", &self.time_zone_directory),
             ("shutdown_signal", &self.shutdown_signal),
         ];
-        for (known, value) in optional.into_iter().filter(|(_, value)| value.is_some()) {
-            member(known, value);
+        for (key, value) in optional.into_iter().filter(|(_, value)| value.is_some()) {
+            member(key, value);
         }
         if let Some(time) = &self.logd_idle_since {
             member("logd_idle_since", time);
@@ -439,6 +439,7 @@ fn known_reason<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Reason>, D:
 
 /// Converts `then` to Unix time in milliseconds, given that `now` is `wall`.
 fn at(then: Time, now: Time, wall: u64) -> u64 {
+    // `then` may be before or after `now`. `since` saturates, so one of the two spans is zero.
     wall.saturating_add(millis(then.since(now))).saturating_sub(millis(now.since(then)))
 }
 

@@ -52,15 +52,15 @@ impl Status {
     /// The number of units that are up, out of those neither disabled nor skipped, and the state of the others.
     pub fn summary(&self) -> String {
         let wanted = || self.units.iter().filter(|unit| !unit.off() && unit.state != UnitState::Skipped);
-        let on = wanted().count();
+        let total = wanted().count();
         let settled = wanted().filter(|unit| unit.settled()).count();
         let mut text = match &self.goal {
-            Some(goal) => format!("stopping ({}): {settled} of {on} units up", plain(goal)),
-            None => format!("{settled} of {on} units up"),
+            Some(goal) => format!("stopping ({}): {settled} of {total} units up", plain(goal)),
+            None => format!("{settled} of {total} units up"),
         };
 
-        let others: Vec<&UnitStatus> = wanted().filter(|unit| !unit.well()).collect();
-        for unit in others.iter().take(MAX_NAMED_UNITS) {
+        let unwell: Vec<&UnitStatus> = wanted().filter(|unit| !unit.well()).collect();
+        for unit in unwell.iter().take(MAX_NAMED_UNITS) {
             text.push_str(&format!("; {} is ", plain(&unit.name)));
             // Only the cause. What happens next is in the table.
             match unit.why.as_deref().and_then(|why| why.split("; ").next()) {
@@ -71,8 +71,8 @@ impl Status {
             }
         }
 
-        if others.len() > MAX_NAMED_UNITS {
-            text.push_str(&format!("; and {} more", others.len() - MAX_NAMED_UNITS));
+        if unwell.len() > MAX_NAMED_UNITS {
+            text.push_str(&format!("; and {} more", unwell.len() - MAX_NAMED_UNITS));
         }
         if self.table.error.is_some() {
             text.push_str("; the last reload of the unit table was refused, see initctl logs init");

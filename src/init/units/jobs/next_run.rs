@@ -16,7 +16,8 @@ impl Schedule {
         match self {
             Schedule::Every(seconds) => Some((after.div_euclid(*seconds) + 1) * seconds),
             Schedule::At(times) => {
-                // A clock that is set back at midnight repeats a part of the day before.
+                // The search begins a day early, because a clock that is set back at midnight repeats a part of the day
+                // before.
                 let first = (after + offset(after)).div_euclid(DAY_SECS) - 1;
                 let days = (first..first + MAX_SEARCH_DAYS).filter(|day| times.has_day(*day));
                 days.into_iter().find_map(|day| times.first_of(day, after, offset))
@@ -51,16 +52,18 @@ impl Times {
         // Whatever the time zone, these times are before and after this day.
         let before = start - DAY_SECS;
         let later = start + 2 * DAY_SECS;
-        let old = offset(before);
-        let new = offset(later);
+        let old_offset = offset(before);
+        let new_offset = offset(later);
 
-        let clock = self.clock().map(|second| start + second);
-        if old == new {
-            return clock.map(|local| local - old).find(|time| *time > after);
+        let local_times = self.clock().map(|second| start + second);
+        if old_offset == new_offset {
+            return local_times.map(|local| local - old_offset).find(|time| *time > after);
         }
 
-        let real = |local: i64| {
-            let [first, second] = [old, new].map(|known| Some(local - known).filter(|time| offset(*time) == known));
+        // The offset changes around this day, so a local time occurs once, twice or not at all.
+        let unix_times_of = |local: i64| {
+            let [first, second] = [old_offset, new_offset]
+                .map(|candidate| Some(local - candidate).filter(|time| offset(*time) == candidate));
             match (first, second) {
                 // This hour is skipped: the job runs right after it.
                 (None, None) if !self.follows_clock => [Some(change(before, later, offset)), None],
@@ -69,7 +72,7 @@ impl Times {
                 both => both.into(),
             }
         };
-        clock.flat_map(real).flatten().filter(|time| *time > after).min()
+        local_times.flat_map(unix_times_of).flatten().filter(|time| *time > after).min()
     }
 
     /// The times of a day, as seconds after midnight.

@@ -24,7 +24,8 @@ pub struct Times {
     pub months: u64,
     /// 0 (Sunday) to 6.
     pub weekdays: u64,
-    /// Neither the field of the days nor that of the weekdays begins with `*`: then one of them is enough.
+    /// Neither the field of the days nor that of the weekdays begins with `*`: then a day counts if it matches either
+    /// field, as in cron.
     pub either: bool,
     /// The field of the minutes or of the hours begins with `*`: the job follows the clock through a change to or from
     /// daylight saving time. Other jobs run once for each of their times.
@@ -83,13 +84,15 @@ impl Schedule {
         if let Some(span) = text.strip_prefix("every ") {
             let span = duration::parse(span.trim()).filter(|span| span.subsec_nanos() == 0 && !span.is_zero());
             let seconds = span.and_then(|span| i64::try_from(span.as_secs()).ok());
-            let next = "write a whole number and s, m or h, such as \"every 15m\"".to_owned();
-            return seconds.map(Schedule::Every).ok_or_else(|| (format!("{text:?} has no duration of seconds"), next));
+            let remedy = "write a whole number and s, m or h, such as \"every 15m\"".to_owned();
+            return seconds
+                .map(Schedule::Every)
+                .ok_or_else(|| (format!("{text:?} has no duration of seconds"), remedy));
         }
 
         if text == "@reboot" {
-            let next = "remove it: a oneshot runs at each start, and a job with run-at-start = true";
-            return Err(("@reboot is not a time".to_owned(), next.to_owned()));
+            let remedy = "remove it: a oneshot runs at each start, and a job with run-at-start = true";
+            return Err(("@reboot is not a time".to_owned(), remedy.to_owned()));
         }
         if text.starts_with("cron_tz=") || text.starts_with("tz=") {
             return Err(("it begins with a time zone".to_owned(), "write that as time-zone = \"NAME\"".to_owned()));
@@ -106,22 +109,24 @@ impl Schedule {
         };
 
         let [minutes, hours, days, months, weekdays] = &FIELDS;
-        let is_open = |word: &str| word.starts_with('*');
+        let is_wildcard = |word: &str| word.starts_with('*');
         let weekdays = weekdays.read(weekday)?;
         let times = Times {
             minutes: minutes.read(minute)?,
             hours: hours.read(hour)?,
             days: days.read(day)?,
             months: months.read(month)?,
+            // Bit 7 is Sunday, too, and is folded into bit 0.
             weekdays: (weekdays | weekdays >> 7) & 0x7f,
-            either: !is_open(day) && !is_open(weekday),
-            follows_clock: is_open(minute) || is_open(hour),
+            either: !is_wildcard(day) && !is_wildcard(weekday),
+            follows_clock: is_wildcard(minute) || is_wildcard(hour),
         };
 
-        let first = times.days.trailing_zeros();
-        let comes = (1..).zip(MAX_MONTH_DAYS).any(|(month, length)| times.months >> month & 1 == 1 && first <= length);
-        if !comes && !times.either {
-            return Err((format!("no such month has a day {first}"), "write another day or month".to_owned()));
+        let first_day = times.days.trailing_zeros();
+        let has_such_day =
+            (1..).zip(MAX_MONTH_DAYS).any(|(month, length)| times.months >> month & 1 == 1 && first_day <= length);
+        if !has_such_day && !times.either {
+            return Err((format!("no such month has a day {first_day}"), "write another day or month".to_owned()));
         }
         Ok(Schedule::At(times))
     }
@@ -136,6 +141,7 @@ impl Field {
     /// Parses one part of the list: `*`, `5`, `1-5`, each with or without a step `/2`.
     fn part(&self, part: &str) -> Result<u64, ParseError> {
         let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
+        // Only the field of the weekdays has the maximum 7. There, `*` ends at 6, because 7 is Sunday again.
         let (first, last) = match range.split_once('-') {
             _ if range == "*" => (self.min, if self.max == 7 { 6 } else { self.max }),
             Some((first, last)) => (self.value(first)?, self.value(last)?),
@@ -146,8 +152,8 @@ impl Field {
         // Sunday ends a week as well as it begins one.
         let last = if self.max == 7 && last == 0 && first > 0 { 7 } else { last };
         if first > last {
-            let next = format!("write it as two ranges, such as \"{first}-{},{}-{last}\"", self.max, self.min);
-            return Err((format!("{range:?} ends before it begins"), next));
+            let remedy = format!("write it as two ranges, such as \"{first}-{},{}-{last}\"", self.max, self.min);
+            return Err((format!("{range:?} ends before it begins"), remedy));
         }
 
         let step = match step.map(str::parse::<usize>) {
@@ -167,8 +173,8 @@ impl Field {
                 [first, .., last] => format!(", or {first} to {last}"),
                 _ => String::new(),
             };
-            let next = format!("write a number from {} to {}{names}", self.min, self.max);
-            (format!("{word:?} is not {}", self.name), next)
+            let remedy = format!("write a number from {} to {}{names}", self.min, self.max);
+            (format!("{word:?} is not {}", self.name), remedy)
         })
     }
 }

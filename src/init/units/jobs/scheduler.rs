@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Offset, Run, Schedule};
 
-/// A job that is later than this, in seconds, has missed its time. A busy host may be late by less.
+/// A job that is later than this, in seconds, has missed its time. A shorter delay is normal on a busy host.
 const MAX_DELAY_SECS: i64 = 60;
 /// A clock step of fewer seconds than this is a shift, like that of daylight saving time: a job with a fixed time then
 /// runs once. A larger step is a correction, and only the new time counts. Three hours, as in cron.
@@ -45,7 +45,7 @@ pub struct Job {
     /// The value of `handled` before the clock was corrected to an earlier time. It applies again when the clock is
     /// stepped past it: the clock may have been wrong only for the first minutes after boot.
     before: i64,
-    /// While a scheduled run has not ended: the value of `handled` before it was due, and of `ended_runs` then.
+    /// Set while a scheduled run has not ended: the values that `handled` and `ended_runs` had before that run was due.
     unfinished: Option<(i64, u32)>,
     /// The number of its starts, without that of a run in progress.
     ended_runs: u32,
@@ -59,16 +59,17 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// Takes over the jobs of the current table. At the first call, `kept` has how far the jobs with `catch-up` were
-    /// handled when the node last ran: a time within the last minute is not lost if the caller was restarted.
-    /// `up_since` is the boot time of the node by the current clock. Without `catch-up` no earlier time counts.
+    /// Takes over the jobs of the current table. At the first call, `kept` is the result of [`Jobs::kept`] from when
+    /// the node last ran. Other jobs then start from up to a minute ago, so that a scheduled time is not lost if the
+    /// caller was restarted. `up_since` is the boot time of the node by the current clock. Without `catch-up` no
+    /// earlier time counts.
     pub fn follow(&mut self, known: Vec<JobSpec>, now: i64, up_since: i64, kept: &BTreeMap<String, i64>) {
-        let mut before = std::mem::take(&mut self.jobs);
+        let mut former_jobs = std::mem::take(&mut self.jobs);
         for JobSpec { name, schedule: text, zone, run, starts, catch_up, started, since } in known {
             let Ok(schedule) = Schedule::parse(&text) else { continue };
             let ended_runs = starts.saturating_sub((run == Run::Running).into());
 
-            let (handled, before, unfinished) = match before.remove(&name) {
+            let (handled, before, unfinished) = match former_jobs.remove(&name) {
                 Some(job) if job.text == text && job.zone == zone => (job.handled, job.before, job.unfinished),
                 None if !self.has_followed => {
                     let recent = up_since.max(now - MAX_DELAY_SECS).max(since).min(now);
@@ -117,7 +118,8 @@ impl Jobs {
         self.jobs.values().any(|job| job.catch_up && job.unfinished.is_some())
     }
 
-    /// How far the jobs with `catch-up` are handled. A run counts when it has ended, so one that is cut off is repeated.
+    /// For each job with `catch-up`, the time up to which its schedule is handled; the caller stores this. A run counts
+    /// only when it has ended, so a run that is cut off is repeated.
     pub fn kept(&self) -> BTreeMap<String, i64> {
         let jobs = self.jobs.iter().filter(|(_, job)| job.catch_up);
         jobs.map(|(name, job)| (name.clone(), job.unfinished.map_or(job.handled, |(handled, _)| handled))).collect()
@@ -127,33 +129,36 @@ impl Jobs {
 impl Job {
     /// Whether the job is to start now. If a scheduled time has passed, marks all times up to `now` as handled.
     fn is_due(&mut self, now: i64, offset: Offset<'_>) -> bool {
-        let moved = !self.schedule.follows_clock();
+        let has_fixed_times = !self.schedule.follows_clock();
         if now < self.handled {
             // The clock was set back.
-            let corrected = self.handled - now >= CLOCK_CORRECTION_SECS;
-            if corrected {
+            let is_correction = self.handled - now >= CLOCK_CORRECTION_SECS;
+            if is_correction {
                 self.before = self.before.max(self.handled);
             }
-            if corrected || !moved {
+            if is_correction || !has_fixed_times {
                 self.handled = now;
             }
             return false;
         }
 
-        // Only a step past `before` restores it. If the clock reaches it gradually, the job runs again.
+        // If the clock has jumped past `before`, the times up to `before` count as handled again. If the clock reaches
+        // `before` gradually, the job runs at those times a second time.
         if now > self.before + MAX_DELAY_SECS {
             self.handled = self.handled.max(self.before);
         }
 
-        let within = |span: i64| {
+        let was_due_within = |span: i64| {
             let next = self.schedule.next(self.handled.max(now.saturating_sub(span)), offset);
             next.is_some_and(|time| time <= now)
         };
-        if !within(now) {
+        // A span of `now` reaches back to 1970, so this asks whether any scheduled time has passed unhandled.
+        if !was_due_within(now) {
             return false;
         }
 
-        let is_due = self.catch_up || within(MAX_DELAY_SECS) || moved && within(CLOCK_CORRECTION_SECS);
+        let is_due =
+            self.catch_up || was_due_within(MAX_DELAY_SECS) || has_fixed_times && was_due_within(CLOCK_CORRECTION_SECS);
         self.handled = now;
         is_due
     }

@@ -4,7 +4,7 @@
 pub const TIMESTAMP_PREFIX_BYTES: usize = 25;
 
 /// Marks in a log pipe where the lines of another process begin. The main process of a unit writes this before its
-/// exec. `logd` does not treat it as a line, but ends a line before it that has no newline.
+/// exec. `logd` does not log the marker. If the text before the marker has no newline, `logd` ends that line there.
 pub const PROCESS_MARKER: &[u8] = b"\x1e\x04\n";
 
 /// A line without its newline, or a piece of a line that is too long to be kept whole.
@@ -52,7 +52,7 @@ pub fn escape_keeping_colours(text: &[u8], out: &mut Vec<u8>) {
     }
 
     let mut rest = text;
-    let mut on = false;
+    let mut is_colour_on = false;
     while let Some(at) = rest.iter().position(|&byte| byte == ESCAPE) {
         let (plain, sequence) = rest.split_at(at);
         escape(plain, out);
@@ -60,7 +60,7 @@ pub fn escape_keeping_colours(text: &[u8], out: &mut Vec<u8>) {
         let (sequence, after) = sequence.split_at(length.unwrap_or(1));
         if length.is_some() {
             out.extend_from_slice(sequence);
-            on = !matches!(sequence, b"\x1b[m" | b"\x1b[0m" | b"\x1b[00m");
+            is_colour_on = !matches!(sequence, b"\x1b[m" | b"\x1b[0m" | b"\x1b[00m");
         } else {
             escape(sequence, out);
         }
@@ -68,7 +68,7 @@ pub fn escape_keeping_colours(text: &[u8], out: &mut Vec<u8>) {
     }
 
     escape(rest, out);
-    if on {
+    if is_colour_on {
         out.extend_from_slice(b"\x1b[0m");
     }
 }
@@ -149,6 +149,7 @@ pub fn stamp(millis: u64) -> String {
 /// Year, month and day of the Gregorian calendar, `days` after 1970-01-01. Years are counted from March, so that the
 /// leap day is the last day of a year; an era is 400 years, 146,097 days.
 pub fn date(days: u64) -> (u64, u64, u64) {
+    // This is Howard Hinnant's `civil_from_days`. 719,468 is the number of days from 0000-03-01 to 1970-01-01.
     let days = days + 719_468;
     let era = days / 146_097;
     let day = days % 146_097;

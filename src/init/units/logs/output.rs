@@ -40,7 +40,8 @@ impl Output {
 /// programs wrote the line (`is_own`), its level becomes a member. Invalid UTF-8 becomes U+FFFD.
 pub fn format_json(time: &str, unit: &str, is_own: bool, line: Line<'_>, out: &mut Vec<u8>) {
     let text = String::from_utf8_lossy(line.text);
-    let (level, message) = split_level(&text).filter(|_| is_own).map_or((None, &*text), |(a, b)| (Some(a), b));
+    let (level, message) =
+        split_level(&text).filter(|_| is_own).map_or((None, &*text), |(level, message)| (Some(level), message));
 
     let mut separator = b'{';
     for (name, value) in [("time", Some(time)), ("unit", Some(unit)), ("level", level), ("message", Some(message))] {

@@ -1,6 +1,7 @@
-//! The notices by which PID 1 tells `logd` whether a unit with `prefix = false` has a main process. While it has one, a
-//! pause does not end a line: a program that buffers its output in blocks pauses in the middle of a line. The notices
-//! are lines in PID 1's own log pipe, whose other lines have no control characters.
+//! The notices by which PID 1 tells `logd` whether a unit with `prefix = false` has a main process. While the unit has
+//! a main process, `logd` does not end a partial line after a pause, because a program that buffers its output in
+//! blocks pauses in the middle of a line. The notices are lines in PID 1's own log pipe, whose other lines have no
+//! control characters.
 
 const STARTED: &str = "\x1e\x02";
 const EXITED: &str = "\x1e\x03";

@@ -21,7 +21,8 @@ pub fn format(message: &[u8], out: &mut Vec<u8>) {
         None => out.extend_from_slice(without_time(rest)),
     }
 
-    // A line of the log is one message. `logd` uses control characters for marks of its own.
+    // Control characters other than tab and ESC become spaces: a message must stay one line, and `logd` uses control
+    // characters for its own markers.
     for byte in out.iter_mut().skip(before).filter(|byte| **byte < b' ' && **byte != b'\t' && **byte != 0x1b) {
         *byte = b' ';
     }
@@ -72,6 +73,7 @@ fn rfc_5424(message: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let name = word()?;
     let process = word()?;
     let _id = word()?;
+    // The time must be absent (`-`), or look like RFC 3339. Otherwise this is plain text that begins with "1 ".
     if time != b"-" && !(time.contains(&b'T') && time.first().is_some_and(u8::is_ascii_digit)) {
         return None;
     }

@@ -146,29 +146,29 @@ impl<'a> Iterator for Assignments<'a> {
             let buffer = std::mem::take(&mut self.rest);
             // The spare byte at the end is not a line.
             let text = buffer.split_last().map(|(_, text)| text).filter(|text| !text.is_empty())?;
-            let first = line_end(text);
+            let first_line_end = line_end(text);
 
             // The first pass writes nothing, because an error must not change the lines after it.
             let read = StatementParser { text: buffer, from: 0, to: 0, writes: false }.statement();
             let (end, is_set) = match read {
                 Ok(Some(end)) => (end, true),
-                Ok(None) | Err(_) => (first, false),
+                Ok(None) | Err(_) => (first_line_end, false),
             };
 
             let line = self.line;
             let lines = buffer.get(..=end).unwrap_or_default().iter().filter(|byte| **byte == b'\n').count();
             self.line = line.saturating_add(u32::try_from(lines).unwrap_or(u32::MAX));
-            let (own, rest) = buffer.split_at_mut_checked(end + 1)?;
+            let (statement_text, rest) = buffer.split_at_mut_checked(end + 1)?;
             self.rest = rest;
 
             if let Err(cause) = read {
                 return Some(Err(ParseError { line, cause }));
             }
             if is_set {
-                let mut writer = StatementParser { text: &mut *own, from: 0, to: 0, writes: true };
+                let mut writer = StatementParser { text: &mut *statement_text, from: 0, to: 0, writes: true };
                 let _ = writer.statement();
                 writer.put(0);
-                let text = CStr::from_bytes_until_nul(own);
+                let text = CStr::from_bytes_until_nul(statement_text);
                 return Some(
                     text.map(|text| Assignment { line, text })
                         .map_err(|_| ParseError { line, cause: ErrorKind::NotAnAssignment }),
@@ -275,9 +275,9 @@ impl StatementParser<'_> {
             return Err(ErrorKind::NotAnAssignment);
         }
         // Other names without a value look like a command of a shell, or like the rest of a longer value.
-        let named = name != "export" && name.starts_with(|letter: char| letter.is_alphabetic() || letter == '_');
+        let may_be_alone = name != "export" && name.starts_with(|letter: char| letter.is_alphabetic() || letter == '_');
         self.copy(length);
-        Ok(named)
+        Ok(may_be_alone)
     }
 
     /// Copies a value without quotes, up to the end of the line or a comment. `after_blank`: there is a blank before
@@ -319,13 +319,13 @@ impl StatementParser<'_> {
 
     /// Copies a value that begins with a quote, and skips the comment after it.
     fn quoted(&mut self) -> Result<(), ErrorKind> {
-        let mut lines = false;
+        let mut is_multiline = false;
         loop {
             match self.rest() {
                 [quote @ (b'\'' | b'"'), ..] => {
                     let quote = *quote;
                     self.from += 1;
-                    lines |= self.inside(quote)?;
+                    is_multiline |= self.inside(quote)?;
                 }
                 // Shells write a quote between two quoted parts like this.
                 [b'\\', b'\'' | b'"', ..] => {
@@ -342,18 +342,18 @@ impl StatementParser<'_> {
                 self.from += line_end(self.rest());
                 Ok(())
             }
-            Some(_) if lines => Err(ErrorKind::QuoteClosedLater),
+            Some(_) if is_multiline => Err(ErrorKind::QuoteClosedLater),
             Some(_) => Err(ErrorKind::TextAfterQuote),
         }
     }
 
     /// Copies the text between two quotes, and skips the second one. Returns whether the text has several lines.
     fn inside(&mut self, quote: u8) -> Result<bool, ErrorKind> {
-        let mut lines = false;
+        let mut is_multiline = false;
         loop {
             match (self.take().ok_or(ErrorKind::UnclosedQuote)?, self.peek()) {
                 (0, _) => return Err(ErrorKind::NulByte),
-                (byte, _) if byte == quote => return Ok(lines),
+                (byte, _) if byte == quote => return Ok(is_multiline),
                 (b'\\', Some(b'"' | b'\\' | b'$' | b'`')) if quote == b'"' => self.copy(1),
                 (b'\\', Some(b'\\')) => {
                     self.put(b'\\');
@@ -363,7 +363,7 @@ impl StatementParser<'_> {
                 (b'\\', Some(b'\'')) if quote == b'\'' && !self.closes() => self.copy(1),
                 (b'\r', Some(b'\n')) => {}
                 (byte, _) => {
-                    lines |= byte == b'\n';
+                    is_multiline |= byte == b'\n';
                     self.put(byte);
                 }
             }

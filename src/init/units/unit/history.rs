@@ -18,7 +18,8 @@ pub struct History {
     pub(crate) last_success: Option<Time>,
     /// For a unit with `supervisor`: the number of failed starts in a row, at its last unrequested exit.
     pub(crate) failed_starts: u32,
-    /// For such a unit: the exit before the last. Both can come between two status documents.
+    /// For a unit with `supervisor`: the exit before the last one. It is kept because two exits can happen between two
+    /// status documents.
     pub(crate) previous_exit: Option<ExitReason>,
 }
 

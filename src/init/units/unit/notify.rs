@@ -47,12 +47,12 @@ fn micros(digits: &[u8]) -> Option<Duration> {
 
 /// Cuts `text` to at most [`MAX_STATUS_BYTES`] bytes, and replaces control characters, because terminals show it.
 fn status(text: &[u8]) -> String {
-    let near = text.get(..MAX_STATUS_BYTES).unwrap_or(text);
+    let head = text.get(..MAX_STATUS_BYTES).unwrap_or(text);
     let shown = |letter: char| if letter.is_control() { '?' } else { letter };
-    let mut kept: String = String::from_utf8_lossy(near).chars().map(shown).collect();
+    let mut kept: String = String::from_utf8_lossy(head).chars().map(shown).collect();
     kept.truncate(kept.floor_char_boundary(MAX_STATUS_BYTES));
     // A multi-byte character that was truncated has become a replacement character, which was not in the datagram.
-    if near.len() < text.len() && kept.ends_with(char::REPLACEMENT_CHARACTER) {
+    if head.len() < text.len() && kept.ends_with(char::REPLACEMENT_CHARACTER) {
         kept.pop();
     }
     kept

@@ -30,13 +30,13 @@ pub struct UnitView<'a> {
     pub failed_probes: Option<u32>,
     /// The times at which it runs, if it is a job that is not disabled.
     pub schedule: Option<&'a str>,
-    /// Whether that job makes up for a missed run.
+    /// Whether the unit is a job that makes up for a missed run.
     pub catch_up: bool,
-    /// The time zone of that job, if it has its own.
+    /// The time zone of the job, if the unit is a job with its own zone.
     pub time_zone: Option<&'a str>,
-    /// Whether that job has given up, so that its schedule does not start it any more.
+    /// Whether the unit is a job that has given up, so that its schedule does not start it any more.
     pub gave_up: bool,
-    /// Whether that job waits for a unit that is down.
+    /// Whether the unit is a job that waits for a unit that is down.
     pub blocked: bool,
     /// The time of its last start.
     pub started: Option<Time>,

@@ -76,6 +76,7 @@ impl Alarms {
         let mut node = self.0.len() / 2 + position;
         let mut first = time;
         // The nodes above an unchanged one are unchanged, too.
+        // The leaves are the second half of the vector. `node ^ 1` is the sibling, and `node / 2` the parent.
         while let Some(known) = self.0.get_mut(node)
             && node > 0
             && *known != first
@@ -122,7 +123,7 @@ impl Machine {
             due.add(position);
             recheck_leaving.add(position);
             if let Some(unit) = self.table.units.get(unit.index()) {
-                edges(unit).for_each(|near| due.add(self.dependency_index.position(near)));
+                edges(unit).for_each(|neighbour| due.add(self.dependency_index.position(neighbour)));
                 if unit.supervisor.is_some() {
                     queue_earlier(due, position, &self.phase);
                 }
@@ -130,7 +131,7 @@ impl Machine {
             self.dependency_index
                 .dependents(unit)
                 .iter()
-                .for_each(|near| due.add(self.dependency_index.position(*near)));
+                .for_each(|neighbour| due.add(self.dependency_index.position(*neighbour)));
             self.dependency_index
                 .bound(unit)
                 .iter()
@@ -151,7 +152,7 @@ impl Machine {
                 self.dependency_index
                     .dependents(id)
                     .iter()
-                    .for_each(|near| due.add(self.dependency_index.position(*near)));
+                    .for_each(|neighbour| due.add(self.dependency_index.position(*neighbour)));
                 self.dependency_index
                     .bound(id)
                     .iter()
@@ -214,7 +215,8 @@ impl Machine {
     }
 }
 
-/// In a shutdown, any unit with `supervisor` before `position` may have waited for the one there.
+/// In a shutdown, queues all units before `position`: those with `supervisor` stop one after the other, so any of them
+/// may have waited for the unit at `position`.
 #[cold]
 #[inline(never)]
 fn queue_earlier(due: &mut BitSet, position: usize, phase: &NodePhase) {
@@ -227,11 +229,11 @@ fn queue_earlier(due: &mut BitSet, position: usize, phase: &NodePhase) {
 /// up or must stop, too.
 fn must_stop(units: &[crate::unit::table::Unit], runtimes: &[UnitRuntime], leaving: &[bool], id: UnitId) -> bool {
     let (Some(unit), Some(runtime)) = (units.get(id.index()), runtimes.get(id.index())) else { return true };
-    let lost = |bind: &UnitId| {
+    let is_lost = |bind: &UnitId| {
         !runtimes.get(bind.index()).is_some_and(UnitRuntime::satisfied)
             || leaving.get(bind.index()).copied().unwrap_or(true)
     };
-    !runtime.wanted || runtime.restart_pending || runtime.skip.is_some() || unit.binds.iter().any(lost)
+    !runtime.wanted || runtime.restart_pending || runtime.skip.is_some() || unit.binds.iter().any(is_lost)
 }
 
 #[cfg(test)]

@@ -18,10 +18,11 @@ impl Backoff {
     /// The jitter is a hash of its arguments: the same node, unit and count give the same delay. Never zero.
     pub fn delay(&self, failures: u32, seed: u64, name: &str) -> Duration {
         let doublings = failures.saturating_sub(1).min(31);
-        let plain = self.first.saturating_mul(1 << doublings).min(self.cap);
-        let part = hash(seed, name, failures) % 1024;
-        let nanos = plain.as_nanos().min(u128::from(u64::MAX)) as u64;
-        let spread = u128::from(nanos) * u128::from(part) / 4096;
+        let without_jitter = self.first.saturating_mul(1 << doublings).min(self.cap);
+        let jitter_step = hash(seed, name, failures) % 1024;
+        let nanos = without_jitter.as_nanos().min(u128::from(u64::MAX)) as u64;
+        // `spread` is up to a quarter of the delay (1024 / 4096), and is added to seven eighths of it.
+        let spread = u128::from(nanos) * u128::from(jitter_step) / 4096;
         let jittered = (nanos - nanos / 8).saturating_add(u64::try_from(spread).unwrap_or(u64::MAX));
         Duration::from_nanos(jittered.max(1_000_000))
     }

@@ -130,26 +130,26 @@ impl Machine {
             return exec_evidence(unit, left).filter(|_| !left.joined);
         }
 
-        let ready = matches!(
+        let was_up = matches!(
             &runtime.state,
             State::Stopping(Stop { after_stop: Some(AfterStop { why: DownReason::Ended(_), .. }), .. })
         );
-        let age = match runtime.since.since(runtime.last_start) {
+        let lifetime = match runtime.since.since(runtime.last_start) {
             // It has reported itself that it is ready, so it was the service.
-            _ if ready && unit.ready == Ready::Notify && unit.notify_from == NotifyFrom::Main => Lifetime::Served,
+            _ if was_up && unit.ready == Ready::Notify && unit.notify_from == NotifyFrom::Main => Lifetime::Served,
             ran if ran < MIN_SUCCESSFUL_RUN => Lifetime::Launcher,
             ran if ran < MAX_DAEMONIZE_TIME => Lifetime::Waited,
             _ => Lifetime::Served,
         };
-        service_evidence(unit, age, left)
+        service_evidence(unit, lifetime, left)
     }
 }
 
 /// The evidence that `left` is the daemon of a service, given the lifetime of its main process.
-fn service_evidence(unit: &Unit, age: Lifetime, left: Leftover<'_>) -> Option<Evidence> {
-    match age {
-        // Any process that a script has started with `&` qualifies, too. A helper such as gpg-agent has a session of
-        // its own.
+fn service_evidence(unit: &Unit, lifetime: Lifetime, left: Leftover<'_>) -> Option<Evidence> {
+    match lifetime {
+        // Any process in the group qualifies, too, such as one that a script has started with `&`. That excludes a
+        // helper such as gpg-agent, which has its own session.
         Lifetime::Launcher => exec_evidence(unit, left).or(left.joined.then_some(Evidence::Started)),
         // This includes the intermediate child of a double fork, which is still in the group.
         Lifetime::Waited => exec_evidence(unit, left),
@@ -176,8 +176,10 @@ fn exec_words(unit: &Unit) -> impl Iterator<Item = &str> {
 pub fn advice(unit: &Unit) -> &'static str {
     let mut names = exec_words(unit);
     // In Debian the name contains the version: php-fpm8.2.
-    let plain = |name: &str| name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.').to_owned();
-    let known = |name: &str| FOREGROUND_OPTIONS.iter().find(|(known, _)| *known == name || *known == plain(name));
+    let without_version =
+        |name: &str| name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.').to_owned();
+    let known =
+        |name: &str| FOREGROUND_OPTIONS.iter().find(|(known, _)| *known == name || *known == without_version(name));
     names
         .find_map(known)
         .map_or("most programs have an option for that, such as --foreground or --no-daemon", |(_, text)| text)

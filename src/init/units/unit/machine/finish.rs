@@ -26,16 +26,16 @@ pub fn variables(unit: &Unit, service_result: ServiceResult, how: ExitReason) ->
 /// the stop signal ended the process.
 fn service_result(unit: &Unit, how: ExitReason, stop: Option<(&Stop, bool)>) -> ServiceResult {
     let why = stop.and_then(|(stop, _)| stop.after_stop.as_ref()).map(|after_stop| &after_stop.why);
-    let asked = stop.is_some_and(|(_, asked)| asked);
+    let by_stop_signal = stop.is_some_and(|(_, by_stop_signal)| by_stop_signal);
     match (how, stop.map(|(stop, _)| stop.step)) {
         (ExitReason::OutOfMemory, _) => ServiceResult::OutOfMemory,
         (_, Some(StopStep::Killed(_) | StopStep::GroupLeftovers { killed: true, .. })) => ServiceResult::Timeout,
-        (ExitReason::Signal { signal: Signal::KILL, .. }, Some(_)) if !asked => ServiceResult::Timeout,
+        (ExitReason::Signal { signal: Signal::KILL, .. }, Some(_)) if !by_stop_signal => ServiceResult::Timeout,
         (_, Some(_)) if matches!(why, Some(DownReason::StartTimeout(_))) => ServiceResult::Timeout,
         (_, Some(_)) if matches!(why, Some(DownReason::Watchdog(_) | DownReason::Unhealthy(_))) => {
             ServiceResult::Watchdog
         }
-        (_, Some(_)) if asked => ServiceResult::Success,
+        (_, Some(_)) if by_stop_signal => ServiceResult::Success,
         _ if unit.succeeded(how) => ServiceResult::Success,
         (ExitReason::Code(_), _) => ServiceResult::ExitCode,
         (ExitReason::Signal { core: true, .. }, _) => ServiceResult::CoreDump,
@@ -50,9 +50,9 @@ impl Machine {
         Some((runtime.service_result?, runtime.last_exit?))
     }
 
-    /// Starts the `finish` command for the main process that has just exited. `after_stop` follows the command, unless
-    /// the stop in progress has one already. Returns false if there is no command, or no time for it: a forced shutdown
-    /// does not wait.
+    /// Starts the `finish` command for the main process that has just exited. `after_stop` says what follows the
+    /// command; a stop in progress keeps its own `after_stop`. Returns false if there is no command, or no time for it:
+    /// a forced shutdown does not wait.
     pub(crate) fn begin_finish(
         &mut self,
         now: Time,
@@ -63,24 +63,24 @@ impl Machine {
         let Some(unit) = self.table.units.get(id.index()) else { return false };
         let deadline = now + self.time_limit(now, id, unit.stop_timeout);
 
-        let open = match self.phase {
+        let has_time = match self.phase {
             NodePhase::Running => true,
             NodePhase::Stopping(progress) => !progress.forced && progress.until > now,
             NodePhase::Sweeping { .. } | NodePhase::Logs { .. } | NodePhase::Halted(_) => false,
         };
-        let owed = self.runtime(id).is_some_and(|runtime| runtime.finish_command(unit).is_some());
-        if !open || !owed {
+        let has_command = self.runtime(id).is_some_and(|runtime| runtime.finish_command(unit).is_some());
+        if !has_time || !has_command {
             return false;
         }
 
         let Some(runtime) = self.runtimes.touch(id) else { return false };
-        let asked = how == ExitReason::Signal { signal: runtime.stop_signal(unit), core: false };
+        let by_stop_signal = how == ExitReason::Signal { signal: runtime.stop_signal(unit), core: false };
         let step = StopStep::Finish(None);
         match &mut runtime.state {
             State::Stopping(stop) => {
                 let unrequested = stop.is_unrequested();
                 runtime.service_result =
-                    Some(service_result(unit, how, Some((&*stop, asked)).filter(|_| !unrequested)));
+                    Some(service_result(unit, how, Some((&*stop, by_stop_signal)).filter(|_| !unrequested)));
                 *stop = Stop { step, deadline, after_stop: stop.after_stop.take(), ..Stop::default() };
                 runtime.deadline_extended = false;
             }
@@ -129,9 +129,9 @@ impl Machine {
         }
 
         // The processes that the command has left behind also belong to the unit.
-        let all = self.unit(id).is_some_and(Unit::kills_cgroup);
+        let kills_cgroup = self.unit(id).is_some_and(Unit::kills_cgroup);
         if let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) =
-            self.unit_mut(id).filter(|_| all && !forced)
+            self.unit_mut(id).filter(|_| kills_cgroup && !forced)
         {
             stop.step = StopStep::Signalled(None);
             stop.deadline = now + timeout;

@@ -1,7 +1,7 @@
 //! Ends the processes that a unit's main process leaves behind: others of its process group, or a daemon in a session
-//! of its own. Those of the group get the stop signal together with the main process, the others after its exit. All of
-//! them have the rest of the `stop-timeout`. No process is killed that did not get the stop signal before, unless a
-//! shutdown is forced.
+//! of its own. The processes of the group get the stop signal together with the main process. The others get it after
+//! the main process has exited. All of them have the rest of the `stop-timeout`. Every process gets the stop signal
+//! before it is killed, unless a shutdown is forced.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use base::Time;
 /// The poll interval is 1/8 of the elapsed stop time, clamped to `POLL_INTERVAL_BOUNDS`.
 const POLL_DIVISOR: u32 = 8;
 const POLL_INTERVAL_BOUNDS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(250)];
-/// The timeout for these processes if the main process had to be killed.
+/// The timeout for the leftover processes if the main process had to be killed.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(5);
 /// The time in which a daemon that replaces itself must write its `pid-file` again, after its old process has exited
 /// with status 0 or by a request to stop.
@@ -76,8 +76,8 @@ impl UnitRuntime {
     /// Whether the whole process group got the stop signal, and `kill` still covers the group. A reload may have
     /// changed `kill` since the signal was sent.
     pub(crate) fn group_was_signalled(&self, unit: &Unit) -> bool {
-        let asked = matches!(self.state, State::Stopping(Stop { group_signalled: true, .. }));
-        asked && unit.kill != Kill::Main && !unit.main
+        let was_signalled = matches!(self.state, State::Stopping(Stop { group_signalled: true, .. }));
+        was_signalled && unit.kill != Kill::Main && !unit.main
     }
 
     /// The process group whose leader has exited, and which may still have other processes.
@@ -93,9 +93,14 @@ impl UnitRuntime {
     /// Forgets the process group `lost`: it is empty, and its id was reused as a pid.
     pub(crate) fn lose_group(&mut self, lost: Pid) {
         let State::Stopping(stop) = &mut self.state else { return };
-        let later = stop.left.as_mut().map(|(group, _)| group);
-        let now = if let StopStep::GroupLeftovers { group, .. } = &mut stop.step { Some(group) } else { None };
-        later.into_iter().chain(now).filter(|group| **group == lost).for_each(|group| *group = NO_GROUP);
+        let pending_group = stop.left.as_mut().map(|(group, _)| group);
+        let scanned_group =
+            if let StopStep::GroupLeftovers { group, .. } = &mut stop.step { Some(group) } else { None };
+        pending_group
+            .into_iter()
+            .chain(scanned_group)
+            .filter(|group| **group == lost)
+            .for_each(|group| *group = NO_GROUP);
     }
 }
 
@@ -174,6 +179,8 @@ impl Machine {
             // finds.
             *next_poll = *deadline;
             let group = *group;
+            // The scope of the following scan: after a scan that signals nothing comes one that signals all processes,
+            // and then only those outside the group.
             let next = if *scope == SignalScope::None { SignalScope::All } else { SignalScope::Others };
             let scope = std::mem::replace(scope, next);
             self.queue.push_back(Action::FindLeftovers { unit: id, group, scope });
@@ -201,7 +208,8 @@ impl Machine {
             }
             Some(new_main) => self.adopt_main_process(now, id, new_main),
             None if !left => self.leftovers_gone(now, id),
-            // `All` is the scope of the next scan, so no process has got the stop signal yet.
+            // Scan again without signalling, until the successor has written the `pid-file`. `scope` is that of the
+            // next scan; `All` means that no process has got the stop signal yet.
             None if awaits_pid_file && *scope == SignalScope::All && stop.ended.is_some_and(is_orderly) => {
                 *scope = SignalScope::None;
                 *next_poll = now + pause;
@@ -210,10 +218,11 @@ impl Machine {
             None => {
                 *next_poll = if *scope == SignalScope::All { now } else { now + pause };
                 if std::mem::take(&mut stop.quiet) {
-                    let well =
+                    let exited_cleanly =
                         unrequested && stop.ended == Some(ExitReason::Code(0)) && runtime.stopping_deadline.is_none();
-                    let starts = well && unit.kind == Kind::Service && runtime.may_be_launcher();
-                    let text = messages::left_behind(unit, starts);
+                    let may_have_started_service =
+                        exited_cleanly && unit.kind == Kind::Service && runtime.may_be_launcher();
+                    let text = messages::left_behind(unit, may_have_started_service);
                     self.log(Level::Info, text);
                 }
             }
@@ -231,7 +240,7 @@ impl Machine {
 
     /// The main process went into the background: `new_main` becomes the main process of the unit.
     fn adopt_main_process(&mut self, now: Time, id: UnitId, new_main: NewMainProcess) {
-        let free = self.owner(new_main.pid).is_none();
+        let is_pid_free = self.owner(new_main.pid).is_none();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let is_successor = runtime.may_be_replaced(unit);
         let State::Stopping(stop) = &mut runtime.state else { return };
@@ -243,13 +252,13 @@ impl Machine {
             }
             Some(_) | None => State::Up { pid: new_main.pid },
         };
-        if !free {
+        if !is_pid_free {
             return;
         }
 
         runtime.resume(state);
         runtime.group = Some(new_main.group).filter(|group| *group != new_main.pid);
-        let news = if is_successor {
+        let log_line = if is_successor {
             Some((Level::Info, messages::replaced(unit, new_main.pid)))
         } else {
             let is_new = !std::mem::replace(&mut runtime.background, true);
@@ -260,7 +269,7 @@ impl Machine {
             runtime.other_ready = Some(new_main.pid);
         }
         self.add_process(id, new_main.pid);
-        if let Some((level, text)) = news {
+        if let Some((level, text)) = log_line {
             self.log(level, text);
         }
 
@@ -301,13 +310,13 @@ impl Machine {
         }
 
         let text = messages::killing(&unit.name, now.since(runtime.since), forced);
-        let all = unit.kills_cgroup();
+        let kills_cgroup = unit.kills_cgroup();
         // The sweep of the shutdown waits for the leftovers of the main command.
         let waits = !forced && !unit.main;
-        let mut unasked = false;
+        let mut lacks_stop_signal = false;
 
         if let State::Stopping(stop) = &mut runtime.state {
-            unasked = matches!(stop.step, StopStep::GroupLeftovers { scope: SignalScope::All, .. });
+            lacks_stop_signal = matches!(stop.step, StopStep::GroupLeftovers { scope: SignalScope::All, .. });
             let command = stop.step.command();
             let [soon, _] = POLL_INTERVAL_BOUNDS;
             stop.step = StopStep::GroupLeftovers {
@@ -324,13 +333,14 @@ impl Machine {
 
         self.killed |= !matches!(self.phase, NodePhase::Running);
         self.log(Level::Warning, text);
-        if unasked {
-            // With a `stop-timeout` of 0 they did not get the stop signal yet, and nothing is killed without it.
+        if lacks_stop_signal {
+            // With a `stop-timeout` of 0 the leftover processes did not get the stop signal yet. Every process gets it
+            // before it is killed.
             self.queue.push_back(Action::FindLeftovers { unit: id, group, scope: SignalScope::All });
         }
 
         self.queue.push_back(Action::KillLeftovers { unit: id, group });
-        if all {
+        if kills_cgroup {
             self.queue.push_back(Action::KillCgroup { unit: id });
         }
         if !waits {
@@ -348,6 +358,7 @@ impl Machine {
             Some(how) if self.begin_finish(now, id, how, None) => {}
             Some(_) if unrequested => {
                 let Some((_, runtime)) = self.unit_mut(id) else { return };
+                // No process was left behind, so the brief `stopping` is taken out of the history.
                 if quiet {
                     runtime.history.retract();
                 }

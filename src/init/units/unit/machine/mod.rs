@@ -69,7 +69,8 @@ pub struct Machine {
     pub(super) cause_status: Option<u8>,
     /// Something had to be killed during the shutdown.
     pub(super) killed: bool,
-    /// The kernel has refused a signal, so a process that outlives SIGKILL need not sleep in the kernel.
+    /// The kernel has refused a signal, so a process that outlives SIGKILL may never have got it. Otherwise such a
+    /// process is in uninterruptible sleep.
     pub(super) signal_was_refused: bool,
     /// The number of requests for all units.
     pub(super) request_counts: RequestCounts,
@@ -233,6 +234,7 @@ impl Machine {
                 restarts: runtime.starts.saturating_sub(1),
                 last_exit: runtime.last_exit,
                 ready_after: runtime.ready_after,
+                // A probe that could not be executed counts as at least one failure.
                 failed_probes: (unit.health.is_some() && runtime.state() == UnitState::Up)
                     .then(|| runtime.failed_probes.max(runtime.probe_error.is_some().into())),
                 schedule: unit.schedule.as_deref().filter(|_| unit.enabled),

@@ -33,9 +33,10 @@ impl Machine {
     /// one of its processes.
     pub(crate) fn notified(&mut self, now: Time, id: UnitId, (sender, kin): (Pid, bool), notices: Vec<Notice>) {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let counts = |main| main == sender || (kin && unit.notify_from == NotifyFrom::Cgroup);
-        if !runtime.main_pid().is_some_and(counts) {
-            // A sender outside the pid namespace has the pid 0. A snapshot holds only pids that a unit's process can have.
+        let is_allowed_for = |main| main == sender || (kin && unit.notify_from == NotifyFrom::Cgroup);
+        if !runtime.main_pid().is_some_and(is_allowed_for) {
+            // Remember the sender, which may become the main process later. Pids 0 (a sender outside the pid namespace)
+            // and 1 are left out, because a snapshot accepts only pids that a unit's process can have.
             if notices.contains(&Notice::Ready) && sender.0 > 1 {
                 runtime.other_ready = Some(sender);
             }
@@ -99,7 +100,8 @@ impl Machine {
     }
 
     /// Moves the deadline of the current step to `span` from now, each time that the unit requests it. In a shutdown
-    /// the units that stop after it keep half of the time that was left when it began to stop.
+    /// the extension is limited: the units that stop later keep half of the time that was left when this unit began to
+    /// stop.
     fn extend(&mut self, now: Time, id: UnitId, span: Duration) {
         let hurried = matches!(self.phase, NodePhase::Stopping(progress) if progress.hurried);
         let began = match (self.phase, self.runtime(id)) {
@@ -136,9 +138,9 @@ impl Machine {
     /// Handles `MAINPID=`: `new` replaces `old` as the main process. `group`: the process group of `new`; `None` if
     /// `new` is not one of the unit's processes.
     fn hand_over(&mut self, now: Time, id: UnitId, old: Pid, new: Pid, group: Option<Pid>) {
-        let free = self.owner(new).is_none();
+        let is_pid_free = self.owner(new).is_none();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let Some(group) = group.filter(|_| free && !unit.main) else {
+        let Some(group) = group.filter(|_| is_pid_free && !unit.main) else {
             let text = messages::foreign_main(unit, new);
             if !std::mem::replace(&mut runtime.foreign_notice_logged, true) {
                 self.log(Level::Warning, text);
@@ -146,7 +148,7 @@ impl Machine {
             return;
         };
 
-        let asked = match &mut runtime.state {
+        let was_signalled = match &mut runtime.state {
             State::Starting { pid: Some(pid), .. } | State::Up { pid } => {
                 *pid = new;
                 false
@@ -176,7 +178,7 @@ impl Machine {
         self.add_process(id, new);
         self.log(Level::Info, text);
 
-        if asked {
+        if was_signalled {
             // `new` may have been forked after the stop signal was sent.
             self.queue.push_back(Action::Signal { target: Target::Process(new), signal });
         }

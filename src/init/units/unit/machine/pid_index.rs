@@ -40,12 +40,12 @@ impl PidIndex {
     /// Records the processes of `runtime` as those of `unit`. False if one of them belongs to another unit.
     pub fn claim(&mut self, unit: UnitId, runtime: &UnitRuntime) -> bool {
         let pids = || runtime.processes().into_iter().filter_map(|(_, pid)| pid);
-        let free = pids().all(|pid| self.of(pid).is_none_or(|other| other == unit));
+        let are_unowned = pids().all(|pid| self.of(pid).is_none_or(|other| other == unit));
         pids().for_each(|pid| self.add(pid, unit));
         if let Some(group) = runtime.group_left() {
             self.groups.push((group, unit));
         }
-        free
+        are_unowned
     }
 }
 
@@ -63,14 +63,14 @@ impl Machine {
     fn lose_group(&mut self, lost: Pid) {
         let mut groups = std::mem::take(&mut self.pid_index.groups);
         groups.retain(|(group, unit)| {
-            let counts = self.runtime(*unit).and_then(UnitRuntime::group_left) == Some(*group);
-            if counts
+            let is_current = self.runtime(*unit).and_then(UnitRuntime::group_left) == Some(*group);
+            if is_current
                 && *group == lost
                 && let Some((_, runtime)) = self.unit_mut(*unit)
             {
                 runtime.lose_group(lost);
             }
-            counts && *group != lost
+            is_current && *group != lost
         });
         self.pid_index.groups = groups;
     }

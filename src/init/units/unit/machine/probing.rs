@@ -1,5 +1,5 @@
-//! Probes: a command of a unit runs repeatedly, until it reports that the service is ready. With `health` another one
-//! runs while the service is up. A unit has at most one probe at a time.
+//! Probes: a command of a unit runs repeatedly, until it reports that the service is ready. With `health`, another
+//! command runs repeatedly while the service is up. A unit has at most one probe at a time.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -106,8 +106,9 @@ impl Machine {
         }
     }
 
-    /// Gives a running probe its time again if that is up, and the output of its unit `is_held_back`. The probe writes to
-    /// the same pipe, and the service may be blocked on it, too. A `start-timeout` waits for that probe.
+    /// Restarts the timeout of a running probe that is about to expire, if the output of its unit `is_held_back` by a
+    /// slow reader. The probe writes to the same pipe as the service, so either may be blocked on it. A `start-timeout`
+    /// is extended along with the probe.
     pub fn extend_probe_deadlines(&mut self, now: Time, is_held_back: impl Fn(UnitId) -> bool) {
         let soon = now + EXTENSION_LEAD;
         if !matches!(self.phase, NodePhase::Running) || self.agenda.first_alarm().is_none_or(|due| due > soon) {
@@ -219,8 +220,8 @@ impl Machine {
     pub(crate) fn wrote_newline(&mut self, now: Time, pid: Pid) {
         let Some((id, Role::Main)) = self.owner(pid) else { return };
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let asked = unit.kind == Kind::Service && matches!(unit.ready, Ready::Fd(_));
-        if asked && matches!(runtime.state, State::Starting { pid: Some(_), .. }) {
+        let expects_newline = unit.kind == Kind::Service && matches!(unit.ready, Ready::Fd(_));
+        if expects_newline && matches!(runtime.state, State::Starting { pid: Some(_), .. }) {
             self.ready(now, id, pid);
         }
     }
@@ -246,7 +247,7 @@ impl Machine {
     }
 }
 
-/// The progress after a probe has exited.
+/// The state of probing after a probe has exited: the next probe is scheduled, if the unit still needs one.
 fn next(unit: &Unit, runtime: &UnitRuntime, now: Time) -> Probing {
     runtime.probe(unit).map_or(Probing::None, |probe| Probing::Due(now + probe.every))
 }

@@ -19,6 +19,7 @@ pub const CANNOT_EXECUTE: u8 = 126;
 impl SpawnError {
     /// The exit status of a shell after this failure: 126 for EACCES and ENOEXEC, otherwise 127.
     pub fn shell_status(&self) -> u8 {
+        // 13 is EACCES, and 8 is ENOEXEC.
         if matches!(self.errno, Errno(13 | 8)) { CANNOT_EXECUTE } else { 127 }
     }
 }
@@ -130,30 +131,31 @@ impl Machine {
         runtime.last_exit = Some(how);
         let exec_error = runtime.exec_error.take();
 
-        let runs = matches!(runtime.state, State::Starting { .. } | State::Up { .. });
+        let was_running = matches!(runtime.state, State::Starting { .. } | State::Up { .. });
         // The main process exited with status 0, and no stop was in progress.
-        let unrequested = how == ExitReason::Code(0) && runs && runtime.stopping_deadline.is_none() && !forced;
-        let background = unrequested && unit.kind == Kind::Service && !unit.last;
-        let keeps_tasks = unit.keeps_tasks && runs && matches!(how, ExitReason::Code(_)) && !forced;
+        let exited_cleanly =
+            how == ExitReason::Code(0) && was_running && runtime.stopping_deadline.is_none() && !forced;
+        let may_have_daemonized = exited_cleanly && unit.kind == Kind::Service && !unit.last;
+        let keeps_tasks = unit.keeps_tasks && was_running && matches!(how, ExitReason::Code(_)) && !forced;
 
         // Whether leftover processes must be handled. `kill = "main"` ignores them, unless the service may have
         // daemonized: then its daemon is searched for among them. A failed exec leaves none.
         let follows_others = match unit.supervisor {
             Some(_) => unit.kill == Kill::Cgroup,
-            None => unit.kill != Kill::Main || background,
+            None => unit.kill != Kill::Main || may_have_daemonized,
         };
         let handles_leftovers = follows_others && !main && !keeps_tasks && exec_error.is_none();
-        let kills = handles_leftovers && (forced || matches!(runtime.state, State::Stuck { .. }));
+        let kills_at_once = handles_leftovers && (forced || matches!(runtime.state, State::Stuck { .. }));
 
         let scope = if runtime.group_was_signalled(unit) { SignalScope::Others } else { SignalScope::All };
         let target = runtime.target(unit, pid);
         let group = runtime.group.take().unwrap_or(pid);
-        let leftovers = (handles_leftovers && !kills).then_some((group, scope));
+        let leftovers = (handles_leftovers && !kills_at_once).then_some((group, scope));
 
         if main {
             self.main_status = Some(exec_error.as_ref().map_or(status(how), SpawnError::shell_status));
         }
-        if kills {
+        if kills_at_once {
             self.queue.push_back(Action::Signal { target, signal: Signal::KILL });
             self.kill_cgroup(id);
         }
@@ -202,6 +204,7 @@ impl Machine {
         let Some(unit) = self.unit(id) else { return };
         let policy = policy(unit, how, was_ready);
         let why = if was_ready { DownReason::Ended(how) } else { DownReason::EarlyEnd(how) };
+        // As in supervisord, an exit within `startsecs` is a failed start, and is retried whatever the policy says.
         let (policy, why) = match unit.supervisor.as_ref().map(|rules| rules.start_time) {
             Some(start_time) if let Some((_, runtime)) = self.unit_mut(id) => {
                 if was_ready && now.since(runtime.last_start) >= start_time {
@@ -231,9 +234,9 @@ impl Machine {
         }
 
         // A unit with a `stop` command always enters `done` first: the effects of its start must be undone.
-        let undo = policy == Policy::Done && runtime.stop_command(unit).is_some();
-        // A unit that is to be skipped enters `off`, too.
-        if (!runtime.wanted || start_blocked || runtime.skip.is_some()) && !undo {
+        let must_be_undone = policy == Policy::Done && runtime.stop_command(unit).is_some();
+        // A unit enters `off` if it is not wanted, may not start now, or is to be skipped.
+        if (!runtime.wanted || start_blocked || runtime.skip.is_some()) && !must_be_undone {
             runtime.restart_pending = false;
             runtime.enter(State::Off, now);
         } else if unit.main {
@@ -249,7 +252,7 @@ impl Machine {
             if let Some(text) = failure {
                 self.log(Level::Error, text);
             }
-        } else if runtime.restart_pending && !undo {
+        } else if runtime.restart_pending && !must_be_undone {
             runtime.restart_pending = false;
             runtime.enter(State::Waiting, now);
         } else {
@@ -285,7 +288,8 @@ impl Machine {
                         }
                         Some(_) | None => {}
                     }
-                    // supervisord's `exitcodes` without 0 become `permanent-exit`.
+                    // For a supervisord.conf this is no error: `permanent-exit` then has the expected `exitcodes` other
+                    // than 0.
                     let level = if permanent && unit.supervisor.is_some() { Level::Info } else { Level::Error };
                     let text = messages::failed(unit, &why);
                     let because = messages::cause(unit, &why);
@@ -315,7 +319,7 @@ impl Machine {
             return self.retry_as_supervisor(now, id, retries, why);
         }
 
-        let was_up = match why {
+        let uptime = match why {
             DownReason::Ended(_) | DownReason::Watchdog(_) | DownReason::Lingered(_) | DownReason::Unhealthy(_) => {
                 runtime.ready_after.map_or(Duration::ZERO, |after| now.since(runtime.last_start + after))
             }
@@ -328,18 +332,18 @@ impl Machine {
 
         // With a `finish` command the main process exited when the unit entered `stopping`, not now.
         let ended = if matches!(runtime.state, State::Stopping(_)) { runtime.since } else { now };
-        let worked = ended.since(runtime.last_start);
+        let run_time = ended.since(runtime.last_start);
         let success = match why {
             // `Lost`: the exit status is unknown. That is not a failure of the unit.
             DownReason::Ended(how)
-                if (unit.succeeded(how) || how == ExitReason::Lost) && worked >= MIN_SUCCESSFUL_RUN =>
+                if (unit.succeeded(how) || how == ExitReason::Lost) && run_time >= MIN_SUCCESSFUL_RUN =>
             {
                 Some(how)
             }
             _ => None,
         };
 
-        if success.is_some() || was_up >= RECOVERED_AFTER.max(runtime.delay.saturating_mul(2)) {
+        if success.is_some() || uptime >= RECOVERED_AFTER.max(runtime.delay.saturating_mul(2)) {
             runtime.failures = 0;
         }
         let failures = runtime.failures.saturating_add(1);
@@ -362,7 +366,7 @@ impl Machine {
         // The delay counts from the last start, so a unit that ran for long starts again at once.
         let until = (runtime.last_start + runtime.delay).max(now);
         let (level, text) = match success {
-            Some(how) => (Level::Info, messages::again(unit, how, worked, until.since(now))),
+            Some(how) => (Level::Info, messages::again(unit, how, run_time, until.since(now))),
             None => (Level::Warning, messages::retrying(unit, &why, until.since(now))),
         };
         let because = messages::cause(unit, &why);
@@ -422,11 +426,11 @@ impl Machine {
     fn stop_ended(&mut self, now: Time, id: UnitId, pid: Pid, how: ExitReason) {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         // A command that timed out was already logged at its timeout.
-        let known = matches!(
+        let has_timed_out = matches!(
             runtime.state,
             State::Stopping(Stop { step: StopStep::Signalled(Some(_)) | StopStep::GroupLeftovers { .. }, .. })
         );
-        let already_logged = std::mem::take(&mut runtime.command_error_logged) || known;
+        let already_logged = std::mem::take(&mut runtime.command_error_logged) || has_timed_out;
         if how != ExitReason::Code(0) {
             let cause = format!("it {}", messages::describe_exit(how));
             let text = messages::stop_command_failed(unit, &cause);
@@ -444,7 +448,7 @@ impl Machine {
         let timeout = self.stop_step_timeout(now, id);
         let forced = self.phase.forced();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let all = unit.kills_cgroup();
+        let kills_cgroup = unit.kills_cgroup();
         let State::Stopping(stop) = &mut runtime.state else { return };
         let in_time = matches!(stop.step, StopStep::Command(_));
 
@@ -464,8 +468,8 @@ impl Machine {
                 self.all_exited(now, id);
             }
             None => {
-                let more = command.filter(|_| all).map(|group| (group, SignalScope::All));
-                stop.left = stop.left.or(more);
+                let command_group = command.filter(|_| kills_cgroup).map(|group| (group, SignalScope::All));
+                stop.left = stop.left.or(command_group);
                 if in_time {
                     stop.deadline = now + timeout;
                     self.stop_leftovers(now, id);
@@ -482,15 +486,16 @@ impl Machine {
     pub(crate) fn finish_stop(&mut self, now: Time, id: UnitId) {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let after_stop = runtime.take_after_stop();
-        let again = std::mem::take(&mut runtime.restart_pending);
+        let restarts = std::mem::take(&mut runtime.restart_pending);
         let text = messages::stopped(unit, now.since(runtime.since));
         let quiet = unit.main || unit.last;
 
         match after_stop {
             Some(AfterStop { policy, why })
-                if (runtime.wanted && !again) || (policy == Policy::Done && runtime.stop_command(unit).is_some()) =>
+                if (runtime.wanted && !restarts)
+                    || (policy == Policy::Done && runtime.stop_command(unit).is_some()) =>
             {
-                runtime.restart_pending = again;
+                runtime.restart_pending = restarts;
                 self.enter_next_state(now, id, policy, why);
             }
             Some(_) | None => {

@@ -45,20 +45,20 @@ impl Machine {
         if self.phase != NodePhase::Running {
             return Err("the node is shutting down");
         }
-        let still_there = self.runtimes.iter().filter(|runtime| runtime.removed && !runtime.forgotten).count();
-        if still_there > MAX_UNITS {
+        let removed_count = self.runtimes.iter().filter(|runtime| runtime.removed && !runtime.forgotten).count();
+        if removed_count > MAX_UNITS {
             return Err("too many units that were removed before are still stopping");
         }
 
         let mut differences = difference(&self.table, &table);
-        let known = self.table.index();
-        differences.retain_mut(|found| match known.get(found.unit.as_str()) {
+        let old_index = self.table.index();
+        differences.retain_mut(|found| match old_index.get(found.unit.as_str()) {
             // An earlier reload has removed the unit. Report it only if it comes back.
             Some(at) if self.runtimes.get(*at).is_some_and(|runtime| runtime.removed) => {
-                let back = found.fate != ReloadEffect::Removed;
+                let is_back = found.fate != ReloadEffect::Removed;
                 found.fate = ReloadEffect::Added;
                 found.keys.clear();
-                back
+                is_back
             }
             Some(_) | None => true,
         });
@@ -67,7 +67,7 @@ impl Machine {
         let table = self.with_builtin_units(table);
         let moves = self.moves(&table);
         let old_indices: Vec<Option<usize>> =
-            table.units.iter().map(|unit| known.get(unit.name.as_str()).copied()).collect();
+            table.units.iter().map(|unit| old_index.get(unit.name.as_str()).copied()).collect();
         let mut old: Vec<Option<(Unit, UnitRuntime)>> =
             std::mem::take(&mut self.table.units).into_iter().zip(self.runtimes.take()).map(Some).collect();
 
@@ -90,6 +90,8 @@ impl Machine {
                     if old.health != unit.health {
                         self.queue.extend(runtime.restart_health_probe(unit, now));
                     }
+                    // The comparison of the tables does not know the unit's state, so the reported effect is corrected
+                    // here. Only a unit that runs, is wanted and is no job is really restarted.
                     if found.fate == ReloadEffect::Restarted && !idle && wanted && !runtime.wanted {
                         // It became a job.
                         found.fate = ReloadEffect::SwitchedOff;
@@ -162,12 +164,12 @@ impl Machine {
 
     /// Adds the built-in units to `table`, as they are in the running one.
     fn with_builtin_units(&self, table: Table) -> Table {
-        let own = |wanted: fn(&Unit) -> bool| self.table.units.iter().find(|unit| wanted(unit));
-        let table = match own(|unit| unit.last) {
+        let builtin = |wanted: fn(&Unit) -> bool| self.table.units.iter().find(|unit| wanted(unit));
+        let table = match builtin(|unit| unit.last) {
             Some(logd) => table.with_logd(logd.exec.clone()),
             None => table,
         };
-        match own(|unit| unit.main) {
+        match builtin(|unit| unit.main) {
             Some(main) => table.with_main(main.exec.clone()),
             None => table,
         }
@@ -175,16 +177,16 @@ impl Machine {
 
     /// The new id of each unit of the running table after `table` has replaced it.
     fn moves(&self, table: &Table) -> IdMap {
-        let mut behind = (0..=u16::MAX).skip(table.units.len()).map(UnitId);
-        let known = table.index();
-        let of = |(unit, runtime): (&Unit, &UnitRuntime)| {
+        let mut ids_after_table = (0..=u16::MAX).skip(table.units.len()).map(UnitId);
+        let new_index = table.index();
+        let new_id = |(unit, runtime): (&Unit, &UnitRuntime)| {
             if runtime.forgotten {
                 return None;
             }
-            let kept = known.get(unit.name.as_str()).and_then(|at| u16::try_from(*at).ok()).map(UnitId);
-            kept.or_else(|| behind.next())
+            let kept = new_index.get(unit.name.as_str()).and_then(|at| u16::try_from(*at).ok()).map(UnitId);
+            kept.or_else(|| ids_after_table.next())
         };
-        IdMap(self.table.units.iter().zip(&*self.runtimes).map(of).collect())
+        IdMap(self.table.units.iter().zip(&*self.runtimes).map(new_id).collect())
     }
 
     /// Deletes forgotten units at the end of the table. Others stay until they are at the end, since no id may change.
@@ -206,7 +208,7 @@ impl UnitRuntime {
     /// Applies a reload to the state. `unit` is the new definition, and `found` the difference to the old one. `skip`:
     /// the reason if its `when` does not hold.
     fn adopt(&mut self, unit: &Unit, found: &Difference, skip: Option<String>, now: Time) {
-        let back = std::mem::take(&mut self.removed);
+        let is_back = std::mem::take(&mut self.removed);
         match found.fate {
             ReloadEffect::SwitchedOff => {
                 self.wanted = false;
@@ -218,7 +220,7 @@ impl UnitRuntime {
             }
             ReloadEffect::SwitchedOn if unit.starts_automatically() => self.want(now),
             ReloadEffect::SwitchedOn => self.switched_off = false,
-            ReloadEffect::Added if back && unit.starts_automatically() => self.want(now),
+            ReloadEffect::Added if is_back && unit.starts_automatically() => self.want(now),
             // The unit is no longer a job.
             _ if found.keys.contains(&"schedule") && unit.schedule.is_none() && unit.enabled => self.want(now),
             _ if found.keys.contains(&"run-at-start") && unit.starts_automatically() && self.starts == 0 => {
@@ -260,7 +262,7 @@ impl UnitRuntime {
             // While a unit runs, a new result of `when` only counts if the key has changed, if an earlier result is not
             // applied yet, or if the unit is added again or enabled.
             (_, skip)
-                if back
+                if is_back
                     || self.skip.is_some()
                     || found.fate == ReloadEffect::SwitchedOn && down
                     || found.keys.contains(&"when") =>

@@ -25,8 +25,9 @@ impl Machine {
 
     /// Which units get `signal`, as the end of a sentence; `None` if no unit has it in `forward`.
     pub fn forwards(&self, signal: Signal) -> Option<String> {
-        let lists = |(unit, runtime): &(&Unit, &UnitRuntime)| unit.forward.contains(&signal) && !runtime.removed;
-        let listed: Vec<(&Unit, &UnitRuntime)> = self.table.units.iter().zip(&*self.runtimes).filter(lists).collect();
+        let lists_signal = |(unit, runtime): &(&Unit, &UnitRuntime)| unit.forward.contains(&signal) && !runtime.removed;
+        let listed: Vec<(&Unit, &UnitRuntime)> =
+            self.table.units.iter().zip(&*self.runtimes).filter(lists_signal).collect();
         let names = |up: bool| -> Vec<&str> {
             let is_up = |runtime: &UnitRuntime| matches!(runtime.state, State::Up { .. });
             listed.iter().filter(|(_, runtime)| is_up(runtime) == up).map(|(unit, _)| unit.name.as_str()).collect()
@@ -34,8 +35,8 @@ impl Machine {
         (!listed.is_empty()).then(|| messages::forwards(&names(true), &names(false)))
     }
 
-    /// Whether a start request runs a unit again that is `done`: it is a job, or nothing has to be undone before, and
-    /// no unit that is bound to it would stop.
+    /// Whether a start request runs a unit that is `done` again. A job always runs again. Another unit does only if it
+    /// needs no stop first, and if all units that are bound to it are down.
     fn runs_again(&self, id: UnitId) -> bool {
         let (Some(unit), Some(runtime)) = (self.unit(id), self.runtime(id)) else { return false };
         let unbound =
@@ -92,8 +93,9 @@ impl Machine {
                 }
             }
             Operation::Start | Operation::Restart => {
-                // Stop then start means restart, also while the stop still has to wait for others.
-                let stops =
+                // A start request after a stop request means a restart, also if that stop has not begun because it
+                // waits for other units.
+                let has_pending_stop =
                     !runtime.wanted && !matches!(&runtime.state, State::Stopping(Stop { after_stop: None, .. }));
                 if !runtime.wanted {
                     runtime.wanted = true;
@@ -102,7 +104,7 @@ impl Machine {
                 }
 
                 runtime.failures = 0;
-                // Each run of a job begins with a request.
+                // Each run of a job begins with a request, so a request must not reset the count of its failed runs.
                 if !unit.counts_failed_runs() {
                     runtime.failed.forget();
                 }
@@ -116,8 +118,10 @@ impl Machine {
                     | State::Done
                     | State::Stopping(_)
                     | State::Stuck { .. } => {
-                        runtime.restart_pending |=
-                            stops || runs_again || request.wish == Operation::Restart || runtime.needs_new_process();
+                        runtime.restart_pending |= has_pending_stop
+                            || runs_again
+                            || request.wish == Operation::Restart
+                            || runtime.needs_new_process();
                     }
                     State::Off | State::Skipped(_) | State::Waiting => {}
                 }

@@ -46,10 +46,12 @@ impl BitSet {
     /// The smallest number from `from` on.
     pub fn next(&self, from: usize) -> Option<usize> {
         let (at, bit) = word_and_bit(from);
+        // `!(bit - 1)` masks out the lower bits.
         let word = self.words.get(at)? & !(bit - 1);
         if word != 0 {
             return Some(first(at, word));
         }
+        // Nothing is left in that word, so `used` is searched for the next word that is not empty.
         let (mut at, bit) = word_and_bit(at + 1);
         let mut used = self.used.get(at)? & !(bit - 1);
         while used == 0 {

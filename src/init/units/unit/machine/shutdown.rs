@@ -16,7 +16,7 @@ const ORPHAN_GRACE: Duration = Duration::from_secs(5);
 const FINAL_KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time for `logd` to write its files, within the budget.
 const MAX_LOG_DRAIN: Duration = Duration::from_secs(10);
-/// The time that `logd` gets again and again while it waits for a slow reader.
+/// The step by which the deadline of `logd` is extended, as long as `logd` waits for a slow reader.
 const LOGD_EXTENSION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -91,7 +91,8 @@ impl NodePhase {
         matches!(self, NodePhase::Stopping(progress) if !progress.forced)
     }
 
-    /// The part of the phase that the next transitions of units depend on.
+    /// The part of the phase that the next transitions of units depend on: the number of the phase, whether the
+    /// shutdown is forced, and whether it is hurried.
     pub fn rank(&self) -> (u8, bool, bool) {
         match self {
             NodePhase::Running => (0, false, false),
@@ -174,11 +175,13 @@ impl Machine {
     }
 
     /// Limits `timeout` in a shutdown: to [`HURRIED_TIMEOUT`] after a second request, or to half of the remaining time
-    /// if `others` stop afterwards.
-    fn limit_to_budget(&self, now: Time, timeout: Duration, others: impl Fn() -> bool) -> Duration {
+    /// if `others_stop_later`.
+    fn limit_to_budget(&self, now: Time, timeout: Duration, others_stop_later: impl Fn() -> bool) -> Duration {
         match self.phase {
             NodePhase::Stopping(progress) if progress.hurried => timeout.min(HURRIED_TIMEOUT),
-            NodePhase::Stopping(progress) if !progress.forced && others() => timeout.min(progress.until.since(now) / 2),
+            NodePhase::Stopping(progress) if !progress.forced && others_stop_later() => {
+                timeout.min(progress.until.since(now) / 2)
+            }
             _ => timeout,
         }
     }
@@ -229,22 +232,23 @@ impl Machine {
             Kind::Oneshot | Kind::Service => ShutdownRole::Stops,
         };
 
-        let mut short: Vec<(&str, Duration)> = Vec::new();
+        let mut affected: Vec<(&str, Duration)> = Vec::new();
         let mut needed = Duration::ZERO;
         for ((id, unit), runtime) in numbered(&self.table).zip(&*self.runtimes) {
-            // A default `stop-timeout` may be cut to the budget: the table does not ask for it.
+            // There is no warning for a `stop-timeout` up to the default, which the table has not asked for, or for one
+            // that fits into half of the budget.
             if !takes_part(runtime) || unit.stop_timeout <= DEFAULT_STOP_TIMEOUT || unit.stop_timeout <= budget / 2 {
                 continue;
             }
             // [`Machine::time_limit`] grants only half of the time if other units stop afterwards.
-            let parts = if self.has_later_stop(id, role) { 2 } else { 1 };
-            if unit.stop_timeout > budget / parts {
-                short.push((&unit.name, unit.stop_timeout));
-                needed = needed.max(unit.stop_timeout.saturating_mul(parts));
+            let budget_divisor = if self.has_later_stop(id, role) { 2 } else { 1 };
+            if unit.stop_timeout > budget / budget_divisor {
+                affected.push((&unit.name, unit.stop_timeout));
+                needed = needed.max(unit.stop_timeout.saturating_mul(budget_divisor));
             }
         }
 
-        (!short.is_empty()).then(|| messages::budget_warning(&short, budget, needed, self.options.goal))
+        (!affected.is_empty()).then(|| messages::budget_warning(&affected, budget, needed, self.options.goal))
     }
 
     /// How long a step of this unit's stop may take within its `stop-timeout`, if it begins now.
@@ -257,11 +261,12 @@ impl Machine {
         let stops = |(id, runtime): (UnitId, &UnitRuntime)| matches!(runtime.state, State::Stopping(_)).then_some(id);
         let stopping: Vec<UnitId> = (0..=u16::MAX).map(UnitId).zip(&*self.runtimes).filter_map(stops).collect();
         for id in stopping {
-            let own = |runtime: &UnitRuntime| {
+            let runs_stop_command = |runtime: &UnitRuntime| {
                 matches!(&runtime.state, State::Stopping(Stop { step: StopStep::Command(_), main: Some(_), .. }))
             };
-            let before = self.runtime(id).is_some_and(own);
-            let until = now + self.limit_to_budget(now, self.options.budget, || before || self.is_waited_for(id));
+            let main_stops_later = self.runtime(id).is_some_and(runs_stop_command);
+            let until =
+                now + self.limit_to_budget(now, self.options.budget, || main_stops_later || self.is_waited_for(id));
             if let Some((_, runtime)) = self.unit_mut(id)
                 && let State::Stopping(stop) = &mut runtime.state
             {
@@ -292,9 +297,12 @@ impl Machine {
                 true
             }
             NodePhase::Stopping(progress) => {
-                let back = |runtime: &UnitRuntime| !matches!(runtime.state, State::Waiting | State::Stopping(_));
-                let down = self.others_are_down() && (progress.forced || self.own().all(back));
-                if down {
+                // A `logd` that is being restarted has to be back first, so that it reads the last lines of the units.
+                let is_not_restarting =
+                    |runtime: &UnitRuntime| !matches!(runtime.state, State::Waiting | State::Stopping(_));
+                let all_are_down =
+                    self.others_are_down() && (progress.forced || self.builtin_runtimes().all(is_not_restarting));
+                if all_are_down {
                     let signal = if progress.forced { Signal::KILL } else { Signal::TERM };
                     if progress.forced {
                         self.kill_cgroups();
@@ -306,7 +314,7 @@ impl Machine {
                     };
                     self.phase = NodePhase::Sweeping { progress, signal, due: true, until };
                 }
-                down
+                all_are_down
             }
             NodePhase::Sweeping { due: true, progress, signal, until } => {
                 self.phase = NodePhase::Sweeping { due: false, progress, signal, until };
@@ -388,8 +396,9 @@ impl Machine {
         self.queue.push_back(Action::CloseLogs);
     }
 
-    /// Postpones the kill of a container's `logd` while it `waits_for_reader`: its last lines would be lost. That may
-    /// exceed the budget, but only once all other units are down, and a second request ends it.
+    /// Postpones the kill of a container's `logd` while it `waits_for_reader`, because its last lines would otherwise
+    /// be lost. The delay may exceed the budget, but only once all other units are down. A second shutdown request ends
+    /// the delay.
     pub fn extend_logd_deadline(&mut self, now: Time, waits_for_reader: impl FnOnce() -> bool) {
         let is_hurried = self.phase.progress().is_some_and(|progress| progress.hurried || progress.forced);
         let is_draining = matches!(self.phase, NodePhase::Logs { killed: false, .. });
@@ -418,7 +427,7 @@ impl Machine {
         }
     }
 
-    /// `logd`, if it has been told to make way for the next one.
+    /// The id of `logd`, if it has got its stop signal for a restart.
     fn restarting_logd(&self) -> Option<UnitId> {
         let index = self.table.units.iter().rposition(|unit| unit.last)?;
         let is_signalled =
@@ -440,7 +449,7 @@ impl Machine {
     }
 
     /// The states of the built-in units.
-    fn own(&self) -> impl Iterator<Item = &UnitRuntime> {
+    fn builtin_runtimes(&self) -> impl Iterator<Item = &UnitRuntime> {
         self.table.units.iter().zip(&*self.runtimes).filter(|(unit, _)| unit.last).map(|(_, runtime)| runtime)
     }
 
@@ -448,12 +457,12 @@ impl Machine {
     /// at the unit that was last found to be up.
     fn others_are_down(&mut self) -> bool {
         let count = self.runtimes.len();
-        let waits = |unit: usize| {
+        let is_still_up = |unit: usize| {
             let other = self.table.units.get(unit);
             let runtime = self.runtimes.get(unit);
             other.is_some_and(|other| !other.last) && runtime.is_some_and(|runtime| !runtime.down())
         };
-        let awaited = (self.agenda.awaited..count).chain(0..self.agenda.awaited).find(|unit| waits(*unit));
+        let awaited = (self.agenda.awaited..count).chain(0..self.agenda.awaited).find(|unit| is_still_up(*unit));
         self.agenda.awaited = awaited.unwrap_or(0);
         awaited.is_none()
     }

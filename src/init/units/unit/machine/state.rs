@@ -325,7 +325,8 @@ pub(crate) struct UnitRuntime {
     pub status: Option<String>,
     /// Since the last start, PID 1 has logged that a foreign process sent a notification.
     pub foreign_notice_logged: bool,
-    /// The last process other than the main process that sent `READY=1`. This counts once it is the main process.
+    /// The last process other than the main process that sent `READY=1`. That `READY=1` counts once the process becomes
+    /// the main process.
     pub other_ready: Option<Pid>,
     /// The result of its last main process, for the `finish` command.
     pub service_result: Option<ServiceResult>,
@@ -333,7 +334,8 @@ pub(crate) struct UnitRuntime {
     /// The process group of its main process, if the main process does not lead it.
     pub group: Option<Pid>,
     pub reloading: Reloading,
-    /// Its main process went into the background. For a oneshot that is done: it left a service there.
+    /// Its main process went into the background. For a oneshot that is done, this means that it has left a service in
+    /// the background.
     pub background: bool,
     /// It sent `STOPPING=1`, and must have exited by this time.
     pub stopping_deadline: Option<Time>,
@@ -455,8 +457,8 @@ impl UnitRuntime {
         }
     }
 
-    /// Whether nothing runs, and no effect of the start is left to undo. `Stuck` counts as down: a unit that waits for
-    /// it must not wait forever.
+    /// Whether nothing runs, and no effect of the start is left to undo. `Stuck` counts as down, so that other units do
+    /// not wait forever for a stuck one.
     pub fn down(&self) -> bool {
         match self.state() {
             Off | Skipped | Waiting | Backoff | Stuck | Failed => true,

@@ -134,11 +134,11 @@ impl Machine {
             State::Up { .. } => {
                 let lingers = runtime.stopping_deadline.is_some_and(|until| now >= until);
                 let lingers = lingers.then_some(DownReason::Lingered(unit.stop_timeout));
-                let ill = unit.health.as_ref().filter(|health| runtime.failed_probes >= health.fails);
-                let ill = ill
+                let unhealthy = unit.health.as_ref().filter(|health| runtime.failed_probes >= health.fails);
+                let unhealthy = unhealthy
                     .filter(|_| runtime.stopping_deadline.is_none())
                     .map(|health| DownReason::Unhealthy(health.fails));
-                runtime.watchdog.expired(now).or(lingers).or(ill).map(|why| Decision::Stop(Some(why)))
+                runtime.watchdog.expired(now).or(lingers).or(unhealthy).map(|why| Decision::Stop(Some(why)))
             }
             State::Done if !(self.must_leave(id) && self.may_stop(id)) => None,
             State::Done if runtime.stops_when_done(unit) => Some(Decision::Stop(None)),
@@ -199,15 +199,16 @@ impl Machine {
             && self.runtime(id).is_some_and(|runtime| runtime.history.milestones.ready.is_some())
     }
 
-    /// Whether the unit waits for one that is down. Waiting for the run of a job is in order.
+    /// Whether the unit waits for another unit that is down. A job whose run is in progress or requested does not count
+    /// as down.
     pub(crate) fn is_blocked(&self, unit: &Unit, runtime: &UnitRuntime) -> bool {
         let needs = unit.needs.iter().filter(|need| !self.met(unit, need)).map(|need| need.unit);
         let binds = unit.binds.iter().copied().filter(|bind| !self.is_available(*bind));
-        let runs = |id: UnitId| {
+        let is_running_job = |id: UnitId| {
             self.unit(id).is_some_and(|other| other.schedule.is_some())
                 && self.runtime(id).is_some_and(|other| !other.settled() || other.restart_pending)
         };
-        runtime.state == State::Waiting && !needs.chain(binds).all(runs)
+        runtime.state == State::Waiting && !needs.chain(binds).all(is_running_job)
     }
 
     /// Whether the unit is ready or done, and does not have to stop.
@@ -222,7 +223,7 @@ impl Machine {
 
     /// Whether every unit that must stop before this one is down.
     fn may_stop(&self, id: UnitId) -> bool {
-        let before = match self.phase {
+        let stop_first = match self.phase {
             // The units that refer to a removed one were removed, too.
             NodePhase::Running if self.runtime(id).is_some_and(|runtime| runtime.removed) => {
                 self.dependency_index.dependents(id)
@@ -232,7 +233,7 @@ impl Machine {
             _ if self.waits_for_later_group(id) => return false,
             _ => self.dependency_index.dependents(id),
         };
-        before.iter().all(|other| self.runtime(*other).is_none_or(UnitRuntime::down))
+        stop_first.iter().all(|other| self.runtime(*other).is_none_or(UnitRuntime::down))
     }
 
     fn apply(&mut self, now: Time, id: UnitId, step: Decision) {
@@ -298,10 +299,10 @@ impl Machine {
             Decision::MarkStuck(pid) => {
                 let text = messages::stuck(&unit.name, pid, signal_was_refused);
                 let after_stop = runtime.take_after_stop();
-                let all = unit.kills_cgroup();
+                let kills_cgroup = unit.kills_cgroup();
                 runtime.enter(State::Stuck { pid, after_stop }, now);
                 self.log(Level::Error, text);
-                if all {
+                if kills_cgroup {
                     self.queue.push_back(Action::KillCgroup { unit: id });
                 }
             }
@@ -329,10 +330,10 @@ impl Machine {
 
         let main = runtime.main_pid();
         // After a missed watchdog the unit gets no `stop` command, but SIGABRT: the core dump shows what it was doing.
-        let silent = matches!(failure, Some(DownReason::Watchdog(_)));
-        let command = runtime.stop_command(unit).is_some() && !phase.forced() && !silent;
-        let step = if command { StopStep::Command(None) } else { StopStep::Signalled(None) };
-        let timeout = if command && main.is_some() {
+        let missed_watchdog = matches!(failure, Some(DownReason::Watchdog(_)));
+        let runs_stop_command = runtime.stop_command(unit).is_some() && !phase.forced() && !missed_watchdog;
+        let step = if runs_stop_command { StopStep::Command(None) } else { StopStep::Signalled(None) };
+        let timeout = if runs_stop_command && main.is_some() {
             self.stop_command_timeout(now, id)
         } else {
             self.stop_step_timeout(now, id)
@@ -349,9 +350,9 @@ impl Machine {
             self.log(level, text);
         }
 
-        match (command, main) {
+        match (runs_stop_command, main) {
             (true, _) => self.queue.push_back(Action::Spawn { unit: id, role: Role::Stop }),
-            (false, Some(pid)) if silent => self.signal_both(Target::Process(pid), Signal::ABRT),
+            (false, Some(pid)) if missed_watchdog => self.signal_both(Target::Process(pid), Signal::ABRT),
             (false, Some(pid)) => self.signal_stop(now, id, pid),
             (false, None) if background => self.stop_background(now, id),
             (false, None) => self.finish_stop(now, id),
@@ -386,7 +387,7 @@ impl Machine {
         let in_shutdown = !matches!(self.phase, NodePhase::Running);
         let limit = if forced { FORCED_KILL_TIMEOUT } else { self.time_limit(now, id, KILL_TIMEOUT) };
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let asked = runtime.group_was_signalled(unit);
+        let group_was_signalled = runtime.group_was_signalled(unit);
         let State::Stopping(stop) = &mut runtime.state else { return };
 
         let (next, command) = match (stop.step, stop.main) {
@@ -414,15 +415,18 @@ impl Machine {
         // If the process group did not get the stop signal before, only the main process is killed now.
         let target = |pid| match &unit.supervisor {
             Some(rules) if rules.kills_group && runtime.group.is_none() => Target::Group(pid),
-            _ if asked || forced => runtime.target(unit, pid),
+            _ if group_was_signalled || forced => runtime.target(unit, pid),
             _ => Target::Process(pid),
         };
         let targets = [main.map(target), command.map(Target::Group)];
 
-        let all = unit.kills_cgroup();
-        let others = unit.kill != Kill::Main && !unit.main;
-        let group = main.map(|pid| runtime.group.unwrap_or(pid)).filter(|_| all || (others && !asked));
-        let scope = if asked { SignalScope::Others } else { SignalScope::All };
+        let kills_cgroup = unit.kills_cgroup();
+        let kills_group = unit.kill != Kill::Main && !unit.main;
+        // The process group to scan for leftover processes, if any of them may still lack the stop signal.
+        let group = main
+            .map(|pid| runtime.group.unwrap_or(pid))
+            .filter(|_| kills_cgroup || (kills_group && !group_was_signalled));
+        let scope = if group_was_signalled { SignalScope::Others } else { SignalScope::All };
         if let State::Stopping(stop) = &mut runtime.state {
             // The scan below sends the stop signal to the rest of the group.
             stop.group_signalled |= group.is_some();
@@ -440,7 +444,7 @@ impl Machine {
         for target in targets.into_iter().flatten() {
             self.queue.push_back(Action::Signal { target, signal: Signal::KILL });
         }
-        if all && forced {
+        if kills_cgroup && forced {
             self.queue.push_back(Action::KillCgroup { unit: id });
         } else if let Some(group) = group.filter(|_| !forced) {
             // Do not wait for the exit of the main process: if it is in uninterruptible sleep, that may never come.
@@ -450,8 +454,8 @@ impl Machine {
 
     /// Kills everything that is left in the unit's cgroup, unless its `stop` command is not reaped yet.
     pub(crate) fn kill_cgroup(&mut self, id: UnitId) {
-        let empty = self.runtime(id).is_none_or(|runtime| runtime.stop_pid().is_none());
-        if self.unit(id).is_some_and(Unit::kills_cgroup) && empty {
+        let has_no_stop_command = self.runtime(id).is_none_or(|runtime| runtime.stop_pid().is_none());
+        if self.unit(id).is_some_and(Unit::kills_cgroup) && has_no_stop_command {
             self.queue.push_back(Action::KillCgroup { unit: id });
         }
     }
@@ -467,8 +471,8 @@ impl Machine {
             // The process is not forked yet: a deadline would have no effect.
             State::Starting { pid: None, .. }
             | State::Stopping(Stop { step: StopStep::Command(None) | StopStep::Finish(None), .. }) => None,
-            // No deadline: it stops after the units that are bound to it. After a reload, a unit that is up may be
-            // bound to one that is not up yet.
+            // No deadline: the unit has to stop, and waits until the units that are bound to it are down. After a
+            // reload, a unit that is up may be bound to one that is not up yet.
             State::Starting { .. } | State::Up { .. } if !running || self.must_leave(id) => None,
             State::Starting { pid: Some(_), deadline } => {
                 deadline.iter().copied().chain(runtime.watchdog.until).chain(runtime.slow_at(unit)).min()
@@ -487,8 +491,8 @@ impl UnitRuntime {
     /// When to log that the start takes long; `None` if that was logged, if the unit has a `start-timeout`, or if it is
     /// ready as soon as it is executed.
     fn slow_at(&self, unit: &Unit) -> Option<Time> {
-        let works = unit.kind == Kind::Oneshot || unit.ready != Ready::Exec;
-        (works && !self.slow && unit.start_timeout.is_none()).then(|| self.last_start + SLOW_START_THRESHOLD)
+        let may_take_long = unit.kind == Kind::Oneshot || unit.ready != Ready::Exec;
+        (may_take_long && !self.slow && unit.start_timeout.is_none()).then(|| self.last_start + SLOW_START_THRESHOLD)
     }
 
     /// The target of the signals that stop `unit`. `pid` is its main process.

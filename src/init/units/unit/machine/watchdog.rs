@@ -22,7 +22,7 @@ impl Machine {
         }
 
         let span = now.since(began);
-        let limited = |runtime: &UnitRuntime| match &runtime.state {
+        let has_extendable_deadline = |runtime: &UnitRuntime| match &runtime.state {
             State::Starting { deadline, .. } => {
                 (deadline.is_some() && !runtime.deadline_extended) || runtime.watchdog.can_extend()
             }
@@ -36,8 +36,9 @@ impl Machine {
         };
 
         let all = (0..=u16::MAX).map(UnitId).zip(&*self.runtimes);
-        let late: Vec<UnitId> = all.filter(|(_, runtime)| limited(runtime)).map(|(id, _)| id).collect();
-        for id in late {
+        let to_extend: Vec<UnitId> =
+            all.filter(|(_, runtime)| has_extendable_deadline(runtime)).map(|(id, _)| id).collect();
+        for id in to_extend {
             let Some((_, runtime)) = self.unit_mut(id) else { continue };
             if !std::mem::replace(&mut runtime.deadline_extended, true) {
                 match &mut runtime.state {

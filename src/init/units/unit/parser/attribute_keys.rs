@@ -58,8 +58,8 @@ pub fn user_or_group<'a>(field: &mut Field<'a>, at: &'a Value<'a>, what: &str) -
         }
         DeValue::String(_) => {
             let name = field.text_at(at)?;
-            let plain = |letter: char| !letter.is_whitespace() && !letter.is_control() && letter != ':';
-            if name.is_empty() || name.len() > 256 || !name.chars().all(plain) {
+            let is_allowed = |letter: char| !letter.is_whitespace() && !letter.is_control() && letter != ':';
+            if name.is_empty() || name.len() > 256 || !name.chars().all(is_allowed) {
                 field.reject(at, format!("{} is not a {what} name", quoted(name)));
                 return None;
             }
@@ -150,10 +150,11 @@ pub fn rlimits(field: &mut Field<'_>, draft: &mut Draft) {
     for (name, value) in limits {
         let name = name.get_ref().as_ref();
         let Some(resource) = RESOURCES.iter().position(|known| *known == name) else {
-            let plain = name.to_ascii_lowercase();
-            let plain = plain.strip_prefix("rlimit_").or(plain.strip_prefix("limit")).unwrap_or(&plain);
+            let normalized = name.to_ascii_lowercase();
+            let normalized =
+                normalized.strip_prefix("rlimit_").or(normalized.strip_prefix("limit")).unwrap_or(&normalized);
             let all = || format!("write one of {}", RESOURCES.join(", "));
-            let next = suggest::meant(plain, RESOURCES.iter().copied(), all);
+            let next = suggest::meant(normalized, RESOURCES.iter().copied(), all);
             field.refuse(value, format!("{} is not a limit", quoted(name)), next);
             continue;
         };
@@ -208,8 +209,8 @@ pub fn capabilities(field: &mut Field<'_>, draft: &mut Draft) {
             Some(bit) if set & (1 << bit) != 0 => field.refuse(at, "it is listed twice", "remove one"),
             Some(bit) => set |= 1 << bit,
             None => {
-                let such = || "write a name such as \"NET_BIND_SERVICE\"".to_owned();
-                let next = suggest::meant(bare, CAPABILITIES.iter().copied(), such);
+                let example = || "write a name such as \"NET_BIND_SERVICE\"".to_owned();
+                let next = suggest::meant(bare, CAPABILITIES.iter().copied(), example);
                 field.refuse(at, format!("{} is not a capability", quoted(name)), next);
             }
         }

@@ -48,6 +48,7 @@ pub struct RawDiagnostic {
 pub fn located(files: &[(String, String)], mut found: Vec<RawDiagnostic>) -> Vec<Diagnostic> {
     found.sort_unstable();
     found.dedup();
+    // The index of the file of the previous error, and the offsets of that file's lines.
     let mut starts: (usize, Vec<usize>) = (usize::MAX, Vec::new());
     let mut mistakes = Vec::with_capacity(found.len());
     for RawDiagnostic { position, text, suggestion } in found {

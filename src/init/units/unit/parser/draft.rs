@@ -131,10 +131,10 @@ impl Draft {
         }
 
         // Non-root units do not inherit this variable by default, so `pass-env` may name it without `clear-env`.
-        let secret = |name: &String| name == AUTH_KEY_VARIABLE && !attributes.is_root();
+        let is_withheld_by_default = |name: &String| name == AUTH_KEY_VARIABLE && !attributes.is_root();
         if self.key_positions.contains_key("pass-env")
             && !attributes.clear_env
-            && (attributes.pass_env.is_empty() || !attributes.pass_env.iter().all(secret))
+            && (attributes.pass_env.is_empty() || !attributes.pass_env.iter().all(is_withheld_by_default))
         {
             self.refuse(
                 found,

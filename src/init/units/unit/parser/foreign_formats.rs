@@ -34,21 +34,23 @@ pub(crate) fn detect_format(text: &str) -> Option<ForeignFormat> {
     let mut byte = 0;
     let mut first = true;
     for line in text.split_inclusive('\n') {
-        let plain = line.trim_end();
-        if plain.starts_with("[unit") {
+        let trimmed = line.trim_end();
+        if trimmed.starts_with("[unit") {
             return None;
         }
 
         // These signatures only count in the first line that is neither empty nor a comment.
-        let counts = |sign: &str| first || !matches!(sign, "#!" | "{" | "FROM ");
+        let applies_here = |signature: &str| first || !matches!(signature, "#!" | "{" | "FROM ");
         // Timers and sockets begin with `[Unit]`, too, so the section of their type decides.
         let is_typed = |line: &&str| ["[Timer]", "[Socket]"].contains(&line.trim_end());
-        let plain = if plain == "[Unit]" { text.lines().find(is_typed).unwrap_or(plain) } else { plain };
-        if let Some((_, what, next)) = SIGNATURES.iter().find(|(sign, ..)| counts(sign) && plain.starts_with(sign)) {
+        let trimmed = if trimmed == "[Unit]" { text.lines().find(is_typed).unwrap_or(trimmed) } else { trimmed };
+        if let Some((_, what, next)) =
+            SIGNATURES.iter().find(|(signature, ..)| applies_here(signature) && trimmed.starts_with(signature))
+        {
             return Some(ForeignFormat { what, next, byte });
         }
 
-        first &= plain.is_empty() || (plain.starts_with('#') && !plain.starts_with("#!"));
+        first &= trimmed.is_empty() || (trimmed.starts_with('#') && !trimmed.starts_with("#!"));
         byte += line.len();
     }
 

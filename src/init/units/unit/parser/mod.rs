@@ -31,8 +31,8 @@ use keys::KEYS;
 use syntax_hints::DUPLICATE_KEY_ERROR;
 use value::{Field, Value};
 
-/// The maximum number of units in a table. The tests start, stop and take over this many, and other inits handle no
-/// more. A request can address 65,536 units, and `logd` can read 1,024 pipes.
+/// The maximum number of units in a table. The tests start and stop this many units, and carry them over a re-exec.
+/// Other inits handle no more either. A request can address 65,536 units, and `logd` can read 1,024 pipes.
 pub const MAX_UNITS: usize = 1000;
 
 /// The longest name of a unit in bytes. A socket named after the unit must fit into a socket address.
@@ -72,8 +72,8 @@ pub fn parse_table(files: &[(String, String)]) -> Result<Table, Vec<Diagnostic>>
     })
 }
 
-/// All of `text`, or a beginning that has too many syntax errors already. The TOML parser keeps every error, which can
-/// take 300 times the size of the text.
+/// The part of `text` to parse: all of it, or only its beginning if that has too many syntax errors already. The TOML
+/// parser keeps every error, and these can take 300 times as much memory as the text.
 fn part_to_parse(text: &str) -> &str {
     let ends = std::iter::successors(Some(PART_BYTES), |end| end.checked_mul(2)).take_while(|end| *end < text.len());
     let mut parts = ends.filter_map(|end| text.get(..text.floor_char_boundary(end)));
@@ -121,10 +121,11 @@ impl Parser {
         let (root, mut errors) = DeTable::parse_recoverable(text);
         errors.sort_by_key(|error| error.span().map_or(0, |span| span.start));
 
-        let mut inside = Vec::new();
-        std::mem::swap(&mut inside, &mut self.found);
+        // Errors in units and keys are collected apart, so that those caused by a syntax error can be dropped below.
+        let mut content_errors = Vec::new();
+        std::mem::swap(&mut content_errors, &mut self.found);
         self.root(number, root.get_ref());
-        std::mem::swap(&mut inside, &mut self.found);
+        std::mem::swap(&mut content_errors, &mut self.found);
 
         let starts = line_starts(text);
         let line = |byte: usize| starts.partition_point(|start| *start <= byte);
@@ -139,34 +140,34 @@ impl Parser {
                 continue;
             }
 
-            let open = error.message().starts_with(UNCLOSED_LIST_ERROR);
-            let own = lines.get(line(byte).saturating_sub(1)).copied().unwrap_or_default();
+            let is_unclosed_list = error.message().starts_with(UNCLOSED_LIST_ERROR);
+            let line_text = lines.get(line(byte).saturating_sub(1)).copied().unwrap_or_default();
             let (cause, suggestion) = match error.message() {
                 // `syntax_hints::repeated` searches all lines before this one, which takes too long for very many
                 // errors.
                 DUPLICATE_KEY_ERROR if self.found.len() < MAX_ERRORS => {
                     syntax_hints::repeated(&lines, line(byte)).unzip()
                 }
-                _ if open && lookalike(own).is_none() => {
+                _ if is_unclosed_list && lookalike(line_text).is_none() => {
                     (None, Some("close the list before this line, or put the comma".to_owned()))
                 }
-                _ => (None, syntax_hints::meant(own)),
+                _ => (None, syntax_hints::meant(line_text)),
             };
 
             let text = format!("unable to read this line: {}", cause.as_deref().unwrap_or(error.message()));
             self.found.push(RawDiagnostic { position: Position { file: number, byte }, text, suggestion });
             // The parser reads the rest of the file as items of an open list.
-            if open || bad_lines.len() > MAX_ERRORS {
-                inside.retain(|found| found.position.byte < byte);
+            if is_unclosed_list || bad_lines.len() > MAX_ERRORS {
+                content_errors.retain(|found| found.position.byte < byte);
                 break;
             }
         }
 
-        inside.retain(|found| !bad_lines.contains(&line(found.position.byte)));
-        self.found.append(&mut inside);
+        content_errors.retain(|found| !bad_lines.contains(&line(found.position.byte)));
+        self.found.append(&mut content_errors);
 
-        let is_bad = self.found.iter().any(|found| found.position.file == number);
-        if let Some(ForeignFormat { what, next, byte }) = if is_bad { detect_format(text) } else { None } {
+        let has_errors = self.found.iter().any(|found| found.position.file == number);
+        if let Some(ForeignFormat { what, next, byte }) = if has_errors { detect_format(text) } else { None } {
             // All other errors in the file follow from this one.
             self.broken = true;
             self.found.retain(|found| found.position.file != number);
@@ -245,10 +246,10 @@ impl Parser {
             draft.key_positions.insert(key.name, position);
             (key.parse)(&mut Field { key, unit, file: position.file, value, found: &mut self.found }, draft);
         } else {
-            let plain: String = name.to_ascii_lowercase().replace('_', "-");
-            let folded = plain.replace('-', "");
-            let called = |key: &&keys::Key| key.aliases.iter().any(|aliases| aliases.replace('-', "") == folded);
-            let meant = match KEYS.iter().find(called) {
+            let dashed: String = name.to_ascii_lowercase().replace('_', "-");
+            let folded = dashed.replace('-', "");
+            let has_alias = |key: &&keys::Key| key.aliases.iter().any(|alias| alias.replace('-', "") == folded);
+            let meant = match KEYS.iter().find(has_alias) {
                 Some(key) => Some(key.name),
                 None => nearest(name, KEYS.iter().map(|key| key.name)),
             };
@@ -312,7 +313,8 @@ impl Parser {
         }
         let name = &draft.unit.name;
         let others = names.iter().map(String::as_str).filter(|other| other != name);
-        // Only a later file can change a unit of an earlier one, so only there is a misspelt name likely.
+        // In a later file, a unit without `exec` is probably meant to change an earlier unit, whose name is misspelt.
+        // That cannot be so in the first file.
         let next = match self.meant(name, others).filter(|_| draft.name_position.file > 0) {
             Some(near) => format!("did you mean unit {near}? Else write exec = [\"prog\", \"arg\"]"),
             None => "write exec = [\"prog\", \"arg\"]".to_owned(),
@@ -361,7 +363,8 @@ impl Parser {
             };
             let next = path.get(1).unwrap_or(first);
             let references = draft.references();
-            let link = references.iter().find_map(|(key, list)| Some((key, list.iter().find(|m| m.name == *next)?)));
+            let link =
+                references.iter().find_map(|(key, list)| Some((key, list.iter().find(|listed| listed.name == *next)?)));
             let Some((key, reference)) = link else { continue };
             let text = format!("unable to read {key} of unit {first}: a circle: {} -> {first}", path.join(" -> "));
             self.report(reference.position, text, "remove one of these references");
@@ -430,9 +433,12 @@ fn edges(drafts: &[Draft], index: &Index<'_>) -> Vec<Vec<usize>> {
 fn resolved(draft: Draft, index: &Index<'_>) -> super::table::Unit {
     let id = |name: &String| u16::try_from(*index.get(name.as_str())?).ok().map(UnitId);
     let Draft { mut unit, needs, binds, wants, .. } = draft;
-    unit.needs = needs.iter().filter_map(|m| Some(Need { unit: id(&m.name)?, optional: m.optional })).collect();
-    unit.binds = binds.iter().filter_map(|m| id(&m.name)).collect();
-    unit.wants = wants.iter().filter_map(|m| id(&m.name)).collect();
+    unit.needs = needs
+        .iter()
+        .filter_map(|reference| Some(Need { unit: id(&reference.name)?, optional: reference.optional }))
+        .collect();
+    unit.binds = binds.iter().filter_map(|reference| id(&reference.name)).collect();
+    unit.wants = wants.iter().filter_map(|reference| id(&reference.name)).collect();
     unit
 }
 

@@ -160,6 +160,7 @@ pub fn stop_signal(field: &mut Field<'_>, draft: &mut Draft) {
 pub fn reload_signal(field: &mut Field<'_>, draft: &mut Draft) {
     let Some(name) = field.text() else { return };
     match signal_named(field, field.value, name) {
+        // KILL and STOP cannot be caught.
         Some(Signal(9 | 19)) => {
             field.reject(field.value, "no process can take that as a request");
         }
@@ -190,8 +191,8 @@ pub fn secrets(field: &mut Field<'_>, draft: &mut Draft) {
     variables(field, &mut draft.unit.attributes.secrets, what, |path| path.starts_with('/'));
 }
 
-/// Parses a table of variables into `to`. `right` validates a value, and `what` is the message for an invalid one.
-fn variables(field: &mut Field<'_>, to: &mut BTreeMap<String, String>, what: &str, right: fn(&str) -> bool) {
+/// Parses a table of variables into `to`. `is_valid` validates a value, and `what` is the message for an invalid one.
+fn variables(field: &mut Field<'_>, to: &mut BTreeMap<String, String>, what: &str, is_valid: fn(&str) -> bool) {
     let DeValue::Table(variables) = field.value.get_ref() else { return field.wrong(field.value) };
     to.clear();
     for (name, value) in variables {
@@ -201,7 +202,7 @@ fn variables(field: &mut Field<'_>, to: &mut BTreeMap<String, String>, what: &st
             continue;
         }
         match value.get_ref().as_str() {
-            Some(text) if !text.contains('\0') && right(text) => {
+            Some(text) if !text.contains('\0') && is_valid(text) => {
                 to.insert(name.to_owned(), text.to_owned());
             }
             _ => field.reject(value, format!("{} {what}", quoted(name))),
@@ -306,10 +307,11 @@ pub(crate) fn supervisor(field: &mut Field<'_>, draft: &mut Draft) {
     draft.unit.supervisor = Some(Box::new(rules));
 }
 
-/// The smallest size. `logd` writes up to this much at once, so a smaller file would be rotated at every write.
+/// The smallest `size` of a log file. `logd` writes up to this much at once, so a smaller file would be rotated at
+/// every write.
 const MIN_FILE_BYTES: u64 = 64 << 10;
 
-/// The largest size. A larger one is a typo.
+/// The largest `size` of a log file. A larger one is a typo.
 const MAX_FILE_BYTES: u64 = 1 << 30;
 
 /// The maximum number of rotated files.

@@ -21,7 +21,7 @@ pub(crate) fn meant(line: &str) -> Option<String> {
     }
 }
 
-/// What line `number` (from 1) repeats, and the advice.
+/// Describes the duplicate table or key in line `number` (from 1): returns the cause and the advice.
 pub(crate) fn repeated(lines: &[&str], number: usize) -> Option<(String, String)> {
     let before = lines.get(..number.checked_sub(1)?)?;
     let line = lines.get(number - 1)?;
@@ -33,11 +33,12 @@ pub(crate) fn repeated(lines: &[&str], number: usize) -> Option<(String, String)
         ));
     }
     let name = key(line)?;
-    let own = before.iter().rev().find_map(|line| header(line));
+    // Finds the first line with the same key in the same table.
+    let own_table = before.iter().rev().find_map(|line| header(line));
     let mut table = None;
     let first = before.iter().position(|line| {
         table = header(line).or_else(|| table.take());
-        table == own && key(line).as_ref() == Some(&name)
+        table == own_table && key(line).as_ref() == Some(&name)
     })?;
     Some((format!("{} is there twice", quoted(&name)), format!("keep this one or that of line {}", first + 1)))
 }

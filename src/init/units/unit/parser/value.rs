@@ -181,14 +181,14 @@ pub(crate) fn described(value: &Value<'_>) -> String {
 /// for a shell.
 pub fn shell_line_to_argv(line: &str) -> Option<Vec<String>> {
     let line = line.trim_matches([' ', '\t', '\n']);
-    let one = is_one_command(line)?;
+    let is_single = is_one_command(line)?;
     let first = line.split_ascii_whitespace().next()?;
-    let runs = one && is_program(first);
-    if runs && line.chars().all(|letter| letter.is_alphanumeric() || SHELL_SAFE_CHARS.contains(letter)) {
+    let runs_one_program = is_single && is_program(first);
+    if runs_one_program && line.chars().all(|letter| letter.is_alphanumeric() || SHELL_SAFE_CHARS.contains(letter)) {
         return Some(line.split_ascii_whitespace().map(literal).collect());
     }
     // With `exec` the program replaces the shell, so that it gets the signals.
-    let script = if runs { format!("exec {line}") } else { line.to_owned() };
+    let script = if runs_one_program { format!("exec {line}") } else { line.to_owned() };
     Some(["sh", "-c", &script].map(literal).to_vec())
 }
 
@@ -200,9 +200,9 @@ pub fn is_program(word: &str) -> bool {
 /// Whether `line` is a single simple command for a shell, as far as this can be found without a shell. `None` if a
 /// quotation is not closed.
 fn is_one_command(line: &str) -> Option<bool> {
-    let mut one = true;
+    let mut is_single = true;
     let mut quote = None;
-    let mut before = ' ';
+    let mut previous = ' ';
     let mut letters = line.chars();
 
     while let Some(letter) = letters.next() {
@@ -214,12 +214,12 @@ fn is_one_command(line: &str) -> Option<bool> {
             (Some(_), _) => {}
             (None, '"' | '\'') => quote = Some(letter),
             // `2>&1` is a redirection.
-            (None, '&') if "<>".contains(before) => {}
-            (None, '&' | '|' | ';' | '(' | ')' | '`' | '\n') => one = false,
+            (None, '&') if "<>".contains(previous) => {}
+            (None, '&' | '|' | ';' | '(' | ')' | '`' | '\n') => is_single = false,
             (None, _) => {}
         }
-        before = letter;
+        previous = letter;
     }
 
-    quote.is_none().then_some(one)
+    quote.is_none().then_some(is_single)
 }

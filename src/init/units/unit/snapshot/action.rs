@@ -14,7 +14,8 @@ impl Record for Action {
         let word = match self {
             Action::Spawn { .. } => "spawn",
             Action::Signal { target: Target::Process(_), .. } => "signal",
-            // An older program does not know `joined`. It signals only the process, because that leads no group.
+            // An older program does not know `joined`. It takes the pid for a group leader, finds no such group, and so
+            // signals only the process.
             Action::Signal { target: Target::Group(_) | Target::Joined { .. }, .. } => "signal-group",
             Action::KillCgroup { .. } => "kill-cgroup",
             Action::FindLeftovers { .. } => "look",

@@ -20,7 +20,8 @@ pub struct Codec<'a> {
 
 /// Whether the TOML table is written or read.
 enum Direction<'a> {
-    /// `line`: each entry has its own line; otherwise all are in one. `first`: no entry was written yet.
+    /// `line`: each entry has its own line; otherwise all entries are in one inline table. `first`: no entry was
+    /// written yet.
     Write { out: &'a mut String, line: bool, first: bool },
     /// `of`: the name of the TOML table, for the refusal.
     Read { table: &'a DeTable<'a>, of: &'a str, refusal: &'a mut Option<String> },

@@ -128,9 +128,9 @@ impl<'a> Snapshot<'a> {
         for part in text.split(DELTA_MARKER) {
             let part = DeTable::parse(part).map_err(|error| format!("it is damaged: {}", error.message()))?;
             for (key, value) in part.into_inner() {
-                let of_sections = MERGED_TABLES.contains(&key.get_ref().as_ref());
+                let is_merged = MERGED_TABLES.contains(&key.get_ref().as_ref());
                 match (root.get_mut(&key).map(|known| known.get_mut()), value.into_inner()) {
-                    (Some(DeValue::Table(known)), DeValue::Table(more)) if of_sections => known.extend(more),
+                    (Some(DeValue::Table(known)), DeValue::Table(more)) if is_merged => known.extend(more),
                     (Some(known), value) => *known = value,
                     (None, value) => {
                         root.insert(key, Spanned::new(0..0, value));
@@ -252,7 +252,7 @@ impl Machine {
     /// The processes that were requested by an action, but not confirmed. If PID 1 had an internal error, it was
     /// probably forking one of them.
     pub fn unconfirmed_spawns(&self) -> Vec<(UnitId, Role)> {
-        let asked = |(id, runtime): (UnitId, &UnitRuntime)| match &runtime.state {
+        let requested = |(id, runtime): (UnitId, &UnitRuntime)| match &runtime.state {
             State::Starting { pid: None, .. } => Some((id, Role::Main)),
             State::Stopping(Stop { step: StopStep::Command(None), .. }) => Some((id, Role::Stop)),
             State::Stopping(Stop { step: StopStep::Finish(None), .. }) => Some((id, Role::Finish)),
@@ -272,7 +272,11 @@ impl Machine {
         let probed =
             |(id, runtime): (UnitId, &UnitRuntime)| (runtime.probing == Probing::Asked).then_some((id, Role::Probe));
         let runtimes = || (0..=u16::MAX).map(UnitId).zip(&*self.runtimes);
-        runtimes().filter_map(asked).chain(runtimes().filter_map(probed)).filter(|asked| !queued(asked)).collect()
+        runtimes()
+            .filter_map(requested)
+            .chain(runtimes().filter_map(probed))
+            .filter(|requested| !queued(requested))
+            .collect()
     }
 
     /// Repeats requests whose answer was lost with the previous program: the sweep of a shutdown, and the scan for
@@ -285,6 +289,7 @@ impl Machine {
         };
         let queued: Vec<UnitId> = self.queue.iter().filter_map(polled_unit).collect();
         for (id, runtime) in (0..=u16::MAX).map(UnitId).zip(self.runtimes.touch_all_transient()) {
+            // While a scan awaits its answer, `next_poll` equals the deadline. Such a scan is made due at once.
             if let State::Stopping(Stop { step: StopStep::GroupLeftovers { next_poll, .. }, deadline, .. }) =
                 &mut runtime.state
                 && next_poll == deadline

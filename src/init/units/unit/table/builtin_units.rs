@@ -43,6 +43,7 @@ impl Table {
         let ids: BTreeMap<String, UnitId> =
             self.units.iter().map(|unit| unit.name.clone()).zip((0u16..).map(UnitId)).collect();
         for (unit, found) in self.units.iter_mut().skip(first).zip(found) {
+            // An id refers to the old table. It is translated by the name of the unit.
             unit.renumber(|id| ids.get(&found?.0.units.get(id.index())?.name).copied());
         }
         self

@@ -5,8 +5,9 @@ use super::{Table, Unit, UnitId};
 /// The references between units, by [`UnitId`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DependencyIndex {
-    /// All units, each after those to which it refers. Units with `last` come after the others without references,
-    /// because no unit waits for them: output that is written before they are up stays in the pipes.
+    /// All units, each after those to which it refers. Among the units that refer to no other, `logd` (the unit with
+    /// `last`) comes last. No unit has to wait for it, because output that is written before it is up stays in the
+    /// pipes.
     pub order: Vec<UnitId>,
     /// The position of each unit in `order`.
     positions: Vec<u16>,
@@ -59,24 +60,24 @@ impl DependencyIndex {
     /// Fills `order` with Kahn's algorithm. A table that was read has no cycle; units in a cycle would come last, in
     /// the table's order.
     fn sort(&mut self, table: &Table) {
-        let mut missing: Vec<usize> = table.units.iter().map(|unit| edges(unit).count()).collect();
+        let mut unsorted_dependencies: Vec<usize> = table.units.iter().map(|unit| edges(unit).count()).collect();
         let mut sorted = vec![false; table.units.len()];
-        let mut free: Vec<UnitId> =
+        let mut ready: Vec<UnitId> =
             numbered(table).filter(|(_, unit)| edges(unit).count() == 0).map(|(id, _)| id).collect();
-        free.sort_unstable_by_key(|id| (table.units.get(id.index()).is_some_and(|unit| unit.last), *id));
+        ready.sort_unstable_by_key(|id| (table.units.get(id.index()).is_some_and(|unit| unit.last), *id));
 
         let mut at = 0;
-        while let Some(&id) = free.get(at) {
+        while let Some(&id) = ready.get(at) {
             at += 1;
             self.order.push(id);
             if let Some(flag) = sorted.get_mut(id.index()) {
                 *flag = true;
             }
             for dependent in self.dependents(id).to_vec() {
-                if let Some(count) = missing.get_mut(dependent.index()) {
+                if let Some(count) = unsorted_dependencies.get_mut(dependent.index()) {
                     *count = count.saturating_sub(1);
                     if *count == 0 {
-                        free.push(dependent);
+                        ready.push(dependent);
                     }
                 }
             }

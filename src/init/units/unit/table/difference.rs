@@ -55,19 +55,19 @@ impl Difference {
 /// The effect on every unit of `old` and `new`: first those of `new` in its order, then the removed ones. Units that
 /// PID 1 adds itself are left out.
 pub fn difference(old: &Table, new: &Table) -> Vec<Difference> {
-    let own = |unit: &&Unit| unit.main || unit.last;
+    let is_builtin = |unit: &&Unit| unit.main || unit.last;
     let before = old.index();
     let after = new.index();
-    let kept = new.units.iter().filter(|unit| !own(unit)).map(|unit| {
-        let before = before.get(unit.name.as_str()).and_then(|at| old.units.get(*at)).filter(|unit| !own(unit));
-        before.map_or_else(|| of(unit, ReloadEffect::Added), |before| between(old, before, new, unit))
+    let kept = new.units.iter().filter(|unit| !is_builtin(unit)).map(|unit| {
+        let before = before.get(unit.name.as_str()).and_then(|at| old.units.get(*at)).filter(|unit| !is_builtin(unit));
+        before.map_or_else(|| without_keys(unit, ReloadEffect::Added), |before| between(old, before, new, unit))
     });
-    let gone = old.units.iter().filter(|unit| !own(unit) && !after.contains_key(unit.name.as_str()));
-    kept.chain(gone.map(|unit| of(unit, ReloadEffect::Removed))).collect()
+    let gone = old.units.iter().filter(|unit| !is_builtin(unit) && !after.contains_key(unit.name.as_str()));
+    kept.chain(gone.map(|unit| without_keys(unit, ReloadEffect::Removed))).collect()
 }
 
 /// A difference without changed keys.
-fn of(unit: &Unit, fate: ReloadEffect) -> Difference {
+fn without_keys(unit: &Unit, fate: ReloadEffect) -> Difference {
     Difference { unit: unit.name.clone(), fate, keys: Vec::new(), stale: false }
 }
 
@@ -80,7 +80,7 @@ enum KeyEffect {
 
 /// The difference of a unit that is in both tables.
 fn between(old_table: &Table, old: &Unit, new_table: &Table, new: &Unit) -> Difference {
-    let mut found = of(new, ReloadEffect::Same);
+    let mut found = without_keys(new, ReloadEffect::Same);
     compare(&mut found, old_table, old, new_table, new);
     found.fate = match (old.enabled, new.enabled) {
         (true, false) => ReloadEffect::SwitchedOff,
@@ -175,8 +175,8 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     process(found, attributes, &new.attributes);
 
     // `logd` applies a new size or number of files. The stdout of a running process cannot be changed.
-    let kept = |log: &Log| matches!(log, Log::File { .. });
-    let effect = if kept(log) && kept(&new.log) { InPlace } else { Restart };
+    let goes_to_logd = |log: &Log| matches!(log, Log::File { .. });
+    let effect = if goes_to_logd(log) && goes_to_logd(&new.log) { InPlace } else { Restart };
     found.compare("log", effect, log, &new.log);
     found.compare("forward", InPlace, forward, &new.forward);
     found.compare("rewrite", InPlace, rewrite, &new.rewrite);
@@ -196,6 +196,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
 fn process(found: &mut Difference, old: &Attributes, new: &Attributes) {
     use KeyEffect::Restart;
     for attribute in ATTRIBUTES.iter().filter(|attribute| attribute.key != "cgroup") {
+        // Comparing with `false` records the key exactly if it differs.
         found.compare(attribute.key, Restart, &false, &(attribute.differs)(old, new));
     }
     let set = |settings: &[Setting], knob: Knob| -> Option<String> {

@@ -56,8 +56,8 @@ impl Default for GiveUp {
 pub const IN_A_ROW: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 impl GiveUp {
-    /// Replaces the defaults for a job that is not retried. Those of a service would never be reached by a job that
-    /// runs once a day.
+    /// Replaces the defaults of `after` and `within` for a job that is not retried; the argument tells which of the two
+    /// the table sets. A job that runs once a day would never reach the limit with the defaults of a service.
     pub(crate) fn for_runs(self, (has_after, has_within): (bool, bool)) -> GiveUp {
         let after = if has_after || self.then == GiveUpAction::Stay { self.after } else { 1 };
         GiveUp { after, within: if has_within { self.within } else { IN_A_ROW }, ..self }
@@ -66,8 +66,8 @@ impl GiveUp {
     /// The shortest time in which a unit with this backoff can fail `after` times. The first restart of a unit that was
     /// up has no delay. Each later delay may be up to an eighth shorter because of the jitter.
     pub(crate) fn min_duration(&self, backoff: Backoff) -> Duration {
-        let plain = |failures: u32| backoff.first.saturating_mul(1 << failures.saturating_sub(1).min(31));
-        let delays = (2..self.after).map(|failures| plain(failures).min(backoff.cap));
+        let uncapped_delay = |failures: u32| backoff.first.saturating_mul(1 << failures.saturating_sub(1).min(31));
+        let delays = (2..self.after).map(|failures| uncapped_delay(failures).min(backoff.cap));
         delays.fold(Duration::ZERO, Duration::saturating_add) * 7 / 8
     }
 }

@@ -50,7 +50,8 @@ fn settle(after: &[Vec<usize>], settled: &mut [bool], order: &mut Vec<usize>) {
     }
 }
 
-/// Finds a cycle among the nodes that are not settled. Each of them waits for another, so a walk returns to its path.
+/// Finds a cycle among the nodes that are not settled. Each of these nodes waits for another of them, so following the
+/// references must lead back to a node that was visited before.
 fn find_cycle(after: &[Vec<usize>], settled: &[bool]) -> Option<Vec<usize>> {
     let mut number = settled.iter().position(|settled| !settled)?;
     let mut path: Vec<usize> = Vec::new();

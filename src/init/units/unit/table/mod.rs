@@ -179,11 +179,11 @@ impl Unit {
         self.schedule.is_some() && self.restart == Restart::Never
     }
 
-    /// Replaces the ids of the units that it refers to. A reference is removed if `now` returns `None` for it.
-    pub(super) fn renumber(&mut self, now: impl Fn(UnitId) -> Option<UnitId>) {
-        self.needs = self.needs.iter().filter_map(|need| Some(Need { unit: now(need.unit)?, ..*need })).collect();
+    /// Replaces the ids of the units that it refers to. A reference is removed if `new_id` returns `None` for it.
+    pub(super) fn renumber(&mut self, new_id: impl Fn(UnitId) -> Option<UnitId>) {
+        self.needs = self.needs.iter().filter_map(|need| Some(Need { unit: new_id(need.unit)?, ..*need })).collect();
         for ids in [&mut self.binds, &mut self.wants] {
-            *ids = ids.iter().filter_map(|id| now(*id)).collect();
+            *ids = ids.iter().filter_map(|id| new_id(*id)).collect();
         }
     }
 }
@@ -221,8 +221,8 @@ named! {
 named! {
     /// `kill`: the processes that a stop ends.
     pub enum Kill {
-        /// The process group of the main process, then everything that is left in the unit's cgroup. Without cgroups:
-        /// as `Group`.
+        /// The process group of the main process, then everything that is left in the unit's cgroup. Without cgroups,
+        /// PID 1 finds those other processes by a mark that they inherit.
         Cgroup = "cgroup",
         /// The process group of the main process.
         Group = "group",

@@ -25,7 +25,7 @@ pub struct Probe {
 }
 
 impl Default for Probe {
-    /// The default has no command. Several runs fit into a start timeout.
+    /// A probe without a command. Its times are short enough that several runs fit into a usual start timeout.
     fn default() -> Probe {
         Probe { argv: Vec::new(), every: Duration::from_secs(1), timeout: Duration::from_secs(5) }
     }
