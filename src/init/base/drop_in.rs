@@ -24,7 +24,7 @@ impl DropIn {
         let stem = WRONG_EXTENSIONS.iter().find_map(|end| name.strip_suffix(end)).filter(|stem| !stem.is_empty());
         match (DropIn::of(name, ".toml"), stem) {
             (DropIn::Other, Some(stem)) if !name.starts_with('.') => DropIn::Misnamed(format!("{stem}.toml")),
-            (part, _) => part,
+            (kind, _) => kind,
         }
     }
 
@@ -36,10 +36,10 @@ impl DropIn {
         if name.strip_suffix(end).is_some() {
             return DropIn::Read;
         }
-        // Windows hides the last extension, and its editors add one.
-        let plain = name.trim().to_ascii_lowercase();
-        let plain = plain.strip_suffix(".txt").unwrap_or(&plain);
-        match plain.strip_suffix(end).and_then(|stem| name.trim_start().get(..stem.len())) {
+        // A name such as `web.toml.txt` is misnamed, too: editors on Windows add `.txt`, and Windows hides it.
+        let normalized = name.trim().to_ascii_lowercase();
+        let normalized = normalized.strip_suffix(".txt").unwrap_or(&normalized);
+        match normalized.strip_suffix(end).and_then(|stem| name.trim_start().get(..stem.len())) {
             Some(stem) if !stem.is_empty() => DropIn::Misnamed(format!("{stem}{end}")),
             _ => DropIn::Other,
         }
@@ -48,12 +48,12 @@ impl DropIn {
 
 /// The warning for the file `name` in `directory`, which is not read. It was probably meant to be called `right`.
 pub fn misnamed(directory: &str, name: &str, right: &str) -> String {
-    let next = match name.strip_suffix(SYSTEMD_EXTENSION) {
+    let advice = match name.strip_suffix(SYSTEMD_EXTENSION) {
         // A new name is not enough, because the syntax is systemd's.
         Some(_) => format!("\"initctl check {directory}/{name}\" prints what to write into {right}"),
         None => format!("rename it to {right}"),
     };
-    printable(&format!("unable to read {directory}/{name}: only names with the right ending are read; {next}"))
+    printable(&format!("unable to read {directory}/{name}: only names with the right ending are read; {advice}"))
 }
 
 #[cfg(test)]

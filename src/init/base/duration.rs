@@ -8,7 +8,8 @@ pub const SYNTAX_HINT: &str = "a whole number and ms, s, m or h, such as \"10s\"
 /// The units, the largest first, with their milliseconds.
 const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// The longest duration that is accepted: a year. Anything longer is a typo, and sums cannot overflow.
+/// The longest duration that is accepted: a year. Anything longer is a typo. The limit also keeps sums of durations
+/// from overflowing.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Parses a duration: `250ms`, `10s`, `1m30s`, `1h`, up to a year. Each unit may occur once, the largest first. `None`
@@ -23,6 +24,7 @@ pub fn parse(text: &str) -> Option<Duration> {
         let index = units.iter().position(|(name, _)| *name == unit)?;
         let (_, factor) = units.get(index)?;
         millis = number.parse::<u64>().ok()?.checked_mul(*factor)?.checked_add(millis)?;
+        // Only smaller units may follow.
         units = units.get(index + 1..)?;
         rest = after;
         if rest.is_empty() {

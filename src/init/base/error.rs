@@ -1,10 +1,10 @@
-//! The error for everything that is only printed. Where a caller decides by an error, that error is an enum.
+//! The error type for failures that are only printed. If a caller has to tell failures apart, it gets an enum instead.
 
 use std::fmt::{self, Display};
 use std::io;
 
-/// A message for the owner, as `unable to VERB OBJECT: CAUSE; NEXT STEP` or as a part of that. It offers no access to
-/// its text but `Display`, so that a better sentence changes no decision.
+/// A message for the owner, as `unable to VERB OBJECT: CAUSE; NEXT STEP` or as a part of that. The text is only
+/// available through `Display`, so no code depends on the wording.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error(String);
 

@@ -59,10 +59,10 @@ pub fn parse(name: &str) -> Option<Signal> {
     if let Some((_, number)) = SIGNALS.iter().find(|(known, _)| *known == bare) {
         return Some(Signal(*number));
     }
-    let number = if let Some(more) = bare.strip_prefix("RTMIN") {
-        RTMIN + offset(more, '+')?
-    } else if let Some(less) = bare.strip_prefix("RTMAX") {
-        RTMAX - offset(less, '-')?
+    let number = if let Some(after_min) = bare.strip_prefix("RTMIN") {
+        RTMIN + offset(after_min, '+')?
+    } else if let Some(after_max) = bare.strip_prefix("RTMAX") {
+        RTMAX - offset(after_max, '-')?
     } else {
         return None;
     };

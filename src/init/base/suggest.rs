@@ -8,20 +8,22 @@ const MIN_PREFIX_CHARS: usize = 3;
 
 /// The candidate that begins with `word`, or else the nearest one, if at most a third of the letters differ.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let word: Vec<char> = word.chars().map(plain).take(MAX_WORD_CHARS + 1).collect();
+    let word: Vec<char> = word.chars().map(normalize).take(MAX_WORD_CHARS + 1).collect();
     if word.len() > MAX_WORD_CHARS {
         return None;
     }
     candidates
         .into_iter()
         .filter_map(|candidate| {
-            let other: Vec<char> = candidate.chars().map(plain).collect();
-            let allowed = word.len().max(other.len()).div_ceil(3);
-            let apart = distance(&word, &other);
-            let begins = word.len() >= MIN_PREFIX_CHARS && other.starts_with(&word);
-            (begins || apart <= allowed && apart < other.len()).then_some(((!begins, apart), candidate))
+            let other: Vec<char> = candidate.chars().map(normalize).collect();
+            let max_edits = word.len().max(other.len()).div_ceil(3);
+            let edits = distance(&word, &other);
+            let is_prefix = word.len() >= MIN_PREFIX_CHARS && other.starts_with(&word);
+            // A candidate that begins with `word` ranks first, then the one with the fewest edits.
+            let rank = (!is_prefix, edits);
+            (is_prefix || edits <= max_edits && edits < other.len()).then_some((rank, candidate))
         })
-        .min_by_key(|(apart, _)| *apart)
+        .min_by_key(|(rank, _)| *rank)
         .map(|(_, candidate)| candidate)
 }
 
@@ -35,39 +37,41 @@ pub fn meant<'a>(
 }
 
 /// Treats `_` as `-`, and upper case as lower case.
-fn plain(letter: char) -> char {
+fn normalize(letter: char) -> char {
     if letter == '_' { '-' } else { letter.to_ascii_lowercase() }
 }
 
 /// The edit distance: the number of insertions, deletions, substitutions and adjacent transpositions that turn `left`
 /// into `right`.
 fn distance(left: &[char], right: &[char]) -> usize {
-    let mut before: Vec<usize> = Vec::new();
-    let mut above: Vec<usize> = (0..=right.len()).collect();
-    let mut left_before = None;
+    // The usual table, row by row: a cell is the distance between a prefix of `left` and a prefix of `right`.
+    let mut two_rows_above: Vec<usize> = Vec::new();
+    let mut row_above: Vec<usize> = (0..=right.len()).collect();
+    let mut previous_left = None;
 
     for (row, &l) in left.iter().enumerate() {
-        let mut line = vec![row + 1];
-        let mut right_before = None;
+        let mut this_row = vec![row + 1];
+        let mut previous_right = None;
         for (column, &r) in right.iter().enumerate() {
             let at = |cells: &[usize], index: usize| cells.get(index).copied().unwrap_or(usize::MAX - 1);
-            let replaced = at(&above, column) + usize::from(l != r);
-            let added = at(&line, column) + 1;
-            let removed = at(&above, column + 1) + 1;
+            let replaced = at(&row_above, column) + usize::from(l != r);
+            let added = at(&this_row, column) + 1;
+            let removed = at(&row_above, column + 1) + 1;
             let mut least = replaced.min(added).min(removed);
 
-            if left_before == Some(r) && right_before == Some(l) && column > 0 {
-                least = least.min(at(&before, column - 1) + 1);
+            // Two adjacent letters are swapped.
+            if previous_left == Some(r) && previous_right == Some(l) && column > 0 {
+                least = least.min(at(&two_rows_above, column - 1) + 1);
             }
-            line.push(least);
-            right_before = Some(r);
+            this_row.push(least);
+            previous_right = Some(r);
         }
 
-        left_before = Some(l);
-        before = std::mem::replace(&mut above, line);
+        previous_left = Some(l);
+        two_rows_above = std::mem::replace(&mut row_above, this_row);
     }
 
-    above.last().copied().unwrap_or(usize::MAX)
+    row_above.last().copied().unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

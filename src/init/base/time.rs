@@ -130,7 +130,7 @@ impl Sub<Duration> for UnixTime {
     }
 }
 
-/// A time or a span, or a collection of them, that files and messages have as whole numbers of a unit.
+/// A time, a span or a collection of them that is serialized as whole numbers of a unit, such as seconds.
 pub trait Counted {
     type Count;
 

@@ -8,26 +8,26 @@ pub fn is_url(source: &str) -> bool {
 
 /// `source` as it may be shown: without its password and its query. A user without a password is a token, too.
 pub fn redacted(source: &str) -> String {
-    // A URL that lacks a slash or its scheme is taken for a path, and the error names that path.
-    let start = source.find("://").map_or(0, |at| at + 3);
-    let (scheme, rest) = source.split_at(start);
+    // A text without `://` is redacted, too: a mistyped URL is taken for a path, and the error message shows that path.
+    let scheme_length = source.find("://").map_or(0, |at| at + 3);
+    let (scheme, rest) = source.split_at(scheme_length);
     // The last `@` counts, because a password may contain an unescaped `/`, `?` or `@`.
     let (user, rest) = match rest.rsplit_once('@') {
         Some((credentials, host)) => match credentials.split_once(':') {
             Some((user, _)) if !user.contains('?') => (format!("{user}@"), host),
-            None if start > 0 && !credentials.contains(['/', '?']) => (String::new(), host),
+            None if scheme_length > 0 && !credentials.contains(['/', '?']) => (String::new(), host),
             _ => (String::new(), rest),
         },
         None => (String::new(), rest),
     };
-    match rest.split_once('?').filter(|_| start > 0) {
+    match rest.split_once('?').filter(|_| scheme_length > 0) {
         Some((location, _)) => format!("{scheme}{user}{location}?..."),
         None => format!("{scheme}{user}{rest}"),
     }
 }
 
-/// Whether every node may be told to fetch `source` itself. That excludes secrets, and https, for which a node may lack
-/// the CA certificate, and older nodes check none.
+/// Whether every node may be told to fetch `source` itself. The URL must not contain a secret. It must not be https
+/// either: a node may lack the CA certificate, and older nodes do not check certificates.
 pub fn is_plain_http(source: &str) -> bool {
     source.starts_with("http://") && redacted(source) == source
 }
@@ -52,6 +52,7 @@ impl Url {
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let (credentials, host) =
             authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
+        // An IPv6 address has colons inside its brackets, so the port is searched after the `]`.
         let port = host.rsplit(']').next().and_then(|end| end.split_once(':')).map(|(_, port)| port);
         if host.is_empty() || port.is_some_and(|port| port.parse::<u16>().is_err()) {
             return Err("its host or port is not valid; in a password, write / as %2F, ? as %3F, and # as %23");
@@ -68,6 +69,7 @@ fn percent_decoded(text: &str) -> Vec<u8> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
+        // `from_str_radix` accepts a leading `+`, which is not valid in an escape.
         let escape = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'));
         let escape = escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
         let (byte, rest) = escape.unwrap_or((b'%', part));

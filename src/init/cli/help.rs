@@ -37,7 +37,8 @@ pub fn built(program: Command) -> Command {
 
 /// A parser of the operand of `help`: a command of `program`, or one of `more`.
 pub fn topics(program: &Command, more: &[&'static str]) -> PossibleValuesParser {
-    // clap takes only static text without its feature `string`, which would slow down every command.
+    // The names are leaked because clap takes only static text. Its feature `string` would lift that limit, but slow
+    // down every command.
     let names = program.get_subcommands().map(|command| &*command.get_name().to_owned().leak());
     PossibleValuesParser::new(names.chain(more.iter().copied()).collect::<Vec<_>>())
 }
@@ -106,7 +107,7 @@ pub fn completions(program: Command, shell: Shell) -> String {
         script = script.replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"));
     }
 
-    // clap_complete leaves out the words of operands for fish.
+    // For fish, clap_complete leaves out the possible values of operands, so they are added here.
     for command in program.get_subcommands().filter(|_| shell == Shell::Fish) {
         let values: Vec<_> = command.get_positionals().flat_map(|operand| operand.get_possible_values()).collect();
         let words: Vec<&str> = values.iter().map(|value| value.get_name()).collect();

@@ -54,8 +54,8 @@ pub fn parse_without_suggesting<T: Parser>(
         Err(error) => error,
     };
 
-    let invalid = context(&error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
-    // The help and the version need no valid operands or values, but a valid command and valid options before them.
+    let invalid = error_context(&error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
+    // `--help` and `--version` work even if operands or values are invalid, but not after an unknown command or option.
     let is_unknown_name = match error.kind() {
         ErrorKind::UnknownArgument => is_option(invalid) && !VERSION.contains(&invalid),
         kind => kind == ErrorKind::InvalidSubcommand,
@@ -73,7 +73,7 @@ pub fn parse_without_suggesting<T: Parser>(
 /// Describes a usage error of `command` in one line. `name` is the name that was typed for it. An operand may be a key,
 /// so the message quotes an unexpected one only if it resembles a valid word.
 fn message(error: &clap::Error, command: &Command, name: &str, internal: &[&str]) -> String {
-    let invalid = context(error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
+    let invalid = error_context(error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
     let suggestion = |near: Option<&str>| near.map(|near| format!(" (did you mean {near:?}?)")).unwrap_or_default();
     let operand = command.get_positionals().find(|operand| operand.to_string() == invalid);
     let values = operand.map(Arg::get_possible_values).unwrap_or_default();
@@ -94,7 +94,7 @@ fn message(error: &clap::Error, command: &Command, name: &str, internal: &[&str]
         }
         ErrorKind::UnknownArgument => format!("one argument too many after {name}"),
         ErrorKind::InvalidValue | ErrorKind::MissingRequiredArgument if !words.is_empty() => {
-            let word = context(error, ContextKind::InvalidValue).first().copied();
+            let word = error_context(error, ContextKind::InvalidValue).first().copied();
             match word.and_then(|word| Some((word, nearest(word, words.iter().copied())?))) {
                 Some((word, near)) => format!("{name} has no {word:?}{}", suggestion(Some(near))),
                 None => format!("{name} needs one of {}", words.join(", ")),
@@ -110,7 +110,7 @@ fn message(error: &clap::Error, command: &Command, name: &str, internal: &[&str]
 }
 
 /// The texts that `error` has of this `kind`.
-fn context(error: &clap::Error, kind: ContextKind) -> Vec<&str> {
+fn error_context(error: &clap::Error, kind: ContextKind) -> Vec<&str> {
     match error.get(kind) {
         Some(ContextValue::String(text)) => vec![text],
         Some(ContextValue::Strings(texts)) => texts.iter().map(String::as_str).collect(),
@@ -151,8 +151,8 @@ pub fn first_operand(program: &Command, arguments: &[OsString]) -> Option<usize>
 pub fn takes_next_word(program: &Command, option: &OsStr) -> bool {
     let takes_value = |is_named: &dyn Fn(&Arg) -> bool| {
         let in_command = |command: &Command| {
-            let found = command.get_arguments().find(|known| is_named(known));
-            found.map(|known| known.get_action().takes_values() && !known.is_require_equals_set())
+            let found = command.get_arguments().find(|argument| is_named(argument));
+            found.map(|argument| argument.get_action().takes_values() && !argument.is_require_equals_set())
         };
         let in_subcommand = |command: &Command| {
             let mut command = command.clone();
@@ -165,11 +165,13 @@ pub fn takes_next_word(program: &Command, option: &OsStr) -> bool {
     let option = option.to_string_lossy();
     match (option.strip_prefix("--"), option.strip_prefix('-')) {
         (Some(long), _) => {
-            let is_alias = |known: &Arg| known.get_all_aliases().is_some_and(|aliases| aliases.contains(&long));
-            !long.contains('=') && takes_value(&|known| known.get_long() == Some(long) || is_alias(known))
+            let is_alias = |argument: &Arg| argument.get_all_aliases().is_some_and(|aliases| aliases.contains(&long));
+            !long.contains('=') && takes_value(&|argument| argument.get_long() == Some(long) || is_alias(argument))
         }
         (None, Some(letters)) => {
-            let with_value = letters.find(|letter| takes_value(&|known| known.get_short() == Some(letter)));
+            // In a bundle, the first letter that takes a value takes the rest of the bundle. So the next word is the
+            // value only if that letter is the last one.
+            let with_value = letters.find(|letter| takes_value(&|argument| argument.get_short() == Some(letter)));
             with_value.is_some_and(|index| index + 1 == letters.len())
         }
         (None, None) => false,

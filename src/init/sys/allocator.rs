@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 
 /// Blocks up to this size are cached.
 const MAX_BYTES: usize = 32 << 10;
-/// Smaller blocks share their groups with some that stay.
+/// Smaller blocks are not cached: their groups also contain long-lived blocks, so musl does not unmap them.
 const MIN_BYTES: usize = 64;
 /// The alignment of every block of `malloc`.
 const ALIGNMENT: usize = 16;
@@ -30,6 +30,8 @@ fn class_of(layout: Layout) -> Option<(&'static Slots, usize)> {
         return None;
     }
 
+    // The size is above 2^power, and at most twice that. Rounded up to quarters of 2^power, it is 5 to 8 steps, which
+    // select one of the four classes of that power.
     let power = (layout.size() - 1).ilog2() as usize;
     let step = 1 << (power - 2);
     let steps = layout.size().div_ceil(step);
@@ -47,10 +49,10 @@ unsafe impl GlobalAlloc for Caching {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        let keeps = |slot: &AtomicPtr<u8>| {
+        let try_cache = |slot: &AtomicPtr<u8>| {
             slot.compare_exchange(null_mut(), block, Ordering::AcqRel, Ordering::Relaxed).is_ok()
         };
-        if !class_of(layout).is_some_and(|(slots, _)| slots.iter().any(keeps)) {
+        if !class_of(layout).is_some_and(|(slots, _)| slots.iter().any(try_cache)) {
             // SAFETY: `System` is malloc, too, and nothing else owns the block.
             unsafe { libc::free(block.cast()) };
         }

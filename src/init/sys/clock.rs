@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// A clock that shows an earlier time was never set: 2026-11-01, in seconds since the Unix epoch. No program that
-/// stores the time is older.
+/// 2026-11-01, in seconds since the Unix epoch. A clock that shows an earlier time was never set, because all our
+/// programs that store a time were built after that date.
 pub const MIN_UNIX_SECONDS: u64 = 1_793_491_200;
 
 /// Nanoseconds since boot (`CLOCK_BOOTTIME`). This clock never goes back, and includes suspended time.

@@ -8,9 +8,9 @@
 //! own stack holds everything that it reads (`spawn/child_stack.rs`), and the exec pipe reports when that stack is
 //! free. It makes no libc call, which would write to PID 1's thread-local storage.
 //!
-//! Other children get a copy of the memory. One with a cgroup memory limit must: the OOM killer kills every process
-//! that shares the memory, PID 1 included. Before Linux 5.16 a core dump does that too, so there every child gets a
-//! copy.
+//! Other children get a copy of the memory. A child with a cgroup memory limit must get a copy, because the OOM killer
+//! kills every process that shares the memory, PID 1 included. Before Linux 5.16 a core dump does that too, so there
+//! every child gets a copy.
 //!
 //! With a large table the child also shares the file descriptor table, and unshares it first. Otherwise the kernel
 //! would copy thousands of descriptors only to close them at exec, which takes longer than all the rest. Long-lived

@@ -47,11 +47,12 @@ pub fn trim() {
     const STACK_MARGIN_BYTES: usize = 2 * PAGE_BYTES;
     /// The stack was never deeper than this. Nothing else is mapped for a megabyte below its end.
     const MAX_STACK_BYTES: usize = 256 * 1024;
-    let from = (&raw const __executable_start).addr();
-    let to = (&raw const etext).addr();
-    let from = from.next_multiple_of(PAGE_BYTES);
-    let to = to - to % PAGE_BYTES;
-    let near = ((&raw const from).addr() - STACK_MARGIN_BYTES) / PAGE_BYTES * PAGE_BYTES;
+    let code_start = (&raw const __executable_start).addr();
+    let code_end = (&raw const etext).addr();
+    let code_start = code_start.next_multiple_of(PAGE_BYTES);
+    let code_end = code_end - code_end % PAGE_BYTES;
+    // The address of a local variable tells where the stack is now. The result is rounded down to a page.
+    let unused_stack_end = ((&raw const code_start).addr() - STACK_MARGIN_BYTES) / PAGE_BYTES * PAGE_BYTES;
 
     crate::allocator::release();
 
@@ -61,9 +62,13 @@ pub fn trim() {
     unsafe {
         #[cfg(target_env = "gnu")]
         libc::malloc_trim(0);
-        libc::madvise(std::ptr::with_exposed_provenance_mut(from), to.saturating_sub(from), libc::MADV_DONTNEED);
         libc::madvise(
-            std::ptr::with_exposed_provenance_mut(near - MAX_STACK_BYTES),
+            std::ptr::with_exposed_provenance_mut(code_start),
+            code_end.saturating_sub(code_start),
+            libc::MADV_DONTNEED,
+        );
+        libc::madvise(
+            std::ptr::with_exposed_provenance_mut(unused_stack_end - MAX_STACK_BYTES),
             MAX_STACK_BYTES,
             libc::MADV_DONTNEED,
         );

@@ -13,12 +13,12 @@ pub(super) fn can_share_memory() -> bool {
     static CAN_SHARE: AtomicU8 = AtomicU8::new(0);
     if CAN_SHARE.load(Ordering::Relaxed) == 0 {
         // SAFETY: all-zero is a valid utsname. Its strings end with a NUL, also after the kernel has written to it.
-        let alone = unsafe {
+        let spares_sharers = unsafe {
             let mut names: libc::utsname = std::mem::zeroed();
             libc::uname(&raw mut names);
             core_dump_spares_sharers(CStr::from_ptr(names.release.as_ptr()).to_bytes())
         };
-        CAN_SHARE.store(1 + u8::from(cfg!(target_arch = "x86_64") && alone), Ordering::Relaxed);
+        CAN_SHARE.store(1 + u8::from(cfg!(target_arch = "x86_64") && spares_sharers), Ordering::Relaxed);
     }
     CAN_SHARE.load(Ordering::Relaxed) == 2
 }

@@ -29,7 +29,7 @@ pub fn utf16(bytes: &[u8], encoding: Encoding) -> impl Iterator<Item = char> {
     let unit = move |pair: &[u8]| match (pair, encoding) {
         ([high, low], Encoding::Utf16Big) => u16::from_be_bytes([*high, *low]),
         ([low, high], _) => u16::from_le_bytes([*low, *high]),
-        // An odd byte at the end: a lone surrogate, which is invalid.
+        // An odd byte at the end is mapped to a lone surrogate, so that it is decoded as invalid.
         _ => 0xdfff,
     };
     char::decode_utf16(bytes.chunks(2).map(unit)).map(|letter| letter.unwrap_or(char::REPLACEMENT_CHARACTER))

@@ -12,7 +12,8 @@ pub fn matches_pattern(pattern: &str, name: &str) -> bool {
 
 /// Like [`matches_pattern`], but `is_same` compares the characters outside of sets.
 pub fn matches_pattern_by(mut pattern: &str, mut name: &str, is_same: fn(char, char) -> bool) -> bool {
-    // After a mismatch, the last star takes one more character. No earlier star has to be tried again.
+    // `retry` has the pattern from its last `*` on, and the name after that `*` has taken one more character. The match
+    // continues there after a mismatch. No earlier `*` has to be tried again.
     let mut retry = None;
     while let Some((letter, rest)) = split_first(name) {
         if let Some(after) = pattern.strip_prefix('*') {
@@ -36,6 +37,7 @@ fn split_first(text: &str) -> Option<(char, &str)> {
 fn after_match(pattern: &str, letter: char, is_same: fn(char, char) -> bool) -> Option<&str> {
     let (first, rest) = split_first(pattern)?;
     let members = rest.strip_prefix('!').unwrap_or(rest);
+    // A set ends at the next `]`, unless that `]` is its first member.
     if first == '['
         && let Some((end, _)) = members.match_indices(']').find(|(at, _)| *at > 0)
     {
@@ -46,7 +48,8 @@ fn after_match(pattern: &str, letter: char, is_same: fn(char, char) -> bool) -> 
             is_member |= (low..=high).contains(&letter);
             set = more;
         }
-        return after.get(1..).filter(|_| is_member == (members.len() == rest.len()));
+        let is_negated = members.len() != rest.len();
+        return after.get(1..).filter(|_| is_member != is_negated);
     }
     (first == '?' || is_same(first, letter)).then_some(rest)
 }

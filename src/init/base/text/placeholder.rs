@@ -1,6 +1,7 @@
 //! Finds a shell's variables in a text that no shell expands.
 
-/// The limit keeps the search for a closing brace linear.
+/// How far the closing brace of `${NAME:-DEFAULT}` is searched. The limit keeps the time linear in the length of the
+/// text.
 const MAX_DEFAULT_BYTES: usize = 256;
 
 /// The first `$NAME` or `${NAME}` in `text`. Only names in capitals count: `$1` and `$host` are mostly meant for the
@@ -14,22 +15,24 @@ pub fn variable_length(text: &str) -> Option<usize> {
     let rest = text.strip_prefix('$')?;
     let bare = rest.strip_prefix('{').unwrap_or(rest);
     let letter = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
-    let name = bare.find(|other| !letter(other)).unwrap_or(bare.len());
-    let named = name > 0 && !bare.starts_with(|first: char| first.is_ascii_digit());
+    let name_length = bare.find(|other| !letter(other)).unwrap_or(bare.len());
+    let has_name = name_length > 0 && !bare.starts_with(|first: char| first.is_ascii_digit());
 
-    match (named, bare.len() == rest.len()) {
+    let is_without_brace = bare.len() == rest.len();
+    match (has_name, is_without_brace) {
         (false, _) => None,
-        (true, true) if bare.get(name..)?.starts_with(|next: char| next.is_ascii_lowercase()) => None,
-        (true, true) => Some(1 + name),
+        (true, true) if bare.get(name_length..)?.starts_with(|next: char| next.is_ascii_lowercase()) => None,
+        (true, true) => Some(1 + name_length),
         (true, false) => {
             // A default may follow, as in `${PORT:-80}`.
             let end = bare
-                .get(name..)
+                .get(name_length..)
                 .filter(|rest| rest.starts_with(['}', ':', '-']))?
                 .bytes()
                 .take(MAX_DEFAULT_BYTES)
                 .position(|byte| byte == b'}')?;
-            Some(3 + name + end)
+            // The 3 counts `$`, `{` and `}`.
+            Some(3 + name_length + end)
         }
     }
 }

@@ -62,7 +62,7 @@ pub fn is_in_memory(file: &impl AsRawFd) -> bool {
         let mut found: libc::statx = std::mem::zeroed();
         let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
         // musl has a function for it only since 1.2.5.
-        let known = libc::syscall(
+        let has_statx = libc::syscall(
             libc::SYS_statx,
             file.as_raw_fd(),
             c"".as_ptr(),
@@ -71,9 +71,10 @@ pub fn is_in_memory(file: &impl AsRawFd) -> bool {
             &raw mut found,
         ) == 0;
 
+        // The fields are the size of the request in bytes, the id of the mount, and what is asked for.
         let request = [24, found.stx_mnt_id, STATMOUNT_SB_BASIC];
         let mut reply = [0_u64; 64];
-        known
+        has_statx
             && found.stx_mask & libc::STATX_MNT_ID_UNIQUE != 0
             && libc::syscall(STATMOUNT, request.as_ptr(), reply.as_mut_ptr(), size_of_val(&reply), 0) == 0
             && reply.get(1).is_some_and(|mask| mask & STATMOUNT_SB_BASIC != 0)

@@ -17,7 +17,8 @@ use super::safe_directory::{PROC_SELF_FD, descriptor_path};
 use crate::errno::retry;
 use crate::process;
 
-/// It dereferences to the path of its descriptor, or without `/proc` to its name. Other processes cannot use that path.
+/// An open directory of our user. It dereferences to `/proc/self/fd/N`, a path that other processes cannot use. Without
+/// `/proc` it dereferences to its ordinary path.
 pub struct OwnDirectory {
     file: File,
     metadata: Metadata,
@@ -60,6 +61,7 @@ impl OwnDirectory {
 
     fn of_any_user(name: &Path) -> io::Result<OwnDirectory> {
         let mut flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+        // No link is followed, except one in `/proc/self/fd`, which is the path of a descriptor of ours.
         flags.set(OFlag::O_NOFOLLOW, name.parent() != Some(Path::new(PROC_SELF_FD)));
 
         let file = File::from(retry(|| open(name, flags, Mode::empty()))?);
@@ -81,7 +83,8 @@ impl OwnDirectory {
         let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
         let file = File::from(openat(&self.file, name.as_ref(), flags, Mode::empty())?);
         let metadata = file.metadata()?;
-        // No other user can reach it then. Earlier versions have left its mode to the umask.
+        // In a directory with mode 0700 no other user can reach the file, so the file's mode does not matter. Earlier
+        // versions have left that mode to the umask.
         if self.has_mode(0o700) && metadata.uid() == process::own_user() {
             return Ok(file);
         }

@@ -19,6 +19,7 @@ pub fn exchange(one: &Path, other: &Path) -> Result<(), Errno> {
 
 fn rename(from: &Path, to: &Path, flags: libc::c_uint) -> Result<(), Errno> {
     let here = libc::AT_FDCWD;
+    // The three `?` are for the conversion of each path, and for the system call.
     from.with_nix_path(|from| {
         to.with_nix_path(|to| {
             // SAFETY: both paths are C strings.

@@ -110,8 +110,8 @@ pub fn display_path(path: &Path) -> PathBuf {
 pub fn is_full(directory: &Path) -> bool {
     const MIN_FREE_BYTES: u64 = 256 << 10;
     // A tmpfs without a limit reports no blocks at all.
-    statvfs(directory).is_ok_and(|known| {
-        known.blocks() > 0 && known.blocks_available().saturating_mul(known.fragment_size()) < MIN_FREE_BYTES
+    statvfs(directory).is_ok_and(|usage| {
+        usage.blocks() > 0 && usage.blocks_available().saturating_mul(usage.fragment_size()) < MIN_FREE_BYTES
     })
 }
 

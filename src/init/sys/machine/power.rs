@@ -28,12 +28,12 @@ pub fn sync_with_timeout(timeout: Duration, on_progress: &mut dyn FnMut(u64)) ->
     let mut lowest = unwritten_kib();
     let mut makes_progress = || {
         let left = unwritten_kib();
-        let less = left < lowest;
-        if less {
+        let has_progressed = left < lowest;
+        if has_progressed {
             lowest = left;
             on_progress(left);
         }
-        less
+        has_progressed
     };
     // SAFETY: no memory is passed.
     run_while_progressing(timeout, &mut makes_progress, &|| unsafe { libc::sync() }) == Ok(true)
@@ -54,8 +54,8 @@ fn unwritten_kib() -> u64 {
 fn parse_unwritten_kib(text: &[u8]) -> u64 {
     let value = |line: &[u8]| {
         let (name, value) = std::str::from_utf8(line).ok()?.split_once(':')?;
-        let counts = matches!(name, "Dirty" | "Writeback" | "NFS_Unstable");
-        value.trim().strip_suffix(" kB")?.parse::<u64>().ok().filter(|_| counts)
+        let is_unwritten = matches!(name, "Dirty" | "Writeback" | "NFS_Unstable");
+        value.trim().strip_suffix(" kB")?.parse::<u64>().ok().filter(|_| is_unwritten)
     };
     text.split(|byte| *byte == b'\n').filter_map(value).fold(0, u64::saturating_add)
 }

@@ -134,9 +134,9 @@ impl SnapshotFile {
 
         let newest = store.header().records.iter().max_by_key(|record| record.number.load(Ordering::Acquire));
         let state = newest.map(|newest| {
-            let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
-            let stable = [&newest.stable_half, &newest.stable_length, &newest.stable_sum].map(of);
-            (of(&newest.number), of(&newest.volatile_half), stable)
+            let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
+            let stable = [&newest.stable_half, &newest.stable_length, &newest.stable_sum].map(load);
+            (load(&newest.number), load(&newest.volatile_half), stable)
         });
         (store.number, store.volatile_half, store.stable) = state.unwrap_or_default();
         Ok(store)
@@ -236,26 +236,27 @@ impl SnapshotFile {
 
     /// The snapshot of this record, if its checksums are right.
     fn read_verified(&self, record: &Record) -> Option<StoredSnapshot> {
-        let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
-        let number = of(&record.number);
+        let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
+        let number = load(&record.number);
         let mut text =
-            self.read(of(&record.volatile_length), *VOLATILE_OFFSETS.get(of(&record.volatile_half) as usize)?)?;
-        let stable = self.read(of(&record.stable_length), *STABLE_OFFSETS.get(of(&record.stable_half) as usize)?)?;
-        let good = number > 0
-            && Checksum::of(&text) == of(&record.volatile_sum)
-            && Checksum::of(&stable) == of(&record.stable_sum);
+            self.read(load(&record.volatile_length), *VOLATILE_OFFSETS.get(load(&record.volatile_half) as usize)?)?;
+        let stable =
+            self.read(load(&record.stable_length), *STABLE_OFFSETS.get(load(&record.stable_half) as usize)?)?;
+        let is_valid = number > 0
+            && Checksum::of(&text) == load(&record.volatile_sum)
+            && Checksum::of(&stable) == load(&record.stable_sum);
         text.extend(stable);
-        good.then_some(StoredSnapshot { number, text })
+        is_valid.then_some(StoredSnapshot { number, text })
     }
 
-    /// Records that a process is about to be created. `of` identifies it. Its pid and its exec pipe are written to the
-    /// result, which is valid until the next snapshot is saved.
-    pub fn spawn_record(&self, of: u64) -> &SpawnRecord {
+    /// Records that a process is about to be created. `key` identifies it. Its pid and its exec pipe are to be written
+    /// to the returned record, which is valid until the next snapshot is saved.
+    pub fn spawn_record(&self, key: u64) -> &SpawnRecord {
         self.header().spawn_after.store(0, Ordering::Relaxed);
         self.header().spawn_record.pid.store(0, Ordering::Relaxed);
         self.header().spawn_record.exec.store(-1, Ordering::Relaxed);
         self.header().spawn_pidfd.store(-1, Ordering::Relaxed);
-        self.header().spawn_key.store(of, Ordering::Relaxed);
+        self.header().spawn_key.store(key, Ordering::Relaxed);
         self.header().spawn_after.store(self.number, Ordering::Release);
         &self.header().spawn_record
     }
@@ -340,7 +341,7 @@ impl AsRawFd for SnapshotFile {
 
 /// Records the cause and the time of a fault for the next program. Async-signal-safe. Does nothing if no store
 /// is armed.
-pub(crate) fn record_fault(what: u64) {
+pub(crate) fn record_fault(cause: u64) {
     let header = ARMED_HEADER.load(Ordering::Relaxed);
     if header.is_null() {
         return;
@@ -354,7 +355,7 @@ pub(crate) fn record_fault(what: u64) {
         newer = time.swap(newer, Ordering::Relaxed);
     }
     header.exec_time.store(now, Ordering::Relaxed);
-    header.fault.store(what, Ordering::Relaxed);
+    header.fault.store(cause, Ordering::Relaxed);
 }
 
 /// A checksum that can be continued with further bytes. Each word of eight bytes is mixed in by a multiplication. This

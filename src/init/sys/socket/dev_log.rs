@@ -15,7 +15,7 @@ use crate::process;
 use base::mounts;
 use units::logs::syslog::DISABLING_VARIABLE;
 
-/// Where clients look for it.
+/// The path at which clients look for the socket.
 pub const PATH: &str = "/dev/log";
 /// The name of the socket until it has its mode.
 const NEW_PATH: &str = "/dev/log.new";
@@ -36,7 +36,7 @@ pub fn bind() -> Option<OwnedFd> {
     installed.ok().map(|()| socket.into())
 }
 
-/// Whether `source` is the socket, and not the pipe of a unit with its name.
+/// Whether `source` is a socket. That tells `/dev/log` from the log pipe of a unit that has the same log name.
 pub fn is_socket(source: &OwnedFd) -> bool {
     fstat(source).is_ok_and(|known| known.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFSOCK.bits())
 }
@@ -55,7 +55,7 @@ pub fn is_replaced(socket: &OwnedFd) -> bool {
     }
 }
 
-/// Whether no program has the socket open. One that a killed program has left is free.
+/// Whether no program has the socket open. A socket file that a killed program has left behind counts as free.
 fn is_free() -> bool {
     match fs::symlink_metadata(PATH) {
         Err(error) => error.kind() == ErrorKind::NotFound,
@@ -68,7 +68,8 @@ fn is_free() -> bool {
     }
 }
 
-/// Whether this is a container with the `/dev` of its host, or may be one, since its mounts cannot be read.
+/// Whether this is a container that has the `/dev` of its host (a devtmpfs). If `/proc` is mounted but the mounts
+/// cannot be read, the host's `/dev` is assumed.
 fn has_host_dev() -> bool {
     let is_devtmpfs = |text: String| {
         mounts::lines(&text).rfind(|line| line.point == "/dev").is_some_and(|line| line.fstype() == Some("devtmpfs"))

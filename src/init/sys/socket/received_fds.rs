@@ -45,9 +45,10 @@ pub fn peek(socket: &impl AsRawFd, into: &mut [u8], passes_credentials: bool) ->
         let length = check(libc::recvmsg(socket.as_raw_fd(), &raw mut message, flags) as i64)?;
 
         let first = libc::CMSG_FIRSTHDR(&raw const message);
-        let whole = libc::CMSG_LEN(size_of::<libc::ucred>() as u32) as usize;
-        let has_credentials =
-            !first.is_null() && (*first).cmsg_type == libc::SCM_CREDENTIALS && (*first).cmsg_len as usize >= whole;
+        let credentials_length = libc::CMSG_LEN(size_of::<libc::ucred>() as u32) as usize;
+        let has_credentials = !first.is_null()
+            && (*first).cmsg_type == libc::SCM_CREDENTIALS
+            && (*first).cmsg_len as usize >= credentials_length;
         let sender = has_credentials.then(|| libc::CMSG_DATA(first).cast::<libc::ucred>().read_unaligned());
         let has_descriptors = message.msg_flags & libc::MSG_CTRUNC != 0;
         Ok(PeekedMessage {
@@ -98,13 +99,13 @@ static PENDING_CLOSE: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 /// with it. So if there is unread data, another process closes the socket.
 pub fn close_socket(socket: OwnedFd) {
     // SAFETY: an open descriptor, and space for a byte. After the first call no more data can arrive.
-    let left = unsafe {
+    let unread = unsafe {
         libc::shutdown(socket.as_raw_fd(), libc::SHUT_RD);
         let mut byte = 0_u8;
         let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
         libc::recv(socket.as_raw_fd(), (&raw mut byte).cast(), 1, flags)
     };
-    if left > 0 {
+    if unread > 0 {
         close_in_child(socket);
     }
 }
@@ -125,8 +126,8 @@ pub fn close_pending() {
     let Ok((read, write)) = descriptor::pipe() else { return };
     let mut keeps: Vec<RawFd> = pending.iter().chain([&read]).map(AsRawFd::as_raw_fd).collect();
     keeps.sort_unstable();
-    let until = read.as_raw_fd();
-    let ours = write.as_raw_fd();
+    let read_end = read.as_raw_fd();
+    let write_end = write.as_raw_fd();
 
     let closer = run_in_child(&|| {
         descriptor::close_all_except(&keeps);
@@ -134,8 +135,8 @@ pub fn close_pending() {
         // SAFETY: a number, and space for a byte. The read returns when our parent has closed its copies of the
         // sockets, which are then not the last ones.
         unsafe {
-            libc::close(ours);
-            libc::read(until, (&raw mut byte).cast(), 1)
+            libc::close(write_end);
+            libc::read(read_end, (&raw mut byte).cast(), 1)
         };
     });
 

@@ -1,4 +1,4 @@
-//! Makes a UDP socket that is bound to all addresses reply from the address that was asked.
+//! Makes a UDP socket that is bound to all addresses reply from the address to which the peer has sent.
 //!
 //! The kernel takes the source of a datagram from the route. If the peer has sent to another address of this host, its
 //! NAT router or its firewall drops such a reply.
@@ -15,11 +15,13 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrSt
 
 use super::address::{prefer_stable_source, source};
 
-/// A peer is forgotten after this much silence, which is more than the longest keepalive. The source may be its cause.
+/// A peer is forgotten after this much silence, which is more than the longest keepalive. The silence may be caused by
+/// the source address that we chose, so the route decides again.
 const MAX_SILENCE: Duration = Duration::from_secs(70);
 /// The route to a peer is looked up again after this time.
 const ROUTE_LIFETIME: Duration = Duration::from_secs(10);
-/// The senders are not authenticated, so their number is limited. Further ones get the source of the route.
+/// The maximum number of peers, needed because senders are not authenticated. Replies to further peers get the source
+/// address of the route.
 const MAX_PEERS: usize = 4096;
 
 /// The addresses of this host to which its peers send.
@@ -30,6 +32,7 @@ pub struct ReplySources {
     pruned: Option<Instant>,
 }
 
+/// The address of this host to which one peer sends.
 #[derive(Debug)]
 struct Asked {
     address: IpAddr,
@@ -44,11 +47,11 @@ impl ReplySources {
     pub fn note(&mut self, peer: SocketAddr, address: IpAddr, now: Instant) {
         if self.pruned.is_none_or(|pruned| now >= pruned + ROUTE_LIFETIME) {
             self.pruned = Some(now);
-            self.peers.retain(|_, asked| now < asked.heard + MAX_SILENCE);
+            self.peers.retain(|_, entry| now < entry.heard + MAX_SILENCE);
         }
         let is_full = self.peers.len() >= MAX_PEERS;
         match self.peers.get_mut(&peer) {
-            Some(asked) if asked.address == address && now < asked.looked_up + ROUTE_LIFETIME => asked.heard = now,
+            Some(entry) if entry.address == address && now < entry.looked_up + ROUTE_LIFETIME => entry.heard = now,
             None if is_full => {}
             Some(_) | None => {
                 let is_routed = source(peer) == Some(address);
@@ -59,12 +62,12 @@ impl ReplySources {
 
     /// The source for datagrams to `peer`; `None` for that of the route.
     pub fn get(&self, peer: SocketAddr, now: Instant) -> Option<IpAddr> {
-        let asked = self.peers.get(&peer)?;
-        (!asked.is_routed && now < asked.heard + MAX_SILENCE).then_some(asked.address)
+        let entry = self.peers.get(&peer)?;
+        (!entry.is_routed && now < entry.heard + MAX_SILENCE).then_some(entry.address)
     }
 }
 
-/// Has the kernel report the destination of each datagram. An IPv4 socket refuses the options of IPv6.
+/// Makes the kernel report the destination of each datagram. An IPv4 socket refuses the options of IPv6.
 pub fn enable(socket: &impl AsFd) {
     setsockopt(socket, sockopt::Ipv4PacketInfo, &true).unwrap_or_default();
     setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true).unwrap_or_default();

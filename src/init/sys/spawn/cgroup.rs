@@ -14,9 +14,9 @@ pub struct Membership {
     pub directory: CString,
     /// Its `cgroup.procs`.
     pub procs: CString,
-    /// Whether the cgroup may have been killed before. The kernel then also kills a process that is created in it from
-    /// another cgroup (seen on Linux 6.18, which compares `kill_seq` of the parent's cgroup). So the new process enters
-    /// by itself.
+    /// Whether `cgroup.kill` may have been written to before. The kernel then also kills a process that is created in
+    /// it from another cgroup (seen on Linux 6.18, which compares `kill_seq` of the parent's cgroup). So the new
+    /// process enters by itself.
     pub killed: bool,
     /// Files of the cgroup with the values to write. The third value is the `detail` of the reported failure. With
     /// `None` a failure is ignored.

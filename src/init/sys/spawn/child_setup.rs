@@ -33,8 +33,9 @@ pub(crate) struct ChildSetup {
     pub(crate) attributes: Option<(*const ExecAttributes, *mut Scratch)>,
     /// Whether the kernel has created the process in its cgroup.
     pub(crate) is_in_cgroup: bool,
-    /// Set if PID 1 has many descriptors. The process closes all descriptors from this number up first, and unshares
-    /// the descriptor table. `RawFd::MAX` if it starts with its own copy of the table.
+    /// Set if PID 1 has many descriptors. The first step of the process is then to unshare the descriptor table,
+    /// without the descriptors from this number up. The number is `RawFd::MAX` if the process starts with its own copy
+    /// of the table.
     pub(crate) unshare_from: Option<RawFd>,
 }
 
@@ -56,8 +57,9 @@ impl ChildSetup {
             report,
             attributes: None,
             is_in_cgroup: false,
-            // Other new processes may share our descriptor table. Their exec pipes do not reach EOF before the copies
-            // in this process are closed, and exec may close them too late: the program may be on a disk that hangs.
+            // Other new processes may be starting, and this process gets copies of their exec pipes. Those pipes do not
+            // reach EOF until the copies are closed. So the process closes them early, because its exec may hang on a
+            // disk.
             unshare_from: (descriptor::are_separated() && program.keep.is_empty() && program.setup.directory.is_none())
                 .then_some(RawFd::MAX),
         }
@@ -111,6 +113,7 @@ fn filled<'a>(from: impl Iterator<Item = &'a u8>) -> [u8; REPORT_BYTES] {
 }
 
 pub(crate) fn parse_report(bytes: [u8; REPORT_BYTES]) -> Report {
+    // The layouts are those of `encode_shortfall` and `encode_failure`.
     let [a, b, c, d, e, f, g, h, i, j, k, l] = bytes;
     if bytes == UNSHARED_REPORT {
         return Report::Unshared;
@@ -216,7 +219,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             }
         }
 
-        let own = call(libc::SYS_getpid, []) as i32;
+        let own_process = call(libc::SYS_getpid, []) as i32;
         let attributes = attributes.map(|(attributes, scratch)| (&*attributes, &mut *scratch));
         if let Some(cgroup) =
             attributes.as_ref().and_then(|(attributes, _)| attributes.cgroup.as_ref()).filter(|_| !*is_in_cgroup)
@@ -226,7 +229,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
         }
 
         if let Some((at, text)) = own_pid {
-            *environment.add(*at) = text.of(own);
+            *environment.add(*at) = text.of(own_process);
         }
 
         match group {
@@ -238,7 +241,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             match group {
                 // Without force, so that another session keeps its terminal.
                 Group::Session => call(libc::SYS_ioctl, [0, libc::TIOCSCTTY as usize, 0]),
-                _ => call(libc::SYS_ioctl, [0, libc::TIOCSPGRP as usize, (&raw const own).expose_provenance()]),
+                _ => call(libc::SYS_ioctl, [0, libc::TIOCSPGRP as usize, (&raw const own_process).expose_provenance()]),
             };
         }
 
@@ -246,11 +249,11 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             call(libc::SYS_fchdir, [*directory as usize]);
         }
 
-        let put = |source: RawFd, number: RawFd| call(libc::SYS_dup3, [source as usize, number as usize, 0]);
-        let open = |fd: RawFd| call(libc::SYS_fcntl, [fd as usize, libc::F_SETFD as usize, 0]);
+        let duplicate_to = |source: RawFd, number: RawFd| call(libc::SYS_dup3, [source as usize, number as usize, 0]);
+        let keep_open = |fd: RawFd| call(libc::SYS_fcntl, [fd as usize, libc::F_SETFD as usize, 0]);
         for (number, source) in (0..).zip(stdio) {
             if let Some(source) = source {
-                put(*source, number);
+                duplicate_to(*source, number);
             }
         }
 
@@ -258,6 +261,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             // Closes the descriptors of other processes that are starting at the same time: this process would keep
             // their exec pipes open. Also closes descriptors of PID 1 that are not close-on-exec because PID 1 was
             // about to execute another program.
+            // Above 2, only the exec pipe and the readiness descriptor stay open: the ranges around the two are closed.
             let needed = ready_fd.map_or(*report, |(source, _)| source);
             let low = needed.min(*report) as usize;
             let high = needed.max(*report) as usize;
@@ -273,14 +277,14 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
 
         log_pipe::prepare(*log);
         for fd in &**keep {
-            open(*fd);
+            keep_open(*fd);
         }
 
         if let Some((source, number)) = *ready_fd {
-            let there = if source == number { open(number) } else { put(source, number) };
-            if there < 0 {
+            let result = if source == number { keep_open(number) } else { duplicate_to(source, number) };
+            if result < 0 {
                 exit_with_error(
-                    Failure { stage: Stage::ReadyFd, errno: error(there) as i32, detail: 0 },
+                    Failure { stage: Stage::ReadyFd, errno: error(result) as i32, detail: 0 },
                     *report,
                     EXIT_CANNOT_EXECUTE,
                 );
@@ -323,7 +327,7 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
             if *inherits_environment { environ.expose_provenance() } else { environment.expose_provenance() };
 
         let mut file = *files;
-        let mut why = Errno::ENOENT;
+        let mut exec_error = Errno::ENOENT;
         let mut interpreter = MissingInterpreter::NONE;
         while !(*file).is_null() {
             match error(call(
@@ -331,23 +335,24 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
                 [(*file).expose_provenance(), arguments.expose_provenance(), environment],
             )) {
                 Errno::ENOENT => interpreter.inspect(CStr::from_ptr(*file)),
-                // An entry of `PATH` that is no directory does not matter.
+                // An entry of `PATH` that is no directory is skipped. ENOTDIR only counts if this is the only path to
+                // try.
                 Errno::ENOTDIR if file != *files || !(*file.add(1)).is_null() => {}
-                Errno::EACCES => why = Errno::EACCES,
+                Errno::EACCES => exec_error = Errno::EACCES,
                 Errno::ENOEXEC if *by_shell => {
                     run_by_shell(CStr::from_ptr(*file), arguments.cast_mut(), environment);
-                    why = Errno::ENOEXEC;
+                    exec_error = Errno::ENOEXEC;
                     break;
                 }
                 other => {
-                    why = other;
+                    exec_error = other;
                     break;
                 }
             }
             file = file.add(1);
         }
 
-        exit_after_exec(why, &interpreter, *report)
+        exit_after_exec(exec_error, &interpreter, *report)
     }
 }
 

@@ -69,17 +69,17 @@ impl Environment {
     /// Sets a variable, replacing one with the same name. `assignment` must exist as long as this environment. Returns
     /// `E2BIG` if there is no space.
     pub(crate) fn set(&mut self, assignment: &CStr) -> Result<(), Errno> {
-        let (known, free) = match self.find(name(assignment)) {
+        let (index, free) = match self.find(name(assignment)) {
             Err(at) => (at, None),
             Ok(free) => (self.used, Some(free)),
         };
 
         // The last entry stays null, as exec requires.
-        if known + 1 >= self.list().len() {
+        if index + 1 >= self.list().len() {
             return Err(Errno::E2BIG);
         }
 
-        if let Some(slot) = self.list_mut().get_mut(known) {
+        if let Some(slot) = self.list_mut().get_mut(index) {
             *slot = assignment.as_ptr();
         }
         if let Some(free) = free {
@@ -94,15 +94,15 @@ impl Environment {
     /// Returns the index of the variable `wanted` as `Err`, or a free bucket for it as `Ok`.
     fn find(&self, wanted: &[u8]) -> Result<usize, usize> {
         let is_wanted = |at: &usize| self.variable(*at).is_some_and(|variable| name(variable) == wanted);
-        let Some(last) = self.buckets.len().checked_sub(1) else {
+        let Some(bucket_mask) = self.buckets.len().checked_sub(1) else {
             return (0..self.used).find(is_wanted).map_or(Ok(0), Err);
         };
-        let mut bucket = hash(wanted) & last;
+        let mut bucket = hash(wanted) & bucket_mask;
         loop {
             match self.buckets.get(bucket).map(|at| *at as usize) {
                 None | Some(0) => return Ok(bucket),
                 Some(at) if is_wanted(&(at - 1)) => return Err(at - 1),
-                Some(_) => bucket = (bucket + 1) & last,
+                Some(_) => bucket = (bucket + 1) & bucket_mask,
             }
         }
     }

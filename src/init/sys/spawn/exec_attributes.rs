@@ -71,7 +71,8 @@ pub struct ExecAttributes {
     pub has_log_pipe: bool,
     /// Set if the program writes a pid file.
     pub daemon: Option<Daemon>,
-    /// Names of variables that are not overridden, neither by that file nor by the user's `HOME`, `USER` and `LOGNAME`.
+    /// Names of variables that are not overridden, neither by `environment_file` nor by the user's `HOME`, `USER` and
+    /// `LOGNAME`.
     pub fixed_variables: Vec<CString>,
     /// The cgroup; `None` for that of PID 1.
     pub cgroup: Option<Membership>,
@@ -133,7 +134,7 @@ impl Scratch {
     pub fn new(attributes: &ExecAttributes, environment: &[impl AsRef<CStr>]) -> Result<Scratch, Errno> {
         let named = |id: &UserOrGroup| matches!(id, UserOrGroup::Name(_));
         let user = attributes.user.as_ref().filter(|id| named(id));
-        let call = |name: &[u8], id: Option<&UserOrGroup>| match id {
+        let assignment = |name: &[u8], id: Option<&UserOrGroup>| match id {
             Some(UserOrGroup::Name(user)) => {
                 CString::new([name, user.as_bytes()].concat()).map(Some).map_err(|_| Errno::EINVAL)
             }
@@ -141,7 +142,7 @@ impl Scratch {
         };
         Ok(Scratch {
             home: &mut [],
-            names: [call(b"USER=", user)?, call(b"LOGNAME=", user)?],
+            names: [assignment(b"USER=", user)?, assignment(b"LOGNAME=", user)?],
             // A user given by name adds three variables: HOME, USER and LOGNAME.
             environment: Environment::new(environment, 3 + attributes.secrets.len()),
         })
@@ -247,8 +248,8 @@ pub(crate) fn apply(
     Ok(())
 }
 
-/// Reads `/etc/passwd` or `/etc/group`. If `absent` is set, a missing file counts as empty.
-fn read_account_file(path: &CStr, stage: Stage, absent: bool) -> Result<&'static [u8], Failure> {
+/// Reads `/etc/passwd` or `/etc/group`. If `may_be_missing` is set, a missing file counts as empty.
+fn read_account_file(path: &CStr, stage: Stage, may_be_missing: bool) -> Result<&'static [u8], Failure> {
     let [usual, max] = ACCOUNT_FILE_BYTES;
     let try_with = |size| {
         let text = map_zeroed(size)?;
@@ -256,7 +257,7 @@ fn read_account_file(path: &CStr, stage: Stage, absent: bool) -> Result<&'static
         Ok(text.get(..length).unwrap_or_default())
     };
     match try_with(usual).or_else(|errno| if errno == Errno::EFBIG { try_with(max) } else { Err(errno) }) {
-        Err(Errno::ENOENT) if absent => Ok(&[]),
+        Err(Errno::ENOENT) if may_be_missing => Ok(&[]),
         text => text.map_err(Failure::at(stage)),
     }
 }
@@ -287,12 +288,12 @@ fn look_up(attributes: &ExecAttributes, scratch: &mut Scratch) -> Result<Ids, Fa
         Groups::Listed(groups) => groups.as_slice(),
         Groups::Ours | Groups::OfUser => &[],
     };
-    let named = |id: &UserOrGroup| matches!(id, UserOrGroup::Name(_));
-    let of_user = name.filter(|_| attributes.groups == Groups::OfUser);
+    let is_name = |id: &UserOrGroup| matches!(id, UserOrGroup::Name(_));
+    let member_name = name.filter(|_| attributes.groups == Groups::OfUser);
     let mut text: &[u8] = &[];
-    if of_user.is_some() || attributes.group.iter().chain(listed).any(named) {
+    if member_name.is_some() || attributes.group.iter().chain(listed).any(is_name) {
         // Without `/etc/group`, a user has only its own group.
-        text = read_account_file(c"/etc/group", Stage::GroupFile, !attributes.group.iter().chain(listed).any(named))?;
+        text = read_account_file(c"/etc/group", Stage::GroupFile, !attributes.group.iter().chain(listed).any(is_name))?;
     }
 
     let number = |id: &UserOrGroup| match id {
@@ -304,11 +305,11 @@ fn look_up(attributes: &ExecAttributes, scratch: &mut Scratch) -> Result<Ids, Fa
     }
 
     if attributes.groups != Groups::Ours {
-        let mut groups = GroupList::new(if of_user.is_some() { MAX_GROUPS } else { listed.len() })?;
+        let mut groups = GroupList::new(if member_name.is_some() { MAX_GROUPS } else { listed.len() })?;
         for (detail, id) in (0..).zip(listed) {
             groups.push(number(id).ok_or(Failure::absent(Stage::Groups, detail))?)?;
         }
-        if let Some(user) = of_user {
+        if let Some(user) = member_name {
             let others = account::groups_of(text, user).filter(|group| ids.group != Some(*group));
             ids.group.into_iter().chain(others).try_for_each(|group| groups.push(group))?;
         }
@@ -413,9 +414,9 @@ fn read_secret(name: &[u8], path: &CStr, environment: &mut Environment) -> Resul
     if value.contains(&0) {
         return Err(libc::EILSEQ);
     }
-    let newline = if value.ends_with(b"\r\n") { 2 } else { value.ends_with(b"\n").into() };
-    value.iter_mut().rev().take(newline).for_each(|byte| *byte = 0);
-    if length == newline {
+    let newline_bytes = if value.ends_with(b"\r\n") { 2 } else { value.ends_with(b"\n").into() };
+    value.iter_mut().rev().take(newline_bytes).for_each(|byte| *byte = 0);
+    if length == newline_bytes {
         return Err(0);
     }
     CStr::from_bytes_until_nul(text).map_or(Ok(()), |text| environment.set(text)).map_err(|errno| errno as i32)
@@ -437,13 +438,15 @@ fn change_identity(attributes: &ExecAttributes, ids: &Ids, report: impl Fn(Denie
         let are_listed = matches!(&attributes.groups, Groups::Listed(groups) if !groups.is_empty());
         let mut current = [u32::MAX; MAX_COMPARED_GROUPS];
         // SAFETY: `current` has space for this many.
-        let mut count =
+        let mut read_current_groups =
             || check(unsafe { libc::syscall(libc::SYS_getgroups, MAX_COMPARED_GROUPS, current.as_mut_ptr()) });
 
         match set {
-            // A process without `CAP_SETGID` keeps its present ones, if the unit lists none. It must then have none, or
-            // already have the requested user and group.
-            Err(errno @ Errno::EPERM) if !are_listed && (count() == Ok(0) || is_current_identity(ids)) => {
+            // Without `CAP_SETGID`, the process may go on with its present supplementary groups if the unit lists no
+            // groups. That is only safe if it has no such groups, or already has the requested user and group.
+            Err(errno @ Errno::EPERM)
+                if !are_listed && (read_current_groups() == Ok(0) || is_current_identity(ids)) =>
+            {
                 let has = |group: u32| ids.group == Some(group) || current.contains(&group);
                 let (wanted, _) = groups.as_chunks();
                 if !wanted.iter().all(|group| has(u32::from_ne_bytes(*group))) {

@@ -97,7 +97,8 @@ pub fn missing_interpreter(file: &CStr) -> Option<String> {
 fn loader_offset(header: &[u8]) -> Option<usize> {
     const PT_INTERP: u8 = 3;
 
-    // The size of the file header, the size of a program header, and the place of `p_offset` in that.
+    // `first` is the size of the file header, after which the program headers begin. `size` is the size of one program
+    // header, and `field` the position of its `p_offset`.
     let is_64_bit = header.strip_prefix(ELF_MAGIC)?.first() == Some(&2);
     let (first, size, field) = if is_64_bit { (64, 56, 8) } else { (52, 32, 4) };
 

@@ -5,7 +5,7 @@
 //!
 //! A process without attributes to set starts in PID 1's memory, on its own stack, which takes half the time of a copy.
 //! Other processes get a copy of the memory: they may map files, and if a cgroup exceeds its memory limit, the kernel
-//! kills all processes that share the memory of the chosen one.
+//! kills all processes that share the memory of the process that it has chosen to kill.
 
 pub(crate) mod capability;
 pub mod cgroup;
@@ -96,6 +96,7 @@ pub fn spawn(program: &Program, spawn_record: &SpawnRecord, pidfd: Option<&Atomi
     let cgroup = program.attributes.cgroup.as_ref();
     let directory = cgroup.and_then(|cgroup| cgroup.open());
     let stack = if raw_syscall::can_share_memory() && program.shares_memory { Stack::take() } else { None };
+    // A process that has to enter its cgroup by itself needs a copy of the memory.
     let stack = stack.filter(|_| directory.is_some() == cgroup.is_some());
     let table = stack.as_ref().and_then(|_| SharedFdTable::lend(program, &report));
 
@@ -130,7 +131,7 @@ pub fn spawn(program: &Program, spawn_record: &SpawnRecord, pidfd: Option<&Atomi
 pub struct StartReports {
     /// The limits and groups that it was not granted.
     pub shortfalls: Vec<DeniedAttribute>,
-    /// If the program exists but its interpreter or loader does not: the path of that.
+    /// If the program exists but its interpreter or loader does not: the path of the missing file.
     pub interpreter: Option<String>,
 }
 
@@ -180,14 +181,14 @@ impl SharedFdTable {
     /// than `stdio` and `report`.
     fn lend(program: &Program, report: &OwnedFd) -> Option<SharedFdTable> {
         let Setup { stdio, directory, ready_fd, .. } = program.setup;
-        let more = !program.keep.is_empty() || ready_fd.is_some() || directory.is_some();
-        if !descriptor::are_separated() || more {
+        let inherits_more = !program.keep.is_empty() || ready_fd.is_some() || directory.is_some();
+        if !descriptor::are_separated() || inherits_more {
             return None;
         }
-        let staying = stdio.iter().flatten().copied().find(|fd| *fd >= descriptor::FIRST_LONG_LIVED_FD);
-        let copy = staying.map(|fd| descriptor::duplicate_above(&fd, 2)).transpose().ok()?;
-        let low = copy.as_ref().map(AsRawFd::as_raw_fd);
-        let stdio = stdio.map(|fd| if fd == staying { low } else { fd });
+        let long_lived = stdio.iter().flatten().copied().find(|fd| *fd >= descriptor::FIRST_LONG_LIVED_FD);
+        let copy = long_lived.map(|fd| descriptor::duplicate_above(&fd, 2)).transpose().ok()?;
+        let low_copy = copy.as_ref().map(AsRawFd::as_raw_fd);
+        let stdio = stdio.map(|fd| if fd == long_lived { low_copy } else { fd });
         let needed = stdio.iter().flatten().copied().chain([report.as_raw_fd()]);
         Some(SharedFdTable { stdio, first: needed.fold(2, RawFd::max).saturating_add(1), copy })
     }
@@ -262,7 +263,7 @@ fn clone_sharing_memory(
         // QEMU's user mode shares memory only among threads. And a process that has to enter its cgroup by itself does
         // that through libc, which needs a copy of the memory.
         Err(errno) if !is_shortage(errno) => Ok(None),
-        made => made.map(Some),
+        result => result.map(Some),
     }
 }
 
@@ -310,7 +311,7 @@ fn clone(
                 let wanted = [flags as usize, stack + size, spawn_record.pid.as_ptr().expose_provenance(), 0, 0];
                 raw_syscall::clone(libc::SYS_clone, wanted, child_main, child)
             }
-            made => made,
+            result => result,
         }
     };
     if pid > 0 { i32::try_from(pid).map_err(|_| Errno::EOVERFLOW) } else { Err(error(pid)) }

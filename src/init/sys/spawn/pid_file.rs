@@ -4,7 +4,8 @@
 //! until the program has exited, and then names the process in the file to PID 1, as a service does by `MAINPID=`. If
 //! the unit is stopped before that, PID 1 passes the stop signal on to the process that the parent names.
 //!
-//! A program in the foreground does not exit. The parent names its process once that has stayed in the file for a while.
+//! A program in the foreground does not exit. The parent names the program's process to PID 1 once its pid has stayed
+//! in the file for a while.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -90,7 +91,7 @@ pub struct Daemon {
     pub notify: PathBuf,
     /// The file name of the program.
     pub program: String,
-    /// The processes that a stop of its unit exits.
+    /// The `kill` of its unit: which processes a stop ends.
     pub kill: Kill,
 }
 
@@ -113,7 +114,7 @@ impl Daemon {
             let program = check(libc::syscall(libc::SYS_clone, libc::SIGCHLD, 0, 0, 0, 0))?;
             if program == 0 {
                 if self.kill == Kill::Main {
-                    // PID 1 can kill only the parent.
+                    // With `kill = "main"`, PID 1 kills only the parent. The program has to die with it.
                     let _ = process::set_parent_death_signal(parent, libc::SIGKILL);
                 }
                 return Ok(());
@@ -131,7 +132,8 @@ impl Daemon {
     }
 
     /// Removes the file of an earlier run. Its pid may belong to another process by now, and many daemons then refuse
-    /// to start. A file with anything but a pid is not touched: PostgreSQL's guards its data, or the path is a mistake.
+    /// to start. A file with anything but a pid is not touched: it may be that of PostgreSQL, which guards the data
+    /// directory, or the path may be a mistake.
     fn remove_stale_file(&self) {
         let path = &self.pid_file;
         let Some(found) = fs::symlink_metadata(path).ok().filter(|found| found.is_file() && found.len() < 64) else {
@@ -163,48 +165,55 @@ impl Daemon {
     /// Waits for the exit of `program`, and then until the file names a process. Does not wait for the exit of a
     /// program in the foreground. Returns the exit status for the parent.
     fn wait(&self, program: i32, former: Option<[i64; 4]>) -> i32 {
-        let mut code = None;
-        let mut attempts = MAX_READ_ATTEMPTS;
+        let mut exit_code = None;
+        let mut attempts_left = MAX_READ_ATTEMPTS;
         let mut stop_requested = false;
-        let mut foreground = None;
-        let mut reads = 0;
+        let mut previous_foreground_pid = None;
+        let mut equal_reads = 0;
         let mut pause = READ_INTERVAL;
 
-        while attempts > 0 {
+        while attempts_left > 0 {
             let mut status = 0;
             // SAFETY: the kernel writes the status only.
-            if code.is_none() && unsafe { libc::waitpid(program, &raw mut status, libc::WNOHANG) } == program {
-                code = Some(match process::decode_wait_status(status) {
+            if exit_code.is_none() && unsafe { libc::waitpid(program, &raw mut status, libc::WNOHANG) } == program {
+                exit_code = Some(match process::decode_wait_status(status) {
                     ExitReason::Code(code) => code.into(),
                     ExitReason::Signal { signal, .. } => 128 + signal.0,
                     ExitReason::OutOfMemory | ExitReason::Lost => 1,
                 });
             }
 
-            let named = self.new_process(former);
-            let report = || named.is_some_and(|pid| self.report_main_pid(pid));
+            let named_pid = self.new_process(former);
+            let report = || named_pid.is_some_and(|pid| self.report_main_pid(pid));
             // With `kill = "main"`, a script around the main process would get no stop signal.
             let is_in_foreground = |pid| pid == program || (self.kill != Kill::Main && is_wrapped(pid, program));
-            let found = named.filter(|pid| code.is_none() && !stop_requested && is_in_foreground(*pid));
-            reads = if found.is_some() && found == foreground { FOREGROUND_READS.min(reads + 1) } else { 0 };
-            foreground = found;
+            let foreground_pid =
+                named_pid.filter(|pid| exit_code.is_none() && !stop_requested && is_in_foreground(*pid));
+            // Counts the successive reads that have found the same process in the foreground.
+            equal_reads = if foreground_pid.is_some() && foreground_pid == previous_foreground_pid {
+                FOREGROUND_READS.min(equal_reads + 1)
+            } else {
+                0
+            };
+            previous_foreground_pid = foreground_pid;
 
-            match code {
-                None if reads == FOREGROUND_READS && report() => {
+            match exit_code {
+                None if equal_reads == FOREGROUND_READS && report() => {
                     self.outlive(program);
                     return 0;
                 }
                 None => pause = MAX_READ_INTERVAL.min(pause + pause / 8),
-                Some(code) if (code != 0 && !stop_requested) || report() => return code,
-                Some(_) => attempts -= 1,
+                // The program has failed, or it has exited and PID 1 now knows its daemon.
+                Some(exit_code) if (exit_code != 0 && !stop_requested) || report() => return exit_code,
+                Some(_) => attempts_left -= 1,
             }
 
-            match signal::next(if code.is_some() || found.is_some() { READ_INTERVAL } else { pause }) {
+            match signal::next(if exit_code.is_some() || foreground_pid.is_some() { READ_INTERVAL } else { pause }) {
                 None | Some(libc::SIGCHLD) => {}
                 Some(signal) => {
                     stop_requested = true;
-                    attempts = attempts.min(MAX_READ_ATTEMPTS_AFTER_STOP);
-                    if self.kill == Kill::Main && code.is_none() {
+                    attempts_left = attempts_left.min(MAX_READ_ATTEMPTS_AFTER_STOP);
+                    if self.kill == Kill::Main && exit_code.is_none() {
                         // SAFETY: kill touches no memory. The program is not reaped yet.
                         unsafe { libc::kill(program, signal) };
                     }
@@ -220,7 +229,7 @@ impl Daemon {
                  written its pid there; looking for its process without it"
             );
         }
-        code.unwrap_or_default()
+        exit_code.unwrap_or_default()
     }
 
     /// Waits for the exit of `program` if our own exit would kill it. Leaves its exit status to PID 1.

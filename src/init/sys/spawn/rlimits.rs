@@ -66,13 +66,13 @@ fn lowest_granted(current: i32, wanted: i32, mut set: impl FnMut(i32) -> bool) -
 /// Bisects `0..refused` for the highest number for which `accepts` returns true. The last call that returned true had
 /// this number.
 fn bisect(refused: u64, mut accepts: impl FnMut(u64) -> bool) -> u64 {
-    let mut near = 0;
-    let mut far = refused;
-    while far - near > 1 {
-        let middle = near + (far - near) / 2;
-        if accepts(middle) { near = middle } else { far = middle }
+    let mut highest_accepted = 0;
+    let mut lowest_refused = refused;
+    while lowest_refused - highest_accepted > 1 {
+        let middle = highest_accepted + (lowest_refused - highest_accepted) / 2;
+        if accepts(middle) { highest_accepted = middle } else { lowest_refused = middle }
     }
-    near
+    highest_accepted
 }
 
 /// Writes `number` to the file as text.

@@ -46,18 +46,18 @@ pub(crate) fn create(
     group: u32,
     groups: Option<&'static [u8]>,
 ) -> Result<Option<Errno>, Errno> {
-    let ours = groups.map(|_| current_groups()).transpose()?;
+    let own_groups = groups.map(|_| current_groups()).transpose()?;
     let mut walk = PathWalk { user, group, groups, untrusted: false, created: false, links: MAX_SYMLINKS };
     let root = open(libc::AT_FDCWD, c"/", libc::O_PATH);
-    let made = root
+    let result = root
         .and_then(|root| walk.enter(root, directory.path.as_bytes()))
         .and_then(|at| walk.set_owner_and_mode(&at, directory.mode));
     if walk.untrusted {
         // SAFETY: both always succeed.
         let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
-        set_fs_identity(user, group, ours);
+        set_fs_identity(user, group, own_groups);
     }
-    made
+    result
 }
 
 /// Whether this process can create files in `directory`. It must have the unit's user and groups by now.
@@ -78,19 +78,20 @@ impl PathWalk {
             let name = CStr::from_bytes_until_nul(text).map_err(|_| Errno::ENAMETOOLONG)?;
 
             let parent = stat(&at)?;
-            let closed = has_trusted_owner(&parent) && parent.st_mode & 0o022 == 0;
+            let is_protected = has_trusted_owner(&parent) && parent.st_mode & 0o022 == 0;
             // With this bit only the owner of a directory can replace it.
-            let sticky = has_trusted_owner(&parent) && parent.st_mode & libc::S_ISVTX != 0;
-            if !closed && !sticky {
+            let is_sticky = has_trusted_owner(&parent) && parent.st_mode & libc::S_ISVTX != 0;
+            if !is_protected && !is_sticky {
                 self.drop_privileges();
             }
 
             let next = match open(at.as_raw_fd(), name, libc::O_PATH) {
                 Err(Errno::ENOENT) => {
                     // SAFETY: the name is a C string.
-                    let made = unsafe { libc::syscall(libc::SYS_mkdirat, at.as_raw_fd(), name.as_ptr(), 0o755) };
-                    self.created = check(made).is_ok();
-                    check(made).or_else(|errno| if errno == Errno::EEXIST { Ok(0) } else { Err(errno) })?;
+                    let mkdir_result =
+                        unsafe { libc::syscall(libc::SYS_mkdirat, at.as_raw_fd(), name.as_ptr(), 0o755) };
+                    self.created = check(mkdir_result).is_ok();
+                    check(mkdir_result).or_else(|errno| if errno == Errno::EEXIST { Ok(0) } else { Err(errno) })?;
                     open(at.as_raw_fd(), name, libc::O_PATH)?
                 }
                 next => {
@@ -100,7 +101,7 @@ impl PathWalk {
             };
 
             let status = stat(&next)?;
-            if !closed && !has_trusted_owner(&status) {
+            if !is_protected && !has_trusted_owner(&status) {
                 self.drop_privileges();
             }
 
@@ -139,7 +140,8 @@ impl PathWalk {
         let status = stat(at)?;
         if self.untrusted && status.st_uid != self.user {
             // Another user may have put the directory there, in order to read or replace the unit's files. Without a
-            // common group, that user has to open it to all.
+            // common group, that user has to make it writable for all, or the unit could not use it. Any other
+            // directory is taken for a volume.
             let is_volume = has_trusted_owner(&status) || status.st_mode & 0o002 == 0;
             return if is_volume { Ok(Some(Errno::EPERM)) } else { Err(Errno::EPERM) };
         }

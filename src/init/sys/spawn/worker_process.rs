@@ -22,7 +22,8 @@ pub enum Aborted {
     Crashed,
 }
 
-/// The size of the stack: as large as ours is for the same work. Unused pages take no memory.
+/// The size of the worker's stack: the usual size of a main stack, on which the same work may run. Unused pages take no
+/// memory.
 const STACK_BYTES: usize = 8 << 20;
 
 /// How long the work may continue after a signal has arrived. Work that does not hang is done by then.
@@ -81,7 +82,7 @@ unsafe fn spawn(task: *mut Option<Work>) -> Result<Worker, Errno> {
         0
     }
 
-    let (end, held) = descriptor::pipe()?;
+    let (end, write_end) = descriptor::pipe()?;
     let protection = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
 
@@ -94,12 +95,12 @@ unsafe fn spawn(task: *mut Option<Work>) -> Result<Worker, Errno> {
             return Err(Errno::last());
         }
 
-        let made = check(libc::clone(perform, stack.byte_add(STACK_BYTES), libc::CLONE_VM, task.cast()).into());
-        if made.is_err() {
+        let cloned = check(libc::clone(perform, stack.byte_add(STACK_BYTES), libc::CLONE_VM, task.cast()).into());
+        if cloned.is_err() {
             libc::munmap(stack, STACK_BYTES);
         }
-        drop(held);
-        Ok(Worker { pid: made? as libc::pid_t, end, stack })
+        drop(write_end);
+        Ok(Worker { pid: cloned? as libc::pid_t, end, stack })
     }
 }
 
