@@ -36,8 +36,10 @@ fn self_install(machine: &mut Machine) -> bool {
     machine.node_disk() == Some(DISK)
 }
 
-/// Cuts the power during the install of a first PC, and takes the stick to a second one. Returns the number of states.
-fn erases_one_disk(first: &Medium, fault: &Fault) -> Result<usize, String> {
+/// Cuts the power during the install on a first PC, whose disk is `first`. From each state in which that disk has
+/// changed, the stick must leave a second PC's disk alone, and must finish the install on the first. Returns the number
+/// of states.
+fn check_only_one_disk_is_erased(first: &Medium, fault: &Fault) -> Result<usize, String> {
     let (mut stick, identity) = used_stick(1);
     stick.node_yaml = ERASE.to_owned();
     let states = cuts([(STICK, stick), (DISK, first.clone())].into(), 2, fault, |pc| assert!(self_install(pc)));
@@ -59,14 +61,14 @@ fn erases_one_disk(first: &Medium, fault: &Fault) -> Result<usize, String> {
 #[test]
 fn a_stick_that_has_written_to_one_disk_finishes_that_and_erases_no_other() {
     for first in [windows(7), Medium::empty(3000 * MIB)] {
-        assert!(erases_one_disk(&first, &Fault::None).expect("no fault") > 50);
+        assert!(check_only_one_disk_is_erased(&first, &Fault::None).expect("no fault") > 50);
     }
 }
 
 #[test]
 fn the_simulation_finds_an_erase_that_stays() {
     let fault = Fault::Skip(|action| matches!(action, Action::UseUpErase(_)));
-    assert_eq!(erases_one_disk(&windows(7), &fault), Err("the second disk is overwritten".to_owned()));
+    assert_eq!(check_only_one_disk_is_erased(&windows(7), &fault), Err("the second disk is overwritten".to_owned()));
 }
 
 #[test]

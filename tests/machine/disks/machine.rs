@@ -35,27 +35,32 @@ pub enum Fault {
 pub struct Machine {
     /// What the running machine reads.
     pub media: Media,
+    /// What is certainly on the disks: the writes up to the last flush of each.
     durable: Media,
     /// The writes since the last flush of their disk.
     pending: Vec<(&'static str, Write)>,
     /// The data partitions that the kernel knows.
     partitions: BTreeMap<&'static str, Partition>,
+    /// The disk whose data partition is mounted.
     mounted: Option<&'static str>,
     /// The identity with which the node runs.
     pub identity: Option<String>,
-    /// If it is `Some`, every state that a power cut could have left so far.
+    /// Every state that a power cut could have left so far. `None` if the states are not recorded.
     pub cuts: Option<BTreeSet<Media>>,
     pub fault: Fault,
     /// Whether the firmware is a BIOS, which does not repair a GPT for GRUB.
     pub has_bios: bool,
+    /// The number of actions attempted so far.
     pub actions: usize,
+    /// The MAC address that identifies the machine.
     pub id: &'static str,
+    /// The problems that the last boot has reported.
     pub problems: Vec<String>,
     seed: u128,
 }
 
 impl Machine {
-    /// `seed` makes the GUIDs and the identity that this machine creates.
+    /// The GUIDs and the identity that this machine creates are derived from `seed`.
     pub fn new(media: Media, seed: u128) -> Machine {
         Machine { durable: media.clone(), media, seed: seed << 16, id: "52:54:00:00:00:01", ..Machine::default() }
     }
@@ -65,6 +70,7 @@ impl Machine {
         self.boot_as(disk, false)
     }
 
+    /// Like [`Machine::boot`]. `is_trial` says whether the boot loader starts an upgrade that is still on trial.
     pub fn boot_as(&mut self, disk: &'static str, is_trial: bool) -> Option<Outcome> {
         self.flush(|_| true);
         let probed = self.media.get(disk)?.probe(disk);
@@ -84,9 +90,11 @@ impl Machine {
         self.mounted = None;
         self.identity = None;
         self.media.clone().into_keys().for_each(|disk| self.read_partitions(disk));
+
         let mut boot = Boot::new(Loader { esp: Some(Guid(esp.0)), is_trial }, self.guids());
         let outcome = self.run(|facts, result| boot.next(facts, result));
         self.problems = boot.problems().iter().map(ToString::to_string).collect();
+
         if outcome == Outcome::OnDisk {
             let disk = self.mounted.expect("a mounted /var");
             // node-agent makes an identity where there is none, and syncs it before it is used.
@@ -137,13 +145,13 @@ impl Machine {
         NewGuids { disk, esp, config, data, bios }
     }
 
-    /// The loop of `applianced`.
+    /// Performs the actions that the state machine `next` asks for until it is done, as the loop of `applianced` does.
     fn run<T>(&mut self, mut next: impl FnMut(&Facts, base::Result<()>) -> Step<T>) -> T {
         let mut facts = Facts { machine_ids: vec![self.id.to_owned()], ..Facts::default() };
         let mut result: Result<(), String> = Ok(());
-        let mut is_stale = true;
+        let mut needs_probe = true;
         for _ in 0..1000 {
-            if is_stale {
+            if needs_probe {
                 facts.disks = self.media.iter().map(|(disk, medium)| medium.probe(disk)).collect();
             }
             let files = self.mounted.map(|disk| self.media[disk].files.clone()).unwrap_or_default();
@@ -155,11 +163,12 @@ impl Machine {
                 Step::Done(outcome) => return outcome,
             };
             result = actions.iter().try_for_each(|action| self.attempt(action));
-            is_stale = actions.iter().any(|action| matches!(action, Action::Flush(_)));
+            needs_probe = actions.iter().any(|action| matches!(action, Action::Flush(_)));
         }
         panic!("the state machine does not end");
     }
 
+    /// Performs an action, unless the planted fault makes it fail or skips it.
     fn attempt(&mut self, action: &Action) -> Result<(), String> {
         self.actions += 1;
         match self.fault {
@@ -204,6 +213,7 @@ impl Machine {
             }
             Action::Check(device) => drop(self.file_system(device)?),
             Action::Mount(device) | Action::MountReadOnly(device) => {
+                // Only one partition can be mounted at a time.
                 self.mounted.map_or(Ok(()), |_| Err("busy"))?;
                 self.mounted = Some(self.file_system(device)?);
             }
@@ -249,11 +259,12 @@ impl Machine {
         Ok(())
     }
 
+    /// The disk that `path` names, or of which it names a partition.
     fn device(&self, path: &Path) -> &'static str {
         self.media.keys().find(|disk| path.to_string_lossy().starts_with(**disk)).expect("an attached disk")
     }
 
-    /// The kernel ignores the backup GPT.
+    /// Updates the data partition that the kernel knows on `disk`. The kernel reads only the primary GPT.
     fn read_partitions(&mut self, disk: &'static str) {
         let table = self.media[disk].probe(disk).gpt.filter(|(_, copy)| *copy == Copy::Primary);
         self.partitions.remove(disk);
@@ -268,6 +279,7 @@ impl Machine {
         Ok((disk, partition.bytes()))
     }
 
+    /// The disk of the data partition `device`, if that partition has an intact file system.
     fn file_system(&self, device: &Path) -> Result<&'static str, String> {
         let (disk, bytes) = self.partition(device)?;
         let medium = &self.media[disk];
@@ -291,6 +303,7 @@ impl Machine {
         }
     }
 
+    /// Makes the pending writes durable on the disks whose names `selects` accepts.
     fn flush(&mut self, selects: impl Fn(&str) -> bool) {
         for (disk, write) in self.pending.extract_if(.., |(disk, _)| selects(disk)) {
             self.durable.get_mut(disk).expect("a disk").apply(&write);
@@ -302,10 +315,11 @@ impl Machine {
     fn record_cuts(&mut self) {
         let Some(cuts) = &mut self.cuts else { return };
         let grouped = self.pending.len().saturating_sub(8);
-        for kept in 0..1_u32 << (self.pending.len() - grouped) {
+        // Each bit of `subset` says whether a write has reached its disk. The grouped writes share bit 0.
+        for subset in 0..1_u32 << (self.pending.len() - grouped) {
             let mut media = self.durable.clone();
             for (index, (disk, write)) in self.pending.iter().enumerate() {
-                if kept >> index.saturating_sub(grouped) & 1 == 1 {
+                if subset >> index.saturating_sub(grouped) & 1 == 1 {
                     media.get_mut(disk).expect("a disk").apply(write);
                 }
             }

@@ -48,8 +48,8 @@ fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(what()) }
 }
 
-/// Cuts the power during a boot from the stick, and again during the next one. The boot after that must give a node
-/// with all of the disk, and the identity that was on the disk. Returns the number of states.
+/// Cuts the power during a boot from the stick, and again during the next boot. The third boot must give a node whose
+/// data fills the disk, and keep any identity that was on the disk. Returns the number of states.
 fn survives_two_cuts(media: Media, fault: &Fault) -> Result<usize, String> {
     let boot = |machine: &mut Machine| drop(machine.boot(STICK));
     let has_entries = media[STICK].esp_for_grub().is_some();
@@ -57,7 +57,9 @@ fn survives_two_cuts(media: Media, fault: &Fault) -> Result<usize, String> {
     for state in states.clone() {
         states.extend(cuts(state, 3, fault, boot));
     }
-    // The firmware matters only while the primary GPT is invalid.
+
+    // Every state is booted with UEFI. A BIOS behaves differently only while the primary GPT is invalid, so only those
+    // states are also booted with a BIOS.
     let is_torn = |stick: &Medium| !matches!(stick.probe(STICK).gpt, Some((_, Copy::Primary)));
     let under_bios = states.iter().filter(|state| has_entries && is_torn(&state[STICK]));
     for (state, has_bios) in states.iter().map(|state| (state, false)).chain(under_bios.map(|state| (state, true))) {
@@ -68,11 +70,13 @@ fn survives_two_cuts(media: Media, fault: &Fault) -> Result<usize, String> {
         ensure(outcome == Some(Outcome::OnDisk), || format!("the boot ends with {outcome:?}"))?;
         ensure(before.is_none() || before == machine.identity.as_ref(), || "the node has another identity".to_owned())?;
         let stick = &machine.media[STICK];
+
+        // The ESP and `config` take the first 545 MiB.
         ensure(stick.superblock > Some(stick.bytes - 560 * MIB), || "the data has only a part of the disk".to_owned())?;
-        let is_shared = stick.probe(STICK).table().is_none_or(|table| {
+        let has_image_guids = stick.probe(STICK).table().is_none_or(|table| {
             table.guid.is_of_image() || table.partitions.values().any(|partition| partition.guid.is_of_image())
         });
-        ensure(!is_shared, || "the disk has the GUIDs of the image".to_owned())?;
+        ensure(!has_image_guids, || "the disk has the GUIDs of the image".to_owned())?;
     }
     Ok(states.len())
 }
@@ -113,7 +117,7 @@ fn the_data_leaves_a_partition_of_the_owner_alone() {
     let mut media = new_stick();
     let stick = media.get_mut(STICK).expect("a stick");
     let mut table = stick.probe(STICK).table().expect("a table").clone();
-    let own = Partition {
+    let owners_partition = Partition {
         kind: Guid(9),
         guid: Guid(9),
         start: 1500 * 2048,
@@ -122,14 +126,17 @@ fn the_data_leaves_a_partition_of_the_owner_alone() {
         name: "é".into(),
     };
 
-    table.partitions.insert(7, own.clone());
+    table.partitions.insert(7, owners_partition.clone());
     stick.set_table(&table);
 
     let mut machine = Machine::new(media, 1);
     assert_eq!(machine.boot(STICK), Some(Outcome::OnDisk));
 
     let disk = machine.media[STICK].probe(STICK);
-    assert_eq!((disk.partition(7), disk.partition(DATA).map(|data| data.end)), (Some(&own), Some(own.start)));
+    assert_eq!(
+        (disk.partition(7), disk.partition(DATA).map(|data| data.end)),
+        (Some(&owners_partition), Some(owners_partition.start))
+    );
 }
 
 #[test]
@@ -165,8 +172,8 @@ fn install(machine: &mut Machine, erase: bool) -> Result<(), String> {
     ensure(machine.node_disk() == Some(DISK), || format!("the node is not on the disk: {:?}", machine.problems))
 }
 
-/// Boots each disk alone. At most one may run the node, and none may run another one. `old` is a node that the install
-/// was allowed to erase.
+/// Boots each disk alone. At most one disk may run the node `identity`, and no disk may run another node. The exception
+/// is `old`, a node that the install was allowed to erase.
 fn has_one_node(state: &Media, identity: &str, old: Option<&str>) -> Result<(), String> {
     let node = |disk: &'static str| {
         let mut machine = Machine::new([(disk, state[disk].clone())].into(), 5);
@@ -183,12 +190,15 @@ fn install_survives_cuts(target: Medium, fault: &Fault) -> Result<usize, String>
     let old = target.files.get(IDENTITY).cloned();
     let erase = old.is_some();
     let states = cuts([(STICK, stick), (DISK, target)].into(), 2, fault, |machine| drop(install(machine, erase)));
+
     for state in &states {
         has_one_node(state, &identity, old.as_deref())?;
         state[DISK].starts_grub()?;
+
         let mut machine = Machine::new(state.clone(), 3);
         install(&mut machine, erase)?;
         ensure(!machine.media[STICK].leaks(&identity), || "the stick has the private key".to_owned())?;
+
         let mut alone = Machine::new([(DISK, machine.media[DISK].clone())].into(), 4);
         alone.has_bios = true;
         alone.boot(DISK);
@@ -216,14 +226,17 @@ fn a_disk_without_grub_is_installed_without_the_partition_that_has_its_number() 
     let mut table = stick.probe(STICK).table().expect("a table").clone();
     table.partitions.entry(BIOS).and_modify(|partition| partition.kind = Guid(9));
     stick.set_table(&table);
+
     let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
     assert_eq!((install(&mut machine, false), machine.identity), (Ok(()), Some(identity)));
+
     let disk = &machine.media[DISK];
     assert_eq!((disk.probe(DISK).partition(BIOS), disk.starts_grub()), (None, Ok(false)));
 }
 
 #[test]
 fn the_first_boot_and_an_install_keep_the_active_flag_of_the_stick() {
+    // Byte 446 of the MBR is the status of its first partition: 0x80 marks it as active.
     let with_status = |mut medium: Medium, status: u8| {
         medium.writes(446, &[status]).iter().for_each(|write| medium.apply(write));
         medium
@@ -253,13 +266,15 @@ fn no_failed_action_of_an_install_loses_the_node() {
     for index in 0.. {
         let mut machine = Machine::new([(STICK, stick.clone()), (DISK, Medium::empty(3000 * MIB))].into(), 2);
         machine.fault = Fault::Fail(index);
-        let is_running = |machine: &Machine| machine.identity.as_ref().is_none_or(|found| *found == identity);
+        let has_no_other_identity =
+            |machine: &Machine| machine.identity.as_ref().is_none_or(|found| *found == identity);
 
         if machine.boot(STICK) == Some(Outcome::OnDisk) && machine.install(DISK, false).is_ok() {
             machine.boot(STICK);
         }
-        assert!(is_running(&machine), "action {index}");
+        assert!(has_no_other_identity(&machine), "action {index}");
 
+        // The run has ended before the planted failure, so every action has failed once.
         if machine.actions <= index {
             return assert!(index > 30, "only {index} actions");
         }
@@ -305,6 +320,7 @@ fn the_owner_is_told_to_keep_a_stick_with_the_last_good_copy() {
     let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
     machine.fault = Fault::FailAll(|action| *action == Action::OverwriteSecrets);
     assert_eq!(install(&mut machine, false), Ok(()));
+
     machine.media.entry(DISK).and_modify(|disk| disk.superblock = None);
     let mut machine = Machine::new(machine.media, 3);
     machine.boot(STICK);
@@ -331,8 +347,10 @@ fn an_emptied_stick_is_a_new_node_only_in_another_machine() {
     let (stick, identity) = used_stick(1);
     let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
     assert_eq!(install(&mut machine, false), Ok(()));
+
     let mut alone = Machine::new([(STICK, machine.media[STICK].clone())].into(), 3);
     assert!(matches!(alone.boot(STICK), Some(Outcome::InMemory(cause)) if cause.contains("a disk that is missing")));
+
     alone.id = "52:54:00:00:00:02";
     assert_eq!(alone.boot(STICK), Some(Outcome::OnDisk));
     assert!(alone.identity.is_some_and(|new| new != identity));
@@ -345,8 +363,10 @@ fn an_old_copy_of_the_stick_does_not_format_the_installed_disk() {
     assert_eq!(machine.install(DISK, false), Ok(()));
     let copy = machine.media[STICK].clone();
     machine.boot(STICK);
+
     let mut disk = machine.media[DISK].clone();
     disk.files.insert("lib/volume".to_owned(), "a year of data".to_owned());
+
     let mut again = Machine::new([(STICK, copy), (DISK, disk.clone())].into(), 3);
     again.boot(STICK);
     assert!(again.media[DISK] == disk);

@@ -18,9 +18,9 @@ pub const ESP_RANGES: [std::ops::Range<u64>; 2] = [0..40 * MIB, 90 * MIB..120 * 
 pub const IMAGE_PARTS: [u64; 3] = [2 * MIB, 100 * MIB, 520 * MIB];
 /// The offsets and lengths of GRUB's boot code, the start of its core image, and the boot sector of the ESP.
 pub const BOOT_PARTS: [(u64, usize); 3] = [(0, 440), (34 * 512, 512), (MIB, 512)];
-/// The byte that fills them.
+/// The byte with which the [`BOOT_PARTS`] are filled.
 const CODE: u8 = 0xeb;
-/// The node's private key.
+/// The path of the node's private key on the data partition.
 pub const IDENTITY: &str = "lib/identity";
 
 /// What is on a disk.
@@ -29,7 +29,7 @@ pub struct Medium {
     pub bytes: u64,
     /// The sectors that are not zero.
     sectors: BTreeMap<u64, Vec<u8>>,
-    /// Those of [`IMAGE_PARTS`] that it has.
+    /// Those of [`IMAGE_PARTS`] that are on this disk.
     pub image: BTreeSet<u64>,
     /// The node.yaml on the partition `config`.
     pub node_yaml: String,
@@ -67,6 +67,7 @@ impl Medium {
 
     /// `clusteros.img` on a disk of this size. The backup GPT is where the image ends, not where the disk does.
     pub fn from_image(bytes: u64, guids: u128) -> Medium {
+        // `start` and `end` are in MiB, of 2048 sectors each.
         let partition = |index: u128, start: u64, end: u64, name: &str| {
             let kind = Guid(index);
             let guid = Guid(guids + index);
@@ -92,13 +93,15 @@ impl Medium {
         }
     }
 
-    /// Splits a write into the changes that it makes.
+    /// Splits a write into one change for each sector that it alters. A write over the start of the data partition also
+    /// destroys the superblock.
     pub fn writes(&self, offset: u64, bytes: &[u8]) -> Vec<Write> {
         let start = offset / 512 * 512;
         let length = (offset + bytes.len() as u64).next_multiple_of(512) - start;
         let old = self.read_sectors(start, length as usize);
         let mut new = old.clone();
         new[(offset - start) as usize..][..bytes.len()].copy_from_slice(bytes);
+
         let sectors = (start / 512..).zip(new.chunks(512).zip(old.chunks(512)));
         let changed =
             sectors.filter(|(_, (new, old))| new != old).map(|(sector, (new, _))| Write::Sector(sector, new.to_vec()));
@@ -135,11 +138,13 @@ impl Medium {
         bytes
     }
 
+    /// Reads from the disk; `None` beyond its end.
     pub fn read(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
         let mut bytes = self.read_sectors(offset, length);
         if offset == DATA_OFFSET
             && let Some(size) = self.superblock
         {
+            // The fields of an ext4 superblock: the number of blocks, the block size (2 means 4096), and the magic.
             bytes[1024 + 0x4..][..4].copy_from_slice(&u32::try_from(size / 4096).expect("a small disk").to_le_bytes());
             bytes[1024 + 0x18] = 2;
             bytes[1024 + 0x38..][..2].copy_from_slice(&0xef53_u16.to_le_bytes());
@@ -151,8 +156,9 @@ impl Medium {
         Disk::probe(path.into(), self.bytes / 512, false, |offset, length| self.read(offset, length))
     }
 
-    /// What an install finds on it. Boot code alone is no signature to blkid.
+    /// What an install finds on this disk.
     pub fn contents(&self, path: &str) -> Contents {
+        // blkid ignores the 440 bytes of boot code, and finds a signature in the rest of the first two sectors.
         let signature = (self.read_sectors(0, 1024)[440..] != [0; 584]).then_some(PARTITIONS);
         let sample = || if self.sectors.is_empty() { Bytes::Zeros } else { Bytes::Data };
         Contents::of(signature, Some(&self.probe(path)), sample)
@@ -171,6 +177,7 @@ impl Medium {
     /// The GUID of the ESP in the primary GPT, whose checksums GRUB ignores; `None` if the entry is destroyed.
     pub fn esp_for_grub(&self) -> Option<Guid> {
         let entry = self.read_sectors(2 * 512, 512);
+        // An entry has the partition's GUID in bytes 16 to 31, and then its first sector.
         (entry[32..40] == 2048_u64.to_le_bytes()).then(|| Guid::from_disk(entry[16..32].try_into().expect("16 bytes")))
     }
 

@@ -30,18 +30,20 @@ fn is_reset(media: &Media, old: &str) -> Result<bool, String> {
 /// Cuts the power during the command, during the boot after it, and during the next one. Returns the number of states.
 fn survives_cuts(fault: &Fault) -> Result<usize, String> {
     let (media, old) = old_node();
-    let mut ordered = Media::new();
+    let mut after_command = Media::new();
     let command = |machine: &mut Machine| {
         machine.boot(STICK);
         assert_eq!(machine.reset("new"), Ok(()));
-        ordered = machine.media.clone();
+        after_command = machine.media.clone();
     };
     cuts(media, 2, fault, command).iter().try_for_each(|state| is_reset(state, &old).map(drop))?;
+
     let boot = |machine: &mut Machine| drop(machine.boot(STICK));
-    let mut states = cuts(ordered, 3, fault, boot);
+    let mut states = cuts(after_command, 3, fault, boot);
     for state in states.clone() {
         states.extend(cuts(state, 4, fault, boot));
     }
+
     for state in &states {
         ensure(is_reset(state, &old)?, || "the reset is forgotten".to_owned())?;
         ensure(!state[STICK].freed.contains(&old), || "the free blocks have the private key".to_owned())?;
@@ -75,6 +77,7 @@ fn no_failed_action_leaves_half_a_reset_or_drops_it_silently() {
 
         let is_cancelled = machine.problems.iter().any(|text| text.starts_with("unable to reset"));
         assert_eq!(is_reset(&machine.media, &old), Ok(!is_cancelled), "action {index}");
+        // The boot has ended before the planted failure, so every action has failed once.
         if machine.actions <= index {
             return assert!(index > 15, "only {index} actions");
         }

@@ -11,13 +11,16 @@ fn any_file_is_checked_and_needs_a_key() {
         let result = node.run(&["config", &node.path("other.yaml").to_string_lossy()], &[("CLUSTER_AUTH_KEY", KEY)]);
         (result.code, result.out + &result.err)
     };
+
     assert_eq!(check(&format!("cluster:\n  auth_key: {KEY}\n")), (Some(0), "/other.yaml: no mistakes\n".to_owned()));
     let (code, text) = check(&format!("cluster:\n  auth_key: {KEY}\nroles: {{k3s: true, enabled: [server, agent]}}"));
     assert_eq!(code, Some(0), "{text}");
     assert!(text.starts_with("/other.yaml: the node starts with it, but k3s does not\n"), "{text}");
+
     let tab = "node-agent: error: unable to use /other.yaml: line 2: cluster: the line is indented with a tab; write \
                spaces in its place\n";
     assert_eq!(check(&format!("cluster:\n\tauth_key: {KEY}\n")), (Some(78), tab.to_owned()));
+
     let (code, text) = check("cluster:\n  auth_key:\n");
     assert_eq!(code, Some(78), "{text}");
     assert!(text.contains("line 2: cluster.auth_key: there is no auth_key"), "{text}");
@@ -58,6 +61,7 @@ fn the_options_print_the_valid_values_of_a_file_with_mistakes() {
         &format!("discovery: {{node_name: kitchen}}\nroles: {{k3s: true}}\nlogin: {{password_hash: {hash}}}\nk3s: ["),
     );
 
+    // The columns: the option, the value of NODE_NAME, and the expected output.
     for (option, variable, printed) in [
         ("--name", "a b", "kitchen\n"),
         ("--name", "cellar", "cellar\n"),
@@ -95,12 +99,14 @@ fn a_purge_of_the_package_deletes_only_the_lines_of_the_mesh() {
 
     let node = Node::new("config-purge");
     let script = include_str!("../../../images/debian/clusteros-node.postrm");
+    // The script deletes no file, and edits the test's own etc/hosts.
     let script = format!("rm() {{ :; }}; rmdir() {{ :; }}\n{}", script.replace("/etc/hosts", "etc/hosts"));
 
     let first = "10.0.0.9\tmine.mesh\n";
     let own = "192.168.1.5 nas\n";
     let lines = hosts::lines([("pc-1", [10, 42, 0, 1].into())]);
     let with_block = |file: &str| String::from_utf8(hosts::with_block(file.as_bytes(), &lines).unwrap()).unwrap();
+    // The owner has deleted the end marker of the mesh's block.
     let unended = with_block(first).replace("# end of the mesh\n", own);
 
     for file in [with_block(first) + own, with_block(&unended), unended] {

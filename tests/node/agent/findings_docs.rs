@@ -31,7 +31,8 @@ fn the_examples_ignore_findings_that_exist() {
     }
 }
 
-/// `tests/run.sh` fails a job whose tests have not seen the kinds of its line `finds`.
+/// A job of `tests/jobs.txt` lists kinds of findings in its line `finds`. `tests/run.sh` fails the job if its tests
+/// have not seen each of them.
 #[test]
 fn every_kind_has_a_row_in_the_manual_and_a_job_that_must_see_it() {
     let page = include_str!("../../../src/docs/reference/findings.md");

@@ -43,8 +43,9 @@ fn a_node_keeps_its_name_until_the_next_init() {
     let host = name().expect("a name");
 
     // Replaces the node's name in gossip's configuration, as if the hostname had changed after the file was written.
-    let before = |text: String| text.replace(&format!("\"node_name\": \"{host}\""), "\"node_name\": \"before\"");
-    node.write(SERF, &before(node.text(SERF)));
+    let with_earlier_name =
+        |text: String| text.replace(&format!("\"node_name\": \"{host}\""), "\"node_name\": \"before\"");
+    node.write(SERF, &with_earlier_name(node.text(SERF)));
     assert_eq!(name().as_deref(), Some("before"));
     assert_eq!(run("init").code, Some(0));
     assert_eq!(name(), Some(host));

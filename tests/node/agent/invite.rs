@@ -15,6 +15,7 @@ fn invited(node: &Node) -> (String, String) {
     (result.out, result.err)
 }
 
+/// The value of the variable `name` in lines of the form `NAME=value`.
 fn value(variables: &str, name: &str) -> String {
     let found = variables.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     found.unwrap_or_else(|| panic!("no {name} in {variables}")).to_owned()
@@ -111,6 +112,7 @@ fn a_token_that_k3s_has_rotated_alone_is_noticed() {
     node.write("var/lib/rancher/k3s/server/token", &format!("K10{}::server:rotated\n", "ab".repeat(32)));
     let (_, err) = invited(&node);
     assert!(err.contains("after 'k3s token rotate' name the new token in k3s.token_file"), "{err}");
+
     node.write("var/token", "rotated\n");
     node.write(YAML, &(node.text(YAML) + "k3s: {token_file: /var/token}\n"));
     let (variables, err) = invited(&node);
@@ -121,22 +123,22 @@ fn a_token_that_k3s_has_rotated_alone_is_noticed() {
 #[test]
 fn no_invitation_is_printed_that_would_not_join() {
     let node = Node::new("invite-refused");
-    let refused = |code: i32, cause: &str| {
+    let assert_refused = |code: i32, cause: &str| {
         let result = node.run(&["invite"], &[]);
         assert!(result.err.contains(cause), "{}", result.err);
         assert_eq!((result.code, result.out.as_str()), (Some(code), ""));
     };
 
-    refused(78, "keyring: no such file; run 'node-agent init' first");
+    assert_refused(78, "keyring: no such file; run 'node-agent init' first");
     node.write(YAML, &format!("discovery: {{encrypt_key: {KEY}}}\n"));
     assert_eq!(node.init(&[("CLUSTER_AUTH_KEY", ""), ("NODE_K3S_ENABLED", "true")]).code, Some(0));
-    refused(1, "the cluster runs k3s, and this node does not have its token");
+    assert_refused(1, "the cluster runs k3s, and this node does not have its token");
 
     node.write(KEYRING, "[]");
-    refused(78, "keyring: not a list of keys in base64; run the command on another node");
+    assert_refused(78, "keyring: not a list of keys in base64; run the command on another node");
 
     let report = r#"{"version": 1, "gossip": {}, "asking": [], "peers": [], "expelled_by": "node2",
         "self": {"name": "node1", "node_id": "x", "address": "10.42.0.1", "key": "", "interface": "wg0", "mode": "kernel"}}"#;
     node.write("run/cluster-os/peers.json", report);
-    refused(1, "this node was expelled from the cluster; run the command on another node");
+    assert_refused(1, "this node was expelled from the cluster; run the command on another node");
 }

@@ -119,6 +119,7 @@ fn a_second_init_changes_nothing() {
 
     // Without the environment, the stored configuration is used.
     let third = node.run(&["init"], &[]);
+    // `before[2]` is the configuration of gossip.
     assert_eq!((third.code, node.text(SERF) == before[2]), (Some(0), true), "{}", third.err);
 }
 
@@ -309,6 +310,7 @@ fn the_keyring_is_made_once_and_counts_from_then_on() {
     assert_eq!(tags["tags"]["keys"], "45e4cf33d33459ed");
 
     node.write(KEYRING, &format!("[\n  \"{new}\"\n]"));
+
     let result = node.init(&[]);
     assert!(
         result.err.contains(
@@ -360,6 +362,7 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
 
     // A newly configured key also replaces a keyring that gossip has changed. This locks out anyone who has stolen the
     // old key.
+    // Any 42 characters and `A=` are the base64 of a 32-byte key.
     node.write(KEYRING, &format!("[\"{}A=\"]", "C".repeat(42)));
     assert_eq!(node.init(&[]).code, Some(0));
     assert_eq!(node.text(KEYRING), format!("[\n  \"{KEY}\"\n]"));
@@ -375,8 +378,8 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
     }
 
     // The keyring is also kept if the configured key is listed beyond the maximum number of keys in use.
-    let others = (1..=4).map(|at| format!("{}A=", char::from(b'A' + at).to_string().repeat(42)));
-    let five = others.chain([KEY.to_owned()]).map(|key| format!("\"{key}\"")).collect::<Vec<_>>().join(", ");
+    let four_other_keys = (1..=4).map(|at| format!("{}A=", char::from(b'A' + at).to_string().repeat(42)));
+    let five = four_other_keys.chain([KEY.to_owned()]).map(|key| format!("\"{key}\"")).collect::<Vec<_>>().join(", ");
     node.write(KEYRING, &format!("[{five}]"));
     let result = node.init(&[("CLUSTER_AUTH_KEY", KEY)]);
     assert_eq!(node.text(KEYRING), format!("[{five}]"), "{}", result.err);

@@ -9,7 +9,8 @@ use crate::page::{assert_same, quoted, rows};
 use kit::generated::assert_generated;
 
 const PAGE: &str = include_str!("../../../src/docs/reference/metrics.md");
-/// The test that compares this file with the output of `node-agent metrics` demands a value for every metric.
+/// The golden output of `node-agent metrics`. The test that compares it with the real output demands a value for every
+/// metric.
 const AGENT_OUTPUT: &str = include_str!("../../data/golden/node-agent-metrics.txt");
 
 /// The output of `initctl metrics` for a unit that has a value for every metric.
@@ -35,6 +36,7 @@ fn initctl_output() -> String {
 fn section(program: &str, output: &str) -> String {
     let mut text = format!("\n## {program} metrics\n\n| metric | type | labels | meaning |\n|---|---|---|---|\n");
     for family in output.split("# HELP ").skip(1) {
+        // Each metric has a HELP line, a TYPE line, and at least one sample.
         let [help, kind, sample, ..] = family.lines().collect::<Vec<_>>()[..] else { panic!("no sample: {family}") };
         let ((name, help), (_, kind)) = help.split_once(' ').zip(kind.rsplit_once(' ')).expect("a help and a type");
         let labels = sample.split(['{', ',']).filter_map(|label| Some(format!("`{}`", label.split_once('=')?.0)));

@@ -18,10 +18,11 @@ fn child(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
 
-/// The keys that the parser expects below `path`, from its answer to an unknown one.
-fn expected(path: &str) -> Vec<String> {
+/// The keys that the parser expects below `path`. They are read from its message about the unknown key `unheard`.
+fn known_keys(path: &str) -> Vec<String> {
     // The parser looks at the keys of a route only if it has `to`.
     let probe = json!({"unheard": 1, "to": "10.7.0.0/16"});
+    // Nests the probe in one map for each part of `path`, from the inside out.
     let file = path.rsplit('.').filter(|name| !name.is_empty()).fold(probe, |inner, name| json!({name: inner}));
     let mistakes = NodeYaml::parse(file.to_string().as_bytes()).mistakes;
     let Some(mistake) = mistakes.iter().find(|mistake| mistake.key == child(path, "unheard")) else { return vec![] };
@@ -33,24 +34,25 @@ fn expected(path: &str) -> Vec<String> {
 
 /// The keys at or below `path` that have a value and no further keys.
 fn leaves(path: &str) -> Vec<String> {
-    let mut children: Vec<String> = expected(path).iter().map(|name| child(path, name)).collect();
-    if children.is_empty() && !expected(&child(path, ANY)).is_empty() {
+    let mut children: Vec<String> = known_keys(path).iter().map(|name| child(path, name)).collect();
+    if children.is_empty() && !known_keys(&child(path, ANY)).is_empty() {
         children.push(child(path, ANY));
     }
-    // The map around these keys accepts any key, so no mistake names them.
+    // The parent map of these keys accepts any key, so no message of the parser lists them.
     if k3s_binary::KEY.rsplit_once('.').is_some_and(|(parent, _)| parent == path) {
         children.extend([k3s_binary::KEY.to_owned(), child(path, "ephemeral"), child(path, "virtual_ip")]);
     }
     if children.is_empty() { vec![path.to_owned()] } else { children.iter().flat_map(|key| leaves(key)).collect() }
 }
 
-/// The key of a row, with [`ANY`] for each part in capitals.
+/// The key in a row of the page's table, with [`ANY`] in place of each part that is in capitals.
 fn key(row: &[&str]) -> String {
     let names = row[0].trim_matches('`').split('.');
     let names = names.map(|name| if name.bytes().all(|letter| letter.is_ascii_uppercase()) { ANY } else { name });
     names.collect::<Vec<_>>().join(".")
 }
 
+/// The rows of the tables of keys. Column 0 is the key, 2 its default, 3 its variables, and 4 its meaning.
 fn key_rows() -> Vec<Vec<&'static str>> {
     rows(PAGE, "key", "variable")
 }

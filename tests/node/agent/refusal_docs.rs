@@ -68,8 +68,8 @@ fn the_docs_have_every_refusal() {
     for (name, refusal) in all() {
         let result = refusal.to_string();
         // The table has `...` in place of the variable parts of a message.
-        let has = |row: &&Vec<&str>| row[0].split("...").all(|part| result.contains(part));
-        assert_eq!(cells.iter().filter(has).count(), 1, "{name}: {result}");
+        let matches_message = |row: &&Vec<&str>| row[0].split("...").all(|part| result.contains(part));
+        assert_eq!(cells.iter().filter(matches_message).count(), 1, "{name}: {result}");
     }
     for row in &cells {
         let matches_message = |(_, refusal): &(&str, Refusal)| {

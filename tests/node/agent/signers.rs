@@ -13,8 +13,8 @@ use clusteros_init::upkeep::upgrade::ssh_signature::{SshSignature, verify};
 use sha2::{Digest, Sha512};
 use tempfile::TempDir;
 
-/// Whether a hardware key was touched, the key, and its signature of the text `content`. OpenSSL has signed in place of
-/// a token, and `ssh-keygen -Y check-novalidate` accepts all three.
+/// Signatures by hardware keys. The columns: whether the key was touched, the public key, and its signature of the text
+/// `content`. OpenSSL has signed in place of a hardware token, and `ssh-keygen -Y check-novalidate` accepts all three.
 const HARDWARE: [(bool, &str, &str); 3] = [
     (
         true,
@@ -85,11 +85,13 @@ impl Keys {
         self.run(&format!("ssh-keygen -q -Y sign -n {namespace} -f {key} <text")).into_bytes()
     }
 
+    /// A file whose login keys are those named by the letters in `keys`.
     fn file(&self, keys: &str) -> String {
         format!("login:\n  ssh_authorized_keys:\n{}", self.run(&format!("sed 's/^/  - /' [{keys}].pub")))
     }
 
-    /// The next version with `listed`, as a peer receives it. An older machine lists only the Ed25519 keys.
+    /// The chain with a next version, as a peer receives it. `signer` signs the version, which lists the keys `listed`.
+    /// With `is_older`, its statement names only the Ed25519 keys, as an older release does.
     fn next(&self, history: &History, signer: char, listed: &str, is_older: bool) -> Chain {
         let file = self.file(listed);
         let state = State::booted(self.file("a").as_bytes());
@@ -104,12 +106,13 @@ impl Keys {
         serde_json::from_str(&serde_json::to_string(&chain).expect("JSON")).expect("a chain")
     }
 
-    /// The history after it has taken `chain`, on a machine whose node.yaml has the key `a`.
+    /// The history after it has accepted `chain`, on a machine whose node.yaml has the key `a`. `None` if it refuses.
     fn taken(&self, history: &History, chain: Chain) -> Option<History> {
         let mut history = history.clone();
         history.accept(chain, &home(), self.file("a").as_bytes()).ok().map(|()| history)
     }
 
+    /// The history after `signer` has signed a version with the keys `listed`. `None` if the version is refused.
     fn after(&self, history: &History, signer: char, listed: &str) -> Option<History> {
         self.taken(history, self.next(history, signer, listed, false))
     }

@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 
 use super::{CommandResult, Node};
 
-/// `me:s/cret` in the header of a request.
+/// The Basic credentials `me:s/cret`, as they appear in a request that was converted to lower case.
 const AUTHORIZATION: &str = "basic bwu6cy9jcmv0";
 
 fn key() -> SigningKey {
@@ -29,6 +29,7 @@ fn key() -> SigningKey {
 fn machine(name: &str) -> Node {
     let node = Node::new(name);
     let entry = BootEntry { version: "1".parse().unwrap(), tries_left: None };
+    // The public key in DER: a fixed header for Ed25519, and the 32 bytes.
     let der = [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], key().verifying_key().as_bytes()].concat();
     let disks = serde_json::json!({"boot": "", "node": "", "esp": node.path("esp"), "config": "", "data": ""});
     node.write("run/appliance/status.json", &serde_json::json!({"disks": disks}).to_string());
@@ -41,21 +42,25 @@ fn machine(name: &str) -> Node {
     node
 }
 
-/// The response to a request, which is in lower case.
+/// The HTTP response to `request`, which must be in lower case. The path selects how the server behaves.
 fn respond(request: &str) -> String {
     let sum: String = Sha256::digest("new").iter().map(|byte| format!("{byte:02x}")).collect();
     let head =
         format!("clusteros upgrade 1\nproduct test {}\nversion 2\nsize 3\nsha256 {sum}\n", std::env::consts::ARCH);
     let file = format!("{head}signature {}\nnew", STANDARD.encode(key().sign(head.as_bytes()).to_bytes()));
+
     let redirect = |to: &str| (format!("302 Found\r\nLocation: {to}"), 0, "");
     let offset =
         request.split_once("range: bytes=").map(|(_, range)| range.split('-').next().unwrap().parse().unwrap());
     let rest = &file[offset.unwrap_or(0)..];
     let partial = |size| format!("206 Partial\r\nContent-Range: bytes {}-{}/{size}", offset.unwrap(), file.len() - 1);
+
     let (status, length, body) = match request.split(' ').nth(1).unwrap_or_default() {
         "/private" if !request.contains(AUTHORIZATION) => ("401 Unauthorized".to_owned(), 0, ""),
         "/file" | "/private" => ("200 OK".to_owned(), file.len(), file.as_str()),
+        // Announces one byte more than it sends.
         "/cut" => ("200 OK".to_owned(), file.len() + 1, file.as_str()),
+        // These three break off after 20 bytes, and differ in how they answer the request for the rest.
         "/pieces" | "/no-ranges" | "/replaced" if offset.is_none() => ("200 OK".to_owned(), file.len(), &file[..20]),
         "/pieces" => (partial(file.len()), rest.len(), &rest[..rest.len().min(20)]),
         "/no-ranges" => ("200 OK".to_owned(), file.len(), file.as_str()),
@@ -89,7 +94,8 @@ fn serve(tls: Option<ServerConfig>) -> u16 {
     port
 }
 
-/// Starts a proxy that takes every host for this one. Returns its URL, and the method of each request.
+/// Starts a proxy that serves every request from this host, whatever host it names. Returns the proxy's URL, and a
+/// channel with the method of each request.
 fn proxy() -> (String, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (sender, methods) = mpsc::channel();
@@ -105,6 +111,7 @@ fn proxy() -> (String, mpsc::Receiver<String>) {
             } else if let Some((_, rest)) = request.split_once("get http://") {
                 client.write_all(respond(&format!("get /{}", rest.split_once('/').unwrap().1)).as_bytes()).unwrap();
             } else {
+                // CONNECT: relays between the client and the local port.
                 let port: u16 = words[1].rsplit(':').next().unwrap().parse().unwrap();
                 let server = TcpStream::connect(("127.0.0.1", port)).unwrap();
                 client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
@@ -140,6 +147,7 @@ fn a_download_shows_its_progress_and_never_its_password() {
     let node = machine("http");
     let port = serve(None);
     let url = |path: &str| format!("http://me:s%2Fcret@127.0.0.1:{port}{path}");
+
     let err = assert_refused(&node, &url("/none"), "HTTP 404");
     assert!(err.contains(&format!("unable to upgrade to http://me@127.0.0.1:{port}/none: ")), "{err}");
     for (url, cause) in [
@@ -156,10 +164,12 @@ fn a_download_shows_its_progress_and_never_its_password() {
     ] {
         assert_refused(&node, &url, cause);
     }
+
     let stages = ["downloading", "verifying", "writing", "reading back"];
     let progress: String = stages.map(|stage| format!("node-agent: info: {stage}: 0 of 1 MB\n")).concat();
     let err = assert_installed(&node, &url("/to?/private"), &[]);
     assert_eq!(err.split_inclusive('\n').filter(|line| line.contains(": 0 of")).collect::<String>(), progress);
+
     let state = fs::read_dir(node.path("var/lib/cluster-os")).unwrap().map(|file| file.unwrap().file_name());
     assert_eq!(state.collect::<Vec<_>>(), ["trial.json"]);
 
@@ -190,7 +200,7 @@ fn the_owner_chooses_the_keys_and_signs_with_ssh_keygen() {
     );
     let path = |name: &str| node.path(name).to_string_lossy().into_owned();
 
-    // The root directory is also the partition config.
+    // In this test, the root directory also serves as the partition `config`.
     let own = node.text("own.pub");
     assert_refused(&node, &path("unsigned.own"), "its key is not in upgrade.pub");
     node.write("upgrade.pub", &own);
@@ -283,6 +293,7 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
         format!("https://me:s%2Fcret@127.0.0.1:{}", serve(Some(config)))
     };
 
+    // Starts a server whose certificate is valid between these two years, and returns its URL.
     let valid = |from: u32, until: u32| {
         let dates = format!("-startdate {from}0601000000Z -enddate {until}0601000000Z");
         openssl(&format!(
@@ -346,6 +357,7 @@ fn node_yaml_names_a_proxy() {
     let port = serve(None);
     let (proxy, methods) = proxy();
     node.write(super::YAML, &format!("network: {{proxy: '{proxy}', no_proxy: [127.0.0.0/8]}}"));
+    // The columns: the host in the URL, and the number of requests that reach the proxy.
     for (host, requests) in [("localhost", 2), ("127.0.0.1", 0)] {
         assert_installed(&node, &format!("http://{host}:{port}/to?/file"), &[]);
         assert_eq!(methods.try_iter().count(), requests);

@@ -39,10 +39,10 @@ impl Client {
         let answer = self.ask(b"\x82\xa7Command\xa7members\xa3Seq\x02", 2)?;
         let body = Value::of(split(&answer).get(1)?);
         let members = body.get("Members");
-        Some(members.list().iter().map(|member| (member.get("Name").text(), shown(member))).collect())
+        Some(members.list().iter().map(|member| (member.get("Name").text(), parse_member(member))).collect())
     }
 
-    /// Sends a request, and reads the given number of objects.
+    /// Sends a request, and reads the given number of MessagePack objects.
     fn ask(&mut self, request: &[u8], objects: usize) -> Option<Vec<u8>> {
         self.stream.write_all(request).ok()?;
         let mut bytes = Vec::new();
@@ -65,8 +65,8 @@ pub fn receive(mut read: impl FnMut() -> io::Result<usize>) -> io::Result<usize>
     }
 }
 
-/// Converts a member from the answer.
-fn shown(member: &Value) -> Member {
+/// Converts a member from the agent's answer.
+fn parse_member(member: &Value) -> Member {
     let tags = member.get("Tags");
     let tags = tags.pairs().iter().map(|(tag, value)| (tag.text(), value.text())).collect();
     Member { status: member.get("Status").text(), tags }

@@ -1,8 +1,8 @@
 //! Starts agents on the loopback interface: `gossipd` and `serf agent`, with the same configuration files. They are
 //! killed at the end of the test.
 //!
-//! With `UNDER_TEST=serf` every agent is a `serf agent`. That checks whether the tests follow the
-//! protocol, and not `gossipd`.
+//! With `UNDER_TEST=serf` every agent is a `serf agent`. Such a run shows that the tests expect what the protocol
+//! demands, and not merely what `gossipd` does.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -36,7 +36,7 @@ pub struct Host {
     /// The address and port of its gossip.
     pub gossip: String,
     pub rpc: String,
-    /// `None` for that of the test.
+    /// `None` for the namespace of the test itself.
     pub namespace: Option<Arc<Namespace>>,
 }
 
@@ -248,7 +248,8 @@ pub struct Query {
 }
 
 impl Query {
-    /// Returns the output once it has exactly this many acks and responses, and no further one has come for a while.
+    /// Waits until the output has exactly this many acks and responses, checks that no further one comes for a while,
+    /// and returns the output.
     #[track_caller]
     pub fn expect(self, acks: usize, responses: usize) -> String {
         const QUIET_TIME: Duration = Duration::from_millis(750);

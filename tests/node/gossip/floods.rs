@@ -60,6 +60,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
     // If one of the forged datagrams were accepted, there would be a fourth member.
     let node = "stranger".into();
     let addr = Addr(vec![127, 0, 0, 9]);
+    // The lowest, highest and current version of memberlist's protocol, and then of Serf's.
     let vsn = vec![1, 5, 2, 2, 5, 4];
     let stranger = [Message::Alive(Alive { incarnation: 1, node, addr, port: 9, meta: Vec::new(), vsn })];
     let mut foreign: Vec<_> = names.iter().map(|name| sealed(OTHER_KEY, &rumours(name), &mut rng)).collect();
@@ -77,25 +78,26 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
 
     for kind in ["garbage", "plain", "another key", "changed", "cut", "replayed"] {
         // The datagrams are built in advance, so that they can be sent at full speed.
-        let made: Vec<Vec<u8>> = (0..DATAGRAMS_PER_KIND / 10)
+        let prepared: Vec<Vec<u8>> = (0..DATAGRAMS_PER_KIND / 10)
             .map(|_| {
-                let mut of = |datagrams: &[Vec<u8>]| datagrams[rng.below(datagrams.len())].clone();
+                let mut pick_from = |datagrams: &[Vec<u8>]| datagrams[rng.below(datagrams.len())].clone();
                 match kind {
                     "garbage" => {
                         let mut bytes = vec![0; rng.below(1400)];
                         rng.fill(&mut bytes);
                         bytes
                     }
-                    "plain" => of(&plain),
-                    "another key" => of(&foreign),
-                    "replayed" => of(&genuine),
+                    "plain" => pick_from(&plain),
+                    "another key" => pick_from(&foreign),
+                    "replayed" => pick_from(&genuine),
                     "cut" => {
-                        let mut bytes = of(&genuine);
+                        let mut bytes = pick_from(&genuine);
                         bytes.truncate(rng.below(bytes.len()));
                         bytes
                     }
+                    // "changed": one bit is flipped.
                     _ => {
-                        let mut bytes = of(&genuine);
+                        let mut bytes = pick_from(&genuine);
                         let at = rng.below(bytes.len());
                         bytes[at] ^= 1 << rng.below(8);
                         bytes
@@ -107,7 +109,8 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
         let began = Instant::now();
         // Datagrams that do not fit into the socket's buffer are lost, as on a network.
         let send = || {
-            made.iter()
+            prepared
+                .iter()
                 .cycle()
                 .take(DATAGRAMS_PER_KIND / SENDER_THREADS)
                 .for_each(|datagram| drop(outsider.send(datagram)))
@@ -123,7 +126,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
         let memory = victim.memory();
         eprintln!("{kind}: {rate:.0} datagrams a second, then {memory} kB");
 
-        // The first kinds of datagrams fill buffers that then stay allocated.
+        // The first kind of datagrams fills buffers that stay allocated. After that, memory may grow by 512 kB at most.
         assert!(peak == 0 || memory <= peak + 512 || !ours, "{kind}: {memory} kB after {peak} kB");
         peak = peak.max(memory);
     }
@@ -139,7 +142,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
     wait_until("a tag gets around", EVENTUALLY, || agents[2].tags(&names[0]).contains_key("after"));
 }
 
-/// Checks that each cause was logged with the sender, and at most once a minute.
+/// Checks that each cause of a refusal was logged with the sender's address, and at most once a minute.
 fn assert_logged(victim: &Agent, outsider: &str, minutes: usize) {
     let log = victim.log();
     let lines: Vec<_> = log.lines().filter(|line| line.contains("acket") && line.contains("refused: ")).collect();

@@ -23,6 +23,7 @@ fn keys_are_rotated_from_either_side() {
     });
     let mut old = OLD_KEY;
 
+    // The columns: the index of the agent that gets the commands, and the new key.
     for (asked, new) in [(0, SHORT_KEY), (1, LONG_KEY)] {
         let agent = &agents[asked];
         let output = agent.serf(&["keys", "-install", new]);

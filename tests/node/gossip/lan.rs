@@ -26,6 +26,7 @@ impl Lan {
         let lan = Lan { number, hosts: Vec::from_iter((0..hosts).map(|_| Arc::new(Namespace::new()))) };
 
         let mut batch = String::new();
+        // Gossip uses the bridges `near` and `far`, and the RPC uses `ask`.
         for switch in ["near", "far", "ask"] {
             batch += &format!("link add {switch}{number} up type bridge\n");
         }

@@ -75,9 +75,11 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
         assert!(output.contains(&format!("Response from '{}'", names[1])), "{output}");
         assert!(!output.contains(&names[0]), "{output}");
         assert!(agent.serf(&["info"]).contains(&format!("members = {}", names.len())));
+
         let (success, output) = agent.try_serf(&["query", "_serf_foo"]);
         assert!(!success, "{output}");
         assert!(output.contains("Queries cannot contain the '_serf_' prefix"), "{output}");
+
         let (success, output) = agent.try_serf(&["join", "127.0.0.1:1"]);
         assert!(!success, "{output}");
         assert!(output.contains("connection refused"), "{output}");
@@ -88,7 +90,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
     let output = agents[0].serf(&["reachability"]);
     assert!(output.contains("Successfully contacted all live nodes"), "{output}");
 
-    // One agent leaves, one is killed, and one returns.
+    // The last agent leaves. The first is killed, returns, is killed again, and is then removed by force.
     let last = agents.len() - 1;
     agents[last].serf(&["leave"]);
     agents[last].end();
@@ -98,6 +100,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
             events(&agent.name).contains(&format!("member-leave\n{}", names[last]))
         });
     }
+
     agents[0].kill();
     for agent in &agents[1..last] {
         agent.wait_for_status(&names[0], "failed");
@@ -105,12 +108,14 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
             events(&agent.name).contains(&format!("member-failed\n{}", names[0]))
         });
     }
+
     agents[0].restart();
     agents[0].wait();
     agents[0].serf(&["join", &agents[1].gossip]);
     for agent in &agents[..last] {
         agents[..last].iter().for_each(|other| agent.wait_for_status(&other.name, "alive"));
     }
+
     agents[0].kill();
     // Each agent detects the failure itself, at a different time.
     agents[1..last].iter().for_each(|agent| agent.wait_for_status(&names[0], "failed"));

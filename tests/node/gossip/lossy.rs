@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// Whether any agent of this cluster runs `gossipd`.
-    fn ours(&self) -> bool {
+    fn has_gossipd(&self) -> bool {
         self.agents.iter().any(|agent| agent.program == Program::Ours)
     }
 
@@ -84,9 +84,9 @@ impl Cluster {
     }
 }
 
-/// Starts the clusters of a test, and waits until each is complete. If `alone`, there is also one with only `gossipd`.
-/// `first` is the number of the first network.
-fn clusters(test: &str, first: usize, alone: bool) -> Vec<Cluster> {
+/// Starts the clusters of a test, and waits until each is complete. If `with_pure_gossipd`, a third cluster has only
+/// `gossipd`. `first` is the number of the first network.
+fn clusters(test: &str, first: usize, with_pure_gossipd: bool) -> Vec<Cluster> {
     use Program::{Ours, Serf};
     let began = Instant::now();
     let mut kinds = vec![
@@ -95,7 +95,7 @@ fn clusters(test: &str, first: usize, alone: bool) -> Vec<Cluster> {
         ("6 gossipd", [Ours; CLUSTER_SIZE]),
     ];
     // An emulated processor cannot run more than two clusters.
-    kinds.truncate(if alone { 3 } else { 2 });
+    kinds.truncate(if with_pure_gossipd { 3 } else { 2 });
     // Networks are created first, since that is slow once agents run.
     let lans: Vec<_> = (0..kinds.len()).map(|at| Lan::new(first + at, CLUSTER_SIZE)).collect();
     let clusters: Vec<_> = lans
@@ -111,9 +111,9 @@ fn clusters(test: &str, first: usize, alone: bool) -> Vec<Cluster> {
     clusters
 }
 
-/// Waits, and fails if an agent no longer answers.
+/// Lets `time` pass, and fails if an agent stops answering meanwhile.
 #[track_caller]
-fn pass(time: Duration, clusters: &[Cluster]) {
+fn wait_while_answering(time: Duration, clusters: &[Cluster]) {
     let silent = within(time, || clusters.iter().any(|cluster| cluster.views.silence() > MAX_FALSE_FAILURE));
     assert!(!silent, "an agent no longer answers\n{}", clusters.iter().map(Cluster::log).collect::<String>());
 }
@@ -159,7 +159,7 @@ fn loss_delay_and_reordering_split_no_cluster() {
     let clusters = clusters("loss", 1, false);
     let began = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.start_faults());
-    pass(Duration::from_secs(60 * minutes()), &clusters);
+    wait_while_answering(Duration::from_secs(60 * minutes()), &clusters);
 
     let mut counts = Vec::new();
     for cluster in &clusters {
@@ -183,11 +183,13 @@ fn loss_delay_and_reordering_split_no_cluster() {
             eprintln!("  {at:.1} s: {} by {}, {:.1} s", failure.of, failure.by, failure.lasted.as_secs_f64());
         }
 
+        // netem is set to lose 20 %.
         assert!(lost * 100 > sent * 15, "{lost} of {sent}");
         assert!(lost * 100 < sent * 25, "{lost} of {sent}");
 
         // A cluster with only `serf agent`s may fail here: that says nothing about `gossipd`.
-        let success = agreed && longest < MAX_FALSE_FAILURE || !cluster.ours();
+        let is_healthy = agreed && longest < MAX_FALSE_FAILURE;
+        let success = is_healthy || !cluster.has_gossipd();
         assert!(success, "{}: not the same everywhere\n{}", cluster.title, cluster.log());
         counts.push(false_failures.len());
     }
@@ -215,7 +217,7 @@ fn a_split_network_becomes_one_cluster_again() {
     }
 
     if is_long_run() {
-        pass(Duration::from_secs(180), &clusters);
+        wait_while_answering(Duration::from_secs(180), &clusters);
     }
 
     let healed = Instant::now();
@@ -223,7 +225,7 @@ fn a_split_network_becomes_one_cluster_again() {
     for (cluster, parted) in clusters.iter().zip(parted) {
         let whole = within(HEAL_TIMEOUT, || cluster.views.agree(CLUSTER_SIZE));
         assert!(
-            whole || !cluster.ours(),
+            whole || !cluster.has_gossipd(),
             "{}: not one cluster after {HEAL_TIMEOUT:?}\n{}",
             cluster.title,
             cluster.log()

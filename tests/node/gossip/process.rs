@@ -17,6 +17,7 @@ fn signals_mean_what_they_mean_to_serf() {
     use Program::{Ours, Serf};
 
     let dir = directory("signals");
+    // The columns: the signal, `leave_on_terminate`, the status that the other agent shows, and the exit code.
     for (signal, leaves_on_term, status, code) in [
         (libc::SIGINT, false, "left", Some(0)),
         (libc::SIGTERM, false, "failed", Some(1)),
@@ -73,7 +74,7 @@ fn an_unread_log_blocks_nothing() {
         .expect("it runs");
     wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
 
-    // Each request writes log lines of more than 100 bytes; a pipe holds 65,536.
+    // Nobody reads the agent's stdout. Each of the 2000 requests logs more than 100 bytes, and a pipe holds 65,536.
     let mut stream = std::net::TcpStream::connect(&rpc).expect("a client");
     stream.set_read_timeout(Some(EVENTUALLY)).expect("a limit");
 
@@ -86,6 +87,7 @@ fn an_unread_log_blocks_nothing() {
 
     let mut printed = Vec::new();
     let mut buffer = [0; 65_536];
+    // Reads up to the answer to the last request, whose sequence number is 7.
     while !printed.ends_with(b"\x82\xa5Error\xa0\xa3Seq\x07") {
         let count = receive(|| std::io::Read::read(&mut stream, &mut buffer)).expect("it still answers");
         assert!(count > 0);

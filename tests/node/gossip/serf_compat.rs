@@ -217,6 +217,7 @@ fn a_script_that_fails_gives_no_answer() {
     let agents = cluster(&dir, &BOTH, |configuration| {
         configuration["event_handlers"] = json!(["query:load=echo high; exit 3", "query:name=echo mine"]);
     });
+    // Both agents acknowledge each query. The second column is the number of responses.
     for (query, answers) in [("load", 0), ("name", 2)] {
         agents[0].query(&[query]).expect(2, answers);
     }
@@ -230,6 +231,7 @@ fn filters_have_go_syntax() {
     let agents = cluster(&dir, &BOTH, |configuration| configuration["tags"] = json!({"v": "1.2", "at": "Köln"}));
 
     for agent in &agents {
+        // The columns: a filter, and the number of members that it matches.
         for (tag, count) in [
             (r"v=\Q1.2\E", 2),
             (r"v=\Q1.\E", 0),
@@ -316,6 +318,7 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
         let mut stream = std::net::TcpStream::connect(&node.rpc).expect("a client");
         stream.set_read_timeout(Some(EVENTUALLY)).expect("a limit");
 
+        // Sends a request, and reads until the bytes `end` have arrived.
         let mut ask = |request: &[u8], end: &[u8]| {
             stream.write_all(request).expect("sent");
             let mut output = Vec::new();
@@ -422,6 +425,7 @@ fn a_member_that_is_back_joins() {
 #[test]
 fn names_can_be_restricted() {
     let dir = directory("names");
+    // The columns: the node's name, and the exit code if the agent refuses to start with it.
     for (name, code) in [("a_b", Some(78)), ("a.b-1", None)] {
         let file = dir.join("names.json");
         fs::write(&file, json!({"validate_node_names": true, "mdns": {"disable_ipv6": true}}).to_string())
@@ -446,7 +450,7 @@ fn names_can_be_restricted() {
         wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
         need!(no_serf());
 
-        for (other, taken) in [("good", true), ("not_good", false)] {
+        for (other, is_accepted) in [("good", true), ("not_good", false)] {
             let other = Agent::start(&dir, Ours, other, |_| {});
             let to = crate::client::members(&rpc).expect("members");
             assert!(to.contains_key("a.b-1"));
@@ -454,7 +458,7 @@ fn names_can_be_restricted() {
             let joined = Command::new("serf").args(["join", &format!("-rpc-addr={rpc}"), &other.gossip]).output();
             joined.expect("serf runs");
             let seen = || crate::client::members(&rpc).expect("members").contains_key(&other.name);
-            if taken {
+            if is_accepted {
                 wait_until("it is seen", EVENTUALLY, seen);
             } else {
                 wait_until("it is refused", EVENTUALLY, || {

@@ -19,6 +19,7 @@ type Members = BTreeMap<String, Member>;
 struct View {
     /// The memberships that the agent showed, each with the time of its first appearance.
     changes: Vec<(Instant, Members)>,
+    /// The time of the agent's last answer.
     last: Option<Instant>,
     /// The longest time without an answer.
     gap: Duration,
@@ -26,7 +27,9 @@ struct View {
 
 /// A time during which one agent did not consider another alive.
 pub struct FalseFailure {
+    /// The member that was not considered alive.
     pub of: String,
+    /// The agent that showed the member so.
     pub by: String,
     pub since: Instant,
     pub lasted: Duration,
@@ -70,7 +73,7 @@ impl Views {
         Views { seen, stop, threads }
     }
 
-    /// Whether every agent shows each member with the status that `wanted` returns for the two names.
+    /// Whether every agent shows each member with the status that `wanted(agent, member)` returns.
     #[track_caller]
     pub fn are(&self, wanted: impl Fn(&str, &str) -> &'static str) -> bool {
         let seen = self.seen.lock().expect("whole");
@@ -88,8 +91,8 @@ impl Views {
         let seen = self.seen.lock().expect("whole");
         let mut last = seen.values().map(|view| view.changes.last().map(|(_, members)| members));
         let Some(Some(first)) = last.next() else { return false };
-        let success = first.len() == count && first.values().all(|member| member.status == "alive");
-        success && last.all(|members| members == Some(first))
+        let is_complete = first.len() == count && first.values().all(|member| member.status == "alive");
+        is_complete && last.all(|members| members == Some(first))
     }
 
     /// All times since `from` during which an agent did not consider another alive.

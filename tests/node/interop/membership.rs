@@ -18,7 +18,7 @@ use tokio::time::{interval, timeout};
 use crate::agent::{Agent, Program};
 use kit::{EVENTUALLY, directory};
 
-/// Ends before `follow` reads the members again by itself, which would hide a lost event.
+/// This timeout ends before `follow` rereads the members on its own. A reread would hide a lost event.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates each test twice: with `gossipd` and with `serf agent`.
@@ -64,7 +64,7 @@ fn run(test: impl Future<Output = ()>) {
 /// Connects as soon as the agent answers.
 async fn connect(agent: &Agent) -> Client {
     let mut every = interval(Duration::from_millis(20));
-    let patiently = async {
+    let connecting = async {
         loop {
             every.tick().await;
             if let Ok(client) = Client::connect(&agent.rpc, "").await {
@@ -72,7 +72,7 @@ async fn connect(agent: &Agent) -> Client {
             }
         }
     };
-    timeout(EVENTUALLY, patiently).await.unwrap_or_else(|_| panic!("no answer from {}:\n{}", agent.name, agent.log()))
+    timeout(EVENTUALLY, connecting).await.unwrap_or_else(|_| panic!("no answer from {}:\n{}", agent.name, agent.log()))
 }
 
 fn tags(pairs: &[(&str, &str)]) -> Tags {
@@ -127,7 +127,7 @@ fn members_tags_joins_and_events(program: Program) {
     });
 }
 
-/// `gossipd` sends typed problems. With `serf agent`, the client gets the same ones from the log.
+/// `gossipd` sends typed problems. With `serf agent`, the client derives the same problems from the agent's log.
 fn problems_are_typed(program: Program) {
     let dir = directory(&format!("problems-{program:?}"));
     let one = Agent::start(program, &dir, "one", |_| {});
@@ -135,6 +135,7 @@ fn problems_are_typed(program: Program) {
         let mut client = connect(&one).await;
         let mut problems = Problems::subscribe(&one.rpc, "").await.expect("a subscription");
         let Err(Error::NotJoined(failures)) = client.join(&["127.0.0.1:1".to_owned()]).await else { panic!("joined") };
+        // Skips the records of other problems.
         while problems.receive().await.expect("a record") != [Problem::JoinFailed(failures[0].clone())] {}
     });
 }
@@ -165,6 +166,7 @@ fn a_gossipd_that_moves_is_followed(others: Program) {
     run(async {
         let mut clients = vec![connect(&moving).await, connect(&two[0]).await, connect(&two[1]).await];
         clients[0].join(&[two[0].gossip.clone(), two[1].gossip.clone()]).await.expect("a join");
+
         let mut here = "127.0.0.1".parse().expect("an address");
         for there in ["127.0.0.2", "127.0.0.3", "127.0.0.1"].map(|text| text.parse().expect("an address")) {
             for client in &mut clients {
@@ -173,11 +175,13 @@ fn a_gossipd_that_moves_is_followed(others: Program) {
             clients[0].advertise(there).await.expect("it moves");
             here = there;
         }
+
         for client in &mut clients {
             until_seen(client, "moving", here).await;
             let members = client.members().await.expect("members");
             assert!(members.iter().all(|member| member.status == Status::Alive), "{members:?}");
         }
+
         assert!(!moving.log().contains("conflict"), "{}", moving.log());
         let refused = clients[0].advertise("0.0.0.0".parse().expect("an address")).await;
         assert!(matches!(&refused, Err(Error::Rejected(text)) if text.contains("0.0.0.0")), "{refused:?}");
@@ -222,6 +226,7 @@ fn following_survives_every_restart_of_gossip(program: Program) {
         };
         let (_detours, none) = tokio::sync::watch::channel(Default::default());
         let following = tokio::spawn(follow(own.clone(), none, out.clone()));
+
         for round in 0..3 {
             let waiting = async {
                 loop {
@@ -243,6 +248,7 @@ fn following_survives_every_restart_of_gossip(program: Program) {
             timeout(TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("round {round}: not joined, or no tags"));
             one.restart();
         }
+
         drop(memberships);
         timeout(EVENTUALLY, following).await.expect("following ends when its receiver is dropped").expect("no panic");
     });
@@ -253,6 +259,7 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
     let identity = Identity::from_seed(&[2; 32]);
     let own = Identity::from_seed(&[1; 32]);
     let keyring = Keyring::new([&[1; 32][..], &[2; 32], &[3; 32], &[4; 32]]);
+    // The largest possible record, which must still fit into the tags of gossip.
     let record = |identity: &Identity, name: &str| Record {
         node_id: identity.node_id().clone(),
         name: name.to_owned(),
@@ -267,6 +274,7 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
         endpoints: vec!["[2001:2001:2001:2001:2001:2001:2001:2001]:65535".parse().expect("an address"); 3],
         first: None,
     };
+
     let signed = record(&identity, "two").tags(&identity, &keyring);
     let one = Agent::start(program, &dir, "one", |_| {});
     let join = |configuration: &mut serde_json::Value| {
@@ -275,11 +283,13 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
     };
     let _two = Agent::start(program, &dir, "two", join);
     let _copy = Agent::start(program, &dir, "copy", join);
+
     run(async {
         let mut client = connect(&one).await;
         client.subscribe().await.expect("a subscription");
         until(&mut client, |all| all.len() == 3).await;
         let members = client.members().await.expect("members");
+
         let local = LocalNode {
             barred: Default::default(),
             record: record(&own, "one"),
@@ -287,15 +297,16 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
             keyring: keyring.clone(),
             expelled: Expelled::default(),
         };
-        let judged = |name: &str| {
+
+        let verify_member = |name: &str| {
             let member = members.iter().find(|member| member.name == name).expect("a member");
             verify(member, &local).map(|verified| verified.endpoint().map(|at| at.to_string()))
         };
         // The signed endpoint has priority over the address in gossip.
         let signed = "[2001:2001:2001:2001:2001:2001:2001:2001]:65535".to_owned();
-        assert_eq!(judged("two"), Ok(Some(signed)));
-        assert_eq!(judged("copy"), Err(Refusal::Record(RecordError::Forged(identity.node_id().clone()))));
-        assert_eq!(judged("one"), Err(Refusal::Record(RecordError::None)));
+        assert_eq!(verify_member("two"), Ok(Some(signed)));
+        assert_eq!(verify_member("copy"), Err(Refusal::Record(RecordError::Forged(identity.node_id().clone()))));
+        assert_eq!(verify_member("one"), Err(Refusal::Record(RecordError::None)));
     });
 }
 
@@ -305,6 +316,7 @@ fn without_the_password_requests_are_refused(program: Program) {
     let one = Agent::start(program, &dir, "one", password);
     let open = Agent::start(program, &dir, "open", |_| {});
     run(async {
+        // The columns: the agent, the password that the client gives, and whether its requests are accepted.
         for (agent, given, is_accepted) in
             [(&one, "", false), (&one, "open", false), (&one, "open sesame", true), (&open, "open sesame", true)]
         {

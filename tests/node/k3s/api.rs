@@ -18,12 +18,14 @@ fn server(name: &str) -> Sandbox {
     sandbox
 }
 
+/// The state in Kubernetes, as `node-agent status --json` reports it.
 fn state(sandbox: &Sandbox) -> Value {
     let result = sandbox.run(&["status", "--json"]);
     let document: Value = serde_json::from_str(&result.out).unwrap_or_else(|_| panic!("{}{}", result.out, result.err));
     document["kubernetes"].clone()
 }
 
+/// Makes the API answer every request with a Node that has these conditions.
 fn set_node(sandbox: &Sandbox, is_cordoned: bool, conditions: &Value) {
     let node = json!({"spec": {"unschedulable": is_cordoned}, "status": {"conditions": conditions}});
     sandbox.write("api.sh", &format!("echo '{node}'"));
@@ -68,15 +70,16 @@ fn the_status_has_the_state_in_kubernetes() {
     assert_eq!(state(&sandbox), json!({"ready": false, "why": "KubeletNotReady: no CNI"}));
 
     // Health checks are frequent. Only the answer "ready" is cached.
-    let asked = || sandbox.text("api").lines().filter(|line| *line == "kubelet GET /api/v1/nodes/node1").count();
-    let before = asked();
+    let node_requests =
+        || sandbox.text("api").lines().filter(|line| *line == "kubelet GET /api/v1/nodes/node1").count();
+    let before = node_requests();
     set_node(&sandbox, false, &ready);
     (0..3).for_each(|_| drop(sandbox.run(&["status", "--check"])));
-    assert_eq!(asked(), before + 1);
+    assert_eq!(node_requests(), before + 1);
     set_node(&sandbox, false, &broken);
-    assert_eq!((state(&sandbox)["ready"].as_bool(), asked()), (Some(false), before + 2));
+    assert_eq!((state(&sandbox)["ready"].as_bool(), node_requests()), (Some(false), before + 2));
     let result = sandbox.run(&["status", "--check"]);
-    assert_eq!((result.code, asked()), (Some(1), before + 3), "{}", result.err);
+    assert_eq!((result.code, node_requests()), (Some(1), before + 3), "{}", result.err);
 
     set_node(&sandbox, true, &json!([{"type": "MemoryPressure", "status": "True"}, ready[0]]));
     assert_eq!(state(&sandbox), json!({"ready": true, "pressure": ["MemoryPressure"], "cordoned": true}));
@@ -96,6 +99,7 @@ fn a_slow_answer_does_not_make_a_ready_node_wrong() {
     let sandbox = server("slow");
     sandbox.write(KUBELET, &kubeconfig("kubelet"));
     assert_eq!(state(&sandbox), json!({"ready": true}));
+    // With the status 99 the fake API never answers.
     sandbox.write("api.sh", "exit 99");
     assert_eq!(state(&sandbox), json!({"ready": true}));
 
@@ -103,7 +107,7 @@ fn a_slow_answer_does_not_make_a_ready_node_wrong() {
     let before = sandbox.text("api").lines().count();
     assert_eq!((state(&sandbox), sandbox.text("api").lines().count()), (json!({"ready": true}), before + 2));
 
-    // A refusal is evidence, and after it the earlier answer no longer counts.
+    // An error from the API is evidence of a fault, so the cached answer "ready" no longer counts after it.
     sandbox.write("api.sh", "echo starting; exit 1");
     assert_eq!(state(&sandbox)["why"], "the API at 127.0.0.1:6443 answers with HTTP 503: starting");
     sandbox.write("api.sh", "exit 99");

@@ -12,16 +12,16 @@ use kit::cgroup_tree::{EMPTY, Tree, ask, no_cgroup2, no_controllers, wait_restar
 use kit::need;
 use kit::{EVENTUALLY, Node, SOON, fact, kill, lives, wait_until};
 
-/// Creates a sandbox, and a unit table that runs k3s with the shipped settings. `by` is a wrapper command for
+/// Creates a sandbox, and a unit table that runs k3s with the shipped settings. `wrapper` is a command that starts
 /// node-agent.
-pub fn sandbox(name: &str, variables: &[(&str, &str)], by: &[&str]) -> (Sandbox, String) {
+pub fn sandbox(name: &str, variables: &[(&str, &str)], wrapper: &[&str]) -> (Sandbox, String) {
     let mut sandbox = Sandbox::new(name, &[("NODE_BOOTSTRAP", "true")]);
     sandbox.set("STAND_IN_STAYS", "1");
     sandbox.set("NODE_K3S_IGNORE", if no_controllers().is_none() { "" } else { IGNORED_FINDINGS });
     variables.iter().for_each(|(name, value)| sandbox.set(name, value));
     let root = sandbox.root.display().to_string();
     let arguments: Vec<&str> =
-        by.iter().copied().chain([env!("CARGO_BIN_EXE_node-agent"), "--root", &root, "k3s"]).collect();
+        wrapper.iter().copied().chain([env!("CARGO_BIN_EXE_node-agent"), "--root", &root, "k3s"]).collect();
     let env: Vec<String> = sandbox.variables.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
     let table = format!(
         "[unit.k3s]\nexec = {arguments:?}\nready = \"notify\"\nkill = \"main\"\nstop-timeout = \"60s\"\npermanent-exit = [78]\n\
@@ -76,16 +76,16 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
 
     let main = node.unit_pid("k3s").expect("its pid");
     let pods = tree.procs("kubepods/pod");
-    let own = |of: i32| -> Vec<i32> {
+    let children_of = |of: i32| -> Vec<i32> {
         let is_child = |pid: &i32| fact(*pid, "PPid") == of.to_string();
         tree.procs("k3s.service").into_iter().filter(is_child).collect()
     };
-    let containerd = own(main);
+    let containerd = children_of(main);
     let is_shim = |pid: &i32| *pid != main && !containerd.contains(pid);
     let shims: Vec<i32> = tree.procs("k3s.service").into_iter().filter(is_shim).collect();
     assert_eq!((pods.len(), shims.len(), containerd.len()), (1, 1, 1), "{}", node.read("out"));
 
-    // k3s fails: it exits with 0 and is restarted. The pods and shims stay.
+    // k3s exits with 0, which counts as a failure, and is restarted. The pods and shims stay.
     std::fs::write(&files[2], "").expect("written");
     wait_until("it ended", SOON, || !lives(main));
     std::fs::remove_file(&files[2]).expect("taken away");
@@ -93,7 +93,7 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a restart killed pods");
 
     // When k3s is killed, its containerd dies with it. All other processes survive.
-    let containerd = own(second);
+    let containerd = children_of(second);
     kill(second, libc::SIGKILL);
     let third = wait_restarted(&node, "k3s", second);
     assert_eq!(containerd.len(), 1, "{containerd:?}");
@@ -163,8 +163,8 @@ fn down_takes_away_what_pods_leave() {
     let root = sandbox.root.display().to_string();
     std::fs::create_dir_all(tree.path.join("kubepods/burstable/pod")).expect("cgroups");
 
-    // One pod handles TERM, the other does not. Each enters the cgroup itself before it starts other processes, so that
-    // all are inside.
+    // One pod exits on TERM, and the other ignores it. Each enters the cgroup before it starts other processes, so that
+    // those are in the cgroup too.
     let procs = tree.path.join("kubepods/burstable/pod/cgroup.procs");
 
     let pod = |script: &str| {
@@ -182,6 +182,8 @@ fn down_takes_away_what_pods_leave() {
     pod("while :; do sleep 1000; done");
 
     let shim = format!("{root}/var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2");
+    // The wrapper creates what pods leave behind: mounts, a network namespace, a link and a shim. It adds lookalikes
+    // named `mine`, runs the command, and lists what is left.
     sandbox.write("inner", &format!(
         "umount -l /sys/fs/cgroup; mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 98\n\
          cd {root} && mkdir -p run/k3s/a run/netns var/lib/kubelet/pods/p/v var/lib/kubelet/mine var/lib/cni/networks/cbr0 var/lib/cni/networks/mine var/lib/rancher/k3s/data/abc/bin || exit 98\n\

@@ -24,8 +24,10 @@ struct Node {
 /// All servers, and those that have ever created a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct World {
+    /// The number of votes that a server needs to create the cluster.
     expect: u8,
     nodes: Vec<Node>,
+    /// The servers that have created a cluster.
     began: BTreeSet<usize>,
 }
 
@@ -74,10 +76,10 @@ impl World {
         }
         let others = (0..self.nodes.len()).filter(|other| *other != at);
         let peer_events = others.flat_map(|other| {
-            let there = self.nodes[other].up.then_some(Event::Receive(other));
+            let received = self.nodes[other].up.then_some(Event::Receive(other));
             let known = self.nodes[at].view[other];
             let missed = known.filter(|(alive, _)| *alive).map(|_| Event::Miss(other));
-            there.into_iter().chain(missed).chain(known.map(|_| Event::Forget(other)))
+            received.into_iter().chain(missed).chain(known.map(|_| Event::Forget(other)))
         });
         [Event::Crash, Event::Evaluate, Event::EvaluateAndLoseVote, Event::EvaluateAndCrash]
             .into_iter()
@@ -194,15 +196,16 @@ fn three_to_seven_servers_begin_one_cluster_in_any_life() {
             let mut world = World::new(expect, count);
             let mut rng = SplitMix64(seed);
 
-            // The number of disconnections and power failures differs from seed to seed.
-            let calm = rng.below(400);
+            // The number of disconnections and power failures differs from seed to seed: most of those drawn are
+            // skipped.
+            let faults_skipped_per_fault = rng.below(400);
             for _ in 0..60 * count * count {
                 let at = rng.below(count);
                 let events = world.events(at);
-                let looks = world.nodes[at].up && rng.below(3) == 0;
-                let event = if looks { Event::Evaluate } else { events[rng.below(events.len())] };
-                let harms = !matches!(event, Event::Start | Event::Evaluate | Event::Receive(_));
-                if !harms || rng.below(calm + 1) == 0 {
+                let evaluates = world.nodes[at].up && rng.below(3) == 0;
+                let event = if evaluates { Event::Evaluate } else { events[rng.below(events.len())] };
+                let is_fault = !matches!(event, Event::Start | Event::Evaluate | Event::Receive(_));
+                if !is_fault || rng.below(faults_skipped_per_fault + 1) == 0 {
                     world.apply(at, event);
                 }
             }
@@ -242,13 +245,14 @@ fn a_server_votes_once_and_begins_with_the_votes_of_all() {
     let vote = "var/lib/cluster-os/k3s-vote";
     let tag = "var/lib/cluster-os/k3s-tag";
     let mut child = sandbox.start(&["k3s"]);
-    let waits = |text: &str| kit::wait_until(text, kit::SOON, || sandbox.text("err").contains(text));
+    let wait_for_log = |text: &str| kit::wait_until(text, kit::SOON, || sandbox.text("err").contains(text));
 
-    waits("gossip has not shown the other nodes yet");
+    wait_for_log("gossip has not shown the other nodes yet");
+    // The tag is the expected number of servers. After the vote, the start of the chosen server's id follows.
     assert_eq!(sandbox.text(tag), "3\n");
 
     sandbox.write("run/cluster-os/peers.json", &peers("3"));
-    waits("node1 has 1 of 3 votes; missing: node2, node3");
+    wait_for_log("node1 has 1 of 3 votes; missing: node2, node3");
     let mark = sandbox.text(vote).trim().to_owned();
     assert!(sandbox.text("var/lib/cluster-os/identity.json").contains(&format!("\"{mark}")), "{mark}");
     assert_eq!(sandbox.text(tag), format!("3{mark}\n"));
@@ -257,7 +261,7 @@ fn a_server_votes_once_and_begins_with_the_votes_of_all() {
     kit::kill(child.id().try_into().expect("a pid"), libc::SIGKILL);
     child.wait().expect("it ends");
     let mut child = sandbox.start(&["k3s"]);
-    waits("node1 has 1 of 3 votes");
+    wait_for_log("node1 has 1 of 3 votes");
 
     sandbox.write("run/cluster-os/peers.json", &peers(&format!("3{mark}")));
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));

@@ -6,7 +6,7 @@
 use super::{IGNORED_FINDINGS, Sandbox};
 use kit::need;
 
-/// Shell commands that create a minimal /dev. The commands in `kmsg` create its kmsg.
+/// Shell commands that create a minimal /dev, mounted with `options`. The commands in `kmsg` then create /dev/kmsg.
 pub fn dev(options: &str, kmsg: &str) -> String {
     format!(
         "mkdir -p /tmp/k3s-dev.$$ && mount --bind /dev /tmp/k3s-dev.$$ && mount -t tmpfs -o {options} tmpfs /dev && mkdir /dev/shm /dev/pts \

@@ -1,5 +1,6 @@
-//! Tests the three units of k3s from the shipped table under a real PID 1 in a container. `tests/kubernetes` does that with
-//! real pods; here is what it cannot do on every host: cgroup v2, k3s's own behaviour, and parts that hang.
+//! Tests the three units of k3s from the shipped table under a real PID 1 in a container. `tests/kubernetes` tests them
+//! with real pods. This file covers what that suite cannot on every host: cgroup v2, k3s's own behaviour, and parts
+//! that hang.
 
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use kit::cgroup_tree::{Tree, ask, no_cgroup2, no_controllers, wait_restarted};
 use kit::need;
 use kit::{Node, SOON, kill, lives, wait_until};
 
+/// The index of the unit `k3s` in [`table`].
 const K3S: u16 = 2;
 
 /// The k3s units of the shipped table, run by this build of `node-agent`. They depend on a fake `wg0` unit, which lists
@@ -20,6 +22,7 @@ fn table(sandbox: &Sandbox) -> String {
     let program = format!("[\"{}\", \"--root\", \"{}\"", env!("CARGO_BIN_EXE_node-agent"), sandbox.root.display());
     let units: String = sections.map(|section| format!("[unit.{section}\nlog = \"inherit\"\n\n")).collect();
     assert_eq!(units.matches("[unit.").count(), 3, "{units}");
+    // Runs this build of the program, and drops the dependencies on the unit `node-agent`, which this table lacks.
     let units = units.replace("[\"node-agent\"", &program).replace(&format!("wants = {program}]\n"), "");
     let units = units.replace(", \"node-agent\"]", "]");
     // The listing omits the cgroups of units, since PID 1 starts the next stop command before it has removed them.
@@ -57,6 +60,7 @@ fn start(sandbox: &Sandbox, tree: &Tree, name: &str) -> Node {
 /// Starts the node with `budget` seconds for its shutdown.
 fn start_with(sandbox: &Sandbox, tree: &Tree, name: &str, budget: u64) -> Node {
     let exports: String = sandbox.variables.iter().map(|(name, value)| format!("export {name}='{value}'\n")).collect();
+    // Inserts the option after the first word of the init's command line.
     let options = format!("first=$1; shift; set -- \"$first\" --budget {budget}s \"$@\"\n");
     let before = format!("mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1\n{}{exports}{options}", sandbox.link());
     tree.start(name, &table(sandbox), "--cgroup --net", &before)
@@ -72,7 +76,7 @@ fn up(node: &Node, tree: &Tree) -> Vec<i32> {
 }
 
 /// Checks that wg0 was stopped last, and that nothing of k3s or its pods was left by then.
-fn nothing_left(sandbox: &Sandbox, node: &Node, tree: &Tree) {
+fn assert_nothing_left(sandbox: &Sandbox, node: &Node, tree: &Tree) {
     let last = node.read("last");
     assert!(last.starts_with("reason shutdown\n"), "{last}{}", node.read("out"));
     assert!(last.contains(" wg0@"), "{last}{}", node.read("out"));
@@ -107,7 +111,8 @@ pub fn of_a_server(name: &str, budget: u64) {
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0, "{}", node.read("out"));
     assert!(began.elapsed() < Duration::from_secs(budget), "{}", node.read("out"));
-    nothing_left(&sandbox, &node, &tree);
+    assert_nothing_left(&sandbox, &node, &tree);
+
     let out = node.read("out");
     let out = out.split("shutting down").nth(1).expect("a shutdown");
     let at = |text: &str| out.find(text).unwrap_or_else(|| panic!("no {text:?} in {out}"));
@@ -139,7 +144,7 @@ fn a_drain_that_hangs_is_bounded() {
 
     // k3s had a second to exit, and was not killed.
     assert!(!out.contains("killing it"), "{out}");
-    nothing_left(&sandbox, &node, &tree);
+    assert_nothing_left(&sandbox, &node, &tree);
 }
 
 /// The shutdown of the node also terminates the pods of a k3s that was stopped earlier, or that does not start again.
@@ -161,7 +166,7 @@ fn pods_that_k3s_left_end_with_the_node() {
 
     node.signal(libc::SIGTERM);
     node.end();
-    nothing_left(&sandbox, &node, &tree);
+    assert_nothing_left(&sandbox, &node, &tree);
 
     // Without k3s Kubernetes does not answer, so the pods cannot be moved.
     let line = "unable to move all pods of node1 to other nodes: unable to reach the API at 127.0.0.1:6443: ";
@@ -182,7 +187,8 @@ fn a_second_term_is_a_failure_of_its_own() {
 
     sandbox.holding(|| {
         kill(first, libc::SIGTERM);
-        // The kernel merges two pending signals, and two threads that handle one each could both take theirs for the first.
+        // Waits before the second signal. The kernel would merge two pending signals, and if two threads of k3s each
+        // handled one, both could take theirs for the first.
         node.wait_for("out", kit::K3S_STOPS);
         kill(first, libc::SIGTERM);
         wait_until("it ended", SOON, || !lives(first));

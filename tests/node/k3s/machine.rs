@@ -177,9 +177,9 @@ fn a_controller_that_is_not_there_is_named() {
     // A container on a host that delegates the controller.
     std::fs::write(host.path.join("cgroup.subtree_control"), "+cpuset").expect("handed on");
     let second = container("second");
-    let taken = node(&sandbox, &second, "few-2", &table, "");
-    taken.wait_state("k3s", "up");
+    let accepted = node(&sandbox, &second, "few-2", &table, "");
+    accepted.wait_state("k3s", "up");
 
-    drop((refused, taken));
+    drop((refused, accepted));
     drop((first, second));
 }

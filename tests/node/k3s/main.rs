@@ -45,6 +45,7 @@ answer() {
 struct Sandbox {
     root: PathBuf,
     variables: Vec<(String, String)>,
+    /// Whether the fake `wg0` is created.
     wg0: bool,
     /// Shell commands that run first inside the namespaces.
     before: String,
@@ -86,10 +87,11 @@ impl Sandbox {
         self.variables.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Runs the stand-in's API beside each further command, also as the other servers, at 10.42.0.2 to 10.42.0.9.
+    /// Runs the stand-in's API during each further command. It also answers for other servers, at 10.42.0.2 to
+    /// 10.42.0.9.
     fn serve_api(&mut self) {
         self.set("STAND_IN_API", &self.path("api").display().to_string());
-        // 192B is the port 6443.
+        // Waits until the API listens: 192B is the port 6443 in hexadecimal.
         self.before += &format!(
             "ip link set lo up || exit 99
             for at in 2 3 4 5 6 7 8 9; do ip address add 10.42.0.$at/32 dev lo || exit 99; done

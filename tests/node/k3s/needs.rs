@@ -11,8 +11,8 @@ fn sandbox(name: &str) -> Sandbox {
     Sandbox::new(&format!("needs-{name}"), &[("NODE_BOOTSTRAP", "true"), ("container", "test")])
 }
 
-/// Checks that k3s is refused, for the reason in `line` only.
-fn refused(sandbox: &Sandbox, line: &str) {
+/// Checks that k3s is refused, and that `line` is the only error.
+fn assert_refused(sandbox: &Sandbox, line: &str) {
     let result = sandbox.run(&["k3s"]);
     // wg0 may appear a moment later, so this error is retried.
     let code = if line.starts_with("wg0:") { 1 } else { 78 };
@@ -26,7 +26,7 @@ fn refused(sandbox: &Sandbox, line: &str) {
 }
 
 /// Checks that k3s starts as a server.
-fn starts(sandbox: &Sandbox) {
+fn assert_starts(sandbox: &Sandbox) {
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
     assert_eq!(sandbox.reported("words"), "server");
@@ -46,11 +46,11 @@ fn wg0_that_is_down_or_has_another_address() {
         ("ip address flush dev wg0; ip address add 10.42.255.9/16 dev wg0\n", format!("wg0 does not have {address}")),
     ] {
         sandbox.before = before.to_owned();
-        refused(&sandbox, &format!("wg0: {seen}; {remedy}"));
+        assert_refused(&sandbox, &format!("wg0: {seen}; {remedy}"));
     }
 
     sandbox.before = String::new();
-    starts(&sandbox);
+    assert_starts(&sandbox);
 }
 
 /// k3s starts without a default route. The log names a remedy, and that remedy works.
@@ -78,7 +78,7 @@ fn a_data_directory_that_nothing_runs_from() {
     need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("data");
-    let at = |options: &str| {
+    let mount_data_with = |options: &str| {
         format!(
             "mount -t tmpfs tmpfs /var/lib && mkdir -p /var/lib/rancher/k3s && mount -t tmpfs -o {options} tmpfs /var/lib/rancher/k3s \
              || exit 98\n"
@@ -87,15 +87,15 @@ fn a_data_directory_that_nothing_runs_from() {
     let volumes =
         "start the container with a volume each at /var/lib/rancher/k3s, /var/lib/kubelet, /var/lib/cni and /var/log";
 
-    sandbox.before = at("noexec");
+    sandbox.before = mount_data_with("noexec");
     let seen = "/var/lib/rancher/k3s is mounted noexec, and k3s runs its programs from there";
-    refused(&sandbox, &format!("data-dir: {seen}; mount it without noexec: {volumes}"));
+    assert_refused(&sandbox, &format!("data-dir: {seen}; mount it without noexec: {volumes}"));
 
-    sandbox.before = at("ro");
-    refused(&sandbox, &format!("data-dir: /var/lib/rancher/k3s is read-only; {volumes}"));
+    sandbox.before = mount_data_with("ro");
+    assert_refused(&sandbox, &format!("data-dir: /var/lib/rancher/k3s is read-only; {volumes}"));
 
-    sandbox.before = at("rw");
-    starts(&sandbox);
+    sandbox.before = mount_data_with("rw");
+    assert_starts(&sandbox);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_name_that_kubernetes_does_not_take() {
     assert_eq!((result.code, result.err.as_str()), (Some(78), line));
     assert!(!sandbox.path("report").exists(), "k3s was started all the same");
     sandbox.set("NODE_NAME", "node-1");
-    starts(&sandbox);
+    assert_starts(&sandbox);
 }
 
 /// The data directory was kept but /etc was lost, as in a container that has a volume only for the data.
@@ -118,13 +118,13 @@ fn a_password_that_was_lost() {
     need!(kit::no_namespaces());
     let mut sandbox = sandbox("password");
     sandbox.write("var/lib/rancher/k3s/agent/client-kubelet.crt", "");
-    refused(
+    assert_refused(
         &sandbox,
         "node-password: this node was in a cluster, and /etc/rancher/node/password is lost; on a server: k3s kubectl delete \
          node node1; then start again with NODE_K3S_IGNORE=node-password",
     );
     sandbox.set("NODE_K3S_IGNORE", &format!("{IGNORED_FINDINGS} node-password"));
-    starts(&sandbox);
+    assert_starts(&sandbox);
 }
 
 #[test]
@@ -133,13 +133,14 @@ fn a_password_that_a_power_cut_has_emptied() {
 
     let sandbox = sandbox("empty-password");
     let path = "etc/rancher/node/password";
-    starts(&sandbox);
+    assert_starts(&sandbox);
+    // The password has 32 characters and a newline.
     assert_eq!((sandbox.text(path).len(), sandbox.mode(path)), (33, 0o600));
 
     for empty in ["", "\0\0"] {
         sandbox.write(path, empty);
         assert!(sandbox.run(&["k3s", "--check"]).out.contains("write a new node password"));
-        starts(&sandbox);
+        assert_starts(&sandbox);
         assert_eq!(sandbox.text(path).len(), 33);
     }
 }
@@ -151,7 +152,7 @@ fn a_password_that_was_kept_with_the_data() {
     let sandbox = sandbox("kept-password");
     sandbox.write("var/lib/rancher/k3s/agent/client-kubelet.crt", "");
     sandbox.write("var/lib/rancher/k3s/node/password", "secret");
-    starts(&sandbox);
+    assert_starts(&sandbox);
     assert_eq!(sandbox.text("etc/rancher/node/password"), "secret");
 }
 
@@ -180,7 +181,7 @@ fn a_disk_that_is_full_is_tried_again() {
     }
 
     sandbox.before.clear();
-    starts(&sandbox);
+    assert_starts(&sandbox);
 }
 
 /// A host with cgroup v1, alone or in hybrid mode, causes exactly one error and no follow-up errors.
@@ -192,7 +193,7 @@ fn cgroups_of_version_1() {
     sandbox.before = "mount -t tmpfs tmpfs /sys/fs/cgroup || exit 98\n".to_owned();
     sandbox.set("NODE_K3S_IGNORE", "kernel-sysctls inotify modules pids");
 
-    refused(
+    assert_refused(
         &sandbox,
         "cgroup-v2: the host has cgroup v1, or both, and kubelet 1.35 refuses it; start the host with \
          systemd.unified_cgroup_hierarchy=1 or cgroup_no_v1=all on its kernel's command line; or have kubelet take it with \
@@ -202,13 +203,13 @@ fn cgroups_of_version_1() {
     // With the override, kubelet is configured to accept cgroup v1. An older k3s needs no such setting.
     let kubelet = "var/lib/rancher/k3s/agent/etc/kubelet.conf.d/50-clusteros.conf";
     sandbox.set("NODE_K3S_IGNORE", "kernel-sysctls inotify modules pids cgroup-v2");
-    starts(&sandbox);
+    assert_starts(&sandbox);
     assert!(sandbox.text(kubelet).ends_with("\nkind: KubeletConfiguration\nfailCgroupV1: false\n"));
 
     std::fs::remove_file(sandbox.path(kubelet)).expect("taken away");
     sandbox.set("NODE_K3S_IGNORE", "kernel-sysctls inotify modules pids");
     sandbox.set("STAND_IN_VERSION", "v1.34.3+k3s1");
-    starts(&sandbox);
+    assert_starts(&sandbox);
     assert!(!sandbox.path(kubelet).exists());
 }
 
@@ -220,7 +221,7 @@ fn a_host_that_gives_no_oom_scores() {
     let mut sandbox = sandbox("oom");
     sandbox.wrapper = "setpriv --bounding-set=-sys_resource".to_owned();
 
-    starts(&sandbox);
+    assert_starts(&sandbox);
     let directory = "var/lib/rancher/k3s/agent/etc/containerd";
     let settings = sandbox.text(&format!("{directory}/config-v3.toml.d/50-clusteros.toml"));
     assert!(settings.contains("\n[plugins.'io.containerd.cri.v1.runtime']\n  restrict_oom_score_adj = true\n"));
@@ -228,7 +229,7 @@ fn a_host_that_gives_no_oom_scores() {
     // The containerd of this k3s version does not support such files.
     std::fs::remove_file(sandbox.path("report")).expect("taken away");
     sandbox.set("STAND_IN_VERSION", "v1.21.3+k3s1");
-    refused(
+    assert_refused(
         &sandbox,
         "oom-score: CAP_SYS_RESOURCE is missing, so no pod starts unless containerd may leave the OOM score of pods \
          unchanged; start the container with --cap-add SYS_RESOURCE, or with --privileged; or write \
@@ -238,7 +239,7 @@ fn a_host_that_gives_no_oom_scores() {
 
     let template = "[plugins.cri]\n  restrict_oom_score_adj = true\n";
     sandbox.write(&format!("{directory}/config.toml.tmpl"), template);
-    starts(&sandbox);
+    assert_starts(&sandbox);
     assert_eq!(sandbox.text(&format!("{directory}/config.toml.tmpl")), template);
 }
 
@@ -257,6 +258,8 @@ fn kmsg_by_the_flags_of_docker_run() {
     let node = "mknod /dev/kmsg c 1 11";
     let bind = "to bind /dev/null over /dev/kmsg needs CAP_SYS_ADMIN";
 
+    // The columns: the mount options of /dev, the command that prepares /dev/kmsg, the dropped capabilities, and the
+    // expected cause.
     for (options, kmsg, without, seen) in [
         ("mode=755,nodev", node, "-sys_admin", format!("permission denied; {bind}")),
         ("mode=755", node, "-sys_admin,-syslog", format!("operation not permitted; {bind}")),
@@ -277,6 +280,6 @@ fn kmsg_by_the_flags_of_docker_run() {
     // Simulates the effect of the suggested flags.
     sandbox.before = dev("mode=755", node);
     sandbox.wrapper = "setpriv --bounding-set=-sys_admin".to_owned();
-    starts(&sandbox);
+    assert_starts(&sandbox);
     assert_eq!(sandbox.reported("kmsg"), "opens");
 }

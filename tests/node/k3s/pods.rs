@@ -49,15 +49,18 @@ fn sandbox(name: &str, more: &str) -> (Sandbox, Trees) {
             trees.0
         ),
     );
+    // A process sources `enter` to move itself into the pod's cgroup in both hierarchies.
     sandbox.write("enter", "for tree in cpu memory; do\n\
          mkdir -p /sys/fs/cgroup/$tree/kubepods/burstable/pod1/a && echo $$ >/sys/fs/cgroup/$tree/kubepods/burstable/pod1/a/cgroup.procs || exit 96\n\
          done\n\
          echo $$ >>pids\n");
-    // Each process leaves this shell's session, as those of a pod do. It writes its pid as the last step of its start.
+    // `entered N` waits until N processes have written their pids, which each does as the last step of its start. Each
+    // process leaves this shell's session, as those of a pod do.
     sandbox.before = format!(
         ". {root}/trees\ncd {root} && : >pids || exit 98\nentered() {{ until [ \"$(wc -l <pids)\" -ge $1 ]; do sleep 0.02; done; }}\n{more}\n"
     );
     sandbox.wrapper = format!("sh {root}/outer");
+    // After the command, the wrapper lists the pods' cgroups and the NAT chains that are left.
     sandbox.write("outer", "\"$@\"; status=$?; for tree in cpu memory; do echo \"$tree:\" $(ls -d /sys/fs/cgroup/$tree/kube* 2>/dev/null); done; iptables-save -t nat | grep '^:[KM]'; exit $status\n");
     (sandbox, trees)
 }

@@ -11,7 +11,7 @@ fn refused(sandbox: &Sandbox) -> Vec<String> {
     refused_with(sandbox, 78)
 }
 
-/// The same with another exit code.
+/// Like [`refused`], with another exit code.
 fn refused_with(sandbox: &Sandbox, code: i32) -> Vec<String> {
     let before = files(&sandbox.root);
     let result = sandbox.run(&["k3s"]);
@@ -204,7 +204,7 @@ fn a_node_that_kubernetes_knows_by_another_name() {
     std::fs::remove_file(sandbox.path(certificate)).expect("removed");
     assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
 
-    // After a reboot only the data directory has the id.
+    // With `with-node-id` the name ends in an id. After a reboot only the data directory has that id.
     let rebooted = Sandbox::new("node-id", &[("NODE_BOOTSTRAP", "true")]);
     rebooted.write("etc/cluster-os/node.yaml", "k3s: {server: {with-node-id: true}}");
     rebooted.write(certificate, include_str!("client-kubelet-with-id.crt"));
@@ -219,7 +219,8 @@ fn the_ranges_of_a_cluster_do_not_move() {
     need!(kit::no_namespaces());
 
     let config = "etc/rancher/k3s/config.yaml";
-    // A machine loses the first file at each boot, and an older version has not written the second.
+    // The ranges are recorded in two files. A machine loses config.yaml at each boot, and an older version has not
+    // written `clusteros-ranges`.
     for (name, lost) in [("ranges", config), ("older-ranges", "var/lib/rancher/k3s/clusteros-ranges")] {
         let mut sandbox = Sandbox::new(name, &[("NODE_BOOTSTRAP", "true")]);
         assert_eq!(sandbox.run(&["k3s"]).code, Some(0));

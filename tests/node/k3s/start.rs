@@ -18,14 +18,14 @@ fn the_first_server() {
     need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("server", &[("NODE_BOOTSTRAP", "true")]);
-    let theirs = [
+    let inherited = [
         ("INVOCATION_ID", "x"),
         ("WATCHDOG_USEC", "1"),
         ("K3S_URL", "https://x"),
         ("NOTIFY_SOCKET", "@unread"),
         ("KEPT", ""),
     ];
-    theirs.iter().for_each(|(name, value)| sandbox.set(name, value));
+    inherited.iter().for_each(|(name, value)| sandbox.set(name, value));
 
     let mut child = sandbox.start(&["k3s"]);
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
@@ -67,6 +67,7 @@ fn the_first_server() {
     let link = std::fs::read_link(sandbox.path("etc/rancher/node")).expect("a link");
     assert_eq!(link.as_os_str(), "../../var/lib/rancher/k3s/node");
 
+    // A second start does not rewrite the configuration.
     let before = std::fs::metadata(sandbox.path("etc/rancher/k3s/config.yaml")).expect("a file").ino();
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
@@ -139,17 +140,17 @@ fn only_a_server_that_is_in_a_cluster_can_be_joined() {
     need!(kit::no_namespaces());
 
     let sandbox = Sandbox::new("further", &[("NODE_ROLES", "server"), ("NODE_K3S_ENABLED", "true")]);
-    let shows = || sandbox.text("run/cluster-os/serf.json").contains("\"k3s\": \"server\"");
-    assert!(!shows());
+    let announces_server = || sandbox.text("run/cluster-os/serf.json").contains("\"k3s\": \"server\"");
+    assert!(!announces_server());
 
     // k3s creates this directory before it has joined.
     std::fs::create_dir_all(sandbox.path("var/lib/rancher/k3s/server/db/etcd")).expect("a directory");
     assert_eq!(sandbox.run(&["init"]).code, Some(0));
-    assert!(!shows());
+    assert!(!announces_server());
 
     std::fs::create_dir_all(sandbox.path(&ETCD_WAL_DIR[1..])).expect("a directory");
     assert_eq!(sandbox.run(&["init"]).code, Some(0));
-    assert!(shows());
+    assert!(announces_server());
 }
 
 #[test]
@@ -198,26 +199,26 @@ fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
     sandbox.write("run/cluster-os/peers.json", &dead);
     let kept = sandbox.path("var/lib/cluster-os/k3s-server");
 
-    let joins = |sandbox: &Sandbox| {
+    let assert_joins = |sandbox: &Sandbox| {
         let result = sandbox.run(&["k3s"]);
         let line = "if it is gone for good, remove /var/lib/cluster-os/k3s-server and run 'initctl restart k3s'\n";
         assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
         assert!(result.err.contains(line), "{}", result.err);
     };
 
-    let begins = |sandbox: &Sandbox| {
+    let assert_begins = |sandbox: &Sandbox| {
         let result = sandbox.run(&["k3s"]);
         assert!(result.err.contains("server node1 begins the cluster; "), "{}", result.err);
         assert!(!kept.exists());
         assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
     };
 
-    joins(&sandbox);
-    joins(&sandbox);
+    assert_joins(&sandbox);
+    assert_joins(&sandbox);
 
     std::fs::remove_file(&kept).expect("taken away");
-    begins(&sandbox);
-    begins(&sandbox);
+    assert_begins(&sandbox);
+    assert_begins(&sandbox);
 
     // If the server returns and then fails again, the operator has to confirm again.
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
@@ -225,7 +226,7 @@ fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
 
     std::fs::remove_file(&kept).expect("taken away");
     sandbox.write("run/cluster-os/peers.json", &dead);
-    joins(&sandbox);
+    assert_joins(&sandbox);
 }
 
 /// A killed node leaves address leases of pods that no longer exist. They are removed, unless any pod is still running.
@@ -236,7 +237,9 @@ fn what_an_end_without_order_left_is_taken_away() {
     let lease = "var/lib/cni/networks/cbr0/10.44.0.2";
     let data = sandbox.path("var/lib/rancher/k3s/data/abc/bin").display().to_string();
     let shim = format!("{data}/containerd-shim-runc-v2");
+
     sandbox.write(lease, "");
+    // A copy of the shell stands in for the shim of a running pod.
     sandbox.before = format!(
         "mkdir -p {data} && cp -L \"$(command -v sh)\" {shim} && mkfifo {root}/fifo || exit 98\n\
          {shim} -c 'read -r line <>{root}/fifo' >/dev/null 2>&1 &\n\
@@ -246,13 +249,14 @@ fn what_an_end_without_order_left_is_taken_away() {
     // The wrapper kills the shim when the command exits.
     sandbox.wrapper = "sh -c '\"$@\"; status=$?; kill -9 $(cat shim); exit $status' sh".to_owned();
     sandbox.before.push_str(&format!("cd {} && echo $! >shim\n", sandbox.root.display()));
+
     let result = sandbox.run(&["k3s", "--clear"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
     assert!(result.err.contains("info: pods run here: nothing of theirs is removed\n"), "{}", result.err);
     assert!(sandbox.path(lease).exists());
 
     let point = sandbox.path("run/k3s/containers/rootfs").display().to_string();
-    // Another k3s may have pods on this host.
+    // Hides the host's cgroups, in which another k3s may have pods.
     sandbox.before = format!("umount -l /sys/fs/cgroup\nmkdir -p {point} && mount -t tmpfs pods {point} || exit 98\n");
     sandbox.wrapper = String::new();
     let result = sandbox.run(&["k3s", "--clear"]);

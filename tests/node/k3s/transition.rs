@@ -1,4 +1,5 @@
-//! Tests which changes of k3s a start accepts, and the input that k3s reads differently from us.
+//! Tests which changes of its version and options k3s may start with, and settings that k3s would misread if node-agent
+//! passed them on as they are.
 
 use sha2::{Digest, Sha256};
 
@@ -8,7 +9,8 @@ use kit::need;
 
 const DATABASES: &str = "var/lib/rancher/k3s/server/db";
 
-/// A k3s that leaves the data of its role, and its environment. Its servers have the version `SERVERS`.
+/// A fake k3s that writes the data files of its role, and saves its environment in the file `environment`. Its API
+/// reports the version in `SERVERS`.
 const K3S: &str = r#"
 version=v$VERSION+k3s1
 answer() { echo "{\"gitVersion\": \"v$SERVERS+k3s1\"}"; }
@@ -31,7 +33,8 @@ fn node(name: &str, is_server: bool) -> Sandbox {
     sandbox
 }
 
-/// Starts this version with this node.yaml. Returns the exit code and the errors, unless k3s has run.
+/// Starts this version with this node.yaml. Returns `None` if k3s has run. Otherwise returns the exit code and the last
+/// line of stderr.
 fn refusal(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<String> {
     sandbox.set("VERSION", version);
     sandbox.write("etc/cluster-os/node.yaml", settings);
@@ -43,7 +46,7 @@ fn refusal(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<Strin
 }
 
 /// Checks that both the start and `config` refuse a change.
-fn is_refused(sandbox: &mut Sandbox, version: &str, settings: &str, remedy: &str) {
+fn assert_refused(sandbox: &mut Sandbox, version: &str, settings: &str, remedy: &str) {
     let said = refusal(sandbox, version, settings).expect("a refusal");
     assert!(said.starts_with("78 "), "{said}");
     assert!(said.contains(remedy), "{said}");
@@ -58,10 +61,11 @@ fn a_server_moves_by_one_minor_version_after_a_snapshot() {
     need!(kit::no_namespaces());
     let mut server = node("versions", true);
     assert_eq!(refusal(&mut server, "1.33.4", ""), None);
-    is_refused(&mut server, "1.36.2", "", "skips a minor version");
-    is_refused(&mut server, "1.34.1", "", "first upgrade to the newest k3s 1.33");
+    assert_refused(&mut server, "1.36.2", "", "skips a minor version");
+    assert_refused(&mut server, "1.34.1", "", "first upgrade to the newest k3s 1.33");
     assert_eq!(refusal(&mut server, "1.33.9", ""), None);
 
+    // A directory in place of the temporary file makes the snapshot fail.
     let obstacle = server.path(&format!("{DATABASES}/before-minor-upgrade.db.part"));
     std::fs::create_dir(&obstacle).expect("a directory");
     assert!(refusal(&mut server, "1.34.1", "").expect("no start without a snapshot").contains("unable to write"));
@@ -75,7 +79,7 @@ fn a_server_moves_by_one_minor_version_after_a_snapshot() {
         assert_eq!(saved, [&data[..], &Sha256::digest(data)[..]].concat());
     }
 
-    is_refused(&mut server, "1.33.9", "", "etcd restore /var/lib/rancher/k3s/server/db/before-minor-upgrade.db");
+    assert_refused(&mut server, "1.33.9", "", "etcd restore /var/lib/rancher/k3s/server/db/before-minor-upgrade.db");
     assert_eq!(refusal(&mut server, "1.36.2", "k3s: {ignore: [version-1.36]}"), None);
 }
 
@@ -84,8 +88,8 @@ fn harmful_options_start_only_on_data_without_a_record() {
     need!(kit::no_namespaces());
     let mut server = node("options", true);
     assert_eq!(refusal(&mut server, "1.35.1", ""), None);
-    is_refused(&mut server, "1.35.1", "k3s: {server: {secrets-encryption: true}}", "k3s secrets-encrypt enable");
-    is_refused(&mut server, "1.35.1", "k3s: {server: {flannel-external-ip: true}}", "unencrypted");
+    assert_refused(&mut server, "1.35.1", "k3s: {server: {secrets-encryption: true}}", "k3s secrets-encrypt enable");
+    assert_refused(&mut server, "1.35.1", "k3s: {server: {flannel-external-ip: true}}", "unencrypted");
 
     let both = "k3s: {server: {secrets-encryption: true, flannel-external-ip: true}}";
     std::fs::remove_file(server.path("var/lib/rancher/k3s/clusteros-setup.json")).expect("a record");

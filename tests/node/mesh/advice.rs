@@ -88,7 +88,7 @@ fn the_advice_about_udp_ends_when_udp_passes() {
     drop_input(&cluster[2], "udp dport 7946");
     cluster.shows(1, advice);
     nft(&cluster[2].node.namespace, "delete table ip own");
-    // The timeout is shorter than the lifetime of a reason.
+    // This wait is shorter than the time after which the advice would expire by itself.
     eventually("the advice ends", &[&cluster[1]], || !status(&cluster[1]).contains(advice));
 }
 
@@ -100,8 +100,8 @@ fn a_node_that_its_peer_keeps_declaring_failed_fails_the_check() {
     cluster[2].agent.end();
     drop_input(&cluster[2], "meta l4proto { tcp, udp } th dport 7946");
 
-    // Node 2 gets no refutation by UDP, so one late ack would make it lose its peer too, which is only a warning. With
-    // the profile `wan` its suspicion lasts until the next join.
+    // Node 2 receives no refutation by UDP. After one late ack it would therefore declare its own peer failed, and that
+    // is only a warning. With the profile `wan` it merely suspects the peer until the next join.
     let path = cluster[2].node.root.join("run/cluster-os/serf.json");
     let mut settings: serde_json::Value = serde_json::from_slice(&fs::read(&path).expect("serf.json")).expect("JSON");
     settings["profile"] = "wan".into();
@@ -159,22 +159,23 @@ fn the_status_says_why_the_node_has_not_come_up() {
     need!(no_wireguard());
 
     let node = Node::new();
-    let names = |command: &str, cause: &str| {
+    // Runs a command that must fail, and checks that `status` then names the cause.
+    let assert_status_names = |command: &str, cause: &str| {
         assert!(!node.run(&[command]).status.success());
         let text = String::from_utf8(node.run(&["status"]).stderr).expect("text");
         assert!(text.contains(cause), "{text}");
     };
 
     let taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51820")).expect("the port");
-    names("wg0", "UDP port 51820 is taken");
+    assert_status_names("wg0", "UDP port 51820 is taken");
 
     drop((taken, node.run(&["wg0", "--down"])));
     node.namespace.run(&format!("ip link add {} type veth peer name lan", node.interface));
-    names("wg0", "choose another name with networking.interface");
+    assert_status_names("wg0", "choose another name with networking.interface");
 
     node.namespace.run("ip address add 10.42.0.57/24 dev lan");
     fs::remove_file(node.root.join("etc/cluster-os/node.yaml")).expect("its configuration");
-    names(
+    assert_status_names(
         "init",
         "lan has 10.42.0.57/24; give that network another range, or choose another one for the mesh with NODE_SUBNET",
     );

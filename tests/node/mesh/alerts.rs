@@ -17,8 +17,9 @@ const TOPIC: &str = "my-secret-topic";
 const PULSE: &str = "my-secret-pulse";
 
 impl Receiver {
-    /// Gives the node with this number the URLs of this server, or of a closed port beside it.
+    /// Gives the node with this number the URLs of this web server. Unless `is_reachable`, the URLs have a closed port.
     fn configure(&self, node: &mut RunningNode, number: u8, is_reachable: bool, after: &str) {
+        // The router's address on a node's link is one below the node's.
         let [a, b, c, d] = Router::address(number).octets();
         let server = format!("http://{a}.{b}.{c}.{}:{}", d - 1, if is_reachable { self.port } else { 1 });
         let file = node.node.root.join("etc/cluster-os/node.yaml");
@@ -37,17 +38,17 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     let names = [1, 2, 3].map(|number| cluster.name(number).to_owned());
 
     receiver.configure(&mut cluster[1], 1, true, "15s");
-    let follows =
+    let shows_first_as_sender =
         |cluster: &Cluster, number| cluster.run(number, &["alerts"]).starts_with(&format!("{} sends", names[0]));
-    assert!(within(EVENTUALLY, || follows(&cluster, 1)), "{}", cluster[1].log());
+    assert!(within(EVENTUALLY, || shows_first_as_sender(&cluster, 1)), "{}", cluster[1].log());
 
     receiver.configure(&mut cluster[2], 2, false, "15s");
     receiver.configure(&mut cluster[3], 3, true, "15s");
     let has_journal = |number| cluster.path(number, "alerts.json").exists();
-    let has_beaten = || receiver.requests().iter().any(|(head, _)| head.starts_with(&format!("GET /{PULSE} ")));
+    let has_heartbeat = || receiver.requests().iter().any(|(head, _)| head.starts_with(&format!("GET /{PULSE} ")));
     assert!(within(EVENTUALLY, || has_journal(2)), "{}", cluster[2].log());
     assert!(within(EVENTUALLY, || has_journal(3)), "{}", cluster[3].log());
-    assert!(within(EVENTUALLY, has_beaten), "{}", cluster[1].log());
+    assert!(within(EVENTUALLY, has_heartbeat), "{}", cluster[1].log());
 
     let off = cluster.power_off(1);
     let post = receiver.awaits(&format!("{}: missing; ", names[0]));

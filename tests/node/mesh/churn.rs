@@ -101,7 +101,7 @@ impl Fleet {
             slots.push(Slot { running: Some(running), node: None, port, fault: None });
         }
         let mut fleet = Fleet { router, slots, rng: SplitMix64(seed), counts: BTreeMap::new() };
-        fleet.meet();
+        fleet.wait_for_full_mesh();
         fleet
     }
 
@@ -112,15 +112,15 @@ impl Fleet {
 
     /// Waits until all nodes have different addresses, know each other's, and have tunnels. Returns the time that took.
     #[track_caller]
-    fn meet(&mut self) -> Duration {
+    fn wait_for_full_mesh(&mut self) -> Duration {
         let began = Instant::now();
         let mut all = None;
-        let met = within(EVENTUALLY, || {
+        let is_agreed = within(EVENTUALLY, || {
             self.supervise();
             all = if gossip_agrees(&self.running_nodes()) { agreed(&self.running_nodes()) } else { None };
             all.is_some()
         });
-        assert!(met, "not all know all: {}", unknown_peers(&self.running_nodes()));
+        assert!(is_agreed, "not all know all: {}", unknown_peers(&self.running_nodes()));
         connected(&self.running_nodes());
         let took = began.elapsed();
         for (slot, address) in self.slots.iter_mut().zip(all.expect("addresses")) {
@@ -168,7 +168,7 @@ impl Fleet {
         }
     }
 
-    /// Connects a node to its other port: each node has two.
+    /// Moves a node to its other port of the router. With N nodes, each has the ports P and P + N.
     fn replug(&mut self, at: usize, node: &Node) {
         let count = u8::try_from(self.slots.len()).expect("few");
         let slot = &mut self.slots[at];
@@ -182,15 +182,15 @@ impl Fleet {
     #[track_caller]
     fn end_faults(&mut self, all: bool) {
         let over = |slot: &Slot| slot.fault.is_some_and(|(_, until)| all || until <= Instant::now());
-        let mut ruled = false;
+        let mut had_network_fault = false;
         for slot in self.slots.iter_mut().filter(|slot| over(slot)) {
-            ruled |= matches!(slot.fault.take(), Some((Fault::Cut | Fault::Lose, _)));
+            had_network_fault |= matches!(slot.fault.take(), Some((Fault::Cut | Fault::Lose, _)));
             if let Some(node) = slot.node.take() {
                 slot.running = Some(start_node(node, slot.port));
             }
         }
         self.supervise();
-        if ruled {
+        if had_network_fault {
             self.rule();
         }
     }
@@ -229,17 +229,17 @@ impl Fleet {
     }
 }
 
-/// Whether all gossip daemons agree with each node's own view of itself. This matters when a node has left and
-/// restarted at another address: nodes that saw only the leave do not have it as a peer.
+/// Whether every gossip daemon shows each node as that node's own daemon does. The reports of the agents do not suffice
+/// when a node has left and restarted at another address: nodes that saw only the leave do not have it as a peer.
 fn gossip_agrees(running_nodes: &[&RunningNode]) -> bool {
     let all: Vec<Vec<Member>> = running_nodes.iter().map(|running| try_members(running).unwrap_or_default()).collect();
     running_nodes.iter().zip(&all).all(|(running, own)| {
-        let shows = |members: &[Member]| {
+        let entry_in = |members: &[Member]| {
             let member = members.iter().find(|member| member.name == running.node.interface);
             member.filter(|member| member.status != Status::Left).map(|it| (it.addr, it.port, it.tags.clone()))
         };
-        let truth = shows(own);
-        truth.is_some() && all.iter().all(|members| shows(members) == truth)
+        let truth = entry_in(own);
+        truth.is_some() && all.iter().all(|members| entry_in(members) == truth)
     })
 }
 
@@ -247,7 +247,7 @@ fn gossip_agrees(running_nodes: &[&RunningNode]) -> bool {
 fn unknown_peers(running_nodes: &[&RunningNode]) -> String {
     let mut text = String::new();
     for running in running_nodes {
-        let of = |other: &&&RunningNode| {
+        let describe_if_unknown = |other: &&&RunningNode| {
             let name = &other.node.interface;
             let at = own(other);
             let report = report(running);
@@ -257,7 +257,7 @@ fn unknown_peers(running_nodes: &[&RunningNode]) -> String {
             (!known).then(|| format!("{name} at {at:?}: {seen}"))
         };
         let others = running_nodes.iter().filter(|other| other.node.interface != running.node.interface);
-        let unknown: Vec<String> = others.filter_map(|other| of(&other)).collect();
+        let unknown: Vec<String> = others.filter_map(|other| describe_if_unknown(&other)).collect();
         if !unknown.is_empty() {
             let gossip = kit::read(running.node.root.join("gossip.log")).unwrap_or_default();
             let name = &running.node.interface;
@@ -281,7 +281,7 @@ fn unanswered(running_nodes: &[&RunningNode], from: usize) -> Vec<(usize, usize)
     others.filter(|to| !answers(to)).map(|to| (from, to)).collect()
 }
 
-/// The observed sessions between the nodes that are left alone.
+/// The observed sessions between the undisturbed nodes, by the index of a node and the key of its peer.
 #[derive(Default)]
 struct Sessions(BTreeMap<(usize, WgKey), Session>);
 
@@ -304,6 +304,7 @@ impl Sessions {
                 assert!(new.rx >= old.rx, "a peer was recreated: {}", running.log());
                 let apart = new.handshake.abs_diff(old.handshake);
                 assert!(apart == 0 || apart >= MIN_REKEY_SECS, "a session was lost after {apart} s: {}", running.log());
+                // WireGuard rejects a session that is older than 180 s.
                 assert!(now().abs_diff(new.handshake) <= 180, "a session is dead: {}", running.log());
             }
         }
@@ -345,10 +346,11 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
     eprintln!("seed {seed}; decide the same with CHURN_SEED={seed}");
     let mut fleet = Fleet::new(nodes, seed);
 
-    let quiet =
+    // Runs a task on the undisturbed nodes.
+    let on_undisturbed =
         |fleet: &Fleet, task: &mut dyn FnMut(&[&RunningNode])| task(&fleet.running_nodes()[..UNDISTURBED_NODES]);
     let mut traffic = Vec::new();
-    quiet(&fleet, &mut |running_nodes| {
+    on_undisturbed(&fleet, &mut |running_nodes| {
         for (at, from) in running_nodes.iter().enumerate() {
             traffic.extend(running_nodes[..at].iter().map(|to| Traffic::begin(from, to)));
         }
@@ -367,16 +369,17 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
             let next = Instant::now() + pause;
             let _ = within(SOON, || {
                 fleet.end_faults(false);
-                quiet(&fleet, &mut |running_nodes| {
+                on_undisturbed(&fleet, &mut |running_nodes| {
                     sessions.check(running_nodes);
                     running_nodes.iter().for_each(|running| addresses_differ(running));
                 });
                 Instant::now() >= next
             });
         }
+
         fleet.end_faults(true);
-        took = took.max(fleet.meet());
-        quiet(&fleet, &mut |running_nodes| sessions.check(running_nodes));
+        took = took.max(fleet.wait_for_full_mesh());
+        on_undisturbed(&fleet, &mut |running_nodes| sessions.check(running_nodes));
         let began = Instant::now();
         silent = fleet.silent();
         pings_took = pings_took.max(began.elapsed());

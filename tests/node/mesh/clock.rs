@@ -29,7 +29,9 @@ fn clock_file(node: &Node) -> std::path::PathBuf {
 
 /// Sets the machine's clock, and restores it when dropped.
 struct Clock {
+    /// When the test began.
     began: Instant,
+    /// The real time when the test began, in seconds since 1970.
     at: u64,
 }
 
@@ -78,21 +80,23 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     clock.set(DAY);
     let (one, two) = pair();
     initiate_session(&two.node, &one.node);
+
     let text = kit::read(clock_file(&two.node)).expect("the time is kept");
     let ahead: u64 = text.trim().parse().expect("seconds");
     assert!(now() - ahead < 600, "{text}");
-    let anew = || one.log().matches("is recreated: it was dead, or its host has rebooted").count();
+    let recreations = || one.log().matches("is recreated: it was dead, or its host has rebooted").count();
 
     // The clock of the whole machine is a day behind, and the boot id is unchanged.
     let node = kill_and_delete_clock_file(two);
     clock.set(0);
-    // After 15 s without an answer the peer begins a handshake itself, whose first byte is 1.
+    // After 15 s without an answer the peer would begin a handshake itself. The rule drops those initiations, whose
+    // first byte is 1.
     let chain = "chain in { type filter hook input priority 0; udp dport 51820 @th,64,8 1 drop; }";
     nft(&node.namespace, &format!("table ip own {{ {chain}; }}"));
     let two = RunningNode::start(node, "192.0.2.2");
     wait_until("it knows its peer", EVENTUALLY, || !two.node.dump().peers.is_empty());
     assert!(!two.node.reaches(&one.node), "what is there to be done?");
-    assert_eq!((anew(), two.node.dump().peers[0].handshake), (0, None));
+    assert_eq!((recreations(), two.node.dump().peers[0].handshake), (0, None));
 
     // A new boot id simulates a reboot.
     let mut node = kill_and_delete_clock_file(two);
@@ -106,10 +110,10 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     eprintln!("connected {:?} after it was up", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
     assert!(one.node.reaches(&two.node));
-    wait_until("the peer says so", SOON, || anew() > 0);
-    assert_eq!(anew(), 1, "{}", one.log());
+    wait_until("the peer says so", SOON, || recreations() > 0);
+    assert_eq!(recreations(), 1, "{}", one.log());
 
-    // The saved time is on the disk again.
+    // With the saved time back on the disk, the next start sets the clock forward.
     fs::write(clock_file(&two.node), text).expect("the time");
     let node = two.end();
     let log = node.up().0.log();
@@ -163,6 +167,7 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
 fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
     need!(no_wireguard());
 
+    // Starts a container's node with this saved time, and returns its warning, if any.
     let log_for_clock_file = |text: &str| {
         let node = Node::new();
         fs::write(clock_file(&node), text).expect("the time");
@@ -197,7 +202,8 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
     assert_eq!(log_for_clock_file(&format!("{}\n", now() - DAY)), "");
 }
 
-/// Namespaces share the clock, so the test takes the port of the second node, and answers in its place.
+/// Namespaces share the clock, so no node can have a different time. The test therefore binds the clock port of the
+/// second node, and answers in its place.
 ///
 /// Tags: host, guest
 #[test]
@@ -206,8 +212,10 @@ fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
     let one = Node::new();
     let two = Node::new();
     one.namespace.wire(&two.namespace);
+
     let socket = two.namespace.enter(|| UdpSocket::bind(("0.0.0.0", clocks::PORT))).expect("the port");
     socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
+
     let one = RunningNode::start(one, "192.0.2.1");
     let two = RunningNode::start(two, "192.0.2.2");
     assert_eq!(two.cli(&["join", "192.0.2.1"]).0, Some(0));
@@ -240,7 +248,7 @@ fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
         is_shown
     });
     assert!(is_shown, "{:?}", one.cli(&["status"]));
-    // Now the peer is silent, like one of an older version.
+    // Now the peer does not answer about its clock, like a node of an older version.
     for running in [&one, &two] {
         let (code, status, _) = running.cli(&["status"]);
         assert_eq!(code, Some(0), "{status}");

@@ -13,8 +13,8 @@ use crate::router::{Router, connected};
 use crate::running_node::{Gossip, Process, RunningNode};
 use kit::{EVENTUALLY, wait_until, within};
 
-/// The limit for news to reach all connected nodes. It ends before they compare their state by themselves, every five
-/// minutes, which would hide lost news.
+/// The limit for a change to reach all connected nodes. It is shorter than the five minutes after which the nodes
+/// compare their state anyway: that comparison would hide a lost message.
 pub const CONVERGENCE: Duration = Duration::from_secs(60);
 
 /// The nodes by their numbers, which count from one. A node that is switched off leaves its slot empty.
@@ -29,7 +29,7 @@ impl Cluster {
         Cluster::of((0..count).map(|_| (Node::new(), Gossip::Ours)))
     }
 
-    /// The same with these nodes.
+    /// Like [`Cluster::new`], with these nodes.
     #[track_caller]
     pub fn of(nodes: impl IntoIterator<Item = (Node, Gossip)>) -> Cluster {
         let mut cluster = Cluster { nodes: Vec::new(), router: Router::new() };
@@ -63,7 +63,7 @@ impl Cluster {
         self.nodes[usize::from(number) - 1].take().expect("a running node").end()
     }
 
-    /// The same after an orderly shutdown.
+    /// Like [`Cluster::power_off`], after an orderly shutdown.
     pub fn shut_down(&mut self, number: u8) -> Node {
         self.nodes[usize::from(number) - 1].take().expect("a running node").shut_down()
     }
@@ -149,6 +149,7 @@ impl Cluster {
             "{}",
             members.iter().map(state).collect::<String>()
         );
+
         let key = self.keyring(members[0]).remove(0);
         for outsider in outsiders {
             for file in fs::read_dir(self.path(*outsider, "")).expect("its files").flatten() {

@@ -64,7 +64,7 @@ pub fn own(running: &RunningNode) -> String {
     report(running)["self"]["address"].as_str().unwrap_or_default().to_owned()
 }
 
-/// One of the node's own addresses, by its report.
+/// The node's own address in the field `which` of its report: `address` or `ula`.
 fn own_address(running: &RunningNode, which: &str) -> IpAddr {
     report(running)["self"][which].as_str().and_then(|at| at.parse().ok()).expect("an address")
 }
@@ -72,8 +72,9 @@ fn own_address(running: &RunningNode, which: &str) -> IpAddr {
 /// Each node's own address, if all addresses differ and all nodes agree on them.
 pub fn agreed(running_nodes: &[&RunningNode]) -> Option<Vec<String>> {
     let all: Vec<String> = running_nodes.iter().map(|running| own(running)).collect();
-    let apart = all.iter().enumerate().all(|(i, one)| !all[..i].contains(one));
-    let same = running_nodes.iter().all(|running| {
+    let all_differ = all.iter().enumerate().all(|(i, one)| !all[..i].contains(one));
+    // Each node lists every other one as verified, and at the address that the other reports for itself.
+    let all_agree = running_nodes.iter().all(|running| {
         let report = report(running);
         running_nodes.iter().zip(&all).filter(|(other, _)| other.node.interface != running.node.interface).all(
             |(other, at)| {
@@ -84,7 +85,7 @@ pub fn agreed(running_nodes: &[&RunningNode]) -> Option<Vec<String>> {
             },
         )
     });
-    (apart && same).then_some(all)
+    (all_differ && all_agree).then_some(all)
 }
 
 fn each(running_nodes: &[RunningNode]) -> Vec<&RunningNode> {
@@ -140,8 +141,9 @@ fn settled_and_remembered() -> Duration {
         wait_until("each is alone at the same address", EVENTUALLY, || own(running) == shared.to_string());
     }
 
-    // The smallest id keeps the address only if all three meet at once. Otherwise a node may learn of a rival from the
-    // ledger before gossip shows it, and yields to what it takes for an absent member.
+    // The agents are stopped until gossip shows all three nodes, because the smallest id keeps the address only if all
+    // three meet at once. Otherwise a node may learn of a rival from the ledger before gossip shows the rival. It then
+    // takes the rival for an absent member, and yields.
     running_nodes.iter_mut().for_each(|running| running.agent.end());
     join(&running_nodes[1], 1);
     join(&running_nodes[2], 1);
@@ -185,8 +187,8 @@ fn traffic_goes_on_while_one_of_two_moves() {
     }
 }
 
-/// While a node has traffic, another one with the same address joins. `smaller_first`: the first of
-/// them has the smaller id.
+/// While a node has traffic, a second one with the same address joins. With `smaller_first`, the node that was there
+/// first has the smaller id.
 fn moves_under_traffic(smaller_first: bool) {
     let (identities, shared) = colliding_identities(100 + u8::from(smaller_first));
     let [mut first, mut second, _] = identities;
@@ -196,6 +198,7 @@ fn moves_under_traffic(smaller_first: bool) {
     if (first.node_id() < second.node_id()) != smaller_first {
         std::mem::swap(&mut first, &mut second);
     }
+
     let router = Router::new();
     let nodes = [Node::of(&third), Node::of(&first), Node::of(&second)];
     let running_nodes: Vec<RunningNode> = nodes
@@ -206,12 +209,15 @@ fn moves_under_traffic(smaller_first: bool) {
             start_node(node, number)
         })
         .collect();
+
     let [third, first, second] = &running_nodes[..] else { unreachable!("three") };
     join(first, 1);
     connected(&[third, first]);
+    // The IPv6 address (ULA) is derived from the node's id, and so does not change.
     let ula = |running: &RunningNode| own_address(running, "ula");
     let by_id = [Traffic::by(third, first, ula), Traffic::by(first, third, ula)];
     let by_address = Traffic::by(third, first, |running| own_address(running, "address"));
+
     join(second, 1);
     wait_until("all agree on the address of each node", EVENTUALLY, || agreed(&each(&running_nodes)).is_some());
     connected(&each(&running_nodes));

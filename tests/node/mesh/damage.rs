@@ -22,7 +22,7 @@ fn damage(cluster: &mut Cluster, number: u8, edit: impl Fn(&str) -> String) -> N
     node
 }
 
-/// Changes one bit in the time of each barrier.
+/// Changes one bit in the time of each barrier, the statement that an expulsion or a rotation signs.
 fn change_barriers(text: &str) -> String {
     text.replace("\"at_ms\":1", "\"at_ms\":3")
 }
@@ -33,10 +33,12 @@ fn a_node_with_a_damaged_file_decides_nothing_until_a_peer_has_supplied_the_rest
     let mut cluster = Cluster::new(3);
     cluster.run(1, &["keys", "rotate"]);
     let key = cluster.converge(&[1, 2, 3], &[]);
+
     let name = format!("\"name\":\"{}\"", cluster.name(1));
     let node = damage(&mut cluster, 2, |text| change_barriers(text).replace(&name, "\"name\":\"other\""));
     cluster.cut(&[2]);
     cluster.power_on(2, node);
+
     cluster.shows(2, "wrong      membership.json was damaged");
     cluster[2].restart_agent();
     cluster.shows(2, "wrong      membership.json was damaged");

@@ -28,6 +28,7 @@ fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
     assert_eq!(cluster.keyring(1), [OLD.1]);
 
     let done: Value = serde_json::from_str(&cluster.run(1, &["expel", "--left", "--force", "--json"])).expect("JSON");
+
     assert_eq!((&done["left"], &done["away"]), (&json!(names), &json!([failed.interface])));
     let [third, _] = left;
     cluster.power_on(2, failed);
@@ -54,6 +55,7 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
     for number in [1, 2] {
         wait_until("it is forgotten", CONVERGENCE, || {
             let (code, nodes, _) = cluster[number].cli(&["nodes"]);
+            // The heading, and the two remaining nodes.
             code == Some(0)
                 && nodes.lines().count() == 3
                 && !stores(&cluster, number, &format!("{:?}", worker.interface))
@@ -64,7 +66,7 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
     cluster.power_on(3, worker);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), OLD.1);
 
-    // A node that has signed a statement is forgotten, too.
+    // A node that has signed a statement is forgotten too. The file then lists it as dormant.
     cluster.run(3, &["keys", "rotate"]);
     cluster.converge(&[1, 2, 3], &[]);
     let worker = cluster.shut_down(3);

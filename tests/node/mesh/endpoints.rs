@@ -38,7 +38,7 @@ fn a_handshake_to_all_endpoints_finds_the_peer() {
     let candidates =
         || vec!["192.0.2.77:51820".parse().expect("an endpoint"), "192.0.2.2:9".parse().expect("one"), there];
     let mode = one.with_device(async |device| device.mode());
-    let ask = |psk: Psk, limit: Duration| {
+    let probe_with = |psk: Psk, limit: Duration| {
         let answer = async {
             let mut prober = EndpointProber::default();
             prober.probe(&own, mode, vec![ProbeTarget { key: two.key, psk, endpoints: candidates() }]);
@@ -46,8 +46,8 @@ fn a_handshake_to_all_endpoints_finds_the_peer() {
         };
         one.namespace.enter(|| block_on(answer))
     };
-    assert_eq!(ask(Psk::new([5; 32]), Duration::from_secs(3)), None, "it has another preshared key");
-    assert_eq!(ask(Psk::none(), EVENTUALLY), Some((two.key, there)));
+    assert_eq!(probe_with(Psk::new([5; 32]), Duration::from_secs(3)), None, "it has another preshared key");
+    assert_eq!(probe_with(Psk::none(), EVENTUALLY), Some((two.key, there)));
 
     let anew = [Operation::Remove(two.key), Operation::Add(PeerSpec { keepalive: 25, ..two.peer("192.0.2.2:51820") })];
     one.with_device(async |device| device.apply(&anew).await.expect("changed"));

@@ -18,12 +18,13 @@ const MAX_RATIO: f64 = 1.5;
 const PARALLEL_NODES: u8 = 8;
 /// Traffic is counted for four of gossip's push/pulls.
 const REST: Duration = Duration::from_secs(120);
-/// The writes are those of this many nodes, one after the other.
+/// The number of ephemeral nodes, run one after the other, over which the written bytes are averaged.
 const SAMPLES: usize = 5;
-/// Gossip keeps an ephemeral node for at most 75 s after its leave.
+/// The timeout for gossip to forget an ephemeral node, which takes at most 75 s after its leave.
 const TOMBSTONE_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Each new wire has the same name while it is in the router's namespace.
+/// Only one node is plugged in at a time, because each new veth has the same name while it is in the router's
+/// namespace.
 static PLUGGING: Mutex<()> = Mutex::new(());
 
 /// Starts an ephemeral node at the router's port `number`, and shuts it down once it is a member.
@@ -36,6 +37,7 @@ fn visit(cluster: &Cluster, number: u8) {
     let running = RunningNode::start(node, &Router::address(number).to_string());
 
     let name = running.node.interface.clone();
+    // The text by which membership.json lists the node as a member.
     let id = || peer(&cluster[1], &name)["node_id"].as_str().map(|id| format!("\"{id}\":{{\"number\""));
     let has_mark = |at, mark: &str| stored(cluster, at).contains(mark);
     wait_until("it is a member", EVENTUALLY, || id().is_some_and(|mark| has_mark(1, &mark) && has_mark(2, &mark)));
@@ -70,10 +72,12 @@ fn sum(running: &RunningNode, file: &str, field: &str) -> f64 {
 fn sent_bytes(running: &RunningNode) -> f64 {
     let text = running.node.namespace.enter(|| fs::read_to_string("/proc/thread-self/net/dev")).expect("counters");
     let counters = text.lines().find_map(|line| line.trim().strip_prefix("wire:")).expect("its interface");
+    // The ninth counter is the number of bytes sent.
     counters.split_whitespace().nth(8).and_then(|bytes| bytes.parse().ok()).expect("a number")
 }
 
-/// The bytes a second at rest, the memory in kB, and the kB that are written for one more node.
+/// Measures three costs on node 1: the bytes a second that it sends at rest, its memory in kB, and the kB that it
+/// writes for one more ephemeral node.
 #[track_caller]
 fn costs(cluster: &Cluster) -> [f64; 3] {
     let node = &cluster[1];

@@ -27,7 +27,8 @@ fn expelled(by: &RunningNode, name: &str) -> (Option<i32>, Value, String) {
     (code, serde_json::from_str(&out).unwrap_or_default(), err)
 }
 
-/// The same on a server of k3s whose API lists its requests, and fails unless `code` is 0. So must the command.
+/// Runs `node-agent expel` on a k3s server with a fake API, and returns its output. The API records its requests, and
+/// fails unless `code` is 0. The command must exit with `code` too.
 fn expelled_from_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
     let [program, credentials] = ["bin/k3s", "etc/rancher/k3s/k3s.yaml"].map(|file| by.node.root.join(file));
     for file in [&program, &credentials] {
@@ -99,7 +100,7 @@ fn a_stolen_node_is_out_for_good() {
         running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)
     });
 
-    // The command has waited only for the gossip of its own node to show the new records.
+    // The command has waited for the new records only in its own node's gossip, so this node may show them later.
     let list = || running_nodes[1].cli(&["keys", "list"]).1;
     let is_new = |list: String| list.contains(&format!("\n{key}  2 of 2          2\n")) && list.lines().count() == 2;
     assert!(within(SETTLE_TIMEOUT, || is_new(list())), "{}", list());
@@ -123,6 +124,7 @@ fn a_stolen_node_is_out_for_good() {
         running.restart_gossip();
         running.restart_agent();
     }
+
     wait_until("it is a member again", EVENTUALLY, || {
         running_nodes[2].cli(&["join", &Router::address(1).to_string()]);
         peer(&running_nodes[0], &names[2])["status"] == "alive"
@@ -133,6 +135,7 @@ fn a_stolen_node_is_out_for_good() {
             peer["verified"] == false && peer["reason"].as_str().is_some_and(|why| why.contains("was expelled"))
         });
     }
+
     // A node obeys the first statement that it gets, but writes the list only when it has recovered all of them.
     wait_until("the list is restored", SETTLE_TIMEOUT, || {
         let listed = state_file(&running_nodes[1], "expelled");
@@ -141,6 +144,7 @@ fn a_stolen_node_is_out_for_good() {
     wait_until("they have each other alone", SETTLE_TIMEOUT, || {
         running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)
     });
+
     // The expelled node has proved that it has the new key, so the cluster rotates the key again.
     wait_until("another key", SETTLE_TIMEOUT, || {
         state_file(&running_nodes[0], "keyring") != new

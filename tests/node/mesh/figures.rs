@@ -38,7 +38,7 @@ const ROWS: [&str; 7] = [
 /// `wg-quick` is measured only up to this many peers: its bash script reads the whole file line by line at each change.
 const MAX_WG_QUICK_PEERS: usize = 1000;
 
-/// A tool, and its times for [`ROWS`].
+/// The name of a tool, and the function that measures its times for [`ROWS`].
 type Tool = (&'static str, fn(&Node, &[PeerSpec]) -> [Duration; 7]);
 
 const OURS: &str = "node-agent";
@@ -72,6 +72,7 @@ fn ours_beside_wg_and_wg_quick() {
         count = rounds.next().unwrap_or(count);
 
         for round in 0..count {
+            // The order of the tools rotates from round to round.
             for turn in 0..TOOLS.len() {
                 let (name, trial) = TOOLS[(round + turn) % TOOLS.len()];
                 if name == WG_QUICK && peers.len() > MAX_WG_QUICK_PEERS {
@@ -280,7 +281,7 @@ fn by_wg_quick(node: &Node, peers: &[PeerSpec]) -> [Duration; 7] {
 fn membership(count: usize) -> Membership {
     let keyring = Keyring::new([[7_u8; 32].as_slice()]);
     let subnet: Subnet = "10.0.0.0/8".parse().expect("a subnet");
-    let made = |number: usize| {
+    let record_of = |number: usize| {
         let mut seed = [0; 32];
         seed[..8].copy_from_slice(&number.to_be_bytes());
         let identity = Identity::from_seed(&seed);
@@ -290,21 +291,24 @@ fn membership(count: usize) -> Membership {
         (record, identity)
     };
     let member = |number: usize| {
-        let (record, identity) = made(number);
+        let (record, identity) = record_of(number);
         let tags = record.tags(&identity, &keyring).into();
         Member { name: record.name, addr: IpAddr::from([192, 0, 2, 1]), port: 7946, tags, status: Status::Alive }
     };
+
     // Sorted by name, as gossip returns them.
     let mut members: Vec<Member> = (1..=count).map(member).collect();
     let mut roster = Roster::new(LocalNode {
-        record: made(0).0,
+        record: record_of(0).0,
         subnet,
         keyring: keyring.clone(),
         expelled: Expelled::default(),
         barred: Default::default(),
     });
+
     let mut known = Observed { public_key: None, port: 51820, peers: Vec::new() };
     let mut peering = Peering::default();
+    // Processes a member list. Returns the time that took, the number of operations, and their size in bytes.
     let mut follow = |members: &[Member]| {
         let started = Instant::now();
         roster.update(members, Time::ZERO);
@@ -316,12 +320,14 @@ fn membership(count: usize) -> Membership {
         peering.done(difference);
         (started.elapsed(), done, bytes)
     };
+
     let (first, ..) = follow(&members);
     let mut last = member(count + 1);
     members.push(last.clone());
     let mut changes = vec![follow(&members)];
+    // The added member leaves, returns, changes its port, and leaves again.
     for (status, port) in [(Status::Left, 1), (Status::Alive, 1), (Status::Alive, 2), (Status::Left, 2)] {
-        let (record, identity) = made(count + 1);
+        let (record, identity) = record_of(count + 1);
         let record = Record { port, generation: record.generation + u64::from(port), ..record };
         last.status = status;
         last.tags = record.tags(&identity, &keyring).into();
@@ -331,6 +337,7 @@ fn membership(count: usize) -> Membership {
     // A peer that announces another port keeps its endpoint until its session is dead.
     assert!(changes.iter().all(|(_, done, bytes)| *done <= 2 && *bytes < 400), "{changes:?}");
     let bytes = changes.iter().map(|(_, _, bytes)| *bytes).max().unwrap_or(0);
+
     let unchanged = (0..5).map(|_| follow(&members).0).collect();
     Membership {
         change: spread(changes.into_iter().map(|(time, ..)| time).collect()),

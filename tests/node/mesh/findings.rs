@@ -25,7 +25,7 @@ const FILL_DISK: &str = "head -c 9000000 /dev/zero >/var/large && mount -o remou
 
 /// Waits until `text` is in the status of `faulty`, in the `nodes` of `other`, and in a post about `faulty`.
 #[track_caller]
-fn is_shown(site: &Site, faulty: &Machine, other: &Machine, text: &str) {
+fn assert_shown(site: &Site, faulty: &Machine, other: &Machine, text: &str) {
     eventually(&format!("status: {text}"), || faulty.status().contains(text));
     faulty.finds(text);
     eventually(&format!("nodes: {text}"), || other.shell("node-agent nodes").1.contains(text));
@@ -56,7 +56,7 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
         Kind::Alerts => Some("its notes say that posts fail, so the end of the heartbeat tells the owner"),
         _ => None,
     };
-    // One reply to `nodes` has room for a part of the kinds.
+    // One reply to `nodes` has no room for all kinds, so they are tested in two halves.
     for kinds in Kind::ALL.chunks(Kind::ALL.len().div_ceil(2)) {
         let finding = |kind: &Kind| {
             let severity = if why_not_posted(kind).is_some() { Severity::Note } else { Severity::Warning };
@@ -66,7 +66,8 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
         let all = Vec::from_iter(kinds.iter().map(finding));
 
         eventually("all are shown", || {
-            // The machine's units withdraw what they did not find.
+            // The findings are written at each attempt, because the machine's own units remove those that they did not
+            // find.
             appliance_status::update(&Paths::new(faulty.path("")), |it| it.problems.clone_from(&all)).expect("a file");
             let is_posted = |it: &Finding| !site.receiver.posts(&format!("{it}\n")).is_empty();
             if !all.iter().all(|it| is_posted(it) == why_not_posted(&it.kind).is_none()) {
@@ -95,8 +96,8 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
     connected(&machines);
 
     faulty.shell("initctl start backup");
-    is_shown(&site, faulty, other, "the unit web keeps restarting");
-    is_shown(&site, faulty, other, "the last run of the job backup has failed");
+    assert_shown(&site, faulty, other, "the unit web keeps restarting");
+    assert_shown(&site, faulty, other, "the last run of the job backup has failed");
     eventually("the node is healthy", || passes_check(faulty));
 
     assert_eq!(faulty.shell("node-agent alerts mute n2/uint/web").0, Some(1));
@@ -105,7 +106,7 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
     eventually("both know the mute", || other.run("node-agent alerts").contains("\nmuted: n2/job/backup\n"));
 
     faulty.run("touch /run/fixed; initctl start backup; mkdir /var/many; cd /var/many; touch $(seq 2000) 2>&-; :");
-    is_shown(&site, faulty, other, "has no inodes left");
+    assert_shown(&site, faulty, other, "has no inodes left");
     faulty.finds(" % of its inodes");
     assert!(!passes_check(faulty));
 
@@ -124,13 +125,13 @@ fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
     eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
 
     node.run("cd /var/lib; mount --bind cluster-os cluster-os; mount -o remount,bind,ro cluster-os");
-    is_shown(&site, &node, &node, "/var/lib/cluster-os is read-only");
+    assert_shown(&site, &node, &node, "/var/lib/cluster-os is read-only");
     assert!(!passes_check(&node));
 
     node.run("echo 'networking: [' >>/etc/cluster-os/node.yaml");
-    is_shown(&site, &node, &node, "/etc/cluster-os/node.yaml");
+    assert_shown(&site, &node, &node, "/etc/cluster-os/node.yaml");
     node.run("initctl stop gossip");
-    is_shown(&site, &node, &node, "run 'initctl restart gossip'");
+    assert_shown(&site, &node, &node, "run 'initctl restart gossip'");
 
     node.run("cd /run/cluster-os; : >/run/empty; mount --bind /run/empty peers.json");
     site.receiver.awaits("n1: unhealthy: unable to read /run/cluster-os/peers.json");
@@ -147,6 +148,7 @@ fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
     connected(&machines);
     let sender = || machines.iter().position(|it| machines.iter().all(|machine| has_sender(machine, &it.name)));
     eventually("one node sends", || sender().is_some());
+    // Neither of the two is the sender.
     let [blocked, other] = [1, 2].map(|step| &machines[(sender().expect("a sender") + step) % machines.len()]);
 
     nft(
@@ -158,7 +160,8 @@ fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
     other.has_open_fault("alive, but ");
     other.finds(&format!("no path to {}", blocked.name));
 
-    // This fault begins later, so the findings about the tunnels have lasted when it is posted.
+    // This fault begins later. So when it is posted, the findings about the tunnels have lasted long enough to be
+    // posted too.
     other.run(FILL_DISK);
     site.receiver.awaits(" % full");
     let lines = site.receiver.posts("(sent by").join("\n");
@@ -183,14 +186,14 @@ fn the_warnings_of_a_machine_are_posted() {
     sender.has_posted(&Kind::NewGuest);
 
     faulty.run("echo '# mine' >/etc/cluster-os/units.d/mine.toml");
-    // Other machines have the same image, so that line names no node.
+    // Other machines have the same image, so the post about its age names no node.
     faulty.finds(" days old");
     assert!(site.receiver.awaits(" days old").lines().any(|line| line.starts_with("the image 1-20200101 is ")));
     for text in ["SSH has a temporary host key", "the edit of /etc/cluster-os/units.d/mine.toml"] {
-        is_shown(&site, &faulty, &sender, text);
+        assert_shown(&site, &faulty, &sender, text);
     }
     faulty.run("echo damaged >/run/appliance/config/state.json; initctl restart node-agent");
-    is_shown(&site, &faulty, &sender, "this machine does not follow cluster.yaml");
+    assert_shown(&site, &faulty, &sender, "this machine does not follow cluster.yaml");
 }
 
 /// Tags: last-release
@@ -199,6 +202,7 @@ fn this_version_and_the_last_release_post_each_others_faults() {
     need!(no_machines().or_else(no_releases));
     let last = image::with_programs(&LAST.and_then(programs).expect("the releases"));
 
+    // `old` is the number of the node that runs the last release. Node 1 is always the sender.
     for old in [1, 2] {
         let site = Site::new();
         let machines = [1, 2].map(|number| {

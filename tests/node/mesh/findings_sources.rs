@@ -12,7 +12,8 @@ use kit::need;
 const CRASH: &str = "without a shutdown";
 const STATE: &str = "/var/lib/cluster-os";
 
-/// A failing disk, a warm one, and three without a verdict: a real one, a stick, and a virtual one.
+/// A script that fakes five disks: one that fails (sda), one that is too warm (nvme0n1), and three without a SMART
+/// verdict: a real disk (sdb), a stick (sdc), and a virtual disk (sdd).
 const DISKS: &str = r#"
 for name in sda sdb sdc sdd nvme0n1; do mkdir -p /sys/block/$name/device; touch /dev/$name; done
 echo 1 >/sys/block/sdc/removable
@@ -26,7 +27,7 @@ esac
 END
 chmod +x /usr/bin/smartctl"#;
 
-/// What `/init` takes out of pstore after a panic.
+/// A script that fakes what `/init` copies out of pstore after a kernel panic.
 const PANIC: &str = r"mkdir /run/appliance/pstore
 printf 'Panic#1 Part1\n<0>[ 9.1] Kernel panic - not syncing: test\n' >/run/appliance/pstore/dmesg-efi-1";
 
@@ -179,13 +180,14 @@ fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
         assert!(machine.shell("node-agent alerts test").2.contains("former cluster"));
     }
 
+    // Counts the requests to the URLs of the machine `home`, or to all other URLs.
     let count = |is_home| site.receiver.requests().iter().filter(|(head, _)| head.contains("/home") == is_home).count();
     let of_others = count(false);
     shows(home, "repair stick");
     set_key(home, home.run("node-agent invite --env | sed -n 's/^CLUSTER_AUTH_KEY=//p'").trim());
     lacks(home, "repair stick");
 
-    // The requests of the remaining machine measure the time in which the others would have sent theirs.
+    // Four more requests of the remaining machine show that enough time has passed for the others to send theirs.
     let of_home = count(true);
     eventually("the cluster's own requests", || count(true) >= of_home + 4);
     assert_eq!(count(false), of_others);

@@ -26,7 +26,7 @@ const NODE_V6: &str = "2001:db8::1";
 const NEIGHBOUR: &str = "192.0.2.2";
 const POD: &str = "10.44.0.2";
 
-/// A veth delivers a packet within the call that sends it. This time is for a host that defers that work.
+/// How long to wait for a packet. A veth normally delivers within the call that sends, but a host may defer that work.
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Why this host cannot run these tests; `None` if it can.
@@ -81,7 +81,7 @@ fn lan(host: &Namespace, name: &str, network: &str) -> Namespace {
     other
 }
 
-/// The same for a pod or a container behind the bridge `name`.
+/// Like [`lan`], for a pod or a container behind the bridge `name`.
 #[track_caller]
 fn bridged(host: &Namespace, name: &str, network: &str) -> Namespace {
     let other = Namespace::new();
@@ -114,7 +114,7 @@ fn dnat(host: &Namespace, condition: &str, target: &str) {
     sh(host, &format!("nft 'table ip nat {{ chain pre {{ {chain}; {condition} dnat to {target}; }}; }}'"));
 }
 
-/// Our tables as `nft` lists them, but with sorted chains; empty if there are none.
+/// The node's nftables tables as `nft` lists them, but with sorted chains; empty if there are none.
 fn tables(host: &Namespace) -> String {
     let sorted = |family| {
         let listed = sh(host, &format!("nft list table {family} clusteros || true"));
@@ -130,6 +130,7 @@ fn tables(host: &Namespace) -> String {
 struct Site {
     node: Node,
     neighbour: Namespace,
+    /// The process that holds `wg0`, once it is up.
     link: Option<Agent>,
 }
 
@@ -143,7 +144,7 @@ impl Site {
         Site { neighbour: neighbour_of(&node), node, link: None }
     }
 
-    /// Brings `wg0` up. `yaml` follows the key `interface` in `networking`.
+    /// Brings `wg0` up. `yaml` is appended to node.yaml, after the key `interface` in `networking`.
     fn up(&mut self, yaml: &str) {
         let text =
             format!("discovery:\n  advertise: {NODE}\nnetworking:\n  interface: {}\n{yaml}", self.node.interface);
@@ -175,7 +176,7 @@ impl Site {
 
     /// Checks that every probe is blocked, and that each gets through once our tables are deleted.
     #[track_caller]
-    fn closes(&self, probes: &[Probe<'_>]) {
+    fn assert_blocks(&self, probes: &[Probe<'_>]) {
         for (path, passes) in probes {
             assert!(!passes(), "open: {path}\n{}", tables(self.host()));
         }
@@ -186,7 +187,8 @@ impl Site {
     }
 }
 
-/// A whole node and its neighbour. `yaml` follows the key `interface` in `networking`.
+/// Starts a node with all its programs, and creates its neighbour. `yaml` is appended to node.yaml, after the key
+/// `interface` in `networking`.
 #[track_caller]
 fn start_node(yaml: &str) -> (RunningNode, Namespace) {
     let node = Node::new();
@@ -214,7 +216,7 @@ fn a_neighbour_cannot_reach_the_mesh_addresses() {
     assert!(arrives(site.host(), at(address, 9), site.host()));
     assert!(arrives(site.host(), at(ula, 9), site.host()));
 
-    site.closes(&[
+    site.assert_blocks(&[
         ("UDP", &|| site.receives(address, 9)),
         ("TCP", &|| site.accepts(&address.to_string(), 6443)),
         ("IPv6", &|| site.receives(ula, 9)),
@@ -229,10 +231,11 @@ fn a_neighbour_cannot_send_through_a_node_into_the_mesh() {
     let site = Site::with("");
     // A veth stands in for the tunnel, whose far end would drop the packet for its source address.
     let member = lan(site.host(), "tunnel", "198.51.100");
+    // Another address in the subnet of the mesh.
     let address = Ipv4Addr::from_bits(site.node.address.to_bits() ^ 0x100);
     sh(&member, &format!("ip address add {address}/32 dev eth0"));
     sh(site.host(), &format!("ip route add {address} via 198.51.100.2"));
-    site.closes(&[("another member", &|| arrives(&site.neighbour, at(address, 9), &member))]);
+    site.assert_blocks(&[("another member", &|| arrives(&site.neighbour, at(address, 9), &member))]);
 }
 
 /// Tags: host, guest-slow
@@ -250,7 +253,10 @@ fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
     };
 
     assert!(resolves(NODE.to_owned()));
-    site.closes(&[("wg0", &|| resolves(site.node.address.to_string())), ("cni0", &|| resolves("10.44.0.1".into()))]);
+    site.assert_blocks(&[
+        ("wg0", &|| resolves(site.node.address.to_string())),
+        ("cni0", &|| resolves("10.44.0.1".into())),
+    ]);
 }
 
 /// Tags: host, guest-slow
@@ -260,6 +266,7 @@ fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
 
     let site = Site::with("");
     let _pod = bridged(site.host(), "cni0", "10.44.0");
+    // Other addresses in the subnets of the mesh.
     let member = Ipv4Addr::from_bits(site.node.address.to_bits() ^ 0x100).to_string();
     let ula = std::net::Ipv6Addr::from_bits(site.node.ula.to_bits() ^ 1).to_string();
 
@@ -267,7 +274,7 @@ fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
     let forges = |source: &str, target| arrives_from(&site.neighbour, source, at(target, 9), site.host(), 9);
     assert!(forges(NEIGHBOUR, NODE));
 
-    site.closes(&[
+    site.assert_blocks(&[
         ("a member", &|| forges(&member, NODE)),
         ("a member by IPv6", &|| forges(&ula, NODE_V6)),
         ("a pod", &|| forges(POD, NODE)),
@@ -289,7 +296,7 @@ fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
     assert!(connects(neighbour, at(NODE, 30080), &pod, 80), "a NodePort answers on the LAN");
     assert!(connects(&pod, at(site.node.address, 6443), host, 6443), "a pod reaches the API");
 
-    site.closes(&[
+    site.assert_blocks(&[
         ("a pod", &|| arrives(neighbour, at(POD, 9), &pod)),
         ("the bridge of the pods", &|| site.receives("10.44.0.1", 9)),
         ("a service", &|| arrives_from(neighbour, NEIGHBOUR, at("10.43.0.10", 53), &pod, 5353)),
@@ -312,7 +319,7 @@ fn a_neighbour_cannot_reach_configured_ranges() {
     let pod = bridged(host, "cni0", "10.200.0");
     dnat(host, "ip daddr 10.111.0.10 udp dport 53", "10.200.0.2:5353");
 
-    site.closes(&[
+    site.assert_blocks(&[
         ("the mesh", &|| site.receives(info["address"].as_str().expect("an address"), 9)),
         ("the mesh by IPv6", &|| site.receives(info["ula"].as_str().expect("an address"), 9)),
         ("a pod", &|| arrives(neighbour, at("10.200.0.2", 9), &pod)),
@@ -346,7 +353,7 @@ fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
     assert!(connects(neighbour, at(NODE, 30000), host, 81));
     assert!(connects(&pod, at(NODE, 10250), host, 10250), "the list does not apply to pods");
 
-    site.closes(&[
+    site.assert_blocks(&[
         ("the API", &|| site.accepts(NODE, 6443)),
         ("the kubelet by IPv6", &|| site.accepts(NODE_V6, 10250)),
         ("the other protocol", &|| site.accepts(NODE, 53)),
@@ -373,6 +380,7 @@ fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
     }
 
     sh(neighbour, &format!("ping -c 1 -W 5 {NODE}; ping -c 1 -W 5 {NODE_V6}"));
+    // DHCP, DHCPv6, and the broadcast by which gossip discovers nodes.
     for (address, port) in [("255.255.255.255", 68), (NODE, 68), (NODE_V6, 546), ("192.0.2.255", 7946)] {
         assert!(site.receives(address, port), "{address} {port}");
     }
@@ -380,7 +388,7 @@ fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
     assert!(connects(host, at(NEIGHBOUR, 443), neighbour, 443));
     assert!(connects(host, at("2001:db8::2", 443), neighbour, 443));
 
-    site.closes(&[("SSH", &|| site.accepts(NODE, 22))]);
+    site.assert_blocks(&[("SSH", &|| site.accepts(NODE, 22))]);
 }
 
 /// Tags: host, guest-slow
@@ -452,7 +460,7 @@ fn a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out() {
     assert!(arrives_from(&site.neighbour, "10.43.200.1", at(NODE, 22), host, 22), "an owner behind the router");
     sh(&owners[0], "ip route add 10.43.7.10 via 10.43.7.1");
 
-    site.closes(&[
+    site.assert_blocks(&[
         ("a service within the LAN", &|| arrives(&owners[0], at("10.43.7.10", 22), &pod)),
         ("a pod", &|| arrives(&owners[1], at(POD, 9), &pod)),
     ]);
@@ -475,6 +483,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
     let whole = tables(host);
     assert!(whole.contains("udp dport 8472 drop"), "{whole}");
     assert!(whole.contains("table arp clusteros"), "{whole}");
+
     let flood = "for n in $(seq 3000); do echo \"add rule ip other c tcp dport $n accept\"; done";
     for change in [
         "nft flush ruleset",
@@ -500,9 +509,10 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
         sh(host, change);
         wait_until(change, SOON, || tables(host) == whole);
     }
+
     assert!(!arrives(&neighbour, at(running.node.address, 9), host));
 
-    // The handle of a rule changes with every load.
+    // A change of another table causes no load. The handle of a rule shows that, since it changes with every load.
     let handle = || sh(host, "nft -a list table inet clusteros | grep 8472");
     wait_until("no load for a change of another table", SOON, || {
         let before = handle();
@@ -537,6 +547,7 @@ fn a_neighbour_cannot_slip_through_a_restart() {
     let done = AtomicBool::new(false);
     let mut links = Vec::new();
 
+    // The neighbour sends without a pause, while the agent and wg0 restart twice.
     thread::scope(|scope| {
         scope.spawn(|| {
             within(EVENTUALLY, || {

@@ -1,4 +1,4 @@
-//! Machines that have begun with one file, and whose owner has only an SSH agent.
+//! Tests machines that were set up from one node.yaml, and whose owner has nothing but an SSH agent.
 //!
 //! Tags: long
 
@@ -9,8 +9,9 @@ use crate::machine::site::Site;
 use crate::machine::{connected, eventually, no_machines, release, succeeded};
 use kit::need;
 
-/// The file of a zone that is always `hours` ahead of UTC.
+/// The TZif file of a time zone that is always `hours` ahead of UTC.
 fn zone(hours: i32) -> Vec<u8> {
+    // The header's counts: no transitions, one type of local time, and four bytes of abbreviations.
     let counts = [0, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
     [b"TZif", &[0; 16][..], &counts, &(hours * 3600).to_be_bytes(), &[0, 0], b"XYZ\0"].concat()
 }

@@ -17,7 +17,7 @@ const RESTART: &str = "initctl restart identity wg0 gossip node-agent";
 /// How many clusters run at once.
 const PARALLEL_CLUSTERS: usize = 4;
 
-/// A k3s whose server refuses it until `/run/token` exists. It never exits, and has no credentials until then.
+/// A fake k3s whose server refuses it until `/run/token` exists. Until then it has no credentials, but keeps running.
 const REFUSED_K3S: &str = r#"
 api_server() { exec /shared/api-server "$@"; }
 start() {
@@ -49,7 +49,8 @@ enum Mistake {
     K3sToken,
 }
 
-/// A mistake, the words by which the newcomer names it, and those by which the good nodes show that they have noticed.
+/// A mistake, a text that the newcomer's status must then contain, and a text that the status of the first good node
+/// must contain.
 type Case = (Mistake, &'static str, &'static str);
 
 const CASES: [Case; 15] = [
@@ -134,6 +135,7 @@ fn with_refused_k3s(site: &Site, plan: Plan) -> Plan {
     plan.units(K3S_UNIT).settings("roles: {k3s: true, enabled: [agent]}")
 }
 
+/// Starts `N` containers, and waits until they are connected and healthy.
 fn containers<const N: usize>(site: &Site) -> [Machine; N] {
     let machines = std::array::from_fn(|index| site.plan(index as u8 + 1).container().start());
     connected(&machines);

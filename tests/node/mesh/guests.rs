@@ -46,6 +46,7 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     assert!(!file.contains(&cluster.keyring(1)[0]), "{file}");
     assert!(!file.contains("PresharedKey"), "{file}");
     // The guest asks for more than its file gives it.
+    // The wider networks include those of the Services, and the host address of node 2.
     let laptop = laptop(&cluster, &file.replace("10.42.0.0/16", "10.42.0.0/15, 198.51.100.10/32"));
     cluster.add(Node::new(), Gossip::Ours);
     cluster.join(2, 1);
@@ -79,7 +80,8 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     let ssh = cluster.run(2, &["guest", "hosts", "--ssh"]);
     assert!(ssh.contains(&format!("Host {}.mesh\n  HostName {}\n", later.interface, later.address)), "{ssh}");
 
-    // With its public key the guest gets a new file, which lacks the private one.
+    // The owner adds the guest again by its public key, now with access to Services. The new file lacks the private
+    // key.
     let key = sh(&laptop.namespace, &format!("wg show {} public-key", laptop.interface));
     let new = cluster.run(1, &["guest", "add", "laptop", "--services", "--public-key", key.trim()]);
     let private = file.lines().find(|line| line.starts_with("PrivateKey = ")).expect("a private key");
@@ -96,7 +98,7 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
 fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
     need!(no_laptop().or_else(no_firewall));
     let mut cluster = Cluster::new(3);
-    // A node is in the file only if it has answered.
+    // The guest's file lists only the nodes that have answered.
     let is_complete = |list: Value| list["waiting"] == json!([]) && list["away"] == json!([]);
     wait_until("all nodes answer", EVENTUALLY, || is_complete(list(&cluster, 1)));
     let file = cluster.run(1, &["guest", "add", "laptop"]);

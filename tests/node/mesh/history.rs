@@ -1,4 +1,5 @@
-//! Tests that a node brings nothing into a cluster, and that the record of the members does not grow with the past.
+//! Tests that a node brings no history of a former cluster into a new one, and that `membership.json` does not grow
+//! without bound.
 
 use std::fs;
 
@@ -22,7 +23,7 @@ fn expelled(cluster: &Cluster, number: u8) -> String {
     kit::read(cluster.path(number, "expelled")).unwrap_or_default()
 }
 
-/// Rotates the key on a node until its record becomes smaller.
+/// Rotates the key on a node until its `membership.json` is compacted to less than half its size.
 #[track_caller]
 pub fn compact(cluster: &Cluster, number: u8) {
     let bytes = || fs::metadata(cluster.path(number, "membership.json")).expect("the record").len();
@@ -51,7 +52,7 @@ fn the_rotations_of_a_cluster_with_the_same_first_key_do_not_follow_its_nodes() 
     move_to(&mut cluster, second, 1);
     cluster.converge(&[1, first, second], &[]);
 
-    // The command sends all statements of the former cluster to the nodes that have moved.
+    // This command sends all statements of the former cluster to the two nodes that have moved.
     cluster[last].cli(&["keys", "rotate", "--force"]);
     move_to(&mut cluster, last, 1);
     assert_eq!(cluster.converge(&[1, first, second, last], &[]), key);

@@ -19,7 +19,8 @@ use crate::running_node::{Gossip, RunningNode};
 use kit::need;
 use kit::within;
 
-/// Allows for two rounds of hole punching, but ends before a session or the reason of a refusal expires by itself.
+/// The timeout for a path between two nodes. It allows for two rounds of hole punching, but ends before a session or
+/// the reason of a refusal would expire by itself.
 const PATH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server, and two homes that use the same private addresses.
@@ -51,7 +52,8 @@ impl TwoHomes {
         TwoHomes { internet, homes, server, inner }
     }
 
-    /// The same for many nodes. They join one by one, because the first handshakes of 31 nodes together overload two cores.
+    /// Like [`TwoHomes::start`], for many nodes. They join one by one, because the first handshakes of 31 nodes
+    /// together overload two cores.
     #[track_caller]
     pub fn start_in_turn(nat: [Nat; 2], count: u8) -> TwoHomes {
         let mut cluster = TwoHomes::start(nat, 0);
@@ -189,6 +191,7 @@ fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
     all_reach_each_other(&nodes);
     assert!(laptop.reaches(&one.node));
     let (_, _, err) = other.cli(&["guest", "remove", "laptop"]);
+    // Only the peer of a guest has no preshared key.
     let is_gone = |node: &&RunningNode| node.node.dump().peers.iter().all(|peer| peer.psk.is_some());
     eventually(&format!("no node admits the laptop; {err}"), &nodes, || nodes.iter().all(is_gone));
 }
@@ -215,6 +218,7 @@ fn a_relay_carries_key_changes_and_is_replaced_when_it_fails() {
     let second = RunningNode::start_with(second, "", Gossip::Ours, "firewall:\n  allow: [22]\n");
     let nodes = [&server, &second, one, other];
     all_reach_each_other(&nodes);
+
     let keyring = |node: &RunningNode| kit::read(node.node.root.join("var/lib/cluster-os/keyring")).ok();
     let before = keyring(one);
     eventually("a rotation", &nodes, || keyring(one) != before || one.cli(&["keys", "rotate"]).0 == Some(0));

@@ -33,6 +33,7 @@ pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
     }
     connected(&nodes.iter().collect::<Vec<_>>());
     for node in &nodes {
+        // The tag `st` says that a node is settled: it keeps its address in a conflict.
         wait_until("it is settled", EVENTUALLY, || tags(node).contains_key("st"));
     }
     nodes
@@ -94,11 +95,15 @@ fn attempts(victim: &RunningNode) -> Vec<Attempt> {
     let id: NodeId = copied["id"].parse().expect("an id");
     let mut seed = 0;
     let mut attempts = Vec::new();
+
     let mut add = |name, tags, victim, others| attempts.push(Attempt { name, tags, victim, others });
+    // Adds an attempt for which the victim and the other nodes must report the same reason.
     let both = |add: &mut dyn FnMut(&'static str, Tags, &'static str, &'static str), name, tags, reason| {
         add(name, tags, reason, reason);
     };
-    let mut with = |smaller: bool, name: &'static str, change: &dyn Fn(&mut Record)| {
+
+    // The tags of a new identity, whose id is smaller or larger than the victim's, with a changed record.
+    let mut forged_tags = |smaller: bool, name: &'static str, change: &dyn Fn(&mut Record)| {
         let identity = forged(&mut seed, &id, smaller);
         let mut record = record(&identity, name);
         change(&mut record);
@@ -106,37 +111,45 @@ fn attempts(victim: &RunningNode) -> Vec<Attempt> {
     };
 
     both(&mut add, "copied", copied.clone(), "it carries the record of ");
+
     let mut altered = copied.clone();
     altered.insert("ip".to_owned(), "10.42.99.99".to_owned());
     both(&mut add, "altered", altered, "its record was not signed by node ");
     both(&mut add, "bare", Tags::new(), "it carries no signed record yet");
-    let mut unsigned = with(true, "unsigned", &|_| {});
+
+    let mut unsigned = forged_tags(true, "unsigned", &|_| {});
     unsigned.remove("sig");
     both(&mut add, "unsigned", unsigned, "its record has no tag \"sig\"");
-    let mut badly = with(true, "badly", &|_| {});
+
+    let mut badly = forged_tags(true, "badly", &|_| {});
     badly.insert("sig".to_owned(), STANDARD_NO_PAD.encode([7; 64]));
     both(&mut add, "badly", badly, "its record was not signed by node ");
-    let mut foreign = with(true, "foreign", &|_| {});
+
+    let mut foreign = forged_tags(true, "foreign", &|_| {});
     foreign.insert("mac".to_owned(), copied["mac"].clone());
     both(&mut add, "foreign", foreign, "its record was not made with this cluster's key");
 
     let at: Ipv4Addr = victim.node.address;
     for (smaller, name) in [(true, "small-thief"), (false, "large-thief")] {
-        let tags = with(smaller, name, &|record| (record.address, record.settled) = (at, true));
+        let tags = forged_tags(smaller, name, &|record| (record.address, record.settled) = (at, true));
         add(name, tags, "is this node's own", "is held by member ");
     }
+
     let stolen = victim.node.key;
-    let tags = with(true, "key-thief", &|record| record.key = stolen);
+    let tags = forged_tags(true, "key-thief", &|record| record.key = stolen);
     add("key-thief", tags, "it carries this node's own identity", "its WireGuard key is held by member ");
+
     let mut low = [0; 32];
     low[0] = 1;
     for (name, key) in [("zero", [0; 32]), ("low", low)] {
-        let tags = with(true, name, &|record| record.key = WgKey(key));
+        let tags = forged_tags(true, name, &|record| record.key = WgKey(key));
         both(&mut add, name, tags, "its WireGuard key is a zero or low-order point");
     }
-    let tags = with(true, "looped", &|record| record.endpoints = vec!["10.42.7.7:51820".parse().expect("an endpoint")]);
+
+    let tags =
+        forged_tags(true, "looped", &|record| record.endpoints = vec!["10.42.7.7:51820".parse().expect("an endpoint")]);
     both(&mut add, "looped", tags, "its endpoint 10.42.7.7 is inside the mesh");
-    let tags = with(true, "outside", &|record| record.address = Ipv4Addr::new(10, 43, 0, 1));
+    let tags = forged_tags(true, "outside", &|record| record.address = Ipv4Addr::new(10, 43, 0, 1));
     both(&mut add, "outside", tags, "its mesh address 10.43.0.1 is no host of 10.42.0.0/16");
     attempts
 }
@@ -176,6 +189,7 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
     let mine = forged(&mut seed, &tags(victim)["id"].parse().expect("an id"), true);
     insider.join(name, &tags(victim), &key, &all);
     insider.join(name, &record(&mine, name).tags(&mine, &keyring()), &key, &all);
+
     let gossip = |running: &RunningNode| kit::read(running.node.root.join("gossip.log")).expect("a log");
     for running in &others[..] {
         wait_until("every other node names the second one of that name", EVENTUALLY, || {
@@ -185,7 +199,7 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
     wait_until("the victim says that another node has its name", EVENTUALLY, || {
         gossip(victim).contains("Node name conflicts with another node at ")
     });
-    // Each of the two also logs this text as a warning.
+    // Both impostors must quit. Each also logs this text as a warning, so only the errors are counted.
     let have_quit = || insider.log().matches("[ERR] serf: minority in name conflict resolution, quitting").count() == 2;
     if !kit::within(EVENTUALLY, have_quit) {
         let log = insider.log();
@@ -199,6 +213,7 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
         assert_eq!(lost, 0, "of {sent} packets");
         assert!(sent > 10, "{sent} packets are no traffic");
     }
+
     let after = peer(&others[0], name);
     for fact in ["node_id", "address", "key", "endpoint", "verified", "connected"] {
         assert_eq!(after[fact], before[fact], "{fact}: {before} {after}");

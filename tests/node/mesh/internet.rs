@@ -25,7 +25,7 @@ pub enum Nat {
     KeepsPorts,
     /// It picks a random port for each destination.
     RandomPorts,
-    /// All of its packets go to and come from the host 192.168.1.10, as in a cloud.
+    /// As in a cloud, every packet to the router's address goes to the host 192.168.1.10.
     OneToOne,
 }
 
@@ -45,7 +45,8 @@ impl Internet {
         plug(&self.0, host, &format!("203.0.113.{number}/24"));
     }
 
-    /// Starts a node with a public address. Any but that at [`SERVER`] joins that one.
+    /// Starts a node with the public address that ends in `number`. It joins the node at [`SERVER`], unless it is that
+    /// node.
     pub fn server(&self, mut node: Node, number: u8) -> RunningNode {
         self.plug(&node.namespace, number);
         // As on a real server, packets for private addresses leave by the default route, and get no answer.

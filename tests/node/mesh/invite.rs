@@ -19,16 +19,16 @@ const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b
 const IGNORED: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
 
 /// A running node that is configured only by the given `node.yaml` and environment variables.
-struct Guest {
+struct InvitedNode {
     /// Declared first, so that the processes end before the files of the node are removed.
     processes: Vec<Process>,
     node: Node,
     variables: Vec<(String, String)>,
 }
 
-impl Guest {
+impl InvitedNode {
     /// Starts the node with this number on an empty disk. `variables` has lines of `NAME=VALUE`.
-    fn start(router: &Router, number: u8, yaml: &str, variables: &str) -> Guest {
+    fn start(router: &Router, number: u8, yaml: &str, variables: &str) -> InvitedNode {
         let node = Node::new();
         router.plug(&node.namespace, number);
         for directory in ["var", "run"] {
@@ -38,17 +38,20 @@ impl Guest {
         let networking = format!("networking:\n  interface: {}\n", node.interface);
         let yaml = if yaml.is_empty() { networking } else { yaml.replace("networking:\n", &networking) };
         fs::write(node.root.join("etc/cluster-os/node.yaml"), yaml).expect("node.yaml");
+
         let k3s = node.root.join("bin/k3s");
         fs::create_dir(node.root.join("bin")).expect("a directory");
         kit::write_program(k3s, kit::fake_k3s(r#"start() { echo "$1" >"$0.role"; }"#));
+
         let own = format!("NODE_NAME=node{number}\nPATH={}/bin:/usr/sbin:/usr/bin:/sbin:/bin\n", node.root.display());
         let lines = own.lines().chain(variables.lines()).map(|line| line.split_once('=').expect("a variable"));
         let variables = lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
 
-        let mut guest = Guest { processes: Vec::new(), node, variables };
+        let mut guest = InvitedNode { processes: Vec::new(), node, variables };
         guest.run(&["init"]);
         let info: Value = serde_json::from_str(&guest.run(&["info", "--json"])).expect("JSON");
         guest.node.address = info["address"].as_str().expect("an address").parse().expect("an address");
+
         guest.spawn(guest.command(&["wg0"]));
         let link = || block_on(async { Links::open()?.find(&guest.node.interface).await }).expect("links");
         wait_until("the interface", EVENTUALLY, || guest.node.namespace.enter(link).is_some_and(|link| link.up));
@@ -83,7 +86,7 @@ impl Guest {
 
     /// Waits until both nodes have the other as a peer, and a packet has passed their tunnel.
     #[track_caller]
-    fn connects(&self, other: &Guest) {
+    fn connects(&self, other: &InvitedNode) {
         for (one, two) in [(self, other), (other, self)] {
             let has_peer = || one.text("run/cluster-os/peers.json").contains(&format!("\"{}\"", two.node.address));
             assert!(within(EVENTUALLY, has_peer), "no peer: {}", one.text("log"));
@@ -106,18 +109,18 @@ fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
         "CLUSTER_AUTH_KEY={KEY}\nNODE_BOOTSTRAP=true\nNODE_K3S_ENABLED=true\nNODE_SUBNET=10.77.0.0/16\nSERF_BIND_PORT=7000\n\
          WIREGUARD_PORT=51000\n"
     );
-    let first = Guest::start(&router, 1, "", &variables);
+    let first = InvitedNode::start(&router, 1, "", &variables);
     assert_eq!(first.k3s(), ("server".to_owned(), TOKEN.to_owned()));
     let before = first.run(&["invite"]);
     assert!(before.contains(KEY), "{before}");
-    let second = Guest::start(&router, 2, &before, "");
+    let second = InvitedNode::start(&router, 2, &before, "");
     second.connects(&first);
 
     first.run(&["keys", "rotate"]);
     let yaml = first.run(&["invite"]);
     assert!(yaml.contains("clusteros1."), "{yaml}");
     assert!(!yaml.contains(KEY), "{yaml}");
-    let mut third = Guest::start(&router, 3, &yaml, "");
+    let mut third = InvitedNode::start(&router, 3, &yaml, "");
     third.connects(&first);
     third.connects(&second);
 
@@ -127,7 +130,7 @@ fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
     assert!(variables.contains(&format!("\nNODE_JOIN={targets}\n")), "{variables}");
     assert_eq!(third.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
     third.processes.clear();
-    let fourth = Guest::start(&router, 4, "", &variables);
+    let fourth = InvitedNode::start(&router, 4, "", &variables);
     fourth.connects(&first);
     assert_eq!(fourth.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
 

@@ -1,4 +1,5 @@
-//! Machines take a k3s from cluster.yaml. A script stands for k3s, and the units that start and replace it are real.
+//! Tests how machines switch to the k3s that cluster.yaml names. A script stands in for k3s, and the units that start
+//! and replace it are real.
 //!
 //! Tags: long
 
@@ -18,9 +19,9 @@ use kit::need;
 
 const FIRST: &str = "1.34.2";
 
-/// It lists its starts in `/shared/starts`. A version that ends in 13 exits at once, and so does any while
-/// `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`. While `/shared/pods` exists, a static pod
-/// runs, unless the version ends in 14.
+/// The fake k3s. It lists its starts in `/shared/starts`. A version that ends in 13 exits at once, and so does any
+/// version while `/shared/broken` exists. A new cluster takes its CA from `/shared/ca`. While `/shared/pods` exists, a
+/// static pod runs, unless the version ends in 14.
 const K3S: &str = r#"
 release=${version%+*}
 api_server() { exec /shared/api-server "$@"; }
@@ -42,18 +43,18 @@ start() {
 }
 "#;
 
-/// This stands for the choice of `/init`.
+/// A boot script that links the selected k3s into place, as `/init` does.
 const BOOT: &str = r#"
 touch usr/bin/conntrack
 store=/var/lib/cluster-os-k3s
 [ ! -e $store/selected ] || { mv usr/bin/k3s usr/bin/k3s.image && ln -s "$store/$(cat $store/selected)" usr/bin/k3s; }
 "#;
 
-/// This stands for a reinstall.
+/// A boot script that simulates a reinstall once the test has created `/shared/wipe`.
 const WIPE: &str = "[ ! -e shared/wipe ] || rm -r shared/wipe var/lib/rancher var/lib/cluster-os/*";
 
-/// Writes a k3s, and returns a cluster.yaml that names it.
-fn naming(site: &Site, version: &str) -> String {
+/// Writes a fake k3s of this version to `/shared`, and returns a cluster.yaml that names it.
+fn offer_k3s(site: &Site, version: &str) -> String {
     let script = kit::fake_k3s(&format!("version=v{version}+k3s1{K3S}"));
     kit::write_program(site.shared.join(version), &script);
 
@@ -62,7 +63,8 @@ fn naming(site: &Site, version: &str) -> String {
     format!("{}roles: {{capabilities: {{k3s_binary: {binary}}}}}\n", site.laptop.login(&["a"]))
 }
 
-/// All requirements of k3s are ignored, so that nothing on the host is repaired.
+/// The plan of a machine with this role of k3s. All requirements of k3s are ignored, so that nothing on the host is
+/// repaired.
 fn plan(site: &Site, number: u8, role: &str) -> Plan {
     let ignored = Vec::from_iter(catalog::all().map(|entry| entry.0)).join(",");
     let units = format!(
@@ -86,19 +88,21 @@ fn plan(site: &Site, number: u8, role: &str) -> Plan {
 
 #[track_caller]
 fn cluster<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
-    naming(site, FIRST);
+    offer_k3s(site, FIRST);
     let machines = std::array::from_fn(|index| plan(site, index as u8 + 1, roles[index]).start());
     connected(&machines);
     machines.iter().for_each(|machine| awaits(machine, FIRST));
     machines
 }
 
+/// Waits until the machine runs this version of k3s.
 #[track_caller]
 fn awaits(machine: &Machine, version: &str) {
     let runs = || machine.shell("systemctl is-active k3s && wget -q -O - http://127.0.0.1:6443/version").1;
     eventually(&format!("{} runs {version}", machine.name), || runs().contains(&format!("v{version}+")));
 }
 
+/// Waits until the machine's status contains `text`.
 #[track_caller]
 fn says(machine: &Machine, text: &str) {
     eventually(&format!("{} says {text:?}", machine.name), || {
@@ -106,8 +110,9 @@ fn says(machine: &Machine, text: &str) {
     });
 }
 
+/// Publishes, through `machine`, a cluster.yaml that names this version of k3s.
 fn share(site: &Site, machine: &Machine, version: &str) {
-    succeeded(version, site.share("a", &[&machine.address], &naming(site, version)));
+    succeeded(version, site.share("a", &[&machine.address], &offer_k3s(site, version)));
 }
 
 /// The machines that have started this version, in that order.
@@ -141,7 +146,7 @@ fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
     says(stuck, "node-agent etcd restore");
     assert!(stuck.run("k3s --version").contains("1.35.13"));
 
-    // The way back begins with a stop. The old k3s then returns, and does not start without the restore.
+    // The recovery begins with a stop of k3s. The old binary then returns, but does not start until etcd is restored.
     stuck.run("initctl stop k3s --wait");
     eventually("the old k3s is in place", || stuck.run("k3s --version").contains(FIRST));
     stuck.run("initctl start k3s");
@@ -173,10 +178,10 @@ fn a_k3s_that_starts_no_pod_goes_back_and_reaches_no_second_machine() {
     eventually("the probe is removed", || first.run(&format!("ls {agent}/pod-manifests")).is_empty());
 }
 
-/// Writes the list of k3s that each later boot finds in its image. The first version is the default.
+/// Writes the list of k3s releases that each later boot finds in its image. The first version is the default.
 fn list(site: &Site, versions: &[&str]) {
     let release = |version: &&str| {
-        naming(site, version);
+        offer_k3s(site, version);
         let sum = Sha256::digest(fs::read(site.shared.join(version)).expect("a k3s"));
         let sum = Vec::from_iter(sum.iter().map(|byte| format!("{byte:02x}"))).concat();
         let binary = json!({"source": format!("http://me:secret@203.0.113.100:8080/c/{version}"), "sha256": sum});
@@ -187,7 +192,7 @@ fn list(site: &Site, versions: &[&str]) {
     fs::write(site.shared.join("list"), list.to_string()).expect("a list");
 }
 
-/// Starts a machine whose image has that list, and no k3s.
+/// Starts a machine whose image has the list of releases from [`list`], and no k3s.
 fn with_list(site: &Site, number: u8, role: &str) -> Machine {
     let image = "[ -e $store/selected ] || rm usr/bin/k3s; rm -f usr/bin/k3s.image; mkdir -p usr/share/cluster-os
         cp shared/list usr/share/cluster-os/k3s-releases.json";
@@ -287,7 +292,7 @@ fn the_server_goes_first_and_skips_no_minor_version() {
     let site = Site::new();
     let [server, agent] = cluster(&site, ["server", "agent"]);
 
-    let linked = naming(&site, "1.36.1").replace("/shared/1.36.1", "http://203.0.113.100:8080/v1.36.1%2Bk3s1/k3s");
+    let linked = offer_k3s(&site, "1.36.1").replace("/shared/1.36.1", "http://203.0.113.100:8080/v1.36.1%2Bk3s1/k3s");
     let encrypted = site.laptop.login(&["a"]) + "k3s: {server: {secrets-encryption: true}}\n";
     for (file, remedy) in [(linked, "the newest k3s 1.35"), (encrypted, "k3s secrets-encrypt enable")] {
         let (code, _, err) = site.share("a", &[&server.address], &file);
@@ -309,7 +314,7 @@ fn an_agent_waits_for_a_server_that_overrides_the_binary() {
     need!(no_machines());
     let site = Site::new();
     let mut server = plan(&site, 1, "server");
-    let own = naming(&site, FIRST);
+    let own = offer_k3s(&site, FIRST);
     let capabilities = own.split_once("roles: {").expect("the section").1;
     server.node_yaml = server.node_yaml.replace("[server]}\n", &format!("[server], {capabilities}"));
     let machines = [server.start(), plan(&site, 2, "agent").start()];
@@ -324,7 +329,7 @@ fn an_agent_waits_for_a_server_that_overrides_the_binary() {
 fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
     need!(no_machines());
     let site = Site::new();
-    naming(&site, FIRST);
+    offer_k3s(&site, FIRST);
     let machines = [plan(&site, 1, "server").at_boot(WIPE).start(), plan(&site, 2, "server").start()];
     let [first, second] = &machines;
     machines.iter().for_each(|machine| awaits(machine, FIRST));
@@ -345,7 +350,7 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
 fn a_reinstalled_first_server_waits_for_a_server_that_gossip_has_forgotten() {
     need!(no_machines());
     let site = Site::new();
-    naming(&site, FIRST);
+    offer_k3s(&site, FIRST);
     let machines = [plan(&site, 1, "server").at_boot(WIPE), plan(&site, 2, "server"), site.plan(3)].map(Plan::start);
     let [first, second, third] = &machines;
     connected(&machines);
@@ -361,9 +366,9 @@ fn a_reinstalled_first_server_waits_for_a_server_that_gossip_has_forgotten() {
     assert!(!first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
 }
 
-/// A server that creates Kubernetes without a wait.
+/// The plan of a server that creates a Kubernetes cluster at once, without waiting for an existing one.
 fn founder(site: &Site, number: u8) -> Plan {
-    naming(site, FIRST);
+    offer_k3s(site, FIRST);
     plan(site, number, "server").settings("k3s: {ignore: [existing-cluster]}")
 }
 
@@ -408,7 +413,7 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
     let [old_ca, new_ca] =
         [include_str!("../k3s/client-kubelet.crt"), include_str!("../k3s/client-kubelet-with-id.crt")];
     let site = Site::new();
-    let found = |number, ca| {
+    let start_founder = |number, ca| {
         fs::write(site.shared.join("ca"), ca).expect("a file");
         let mut plan = founder(&site, number).settings(&site.alerts());
         plan.node_yaml = plan.node_yaml.replace("n2, bootstrap_peers: [203.0.113.1]", "n2, bootstrap: true");
@@ -416,7 +421,7 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
         awaits(&machine, FIRST);
         machine
     };
-    let machines = [found(1, new_ca), found(2, old_ca), plan(&site, 3, "agent").start()];
+    let machines = [start_founder(1, new_ca), start_founder(2, old_ca), plan(&site, 3, "agent").start()];
     let [new, old, agent] = &machines;
     awaits(agent, FIRST);
 
@@ -426,7 +431,8 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
     [new, old].into_iter().for_each(|machine| says(machine, text));
     site.receiver.awaits(text);
 
-    // Without its CA the agent is a new node, which would prefer the server that it has stored.
+    // Without its CA the agent counts as a new node. It must join the older cluster, although the server that it has
+    // stored is that of the newer one.
     agent.run("rm /var/lib/rancher/k3s/agent/server-ca.crt && initctl restart k3s --wait");
     assert_eq!(agent.run("cat /var/lib/rancher/k3s/agent/server-ca.crt"), old_ca);
     old.run("initctl restart k3s --wait");
@@ -443,7 +449,7 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
 fn a_record_that_has_missed_a_start_refuses_nothing() {
     need!(no_machines());
     let site = Site::new();
-    naming(&site, "1.36.1");
+    offer_k3s(&site, "1.36.1");
     let machine = founder(&site, 1).at_boot("[ ! -e shared/newer ] || ln -sf /shared/1.36.1 usr/bin/k3s").start();
     awaits(&machine, FIRST);
 
@@ -451,7 +457,7 @@ fn a_record_that_has_missed_a_start_refuses_nothing() {
     reboot(&machine);
     eventually("the refusal", || machine.console().contains("skips a minor version"));
 
-    // An older node-agent likewise executes k3s, and leaves the record alone.
+    // Starts k3s without updating the record of its version, as an older node-agent would.
     machine.run("initctl stop k3s --wait");
     let _k3s = machine.spawn("k3s server");
     eventually("it runs", || machine.shell("netstat -ltn | grep -q :6443").0 == Some(0));
@@ -464,7 +470,7 @@ fn a_record_that_has_missed_a_start_refuses_nothing() {
 fn an_image_whose_own_k3s_is_refused_is_rolled_back() {
     need!(no_machines());
     let site = Site::new();
-    naming(&site, "1.36.1");
+    offer_k3s(&site, "1.36.1");
     let machine = founder(&site, 1).start();
     awaits(&machine, FIRST);
 
@@ -475,7 +481,8 @@ fn an_image_whose_own_k3s_is_refused_is_rolled_back() {
     assert!(starters(&site, "1.36.1").is_empty());
 }
 
-fn moves(machine: &Machine) {
+/// Gives the machine another address, by appending a 0 to the old one.
+fn change_address(machine: &Machine) {
     let old = &machine.address;
     machine.run(&format!(
         "ip address del {old}/24 dev wire && ip address add {old}0/24 dev wire &&
@@ -491,16 +498,16 @@ fn a_restart_after_which_no_login_works_is_told() {
     awaits(&machine, FIRST);
 
     fs::write(site.shared.join("breaks-logins"), "").expect("a file");
-    moves(&machine);
-    let is_told = || machine.status().contains("postpone that: a login by SSH fails");
+    change_address(&machine);
+    let is_reported = || machine.status().contains("postpone that: a login by SSH fails");
     // The trial fails after eight minutes.
     kit::wait_until("the finding", Duration::from_secs(720), || {
         std::thread::sleep(Duration::from_secs(5));
-        is_told()
+        is_reported()
     });
 
     machine.run("chmod 700 /etc/dropbear");
-    eventually("the finding ends", || !is_told());
+    eventually("the finding ends", || !is_reported());
 }
 
 #[test]
@@ -513,11 +520,11 @@ fn a_failed_restart_for_a_new_address_is_told_and_stops_the_next_node() {
     machines.iter().for_each(|machine| awaits(machine, FIRST));
 
     fs::write(site.shared.join("broken"), "").expect("a file");
-    moves(agent);
+    change_address(agent);
     site.receiver.awaits("since its restart for a new address");
 
     connected(&machines);
-    moves(server);
+    change_address(server);
     eventually("the server waits", || {
         server.log("node-agent").contains("n2 has no working k3s since the same restart")
     });

@@ -79,6 +79,7 @@ fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
 
     let text = kit::read(one.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let mut key: Zeroizing<[u8; 32]> = Identity::parse(&text).expect("an identity").wireguard_secret();
+    // Clamps the key, as X25519 demands.
     key[0] &= 0b1111_1000;
     key[31] = key[31] & 0b0111_1111 | 0b0100_0000;
     wait_until("a later second", EVENTUALLY, || now() > before);
@@ -92,6 +93,7 @@ fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
     send(&key);
     assert_eq!(handshake(), before, "a new session");
 
+    // The same key, unclamped, does end the session.
     key[0] |= 0b0000_0111;
     send(&key);
     assert!(handshake() > before, "the session is the old one: is there anything to clamp for?");
@@ -152,6 +154,7 @@ fn taking_a_link_down_costs_less_than_deleting_it() {
         "{DELETED_PEERS} peers deleted with their link: {deleted:?}; 1000 cleared before it: {whole:?}, {start:?} of it without any"
     );
 
+    // Taking the link down must be six times as fast, per peer, as deleting it.
     let limit = deleted * (1000 / DELETED_PEERS) / 6;
     assert!(
         whole.saturating_sub(start) < limit.max(Duration::from_secs(1)),

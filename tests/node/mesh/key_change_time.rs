@@ -24,6 +24,7 @@ fn a_change_of_the_key() {
     let mut times: [Vec<Duration>; 2] = Default::default();
 
     for last in (nodes + 1..=nodes + rounds).rev() {
+        // Each command, with the number of nodes that remain after it.
         let commands = [(vec!["keys", "rotate"], last), (vec!["expel", cluster.name(last)], last - 1)];
         for ((command, remaining), times) in commands.iter().zip(&mut times) {
             let before = cluster.keyring(1);

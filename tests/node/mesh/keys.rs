@@ -50,8 +50,8 @@ fn cluster(second: Gossip) -> [RunningNode; 2] {
     [one, two]
 }
 
-/// Sends 20 packets a second from one node to the other and back while `task` runs. Returns how many were sent, and how
-/// many came back.
+/// Sends 20 packets a second from one node to the other and back while `task` runs. Returns the result of `task`, the
+/// number of packets sent, and the number that came back.
 fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32, u32) {
     let mirror = two.namespace.enter(|| UdpSocket::bind((two.address, 0))).expect("a socket");
     let source = one.namespace.enter(|| UdpSocket::bind((one.address, 0))).expect("a socket");
@@ -59,12 +59,13 @@ fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32,
     for socket in [&mirror, &source] {
         socket.set_read_timeout(Some(Duration::from_millis(50))).expect("a timeout");
     }
-    let over = AtomicBool::new(false);
-    let silent = AtomicBool::new(false);
+
+    let is_task_done = AtomicBool::new(false);
+    let is_source_done = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut text = [0; 4];
-            while !silent.load(Ordering::Relaxed) {
+            while !is_source_done.load(Ordering::Relaxed) {
                 if let Ok((length, from)) = mirror.recv_from(&mut text) {
                     mirror.send_to(&text[..length], from).expect("sent back");
                 }
@@ -77,7 +78,7 @@ fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32,
                 let mut text = [0; 4];
                 source.recv_from(&mut text).is_ok() && back.insert(text)
             };
-            while !over.load(Ordering::Relaxed) {
+            while !is_task_done.load(Ordering::Relaxed) {
                 source.send_to(&sent.to_be_bytes(), to).expect("sent");
                 sent += 1;
                 // The 50 ms receive timeout also paces the packets.
@@ -88,11 +89,11 @@ fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32,
                 receive_reply(&mut back);
                 back.len() == sent as usize
             });
-            silent.store(true, Ordering::Relaxed);
+            is_source_done.store(true, Ordering::Relaxed);
             (sent, u32::try_from(back.len()).expect("few"))
         });
         let done = catch_unwind(AssertUnwindSafe(task));
-        over.store(true, Ordering::Relaxed);
+        is_task_done.store(true, Ordering::Relaxed);
         let (sent, back) = traffic.join().expect("traffic");
         (done.unwrap_or_else(|panic| resume_unwind(panic)), sent, back)
     })
@@ -189,6 +190,7 @@ fn the_key_changes(second: Gossip) {
         wait_until("one key", SETTLE_TIMEOUT, || listed(two) == [row(key, 2, 2)]);
         (new.clone(), agreed(&cluster, &new))
     });
+
     assert!(sent > 10, "{sent} packets");
     assert_eq!(back, sent, "packets were lost");
     let after = peer(one);
@@ -246,6 +248,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
     };
     let text = kit::read(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
     wait_until("records with the key", EVENTUALLY, || listed(one) == [row(OLD.0, 2, 2)]);
+
     let refused = |cause: &str| (Some(1), format!("node-agent: error: unable to {cause} (nothing was changed)\n"));
     assert_eq!(
         run_keys(&["use", NEW.1]),

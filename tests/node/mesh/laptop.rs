@@ -77,7 +77,7 @@ impl Laptop {
             to.set_read_timeout(Some(CONVERGENCE)).expect("a timeout");
             from.write_all(&[7; 4000]).and_then(|()| to.read_exact(&mut [0; 4000])).is_ok()
         };
-        // An attempt that has timed out here may be complete there.
+        // The listener may also have connections from attempts that timed out on the laptop, so each is tried.
         let mut accepted = listener.incoming().flatten();
         accepted.any(|server| carries(&client, &server) && carries(&server, &client))
     }

@@ -10,6 +10,7 @@ use crate::machine::{Machine, connected, eventually, no_machines, succeeded};
 use kit::need;
 use kit::write_program;
 
+/// The fake k3s. With `tpyo` it exits, unless `/shared/tolerant` exists.
 const K3S: &str = r#"
 answer() { case $* in "GET /api/v1/nodes/"*) ;; *) exit 1 ;; esac; }
 start() {
@@ -40,7 +41,8 @@ fn start<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
     machines
 }
 
-/// Signs a version with these SSH keys and this option. Returns what the command has said.
+/// Publishes a version of cluster.yaml with these SSH keys, and with `value` as the snapshotter of k3s. Returns the
+/// output of the command.
 fn share(site: &Site, machine: &Machine, keys: &[&str], value: &str) -> String {
     let file = format!("{}k3s: {{agent: {{snapshotter: {value}}}}}\n", site.laptop.login(keys));
     succeeded("the version", site.share("a", &[&machine.address], &file))

@@ -1,5 +1,5 @@
-//! Gives a link a rate and a queue, as the uplink of a home has them. It uses the qdisc `tbf`, which more kernels have
-//! than `netem`. So a packet is delayed only by those before it in the queue.
+//! Gives a link a rate and a queue, like the uplink of a home. It uses the qdisc `tbf`, which more kernels have than
+//! `netem`. So a packet is delayed only by those before it in the queue.
 
 use std::process::Command;
 
@@ -24,7 +24,7 @@ pub struct Limits {
     pub queue_bytes: u32,
 }
 
-/// What an interface sends: `wire` of a node, a machine or a home, or `portK` of a router.
+/// The outgoing direction of an interface: `wire` of a node, a machine or a home, or `portK` of a router.
 pub struct Link<'a> {
     namespace: &'a Namespace,
     interface: &'a str,

@@ -11,13 +11,15 @@ use kit::need;
 
 const VERSIONS: &str = "/var/lib/cluster-os/cluster-config.json";
 
-/// The stand-in for `/init` writes the state and the units of this version, so the image rewrites them.
+/// An image with the programs of 0.2.0. The stand-in for `/init` writes the state and the units in the format of this
+/// version, so the image's script rewrites them for 0.2.0.
 pub fn image_of_0_2_0() -> String {
     let rewrite = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
 sed -i '/^.unit.upgrade-soak/,$d' etc/cluster-os/units.d/40-upgrade.toml"#;
     image::with_programs(&V0_2_0.and_then(programs).expect("the releases")) + rewrite
 }
 
+/// Waits until the machines are connected, and the key `a` logs in to each.
 #[track_caller]
 fn ready(site: &Site, machines: &[Machine]) {
     connected(machines);
@@ -26,6 +28,7 @@ fn ready(site: &Site, machines: &[Machine]) {
     }
 }
 
+/// Publishes, through `machine`, a cluster.yaml with these login keys and `more` settings. The key `signer` signs it.
 fn share(site: &Site, signer: &str, machine: &Machine, keys: &[&str], more: &str) -> Outcome {
     site.share(signer, &[&machine.address], &(site.laptop.login(keys) + more))
 }
@@ -35,6 +38,7 @@ fn refused((code, out, error): Outcome, cause: &str) {
     assert!(error.contains(cause), "{code:?}: {out}{error}");
 }
 
+/// Waits until the version of cluster.yaml with this serial is in effect on the machine.
 #[track_caller]
 fn has_in_force(machine: &Machine, serial: u8) {
     let script = format!("grep -q 'cluster.yaml {serial}-.* is in force' /var/log/cluster-os/node-agent.log");
@@ -67,6 +71,7 @@ fn a_spare_rsa_key_removes_a_lost_key_and_its_session_behind_an_unusable_setting
     let [first, second] = &machines;
     ready(&site, &machines);
 
+    // The second machine cannot use this setting, because the address is its own.
     let unusable = "virtual_ip: 203.0.113.2\n";
     succeeded("adding b", share(&site, "a", first, &["a", "b"], unusable));
     eventually("b logs in", || logs_in(&site, "b", second));
@@ -146,6 +151,7 @@ fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
     need!(no_machines());
     let read_only =
         "mount --bind /var/lib/cluster-os /var/lib/cluster-os && mount -o remount,bind,ro /var/lib/cluster-os";
+    // The first fault uses up the inodes of /var.
     for fault in ["! touch $(seq 2000 | sed 's|^|/var/|')", read_only] {
         let site = Site::new();
         let machines = [1, 2, 3].map(|number| site.plan(number).start());
@@ -180,6 +186,7 @@ fn the_owner_replaces_a_key_on_a_machine_with_a_full_disk() {
     let machines = [1, 2].map(|number| site.plan(number).start());
     let [full, other] = &machines;
     ready(&site, &machines);
+    // Uses up the inodes of /var.
     full.run("! touch $(seq 2000 | sed 's|^|/var/|')");
 
     fs::write(site.shared.join("both"), site.laptop.login(&["a", "b"])).expect("a file");
@@ -214,7 +221,7 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
     first.run("node-agent config apply --all /shared/file --timeout 900");
     second.run("(cat /config/node.yaml; echo 'network: {mtu: 1400}') | node-agent config apply - --timeout 900");
 
-    // No valid firewall closes the ports of the mesh, so the link stands in for the harm.
+    // No valid firewall closes the ports of the mesh, so a link that goes down simulates a firewall that does.
     second.run("ip link set wire down");
     refused(first.shell("node-agent config confirm"), "since it began, ");
     assert!(!first.run("node-agent config export").contains("8080"));
@@ -255,6 +262,7 @@ fn a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs_and_keeps_new_ke
             file.display()
         ));
     };
+
     signed_by("c");
     refused(new.shell("node-agent upgrade --all /shared/new.upgrade"), "the image of n2 verifies only");
     signed_by("a");

@@ -55,8 +55,8 @@ use kit::network::Namespace;
 pub use plan::Plan;
 use power::Power;
 
-/// The limit for all machines to take their turns. It ends before a machine at rest asks by itself, and before a turn or
-/// a trial of k3s times out.
+/// The limit for all machines to apply a change, one after the other. It is shorter than the interval at which an idle
+/// machine polls anyway, and than the timeouts of a turn and of a trial of k3s.
 pub const TURNS_TIMEOUT: Duration = Duration::from_secs(300);
 /// The number of lines of each console that a failed test prints.
 const SHOWN_LINES: usize = 80;
@@ -83,7 +83,7 @@ pub struct Machine {
     pub address: String,
     /// Its network, with the interface `wire`.
     pub namespace: Arc<Namespace>,
-    /// It has `esp` and `config`, also while the machine is off.
+    /// The directory with its `esp` and `config`, which exist also while the machine is off.
     pub disk: PathBuf,
     power: Power,
 }
@@ -227,7 +227,7 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 
 fn outcome(command: &mut Command) -> Outcome {
     let output = command.output().expect("a process");
-    // The arguments before it only enter the machine.
+    // Only the last argument, the script, is recorded. Those before it merely enter the machine.
     let script = command.get_args().last().unwrap_or_default();
     let output = kit::seen_output(script.display(), output);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -109,6 +109,7 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
     let fresh = cluster.add(Node::new(), Gossip::Ours);
     cluster.join(fresh, 4);
     connected(&[&cluster[4], &cluster[fresh]]);
+
     let done = cluster.expel(1, 3);
     assert_eq!(done["away"], serde_json::json!([cluster.name(4)]));
     cluster.run(2, &["keys", "rotate"]);
@@ -118,6 +119,7 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
 
     cluster.cut(&[]);
     cluster.converge(&[1, 2, 4], &[3, fresh]);
+
     let listed = |number| kit::read(cluster.path(number, "expelled")).expect("a list");
     wait_until("the void line is gone", SETTLE_TIMEOUT, || listed(4) == listed(1) && listed(1).lines().count() == 1);
     cluster.shows(4, &format!("{} was shut out before it expelled {}", cluster.name(3), cluster.name(2)));
@@ -137,8 +139,8 @@ fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gon
     let name = cluster.name(2).to_owned();
     let away = cluster.power_off(2);
 
-    // While gossip has it alive at its old address, its return is a name conflict, which ends its gossipd. PID 1 would
-    // restart that, but there is none here.
+    // While gossip has the node alive at its old address, its return is a name conflict, at which its gossipd exits. No
+    // PID 1 is here to restart that gossipd, so the test waits.
     wait_until("gossip sees it down", EVENTUALLY, || peer(&cluster[1], &name)["status"] != "alive");
 
     cluster.run(1, &["keys", "rotate", "--force"]);
@@ -161,6 +163,7 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
     cluster.expel(1, 3);
     cluster.expel(3, 1);
     cluster.cut(&[]);
+    // The columns: a node, the node on its side that has expelled, and the one on the other side.
     for (number, ours, theirs) in [(1, 1, 3), (2, 1, 3), (3, 3, 1), (4, 3, 1)] {
         let ours = cluster.name(ours);
         let theirs = cluster.name(theirs);
@@ -293,12 +296,14 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
     let output = cluster.refused(1, &["expel", cluster.name(3)]);
     assert!(output.contains(&blocked), "{output}");
     assert!(output.contains("upgrade it"), "{output}");
+
     let output = cluster.refused(1, &["status", "--check"]);
     assert!(
         output.contains(&format!("the expelled {} may know the key in use: waiting for {blocked}", cluster.name(3))),
         "{output}"
     );
     assert!(cluster[1].has_finding("may know the key in use"));
+
     // Serf's key commands would send the key to the expelled node, which is still a gossip member.
     assert!(cluster.refused(1, &["keys", "install", NEW.1]).contains("could read it on its way"));
     cluster.refused(1, &["keys", "rotate"]);

@@ -41,6 +41,7 @@ fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key
             eventually("it joins", &[pc], || pc.cli(&["join", "server.example"]).0 == Some(0));
         }
         let [one, other] = &pcs;
+        // Waits for all tunnels, shuts the server down, and waits until both PCs miss it.
         let shut_down = |server: RunningNode| {
             all_reach_each_other(&[&server, one, other]);
             server.leave();
@@ -49,9 +50,12 @@ fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key
             eventually("the server is missing", &[one, other], || pcs.iter().all(misses));
             node
         };
+
+        // The server is shut down, starts, and is shut down again.
         let node = shut_down(RunningNode::start(shut_down(server), ""));
 
         eventually("a new key", &[one], || one.cli(&["keys", "rotate"]).0 == Some(0));
+        // The server moves to another address.
         for line in
             ["-4 address flush dev wire", "address add 203.0.113.11/24 dev wire", "route replace default dev wire"]
         {

@@ -86,7 +86,8 @@ pub struct Agent {
 }
 
 impl Node {
-    /// Creates an initialised node. No earlier one has its mesh address, or one of the two would move during a test.
+    /// Creates an initialised node whose mesh address no earlier node has. Otherwise one of the two would change its
+    /// address during a test.
     pub fn new() -> Node {
         static TAKEN: Mutex<BTreeSet<Ipv4Addr>> = Mutex::new(BTreeSet::new());
         loop {
@@ -97,12 +98,12 @@ impl Node {
         }
     }
 
-    /// The same, with an existing identity.
+    /// Creates an initialised node with an existing identity.
     pub fn of(identity: &Identity) -> Node {
         Node::with(Some(identity))
     }
 
-    /// The same, with this `CLUSTER_AUTH_KEY`.
+    /// Like [`Node::new`], with this `CLUSTER_AUTH_KEY`.
     pub fn with_key(key: &str) -> Node {
         let mut node = Node::new();
         key.clone_into(&mut node.auth_key);
@@ -120,11 +121,13 @@ impl Node {
         // The namespace has no address yet that the node could find by itself.
         let text = format!("discovery:\n  advertise: 192.0.2.1\nnetworking:\n  interface: {interface}\n");
         fs::write(file, text).expect("node.yaml");
+
         if let Some(identity) = identity {
             let file = root.join("var/lib/cluster-os/identity.json");
             fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
             fs::write(file, identity.text()).expect("identity.json");
         }
+
         let mut node = Node {
             namespace: Namespace::new(),
             interface,
@@ -139,6 +142,7 @@ impl Node {
             auth_key: "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=".to_owned(),
             programs: None,
         };
+
         assert!(node.run(&["init"]).status.success(), "init");
         let facts = String::from_utf8(node.run(&["info"]).stdout).expect("text");
         let fact = |name: &str| {
@@ -204,7 +208,7 @@ impl Node {
         self.up_with(&[])
     }
 
-    /// The same, with these environment variables.
+    /// Like [`Node::up`], with these environment variables.
     pub fn up_with(&self, variables: &[(&str, &str)]) -> (Agent, String) {
         self.start_wg0(&["wg0"], variables)
     }
@@ -231,6 +235,7 @@ impl Node {
                 .spawn()
                 .expect("node-agent")
         });
+
         let agent = Agent { child: Some(child), notices, log };
         let mut text = [0; 256];
         let length =
@@ -292,7 +297,7 @@ impl Node {
         self.reaches_by(self.address.into(), other, other.address.into())
     }
 
-    /// The same for the IPv6 address.
+    /// Whether a packet arrives at the IPv6 mesh address of `other`.
     #[track_caller]
     pub fn reaches_by_ipv6(&self, other: &Node) -> bool {
         self.reaches_by(self.ula.into(), other, other.ula.into())
@@ -365,7 +370,7 @@ impl Drop for Node {
 }
 
 impl Agent {
-    /// Its process, which ends at once if the kernel has WireGuard.
+    /// The pid of the process. If the kernel has WireGuard, the process ends at once.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }

@@ -38,12 +38,12 @@ fn it_waits_for_the_interface_and_does_nothing_twice() {
     assert_eq!(stderr_and_code(&first), (line.to_owned(), Some(0)));
     assert_eq!(stderr_and_code(&network(&node, &wanted)), (line.to_owned(), Some(0)));
 
-    let left = node.namespace.enter(|| {
+    let source = node.namespace.enter(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
         socket.connect("203.0.113.9:9").expect("a route");
         socket.local_addr().expect("an address").ip()
     });
-    assert_eq!(left.to_string(), "198.51.100.7");
+    assert_eq!(source.to_string(), "198.51.100.7");
 }
 
 #[test]

@@ -49,7 +49,8 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
         format!("peer_connected{{peer=\"{}\",address=\"{}\"}} 1\n", cluster.name(2), cluster[2].node.address);
     wait_until("the tunnel is in the metrics", EVENTUALLY, || cluster.run(1, &["metrics"]).contains(&connected));
 
-    // A pod or a guest has the address of a member, but no key. Its requests precede the valid ones.
+    // A pod or a guest has the address of a member, but no key. Each request with a wrong key is sent before a valid
+    // one, so the first answer shows whether it was ignored.
     let own = cluster[1].node.address;
     let to = cluster[2].node.address;
     let socket = cluster[1].node.namespace.enter(|| UdpSocket::bind((own, 0))).expect("a socket");
@@ -108,6 +109,7 @@ fn encodings(secret: &[u8]) -> Vec<String> {
     let base64 = STANDARD_NO_PAD.encode(secret);
     let mut all = vec![base64.replace('+', "%2B").replace('/', "%2F"), base64, URL_SAFE_NO_PAD.encode(secret)];
     all.extend([hex.to_uppercase(), hex, bs58::encode(secret).into_string(), format!("{secret:?}")]);
+    // Inside longer base64, the encoding depends on the offset of the secret.
     all.extend(["a", "ab"].map(|before| STANDARD_NO_PAD.encode([before.as_bytes(), secret].concat())));
     all.extend(String::from_utf8(secret.to_vec()).ok().filter(|text| !text.contains(char::is_control)));
     all
@@ -184,6 +186,7 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
     assert_eq!(fs::metadata(&path).expect("the archive").permissions().mode() & 0o777, 0o600);
 
     let archive = String::from_utf8_lossy(&fs::read(&path).expect("the archive")).into_owned();
+    // No piece of 16 characters of any form may be in the archive.
     for form in &forms {
         for part in form.as_bytes().windows(form.len().min(16)).step_by(4) {
             assert!(!archive.contains(str::from_utf8(part).expect("ASCII")), "the archive has a part of {form}");

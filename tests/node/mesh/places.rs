@@ -1,5 +1,5 @@
-//! Tests that a member keeps its place: when the key changes, when a former cluster calls, while it is shut down, and
-//! after a restore.
+//! Tests that a member keeps its membership and identity: when the key changes, when a node of its former cluster
+//! contacts it, while it is shut down, and after a restore.
 
 use std::fs;
 
@@ -91,6 +91,7 @@ fn a_node_that_is_restored_from_a_backup_is_back_although_its_clock_is_behind_it
     let mut cluster = Cluster::new(2);
     let file = cluster.path(2, "address.json");
 
+    // The first generation is far ahead of the clock. The second is that of an old backup.
     for generation in [now() + 1_000_000, 1] {
         let node = cluster.shut_down(2);
         wait_until("the tunnel is closed", CONVERGENCE, || cluster[1].node.dump().peers.is_empty());

@@ -46,19 +46,19 @@ fn without_a_tun_device() {
     need!(no_wireguard());
     let node = Node::new();
     for (options, cause) in [("ro", "No such file or directory"), ("nodev", "Permission denied")] {
-        let hide = |flag: &str| {
+        let run_without_tun = |flag: &str| {
             let script = format!("mount -t tmpfs -o {options} none /dev/net && exec \"$@\" {flag}");
             through(&node, &["unshare", "--mount", "sh", "-c", &script, "sh"])
         };
         let text = format!("/dev/net/tun cannot be used ({cause}); give the container --device /dev/net/tun");
-        refused(&node, &hide("--userspace"), 1, &text);
+        refused(&node, &run_without_tun("--userspace"), 1, &text);
 
         if no_kernel_wireguard().is_some() {
             let text = format!(
                 "this kernel has no WireGuard and /dev/net/tun cannot be used ({cause}); \
                  load the wireguard module on the host, or give the container --device /dev/net/tun"
             );
-            refused(&node, &hide(""), 1, &text);
+            refused(&node, &run_without_tun(""), 1, &text);
         }
     }
 }
@@ -132,7 +132,9 @@ fn a_mesh_that_overlaps_the_host() {
     let node = Node::new();
     let other = kit::network::Namespace::new();
     node.namespace.wire(&other);
-    let over = |network: &str, length: u8, add: bool| {
+
+    // Adds a route over the wire, or deletes it.
+    let set_route = |network: &str, length: u8, add: bool| {
         let network: Ipv4Addr = network.parse().expect("a network");
         node.namespace.enter(|| {
             crate::namespaces::block_on(async {
@@ -151,17 +153,18 @@ fn a_mesh_that_overlaps_the_host() {
             });
         });
     };
+
     let advice = "choose another range for the mesh with NODE_SUBNET, the same on every node";
-    over("10.42.3.0", 24, true);
+    set_route("10.42.3.0", 24, true);
     assert_overlap(
         &node,
         &format!("the mesh 10.42.0.0/16 overlaps what this host has: 10.42.3.0/24 is routed over wire; {advice}"),
     );
-    over("10.42.3.0", 24, false);
+    set_route("10.42.3.0", 24, false);
 
     // A less specific route is not an overlap, and neither is the node's own interface.
-    over("10.0.0.0", 8, true);
-    over("0.0.0.0", 0, true);
+    set_route("10.0.0.0", 8, true);
+    set_route("0.0.0.0", 0, true);
     let (mut agent, _) = node.up();
     if no_kernel_wireguard().is_none() {
         assert!(agent.ended().success(), "{}", agent.log());
@@ -198,7 +201,8 @@ fn a_mesh_that_overlaps_the_host() {
     );
     assert!(node.run(&["wg0", "--down"]).status.success());
     drop(agent);
-    over("10.42.0.0", 16, true);
+
+    set_route("10.42.0.0", 16, true);
     let refused = node.run(&["wg0"]);
     let text = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1), "{text}");

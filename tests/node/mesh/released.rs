@@ -67,19 +67,19 @@ fn this_version_and_the_last_release_carry_traffic_while_each_rotates_and_expels
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
 
     let mut keys = vec![OLD.1.to_owned()];
-    let mut has_new_key = |members: &[u8], outsiders: &[u8]| {
+    let mut expect_new_key = |members: &[u8], outsiders: &[u8]| {
         let key = cluster.converge(members, outsiders);
         assert!(!keys.contains(&key));
         keys.push(key);
     };
     for by in [1, 2] {
         cluster.run(by, &["keys", "rotate"]);
-        has_new_key(&[1, 2, 3, 4], &[]);
+        expect_new_key(&[1, 2, 3, 4], &[]);
     }
     cluster.expel(1, 4);
-    has_new_key(&[1, 2, 3], &[4]);
+    expect_new_key(&[1, 2, 3], &[4]);
     cluster.expel(2, 3);
-    has_new_key(&[1, 2], &[3, 4]);
+    expect_new_key(&[1, 2], &[3, 4]);
 
     assert_eq!(traffic.end().1, 0, "packets were lost");
 }
@@ -117,7 +117,8 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
         cluster.run(1, &["keys", "rotate"]);
         let key = cluster.converge(&[1, 2], &[3]);
 
-        // The other member is off, or it would supply what this one is unable to read.
+        // The other member is switched off. Otherwise it would supply whatever this node cannot read from its own
+        // files.
         let other = cluster.power_off(2);
         install(&mut cluster, 1, version);
         assert!(!cluster.path(1, "membership.damaged").exists(), "{}", cluster[1].log());
@@ -398,7 +399,8 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
         assert!(text.contains("ephemeral: true"), "{version:?}");
     }
 
-    // The first version has no disk that rolls back. It refuses the key by name, as the upgrade notes say.
+    // 0.1.0a has no disk image, so nothing rolls back to it. It refuses the key `ephemeral` by name, as the upgrade
+    // notes say.
     node.programs = V0_1_0A.and_then(programs);
     let refused = node.run(&["init"]);
     assert_eq!(refused.status.code(), Some(78));
@@ -415,6 +417,8 @@ fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
         let read = || kit::read(&file).expect("node.yaml");
         std::fs::write(&file, read() + "virtual_ip: 192.0.2.50\n").expect("node.yaml");
 
+        // The old version refuses the key as the owner writes it. This version then stores it in a form that the old
+        // one accepts.
         for (version, code) in [(version, 78), (THIS, 0), (version, 0)] {
             node.programs = version.and_then(programs);
             assert_eq!(node.run(&["init"]).status.code(), Some(code), "{version:?}");

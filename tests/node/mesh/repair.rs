@@ -141,6 +141,7 @@ fn repairs_link(one: &RunningNode, two: &RunningNode) {
 /// Changes the MTU of the underlay: that of the mesh interface follows.
 #[track_caller]
 fn follows_underlay_mtu(one: &RunningNode) {
+    // The columns: the MTU of the underlay, and the resulting MTU of the mesh.
     for (below, inside) in [(1400, 1320), (1500, 1420)] {
         links(&one.node, async |links, _| {
             let wire = links.find("wire").await.expect("links").expect("the wire").index;
@@ -166,6 +167,7 @@ fn repairs_peers(one: &RunningNode, two: &RunningNode) {
         };
         peers.len() == 1 && peers.iter().all(same)
     };
+
     let stranger = PeerSpec {
         key: WgKey([9; 32]),
         allowed: vec![("10.42.9.9".parse().expect("an address"), 32)],
@@ -177,6 +179,7 @@ fn repairs_peers(one: &RunningNode, two: &RunningNode) {
         assert!(!is_right());
     });
     wait_until("the member is the only peer", REPAIR_TIMEOUT, is_right);
+
     let changed = Operation::Update {
         key: right.key,
         endpoint: None,
@@ -243,8 +246,8 @@ fn recreates_link(one: &RunningNode, two: &RunningNode) {
     wait_until("the agent waits", SETTLE_TIMEOUT, || {
         one.log().matches("there is no WireGuard link of that name yet").count() > 1
     });
-    let asked = std::time::Instant::now();
-    wait_until("longer than a deleted link takes", EVENTUALLY, || asked.elapsed() > Duration::from_secs(4));
+    let began = std::time::Instant::now();
+    wait_until("longer than a deleted link takes", EVENTUALLY, || began.elapsed() > Duration::from_secs(4));
     assert_eq!(node.index(), None);
     assert_eq!(one.log().matches(" was deleted: ").count(), 1, "{}", one.log());
 }

@@ -65,8 +65,8 @@ fn nodes_at_rest_are_healthy_at_every_second() {
         watchers.into_iter().map(|one| one.join().expect("its checks")).collect::<Vec<_>>()
     });
     // The first packet through an idle tunnel must also arrive.
-    let silent = (2..all.len()).flat_map(|to| all[1..to].iter().map(move |from| (*from, to)));
-    let first = silent.map(|(from, to)| Traffic::begin(from, all[to]).end()).collect::<Vec<_>>();
+    let idle_pairs = (2..all.len()).flat_map(|to| all[1..to].iter().map(move |from| (*from, to)));
+    let first = idle_pairs.map(|(from, to)| Traffic::begin(from, all[to]).end()).collect::<Vec<_>>();
     let all_packets = traffic.into_iter().map(Traffic::end).chain(first);
     let (sent, lost) = all_packets.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
 

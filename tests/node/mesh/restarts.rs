@@ -50,7 +50,8 @@ fn a_new_key_outlasts_a_restart_of_the_agent_alone() {
     assert!(!cluster.run(new, &["status"]).contains("not in force"));
 }
 
-/// Up to 0.3.0, an agent stored the configured key as a former one, and the next `init` confirmed that.
+/// Up to 0.3.0, a restarted agent listed a newly configured key as a former one without ever using it, and the next
+/// `init` recorded it as applied. The test recreates those files.
 #[test]
 fn a_key_that_was_recorded_but_never_used_is_applied() {
     need!(no_wireguard());

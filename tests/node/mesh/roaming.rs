@@ -34,7 +34,7 @@ pub fn members(running: &RunningNode) -> Vec<Member> {
     try_members(running).expect("gossip answers")
 }
 
-/// The same, or `None` while gossip does not answer.
+/// Like [`members`], but `None` while gossip does not answer.
 pub fn try_members(running: &RunningNode) -> Option<Vec<Member>> {
     let text = kit::read(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
     let file: serde_json::Value = serde_json::from_str(&text).expect("JSON");
@@ -264,16 +264,16 @@ fn an_address_where_a_stranger_is_now_is_asked_rarely() {
         wait_until("it is missed", EVENTUALLY, || crate::router::peer(running, &name)["status"] == "failed");
     }
 
-    let asked =
+    let join_attempts =
         |running: &RunningNode| gossip_log(running).matches(&format!("agent: joining: [{address}:7946]")).count();
     // Attempts before the foreign node starts fail with a different error, so only the refusals are counted.
     let refused =
         |running: &RunningNode| gossip_log(running).matches(&format!("Failed to join {address}: EOF")).count();
     wait_until("each was refused three times", EVENTUALLY, || [&one, &two].iter().all(|running| refused(running) >= 3));
 
-    let before = [asked(&one), asked(&two)];
+    let before = [join_attempts(&one), join_attempts(&two)];
     let since = Instant::now();
     // Without a backoff after refusals, the two nodes together would try the address every ten seconds.
     wait_until("a while", EVENTUALLY, || since.elapsed() > Duration::from_secs(25));
-    assert_eq!([asked(&one), asked(&two)], before, "{}", gossip_log(&one));
+    assert_eq!([join_attempts(&one), join_attempts(&two)], before, "{}", gossip_log(&one));
 }

@@ -46,7 +46,8 @@ impl Router {
         &self.0
     }
 
-    /// The address of the node with this number.
+    /// The address of the node with this number. Each node has a /30 of its own, in which the router's address is one
+    /// lower.
     pub fn address(number: u8) -> Ipv4Addr {
         Ipv4Addr::new(198, 51, 100, 4 * number + 2)
     }
@@ -157,7 +158,9 @@ impl Drop for Insider {
 
 /// Sends ten packets a second from one node to another, which returns them. Counts the lost ones.
 pub struct Traffic {
+    /// Ends the thread that returns the packets.
     over: Arc<AtomicBool>,
+    /// Dropping it ends the thread that sends.
     stop: mpsc::Sender<()>,
     source: JoinHandle<(u32, u32)>,
     echo: JoinHandle<()>,
@@ -248,8 +251,8 @@ pub fn between(from: &RunningNode, to: &RunningNode) -> String {
 pub fn connected(running_nodes: &[&RunningNode]) {
     for running in running_nodes {
         for other in running_nodes.iter().filter(|other| other.node.interface != running.node.interface) {
-            let stands = || peer(running, &other.node.interface)["connected"] == true;
-            assert!(within(EVENTUALLY, stands), "no tunnel after {EVENTUALLY:?}: {}", between(running, other));
+            let is_connected = || peer(running, &other.node.interface)["connected"] == true;
+            assert!(within(EVENTUALLY, is_connected), "no tunnel after {EVENTUALLY:?}: {}", between(running, other));
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::namespaces::{Agent, Node, no_wireguard};
 use kit::need;
 use kit::{EVENTUALLY, kill, wait_until};
 
-/// The limit for the agent's reaction to an event. It ends before the agent reads gossip and the device by itself, once
-/// a minute, which would hide a lost event.
+/// The limit for the agent's reaction to an event. It is shorter than the minute after which the agent rereads gossip
+/// and the device anyway: that reread would hide a lost event.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A process that ends with the test.
@@ -49,6 +49,7 @@ pub enum Gossip {
 /// A node with all its programs.
 pub struct RunningNode {
     pub node: Node,
+    /// The process of `node-agent wg0`.
     link: Agent,
     kind: Gossip,
     pub gossip: Process,
@@ -63,7 +64,7 @@ impl RunningNode {
         RunningNode::start_with(node, advertise, Gossip::Ours, "")
     }
 
-    /// The same, with this gossip program and with more lines in `networking` of its `node.yaml`.
+    /// Like [`RunningNode::start`], with this gossip program and with more lines in `networking` of its `node.yaml`.
     #[track_caller]
     pub fn start_with(node: Node, advertise: &str, kind: Gossip, networking: &str) -> RunningNode {
         fs::write(node.root.join("etc/hosts"), "127.0.0.1\tlocalhost\n").expect("hosts");
@@ -204,8 +205,8 @@ fn gossip(node: &Node, kind: Gossip) -> Process {
     start(node, command, "gossip.log")
 }
 
-/// The command that runs the gossipd in the directory `programs`. Version 0.1.0a has no `-keep-joining`: it always
-/// does that.
+/// The command that runs the gossipd in the directory `programs`. Version 0.1.0a lacks the option `-keep-joining`, and
+/// always behaves as if it were given.
 fn released(programs: &Path, configuration: &Path) -> Command {
     let mut command = Command::new(programs.join("gossipd"));
     command.arg(format!("-config-file={}", configuration.display()));
@@ -251,6 +252,7 @@ fn a_node_joins_has_a_name_and_leaves() {
     one.namespace.wire(&two.namespace);
     let one = RunningNode::start(one, "192.0.2.1");
     let mut two = RunningNode::start(two, "192.0.2.2");
+
     wait_until("a node alone has its own name", EVENTUALLY, || one.hosts().contains(&line(&one)));
     let alone = one.cli(&["status"]);
     assert!(alone.1.contains("peers      0, 0 connected, 0 refused\n"), "{alone:?}");
@@ -271,6 +273,7 @@ fn a_node_joins_has_a_name_and_leaves() {
     });
     assert!(one.node.reaches(&two.node));
     assert!(two.node.reaches_by_ipv6(&one.node));
+
     let mesh = || json(&one.cli(&["mesh", "--json"]).1);
     wait_until("the tunnel in the picture", SETTLE_TIMEOUT, || mesh()["edges"][0]["state"] == "connected");
     assert_eq!(mesh()["nodes"][1]["ula"], two.node.ula.to_string());
@@ -287,6 +290,7 @@ fn a_node_joins_has_a_name_and_leaves() {
     assert_eq!(one.hosts().matches(".mesh\n").count(), 1, "{}", one.hosts());
     wait_until("the node that left has no names", SETTLE_TIMEOUT, || two.hosts() == "127.0.0.1\tlocalhost\n");
     wait_until("its gossip has ended", EVENTUALLY, || two.gossip.0.try_wait().expect("its status").is_some());
+
     let (code, _, err) = two.cli(&["leave"]);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.starts_with("node-agent: error: unable to leave the cluster: gossip at 127.0.0.1:7373: "), "{err}");

@@ -23,8 +23,10 @@ pub fn has_open_fault(alerts: &str, text: &str) -> bool {
 
 /// Whether the journal of alerts has a posted event of this kind. The journal drops the text of such an event.
 pub fn has_posted_event(journal: &str, kind: &Kind) -> bool {
-    let is_it = |it: &Value| it[0]["kind"] == kind.word() && it[0]["key"] != "" && it[1]["posts"].as_u64() > Some(0);
-    record(list(journal, "entries").iter().any(is_it).then(|| kind.word()))
+    // An entry is a pair: the id of the alert, and its state.
+    let is_posted_event =
+        |it: &Value| it[0]["kind"] == kind.word() && it[0]["key"] != "" && it[1]["posts"].as_u64() > Some(0);
+    record(list(journal, "entries").iter().any(is_posted_event).then(|| kind.word()))
 }
 
 fn list(document: &str, field: &str) -> Vec<Value> {

@@ -16,6 +16,7 @@ use crate::running_node::Gossip;
 use kit::need;
 use kit::within;
 
+/// Runs the stand-in for the unit `node-yaml` on these machines, until exactly the keys `names` can log in to each.
 #[track_caller]
 fn follow(cluster: &Cluster, numbers: &[u8], names: &str) {
     let logins = || Vec::from_iter(numbers.iter().map(|number| activate(&cluster[*number].node.root)));
@@ -37,6 +38,7 @@ fn machines_get_a_second_key_and_lose_the_first() {
     assert!(cluster.refused(4, &["config", "edit", "--all"]).contains("type the command on a machine"));
     let absent = cluster.power_off(3);
 
+    // An edit that cannot be signed, since there is no SSH agent, is kept in a file.
     let both = laptop.write("both.yaml", &(laptop.login(&["a", "b"]) + "k3s: {server: {agent-token: hunter2}}\n"));
     let mut unsigned = cluster[1].node.command(&["config", "edit", "--all"]);
     let output = unsigned.env("SSH_AUTH_SOCK", &both).env("VISUAL", format!("cp {both}")).output().expect("its output");
@@ -54,7 +56,8 @@ fn machines_get_a_second_key_and_lose_the_first() {
     let has_settings = || {
         let root = &cluster[2].node.root;
         let is_stored = shared_config::history(&Paths::new(root.clone())).in_force().is_some();
-        // The agent stores the versions before the state that `config show` reads. This call waits for its lock.
+        // The agent stores the versions first, and then the state that `config show` reads. `activate` takes the
+        // agent's lock, and so waits for both.
         activate(root).is_some() && is_stored
     };
     assert!(within(TURNS_TIMEOUT, has_settings), "{}", cluster[2].log());
@@ -76,8 +79,10 @@ fn machines_get_a_second_key_and_lose_the_first() {
         assert_eq!(code, Some(78), "{err}");
         assert!(err.contains(cause), "{err}");
     }
+
     let removal = signed("-n clusteros-config -f b");
     publish(&cluster, 2, &laptop, &["config", "apply", "--all", &removal], "");
+
     let shows = |cluster: &Cluster, text: &str| {
         let table = || cluster[2].cli(&["nodes"]).1;
         assert!(within(TURNS_TIMEOUT, || table().contains(text)), "no {text:?} in {}", table());
@@ -87,12 +92,13 @@ fn machines_get_a_second_key_and_lose_the_first() {
     follow(&cluster, &[1, 2], "b");
     assert!(cluster[2].cli(&["config", "apply", "--all", &removal]).2.contains("an earlier state of the cluster"));
 
-    // The versions stay valid for a machine that has never had the cluster's first key.
+    // A machine that was off catches up.
     boot(&absent.root, &laptop.login(&["a"]));
     cluster.power_on(3, absent);
     follow(&cluster, &[3], "b");
     cluster.converge(&[1, 2, 3, 4], &[]);
 
+    // The versions stay valid for a machine that has never had the cluster's first key.
     cluster.run(1, &["keys", "rotate"]);
     let (mut newcomer, gossip) = machine(&["b"]);
     cluster.converge(&[1, 2, 3, 4], &[]);

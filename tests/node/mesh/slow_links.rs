@@ -1,4 +1,5 @@
-//! Tests links with a rate and a queue, and the mesh over one. A busy host only adds time, so times have lower bounds.
+//! Tests links with a rate and a queue, and the mesh over such a link. A busy host makes everything slower, so the
+//! tests check only lower bounds of times.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -52,6 +53,7 @@ fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
     let queued = UPLINK.queue_bytes as usize;
     assert!(bytes + arrivals.len() * HEADER_BYTES >= queued, "the queue has held only {bytes} bytes");
     let drained = sending.as_secs_f64() * f64::from(UPLINK.bytes_per_second);
+    // No more can have arrived than the queue, one burst, and what the link has sent during the flood.
     assert!(bytes <= queued + BURST_BYTES as usize + drained as usize, "{bytes} bytes of a flood of {sending:?}");
     let delay = *arrivals.last().expect("a packet") - began;
     assert!(delay >= time_for(bytes), "{bytes} bytes in {delay:?}");

@@ -23,7 +23,7 @@ fn bytes(seed: u64, length: usize) -> Vec<u8> {
 }
 
 /// Sends `data` over TCP from one node to the other, in writes of odd sizes. Returns the data that arrived.
-fn sent(from: &Node, to: &Node, address: IpAddr, data: &[u8]) -> Vec<u8> {
+fn transfer(from: &Node, to: &Node, address: IpAddr, data: &[u8]) -> Vec<u8> {
     let listener = to.namespace.enter(|| TcpListener::bind(SocketAddr::from((address, 0)))).expect("a listener");
     let there = listener.local_addr().expect("its address");
     let mut stream = from.namespace.enter(|| TcpStream::connect_timeout(&there, SOON)).expect("a connection");
@@ -35,6 +35,7 @@ fn sent(from: &Node, to: &Node, address: IpAddr, data: &[u8]) -> Vec<u8> {
                 let (part, after) = rest.split_at(size.min(rest.len()));
                 stream.write_all(part).expect("written");
                 rest = after;
+                // The sizes jump around between 1 byte and 100 kB.
                 size = size * 3 % 100_003;
             }
         });
@@ -53,8 +54,8 @@ fn streams_arrive_whole_in_both_directions() {
     assert!(one.reaches(&two), "no connectivity");
     let [first, second] = [7, 8].map(|seed| bytes(seed, STREAM_BYTES));
     thread::scope(|scope| {
-        let back = scope.spawn(|| sent(&two, &one, one.ula.into(), &second) == second);
-        assert!(sent(&one, &two, two.address.into(), &first) == first, "by IPv4");
+        let back = scope.spawn(|| transfer(&two, &one, one.ula.into(), &second) == second);
+        assert!(transfer(&one, &two, two.address.into(), &first) == first, "by IPv4");
         assert!(back.join().expect("the other direction"), "by IPv6");
     });
 }
@@ -71,7 +72,8 @@ fn datagrams_stay_apart_whatever_their_size() {
     let there = sink.local_addr().expect("its address");
     let source = one.namespace.enter(|| UdpSocket::bind(SocketAddr::from((one.address, 0)))).expect("a socket");
 
-    // The largest datagram that fits into one packet, an empty one, and one that IP has to fragment.
+    // The sizes include the largest datagram that fits into one packet (1392), an empty one, and one that IP has to
+    // fragment.
     for round in 0..20 {
         let sizes = [1392, 1392, 1, 0, 700, 700, 1392, 5000];
         let sent = sizes.map(|size| bytes(round, size + 8)[..size].to_vec());

@@ -40,6 +40,7 @@ fn install(site: &Site, machine: &Machine, version: &str, image: &str) {
 pub fn install_briefly(site: &Site, machine: &Machine, version: &str, image: &str) {
     let brief = r#"sed -i 's/"trial-boot"/&, "20"/' etc/cluster-os/units.d/40-upgrade.toml"#;
     install(site, machine, version, &format!("{image}\n{brief}"));
+    // The name of the entry leaves it one boot attempt.
     machine.run(&format!("cd /esp/loader/entries && mv clusteros-{version}+*.conf clusteros-{version}+1-2.conf"));
 }
 
@@ -99,7 +100,8 @@ fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_
     let site = Site::new();
     let machine = site.plan(1).settings(&site.channel("3d")).units(&format!("{WEB}\nneeds = ['ssh']")).start();
 
-    // The image runs the step of `/init` that the stand-in lacks, and hides the units from that stand-in.
+    // `applianced config units` is a step of `/init` that its stand-in lacks. The image runs that step while the unit
+    // `ssh`, which `web` needs, has another name. The mount then keeps the stand-in from copying the units.
     let renames = "sed -i s/unit.ssh/unit.renamed/ etc/cluster-os/units.d/*
         applianced config units || true
         sed -i s/unit.renamed/unit.ssh/ etc/cluster-os/units.d/*

@@ -100,16 +100,16 @@ fn a_preshared_key_changes_and_the_session_goes_on() {
     }
 
     // A new session can only start if both sides have the same preshared key.
-    let anew = |psk: &Psk| {
+    let reaches_in_new_session = |psk: &Psk| {
         assert_eq!(one.reconcile(&[]).len(), 1);
         assert_eq!(one.reconcile(&[to_two(psk)]).len(), 1);
         one.reaches(&two)
     };
 
-    assert!(anew(&new), "no connectivity with the new key: {:?} {:?}", one.dump(), two.dump());
-    assert!(!anew(&old), "a handshake with a key that only one side has");
-    assert!(!anew(&Psk::none()), "a handshake without the key that the other side has");
-    assert!(anew(&new), "no connectivity with the old key: {:?} {:?}", one.dump(), two.dump());
+    assert!(reaches_in_new_session(&new), "no connectivity with the new key: {:?} {:?}", one.dump(), two.dump());
+    assert!(!reaches_in_new_session(&old), "a handshake with a key that only one side has");
+    assert!(!reaches_in_new_session(&Psk::none()), "a handshake without the key that the other side has");
+    assert!(reaches_in_new_session(&new), "no connectivity with the old key: {:?} {:?}", one.dump(), two.dump());
 }
 
 /// Compares the state of the device with the output of `wg`, if that is installed.
@@ -260,6 +260,7 @@ pub fn many(count: u32) -> Vec<PeerSpec> {
         PeerSpec {
             key: clusteros_init::mesh::WgKey(key),
             endpoint: Some("192.0.2.2:51820".parse().expect("an address")),
+            // The addresses begin at 10.42.128.0.
             allowed: vec![(std::net::Ipv4Addr::from_bits(0x0a2a_8000 + n).into(), 32)],
             keepalive: 0,
             psk: Psk::none(),
@@ -348,6 +349,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
         assert_eq!(node.index(), None);
         assert!(!node.socket().exists());
     }
+
     let (mut agent, _) = node.up_in_user_space();
     node.namespace.enter(|| {
         crate::namespaces::block_on(async {
@@ -390,6 +392,7 @@ fn down_takes_the_names_away_also_where_the_file_is_mounted() {
     assert!(node.run(&["wg0", "--down"]).status.success());
     assert_eq!(std::fs::read(&path).expect("hosts"), theirs);
 
+    // Runs `wg0 --down` while /etc/hosts is a mount point. Returns its stderr, and the contents of the file.
     let mount = |options: &str| {
         std::fs::write(&path, &text).expect("hosts");
         let script = format!("mount --bind '{0}' '{0}' && {options} exec \"$@\"", path.display());

@@ -59,7 +59,8 @@ fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
     let ssh = |script| succeeded(script, site.ssh("a", &machine, script));
     eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
 
-    // The agent would read the channel only after an hour. The command also fails while the agent runs the same one.
+    // The agent would read the channel only after an hour, so the test runs the command. It is repeated, because it
+    // fails while the agent runs the same command.
     let install = |version: &str, image| {
         site.release("a", version, image);
         eventually("the release boots", || {

@@ -63,7 +63,7 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
     let [one, two] = pair(["", "192.0.2.1"]);
     // A veth drops what exceeds the MTU of its receiving end by more than four bytes, and sends no ICMP.
     change(&two, async |links, wire| links.set_mtu(wire, 1400).await);
-    // It passes a batch of packets (GSO) whatever their size, so the kernel has to split batches before.
+    // A veth passes a batch of packets (GSO) whatever their size, so batches are switched off.
     one.namespace.run("ip link set wire gso_max_segs 1");
     two.namespace.run("ip link set far gso_max_segs 1");
     let one = RunningNode::start(one, "");
@@ -71,6 +71,7 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
     let mtu = || one.cli(&["status"]).1.split_once(" has an MTU of ")?.1.split_once(',')?.0.parse::<u32>().ok();
     // The path carries 1344 bytes. On a busy host a probe that is lost by chance gives less.
     wait_until("the status names the MTU", EVENTUALLY, || mtu().is_some_and(|mtu| mtu <= 1344));
+    // The sizes fill a packet of the mesh's usual MTU, 1420, by IPv4 and by IPv6.
     for (own, to, size) in [
         (IpAddr::V4(one.node.address), IpAddr::V4(two.node.address), 1392),
         (one.node.ula.into(), two.node.ula.into(), 1372),
@@ -105,6 +106,7 @@ fn the_hosts_ipv6_forwarding_is_turned_off_again_unless_another_program_has_set_
         let path = |name: &str| format!("/proc/sys/net/ipv6/conf/{name}/forwarding");
         let state = || ["all", "wire"].map(|name| kit::read(path(name)).expect("a setting") == "1\n");
 
+        // With `is_wanted`, another program turns forwarding on meanwhile.
         for is_wanted in [false, true] {
             block_on(forwarding::enable_host_ipv6("wg0", &mark)).expect("forwarding");
             assert_eq!(state(), [true, false]);

@@ -18,7 +18,8 @@ use crate::running_node::{Process, SETTLE_TIMEOUT};
 use kit::need;
 use kit::{EVENTUALLY, within};
 
-/// The limit of a rollout. It ends before the coordinator would give up a drain whose outcome is lost.
+/// The limit of a rollout. It is shorter than the time after which the coordinator gives up waiting for the outcome of
+/// a drain.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The settings of a k3s that only answers requests. The state of Kubernetes is in `/shared`.
@@ -101,7 +102,8 @@ fn cut_power(machine: &Machine, witness: &Machine) {
 fn follow(machines: &[Machine], (mut command, log): (Process, PathBuf)) -> (Option<i32>, String) {
     let mut status = None;
     let ended = within(ROLLOUT_TIMEOUT, || {
-        // A machine may ask for its reboot before it has sent the outcome of its drain, and this shutdown is fast.
+        // A shutdown here is so fast that a machine could end before it has sent the outcome of its drain. So the unit
+        // `hold` delays each shutdown until the command has printed that outcome.
         let printed = fs::read_to_string(&log).expect("its log");
         for machine in machines.iter().filter(|machine| printed.contains(&format!("{} has no pods", machine.name))) {
             let held = machine.path("run/held");
@@ -161,6 +163,7 @@ fn machines_are_upgraded_one_after_another() {
     let (code, _, err) = machines[3].shell(&format!("node-agent upgrade {good} --all"));
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(&format!("{own} upgrades all nodes already; ")), "{err}");
+
     let (code, output) = follow(&machines, command);
     let left_out = format!("{container}: left out: it does not boot from such a disk; replace its image\n");
     // The stand-in for Kubernetes reports no budgets.
@@ -191,7 +194,8 @@ fn machines_are_upgraded_one_after_another() {
     machines[0].settles_on("3");
     assert_eq!(versions(&machines), ["3", "3", "3"]);
     let cordons = fs::read_to_string(directory.join("told")).expect("what Kubernetes was told");
-    // Each has cordoned itself. No unit k3s-node runs here, which would have uncordoned the first after its rollback.
+    // Each machine has cordoned itself once. The first stayed cordoned after its rollback, because the unit k3s-node,
+    // which would uncordon it, does not run here.
     assert_eq!(cordons, [first, second, own].map(|name| format!("{name} kubelet\n")).concat());
 
     // The hundreds of gossip queries of a rollout are not logged.

@@ -1,5 +1,5 @@
-//! Tests the virtual IP with real agents on a switch, whose router is the client. Threads stand for kubelet, the API and
-//! a Service. `tests/kubernetes/failover.sh` has the real ones.
+//! Tests the virtual IP with real agents on a switch, whose router is the client. Threads stand in for kubelet, the API
+//! and a Service. `tests/kubernetes/failover.sh` has the real ones.
 //!
 //! Tags: host, guest-slow
 
@@ -26,7 +26,7 @@ use kit::{EVENTUALLY, wait_until, within};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
-/// A TLS record of the type of a ClientHello.
+/// The start of a TLS ClientHello, which the client sends on every connection.
 const HELLO: [u8; 6] = [22, 3, 1, 0, 1, 1];
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -150,6 +150,7 @@ fn the_address_outlasts_a_hang_a_lost_carrier_a_partition_and_an_exit() {
     let _kubelet = Server::kubelet(&site.nodes[1].node);
     fs::create_dir_all(site.nodes[1].node.root.join("var/log/pods/kube-system_svclb-web-x_1")).expect("a directory");
     site.expect_holder(1, "only one node has ServiceLB");
+
     let name = &site.nodes[1].node.interface;
     site.expect_output(0, &["status"], &format!("virtual ip {ADDRESS}, held by {name}\n"));
     site.expect_output(1, &["metrics"], &format!("virtual_ip_held{{address=\"{ADDRESS}\"}} 1\n"));
@@ -181,6 +182,7 @@ fn an_agent_forwards_the_api_until_it_is_drained_or_expelled() {
     let site = Site::start(&["server", "server", "agent"]);
     let _kubelet = Server::kubelet(&site.nodes[2].node);
     site.expect_holder(2, "only one kubelet runs");
+    // One server accepts connections and never answers. The agent must forward to the other.
     for (hung, working) in [(0, 1), (1, 0)] {
         let _hung = site.nodes[hung].node.namespace.bind(|| TcpListener::bind("0.0.0.0:6443"));
         let _api = Server::start(&site.nodes[working].node, 6443, "the API");

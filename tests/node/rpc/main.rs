@@ -57,12 +57,15 @@ fn play(name: &str, secret: &str) -> Count {
     let mut last_seq = 0;
     for section in sections {
         let seq = section.first_seq();
-        let begins = section.begins_with_handshake();
+        let is_new_connection = section.begins_with_handshake();
+        // A transcript does not show which connection a section has used, so the replay infers it.
         match section.parts.first() {
             Some(RecordedObject { side: Side::Agent, .. }) => {
+                // The section begins with an event, so it belongs to the connection that has subscribed earlier.
                 std::mem::swap(&mut current, streaming.as_mut().expect("a stream goes on"));
             }
-            _ if begins => current = session(secret),
+            _ if is_new_connection => current = session(secret),
+            // The sequence numbers start again: this is another connection, whose handshake is not recorded.
             _ if seq.is_some_and(|seq| seq <= last_seq) || last_seq == 0 => {
                 let before = std::mem::replace(&mut current, greeted());
                 streaming.get_or_insert(before);
@@ -70,6 +73,7 @@ fn play(name: &str, secret: &str) -> Count {
             _ => {}
         }
         last_seq = seq.unwrap_or(last_seq);
+
         let expected: Vec<Vec<u8>> = section.of(Side::Agent).map(<[u8]>::to_vec).collect();
         let mut node = Node::new(&expected);
         let mut actual = Vec::new();
@@ -90,11 +94,14 @@ fn play(name: &str, secret: &str) -> Count {
         if !agent_first {
             node.send_events(&mut current);
         }
+
+        // The output is taken seven bytes at a time, to test partial writes.
         while !current.output().is_empty() {
             let whole = current.output().len();
             actual.extend_from_slice(&current.output()[..whole.min(7)]);
             current.wrote(whole.min(7));
         }
+
         compare(name, &section.title, &expected, &actual, &mut count);
         assert_eq!(current.is_finished(), section.closes, "{name}: {}: closed", section.title);
         if section.closes {
@@ -156,6 +163,7 @@ fn expressions_of_unauthenticated_clients_are_not_compiled() {
     assert!(session.next(Time::ZERO).is_none());
     drop(taken(&mut session));
 
+    // A filter with 64 tags, each with an expression that takes much memory to compile.
     let mut request = b"\x82\xa7Command\xb0members-filtered\xa3Seq\x02\x81\xa4Tags\xde\x00\x40".to_vec();
     (0..64).for_each(|tag| request.extend([&[0xa1, tag][..], b"\xa9a{90}{90}"].concat()));
 

@@ -14,6 +14,7 @@ use kit::msgpack_value::Value;
 /// The objects that the agent sent in one section of a transcript.
 pub struct Node {
     expected: Vec<Value>,
+    /// The key of the last query.
     key: u64,
 }
 
@@ -44,7 +45,7 @@ impl Node {
     pub fn answer(&mut self, session: &mut Session, request: NodeRequest) {
         let error = self.expected.iter().filter(|value| value.get("Seq") != Value::Nil);
         let error = error.map(|header| header.get("Error").text()).find(|error| !error.is_empty());
-        let plain = || error.clone().map_or(NodeResponse::Done, NodeResponse::Refused);
+        let done_or_refused = || error.clone().map_or(NodeResponse::Done, NodeResponse::Refused);
         let answer = match request {
             NodeRequest::Event { .. }
             | NodeRequest::ForceLeave { .. }
@@ -56,7 +57,11 @@ impl Node {
             | NodeRequest::Leave
             | NodeRequest::Respond { .. } => {
                 // The session generates this error itself. Only one section mixes it with other answers.
-                if error.as_deref() == Some("No pending queries matching ID") { NodeResponse::Done } else { plain() }
+                if error.as_deref() == Some("No pending queries matching ID") {
+                    NodeResponse::Done
+                } else {
+                    done_or_refused()
+                }
             }
             NodeRequest::Join { .. } => {
                 // Serf's client does not ask for typed failures, so the transcript must not show this one.
@@ -95,7 +100,7 @@ impl Node {
                 }
                 return;
             }
-            NodeRequest::Query(_) if error.is_some() => plain(),
+            NodeRequest::Query(_) if error.is_some() => done_or_refused(),
             NodeRequest::Query(_) => {
                 self.key += 1;
                 session.answer(NodeResponse::QuerySent(self.key));

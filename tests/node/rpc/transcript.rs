@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use kit::msgpack_value::Value;
 
-/// The length of the one line that was cut off when it was recorded. It holds a query with a
-/// payload of 1,100 times `p`.
+/// The length of the one line that was cut off when it was recorded. It holds a query whose payload is 1,100 times the
+/// letter `p`.
 const TRUNCATED_LINE_BYTES: usize = 1500;
-/// The size in bytes of the object in that line.
+/// The size of the whole object in that line: the msgpack around the payload, and the payload (0x44c is 1,100).
 const TRUNCATED_OBJECT_BYTES: usize = 1 + 5 + 2 + 8 + 3 + 0x44c;
 
 /// The sender.

@@ -28,6 +28,7 @@ fn read_all(bytes: &[u8], layers: &Layers<'_>) {
         assert!(packet.messages.len() + packet.broken <= 255);
         packet.messages.iter().for_each(read_message);
     }
+    // The stream arrives in one, two or three pieces.
     read_stream(bytes, 1 + bytes.len() / (1 + bytes.len() % 3), layers);
 }
 
@@ -69,9 +70,11 @@ fn read_stream(bytes: &[u8], size: usize, layers: &Layers<'_>) {
     bytes.chunks(size).find_map(|piece| reply.feed(piece, layers).transpose());
 }
 
+/// A packet of `vectors.tsv`, recorded from Serf.
 struct Vector {
     name: &'static str,
     ring: Option<Keyring>,
+    /// The authenticated data, with which the packet begins.
     aad: Vec<u8>,
     bytes: Vec<u8>,
 }
@@ -106,10 +109,12 @@ fn layers_of(vector: &Vector) -> Vec<(Vec<u8>, bool)> {
         assert!(ring.open(&vector.aad, &mut bytes), "{}", vector.name);
         layers.push((bytes.clone(), false));
     }
+    // The type 12 is a checksum: one byte for the type, and four for the CRC.
     if bytes[0] == 12 {
         bytes.drain(..5);
         layers.push((bytes.clone(), false));
     }
+    // The type 9 is a compressed message.
     if bytes[0] == 9 {
         let body = lzw::body(&bytes[1..]).expect("compressed bytes");
         layers.push((lzw::decompressed(&body, 1 << 20).expect("what they expand to"), false));
@@ -162,7 +167,7 @@ fn random_input_takes_memory_in_proportion_to_its_size() {
         let mut generator = PacketGenerator::new(round);
         let real = &vectors[generator.below(vectors.len())];
         let bytes = generator.bytes(&real.bytes);
-        let layers = Layers { keyring: generator.one_of(4).then_some(&ring), ..PLAIN };
+        let layers = Layers { keyring: generator.one_in(4).then_some(&ring), ..PLAIN };
         let ((), peak) = peak(|| read_all(&bytes, &layers));
 
         // The bound allows for the decompression tables, and for single bytes that decode to much larger empty values.
@@ -177,7 +182,9 @@ fn random_input_takes_memory_in_proportion_to_its_size() {
 #[test]
 fn memory_bombs_take_little_memory() {
     let bomb = |bytes: &[u8]| lzw::compressed(bytes).expect("compressed");
+    // A msgpack array of `count` empty strings.
     let names = |count: u32| [&[0xdd][..], &count.to_be_bytes(), &vec![0xa0; count as usize]].concat();
+    // The first byte is the type: 4 is alive, 6 push/pull, 7 compound, 8 a message of Serf, 10 encrypted, 11 nack.
     let datagrams = [
         ("empty parts", [&[7, 255][..], &[0; 510]].concat()),
         ("nacks", bomb(&[&[7, 255][..], &[0, 2].repeat(255), &[11, 0x80].repeat(255)].concat())),
@@ -190,11 +197,13 @@ fn memory_bombs_take_little_memory() {
     ];
 
     for (name, bytes) in datagrams {
+        // 65,507 bytes are the largest UDP payload.
         let ((), peak) = peak(|| read_all(&bytes[..bytes.len().min(65_507)], &PLAIN));
         eprintln!("{name}: {} bytes take {peak}", bytes.len());
         assert!(peak < 8 << 20, "{name}");
     }
 
+    // A push/pull with this state of Serf.
     let user = |state: &[u8]| {
         let head = [&b"\x06\x81\xacUserStateLen\xce"[..], &(state.len() as u32).to_be_bytes()].concat();
         [head, state.to_vec()].concat()

@@ -1,4 +1,4 @@
-//! Tests the chains that do not continue a machine's own.
+//! Tests chains of signed versions that fork from the chain which a machine has. A letter names an SSH key.
 
 use clusteros_init::upkeep::settings::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
 use clusteros_init::upkeep::settings::shared_config::link::Link;
@@ -11,24 +11,27 @@ fn an_obsolete_version_gives_its_keys_no_power() {
     let (first, removal) = handover();
     let fork = next(&first, 'B', "AB");
     let ended = signed(&first, 'B', &file("AB", "# both"), |it| it.ends = [fork.links[1].digest()].into());
-    let mut aged = having(&fork);
+    let mut past_chain_start = having(&fork);
 
-    assert_eq!(offer(&mut aged, &long(next(&fork, 'B', "B"), 'B', "B")), Ok(()));
+    assert_eq!(offer(&mut past_chain_start, &long(next(&fork, 'B', "B"), 'B', "B")), Ok(()));
 
-    // The removed key hands over to a new one, so that the last version does not list it.
+    // A, which was removed, signs over to the new key X. Three more versions follow, so that the last one does not list
+    // A.
     let stolen = (0..3).fold(next(&fork, 'A', "AX"), |chain, _| next(&chain, 'X', "X"));
     let office = signed(&Chain::default(), 'B', &file("BZ", ""), |it| it.cluster = "office".to_owned());
     let foreign = next(&office, 'Z', "Z");
     let mut outcomes = Vec::new();
 
+    // The columns: the case, the history of the machine, and the chain that it is offered.
     for (what, mut history, chain) in [
         ("an ended fork", having(&next(&ended, 'B', "B")), &stolen),
         ("an unknown fork", having(&removal), &stolen),
-        ("a version before the start of the chain", aged, &stolen),
+        ("a version before the start of the chain", past_chain_start, &stolen),
         ("a version of another cluster", having(&removal), &foreign),
         ("that, on a new machine", History::default(), &foreign),
     ] {
-        // A key that counts as removed would keep the owner from signing the next version.
+        // The chain must be refused, and must not make any key count as removed: the owner could not sign the next
+        // version with such a key.
         let is_harmless = match history.accept(chain.clone(), &cluster("home"), &node_yaml("B", "")) {
             Err(Refusal::Concurrent { removed, .. }) => removed.is_empty(),
             result => matches!(result, Err(Refusal::Untrusted { .. })),
@@ -48,7 +51,8 @@ fn the_end_of_a_conflict_brings_no_removed_key_back() {
     assert_eq!(offer(&mut having(&removal), &ending("BC")), Ok(()));
 }
 
-/// Asserts that a chain neither replaces the machine's own, nor keeps the owner from signing the next version.
+/// Asserts that `chain` is refused, and that it marks no trusted key as removed. The owner could not sign the next
+/// version with such a key.
 #[track_caller]
 fn assert_harmless(history: &History, chain: &Chain) {
     match offer(&mut history.clone(), chain) {
@@ -66,7 +70,7 @@ fn a_key_of_an_ended_fork_has_no_power_whichever_key_has_ended_it() {
     assert_harmless(&having(&ended), &next(&fork, 'Z', "Z"));
 }
 
-/// The removed key adds another on a machine that has missed the removal, and the owner then changes a setting there.
+/// On a machine that has missed the removal of A, A adds the key X. The owner then changes a setting there, with B.
 #[test]
 fn a_key_that_a_removed_key_has_added_cannot_remove_the_owner() {
     let (first, removal) = handover();
@@ -77,6 +81,7 @@ fn a_key_that_a_removed_key_has_added_cannot_remove_the_owner() {
 #[test]
 fn a_stolen_key_cannot_use_up_the_serials_before_its_removal() {
     let (first, _) = handover();
+    // A chain of full length that A has signed, and whose last version has this serial.
     let at_serial = |serial: u64| {
         let start = signed(&first, 'A', &file("AB", ""), |it| it.serial = serial - MAX_LINKS as u64 - 2);
         let ends = [first.links[0].digest()].into();
@@ -87,7 +92,7 @@ fn a_stolen_key_cannot_use_up_the_serials_before_its_removal() {
 
     assert_eq!(offer(&mut having(&first), &at_serial(u64::MAX)), Err(Refusal::Invalid));
 
-    // A new machine must take what the others take.
+    // A new machine must accept the same highest serial as the other machines.
     let highest = at_serial((1 << 32) + 1);
     assert_eq!([having(&first), History::default()].map(|mut it| offer(&mut it, &highest)), [Ok(()), Ok(())]);
 }

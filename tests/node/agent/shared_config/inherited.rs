@@ -20,6 +20,7 @@ use crate::{KEY, Node, YAML};
 const WEB: &str = "firewall: {allow: [22, 80]}";
 const OTHER: &str = "firewall: {allow: [22, 443]}";
 
+/// The node.yaml of the disk image, with a cluster key.
 fn image() -> Vec<u8> {
     let template = include_str!("../../../../images/appliance/disk/config/node.yaml");
     template.replace("  auth_key: ", &format!("  auth_key: {KEY}")).into_bytes()
@@ -42,10 +43,12 @@ fn stored(own: &[u8], shared: &str) -> Vec<u8> {
     stored
 }
 
+/// The value at a JSON pointer in a YAML file; null if there is none.
 fn at(content: &[u8], pointer: &str) -> Value {
     tree::parse(content).expect("YAML").pointer(pointer).cloned().unwrap_or_default()
 }
 
+/// The file with `firewall.allow` set to `ports`.
 fn allowing(content: &[u8], ports: &Value) -> Vec<u8> {
     tree::edit(content, |file| file["firewall"]["allow"] = ports.clone()).expect("YAML")
 }
@@ -53,6 +56,8 @@ fn allowing(content: &[u8], ports: &Value) -> Vec<u8> {
 #[test]
 fn the_firewall_of_the_image_follows_and_opens_only_on_request() {
     let mut own = image();
+    // The columns: the settings of cluster.yaml, and the firewall that node.yaml then has. Each row starts from the
+    // result of the row before.
     for (shared, expected) in [
         ("", json!({"allow": [22]})),
         ("firewall: {trust: [virbr0]}", json!({"allow": [22], "trust": ["virbr0"]})),
@@ -101,6 +106,7 @@ fn ssh_is_closed_only_from_a_machine_that_can_try_it() {
 #[test]
 fn an_edited_value_overrides_until_it_is_deleted() {
     let following = stored(&image(), WEB);
+    // The file from which `firewall.allow` is reported to come.
     let source = |own: &[u8]| {
         let rows = origins::rows(own, Some(&Layer::new(&file("A", WEB))), |_| None);
         rows.into_iter().find(|row| row[0] == "firewall.allow").expect("a row")[1].clone()
@@ -112,6 +118,7 @@ fn an_edited_value_overrides_until_it_is_deleted() {
     assert!(note(&following).is_none());
 
     for (start, ports) in [(image(), json!([22, 80])), (following.clone(), json!([22])), (following, json!([22, 25]))] {
+        // The owner edits the list in node.yaml, and then cluster.yaml changes four times.
         let own = [WEB, "", "firewall: false", OTHER].iter().fold(allowing(&start, &ports), |own, it| stored(&own, it));
         assert_eq!((at(&own, "/firewall/allow"), source(&own).as_str()), (ports, "node.yaml"));
         assert_eq!(at(&stored(&allowing(&own, &Value::Null), OTHER), "/firewall/allow"), json!([22, 443]));
@@ -127,6 +134,7 @@ fn an_invited_machine_follows_later_changes() {
     let k3s = "k3s: {server: {cluster-domain: home, disable: [traefik]}}";
     inviter.write(YAML, &format!("{WEB}\n{k3s}\nvirtual_ip: 10.0.0.50\n{}\n", roles(&binary("old"))));
     assert_eq!(inviter.init(&[("NODE_K3S_ENABLED", "true")]).code, Some(0));
+
     let invited = (inviter.run(&["invite"], &[]).out + &file("A", "")).into_bytes();
     let keys = ["/firewall/allow", "/k3s/server", "/roles/capabilities/virtual_ip", "/roles/capabilities/k3s_binary"];
     let settings = |own: &[u8]| json!(keys.map(|key| at(own, key)));
@@ -134,6 +142,7 @@ fn an_invited_machine_follows_later_changes() {
     let own = stored(&invited, "");
     let first = json!([[22, 80], {"cluster-domain": "home", "disable": ["traefik"]}, "10.0.0.50", binary("old")]);
     assert_eq!([settings(&invited), settings(&own)], [first.clone(), first]);
+
     let k3s = "k3s: {server: {disable: [], secrets-encryption: yes}}";
     let own = stored(&own, &format!("{OTHER}\n{k3s}\nvirtual_ip: 10.0.0.51\n{}", roles(&new_binary)));
     let server = json!({"cluster-domain": "home", "disable": [], "secrets-encryption": true});

@@ -14,11 +14,12 @@ use clusteros_init::upkeep::settings::shared_config::link::Statement;
 use clusteros_init::upkeep::settings::way_in::Lockout;
 use versions::{PASSWORD, cluster, file, letters, node_yaml, signed};
 
+/// `chain` with one more version, which the key `letter` signs, and which lists the keys `letters`.
 fn next(chain: &Chain, letter: char, letters: &str) -> Chain {
     signed(chain, letter, &file(letters, ""), |_| {})
 }
 
-/// A adds B, and B removes A.
+/// Returns two chains. In the first, A lists the keys A and B. The second continues it: B removes A.
 fn handover() -> (Chain, Chain) {
     let first = next(&Chain::default(), 'A', "AB");
     (first.clone(), next(&first, 'B', "B"))
@@ -29,13 +30,15 @@ fn offer(history: &mut History, chain: &Chain) -> Result<(), Refusal> {
     history.accept(chain.clone(), &cluster("home"), &node_yaml("A", ""))
 }
 
+/// The history of a machine that has accepted `chain`.
 fn having(chain: &Chain) -> History {
     let mut history = History::default();
     offer(&mut history, chain).expect("a valid chain");
     history
 }
 
-/// The longest chain, which has lost its start.
+/// Extends `chain` until it has the maximum length and has lost all its earlier versions. The key `letter` signs the
+/// new versions, which list the keys `letters`.
 fn long(mut chain: Chain, letter: char, letters: &str) -> Chain {
     chain = next(&chain, letter, letters);
     for _ in 0..MAX_LINKS {
@@ -77,7 +80,8 @@ fn a_removed_key_cannot_undo_its_removal() {
         assert!(history == having(&second), "{what}");
     }
 
-    // A machine that has missed the removal does not let the key sign past it, and gives up that key's fork.
+    // A machine that has missed the removal accepts no version that A signs after it. If that machine has followed a
+    // fork by A, it gives the fork up for the removal.
     assert!(offer(&mut having(&first), &next(&second, 'A', "AB")).is_err());
     assert_eq!(offer(&mut having(&next(&first, 'A', "AB")), &second), Ok(()));
 }
@@ -172,6 +176,7 @@ fn node_yaml_overrides_all_but_the_keys() {
 
 #[test]
 fn the_password_is_the_last_way_in_behind_a_closed_port() {
+    // The columns: the only open port, and the lockout that removing the password causes.
     for (port, lockout) in [(80, Some(Lockout::LastPassword)), (22, None)] {
         let without = format!("firewall: {{allow: [{port}]}}");
         let with = format!("{PASSWORD}\n{without}");
@@ -179,7 +184,7 @@ fn the_password_is_the_last_way_in_behind_a_closed_port() {
         assert_eq!(by_own(&with, &without), lockout);
         assert_eq!([by_own(&with, &with), by_own(&without, &without), by_own(&without, &with)], [None; 3]);
 
-        // This machine keeps its port open, and the others do not.
+        // This machine's node.yaml keeps port 22 open. The other machines follow cluster.yaml alone.
         let history = having(&signed(&Chain::default(), 'A', &file("A", &with), |_| {}));
         let state = State::booted(&node_yaml("A", "firewall: {allow: [22, 443]}"));
         assert_eq!(Lockout::by_shared(&file("A", &without), &history, &state), lockout);

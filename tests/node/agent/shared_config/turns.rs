@@ -1,4 +1,5 @@
-//! Tests when one machine begins a trial, given what its checks and its only peer say. It always gets the lease.
+//! Tests when a machine begins the trial of a version of cluster.yaml, given the results of its checks and the reports
+//! of its only peer. The machine always gets the lease that it asks for.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +32,7 @@ struct Machine {
     has_lease: bool,
 }
 
+/// The results of a round of checks, in which those in `failing` fail.
 fn examination(failing: &[Check]) -> Examination {
     let passed = [Check::Peer, Check::PodTraffic].map(|check| (check, Ok(())));
     let failed = failing.iter().map(|check| (check.clone(), Err(Finding::error(Kind::Mesh, "silent", "silent", ""))));
@@ -41,12 +43,13 @@ fn examination(failing: &[Check]) -> Examination {
     }
 }
 
+/// Whether the settings in effect contain `text`.
 fn has(state: &State, text: &str) -> bool {
     String::from_utf8_lossy(state.effective()).contains(text)
 }
 
 impl Machine {
-    /// It has been up for a day, and [`FIREWALL`] is pending.
+    /// A machine that has been up for a day, and on which a version with [`FIREWALL`] is pending.
     fn new() -> Machine {
         Machine::with_pending(FIREWALL)
     }
@@ -152,8 +155,8 @@ fn a_machine_whose_own_firewall_closes_ssh_keeps_the_shared_password() {
 
         assert_eq!(has(&machine.state, "password_hash"), keeps_it);
         assert_eq!(letters(machine.state.effective()), "AB");
-        let is_told = machine.view.findings().iter().any(|it| it.text.contains("port 22 is closed"));
-        assert_eq!(is_told, keeps_it);
+        let is_reported = machine.view.findings().iter().any(|it| it.text.contains("port 22 is closed"));
+        assert_eq!(is_reported, keeps_it);
     }
 }
 
@@ -163,7 +166,7 @@ fn damage_that_outlasts_the_rollback_does_not_pass_the_next_trial() {
     machine.fail_trial(&[Check::Peer, Check::PodTraffic]);
     assert!(!machine.begins_trial_within(1800));
 
-    // The peer may be off for good.
+    // A missing peer does not hold up the trial, because the peer may be off for good.
     machine.failing = vec![Check::Peer];
     assert!(machine.begins_trial_within(400));
 }
@@ -287,6 +290,7 @@ fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
     assert!(state.problems().iter().any(|it| it.text.contains("node.yaml is on trial")));
 
     let by_hand = node_yaml("AB", OPTION);
+    // The columns: node.yaml at the boot, the check that fails, and node.yaml after the trial.
     for (stored, failing, kept) in [
         (&edited, Check::PodTraffic, &former),
         (&edited, Check::Peer, &edited),
@@ -310,6 +314,7 @@ fn a_second_edit_in_the_trial_of_a_node_yaml_keeps_the_way_back_unless_it_change
     let with_key = node_yaml("AB", OPTION);
     let with_alerts = node_yaml("A", &format!("{OPTION}\nalerts: {{after: 9m}}"));
 
+    // The columns: the second edit, and node.yaml after the failed trial.
     for (second, kept) in [(&with_alerts, &former), (&with_key, &with_key)] {
         let mut machine = Machine { history: History::default(), answer: None, ..Machine::new() };
         machine.failing = vec![Check::PodTraffic];
@@ -337,6 +342,7 @@ fn a_restarted_agent_leaves_the_lease_to_the_trial_of_a_network() {
 #[test]
 fn only_another_value_in_node_yaml_keeps_a_machine_from_trying_one() {
     let mut machine = Machine::with_pending("");
+    // The columns: the settings of node.yaml, and the key of cluster.yaml that they override.
     for (own, overridden) in [("", ""), (FIREWALL, ""), ("firewall: {allow: [22, 80]}", "firewall.allow")] {
         machine.state = State::booted(&node_yaml("AB", own));
         assert_eq!(machine.draft(&file("AB", FIREWALL)).overridden.concat(), overridden);

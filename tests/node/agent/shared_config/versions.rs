@@ -17,7 +17,7 @@ fn key(letter: char) -> SigningKey {
     SigningKey::from_bytes(&[letter as u8; 32])
 }
 
-/// A file with the keys of these letters, and with more lines.
+/// A cluster.yaml that lists the SSH keys of these letters, followed by the lines `more`.
 pub fn file(letters: &str, more: &str) -> String {
     let line = |letter| format!("  - {} {letter}\n", line_of_key(key(letter).verifying_key().as_bytes()));
     format!("login:\n  ssh_authorized_keys:\n{}{more}\n", letters.chars().map(line).collect::<String>())
@@ -36,7 +36,8 @@ pub fn sign(statement: Statement, letter: char) -> Link {
     Link::new(statement, SshSignature { key: key(letter).verifying_key().to_bytes(), signature: signature.into() })
 }
 
-/// The chain with one more version, made without the checks of the command.
+/// `chain` with one more version of `file`, which the key `letter` signs. `change` can alter the statement first. None
+/// of the checks that the real command makes is applied.
 pub fn signed(chain: &Chain, letter: char, file: &str, change: impl FnOnce(&mut Statement)) -> Chain {
     let mut statement = Statement {
         cluster: "home".to_owned(),
@@ -50,6 +51,7 @@ pub fn signed(chain: &Chain, letter: char, file: &str, change: impl FnOnce(&mut 
     Chain { links: chain.links.iter().cloned().chain([sign(statement, letter)]).collect(), file: file.to_owned() }
 }
 
+/// The letters of the SSH keys that a file lists.
 pub fn letters(content: &[u8]) -> String {
     NodeYaml::parse(content).login.keys.iter().filter_map(|line| line.chars().last()).collect()
 }

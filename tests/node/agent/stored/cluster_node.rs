@@ -32,7 +32,7 @@ fn a_node_keeps_its_identity_address_and_key() {
             assert_eq!(node.text(file), release.text(file));
         }
 
-        // The two fields change with each boot.
+        // The fields `generation` and `run` change with each boot.
         let mut stored = release.json("address.json");
         let address: Value = serde_json::from_str(&node.text(ADDRESS)).expect("JSON");
         assert!(address["generation"].as_u64() >= stored["generation"].as_u64());
@@ -173,7 +173,7 @@ fn a_missing_member_keeps_its_time_and_its_alert() {
     for release in Release::since("0.2.0") {
         assert_keeps(&stored::LAST_SEEN.read(&release.paths()).unwrap(), &release.json("last-seen.json"));
 
-        // A node sends its whole journal to a sender that has another.
+        // A node answers with its whole journal if the poll shows that the sender has a different one.
         let mut node = restarted_alerts(&release);
         node.handle(Time::ZERO, alerts::Event::Message("node2".to_owned(), Message::Poll(1, 0, Delivery::Ok)));
         let Some(alerts::Action::Send(_, Message::Entries(entries))) = node.next_action() else { panic!("no journal") };

@@ -83,13 +83,13 @@ fn pid_1_can_continue_from_the_snapshot() {
     }
 }
 
-/// `jobd` has no `--root`, so it runs in a user namespace. A new job makes it write the file again. The time of the stored
-/// job stays, whether or not that is due, because its run never ends.
+/// `jobd` has no `--root`, so it runs in a user namespace. The test adds a job, which makes `jobd` rewrite its file.
+/// The time of the stored job must stay. That holds even if the job is due, because its run never ends.
 #[test]
 fn jobd_keeps_the_time_of_a_job() {
     let unshare = || {
         let mut command = Command::new("unshare");
-        // In a user namespace, root would lose its way into another user's home.
+        // Root needs no user namespace, and in one could not enter another user's home directory.
         if !nix::unistd::geteuid().is_root() {
             command.arg("--map-root-user");
         }

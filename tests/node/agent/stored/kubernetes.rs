@@ -16,7 +16,7 @@ use upkeep::k3s_binary::trial::Phase;
 use super::{Release, assert_keeps, json_at, read_whole};
 use crate::KEY;
 
-/// A boot that the files do not know.
+/// A boot whose id is in none of the stored files.
 fn later_boot() -> Boot {
     Boot { id: "later".to_owned(), age: Duration::ZERO }
 }

@@ -64,7 +64,8 @@ fn an_upgrade_that_has_begun_keeps_its_state() {
     for release in Release::since("0.2.0") {
         let paths = release.paths();
         assert_keeps(&upgrade_state::ledger(&paths), &release.json("upgrade-ledger.json")["state"]);
-        // The next reading of the channel finds the versions of the machines, and so how far the rollout is.
+        // `oldest` and `rolling` need not be kept. The next reading of the channel finds the versions of the machines,
+        // and so how far the rollout is.
         let mut schedule = release.json("upgrade-schedule.json")["state"].take();
         schedule.as_object_mut().expect("a schedule").retain(|key, _| !["oldest", "rolling"].contains(&key.as_str()));
         assert_keeps(&upgrade_state::scheduler(&paths, removed::names), &schedule);

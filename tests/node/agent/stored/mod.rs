@@ -56,7 +56,7 @@ impl Release {
         serde_json::from_str(&self.state(name)).expect("JSON")
     }
 
-    /// A copy for a command that writes.
+    /// A copy of the release's directory, for a command that writes.
     fn copy(&self, test: &str) -> crate::Node {
         let node = crate::Node::new(&format!("stored-{}-{test}", self.0));
         let copied = std::process::Command::new("cp").arg("-r").arg(self.path(".")).arg(&node.0).status();

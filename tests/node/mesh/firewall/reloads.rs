@@ -25,8 +25,8 @@ fn a_neighbour_cannot_slip_through_a_reload() {
     let source = neighbour.enter(|| UdpSocket::bind(at(NEIGHBOUR, 0))).expect("a source");
     let target = at(NODE, 9);
 
-    // The newest of the chains with one priority comes first. So this slow one, which stands in for kube-proxy, would
-    // hold each packet between a new chain of ours and the old one.
+    // Of the chains with the same priority, the newest runs first. If a reload created our chain again, this slow chain
+    // would run between the new and the old one, and widen the race. It stands in for kube-proxy.
     let slow = format!(
         "add table ip slow; delete table ip slow; \
          table ip slow {{ chain ports {{ {} }}; chain input {{ type filter hook input priority 0; {} }}; }}",
@@ -52,12 +52,14 @@ fn a_neighbour_cannot_slip_through_a_reload() {
 
     let arrived = std::iter::from_fn(|| receive(|| sink.recv(&mut [0; 8])).ok()).count();
     assert_eq!(arrived, 0, "datagrams have arrived in {RELOADS} reloads");
-    // The race needs two free CPUs. Its cause shows on any host.
+    // A datagram slips through only on a host with two free CPUs. The cause, chains that are created again, shows on
+    // any host.
     assert_eq!(handles(), before, "the chains were created again");
     assert!(arrives(&neighbour, at(NODE, 22), host));
 }
 
-/// Has the agent load the tables, and lets it run in short steps. Leaves it stopped between the first and the second.
+/// Makes the agent load its tables, and lets it run in short steps. Leaves it stopped after it has loaded the `inet`
+/// table, and before the `arp` table.
 #[track_caller]
 fn stop_in_a_load(running: &RunningNode) {
     let host = &running.node.namespace;
@@ -69,6 +71,7 @@ fn stop_in_a_load(running: &RunningNode) {
         running.agent.signal(libc::SIGSTOP);
         let listed = sh(host, "nft list tables");
         if listed.contains("arp clusteros\n") {
+            // Both tables are loaded already, so the next attempt starts a new load.
             sh(host, "nft flush ruleset");
             step = FIRST_STEP;
             return false;

@@ -26,7 +26,8 @@ fn start(mut node: Node, join: &'static str, advertise: &str) -> RunningNode {
     RunningNode::start(node, advertise)
 }
 
-/// Waits until the gossip of `on` shows `node` at `address`, and with these `others`.
+/// Waits until the gossip of `on` shows `node` at `address`, and with `others` in its tag `alt`, which lists its other
+/// addresses.
 #[track_caller]
 fn announces(on: &RunningNode, node: &RunningNode, address: &str, others: Option<&str>) {
     eventually(&format!("gossip shows {address} and {others:?}"), &[on, node], || {
@@ -65,7 +66,8 @@ fn a_server_replies_from_its_floating_address() {
     // Only the floating address is open, so no peer can fall back to the first one.
     block(&server, "ip daddr 203.0.113.7 meta l4proto udp");
 
-    // Datagrams without a key, from more ports than a node remembers, must not take the places of the peers.
+    // A node remembers the local address at which each sender has reached it. Datagrams without a key, from more ports
+    // than it can remember, must not displace the entries of its peers.
     public.namespace.enter(|| {
         for socket in (10_000..20_000).map(|port| UdpSocket::bind(("0.0.0.0", port)).expect("a port")) {
             for port in [7946, 51820] {
@@ -74,7 +76,7 @@ fn a_server_replies_from_its_floating_address() {
         }
     });
 
-    // A handshake response begins with the byte 2.
+    // Counts the handshake responses, which begin with the byte 2, that are sent from the wrong address.
     let rule = "ip saddr 203.0.113.7 udp sport 51820 @th,64,8 2 counter";
     nft(
         &server.node.namespace,
@@ -102,6 +104,7 @@ fn a_late_lease_without_a_router_takes_gossip_too() {
     a_lease_comes_late(false);
 }
 
+/// A node starts with only its second card. When its first card gets an address, gossip must move there.
 #[track_caller]
 fn a_lease_comes_late(has_router: bool) {
     let internet = Internet::new();
@@ -186,7 +189,8 @@ fn a_node_that_moves_to_the_lan_of_a_peer_gets_a_direct_tunnel() {
     takes_path(one, other, None);
 }
 
-/// The node is back before its former address has failed, and the others' gossip reaches it through the mesh.
+/// The node is back before gossip has declared it failed at its former address, and the gossip of the others reaches it
+/// through the mesh.
 #[test]
 fn a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there() {
     need!(no_nat());

@@ -14,9 +14,9 @@ use crate::link::{Limits, Link};
 /// 512 kbit/s, with a queue of 2 s.
 const UPLINK: Limits = Limits { bytes_per_second: 64_000, queue_bytes: 128_000 };
 const OUTAGE: Duration = Duration::from_secs(45);
-/// The traffic is counted in such periods.
+/// The period over which the traffic is counted.
 const PERIOD: Duration = Duration::from_secs(30);
-/// The traffic must be calm in the last of so many periods after the disturbance.
+/// The number of periods that are measured after a disturbance. In the last one, the traffic must be calm.
 const PERIODS_AFTER_OUTAGE: usize = 3;
 const PERIODS_AFTER_STARVATION: usize = 10;
 /// All nodes together get this many microseconds of CPU in 100 ms. At rest they need more.
@@ -34,6 +34,7 @@ fn rate(uplinks: &[Link<'_>; 2]) -> u64 {
     (sent() - before) / PERIOD.as_secs()
 }
 
+/// Cuts the first home off from the internet for [`OUTAGE`]. Its LAN keeps working.
 fn cut_line(cluster: &TwoHomes) {
     let router = cluster.homes[0].namespace();
     let drops = "type filter hook forward priority 0; policy drop";
@@ -42,6 +43,7 @@ fn cut_line(cluster: &TwoHomes) {
     nft(router, "delete table ip outage");
 }
 
+/// Puts all nodes into a cgroup with too little CPU, for `STARVED_SECONDS`.
 fn starve(cluster: &TwoHomes) {
     let is_unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     let (root, file) =
@@ -70,8 +72,9 @@ fn two_homes_on_slow_uplinks_calm_down() {
     let nodes = cluster.nodes();
     let uplinks = cluster.homes.each_ref().map(|it| Link::limit(it.namespace(), "wire", UPLINK));
 
-    // The first rounds of hole punching and of push/pull are not yet rest. Rest must leave most of the uplinks free, or a
-    // storm would pass for it.
+    // Only the last two of six periods count as rest: the earlier ones have the first rounds of hole punching and of
+    // push/pull. At rest the homes may use a quarter of their two uplinks. Otherwise a storm of traffic could pass for
+    // rest.
     let periods @ [.., first, second] = [(); 6].map(|()| rate(&uplinks));
     let at_rest = u64::midpoint(first, second);
     let mut is_calm = true;

@@ -136,7 +136,7 @@ fn without_nat_a_blocked_tunnel_is_forwarded_and_closed_ports_are_named() {
     eventually("the advice ends", &nodes, || !is_named());
 }
 
-/// The server's sessions outlast the block by up to three minutes.
+/// The test waits for minutes, because the server's sessions last for up to three minutes after its port is closed.
 ///
 /// Tags: long
 #[test]
@@ -188,8 +188,8 @@ fn released_nodes_keep_their_direct_tunnels() {
     }
 }
 
-/// `REST_MINUTES` sets the duration, and `REST_NODES` the number of nodes in each home. With 15 this is the benchmark
-/// of the traffic. The first minute is not yet at rest.
+/// `REST_MINUTES` sets the duration, and `REST_NODES` the number of nodes in each home. With `REST_NODES=15` this is
+/// the benchmark of the traffic. The first minute does not count, since the cluster is not yet at rest.
 ///
 /// Tags: long
 #[test]
@@ -205,6 +205,7 @@ fn at_rest_no_node_fails_and_little_is_sent() {
     let sent = |node: &&RunningNode| -> u64 {
         let text = node.node.namespace.enter(|| fs::read_to_string("/proc/thread-self/net/dev")).expect("counters");
         let counters = text.lines().find_map(|line| line.trim().strip_prefix("wire:")).expect("its interface");
+        // The ninth counter is the number of bytes sent.
         counters.split_whitespace().nth(8).and_then(|bytes| bytes.parse().ok()).expect("the bytes sent")
     };
 
@@ -261,5 +262,6 @@ fn a_forwarded_path_carries_two_fifths_of_a_direct_one() {
     }
 
     ratios.sort_by(f64::total_cmp);
+    // The median of the five rounds.
     assert!(ratios[2] >= 0.4, "{ratios:?}");
 }

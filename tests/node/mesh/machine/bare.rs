@@ -38,7 +38,7 @@ pub fn publish_disks(root: &Path) {
     appliance_status::update(&Paths::new(root.to_owned()), |status| status.disks = Some(disks)).expect("the status");
 }
 
-/// Records that a time server has set the clock. The host may have booted too recently for its own to count.
+/// Records that a time server has set the clock. The host's own clock may not count as set, if it has only just booted.
 pub fn set_clock(root: &Path) {
     write(&root.join("run/cluster-os/clock.json"), init::clock_step(init::host_uptime()));
 }
@@ -57,7 +57,7 @@ pub fn activate(root: &Path) -> Option<String> {
     state.deadline().is_none().then(|| keys.lines().filter_map(|line| line.chars().last()).collect())
 }
 
-/// Runs a command that begins a trial, and confirms that.
+/// Runs a command that begins the trial of a cluster.yaml, and confirms the trial. Returns the command's output.
 #[track_caller]
 pub fn publish(cluster: &Cluster, number: u8, laptop: &Laptop, arguments: &[&str], editor: &str) -> String {
     let node = &cluster[number].node;

@@ -46,7 +46,7 @@ pub fn with_programs(directory: &Path) -> String {
 pub(super) struct Root(PathBuf);
 
 impl Root {
-    /// Builds the root of `image`, unless another machine has it.
+    /// Builds the root of `image`, or shares the one that another machine with the same programs has built.
     pub fn of(image: &str) -> Arc<Root> {
         static BUILT: Mutex<BTreeMap<PathBuf, Weak<Root>>> = Mutex::new(BTreeMap::new());
         let named = image.lines().next().and_then(|line| line.strip_prefix(PROGRAMS_PREFIX));

@@ -47,7 +47,8 @@ pivot_root . mnt
 exec /usr/bin/busybox env -i PATH=/usr/bin container=test /bin/sh -ec "$@"
 "#;
 
-/// It goes on with this one. The arguments are the host name, the plan's script, the image, and [`BOOTED`].
+/// The script that [`ENTER`] runs inside the root. Its arguments are the host name, the plan's script, the image, and
+/// [`BOOTED`].
 const START: &str = r#"
 cd /
 umount -l /mnt
@@ -83,7 +84,7 @@ pub fn prepare(root: &Path, plan: &Plan, choice: &Choice) -> Command {
     command
 }
 
-/// Adds what a container lacks.
+/// Adds the files that a machine has and a container lacks.
 fn prepare_machine(root: &Path, choice: &Choice, file: &NodeYaml) {
     write(&root.join("etc/os-release"), format!("ID=clusteros\nVERSION_ID={}\n", choice.version));
     write(&root.join("run/clock.json"), clock_step(Duration::ZERO));
@@ -126,7 +127,7 @@ fn write_private(path: &Path, content: &[u8]) {
     fs::set_permissions(path, Permissions::from_mode(0o600)).expect("a mode");
 }
 
-/// The record that a time server has just set the clock of a machine with this uptime.
+/// The contents of `clock.json` when a time server has just set the clock of a machine with this uptime.
 pub fn clock_step(uptime: Duration) -> String {
     json!({"source": "server", "boot_time": now() - uptime.as_secs(), "to": now(), "lead_secs": 0}).to_string()
 }

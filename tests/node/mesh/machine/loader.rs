@@ -32,6 +32,7 @@ pub fn choose(esp: &Path) -> Choice {
 
     let version = entry.version.to_string();
     if let Some(tries_left) = entry.tries_left {
+        // systemd-boot counts in the file name: `+LEFT-DONE`.
         let counted = format!("clusteros-{version}+{}-{}.conf", tries_left - 1, BOOT_ATTEMPTS - tries_left + 1);
         fs::rename(directory.join(name), directory.join(counted)).expect("a count");
     }

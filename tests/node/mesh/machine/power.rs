@@ -71,7 +71,7 @@ impl Power {
         lock(&self.observed).boots.clone()
     }
 
-    /// The path by which other threads see `path` with the mounts of this one.
+    /// The path by which other threads see `path` with the mounts of the machine's thread.
     pub fn view(&self, path: &Path) -> PathBuf {
         format!("/proc/{}/root{}", lock(&self.observed).thread_id, path.display()).into()
     }
@@ -123,7 +123,7 @@ impl Firmware {
         }
     }
 
-    /// Takes the next step of a reboot.
+    /// Notices that PID 1 has ended, and boots again after the plan's reboot time.
     fn follow(&mut self) {
         if let State::Running(parent) = &mut self.state
             && parent.try_wait().expect("its status").is_some()

@@ -27,6 +27,7 @@ pub fn upgrade(directory: &Path, version: &str, system: &str) -> String {
 
 /// The `/etc/cluster-os/upgrade.pub` of an image that trusts the operator's key.
 pub fn public_key() -> String {
+    // The DER header of an Ed25519 public key.
     let prefix = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
     STANDARD.encode([&prefix[..], key().verifying_key().as_bytes()].concat())
 }
@@ -47,15 +48,17 @@ pub fn list(directory: &Path, version: &str) {
 
 /// Writes what `ssh-keygen -Y sign` would with the operator's key.
 pub fn sign(directory: &Path) {
+    // In the SSH format, each field is preceded by its length in four bytes.
     let fields = |all: &[&[u8]]| -> Vec<u8> {
         all.iter().flat_map(|field| [&(field.len() as u32).to_be_bytes()[..], field].concat()).collect()
     };
     let digest = Sha512::digest(fs::read(directory.join("new.upgrade")).expect("a release"));
-    let about = fields(&[b"clusteros-upgrade", b"", b"sha512"]);
-    let signature = key().sign(&[&b"SSHSIG"[..], &about, &fields(&[&digest])].concat()).to_bytes();
+    let namespace_and_hash = fields(&[b"clusteros-upgrade", b"", b"sha512"]);
+    let signature = key().sign(&[&b"SSHSIG"[..], &namespace_and_hash, &fields(&[&digest])].concat()).to_bytes();
     let typed = |bytes: &[u8]| fields(&[&fields(&[b"ssh-ed25519", bytes])]);
     let blob =
-        [&b"SSHSIG\0\0\0\x01"[..], &typed(key().verifying_key().as_bytes()), &about, &typed(&signature)].concat();
+        [&b"SSHSIG\0\0\0\x01"[..], &typed(key().verifying_key().as_bytes()), &namespace_and_hash, &typed(&signature)]
+            .concat();
     let text = format!("-----BEGIN SSH SIGNATURE-----\n{}\n-----END SSH SIGNATURE-----\n", STANDARD.encode(blob));
     fs::write(directory.join("new.upgrade.sig"), text).expect("a signature");
 }

@@ -102,7 +102,7 @@ impl Site {
         self.ssh_to(key, &[&machine.address], script, Stdio::null())
     }
 
-    /// The same with input. `destination` may have options, as in `["-J", ADDRESS, "n2.mesh"]`.
+    /// Like [`Site::ssh`], with input. `destination` may have options, as in `["-J", ADDRESS, "n2.mesh"]`.
     pub fn ssh_to(&self, key: &str, destination: &[&str], script: &str, input: Stdio) -> Outcome {
         let config = self.laptop.write(&format!("{key}.config"), &format!("{SSH_CONFIG}IdentityFile {key}\n"));
         let mut command = Command::new("ssh");

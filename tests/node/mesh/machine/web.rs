@@ -13,7 +13,8 @@ use base64::engine::general_purpose::STANDARD;
 use kit::network::Namespace;
 use kit::within;
 
-/// The limit for an alert to arrive. It ends before the default of `after` would bring it.
+/// The limit for an alert to arrive. It is shorter than the default of `alerts.after`, so a test fails if its own
+/// setting is ignored.
 pub const ALERT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Answers each request with the status and the body that `answer` makes of its head and its body. Returns the port.
@@ -58,7 +59,8 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// It answers a path that ends with a number with that status, and `/unknown` as healthchecks.io does.
+    /// Starts the server. If a path ends in a number, that number is the status of the answer. `/unknown` gets the
+    /// answer of healthchecks.io for an unknown check.
     pub fn start(namespace: &Namespace) -> Receiver {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let recorded = requests.clone();

@@ -1,7 +1,7 @@
 //! Measures what cluster.yaml, alerts and a channel cost at rest.
 //!
 //! A machine polls its peers for cluster.yaml even if there is none. So the baseline is a cluster of containers, which
-//! run neither that task nor the one of the channel.
+//! poll neither for cluster.yaml nor the channel.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -47,10 +47,12 @@ fn machines(count: u8, directory: &Path) -> (Cluster, Receiver) {
         boot(&node.root, &login);
         (node, Gossip::Ours)
     }));
+
     let receiver = Receiver::start(cluster.router.namespace());
     release::publish(directory, "1", "good");
     release::sign(directory);
     serve(cluster.router.namespace(), directory.to_owned());
+
     let keys = laptop.login(&["a", "b"]);
     let port = receiver.port;
     let shared = format!(
@@ -59,6 +61,7 @@ fn machines(count: u8, directory: &Path) -> (Cluster, Receiver) {
     );
     cluster.converge(&Vec::from_iter(1..=count), &[]);
     publish(&cluster, 1, &laptop, &["config", "apply", "--all", &laptop.write("cluster.yaml", &shared)], "");
+
     // Each machine boots with that version on its disk, which saves the minutes of their turns.
     let versions = fs::read(history_path(&paths(&cluster[1]))).expect("the versions");
     for at in 1..=count {
@@ -79,6 +82,7 @@ fn machines(count: u8, directory: &Path) -> (Cluster, Receiver) {
 fn bytes(running: &RunningNode) -> f64 {
     let text = running.node.namespace.enter(|| fs::read_to_string("/proc/thread-self/net/dev")).expect("counters");
     let counters = text.lines().find_map(|line| line.trim().strip_prefix("wire:")).expect("its interface");
+    // The counters 0 and 8 are the bytes received and sent.
     counters.split_whitespace().step_by(8).map(|bytes| bytes.parse::<f64>().expect("a number")).sum()
 }
 
@@ -134,39 +138,40 @@ fn the_cost_at_rest() {
     let heartbeats = || receiver.requests().iter().filter(|(head, _)| head.starts_with("GET /pulse ")).count();
     wait_until("the first heartbeat", EVENTUALLY, || heartbeats() > 0);
 
-    let all = |value: &dyn Fn(&RunningNode) -> f64| -> Figures {
+    let measure_all = |value: &dyn Fn(&RunningNode) -> f64| -> Figures {
         clusters.each_ref().map(|cluster| (1..=count).map(|at| value(&cluster[at])).collect())
     };
     let traffic = |during: &dyn Fn()| {
-        let before = all(&bytes);
+        let before = measure_all(&bytes);
         let began = Instant::now();
         during();
         let seconds = began.elapsed().as_secs_f64();
-        (combine(&all(&bytes), &before, |after, before| (after - before) / seconds), seconds)
+        (combine(&measure_all(&bytes), &before, |after, before| (after - before) / seconds), seconds)
     };
     let (polling, seconds) = traffic(&|| {
         (1..=count).for_each(|at| drop(with.run(at, &["upgrade", "--channel"])));
         thread::sleep(TAIL);
     });
     let (resting, _) = traffic(&|| thread::sleep(Duration::from_secs(60 * u64::from(minutes))));
+    // The traffic of a poll counts for its share of an hour.
     let share = seconds / CHANNEL_INTERVAL.as_secs_f64();
     let total = combine(&polling, &resting, |polling, resting| share * polling + (1.0 - share) * resting);
 
-    let those = |holds: &dyn Fn(&RunningNode) -> bool| Vec::from_iter((1..=count).filter(|at| holds(&with[*at])));
-    let senders = those(&|it| it.log().contains("this node sends the alerts now"));
-    let keepers = those(&|it| it.log().contains("the channel has 1 for "));
+    let nodes_where = |holds: &dyn Fn(&RunningNode) -> bool| Vec::from_iter((1..=count).filter(|at| holds(&with[*at])));
+    let senders = nodes_where(&|it| it.log().contains("this node sends the alerts now"));
+    let keepers = nodes_where(&|it| it.log().contains("the channel has 1 for "));
     eprintln!("counted from 1, the sender is {senders:?}, and the keepers are {keepers:?}");
 
     report("bytes a second between the polls of the channel", &resting);
     let ratios = [
         report("bytes a second with one poll an hour", &total),
-        report("resident memory, kB", &all(&|it| kilobytes(it, "VmRSS:"))),
+        report("resident memory, kB", &measure_all(&|it| kilobytes(it, "VmRSS:"))),
     ];
-    report("its anonymous part, kB", &all(&|it| kilobytes(it, "RssAnon:")));
+    report("its anonymous part, kB", &measure_all(&|it| kilobytes(it, "RssAnon:")));
     eprint!("{}", with[1].cli(&["nodes"]).1);
     fs::remove_dir_all(directory).expect("removed");
 
-    assert!(those(&|it| history(&paths(it)).in_force().is_none()).is_empty(), "cluster.yaml is not in force");
+    assert!(nodes_where(&|it| history(&paths(it)).in_force().is_none()).is_empty(), "cluster.yaml is not in force");
     assert_eq!(keepers.len(), 2, "{}", with[1].log());
     assert!(heartbeats() > usize::from(minutes / 6), "the heartbeat has stopped");
     assert_eq!(receiver.requests().len(), heartbeats(), "the cluster was not at rest: {:?}", receiver.requests());

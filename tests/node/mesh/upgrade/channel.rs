@@ -13,7 +13,8 @@ use crate::machine::{Machine, connected, eventually, no_machines};
 use kit::need;
 use kit::{EVENTUALLY, within};
 
-/// A short trial. It expects a peer, and a tunnel may take longer than such a trial, so it begins when one is up.
+/// A script that runs a short trial. The trial expects a peer, and a tunnel may take longer to come up than the trial
+/// lasts. So the script waits for a tunnel first.
 const TRIAL: &str = r#"#!/bin/sh
 peer=n1.mesh
 [ "$(hostname)" != n1 ] || peer=n2.mesh
@@ -45,10 +46,11 @@ fn ledger(machine: &Machine) -> Value {
     serde_json::from_slice::<Value>(&file).unwrap_or_default()["state"]["ledger"].clone()
 }
 
-/// Has the first machine read the channel again and again, until `holds`.
+/// Makes the first machine read the channel again and again, until `holds` is true. Fails if two machines reboot at
+/// once.
 #[track_caller]
 fn run_until(machines: &[Machine], what: &str, holds: impl Fn(&[Machine]) -> bool) {
-    // The command goes on if it begins a rollout.
+    // The command runs in the background, because it lasts as long as a rollout that it begins.
     let read_channel = || machines[0].spawn("exec node-agent upgrade --channel");
     let mut command = read_channel();
     let held = within(EVENTUALLY, || {
@@ -81,7 +83,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
 
     // The channel is not trusted.
     run_until(&machines, "an empty channel", says("upgrade    http://me@203.0.113.100:8080/c: channel.txt: "));
-    // The agent may be running the same command.
+    // The check is repeated, because the command fails differently while the agent runs the same one.
     let read = || machines[0].shell("node-agent upgrade --channel");
     assert!(
         within(EVENTUALLY, || matches!(read(), (Some(1), _, error) if error.contains("channel.txt"))),
@@ -122,7 +124,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     }
 }
 
-/// A k3s whose node has room for one pod, and has that. It is ready until `/shared/unready` exists.
+/// A k3s whose node has room for only one pod, and already runs one. That pod is ready until `/shared/unready` exists.
 const FULL_K3S: &str = r#"
 conditions() { echo "\"conditions\": [{\"type\": \"Ready\", \"status\": \"$1\", \"lastTransitionTime\": \"2020-01-01T00:00:00Z\"}]"; }
 [ -e /shared/unready ] && ready=False || ready=True

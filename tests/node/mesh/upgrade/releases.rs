@@ -8,7 +8,7 @@ use crate::machine::{Machine, Outcome, connected, eventually, no_machines, succe
 use crate::released::no_releases;
 use kit::need;
 
-/// Has the machine read its channel. The agent may be running the same command.
+/// Makes the machine read its channel. The command is repeated while the agent runs the same one.
 #[track_caller]
 fn read(machine: &Machine) -> Outcome {
     let mut outcome = Outcome::default();
@@ -66,7 +66,7 @@ fn a_replaced_release_makes_room_and_too_many_are_reported() {
     need!(no_machines());
     let site = Site::new();
     let machine = start(&site, "3d");
-    // Above the reserve of 256 MiB there is room for one release.
+    // Leaves 259 MiB free: the reserve of 256 MiB, and room for one release of 2 MiB.
     machine.run("mount -o remount,size=$(($(du -sk /var | cut -f 1) + 259 * 1024))k /var");
 
     for version in ["2", "3", "4", "5"] {
@@ -189,6 +189,7 @@ fn the_owners_command_reads_the_channel_while_a_survey_is_due_and_on_any_machine
     }
 
     fs::remove_file(site.shared.join("channel.txt")).expect("an index");
+    // Without this time, the machine is due to ask all others for their versions.
     machines[0].run(r#"sed -i 's/"surveyed_at":[0-9]*,//' /var/lib/cluster-os/upgrade-schedule.json"#);
     machines.iter().for_each(|machine| assert_refuses(machine, "channel.txt"));
 }
