@@ -39,7 +39,7 @@ fuzzer_is_locked() {
         because "the fuzzer's Cargo.lock is out of date; run: cargo update --workspace --manifest-path $fuzzer"
 }
 
-# With that variable, libfuzzer-sys compiles no C++.
+# With CUSTOM_LIBFUZZER_PATH set, libfuzzer-sys compiles no C++.
 clippy_of_fuzzer() {
     CUSTOM_LIBFUZZER_PATH=$target/libfuzzer.a \
         cargo clippy --quiet --locked --manifest-path "$fuzzer" --target-dir "$target" --examples -- -D warnings

@@ -21,7 +21,7 @@ seed=${SOAK_SEED:-$((SRANDOM % 2 ** 30 + 1))}
 first_seed=$seed
 
 is_over() { ((failed != 0 || (SECONDS >= end && seed != first_seed))); }
-# `seeded_check NAME [VARIABLE=VALUE...] COMMAND...`
+# `seeded_check NAME [VARIABLE=VALUE...] COMMAND...` runs the check NAME-SEED, unless the soak is over.
 seeded_check() { is_over || check "$1-$seed" env "${@:2}"; }
 tests=(cargo test --locked --test)
 simulate=(cargo simulate --test)

@@ -9,6 +9,7 @@ set -uo pipefail
 
 # `measure FILE COMMAND...` appends the seconds, and the peak memory of the largest process in kB.
 measure() { /usr/bin/time --append --output "$1" --format '%e %M' "${@:2}" >/dev/null 2>&1; }
+# `median FILE COLUMN` prints the third of the five sorted samples.
 median() { cut -d ' ' -f "$2" "$1" | sort -n | sed -n 3p; }
 
 for album in $(seq 100); do
@@ -25,7 +26,7 @@ done
 echo "unchanged: $(median ours 1) s and $(median ours 2) kB; plain restic: $(median theirs 1) s and $(median theirs 2) kB"
 echo "ratio of the times: $(awk "BEGIN { printf \"%.2f\", $(median ours 1) / $(median theirs 1) }"); the first run with its check: $(<first)"
 
-# node-agent finds this wrapper first. The run clears the environment, so the paths are written into it.
+# node-agent finds this wrapper of restic first. It clears the environment, so the paths are written into the wrapper.
 mkdir timed && cat >timed/restic <<END && chmod +x timed/restic || exit
 #!/bin/sh
 exec /usr/bin/time --append --output $work/starts --format "%e s: restic \$3" $(command -v restic) "\$@"

@@ -8,15 +8,17 @@ set -uo pipefail
 watch_restic
 serve_sftp
 
-# `shoot SIZE NAME...` adds photos.
+# `shoot SIZE NAME...` adds a photo of random bytes for each NAME.
 shoot() {
     local name
     mkdir -p "$photos"
     for name in "${@:2}"; do head -c "$1" /dev/urandom >"$photos/$name.jpg"; done
 }
+# `has_photos DIRECTORY COUNT`
 has_photos() { [ "$(find "$1" -name '*.jpg' | wc -l)" = "$2" ] || because "$1 has: $(find "$1" -name '*.jpg' -printf '%f ')"; }
-# `without CAPABILITIES ARGUMENT...` runs node-agent without those.
+# `without CAPABILITIES ARGUMENT...` runs node-agent without these capabilities.
 without() { setpriv --bounding-set="$1" node-agent --root "$root" "${@:2}" </dev/null; }
+# Prints the id after the last `--at` in the advice on its input.
 named_id() { grep -oE -e '--at [0-9a-f]{8}' | tail -n 1 | cut -c 6-; }
 keep_one_day() { configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0'; }
 set_xattr() { python3 -c 'import os, sys; os.setxattr(sys.argv[1], sys.argv[2], b"value")' "$@"; }
@@ -139,6 +141,7 @@ damaged_settings() {
     touch mark || return
     configure '  keep_daily: 9' || return
     succeeds || return
+    # Removes the smallest pack of the last run, which has node.yaml.
     find server/n1/data -type f -newer mark -printf '%s %p\n' | sort -n | head -n 1 | cut -d ' ' -f 2 | xargs rm
 
     computer new || return
@@ -172,7 +175,7 @@ empty_snapshot_files() {
     has_contents "$photos" early
 }
 
-# restic reads the files again that its index has lost, and reports each as an error.
+# If its index has lost files, restic reads them again, and reports each as an error.
 lost_index() {
     configure || return
     put "$photos" photo || return
@@ -184,7 +187,7 @@ lost_index() {
     has_contents "$photos" photo
 }
 
-# After the first break, the client of SSH exits with 0, so restic takes the connection for alive.
+# The first connection breaks with the exit status 0, so restic takes it for alive. The later ones break with 1.
 broken_connections() {
     local to=$sftp
     configure || return
@@ -282,7 +285,7 @@ full_node() {
     has_photos "$photos" 2
 }
 
-# `hold_a_lock` starts a backup of plain restic that does not end.
+# `hold_a_lock` locks the repository by a backup of plain restic that does not end.
 hold_a_lock() {
     sleep 600 | plain backup --stdin &
     within 60 compgen -G 'server/n1/locks/*'
@@ -295,6 +298,7 @@ damaged_lock() {
     succeeds || return
     rm clock || return
     kill_a_run || return
+    # Adds an empty lock file with a plausible name.
     : >"server/n1/locks/$(echo a | sha256sum | cut -c -64)"
 
     succeeds || return
@@ -319,6 +323,7 @@ failing_retention() {
     hold_a_lock || return
     succeeds || return
 
+    # Dates the first failure back by two days.
     jq '.forget_failure.first -= 2 * 86400' "$state" >earlier && cp earlier "$state"
     agent backup now || return
     says 'old backups are not removed since' findings || return
@@ -329,7 +334,8 @@ failing_retention() {
     has_kinds _photos 'complete complete complete'
 }
 
-# The other computer has this host name, and has not ended its first backup. In this node's pid namespace its pid is free.
+# Another computer with the same host name holds a lock during its first backup. The lock looks stale, because no
+# process has its pid in this node's pid namespace, and must stay all the same.
 namesake() {
     keep_one_day || return
     put "$photos" photo || return

@@ -132,7 +132,7 @@ data_disk() {
     leaves_nothing
 }
 
-# A machine has bound these directories elsewhere, so they must stay the same ones.
+# A machine bind-mounts these directories elsewhere, so a restore must fill them and not replace them.
 kept_directories() {
     put "$root/var/kept/data" saved || return
     mkdir "$root/data" || return
@@ -168,6 +168,7 @@ disk_in_use() {
     configure '  disks: [/mnt/media]' || return
     succeeds || return
     mkdir -p pod/mnt || return
+    # This process stands in for a pod: it has a directory of the disk mounted below its own root.
     unshare --mount sh -ec "mount --bind $media/films pod/mnt; exec python3 -c 'import os, signal; os.chroot(\"pod\"); signal.pause()'" &
     within "$generous" test -e /proc/$!/root/mnt/file || return
     refuses 'a pod uses it' agent restore --volume /mnt/media

@@ -7,8 +7,10 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/node.sh"
 watch_restic
 
+# `night TEXT` writes TEXT into the volume, and makes a backup.
 night() { put "$photos" "$1" && agent backup now; }
 
+# `volume_has TEXT [OPTION...]` deletes the volume's file, and checks that a restore with these options brings TEXT.
 volume_has() {
     rm "$photos/file" || return
     agent restore --volume default/photos "${@:2}" || return
@@ -187,7 +189,7 @@ killed_run() {
     volume_has two --at "$id"
 }
 
-# The second source stands for an upload of days.
+# The second volume stands for an upload that takes days. The run is killed when it begins to save that volume.
 lost_during_the_first_upload() {
     configure || return
     mkdir -p "$storage/pvc-2_default_films" || return
@@ -241,7 +243,7 @@ forget_of_the_manual() {
     has_contents "$photos" 'night 3'
 }
 
-# `starts_at_most COUNT` makes a backup.
+# `starts_at_most COUNT` makes a backup, and checks that it starts restic at most COUNT times.
 starts_at_most() {
     rm -f starts || return
     succeeds || return
@@ -344,7 +346,8 @@ elsewhere() {
     mv server/away server/n1
 }
 
-# The newest files are `$1`, and the volume has been emptied since.
+# `has_one_line TEXT` checks that the backups form one line of history: a restore of the emptied volume and a restore of
+# the whole node both bring TEXT.
 has_one_line() {
     agent restore --volume default/photos || return
     has_contents "$photos" "$1" || return
@@ -386,7 +389,7 @@ destination_that_stays_older() {
     has_one_line third
 }
 
-# The copy of the disk keeps its new id at the new address.
+# A cloned disk has taken a new id. It keeps that id when the repository moves to another address.
 moved_repository() {
     local to=$to
     configure || return

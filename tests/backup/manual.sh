@@ -11,7 +11,7 @@ repo=$here/../..
 . "$repo/tests/kit/page.sh"
 watch_restic
 
-# The pages' commands have no --root.
+# The commands in the manual have no --root, so this wrapper adds it.
 mkdir node-path
 printf '#!/bin/sh\nexec %s --root %s "$@"\n' "$(command -v node-agent)" "$root" >node-path/node-agent
 chmod +x node-path/node-agent
@@ -163,7 +163,7 @@ rehearsal_of_a_volume() {
     [ "$(find server/node1 -type f | sort)" = "$before" ] || because 'the rehearsal has changed the repository'
 }
 
-# The saved settings name the real place, which the spare must not go back to.
+# The saved settings name the real repository. The spare, which restores from a copy, must not write to the real one.
 rehearsal_of_a_node() {
     local before to=$to
     configure || return

@@ -23,6 +23,7 @@ password='a password: #1' to=rest:http://owner:server-secret@127.0.0.1:8000
 key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
 
 agent() { node-agent --root "$root" "$@" </dev/null; }
+# Runs restic itself on the repository of the node.
 plain() { RESTIC_PASSWORD=$password RESTIC_REPOSITORY=$to/${node:-n1} restic --no-cache "$@"; }
 
 # `configure [LINE...]` writes node.yaml. The lines follow those of `backup:`.
@@ -51,11 +52,13 @@ fails_with() {
 }
 findings() { agent backup status --json | jq -r '.findings[].text'; }
 has_no_finding() { [ -z "$(findings)" ] || because "a finding stays: $(findings)"; }
+# Makes a backup, and checks that no finding remains.
 succeeds() { agent backup now && has_no_finding; }
 
 # `kinds NAME` prints the kinds of the backups of a volume, the oldest first.
 kinds() { agent backup list --json | jq -r --arg name "$1" '[.backups[] | select(.path | endswith($name)).kind] | join(" ")'; }
 has_kinds() { [ "$(kinds "$1")" = "$2" ] || because "$1 has the backups: $(kinds "$1")"; }
+# `described DIRECTORY` prints the type, mode, owner, time, link target and checksum of each file, for a comparison.
 described() { (cd "$1" && find . -printf '%p %y %m %U:%G %T@ %l\n' -type f -exec md5sum {} + | sort); }
 
 # `replace_node` leaves a new node that has only the settings of the backups.
@@ -90,9 +93,11 @@ restored() {
 
 new_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
 
-# Each start of restic goes through this script. It counts them in `starts`, and dates a backup by the file `clock`. The
-# file `fatal-start` has the number of the backup at which it kills the run.
-# node-agent clears the environment, so the paths are written into it.
+# Puts a wrapper around restic, which three files control or record:
+# - `starts` gets a line with the command of each start.
+# - `clock`, if it exists, has the time that each backup gets.
+# - `fatal-start`, if it exists, has the number of the `restic backup` at which the wrapper kills node-agent.
+# node-agent clears the environment, so the paths are written into the wrapper.
 watch_restic() {
     mkdir watched && cat >watched/restic <<END && chmod +x watched/restic && PATH=$work/watched:$PATH
 #!/bin/sh
@@ -142,5 +147,5 @@ scene() (
 )
 scenes() { for name; do check "${name//_/-}" scene "$name"; done; }
 
-# Prints the manual's command that thins a repository.
+# Prints the `restic forget` command by which the manual thins a repository, with its continuation lines.
 manual_forget() { sed -n '/^restic forget --group-by/,/[^\\]$/p' "$here/../../src/docs/reference/backup.md" | grep .; }

@@ -79,7 +79,7 @@ unmounted_destination() {
     says 'backup.to is on the file system of default/photos' findings
 }
 
-# restic reads a directory, and then waits for the slow line before it comes to the last files.
+# Files vanish during a backup: restic lists the directory, and the slow link delays it before it reads the last files.
 deleted_files() {
     local number
     mkdir -p "$photos" && for number in {10..49}; do head -c 3M /dev/urandom >"$photos/$number"; done
@@ -94,7 +94,7 @@ deleted_files() {
     [ "$(plain ls latest --path "$photos" --tag live | grep -c '/[1-4][0-9]$')" -lt 40 ] || because 'no file has vanished in time'
 }
 
-# The upload is several times the free space of the disk, which stands for the store of a snapshot.
+# The upload is several times as large as the free space of the disk, so restic's temporary files must not go there.
 temporary_files() {
     computer small 43m || return
     new_disk "$root/run" || return
@@ -112,7 +112,7 @@ placeholder() {
     fails_with 'has the placeholder' || return
     [ ! -e server/n1 ] || return
 
-    # 0.3.0 has used it.
+    # 0.3.0 accepted the placeholder, so a repository may have it as its password.
     plain init || return
     plain backup --tag "node=$(node_id),complete" "$photos" || return
     rm "$photos/file" || return
@@ -141,7 +141,7 @@ other_restic() {
     ln -s "$(command -v restic)" "$bin" || return
     PATH=$bin agent backup now || return
 
-    # These are the answers of Debian 12's.
+    # This script answers as the restic 0.14 of Debian 12 does.
     rm "$bin/restic" || return
     # shellcheck disable=SC2016 # the script expands it
     printf '%s\n' '#!/bin/sh' '[ "$1" != version ] || { echo "restic 0.14.0 compiled with go1.19.8"; exit; }' \

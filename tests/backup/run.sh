@@ -31,7 +31,7 @@ restores_a_deletion() {
     grep -x new "$storage"/.set-aside/*/new
 }
 
-# These names are those of earlier restores in the same second.
+# The names for the files that are set aside are all taken, as by earlier restores in the same second.
 restores_twice() {
     local ahead
     for ahead in {0..120}; do mkdir -p "$storage/.set-aside/${photos##*/}.$(date -u -d "$ahead seconds" +%FT%T)" || return; done
@@ -120,6 +120,7 @@ busy_volume() {
     [ "$(cat "$busy/rows")" = 1 ] || return
     succeeds || return
     has_kinds _db 'complete live complete' || return
+    # The tags without `=` are the kinds of the snapshots.
     [ "$(plain snapshots --json --path "$busy" | jq -r 'map(.tags[] | select(test("=") | not)) | join(" ")')" = 'complete live complete' ]
 }
 

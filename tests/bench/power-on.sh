@@ -36,6 +36,8 @@ boot() {
     export APPLIANCE_RUN=$run/$1.run APPLIANCE_IMAGE=$images/$1
     mcopy -D o -i "$APPLIANCE_IMAGE@@513M" "$run/stopwatch.toml" ::units.d/ || return
     appliance "$machines" >"$run/$1.log" 2>&1 || return
+    # Each machine gives one line: the CPU seconds of its QEMU, its uptime at four stages, and the tick of the hardware
+    # clock. The last awk turns the uptimes into seconds since the power-on.
     for ((k = 1; k <= machines; k++)); do
         read -r pid _ <"$APPLIANCE_RUN/node$k/pid"
         awk '{ printf "%s ", ($14 + $15) / 100 }' "/proc/$pid/stat"

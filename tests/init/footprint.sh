@@ -40,7 +40,7 @@ small_at_rest() {
     outer=$!
     # The totals must be the last line of the output, so the shell must not report that this job was killed.
     disown "$outer"
-    # These limits end before PID 1's timers of 30 s.
+    # These waits are shorter than PID 1's timers of 30 s, which would hide a missed event.
     within 20 all_up || because "not all units came up: $(tail -n 3 "$scratch/out")" || return
     within 5 rests
     at_most "$(memory)" 1400 "kB with ten units"
@@ -49,12 +49,14 @@ small_at_rest() {
 # Five gossipd processes form an encrypted cluster, each on its own loopback address.
 gossip_port=27946
 gossip_key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
+# Succeeds once each of the five has logged the join of all five.
 met() {
     local number
     for number in 1 2 3 4 5; do
         [ "$(grep -o 'EventMemberJoin: n[1-5] ' "$scratch/gossip$number" | sort -u | wc -l)" = 5 ] || return
     done
 }
+# Prints the largest resident memory of the five, in kB.
 largest() {
     local pid most=0 size
     for pid in "${gossips[@]}"; do

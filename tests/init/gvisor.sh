@@ -10,7 +10,9 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 . "$repo/tests/kit/check.sh"
 
 is_up() { initctl status "$1" --json | grep "\"name\": *\"$1\".*\"state\": *\"up\""; }
+# `has_copies SECONDS COUNT` succeeds if exactly COUNT processes run `sleep SECONDS`.
 has_copies() { [ "$(pgrep -fc "^sleep $1\$")" = "$2" ]; }
+# `has_logged UNIT PATTERN [COUNT]` succeeds if the unit's log has at least COUNT such lines.
 has_logged() { [ "$(initctl logs -n all "$1" | grep -c "$2")" -ge "${3:-1}" ]; }
 
 # `supervised UNIT SECONDS` checks a unit whose main process is `sleep SECONDS`.

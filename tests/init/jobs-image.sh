@@ -122,7 +122,7 @@ stays_healthy() {
     [ "$(docker inspect --format '{{.State.ExitCode}}' jobs)" = 0 ]
 }
 
-# `once_each JOB PERIOD [TIME...]` compares the periods in which JOB has run with all periods, and one more run at each TIME.
+# `once_each JOB PERIOD [TIME...]` checks that JOB has run exactly once in each PERIOD, and once more at each TIME.
 once_each() {
     local job=$1 period=$2
     shift 2
@@ -141,7 +141,7 @@ fi
 check image builds
 check start starts
 if [ "$failed" = 0 ]; then
-    # At these times backup runs or is about to, and report is not due.
+    # The first restart comes 10 s into a run of backup, and the second 0.3 s before one. At neither time is report due.
     cycles=$((minutes / 18))
     during=$((first + cycles * 360 + 130)) before=$((first + cycles * 720 + 239))
     check restart-during-a-run restarts "$during"

@@ -14,7 +14,7 @@ if [ $# != 0 ]; then
     mount -t tmpfs none /run && mount -t tmpfs none /var/log || exit 70
 
     PATH=$(cd "$1" && pwd):$PATH
-    # The real one would replace PATH.
+    # This replaces sudo, because the real one would reset PATH.
     # shellcheck disable=SC2317,SC2329 # the examples call it
     sudo() { "$@"; }
     export -f sudo
@@ -38,6 +38,7 @@ for number in 1 2 3 4 5 6 7 8 9; do
     example "$number"
     [ -e want ] || break
     timeout --foreground 60 bash text >out 2>&1 </dev/null
+    # Succeeds if each expected line begins a line of the output, in order. Runs of spaces count as one.
     if awk 'NR == FNR { want[NR] = $0; count = NR; next }
             { line = $0; gsub(/ +/, " ", line); first = want[at + 1]; gsub(/ +/, " ", first) }
             at < count && index(line, first) == 1 { at++ }

@@ -112,13 +112,16 @@ ask_gunicorn() { in_it curl -sf http://127.0.0.1:8000/ | grep hello; }
 # ignored, because it reflects all units.
 known() { jq -er ".units[] | select(.name == \"$1\") | $2" < <(in_it initctl status --json); }
 is_up() { [ "$(known "$1" .state)" = up ]; }
+# `other_process NAME PID` succeeds if the unit is up with a process other than PID.
 other_process() { known "$1" "select(.state == \"up\" and .pid != $2)"; }
 
+# `has_reload_signal NAME` succeeds if the unit's section in the table has the key `reload-signal`.
 has_reload_signal() {
     awk -v unit="[unit.$1]" '/^\[/ { inside = index($0, unit) == 1 } inside && /^reload-signal/ { found = 1 } END { exit !found }' \
         "$root/etc/cluster-os/units.toml"
 }
 
+# `service NAME` checks that the service answers after a reload, a crash, and a stop and a start.
 service() {
     local name=$1 process
     within "$generous" "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return
@@ -190,7 +193,7 @@ follow() {
     process=$(known "$name" .pid) && in_it initctl reload "$name" || because "it cannot be reloaded" || return
     within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_it initctl status "$name")" || return
     [ "$(known "$name" .pid)" = "$process" ] && in_it kill -9 "$process" || because "a reload ended it" || return
-    # The limit ends before PID 1's timers of 30 s.
+    # This wait is shorter than PID 1's timers of 30 s, which would hide a missed exit.
     within 20 other_process "$name" "$process" || because "it is not up after a crash: $(in_it initctl status "$name")" || return
     within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_it initctl status "$name")"
 }
@@ -214,6 +217,7 @@ keep_the_password() {
 ends_in_order() {
     local order
     ends || return
+    # The units that have stopped since the shutdown began, in their order.
     order=$(podman logs services 2>&1 | sed -En '/shutting down/,$ s/.*info: (nginx|app|post[a-z]*) is down after.*/\1/p' | xargs)
     [[ $order == 'nginx app post'* ]] || because "the order is $order"
 }

@@ -71,7 +71,7 @@ stdout_logfile=/var/log/worker.log
 END
 }
 
-# `guide_lines HEADING` prints the first lines of a Dockerfile below that heading of the guide.
+# `guide_lines HEADING` prints the first Dockerfile block below that heading of the guide.
 guide_lines() { sed -n "/^### $1/"',/^```$/p' "$repo/src/docs/guide/supervisord.md" | sed '1,/^```dockerfile/d; $d'; }
 
 builds() {

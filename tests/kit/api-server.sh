@@ -3,14 +3,15 @@
 
 kit_sources=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
-# Prints the path of the program. It builds that, unless API_SERVER names it.
+# Prints the path of the program api-server. It builds the program, unless API_SERVER names one.
 api_server() (
     [ -z "${API_SERVER:-}" ] || exec echo "$API_SERVER"
     cd "$kit_sources/../.." && cargo build --quiet --locked --example api-server &&
         echo "$PWD/target/$(rustc -vV | sed -n 's/^host: //p')/debug/examples/api-server"
 )
 
-# `k3s_script [SETTING...]` prints k3s.sh with these lines of shell. It can answer, but it has no api-server to start.
+# `k3s_script [SETTING...]` prints k3s.sh with these lines of shell inserted. That script can answer requests, but lacks
+# the program api-server.
 k3s_script() { printf '%s\n' "$@" | sed '/^# The settings of the test go here/r /dev/stdin' "$kit_sources/k3s.sh"; }
 
 # `fake_k3s FILE [SETTING...]` writes that script with api-server appended, so that one file is all that a node needs.

@@ -25,8 +25,9 @@ for release in "${@:2}"; do
     # cargo detects changes by mtime, so --touch gives the extracted files the current time.
     git archive "$(commit_of "$release")" | tar -x --touch -C "$sources"
 
-    # The common build directory may have dependencies already. A wrapper gives the old crates other hashes there, so
-    # they replace none of this checkout. With debug information they would not share the dependencies.
+    # The build shares the common build directory, which may have the dependencies already. The wrapper gives the old
+    # crates other hashes there, so they replace no crate of this checkout. Debug information is off, since otherwise
+    # the dependencies would differ and be built again.
     (cd "$sources" && CARGO_BUILD_BUILD_DIR=$target RUSTC_WORKSPACE_WRAPPER=/usr/bin/env CARGO_INCREMENTAL=0 \
         CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --profile "$profile" --bins --target-dir "$sources/target" >&2 8>&-)
     find "$sources"/target/*-linux-*/"${profile/dev/debug}" -maxdepth 1 -type f -executable -exec cp -t "$out/$release.new" {} +

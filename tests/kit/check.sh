@@ -10,7 +10,8 @@ export LC_ALL=C
 # No build of a test asks k3s's servers for its releases.
 export BUILD_K3S_LIST=${BUILD_K3S_LIST:-none}
 passed=0 failed=0 skipped=0 why=
-# The checks that have reached their end despite a failed line. They count at the end, so the later steps still run.
+# The number of checks that have reached their end despite a failed line. They are added to `failed` only in the
+# summary, so that later steps still run.
 failed_midway=0
 checks=$(mktemp -d)
 # The path of a script may be relative to this directory.
@@ -45,7 +46,7 @@ check() {
     fi
 }
 
-# `step NAME FUNCTION [ARG...]` is `check`, unless one has failed: it builds on those before it.
+# `step NAME FUNCTION [ARG...]` is a `check` that builds on those before it. It does not run once one has failed.
 step() { [ "$failed" != 0 ] || check "$@"; }
 
 # `run_traced COMMAND...` sets check_status, and writes each command that runs to $checks/trace, with its values.
@@ -61,7 +62,7 @@ run_traced() {
     trap 'note_failed_line "$LINENO"' ERR
     trap 'note_return $?' RETURN
     set +o errexit -o errtrace -o functrace -o xtrace
-    # In a condition, this would run no trap of ERR.
+    # This must not be part of a condition, in which bash would not run the trap of ERR.
     "$@"
     check_status=$?
     set +o xtrace
@@ -69,7 +70,8 @@ run_traced() {
     exec {trace_descriptor}>&-
 }
 
-# `note_failed_line NUMBER` ignores subshells, whose status is their caller's business, and the lines of this file.
+# `note_failed_line NUMBER` records a line that has failed. It ignores the lines of this file, and those of subshells,
+# whose status their caller checks.
 note_failed_line() {
     if [ "$BASHPID" = "$check_pid" ] && [ "${BASH_SOURCE[1]}" != "${BASH_SOURCE[0]}" ]; then
         failed_lines+=("${BASH_SOURCE[1]}:$1")
@@ -86,8 +88,8 @@ note_return() {
     fi
 }
 
-# Prints the commands of the last check, without those of this file. Each has its depth of calls and its place in front.
-# The commands of a trap have the line 1.
+# Prints the commands of the last check, without those of this file. Each begins with its call depth, its file and its
+# line. The commands of a trap have the line 1, and are left out too.
 traced_commands() {
     grep -aE '^\++[0-9]+ [^ ]*:([2-9]|[0-9]{2,}): ' "$checks/trace" | grep -avF -e " ${BASH_SOURCE[0]}:" -e ': note_failed_line ' -e ': note_return '
 }
@@ -168,6 +170,7 @@ within() {
             [ -z "${check_pid:-}" ] || echo "not within $within_seconds s: $*" >>"$checks/timeouts"
             return 1
         fi
+        # Twice the microseconds of the attempt, as milliseconds.
         pause_ms=$(((${EPOCHREALTIME/./} - asked_us) / 500))
         pause_ms=$((pause_ms < 100 ? 100 : pause_ms > 3000 ? 3000 : pause_ms))
         sleep "$((pause_ms / 1000)).$((pause_ms % 1000 / 100))"
@@ -189,6 +192,7 @@ has_finding() {
     # shellcheck disable=SC2016 # a variable of jq
     local filter='[input | (.findings // .problems)[]? | select(.text | contains($text))][0].kind // empty'
     "${@:2}" | sed -n '/^{/,$p' | jq -nr --arg text "$1" "$filter" | grep . >>"${SEEN_FINDINGS:-/dev/null}"
+    # The status of grep, which is 0 if there was such a finding.
     [ "${PIPESTATUS[3]}" = 0 ]
 }
 

@@ -10,7 +10,8 @@ in_debian() {
 # `debian_root DIR [PACKAGE...]` makes the root in DIR, with these packages and apt's lists.
 debian_root() {
     local root=$1 kept=$repo/target/images/debian
-    # Copying the root that images/build has left takes a tenth of debootstrap's time. It lacks apt's lists and logs.
+    # If images/build has left a root, it is copied, which takes a tenth of debootstrap's time. That root lacks apt's
+    # lists and logs.
     if [ -e "$kept.packages" ]; then cp -a "$kept/." "$root"; else debootstrap --variant=minbase bookworm "$root"; fi || return
     mkdir -p "$root"/var/{cache/apt/archives,lib/apt/lists}/partial "$root/var/log/apt" || return
     cp -L /etc/resolv.conf "$root/etc/" || return

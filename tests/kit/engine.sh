@@ -31,7 +31,7 @@ engine_start() {
             exec dockerd --host "unix://$0/docker.sock" --data-root "$0/data" --exec-root /run/docker --pidfile "$0/dockerd.pid" \
                 --cgroup-parent "/$1" $2' "$engine" "$engine_cgroup" "$options$words" >"$engine/log" 2>&1 </dev/null &
         holder=$!
-        # This wait runs out where the next attempt is needed.
+        # On a host that needs the next fallback, this wait times out.
         if within 30 engine_answers; then return 0; fi
         engine_stop
         mkdir -p "$engine"

@@ -110,6 +110,8 @@ modules() {
     cp "$from/modules.builtin" "$to/"
     for module in "$@"; do
         printf '%s\n' "$module" >>"$root/etc/cluster-os/modules"
+        # The module's line in modules.dep names its file and those of its dependencies. `-` and `_` are
+        # interchangeable.
         line=$(grep -E "(^|/)${module//[-_]/[-_]}\.ko[^ ]*:" "$from/modules.dep") || continue
         for file in ${line/:/}; do
             mkdir -p "$to/$(dirname "$file")"
@@ -142,7 +144,7 @@ pack() { (cd "$1" && find . -print0 | cpio --null --quiet -o -H newc); }
 # translated code by address.
 boot() {
     local words="console=$console panic=-1 quiet norandmaps rdinit=$1"
-    # GUEST_LIMIT is the time for tests that pass. A wait that runs out must have the time to say so.
+    # GUEST_LIMIT is the time for tests that pass. The extra time lets a test whose wait times out report that itself.
     local seconds=$((${GUEST_LIMIT:-1200} + generous))
     shift
     exec 9>&-

@@ -15,8 +15,8 @@ serve_k3s() {
     export BUILD_K3S_LIST='' BUILD_K3S_CHANNELS=$k3s_url/channels BUILD_K3S_DOWNLOADS=$k3s_url/download no_proxy=127.0.0.1${no_proxy:+,$no_proxy}
 }
 
-# `list_k3s_at HOST:PORT` makes the lists name that server, at which the nodes must find the same directory. The builds
-# still reach the one on the loopback interface.
+# `list_k3s_at HOST:PORT` makes the lists of releases name that server, which must serve the same directory to the
+# nodes. The builds still download from the loopback interface.
 list_k3s_at() {
     echo "connect-to = $1:${k3s_url#http://}" >"$k3s_web/.curlrc"
     export CURL_HOME=$k3s_web BUILD_K3S_DOWNLOADS=http://$1/download no_proxy=${1%:*},$no_proxy
@@ -39,5 +39,5 @@ k3s_channels() {
         {id: .[0], type: "channel", name: .[0], latest: .[1]} | del(.latest | select(. == ""))]}' --args "$@" >"$k3s_web/channels"
 }
 
-# `stable_is VERSION` does that for a release of 1.36, and for the two minor versions before it.
+# `stable_is VERSION` writes channels in which VERSION, a release of 1.36, is stable, beside 1.34 and 1.35.
 stable_is() { k3s_channels "stable=$1" v1.34=v1.34.9+k3s1 v1.35=v1.35.6+k3s1; }

@@ -17,6 +17,7 @@ start() {
 # `answer METHOD TARGET` answers a request to port 6443, as api-server/main.rs describes.
 answer() { answer_as_ready "$@"; }
 
+# `configured KEY` prints that string of k3s's config.yaml.
 configured() { sed -n "s/^$1: \"\(.*\)\"/\1/p" /etc/rancher/k3s/config.yaml; }
 get() { (api_server get "$1"); }
 joined_server() { configured server | sed 's,^https://,,'; }
@@ -77,7 +78,8 @@ list_nodes() {
     done
 }
 
-# The file has what node-agent verifies: the magic number of bbolt, the key of the token, and the checksum.
+# `save_snapshot NAME` writes a file with just what node-agent verifies: the magic number of bbolt, the key of the
+# token, and the checksum.
 save_snapshot() {
     file=$data/server/db/snapshots/$1-node-0
     key=$(tr -d '\n' </run/cluster-os/k3s-token | sha256sum | cut -c -12)

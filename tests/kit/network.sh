@@ -1,22 +1,24 @@
 # Network namespaces for the shell tests. None of them has a route out.
 # shellcheck shell=bash
 
-# The command that runs another one as PID 1 of new pid, mount and network namespaces. All that it starts or mounts ends
-# with it.
+# A command prefix that runs its command as PID 1 of new pid, mount and network namespaces. All that the command starts
+# or mounts ends with it.
 # shellcheck disable=SC2034
 isolated=(unshare --fork --kill-child --pid --mount --net --mount-proc)
 
 # `add_network NAME` creates a namespace for `ip netns`, with its loopback interface up.
 add_network() { ip netns add "$1" && ip -n "$1" link set lo up; }
 
-# `add_host NAME BRIDGE ADDRESS` does that, and connects its eth0 to BRIDGE, in a /24. The bridge's port is to-NAME.
+# `add_host NAME BRIDGE ADDRESS` creates such a namespace, and connects its eth0 to BRIDGE, in a /24. The bridge's port
+# is to-NAME.
 add_host() {
     add_network "$1" || return
     ip link add "to-$1" up master "$2" type veth peer name eth0 netns "$1" || return
     printf '%s\n' 'link set eth0 up' "address add $3/24 dev eth0" | ip -n "$1" -batch -
 }
 
-# `remove_host NAME` ends its processes. The port goes first, because open connections would keep it for a while.
+# `remove_host NAME` ends the host's processes, and removes it. The port is deleted first, because open connections
+# would keep it for a while.
 remove_host() {
     ip netns pids "$1" | xargs -r kill 2>/dev/null || true
     ip link delete "to-$1" 2>/dev/null || true
@@ -32,7 +34,8 @@ hold_network() {
     nsenter --target "$!" --net ip link set lo up
 }
 
-# A host that has been booted in such a namespace has the pid of its unshare in $scratch/NAME.pid. PID 1 is the only child.
+# `init_of NAME` prints the pid of a booted host's PID 1. That is the only child of the unshare whose pid is in
+# $scratch/NAME.pid.
 # shellcheck disable=SC2154
 init_of() { pgrep -x 'systemd|clusteros-init' -P "$(<"$scratch/$1.pid")"; }
 

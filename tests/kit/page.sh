@@ -20,6 +20,9 @@ read_guide() {
         at=$((++number * 100))
         if [[ $line == '## '* ]]; then section=${line#'## '}; fi
         [ "$section" = "${heading:-$section}" ] || continue
+        # `fence` is the language of the code block that the line is in, and empty in running text. The cases are: a
+        # block of commands opens, another block opens, a block closes, a line of commands, a line of output, and
+        # running text.
         case $fence:$line in
         :*'```sh' | :*'```bash' | :*'```console' | :*'```') fence='sh' block=$at ;;
         :*'```'*) fence=${line##*\`} ;;
@@ -83,8 +86,8 @@ not_run() { take "$1" && { [ "${typed%$'\n'}" = "$1" ] || because "$place is no 
 # Fails if the page or section has a command that was neither run nor accounted for.
 nothing_remains() { [ "${#commands[@]}" = 0 ] || because "$guide has commands that the test lacks: ${commands[*]}"; }
 
-# `yaml_of PART [NAME]` prints the first `yaml` block that contains PART, without the indentation of its list. It reads that
-# guide, or else the page that was read last.
+# `yaml_of PART [NAME]` prints the first `yaml` block that contains PART, without the indentation of its list. It reads
+# the guide NAME, or else the page that was read last.
 yaml_of() {
     local page=${2:-${guide%.md}}.md
     [[ $page == */* ]] || page=guide/$page

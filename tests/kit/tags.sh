@@ -13,6 +13,8 @@ tagged() {
     for root in "$repo"/tests/{init,node}/"$1"; do [ ! -d "$root" ] || break; done
     mapfile -t sources < <(find "$root" -name '*.rs')
 
+    # awk reads the sources for their tags, then the names of the ignored tests, and then all names, of which it prints
+    # the selected ones.
     ROOT=$root/ awk -v "suite=$1" -v "wanted=$2" '
         BEGIN { count = split(wanted, want, " ") }
 

@@ -19,7 +19,7 @@ alerts_up() {
 }
 
 # `is_posted SECONDS PATTERN` waits for a line of a post that begins with PATTERN.
-# A limit of at most five minutes ends before the default of `after` would bring the post.
+# A limit of at most five minutes is shorter than the default of `after`, so a test fails if its own setting is ignored.
 is_posted() { eventually "$1" has_post "$2" || because "no post has '$2': $(cat "$posts")"; }
 has_post() { grep -E "^$1" <<<"$(sed 's/ | /\n/g' "$posts")"; }
 

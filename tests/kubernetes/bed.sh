@@ -17,9 +17,10 @@ bed_sources=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 . "$bed_sources/../kit/network.sh"
 export LAB_BRIDGE=${BED:-closbed}
 export LAB_STATE=/var/tmp/clusteros-bed-$LAB_BRIDGE
+# Each bed gets a /24 of its own, chosen by a checksum of its name.
 LAB_NET=198.19.$(($(cksum <<<"$LAB_BRIDGE" | cut -d ' ' -f 1) % 256)).0/24
 export LAB_NET
-# It also sets the budget of a shutdown.
+# The seconds that the lab waits for a node. This also sets the budget of a shutdown.
 export LAB_WAIT=${LAB_WAIT:-310}
 
 lab() { "$bed_sources/../../images/lab.sh" "$@"; }
@@ -79,7 +80,7 @@ bed_lay() {
     cp -RT --remove-destination "$bed_sources/node" "$1/node"
 }
 
-# `bed_knob K KNOB` gives node K that knob of the lab.
+# `bed_knob K KNOB` adds a line to node K's file `knobs`, which has its settings for images/lab.sh.
 bed_knob() { grep -qsx -- "$2" "$LAB_STATE/node$1/knobs" || echo "$2" >>"$LAB_STATE/node$1/knobs"; }
 
 # `bed_up [N]` starts N nodes, and waits until they and the add-ons are ready. By default one server has two agents, and
@@ -207,7 +208,7 @@ replicas() {
         any(.status.conditions[]?; .type == "Ready" and .status == "True") then .spec.nodeName else "-" end' | sort | xargs
 }
 
-# `are_apart LABEL [K]` succeeds if two replicas serve on different nodes, one of which is node K.
+# `are_apart LABEL [K]` succeeds if two replicas serve on different nodes. With K, one of them must be on node K.
 are_apart() {
     [[ $(replicas "$1") =~ ^(node.)\ (node.)$ ]] &&
         [[ ${BASH_REMATCH[1]} != "${BASH_REMATCH[2]}" && ${BASH_REMATCH[0]} == *node${2:-}* ]]

@@ -50,7 +50,8 @@ stop_senders() {
     senders=()
 }
 
-# `is_steady SECONDS SINCE` succeeds if requests and queries have been answered for so long after that time, and none lost.
+# `is_steady SECONDS SINCE` succeeds if, after the time SINCE, requests and queries have been answered for SECONDS
+# without a loss. A line of their logs has the start, the end, and `ok` or `lost`.
 is_steady() {
     local log
     for log in "$requests" "$queries"; do
@@ -60,7 +61,8 @@ is_steady() {
     done
 }
 
-# `losses FILE SINCE` prints how many were lost from that time on, and after how many milliseconds the last one started.
+# `losses FILE SINCE` prints how many were lost from that time on, and how many milliseconds after it the last lost one
+# started.
 losses() {
     awk -v since="$2" '$2 >= since && $3 == "lost" { lost++; if ($1 - since > last) last = $1 - since }
         END { print lost + 0, last + 0 }' "$1"
@@ -82,7 +84,8 @@ move_replicas() {
     kube uncordon -l kubernetes.io/hostname
 }
 
-# `move_address K` marks the other nodes as a drain does, until node K holds the address.
+# `move_address K` gives the other nodes the marker of a drain, which makes them give the address up, until node K holds
+# it.
 move_address() {
     local k marker=/run/cluster-os/virtual-ip-handover
     for k in $(others "$1"); do on "$k" touch "$marker"; done

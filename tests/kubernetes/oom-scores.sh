@@ -1,9 +1,11 @@
 # Lets a real k3s start pods on a host without CAP_SYS_RESOURCE, where runc cannot lower their oom_score_adj.
 # shellcheck shell=bash
 
+# CAP_SYS_RESOURCE is bit 24 of the bounding set.
 has_sys_resource() { (($(sed -n 's/^CapBnd:\t/0x/p' /proc/self/status) >> 24 & 1)); }
 
-# node-agent writes this setting only for containerd 2. For an older one, it tells the owner to write a template.
+# `restrict_oom_scores DATA_DIR` writes a template for containerd. node-agent makes this setting itself only for
+# containerd 2. For an older one, it tells the owner to write such a template.
 restrict_oom_scores() {
     install -D -m 644 /dev/stdin "$1/agent/etc/containerd/config.toml.tmpl" <<'END'
 [plugins.cri]

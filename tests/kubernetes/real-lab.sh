@@ -23,7 +23,7 @@ offer() {
     echo "$version"
 }
 
-# `offer_earlier VERSION` offers the patch release before VERSION. k3s has left out some numbers.
+# `offer_earlier VERSION` offers the patch release before VERSION. It tries three numbers, because k3s has skipped some.
 offer_earlier() {
     local patch=${1##*.} step
     patch=${patch%%[!0-9]*}
@@ -99,7 +99,7 @@ write_support() {
 
 # --- observing -----------------------------------------------------------------------------------------------------
 
-# Replaces the bed's: each call has a timeout, because a real API may accept a request and not answer.
+# Replaces `kube` of bed.sh. Each call has a timeout, because a real API may accept a request and not answer.
 kube() {
     local k=1
     while [ "$k" -lt 3 ] && [ ! -e "$LAB_STATE/node$k/pid" ]; do k=$((k + 1)); done
@@ -162,8 +162,9 @@ page_of() {
         --header 'Host: web.example.com' "http://$lan.1$1/"
 }
 
-# `cpu_ticks K` prints the CPU time on node K of k3s itself, of wg0 in user space, and of our other processes with the
-# children that they have waited for. Those of PID 1 do not count: they are the orphans of containerd.
+# `cpu_ticks K` prints three CPU times of node K: that of k3s itself, that of wg0 in user space, and that of our other
+# processes. The last includes the children that they have waited for, except those of PID 1, which are the orphans of
+# containerd. In /proc/PID/stat, fields 14 and 15 are the process's own time, and 16 and 17 that of its children.
 cpu_ticks() {
     cat "/proc/$(pid1 "$1")"/root/proc/[0-9]*/stat 2>/dev/null |
         awk -v k3s="$(unit "$1" k3s pid)" -v wg0="$(unit "$1" wg0 pid)" '

@@ -25,6 +25,7 @@ follow_with() {
     attempt "${@:4}"
 }
 
+# Gives the owner's computer its `kubectl` and `ssh`.
 # shellcheck disable=SC2016 # the scripts expand these
 furnish_home() {
     local kubectl=("$LAB_STATE"/node1/rancher/lib/k3s/data/*/bin/kubectl)
@@ -84,7 +85,8 @@ cut_all_power() {
     done
 }
 
-# `pod_runs_on K` runs a pod on node K. A Node of a snapshot is Ready even if its node is off.
+# `pod_runs_on K` proves that node K works, by running a pod on it. Its state is no proof: after a restore from a
+# snapshot, a Node is Ready even if its node is off.
 pod_runs_on() {
     local name=probe-$RANDOM
     await "$generous" kube run "$name" --image=bed.invalid/busybox:1 --restart=Never \
@@ -128,7 +130,8 @@ save_etcd() {
     nothing_remains
 }
 
-# `restore_etcd K` sends the snapshot to node K. Of the output on the page, ID and the other servers do not apply.
+# `restore_etcd K` restores the snapshot on node K. The lines of the page's output about the ID and about other servers
+# do not apply here.
 restore_etcd() {
     read_guide etcd 'Restore etcd'
     take 'etcd restore' || return

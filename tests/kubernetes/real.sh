@@ -42,7 +42,6 @@ BED=${BED:-closreal}
 . "$repo/images/lib/host.sh"
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
-# real-lab.sh replaces its `await`.
 # shellcheck source=tests/kit/page.sh
 . "$repo/tests/kit/page.sh"
 # shellcheck source=tests/kubernetes/bed.sh
@@ -218,7 +217,7 @@ patch_release() {
     for k in 1 2 3; do
         list_of "$version" | on "$k" sh -c "cat >/$list_file && initctl restart k3s-binary" || return
     done
-    # The limit ends before a turn that hangs is given up, after 20 minutes.
+    # This wait is no longer than the 20 minutes after which a node's turn that hangs is given up.
     await 1200 is "$version $version $version" kubelet_versions || return
 
     # The last node is still on trial, and may go back.
@@ -297,6 +296,7 @@ agent() {
     is "$pod" pod_pid || because "the pod has not outlived k3s"
 }
 
+# `note NAME` writes a mark into etcd, and `notes K` prints the marks that node K's API has.
 note() { await "$generous" kube create configmap "note-$1"; }
 notes() { on "$1" timeout 60 k3s kubectl get configmaps -o name | sed -n 's,.*/note-,,p' | xargs; }
 
@@ -346,6 +346,7 @@ choose_releases() {
     earlier=''
     if [ -n "${EARLIER:-}" ]; then
         earlier=$(offer "$EARLIER") || exit
+        # The three versions must be in strictly ascending order.
         printf '%s\n' "v1.$minor" "$earlier" "$version" | sort --check=quiet --version-sort --unique ||
             fail "unable to begin with $earlier: it is no earlier patch release of $version; name another in EARLIER"
     elif [ ! -f "$k3s" ]; then
@@ -373,6 +374,7 @@ choose_releases
 prepare_host
 
 steps=(ready app backup power_cut patch_release one_disk all_disks remove agent etcd_restore lost_quorum)
+# Without an earlier release there is no patch_release.
 [ -n "$earlier" ] || steps[4]=start_new_pods
 for step in "${steps[@]}" "${manual_steps[@]}"; do
     : >"$checks/figures"

@@ -47,6 +47,7 @@ open_to_others() {
     echo 'cluster: {auth_key: secret}' >"$clone/rootfs/etc/cluster-os/node.yaml"
     chmod -R go= "$clone"
     (umask 077 && LAB_BIN=$programs "$clone/images/build" --context node k3s) || return
+    # Finds what others cannot read, and what the owner can execute but others cannot.
     closed=$(find "$clone/target/images/context" ! -type l \( ! -perm -004 -o -perm /100 ! -perm -005 \) ! -path '*/root/root' ! \( -type f -path '*/etc/cluster-os/*' \))
     [ -z "$closed" ] || because "closed to others: ${closed//$'\n'/ }" || return
     [ -z "$(find "$clone/target" -name node.yaml -perm /077)" ] || because "the cluster's key is open to others"

@@ -223,7 +223,7 @@ healthcheck() {
     # shellcheck disable=SC2016
     on_container 2 sh -c 'printf "[unit.broken]\nexec = [\"false\"]\nrestart = \"never\"\n" >/etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
 
-    # The limit ends before the agent's report would count as stale.
+    # This wait is shorter than the time after which the agent's report counts as stale.
     all_become 60 unhealthy 2 6 || return
     all_become 1 healthy 1 3 4 5 || return
     health_says 2 'broken +failed' || return
@@ -323,7 +323,7 @@ k3s_follows() {
     agent=$(mesh 5) server=$(mesh 1)
 
     next_address 5 || return
-    # The limits of 30 s end before the agent's poll, once a minute.
+    # The waits of 30 s are shorter than the interval of the agent's poll, which is a minute.
     within 30 logs_say 5 "this node's mesh address was $agent and is [0-9.]*: k3s starts again if it runs" || because "node5 does not start k3s again" || return
     [ "$(mesh 5)" != "$agent" ] || because "node5 is still $agent" || return
     within "$generous" logs_say 5 "K3S: .*; address $(mesh 5) on wg0" || because "k3s on node5 is not started with $(mesh 5)" || return
@@ -334,7 +334,7 @@ k3s_follows() {
     within 30 logs_say 1 "unable to move k3s from $server to $(mesh 1): its etcd knows this server by $server; where another server runs" || because "node1 does not say what to do" || return
     ! logs_say 1 "k3s starts again" || because "k3s on node1 was started again" || return
     for k in "${nodes[@]}"; do
-        # The limit ends before a session of WireGuard expires.
+        # This wait is shorter than the lifetime of a WireGuard session.
         within 60 on_container "$k" ping -c 1 -W 1 "$(mesh 1)" || because "node$k does not reach node1 at $(mesh 1)" || return
     done
 }

@@ -52,6 +52,7 @@ said() {
     return 1
 } 2>/dev/null
 begun() { said 'k3s stand-in is up and running'; }
+# Succeeds once k3s has started, or node-agent has refused to start it.
 over() { said "$refusal" 'k3s stand-in is up and running'; }
 failed_for_good() { said 'unable to start k3s: it exited with status 78 before it was ready; not trying again: permanent-exit'; }
 
@@ -67,7 +68,7 @@ refused() {
     [ -n "$told" ] || lines
     echo "$told"
     { [ "$(wc -l <<<"$told")" = 1 ] && [[ $told == *"$refusal$finding: "* ]]; } || because "with $* it says: ${told:-$(lines | tail -n 3)}" || return
-    # A unit that is started again would also give up, but later.
+    # The wait is short, because a unit that PID 1 restarts would also give up in the end.
     within 20 failed_for_good || because "it is not over for good: $(lines | tail -n 1)"
 }
 

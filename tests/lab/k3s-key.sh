@@ -64,6 +64,7 @@ only_warns() {
     ! status_has 'no k3s in PATH' || return
     is_skipped || return
     in_container test ! -e /usr/bin/k3s || return
+    # The later checks use these settings, which ignore every preflight check.
     enabled="roles: {k3s: true}"$'\n'"k3s: {ignore: $({ in_container node-agent k3s --check --json || true; } | jq -c '[.findings[].name]')}"
 }
 warns_without_a_k3s() {

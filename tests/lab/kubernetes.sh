@@ -39,7 +39,7 @@ lab() { images/lab.sh --docker "$@"; }
 kube() { lab exec node1 timeout 60 k3s kubectl "$@"; }
 host_sysctls() { (cd /proc/sys && grep -s '' "${shared_values[@]}"); }
 
-# The real one would drop DOCKER_HOST and the lab's variables.
+# Replaces sudo, because the real one would drop DOCKER_HOST and the lab's variables.
 # shellcheck disable=SC2317,SC2329 # the README's commands call it
 sudo() { "$@"; }
 export -f sudo

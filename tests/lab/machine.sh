@@ -35,6 +35,7 @@ for suite in mesh ns; do
 done
 install -D --strip -t "$image$bin" "$bin"/{clusteros-init,logd,initctl}
 
+# The container gets the same volumes as in the workflow.
 volumes=$(sed -n 's/.*volumes: \[\(.*\)\].*/--volume \1/p' "$repo/.github/workflows/ci.yml" | sed 's/, / --volume /g')
 cat >"$root/checks" <<END
 # Docker loads it on a host, and only with it does iptables see the lab's packets.

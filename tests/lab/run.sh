@@ -92,6 +92,7 @@ encrypted() {
     for k in "${nodes[@]}"; do
         dump=$(lab exec "$k" wg show wg0 dump | tail -n +2) || because "wg show fails on node$k" || return
         echo "$dump"
+        # Columns 5 to 7 are the time of the last handshake, the bytes received and the bytes sent.
         [ "$(awk '$5 > 0 && $6 > 0 && $7 > 0' <<<"$dump" | wc -l)" = $((${#nodes[@]} - 1)) ] ||
             because "not every peer of node$k has a handshake and bytes both ways" || return
     done
@@ -131,7 +132,7 @@ outside_status() {
     before=$(stat -c %Y%Z%i "$document" 2>/dev/null) || true
     at=$(size "$(console 2)")
     kill -USR1 "$pid"
-    # The limit is short, because any later event also renews the document.
+    # The wait is short, because any later event also renews the document.
     within 10 is_newer "$document" "$before" || because "status.json stayed as it was" || return
     jq -e '.units | length > 3' "$document" || because "status.json is not a status document" || return
     within "$generous" new_says "$(console 2)" "$at" 'gossip.*up' || because "no table on the console"
@@ -157,7 +158,7 @@ killed() {
             continue
         fi
         lab exec "$k" kill -KILL "$old" || return
-        # The limit ends before PID 1's timers would wake it.
+        # The wait is short, so that none of PID 1's timers wakes it first.
         within 30 is_back "$k" "$1" "$old" || because "$1 on node$k is $(unit "$k" "$1" state), pid $(unit "$k" "$1" pid) (was $old)" || return
     done
     mesh_pings
@@ -174,7 +175,7 @@ stop_start() {
     within "$generous" sees 3 node1 alive || because "node3 has not joined again: $(serf_of 3 members)" || return
 
     lab stop 3 || return
-    # These limits end before gossip's next push/pull, and the agent's next poll.
+    # These waits end before gossip's next push/pull, and before the agent's next poll.
     within 10 sees 1 node3 left || because "node1 sees of node3: $(serf_of 1 members -name=node3)" || return
     within 10 new_says "$(log_of 1 gossip)" "$at" 'EventMemberLeave: node3' || because "node1's log lacks the leave" || return
     [ "$(since "$(log_of 1 gossip)" "$at" | grep -c 'EventMemberLeave: node3')" = 1 ] || because "node3 left more than once" || return
@@ -201,7 +202,7 @@ old_news() {
     local node=2
     lab exec "$node" node-agent status --check || because "it is not healthy to begin with" || return
     lab exec "$node" initctl stop gossip --wait || return
-    # These limits, and those of `hung`, end before the agent's next poll, and before its report is stale.
+    # These waits, and those of `hung`, end before the agent's next poll, and before its report is stale.
     within 20 unhealthy "$node" 'gossip has not answered' || because "without gossip: $(lab exec "$node" node-agent status --check 2>&1)" || return
     lab exec "$node" initctl start gossip --wait || return
     within 30 lab exec "$node" node-agent status --check || because "with gossip again: $(lab exec "$node" node-agent status --check 2>&1)" || return
@@ -228,7 +229,7 @@ orphans() {
     began=$SECONDS
     # shellcheck disable=SC2016 # the variables are the inner shell's
     lab exec 4 sh -c 'for w in 1 2 3 4; do ( i=0; while [ $i -lt 5000 ]; do ( : & ); i=$((i + 1)); done ) & done; wait' || return
-    # The limit is short, because any later event also reaps them.
+    # The wait is short, because any later event also reaps the orphans.
     within 10 no_zombies 4 || because "$(zombies 4) zombies are left" || return
     echo "20,000 orphans in $((SECONDS - began)) s"
     unit_is 4 node-agent up || because "node-agent is $(unit 4 node-agent state)"
@@ -335,7 +336,7 @@ damaged_identity() {
     lab start 4 || return
     error_line 4 'identity.json' || return
     grep -m 1 'identity.json' "$(console 4)" || return
-    # The limits of 20 s, here and below, end before PID 1's timers of 30 s.
+    # The waits of 20 s, here and below, are shorter than PID 1's timers of 30 s.
     within 20 unit_is 4 identity failed || because "identity is $(unit 4 identity state)" || return
     within 20 unit_is 4 logd up || because "logd is $(unit 4 logd state)" || return
     [ "$(sum "$file")" = "$before" ] || because "the damaged file was overwritten" || return
@@ -445,7 +446,8 @@ belongings() {
         for namespace in "/proc/$pid/ns"/{pid,mnt,uts,ipc}; do
             exec {fd}<"$namespace" && held+=("$fd") && readlink "$namespace"
         done
-        # `lab down` waits for the end of the network namespace, so a veth that ends with it stands for that one.
+        # The network namespace is not held open, because `lab down` waits for its end. A veth vanishes with it, and so
+        # shows that it has ended.
         ip link add "${LAB_BRIDGE}w${#held[@]}" type veth peer name witness netns "$pid" || return
         printf '%s\n' "process:$holder" "process:$(awk '/^PPid/ { print $2 }' "/proc/$holder/status")"
     done

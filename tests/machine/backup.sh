@@ -19,8 +19,10 @@ postgres_volume=/var/lib/rancher/k3s/storage/pvc-2_default_postgres
 postgresql=$run/parts/var/lib/postgresql
 settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password}\n'"disks: {$postgres_volume: {label: postgres}}"
 
+# `plain ARGUMENT...` runs the host's restic on the machine's repository.
 plain() { RESTIC_PASSWORD=a-password restic --no-cache --no-lock --repo "$run/server/node1" "$@"; }
 state() { inside cat /var/lib/cluster-os/backup.json | jq -er "$1"; }
+# `last_kind [PATH]` prints the tag without `=` of the last snapshot, such as `complete`.
 last_kind() { plain snapshots --json --path "${1:-$volume}" | jq -r 'last | .tags[] | select(test("=") | not)'; }
 has_no_snapshot() { ! inside sh -c 'dmsetup table; losetup -a' | grep -e snapshot -e loop; }
 
@@ -107,7 +109,7 @@ begins_by_itself() {
     inside node-agent info >"$run/before" || return
     inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' || return
     writes || return
-    # The limits of 900 s end before a failed backup or restore is tried again.
+    # The waits of 900 s end before a failed backup or restore is tried again.
     within 900 state .checked || because "$(inside node-agent backup status)" || return
     has "$(inside initctl logs node-backup)" 'made the repository' || return
     inside node-agent status --check
@@ -123,7 +125,8 @@ releases_the_further_disk() {
     within "$generous" inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo
 }
 
-# `is_sound` restores the last backup with plain restic. It must have more transactions than the one before.
+# Restores the last backup with plain restic. The database must be intact, and have more transactions than in the backup
+# before.
 is_sound() {
     local found rows
     [ "$(last_kind)" = complete ] || because "the copy is $(last_kind): $(inside node-agent backup status)" || return
@@ -160,7 +163,8 @@ saves_a_running_database() {
     has_no_snapshot
 }
 
-# The writer of SQLite commits twice a second. Only the rows after the first $1 count, because the first upload lies before.
+# `pauses_briefly ROWS` checks the longest pause of SQLite's writer, which commits twice a second. The first ROWS rows
+# do not count, because they were written during the first upload.
 pauses_briefly() {
     local pause
     pause=$(sqlite3 "$run/restored/db" "SELECT round(max(next.time - log.time) * 86400 - 0.5, 2) FROM log
@@ -169,7 +173,8 @@ pauses_briefly() {
     awk "BEGIN { exit !($pause <= 2) }" || because "the writer has paused for $pause s"
 }
 
-# The store has a sixteenth of the memory. A run tries a second snapshot, so each gets too many writes.
+# The snapshot's store is a sixteenth of the memory. A backup retries with a second snapshot, so the loop overflows each
+# snapshot that it sees.
 overflows() {
     inside sh -c "node-agent backup now >/run/said 2>&1 &
         while kill -0 \$!; do
@@ -206,7 +211,7 @@ restores() {
     [ "$(inside md5sum $volume/db | cut -c -32)" = "$(plain dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
 }
 
-# Neither of these can be renamed.
+# Both directories are mount points, so the restore cannot rename them.
 restores_mounted_directories() {
     stop_writers || return
     inside sh -c "rm $postgres_volume/PG_VERSION /data/sqlite/write" || return

@@ -25,7 +25,8 @@ node_status_has() { [[ $(on_machine "$1" node-agent status) == *"$2"* ]]; }
 has_no_warning() { [[ $(on_machine "$1" node-agent status) =~ ^node\  ]] && ! node_status_has "$1" 'time server'; }
 has_address() { [[ $(on_machine 1 ip -4 -o address show scope global) == *"$1"* ]]; }
 no() { ! "$@"; }
-# The limit ends before a machine would ask its time servers again, after five minutes.
+# `soon COMMAND...` waits for COMMAND to succeed. The wait is shorter than the five minutes after which a machine would
+# ask its time servers again anyway.
 soon() {
     within 150 "$@" && return
     for node in 1 2; do on_machine $node sh -c 'date; node-agent status; initctl logs -n 15 time dhcp node-agent'; done

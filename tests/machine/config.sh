@@ -164,6 +164,7 @@ last_good() {
     has "$said" 'node.yaml on the partition config: line 6: network: the line is indented with a tab' 'exit 78' || return
 
     has "$(apply)" 'SSH stops' 'in force, on trial' || return
+    # Fakes an interrupted store: store.tmp has the file and its checksum, and node.yaml is empty.
     on_partition 'cd /mnt && { cat node.yaml; sha256sum <node.yaml | cut -c -64 | xxd -r -p; } >store.tmp; : >node.yaml; cd /' || return
 
     # The command runs in the background, since the shell of a machine that reboots never answers.
@@ -206,7 +207,7 @@ if [ "$failed" = 0 ]; then
     check an-edit-in-etc-gets-a-warning warns_of_edits
     check ssh-copy-id-lasts copies_key
     check the-virtual-ip-is-stored-for-older-images virtual_ip
-    # It comes last: with the new device the firmware would try the network first at a reboot.
+    # This check comes last, because with the new device the firmware would try the network first at a reboot.
     check a-stick-repairs repair
 fi
 summary

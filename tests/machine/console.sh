@@ -183,7 +183,7 @@ time_of_a_server() {
     network '{ntp: 10.99.0.254}' || return
     gets_ahead "$years"
 }
-# The machine sees the same after a pause that has also stopped its hardware clock.
+# To the machine, this looks like a pause that has also stopped its hardware clock.
 server_jumps() { set_server_ahead $((years + 7200)) && gets_ahead $((years + 7200)); }
 
 has_button() { inside sh -c 'ls -l /proc/[0-9]*/fd | grep -q /dev/input/event'; }

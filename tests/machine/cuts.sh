@@ -30,6 +30,7 @@ is_whole() {
     [ "$(sfdisk --part-label "$copy" 3 2>/dev/null)" = data ] || [ "$moment" != first_start ] || return 0
     has_whole_data "$copy"
 }
+# Boots the node, and stores the duration in $starting, within which `later_start` cuts the power.
 start() {
     local began=$SECONDS
     appliance 1 || because "the node does not come back" || return

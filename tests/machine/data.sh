@@ -35,7 +35,8 @@ start() {
     mkfifo "$run"/monitor.{in,out} || return
     new_disk || return
     truncate -s 320M "$run"/{007,USED,HALF,SCSI,late} || return
-    # Neither has a signature. The first is like an encrypted disk, and the second like one whose format was cut off.
+    # Neither disk has a signature. USED looks like an encrypted disk, and HALF like one whose formatting was
+    # interrupted.
     echo secret | dd of="$run/USED" conv=notrunc || return
     echo group | dd of="$run/HALF" bs=4096 seek=1 conv=notrunc || return
     mke2fs -q -t ext4 -L data "$run/late" || return
@@ -61,7 +62,7 @@ TOML
 
 before_k3s() {
     local saw
-    # The limits of 300 s end before k3s would start despite a disk that hangs.
+    # The waits of 300 s end before k3s would start anyway, without a disk that hangs.
     within 300 inside test -e /run/k3s-saw || because "k3s does not start: $(inside initctl status)" || return
     saw=$(inside cat /run/k3s-saw)
     [[ $saw == *' /mnt/new ext4 '*'name: registries.yaml' ]] || because "k3s has started with: $saw"
@@ -94,7 +95,8 @@ files_for_k3s() {
         because "the copies are: $(inside find "$k3s" -type f)"
 }
 
-# Checks the list of Longhorn's documentation and of its environment check, and the modules of other volumes.
+# Checks what Longhorn's documentation and its environment check require of a host, and the modules that other kinds of
+# volumes need.
 hosts_part() {
     local said
     within "$generous" inside pidof iscsid || because "iscsid does not run: $(inside initctl logs iscsid)" || return
@@ -132,7 +134,8 @@ another_k3s() {
 }
 
 reboots() {
-    # The record says that the power was cut while HALF was being formatted. It must not help against USED.
+    # The record says that the power was cut while HALF and USED were being formatted. HALF must be formatted again, but
+    # USED must stay untouched.
     # shellcheck disable=SC2016
     inside sh -c 'for directory in /mnt /opt /srv /data /mnt/new /var/lib/longhorn; do echo $directory >$directory/kept; done
         printf "HALF\nUSED\n" >/var/lib/cluster-os/formatting; initctl reboot &'
@@ -161,7 +164,7 @@ comes_late() {
     [ "$(inside df | grep -c ' /srv/late$')" = 1 ] || because "df does not list the disk once: $(inside df)"
 }
 
-# The first entry that goes has a disk, and the second only its guard.
+# Removes two entries from node.yaml. The first has a mounted disk, and the second only a guard on its mount point.
 changes() {
     inside env 'EDITOR=sed -i /new:\|used:/d' node-agent config edit || return
     within "$generous" inside sh -c '! grep -E " /mnt/(new|used) " /proc/mounts' || because "a mount stays" || return

@@ -16,6 +16,7 @@ set -uo pipefail
 old=$(version_of 0) bad=$(version_of 1) good=$(version_of 2)
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios secure uefi}
 
+# Builds the two images to which the machines are upgraded later.
 later() {
     local -x APPLIANCE_OFFLINE=yes
     # The bad image panics: its init does not exist, and it names no root device.

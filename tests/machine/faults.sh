@@ -138,7 +138,7 @@ repaired() {
     inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
 is_unwatched() { [ "$(inside cat /sys/class/watchdog/watchdog0/state)" = inactive ]; }
-# The limit is short, because a watchdog that is on would restart the machine.
+# The wait is short, because a watchdog that is on would restart the machine.
 unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing feeds it"; }
 
 # `explains TEXT` power-cycles the machine, and checks that the console shows TEXT.

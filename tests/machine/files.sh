@@ -16,10 +16,12 @@ web=$run/node0/web store=/var/lib/cluster-os-k3s
 sum() { sha256sum <"$run/$1" | cut -d ' ' -f 1; }
 # `line SOURCE FILE` prints the section of node.yaml that names SOURCE, with the checksum of $run/FILE.
 line() { echo "roles: {k3s: true, capabilities: {k3s_binary: {arm64: {source: /none, sha256: $(sum image.upgrade)}, amd64: {source: '$1', sha256: $(sum "$2")}}}}"; }
+# `names K SOURCE FILE` applies that section to the node.yaml of machine K.
 names() { on_machine "$1" sh -c "{ grep -v ^roles: /etc/cluster-os/node.yaml; echo \"$(line "$2" "$3")\"; } | node-agent config apply -"; }
 has_status() { [[ $(on_machine "$1" node-agent status) == *"$2"* ]]; }
 await_node_status() { within "$generous" has_status "$@" || because "the status lacks \"$2\": $(on_machine "$1" node-agent status)"; }
-# The limit ends before k3s would start despite a unit that hangs, after five minutes.
+# `runs K MINOR` waits until machine K runs that k3s. The wait is shorter than the five minutes after which k3s would
+# start anyway, without a unit that hangs.
 runs() { within 200 on_machine "$1" grep -qsx "$2" /run/k3s-runs || because "node$1 does not run $2: $(on_machine "$1" initctl logs k3s-binary)"; }
 has_only() { [ "$(on_machine "$1" sh -c "ls $store | xargs")" = "$(sum "$2") selected" ]; }
 keeps_only() { within "$generous" has_only "$@" || because "node$1 has $(on_machine "$1" ls "$store")"; }
@@ -42,6 +44,7 @@ release() {
                 api_server "$program" api
             }' || return
     done
+    # The start of an ELF header whose machine type is arm64 (0xb7).
     { head -c 18 /bin/true && printf '\267\0'; } >"$run/k3s-arm64"
     printf '[unit.k3s]\nexec = ["k3s", "agent"]\nready = "exec"\n' | mcopy -i "$run/image@@513M" - ::units.d/k3s.toml
 }
@@ -92,7 +95,7 @@ wrong_option() {
     [[ $(on_machine 2 applianced config read failed.yaml) == *tpyo* ]] || because "the edit is lost" || return
     [[ $(on_machine 2 applianced config read node.yaml) != *tpyo* ]] || because "the next boot has the wrong option"
 }
-# The full disk of the check before has held the change up. With this file the node has something to drain.
+# The full disk of the previous check has delayed the change. The kubeconfig gives the node something to drain.
 drains_and_changes() {
     local calls
     on_machine 1 sh -c 'mkdir -p /var/lib/rancher/k3s/agent; rm /var/large; k3s kubeconfig >/var/lib/rancher/k3s/agent/kubelet.kubeconfig' || return

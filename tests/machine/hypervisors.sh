@@ -90,7 +90,7 @@ proxmox() {
     ! shows 'cidata on' || because "the volume causes a warning: $(grep -a 'cidata on' "$run/node1/console.log")"
 }
 guest_agent() {
-    # The request of a new client may reach the agent before the news of its connection.
+    # A new client's request may reach the agent before the notice that the client has connected, so this repeats it.
     for _ in {1..100}; do agent ping '.return == {}' || return; done
     agent_answers 10.0.2.20 || return
     agent_freezes
@@ -156,7 +156,7 @@ virtualbox() {
     boot 10.0.2.22 e1000 -machine pc -cpu core2duo -device ahci,id=sata -device ide-cd,bus=ide.1 \
         -device ide-hd,drive=disk,bus=sata.0,bootindex=1 -device ide-hd,drive=volume,bus=sata.1
 }
-# The same disk in a PC, without its volume, and with that of a stranger.
+# Boots the same disk as a physical PC, with a stranger's volume in place of its own.
 strange_volume() {
     inside sync || return
     login=second own_file || return

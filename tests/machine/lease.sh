@@ -75,7 +75,7 @@ reports_nothing() { [ -z "$(problems)" ]; }
 has_time_server() { [ "$(jq -r '.leases.eth0.ntp[0]' $root/run/cluster-os/network.json)" = "$1" ]; }
 no() { ! "$@"; }
 # `soon CONDITION...` waits for the condition, and shows the state if it does not come true.
-# The limit ends before dnsmasq's leases and advertisements expire, after two minutes or more.
+# The wait is shorter than the two minutes or more after which dnsmasq's leases and advertisements expire.
 soon() {
     within 90 "$@" && return
     ip -o address show dev eth0 && ip route && cat $root/etc/resolv.conf /run/said
@@ -89,7 +89,7 @@ first() {
     soon has_route 'default via 10.99.1.1 dev eth0' || return
     soon resolves 'nameserver 10.99.1.1;search home.example'
 }
-# The address and the route of another program, such as k3s, must outlast all that follows.
+# An address and a route that another program has added, as k3s does, must survive all later changes.
 others_stay() { soon has_address 10.99.1.200/24 && soon has_route '10.200.0.0/16 dev eth0'; }
 options() {
     ip address add 10.99.1.200/24 dev eth0 || return

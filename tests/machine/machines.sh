@@ -136,6 +136,7 @@ data_offset() { echo $(($(sfdisk --json "$run/disks/node1.img" | jq '.partitiont
 # `has_whole_data IMAGE` checks that a copy of the data partition in IMAGE is clean once its journal is replayed. With an
 # offset into IMAGE, e2fsck would stop after the replay, and not free the files that were deleted while open.
 has_whole_data() {
+    # The data partition begins at 545 MiB.
     dd if="$1" of="$run/data" bs=1M skip=545 conv=sparse status=none || return
     e2fsck -p -E journal_only "$run/data" || true
     e2fsck -f -n "$run/data" || because "the data is not whole"
@@ -172,4 +173,5 @@ class Receiver(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 http.server.HTTPServer(("10.99.0.254", 8080), Receiver).serve_forever()' "$run/alerts"
 }
+# `was_told TEXT` succeeds if `receive_alerts` has got a post with TEXT.
 was_told() { grep -qsF "$1" "$run/alerts"; }

@@ -24,6 +24,7 @@ inventory() {
         stat -c '%n %u %a %h %Y %s' \"\$file\" && head -c 30000000 \"\$file\" | md5sum; done"
 }
 is_intact() { [ "$(inventory)" = "$(<"$run/inventory")" ] || because "the files are now: $(inventory)"; }
+# `has_row first|last` succeeds if that end of the large file has reached the disk SLOW.
 has_row() { grep -qaF "$1-row" <(tr -s '\0' '\n' <"$run/SLOW"); }
 is_on_new_disk() { inside grep -q "^/dev/vd. $storage ext4 " /proc/mounts; }
 

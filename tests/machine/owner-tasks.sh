@@ -142,6 +142,7 @@ signs_settings_at_home() {
     awaits 2 'open ports: 22, 80, 8443' 'node-agent status'
 }
 
+# Runs the reset, and fails only if the machine refuses because a change is still on trial.
 is_not_on_trial() { said=$(output_of 2 node-agent reset --yes "$@" </dev/null) || [[ $said != *'is on trial'* ]]; }
 
 # `resets OPTION...` resets machine 2, and logs in again. The machine refuses while it still tries the last cluster.yaml.

@@ -121,7 +121,7 @@ has_installed() {
     for name; do grep -qxF "$name" "$host/installed" || because "it compiles before it has $name" || return; done
 }
 
-# It runs the job's own steps in Rust's image, which has rustup and only its own target.
+# Runs the job's own steps on a host like Rust's image, which has rustup and only its own target.
 the_job_can_publish() {
     local steps
     steps=$(sed -n '/^  publish:/,$ { /- run: |/,/- run: \./ s/^ \{10\}//p }' "$repo/.github/workflows/weekly.yml")

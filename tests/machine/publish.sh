@@ -48,10 +48,11 @@ prepare() {
     list_k3s_at 10.99.0.254:8001
 }
 
-# The server comes last by its name, so that no order of names would put it first.
+# The server is node3, so that a rollout in the order of the names would not take it first.
 machines_begin() {
     stable_is v1.36.1+k3s1 || return
     ln -s "$channel" "$k3s_web/channel" || return
+    # The image is dated two days ago, so that each release is newer.
     APPLIANCE_CHANNEL='' build image "$(((EPOCHSECONDS - 1798761600) / 86400 - 2))" '' --k3s-tools || return
     APPLIANCE_QEMU='' APPLIANCE_CONFIG="roles: {k3s: true}
 upgrade: {channel: '$APPLIANCE_CHANNEL', window: '* * * * *', wait: 0s, soak: 1m}
@@ -69,7 +70,7 @@ started_at() { appliance exec "$1" cat /var/lib/rancher/k3s/starts | awk -v vers
 runs_k3s() { [[ $(appliance exec "$1" wget -q -O - http://127.0.0.1:6443/version) == *"$2"* ]]; }
 all_run_k3s() {
     local k
-    # The limit ends before a turn that hangs is given up, after 20 minutes.
+    # The wait ends before a turn that hangs is given up, after 20 minutes.
     for k in 3 1 2; do within 1200 slowly runs_k3s "$k" "$1" || because "node$k: $(appliance exec "$k" node-agent status)" || return; done
 }
 # `machines_take K3S` waits until all machines run the last release, and its k3s.
@@ -198,7 +199,7 @@ image_trusts() {
     sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" || return
     openssl pkeyutl -verify -rawin -inkey "$2" -in "$run/manifest" -sigfile "$run/signature"
 }
-# The empty commits raise the version. tests/machine/signing-keys.sh has a machine take such images.
+# The empty commits raise the version. In tests/machine/signing-keys.sh, a machine installs such images.
 changes_the_key() {
     local old=$APPLIANCE_KEY new=$run/next.pem next
     openssl genpkey -algorithm ed25519 -out "$new" || return

@@ -24,13 +24,13 @@ by_ssh() {
 by_new_key() { by_ssh b "$@" </dev/null; }
 # `prints K TEXT COMMAND...` pauses after a miss, because each command is expensive on an emulated machine.
 prints() { [[ $(by_new_key "$1" "${@:3}") == *"$2"* ]] || ! sleep 5; }
-# The limit ends before the next survey of an idle cluster, or the timeout of a turn.
+# The wait ends before the next survey of an idle cluster, and before a turn times out.
 awaits() { within 1200 prints "$@" || because "node$1 does not say \"$2\": $(by_new_key "$1" "${@:3}")"; }
 runs() { awaits "$1" "system     $2"$'\n' node-agent status; }
 ledger=/var/lib/cluster-os/upgrade-ledger.json
 
-# `share KEY K SERIAL [SETTING]` has KEY sign a cluster.yaml with itself and the key b on machine K, and waits until the
-# other machine has it.
+# `share KEY K SERIAL [SETTING]` applies a cluster.yaml on machine K, and waits until the other machine has it. KEY
+# signs the file, which lets KEY and the key b log in.
 share() {
     local said
     cat >"$run/cluster.yaml" <<END
@@ -102,7 +102,7 @@ is_held() {
     has "$(by_new_key 1 node-agent status)" "system     $old"$'\n' || return
     has "$(by_new_key 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
 }
-# The next step reboots the only peer of node1, which could fail so short a soak.
+# This waits for the end of node1's short soak, which could fail when the next step reboots its only peer.
 second_machine() {
     share b 2 3 'soak: 1m' || return
     runs 1 "$new" || return

@@ -150,6 +150,7 @@ tunnel() {
         dump=$(guest "$k" 10 'wg show wg0 dump' | tail -n +2)
         echo "$dump"
         [ "$(cut -f1 <<<"$dump")" = "$(key "$(other "$k")")" ] || because "wg show on machine $k has another key" || return
+        # Columns 5 to 7 are the time of the last handshake, the bytes received and the bytes sent.
         [ "$(awk '$5 > 0 && $6 > 0 && $7 > 0' <<<"$dump" | wc -l)" = 1 ] || because "wg show on machine $k: no handshake or no bytes: $dump" || return
     done
 }
@@ -161,7 +162,7 @@ clock_jumps() {
         guest 1 10 "date -s '$to'" || because "the clock does not go to $to" || return
         guest 1 40 'initctl restart gossip --wait=30' || because "at $to gossip is not up again: $(guest 1 10 'initctl status gossip')" || return
         guest 1 10 'killall -9 gossipd'
-        # This limit, and that of `power_off`, end before PID 1's timers would.
+        # This wait, and that of `power_off`, is shorter than PID 1's timers.
         within 30 settled 1 || because "at $to: $(guest 1 10 'initctl status' | tail -n +2 | tr '\n' ';')" || return
         guest 1 10 'date; initctl status'
     done

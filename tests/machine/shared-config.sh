@@ -48,7 +48,7 @@ second_key() {
         '+ login.ssh_authorized_keys' 'on this machine, on trial' || return
     is_denied b 2 || because "node2 has the key before its confirmation" || return
     within "$generous" confirms 1 || return
-    # The limits of 900 s end before a turn that hangs is given up, after 20 minutes.
+    # The waits of 900 s end before a turn that hangs is given up, after 20 minutes.
     within 900 all_have 1 3 || because "$(inside node-agent nodes)" || return
     opens b 2 || return
     opens b 3 || return

@@ -117,7 +117,7 @@ revokes_the_built_in_key() {
     trusts "$home/own.upgrade"
 }
 
-# A directory stands for the web server's.
+# A local directory replaces that of the web server.
 publishes_by_hand() {
     read_guide channel 'Make a channel' || return
     take_own 'images/release-disks' || return
@@ -129,7 +129,7 @@ publishes_by_hand() {
     has "$printed" "$(version_of 3)"
 }
 
-# The agent signs the file. The reboot ends the connection.
+# The SSH agent signs the file. The reboot ends the connection.
 upgrades_by_the_guide() {
     read_guide upgrade 'Upgrade machines' || return
     take_own 'ssh -A' || return

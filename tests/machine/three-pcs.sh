@@ -28,7 +28,7 @@ PATH=$("$repo/tests/backup/programs.sh"):$PATH || exit
 page=$repo/src/docs/guide/three-pcs.md home=$run/home
 controllers=([1]=ide-hd [2]='nvme,serial=disk' [3]=virtio-blk-pci)
 
-# A step for each PC or stick counts three times.
+# Counts the numbered steps of the guide. A step that is done for each PC or stick counts three times.
 has_few_steps() {
     local steps
     steps=$(awk '/^[0-9]+\. / { steps += / each / ? 3 : 1 } END { print steps }' "$page")

@@ -104,7 +104,7 @@ keys() {
 # Prints each key that node1 lists, with the nodes that hold it and those that use it.
 listed_keys() { on_host node1 node-agent keys list | awk 'NR > 1 { print $1, $2, $5 }'; }
 
-# It goes on with the three nodes that `keys` leaves.
+# This continues with the three nodes that `keys` leaves.
 own_key() {
     local before k
     before=$(listed_keys) || return
@@ -132,7 +132,7 @@ has_stopped() { [[ $(on_host node2 systemctl is-active clusteros-gossip) == @(in
 stop_service() {
     read_guide debian 'The services' || return
     follow 'systemctl stop clusteros-node' on_host node2 || return
-    # The limit ends before systemd would kill it.
+    # The wait ends before systemd would kill gossip.
     within 30 has_stopped || because "gossip still runs" || return
     ! on_host node2 systemctl is-failed 'clusteros-*' || because "the stop leaves a failed service" || return
 

@@ -95,7 +95,7 @@ runs_new_wireguard() {
     on_host node2 grep -x DEVTYPE=wireguard /sys/class/net/wg0/uevent || runs_new "$(pid_of wg0)" node-agent
 }
 
-# The peer's pings are numbered from 0, so without loss the last one has the number of the earlier answers.
+# ping numbers its packets from 0, so without loss each reply has the number of the replies before it.
 answers() { grep -c 'bytes from' "$scratch/pings"; }
 has_more_answers() { [ "$(answers)" -gt "$1" ]; }
 loses_no_ping() { awk -F 'seq=' '/bytes from/ && $2 + 0 != count++ { exit 1 }' "$scratch/pings"; }
@@ -122,7 +122,7 @@ upgrade() {
 
     connect || return
     [ "$(lasting_pids)" = "$before" ] || because "the pids $before have become $(lasting_pids)" || return
-    # The limit ends before WireGuard would renew a lost session.
+    # The wait ends before WireGuard would renew a lost session.
     within 30 has_more_answers "$(answers)" || because "node2 no longer answers" || return
     loses_no_ping || because "the tunnel has lost packets" || return
 

@@ -20,7 +20,7 @@ if [ "${1:-}" = --inside ]; then
     exit $status
 fi
 
-# The field e_machine of ELF.
+# The field e_machine of the ELF header. 183 is arm64.
 case $(od -An -tu1 -j18 -N1 "${LAB_BIN:?name the directory of the programs}/clusteros-init" | tr -d ' ') in
 183) emulator=$(command -v qemu-aarch64) ;;
 *) emulator=$(command -v qemu-x86_64) ;;

@@ -24,12 +24,14 @@ say() {
         echo "exit $code"
     done
 }
+# `prints PATTERN COMMAND...` succeeds if the output of COMMAND matches, whatever its status.
 prints() {
     local output
     output=$("${@:2}" 2>&1 || true)
     grep -q "$1" <<<"$output" || because "${*:2}: $output" >&2
 }
-# The waits of 30 s end before the `startsecs`, `stopwaitsecs` and sleeps of the programs, which would end them too.
+# The waits of 30 s are shorter than the `startsecs`, `stopwaitsecs` and sleeps of the programs. So no check passes
+# merely because one of those has run out.
 await_state() { within 30 prints " $2 " supervisorctl status "$1"; }
 await_line() { within 30 grep -qs "$2" "$1" || because "$1 lacks $2" >&2; }
 unit_pid() { initctl status | awk -v unit="$1" '$1 == unit { print $3 }'; }
@@ -119,10 +121,13 @@ events=PROCESS_STATE_FATAL
 END
     local code=0
     timeout -s KILL 60 unshare -pf --kill-child --mount-proc supervisord -c s.conf || code=$?
+    # The exit status is that of the broken program, which was tried twice. web stops before db, and its last line is
+    # logged.
     [ "$code $(cat order web.log | xargs)" = '5 try try web db bye' ]
 }
 
-# `status_after COMMAND PATTERN` prints the exit status of an init whose listener ends it at an exit that matches.
+# `status_after COMMAND PATTERN` runs COMMAND as a program, and prints the exit status of the init. An event listener
+# ends the init at the first event that matches PATTERN.
 status_after() {
     cat >listen <<'END'
 while echo READY && read -r header && read -rN "${header##*len:}" payload; do
@@ -246,7 +251,7 @@ END
     seq -f %080g 50000 | cmp - out
 }
 
-# The automatic log of `noisy` is copied to stderr. Its reader is first missing, and then there.
+# The automatic log of `noisy` is copied to stderr. At first nobody reads stderr, and later a reader begins.
 unread_stderr() {
     cat >s.conf <<'END'
 [DEFAULT]
@@ -275,13 +280,14 @@ END
     seq -f %060g 20000 | cmp - copy
 }
 
+# Replaces /dev by one that has only /dev/null, and so no /dev/log.
 empty_dev() {
     cp -a /dev/null .
     mount -t tmpfs -o mode=755 none /dev
     cp -a null /dev/
 }
 
-# A copy to syslog takes the lines through `log-files`.
+# Since the output is also copied to syslog, it passes through the unit `log-files` on its way to the FIFO.
 copied_fifo() {
     empty_dev
     mkfifo fifo
@@ -446,6 +452,7 @@ socket() {
     ip link set lo up
     printf '[unix_http_server]\nfile=sock\nchown=12345:7\nchmod=0760\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
     supervisord -c s.conf
+    # The socket has the configured owner and mode, and no TCP port is open: /proc/net/tcp has only its heading.
     [ "$(stat -c '%u %g %a' sock) $(wc -l </proc/net/tcp)" = '12345 7 760 1' ]
     prints '^a: stopped' as 12345 unix:///run/app/sock stop a
     prints 'ermission denied' as 12346 unix:///run/app/sock status
@@ -456,6 +463,7 @@ socket() {
     prints 'refuses the login' as 12346 http://127.0.0.1:9001 -u a -p c status
     prints 'refuses the login' as 12346 http://127.0.0.1:9001 status
 
+    # A hundred clients that never finish their requests must not block others.
     local silent
     for _ in {1..100}; do
         exec {silent}<>/dev/tcp/127.0.0.1/9001
@@ -474,7 +482,7 @@ call() {
     post ${#body} "$body"
 }
 
-# Writes s.conf: the port of `post`, and then the standard input.
+# Writes s.conf: a section that opens the port which `post` uses, followed by the standard input.
 with_port() {
     ip link set lo up
     { printf '[inet_http_server]\nport=127.0.0.1:9001\nusername=a\npassword=b\n' && cat; } >s.conf
@@ -486,7 +494,7 @@ command=sh -c "trap \"\" TERM; echo $$ >up; exec cat"
 startsecs=0
 stopwaitsecs=600'
 
-# A call that waits holds up neither its repetition nor a new password.
+# While a call waits for a stop, the same call is answered again, and a new password takes effect.
 long_call() {
     with_port <<<"$stubborn"
     supervisord -c s.conf
@@ -501,7 +509,7 @@ long_call() {
     prints '^HTTP/1.1 401' call supervisor.getState
 }
 
-# Both requests are small, but would take much memory if they were longer.
+# Two kinds of small request could take much memory: many reads of a log in one multicall, and many XML namespaces.
 costly_calls() {
     with_port <<<$'[supervisord]\nlogfile=log\n[program:a]\ncommand=cat'
     seq 300000 >log
@@ -532,6 +540,7 @@ END
     prints '040000$' call supervisor.readProcessStdoutLog a -50000 0
     call supervisor.tailProcessStdoutLog a 0 7 >out
     [ "$(grep -c -e '>040000$' -e '<int>40000000<' out)" = 2 ]
+    # The server's peak memory, in kB, stays far below the size of one log.
     [ "$(awk '$1 == "VmHWM:" { print $2 }' "/proc/$(unit_pid supervisor-server)/status")" -lt 25000 ]
 }
 
@@ -571,7 +580,8 @@ END
     await_line out 050000
 }
 
-# Root needs no password under another name of a socket. Without its lock, the init is known by its name.
+# Root needs no password, even if it names the socket by another URL. If the lock file is removed, initctl still finds
+# the init by the name of its process.
 other_names() {
     with_port <<<$'[unix_http_server]\nfile=sock\nusername=a\npassword=b\n[program:a]\ncommand=cat'
     ln -s app /run/link
@@ -708,6 +718,7 @@ start_with_log_file() {
     await_state a RUNNING
 }
 
+# /run and /tmp belong to another user before the start.
 given_away_before() {
     local count
     for count in 1 2 3 4; do
@@ -715,14 +726,15 @@ given_away_before() {
         start_with_log_file
         within 30 prints "^$count " wc -l a.log
         initctl status
-        # The owner of /run and /tmp could rename it there.
+        # The runtime directory must be in /dev/shm: the owner of /run and /tmp could rename it in those.
         [ "$(find /run /tmp /dev/shm -maxdepth 1 -name 'initctl-run-*' -printf %h)" = /dev/shm ]
         kill $!
         wait $!
     done
 }
 
-# Each request follows the change at once, and so has to wait for the repair.
+# The owner or the mode of /run changes while the init runs. Each request follows the change at once, and so has to wait
+# until the init has repaired its directory.
 given_away_later() {
     start_with_log_file
     local change count=1

@@ -32,7 +32,8 @@ subject_of() {
     esac
 }
 
-# Prints the name and the path of each suite that plain `cargo test` runs.
+# Prints the name and the path of each suite that plain `cargo test` runs: the `[[test]]` sections of Cargo.toml without
+# `test = false`.
 plain_suites() { awk -v RS= -F '"' '/\[\[test\]\]\n/ && !/\ntest = false/ { print $2, $4 }' Cargo.toml; }
 
 # `simulate ARGUMENT...` is `cargo test` for the optimised simulations.
@@ -69,7 +70,7 @@ execute() {
     rm -f "$SEEN_FINDINGS"
     is_among "${load[$1]}" build alone || export RUSTC_WRAPPER=$PWD/tests/kit/runner/no-compiler
 
-    # With autogroups, the niceness of the session counts.
+    # With autogroups, the kernel uses the niceness of the session, and not that of the process.
     [ "${load[$1]}" != idle ] || { echo 19 >/proc/self/autogroup; } 2>/dev/null
 
     echo "--- ${command[$1]}"

@@ -25,6 +25,8 @@ may_start() {
     local other need used=0
     for other in ${builds[$1]}; do [ -n "${result[$other]:-}" ] || return 1; done
     for other in "${!running[@]}"; do
+        # No job starts beside one that runs alone, or beside one with the same exclusive need. `used` adds up the loads
+        # of the running jobs, in percent of a processor.
         [ "${load[$other]}" != alone ] || return 1
         [[ ${load[$other]} != [0-9]* ]] || used=$((used + ${load[$other]}))
         for need in "${exclusive_needs[@]}"; do
@@ -36,8 +38,10 @@ may_start() {
     # Each build uses all processors, except while it links, downloads or waits for cargo's lock.
     build) [ "$(count_with_load build "${!running[@]}")" -lt 4 ] ;;
     idle) [ "$(count_with_load idle "${!running[@]}")" = 0 ] ;;
+    # A job that runs alone comes last: nothing runs, and all waiting jobs are of its kind.
     alone) [ "${#running[@]}" = 0 ] && [ "$(count_with_load alone "${waiting[@]}")" = "${#waiting[@]}" ] ;;
     *)
+        # A job with real timers waits for all builds. It must fit into the processors, unless it is the only one.
         [ "$(count_with_load build "${waiting[@]}" "${!running[@]}")" = 0 ] &&
             ((used == 0 || used + ${load[$1]} <= 100 * processors))
         ;;
@@ -47,7 +51,7 @@ may_start() {
 # `start JOB` starts it in a session of its own, so that a timeout ends all that it has started. With autogroups the
 # kernel also shares the processors between sessions: a job with a hundred busy processes cannot starve a guest.
 start() {
-    # A wait that runs out must have the time to say so.
+    # The limit leaves time for a test whose wait times out to report that itself.
     local other prefix=() limit=$((very_generous + 4 * ${seconds[$1]}))
     for other in ${builds[$1]}; do
         [ "${result[$other]}" != ok ] || continue
@@ -83,13 +87,15 @@ has_processes() { kill -0 -- "-$1" 2>/dev/null && grep -qsE "\) [^Z] [0-9]+ $1 "
 # `finish JOB STATUS` reports and records a job that has ended.
 finish() {
     local out=$logs/$1.out took=$((SECONDS - ${began[$1]})) verdict=ok passed failed skipped cpu kind
+    # 124 means that timeout has already signalled the group.
     [ "$2" = 124 ] || kill -- "-${running[$1]}" 2>/dev/null
     end_groups "${running[$1]}"
     unset "running[$1]"
     read -r passed failed skipped < <(count_tests "$out")
     cpu=$(grep -a '^--- cpu ' "$out" | awk 'END { print $3 + $4 }')
 
-    # Only a job without a tier may end without a test: it is a build for other jobs.
+    # A job without a failed test still fails if its status is not 0, or if it has counted no test. Only a job without a
+    # tier may have no test: it is a build for other jobs.
     if [ "$failed" = 0 ] && [[ $2 != 0 || ($((passed + skipped)) = 0 && ${tier[$1]} != -) ]]; then
         failed=1
         case $2 in
@@ -114,7 +120,8 @@ finish() {
 
     [ "$failed" = 0 ] || verdict=FAILED
     record "$1" "$verdict" "$passed" "$failed" "$skipped" "${began[$1]}" "$took" "$cpu"
-    # A failure stays a failure in a continued run. A skipped test gets its chance there, since the host may have changed.
+    # The journal lets an interrupted run continue without this job, even if it has failed. A job that only skipped
+    # tests is not recorded, and so runs again, since the host may have changed.
     [[ -z $journal || ($failed = 0 && $skipped != 0) ]] || row "$1" "$verdict" "$passed" "$failed" "$skipped" earlier "$took" "$cpu" >>"$journal"
     say "$1: $verdict, $passed passed, $failed failed, $skipped skipped, $took s"
     show_notes "$out"

@@ -32,6 +32,7 @@ read_table() {
         IFS=, read -r -a needs <<<"${BASH_REMATCH[5]#-}"
         builds[$job]='' host_needs[$job]=''
         for need in "${needs[@]}"; do
+            # A need is the name of a build, or else a need of the host. A trailing `?` is not part of the name.
             if [ "${load[${need:-,}]:-}" = build ]; then
                 builds[$job]+=" $need"
             elif is_among "${need%\?}" "${!packages[@]}"; then

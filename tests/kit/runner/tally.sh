@@ -19,7 +19,7 @@ show_notes() { grep -aE '^size |^skipped:? ' "$1" | head -n 20 | sed 's/^/    /'
 
 # `show_failures FILE` prints the failures, and the last lines.
 show_failures() {
-    # The message of a panic, and the line of a failed check, follow it. So three more lines are printed.
+    # Three more lines are printed after a panic or a failed check, because its message or its failed line follows.
     awk '/panicked at|^not ok/ { more = 4 } /\.\.\. FAILED|^error/ && more < 1 { more = 1 }
         more > 0 { print "    " NR ":" substr($0, 1, 400); more-- }' "$1" | head -n 40
     tail -n 30 "$1" | cut -c 1-400 | sed 's/^/    | /'

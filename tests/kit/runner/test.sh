@@ -22,6 +22,7 @@ ends() {
     "$repo/tests/run.sh" "${@:3}" 2>&1 | tee "$checks/said" || status=$?
     [[ $status = "$1" && $(tail -n 1 "$checks/said") == *"$2"* ]] || because "it does not end with $1 and '$2'"
 }
+# `happened EVENTS` checks what the jobs have written to $events, in order.
 happened() { [ "$(paste -s -d ' ' "$events")" = "$1" ] || because "the events are: $(paste -s -d ' ' "$events")"; }
 has_ended() { ! grep -s ') [^Z] ' "/proc/$1/stat"; }
 
@@ -130,6 +131,7 @@ resumes() {
     interrupt && echo '# A change' >>"$JOB_TABLE" && ends 1 '2 passed' all && happened 'bad first second bad first second'
 }
 
+# Stands in for a test binary's `--list`. The test `child` is ignored.
 listing() {
     [[ $* == *--ignored ]] || printf '%s: test\n' plain::guest a::b::inherits a::b::own
     printf '%s: test\n' a::b::child

@@ -39,7 +39,7 @@ service_across_nodes() {
     done
 }
 
-# Other checks prove something about agents only if those have no more rights than in k3s.
+# The other checks prove something about agents only if the bed's agents have no more rights than those of a real k3s.
 agents_have_no_admin() {
     local said
     on 2 test ! -e /etc/rancher/k3s/k3s.yaml || because "node2 has the admin's kubeconfig" || return

@@ -29,7 +29,7 @@ status_warns() {
 
 # `renews K PID PODS` waits until node K has renewed its certificates, in a k3s other than PID, and with the same pods.
 renews() {
-    # k3s has restarted when the agent says so, so the second limit is short.
+    # The agent logs the renewal only after k3s has restarted, so the second wait is short.
     within "$generous" agent_says "$1" 'the certificates of k3s are renewed' && within 10 k3s_is_new "$1" "$2" ||
         because "node$1 has not renewed them: $(agent_says "$1" k3s)" || return
     [ "$(agent_says "$1" 'restarting k3s to renew' | wc -l)" = 1 ] || because "it has restarted k3s more than once" || return

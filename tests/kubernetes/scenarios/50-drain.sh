@@ -119,7 +119,7 @@ budget_holds() {
 
 is_away() { on 2 node-agent peers --json | jq -e '.peers[] | select(.name == "node3") | .status != "alive"'; }
 
-# Kubernetes shows node3 as Ready for another 50 s. The owner has cordoned the other two.
+# node3 is dead, although Kubernetes shows it as Ready for another 50 s. The owner has cordoned the other two nodes.
 no_other_node() {
     local said pods
     kube cordon node1 node3 || return

@@ -10,7 +10,7 @@ the_only_server_stays() {
 # The command runs on an agent, which may not delete a Node.
 expel_deletes_the_node() {
     on 2 node-agent expel node3 || return
-    # The limit ends before the server looks by itself, after five minutes.
+    # This wait is shorter than the five minutes after which the server would check anyway.
     eventually 60 nodes_are 'node1 node2' || because "the nodes are: $(kube get nodes)" || return
     eventually "$generous" is_ready 2 || because "node2 is not Ready with the new key"
 }
@@ -39,7 +39,7 @@ remove_completes_by_itself() {
         because "it said: $(cat "$said")" || return
     on 2 sh -c 'xargs kill -KILL </run/remove.pid'
     ! grep on-node1 "$said" || because "a volume of node1 is named" || return
-    # The limit ends before the server looks by itself, after five minutes.
+    # This wait is shorter than the five minutes after which the server would check anyway.
     eventually 240 grep -q ' node2$' "$LAB_STATE/node1/lib/expelled" || because "$(on 1 node-agent status)" || return
     nodes_are node1 || because "the nodes are: $(kube get nodes)"
 }

@@ -9,11 +9,12 @@ coredns=k8s-app=kube-dns traefik=app.kubernetes.io/name=traefik
 
 system() { kube --namespace=kube-system "$@"; }
 run_on() { [[ $(replicas "$coredns") == "$1" && $(replicas "$traefik") == "$1" ]]; }
+# Fails the check, and shows where the pods are.
 where() { because "the pods are: $(system get pods -o wide)"; }
 both_are_spread() { { eventually 240 are_apart "$coredns" && eventually 120 are_apart "$traefik"; } || where; }
 
-# A server looks soon after the start of its node-agent, and otherwise perhaps only after ten minutes.
-# The waits for its work end before that.
+# A server checks the add-ons soon after its node-agent starts, and otherwise perhaps only after ten minutes. So
+# `hasten` restarts the agent, and the waits for its work are shorter than ten minutes.
 hasten() { on 1 initctl restart node-agent; }
 changes() { grep -cE 'CoreDNS|Traefik' <<<"$(on 1 initctl logs node-agent)"; }
 
@@ -67,7 +68,8 @@ spec: {valuesContent: 'deployment: {replicas: 1}'}
 END
 }
 
-# A server decides on both in one look, so the one that it changes shows that it has left the other alone.
+# A server decides on CoreDNS and Traefik in the same pass. So once it has changed one, it has chosen to leave the other
+# alone.
 the_owners_config_stays() {
     configure_traefik &&
         on 2 initctl start k3s k3s-node --wait=300 &&

@@ -23,6 +23,7 @@ become_machine() {
     login >>"$etc/node.yaml" || return
     cp -p "$etc/node.yaml" "$LAB_STATE/node$1/lib/last-good-node.yaml"
     echo '{"runs_k3s": true}' >"$state/status.json"
+    # The state of the configuration, which has the contents of node.yaml as arrays of bytes.
     jq -Rsc 'explode | {confirmed: ., merged: ., active: ., has_new_k3s: false, is_rolled_back: false, file_problems: [],
         unit_problems: []}' "$etc/node.yaml" >"$state/config/state.json"
 
@@ -77,7 +78,8 @@ write_to() {
 
 servers_up() { for k in 1 2 3; do unit "$k" k3s state; done 2>/dev/null | grep -cx up; }
 
-# Like a client with a list of servers, it stays with one until that fails.
+# Writes to the API once a second, and prints each result. Like a client with a list of servers, it stays with one
+# server until that fails.
 stream() {
     local server=1 result
     while [ -e "$LAB_STATE/node4/pid" ]; do
@@ -145,7 +147,7 @@ all_work() {
 all_log() {
     local k
     for k in "${@:2}"; do
-        # The limit ends before a turn that hangs is given up, after 20 minutes.
+        # This wait is shorter than the 20 minutes after which a node's turn that hangs is given up.
         eventually 900 has_logged "$k" "$1" || because "node$k lacks '$1': $(on "$k" node-agent status)" || return
     done
 }
@@ -170,7 +172,7 @@ stops_at_one() {
     [ "$(tried_by "$1")" = 1 ] || because "$(tried_by "$1") servers have tried $1"
 }
 
-# Each of these takes the function that shares, and a version or an option.
+# Each of these takes two arguments: `share` or `share_without_node3`, and a version or an option.
 good_k3s() {
     kept=$2
     release "$2" || return

@@ -12,7 +12,8 @@ finding() {
         <<<"$(on "$1" node-agent status --json)"
 }
 
-# `shows K KIND PATTERN` awaits the post first, because `status` and `nodes` make a server look.
+# `shows K KIND PATTERN` checks that a finding is posted, and that `status` and `nodes` on node K show it. It waits for
+# the post first, because these two commands make a server inspect the cluster.
 shows() {
     is_posted 240 ".*$3" || return
     eventually "$generous" finding "$@" && eventually "$generous" agent_prints "$1" status "$3" || because "$(on "$1" node-agent status)" || return
@@ -22,7 +23,7 @@ shows() {
 recovers() { is_posted 300 "[^ ]* recovered[^:]*: .*$1"; }
 is_not_posted() { ! has_post "$1" || because "it was posted: $(has_post "$1")"; }
 
-# `remedy_prints NAME TEXT` types the remedy for that workload.
+# `remedy_prints NAME TEXT` runs the command that the finding of that workload recommends, and expects TEXT.
 remedy_prints() {
     local message
     message=$(finding 1 workload "default/$1 ") || return

@@ -3,6 +3,7 @@
 # shellcheck shell=bash disable=SC2154
 
 storage=/var/lib/rancher/k3s/storage
+# Traps for the apps. `slow` needs 50 s to stop, and logs each second. `deaf` ignores SIGTERM.
 # shellcheck disable=SC2016 # the pod's shell expands it
 slow='stop() { for i in `seq 50`; do echo $i >/data/log; sleep 1; done; echo clean >/data/log; exit; }; trap stop TERM'
 deaf='trap "" TERM'
@@ -76,7 +77,8 @@ workloads() {
     app deaf-mover 3 "$deaf" 2 3
 }
 
-# `reports K KEY PODS` succeeds if the findings of node K whose key ends with KEY name exactly these pods, one list each.
+# `reports K KEY PODS` succeeds if the findings of node K whose key ends with KEY name exactly PODS. In PODS, commas
+# separate the pods of one finding, and spaces separate the findings.
 reports() {
     local said
     said=$(on "$1" node-agent status --json | jq -r --arg key "$2" '[.findings[]? |
@@ -121,7 +123,7 @@ interrupt() {
     kill -TERM "$pid" || return
     within "$generous" logs 2 db2 '[0-9]*' || return
     kill "-$1" "$pid" || return
-    # The limit ends before the grace period of db2.
+    # This wait is shorter than the grace period of db2.
     within 20 test ! -e "/proc/$pid" || because "node2 still waits" || return
     bed_kill 2
     boots 2 db2 || return

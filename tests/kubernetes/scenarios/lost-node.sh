@@ -59,7 +59,7 @@ has_withdrawn() { grep 'sending no more requests' <<<"$(on 1 initctl logs node-a
 
 suspect_falsely() {
     local gossip
-    # The limits in seconds in this file end before Kubernetes itself evicts the pods, after five minutes.
+    # The waits in this file are shorter than the five minutes after which Kubernetes itself evicts the pods.
     gossip=$(unit 2 gossip pid) || return
     on 2 kill -STOP "$gossip" || return
     eventually 60 has_withdrawn || return

@@ -56,7 +56,7 @@ runs_elsewhere() { [ "$(kube get pods -l "app=$1" --field-selector 'spec.nodeNam
 
 # The restarted node-agent of the server has never seen node2 alive.
 deployment_moves() {
-    # The limits in seconds, here and below, end before Kubernetes itself evicts the pods, after five minutes.
+    # The waits here and below are shorter than the five minutes after which Kubernetes itself evicts the pods.
     local end=$((SECONDS + 90))
     bed_kill 2 || return
     eventually 60 agent_prints 1 peers 'node2.*failed' || return

@@ -24,7 +24,7 @@ mesh_connects_anew() {
     done
 }
 
-# The status is what ServiceLB writes.
+# The test writes the Service's status as ServiceLB would.
 service_without_pod() {
     kube apply -f - <<'END' || return
 apiVersion: v1

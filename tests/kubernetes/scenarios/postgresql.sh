@@ -28,7 +28,7 @@ database_runs() {
 
 insert='insert into rows default values returning id'
 
-# It ends with the shell that started it.
+# Inserts rows and records their ids, until the shell that started it has ended.
 write_rows() {
     while [ -e "/proc/$$" ]; do
         sql -c "$insert" 2>/dev/null
@@ -57,7 +57,8 @@ upgrade_node2() {
     has_booted 2 "$1"
 }
 
-# `round NUMBER quick|slow COMMAND...` runs COMMAND, which reboots node2.
+# `round NUMBER quick|slow COMMAND...` runs COMMAND, which reboots node2, and checks that PostgreSQL was shut down and
+# has lost no row. In a slow round, an open transaction delays the shutdown.
 round() {
     local client='' command lost
     if [ "$2" = slow ]; then

@@ -70,7 +70,7 @@ a_terminal_is_asked_first() {
 
 the_address_moves_before_the_drain() {
     on 3 node-agent remove node2 >"$said" 2>&1 &
-    # The limits in seconds in this file end before the server looks by itself, after five minutes.
+    # The waits in this file are shorter than the five minutes after which the server would check anyway.
     eventually 120 cordon_is true || because "it said: $(cat "$said")" || return
     holds 3 && ! holds 2 || because "node2 is cordoned, and holds the address" || return
     grep 'will be lost: db, claimed by default/data-db-0, in /var/lib/rancher/db' "$said"
@@ -86,11 +86,11 @@ a_removal_that_waits_is_cancelled() {
     eventually 60 grep 'the removal was cancelled' "$said"
 }
 
-# A tool for backups might write such a copy back.
+# A backup tool might restore an old copy of the record.
 an_earlier_record_removes_nothing() {
     kube delete pdb db || return
     kube patch "${record[@]}" --type=merge -p "$(cat "$LAB_STATE/node1/record.json")" || return
-    # The request makes the server look now.
+    # The request makes the server check the record now.
     refuses 'not being removed' on 1 node-agent remove --cancel node3 || return
     eventually 60 has_no_removal || return
     db_runs
@@ -104,7 +104,7 @@ no_pod_outlives_its_node() {
     all_answer 1 web
 }
 
-# The command that the status names works as it stands.
+# The status names a command that removes the finalizer, and it works when it is typed unchanged.
 a_foreign_finalizer_is_named() {
     local line
     kube patch node node3 -p 'metadata: {finalizers: [example.com/disks]}' || return

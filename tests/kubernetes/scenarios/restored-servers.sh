@@ -52,6 +52,7 @@ one_disk() {
     writes second
 }
 
+# Backs up a file of 3 MB, and deletes the pack of the repository that has about its size.
 damages_a_backup() {
     on 4 sh -c "mkdir $cache && head -c 3000000 /dev/urandom >$cache/file" || return
     backs_up 2 3 4 || return

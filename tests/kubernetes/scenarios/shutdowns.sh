@@ -70,7 +70,7 @@ stop_loses_no_request() {
 slow_has_moved() { [[ $(pods_of slow) == *' node'[13]' '* ]]; }
 
 slow_pod_is_replaced() {
-    # The limits in seconds from here on end before the timers of Kubernetes and of the server, which also move pods.
+    # The waits from here on are shorter than the timers of Kubernetes and of the server, which also move pods.
     eventually 30 slow_has_moved || because "the pods are: $(kube get pods -o wide)" || return
     kube delete statefulset slow --cascade=orphan || return
     kube delete pod slow-0 --grace-period=1 || return

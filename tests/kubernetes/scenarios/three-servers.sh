@@ -46,7 +46,7 @@ web_answers() { [[ $(ask_ingress "$1" web.test) == web-* ]]; }
 ingress_answers() {
     local k
     for k in 1 2 3 4; do
-        # After a cut, the limits in seconds end before Kubernetes itself evicts the pods, after five minutes.
+        # After a power cut, the waits are shorter than the five minutes after which Kubernetes itself evicts the pods.
         eventually 120 web_answers "$k" || because "node$k answers: $(ask_ingress "$k" web.test 2>&1)" || return
     done
     refuses '404 Not Found' ask_ingress 4 other.test
@@ -79,7 +79,7 @@ remove_workloads() { kube delete ingress/web configmap/note deployment/client de
 
 check servers-are-three-voters three_voters
 check servers-workloads workloads
-# The limit ends before the server looks by itself, after ten minutes.
+# These waits are shorter than the ten minutes after which the server would check anyway.
 check servers-coredns-has-two-replicas eventually 240 are_apart k8s-app=kube-dns
 check servers-traefik-has-two-replicas eventually 240 are_apart app.kubernetes.io/name=traefik
 check servers-a-pod-resolves-a-service eventually "$generous" resolves
