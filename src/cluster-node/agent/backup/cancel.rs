@@ -1,6 +1,6 @@
-//! `node-agent restore --cancel`: gives up the files that a restore has not brought yet.
+//! `node-agent restore --cancel`: gives up the files that a restore has not fetched yet.
 //!
-//! The rest of the restore goes on. A server that skipped the rest would find no cluster, and create an empty one.
+//! The other stages of the restore go on. Otherwise a k3s server would find no cluster, and create an empty one.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -13,7 +13,7 @@ use node::state::node_restore::{self, FILE};
 use node::{Host, Paths};
 use upkeep::backup::node_restore::{Intent, Item, Stage};
 
-/// Returns the report for the owner.
+/// Cancels as much of the restore as is safe, and returns the report for the owner.
 pub(crate) fn cancel(host: &Host) -> base::Result<String> {
     let paths = &host.paths;
     let runs_k3s = host.config_or_warn().is_none_or(|config| config.is_k3s_enabled());
@@ -33,6 +33,7 @@ pub(crate) fn cancel(host: &Host) -> base::Result<String> {
     }
 }
 
+/// Explains why the restore of the node `name` cannot be cancelled, and what the owner can do instead.
 fn way_out(paths: &Paths, name: &str) -> String {
     format!(
         "without it k3s could found an empty cluster; another 'node-agent restore {name}' replaces it, and to start k3s \
@@ -61,15 +62,18 @@ fn give_up_files(paths: &Paths) -> base::Result<String> {
     }
     written.map_err(|error| format!("{}: {}", FILE.path(paths).display(), reason(&error)))?;
 
-    let kept = String::from_iter(downloads.iter().map(|path| format!("the files so far {fate} {}\n", path.display())));
+    let download_lines =
+        String::from_iter(downloads.iter().map(|path| format!("the files so far {fate} {}\n", path.display())));
     let lines = names.iter().map(|name| format!("gives up {name}; 'node-agent restore --volume' can bring it later\n"));
-    Ok(lines.collect::<String>() + &kept + "what is restored stays, and the rest of the restore goes on\n")
+    Ok(lines.collect::<String>() + &download_lines + "what is restored stays, and the rest of the restore goes on\n")
 }
 
+/// Cancels the whole restore.
 fn end(paths: &Paths) -> base::Result<String> {
     let _lock = Lock::take_from_restore(paths)?;
 
-    // A node that has adopted its predecessor's settings continues that node's line of backups.
+    // A node that has already adopted its predecessor's settings continues that node's backups. So its intent is marked
+    // as done instead of being removed.
     let ended = match node_restore::unfinished(paths) {
         Some(intent) if !node_restore::pending_path(paths).exists() => {
             FILE.write(paths, &Intent { stage: Stage::Done, obstacle: None, ..intent })

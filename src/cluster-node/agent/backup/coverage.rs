@@ -15,12 +15,12 @@ use upkeep::backup::line::Line;
 use upkeep::backup::state::Omissions;
 use upkeep::backup::volume;
 
-/// kubelet mounts each volume of a pod below this, followed by the name of the plugin.
+/// Part of the path at which kubelet mounts each volume of a pod. The name of the volume plugin follows it.
 const POD_VOLUMES: &str = "/volumes/kubernetes.io~";
 /// Mounts of these types hold no data that a backup would need.
 const VIEWS: [&str; 7] = ["overlay", "nsfs", "squashfs", "iso9660", "proc", "sysfs", "devtmpfs"];
 
-/// The sources of a node, as the tables of mounts show them.
+/// The directories that a node saves, together with its mount table.
 pub(crate) struct Coverage<'a> {
     paths: &'a Paths,
     config: &'a Config,
@@ -40,7 +40,8 @@ impl<'a> Coverage<'a> {
         }
     }
 
-    /// What a run has missed. `line` has the earlier runs, and `borders` are where restic has left out other file systems.
+    /// What a backup run has missed. `line` has the earlier runs of this node. `borders` are the directories that
+    /// restic has skipped because they belong to other file systems.
     pub(super) fn omissions(&self, line: &Line, borders: &[PathBuf]) -> Omissions {
         let borders = borders.iter().filter(|path| match mount_table::at(&self.table, path) {
             Some(mount) => self.is_unsaved(mount),
@@ -62,12 +63,14 @@ impl<'a> Coverage<'a> {
         self.disks_left_out().map(|path| self.shown(&path)).collect()
     }
 
+    /// `path` without the prefix of `--root`.
     fn shown(&self, path: &Path) -> String {
         let root = self.paths.resolve(Path::new("/"));
         Path::new("/").join(path.strip_prefix(root).unwrap_or(path)).to_string_lossy().into_owned()
     }
 
-    /// The unsaved disks among those of `disks:` and, on a machine, among the mounts in the kept directories.
+    /// The mount points of the disks that have unsaved files. The candidates are the disks of `disks:` and, on a
+    /// machine, the mounts below the persistent directories such as `/data`.
     fn disks_left_out(&self) -> impl Iterator<Item = PathBuf> {
         let named = self.config.disks.keys().map(|point| self.paths.resolve(Path::new(point)));
 
@@ -88,9 +91,13 @@ impl<'a> Coverage<'a> {
             return false;
         }
 
-        let is_known = |entry: &Path| known().chain([volumes.as_path()]).any(|path| path.starts_with(entry));
+        let leads_to_known = |entry: &Path| known().chain([volumes.as_path()]).any(|path| path.starts_with(entry));
+        if !leads_to_known(point) {
+            return true;
+        }
+
         let mut entries = files::entries(point).map(|entry| entry.path());
-        !is_known(point) || entries.any(|entry| !is_known(&entry) && !entry.ends_with("lost+found"))
+        entries.any(|entry| !leads_to_known(&entry) && !entry.ends_with("lost+found"))
     }
 
     /// Whether `mount` holds data that belongs to no source.
@@ -101,7 +108,8 @@ impl<'a> Coverage<'a> {
             && !places.any(|place| place.has(mount))
     }
 
-    /// The volumes that pods use. kubelet mounts none of the type `hostPath`, which local-path may create.
+    /// The volumes that pods use and that no source includes. kubelet does not mount volumes of the type `hostPath`,
+    /// which local-path may create, so the mounts of the containers are searched too.
     fn volumes_left_out(&self) -> Vec<PathBuf> {
         let mut volumes = Vec::from_iter(self.table.iter().filter(|mount| is_pod_volume(mount)).cloned());
         volumes.extend(mount_table::of_containers().filter(|mount| volume::claim(&mount.root).is_some()));
@@ -110,7 +118,7 @@ impl<'a> Coverage<'a> {
         volumes.iter().map(|mount| self.origin(mount)).collect()
     }
 
-    /// The path on this node of what `mount` shows. A network volume has only its mount point.
+    /// The path on this node of the directory that `mount` shows. For a network volume, that is the mount point.
     fn origin(&self, mount: &Mount) -> PathBuf {
         let root = self.paths.resolve(Path::new("/"));
         let mut paths = self.table.iter().filter_map(|other| path_through(other, mount));
@@ -139,8 +147,9 @@ impl<'a> Coverage<'a> {
         is_wanted && !has_files(&path) && !namesakes.any(|it| has_files(&it.path))
     }
 
+    /// The staging directories in which unfinished restores have left files.
     fn downloads(&self) -> Vec<String> {
-        // A volume has no directory before its restore has ended.
+        // A volume has no directory before its restore has ended, so a made-up name stands for all volumes.
         let any_volume = self.volume_directory().join("pvc");
         let targets = self.sources.iter().map(|source| &source.path).chain([&any_volume]);
 
@@ -159,6 +168,7 @@ impl<'a> Coverage<'a> {
         }
     }
 
+    /// The names of the sources that are on the same file system as the backup directory.
     fn beside_the_backups(&self) -> Vec<String> {
         let Destination::Directory(to) = &self.settings.to else { return Vec::new() };
         let device = mount_table::device(Path::new(to));

@@ -1,4 +1,5 @@
-//! Fetches a snapshot into a stage, if there is room for it. What is fetched stays, unless it fills the disk.
+//! Downloads a snapshot into a staging directory (a stage), if there is room for it. A partial download stays for the
+//! next attempt, unless it has filled the disk.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -27,9 +28,9 @@ const MAX_IDLE_ATTEMPTS: u32 = 3;
 /// How long a download waits for a broken connection to return, and how often it retries.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(90);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
-/// A file counts as sparse if its holes are larger.
+/// A file counts as sparse if its holes add up to more than this.
 const MAX_HOLE_BYTES: u64 = 16 << 20;
-/// The number of files that a message names.
+/// The maximum number of files that a message names.
 const MAX_NAMES: usize = 10;
 
 /// Why a snapshot is not whole in its stage.
@@ -54,12 +55,14 @@ impl From<Failure> for base::Error {
     }
 }
 
-/// Returns the space that `snapshot` needs at `place`. Fails if less is free, after deducting `promised` bytes.
+/// Returns the space that `snapshot` needs at `place`. Fails if less is free, after deducting the `promised` bytes that
+/// other snapshots will take.
 pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, promised: u64) -> base::Result<u64> {
     let Some(room) = room(place) else { return Ok(0) };
     let free = room.saturating_sub(promised);
 
-    // The size of a snapshot without a record includes the holes of sparse files.
+    // Without a recorded disk usage only the apparent size is known, which includes the holes of sparse files. If that
+    // size does not fit, the size of the distinct contents decides.
     let needed = match snapshot.disk_bytes {
         Some(bytes) => bytes,
         None if snapshot.bytes > free => restic.distinct_bytes(snapshot).unwrap_or(0),
@@ -72,7 +75,7 @@ pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, 
     bail!("it needs {}, and its disk has {} free{}", size::format(needed), size::format(free), remains(place));
 }
 
-/// The space that `place` may take, including what it has.
+/// The free space on the disk of `place`, plus the space that `place` takes already.
 fn room(place: &Path) -> Option<u64> {
     let stats = statvfs(mount_table::nearest(place)).ok()?;
     let available = stats.blocks_available().saturating_mul(stats.fragment_size());
@@ -85,7 +88,8 @@ fn remains(fetched: &Path) -> String {
     if all.is_empty() { String::new() } else { format!(" (earlier restores have left {})", listed(all.iter())) }
 }
 
-/// restic allocates the holes of a file that it continues, which would fill the disk.
+/// Removes the partly restored sparse files. When restic resumes such a file, it allocates the holes, which can fill
+/// the disk.
 fn remove_sparse_files(directory: &Path) {
     for entry in files::entries(directory) {
         match entry.metadata() {
@@ -99,7 +103,7 @@ fn remove_sparse_files(directory: &Path) {
     }
 }
 
-/// Whether `restic repair` has cut short the `fetched` files of a snapshot that counts as whole.
+/// Whether the `fetched` files are shorter than `snapshot` says, because `restic repair` has truncated them.
 pub(super) fn is_cut(snapshot: &Snapshot, fetched: &Path) -> bool {
     with_actual_kind(snapshot, fetched).kind != snapshot.kind
 }
@@ -115,8 +119,8 @@ pub(super) fn is_nearly_full(place: &Path) -> bool {
     statvfs(place).is_ok_and(|stats| stats.blocks_available() < stats.blocks() / 10)
 }
 
-/// Makes `fetched` a durable copy of `snapshot`. The directory above it is its stage, which may have nothing but an
-/// earlier attempt. Returns the warning about the attributes that the disk has refused.
+/// Downloads `snapshot` to `fetched`, and syncs it to the disk. The parent of `fetched` is the stage, which must
+/// contain nothing but an earlier attempt. Returns a warning if the disk has refused some file attributes.
 pub(super) fn fetch(
     restic: &Restic,
     lock: &Lock,
@@ -227,6 +231,7 @@ pub(super) fn salvage(missing: &Files, fetched: &Path, target: &Path) -> String 
     )
 }
 
+/// The part of a message that says which files the backup cannot provide, and why.
 fn lack(missing: &Files) -> String {
     // A semicolon would end the text of a finding.
     let cause = missing.cause.replace("; ", ", ");

@@ -1,7 +1,7 @@
-//! Shows a directory of a machine as it was at one instant, by a snapshot of the device-mapper.
+//! Shows a directory of a machine as it was at one instant, through a device-mapper snapshot.
 //!
-//! The blocks that change meanwhile are kept in memory. When that store is full the snapshot becomes invalid, and the
-//! writers go on unharmed.
+//! The snapshot's copy-on-write store is in memory. When the store is full, the snapshot becomes invalid; the programs
+//! that write to the directory are not affected.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +26,7 @@ const MEMORY_PARTS: u64 = 16;
 
 /// Why a directory is not saved from a snapshot.
 pub(super) enum Obstacle {
-    /// The file system of the directory is not mapped.
+    /// The file system of the directory is not on a device-mapper device.
     Unmapped,
     /// The snapshot or the work on it has failed, for this cause.
     Failed(base::Error),
@@ -37,7 +37,7 @@ struct Place {
     data: Mapped,
     /// The type of that file system.
     kind: String,
-    /// The path from its top.
+    /// The path of the directory, relative to the root of that file system.
     inner: PathBuf,
 }
 
@@ -73,12 +73,13 @@ fn run_on_snapshot<T: Send>(
     result
 }
 
-/// Whether there is a snapshot. If no backup is running, a killed one has left it.
+/// Whether the snapshot device exists. If no backup is running, a killed backup has left it behind.
 pub(super) fn exists() -> bool {
     Mapped::find(SNAPSHOT).is_some()
 }
 
-/// Ends the snapshot, which frees its store. Only the holder of the lock knows that no run reads it.
+/// Removes the snapshot, which frees its store. The caller must hold the lock, which proves that no other backup is
+/// reading the snapshot.
 pub(crate) fn release(_: &Lock) {
     if !exists() {
         return;
@@ -115,13 +116,15 @@ fn take(data: &Mapped, directory: &Path) -> io::Result<Mapped> {
 
     let device = tool("losetup", &["-f"])?;
     tool("losetup", &[&device, &format!("/proc/{}/fd/{}", std::process::id(), store.as_raw_fd())])?;
+    // `N 8`: the store is not persistent, and its chunks have 8 sectors.
     let created = dmsetup(&["create", SNAPSHOT, &partition.table("snapshot", &format!("{device} N 8"))]);
     // A loop device that is in use detaches itself when its last user has gone.
     tool("losetup", &["-d", &device])?;
     created?;
 
-    // The pause grows with the unwritten data. The kernel freezes, switches and thaws within the one call of `resume`,
-    // so a kill never leaves the file system frozen, as one after `suspend` would.
+    // Writers pause while the file system is frozen, and for longer if much data is unwritten, so it is synced first.
+    // The kernel freezes, switches tables and thaws within the single call of `resume`. With a separate `suspend`, a
+    // kill could leave the file system frozen.
     nix::unistd::syncfs(File::open(directory)?)?;
     dmsetup(&["load", &data.name(), &partition.table("snapshot-origin", "")])?;
     dmsetup(&["resume", &data.name()])?;
@@ -134,7 +137,8 @@ fn memory_bytes() -> io::Result<u64> {
     total.and_then(base::text::number::<u64>).map(|kib| kib << 10).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Gives this thread its own mounts, in which the snapshot covers `directory`. So restic records the usual path.
+/// Runs `work` in a new mount namespace of this thread, in which the snapshot is mounted over `directory`. So restic
+/// records the usual path.
 fn in_view<T>(snapshot: &Mapped, place: &Place, directory: &Path, work: impl FnOnce() -> T) -> io::Result<T> {
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;

@@ -1,4 +1,4 @@
-//! What follows the saving: the weekly check, the retention, the tags, and the weekly prune.
+//! The steps after a backup: the weekly check, the retention, the correction of tags, and the weekly prune.
 //!
 //! All but the check need the repository's exclusive lock. A step that fails does not fail the run, and is tried again
 //! after the next run. A retention that keeps failing is a finding.
@@ -21,7 +21,7 @@ pub(super) struct Housekeeping<'a> {
     pub retention: Option<Retention>,
     /// Whether the run has failed for lack of space.
     pub is_full: bool,
-    /// The ids of this run's attempts that a copy with all files has replaced. They never were a backup.
+    /// The ids of this run's snapshots that a later attempt with all files has replaced. They never counted as backups.
     pub replaced: &'a [String],
 }
 
@@ -43,8 +43,8 @@ impl Housekeeping<'_> {
         self.forget(&expired, state);
         self.correct_tags(line, &expired);
 
-        let is_due = part.is_some() || self.is_full || state.prune_failure.is_some();
-        if retention.is_some() && state.has_garbage && is_due {
+        let is_prune_due = part.is_some() || self.is_full || state.prune_failure.is_some();
+        if retention.is_some() && state.has_garbage && is_prune_due {
             self.prune(state);
         }
     }
@@ -67,6 +67,7 @@ impl Housekeeping<'_> {
         drop(self.lock.step("pruning the repository".to_owned(), 0));
         match self.restic.prune(self.is_full) {
             Ok(()) => {
+                // The prune of a full repository repacks nothing, so it leaves garbage behind.
                 state.has_garbage = self.is_full;
                 state.prune_failure = None;
             }
@@ -77,7 +78,7 @@ impl Housekeeping<'_> {
         }
     }
 
-    /// Makes plain restic show the kinds that the records have.
+    /// Corrects the tags that differ from the kind in the run's record, so that plain restic shows the right kind.
     fn correct_tags(&self, line: &Line, expired: &[&Snapshot]) {
         let is_wrong = |it: &&Snapshot| it.node_id == line.node_id && it.tagged != it.kind && !expired.contains(it);
         for kind in Kind::ALL {

@@ -1,4 +1,4 @@
-//! The lock that keeps runs and restores apart, and the progress that its holder publishes.
+//! The lock that keeps backups and restores apart, and the progress that its holder publishes.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal};
@@ -35,8 +35,8 @@ impl Lock {
         Ok(Lock { paths: paths.clone(), file })
     }
 
-    /// Interrupts the restore of this node, whose download may take days, and takes the lock. That restore is a child of
-    /// the agent, which starts it again a few seconds after its own restart.
+    /// Takes the lock from a running restore of this node, whose download may take days. The restore is a child of the
+    /// agent, so restarting the agent interrupts it. The new agent resumes the restore a few seconds later.
     pub(super) fn take_from_restore(paths: &Paths) -> base::Result<Lock> {
         thread::scope(|scope| {
             if is_this_node(paths) {
@@ -46,7 +46,8 @@ impl Lock {
         })
     }
 
-    /// A copy for the stdin of restic. If this process is killed, the lock then lasts until restic has ended too.
+    /// A duplicate of the lock's file descriptor, which becomes restic's stdin. If this process is killed, the lock is
+    /// then held until restic has ended too.
     pub(super) fn shared(&self) -> io::Result<File> {
         self.file.try_clone()
     }
@@ -54,16 +55,16 @@ impl Lock {
     /// Publishes the start of a step, and returns the function that publishes how many bytes it has done.
     pub(super) fn step(&self, step: String, total_bytes: u64) -> impl FnMut(u64) + '_ {
         let mut progress = Progress { step, done_bytes: 0, total_bytes };
-        let mut shown = Instant::now();
+        let mut last_shown = Instant::now();
         // The progress is only displayed, so a failed write must not stop the work.
         drop(PROGRESS.write(&self.paths, &progress));
 
         move |done_bytes| {
             progress.done_bytes = done_bytes;
             drop(PROGRESS.write(&self.paths, &progress));
-            if shown.elapsed() >= SHOWN_INTERVAL && io::stderr().is_terminal() {
+            if last_shown.elapsed() >= SHOWN_INTERVAL && io::stderr().is_terminal() {
                 info!("{}", described(&progress));
-                shown = Instant::now();
+                last_shown = Instant::now();
             }
         }
     }
@@ -79,7 +80,7 @@ fn open_and_lock(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// With `--root`, the user does not mean the node that runs the command.
+/// Whether `paths` belong to the node that runs the command. With `--root` they do not.
 pub(super) fn is_this_node(paths: &Paths) -> bool {
     paths.resolve(Path::new("/")) == Path::new("/")
 }

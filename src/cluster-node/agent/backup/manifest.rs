@@ -1,4 +1,5 @@
-//! Writes the settings that a backup saves, and the [`Manifest`] that a successor needs besides.
+//! Writes the settings that a backup saves, and the [`Manifest`] with the further facts that a restore of the node
+//! needs.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,6 +18,7 @@ use node::state::stored::K3S_SETUP;
 use node::state::{host_address, keyring, seeds};
 use upkeep::backup::node_restore::{MANIFEST, Manifest};
 
+/// The path of k3s's list of registries, and its name in the backup.
 const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registries.yaml");
 
 pub(super) fn gossip_key(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {

@@ -18,7 +18,7 @@ fn of(process: &Path) -> Vec<Mount> {
     mounts::read(&String::from_utf8_lossy(&fs::read(process.join("mountinfo")).unwrap_or_default()))
 }
 
-/// The mounts of the processes that have another mount namespace, and another root directory in it.
+/// The mounts of the processes that have both another mount namespace and another root directory than this process.
 pub(super) fn of_containers() -> impl Iterator<Item = Mount> {
     let processes = files::entries("/proc").map(|entry| entry.path());
     let contained = processes.filter(|it| differs_from_own(it, "ns/mnt") && differs_from_own(it, "root"));
@@ -38,12 +38,12 @@ pub(super) fn at<'a>(table: &'a [Mount], path: &Path) -> Option<&'a Mount> {
     table.iter().rfind(|mount| Path::new(&mount.point) == path)
 }
 
-/// Whether it is the guard that a machine mounts in place of a missing disk.
+/// Whether `mount` is the read-only tmpfs that a machine mounts in place of a missing disk.
 pub(super) fn is_guard(mount: &Mount) -> bool {
     mount.fstype == "tmpfs" && mount.read_only()
 }
 
-/// Where a directory is, by whatever path it is reached.
+/// The position of a directory within its file system, which is the same through every bind mount.
 pub(super) struct Place<'a> {
     /// The mount through which it was found.
     pub mount: &'a Mount,

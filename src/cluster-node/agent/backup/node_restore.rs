@@ -24,11 +24,11 @@ use node::state::node_restore::{self, FILE};
 use upkeep::backup::node_restore::{Intent, Item, ItemState, Living, Stage};
 use upkeep::backup::volume;
 
-/// How far a stage has come.
+/// The outcome of one attempt at a stage.
 enum Progress {
-    /// It has ended, and this stage follows.
+    /// The stage has ended, and the given stage follows.
     Next(Stage),
-    /// It waits for a condition that is cheap to poll.
+    /// The stage waits for the described condition, which is cheap to poll.
     Waits(String),
     /// Some files are missing, and k3s must not start without them unless the owner says so.
     Lacks(Vec<String>),
@@ -36,13 +36,15 @@ enum Progress {
 
 /// Why an item stays missing.
 enum Obstacle {
-    /// It holds up all items.
+    /// The cause, such as an unreachable repository, affects all items.
     General(Error),
+    /// The item's disk is missing, unwritable or too full.
     Disk(Error),
-    /// Its backup is damaged or too large, and is not tried again.
+    /// The item's backup is damaged or too large, and is not tried again.
     Backup(Error),
 }
 
+/// This node, while it takes the place of the node whose backup it restores.
 struct Successor<'a> {
     paths: &'a Paths,
     config: &'a Config,
@@ -133,7 +135,7 @@ impl Successor<'_> {
         settings.ok_or_else(|| "backups are off; set backup.to and backup.password".into())
     }
 
-    /// One item's failure does not stop the others.
+    /// Restores all missing items. One item's failure does not stop the others.
     fn restore_files(&mut self) -> base::Result<Progress> {
         let settings = self.settings()?;
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
@@ -176,7 +178,8 @@ impl Successor<'_> {
         placement::adopt_former_stage(&fetched).map_err(unwritable)?;
 
         if item.is_fetched() {
-            // `restore --volume` uses the same stage.
+            // The download may be gone, because `restore --volume` uses the same stage. Unless its files have reached
+            // the target, the item is fetched again.
             if !fetched.exists() && (item.replaces || !placement::has_any_file(&target).map_err(unwritable)?) {
                 item.state = ItemState::Wanted;
                 return Ok(());
@@ -240,7 +243,7 @@ impl Successor<'_> {
             Err(error) => return Ok(Progress::Waits(format!("node-agent does not answer: {error}"))),
         };
 
-        // A node of a version before the ledger never sends one.
+        // A node of a version before the membership ledger never sends the list of members, so it is not waited for.
         let is_older = |peer: &Living| members.progress.nodes.iter().any(|it| it.older && it.name == peer.name);
         if !members.progress.is_synced && !connected.iter().all(is_older) {
             return Ok(Progress::Waits("no member has sent the list of the members yet".to_owned()));
@@ -264,7 +267,7 @@ impl Successor<'_> {
         peers.map(|it| Living { is_server: it.k3s.as_deref() == Some(Role::Server.word()), name: it.name }).collect()
     }
 
-    /// Fetches the snapshot, and orders its restore before k3s may start.
+    /// Fetches the snapshot of etcd, and requests its restore before k3s may start.
     fn fetch_etcd(&self) -> base::Result<()> {
         let snapshot = self.intent.etcd.as_ref().ok_or("its backups have no snapshot of etcd")?;
         let settings = self.settings()?;

@@ -1,5 +1,5 @@
-//! Moves fetched files into their place, and never deletes a file there. Each function may be interrupted and called
-//! again.
+//! Moves fetched files to their target, without ever deleting a file of the target. Each function may be interrupted
+//! and called again.
 
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io;
@@ -22,19 +22,20 @@ use upkeep::backup::{date, volume};
 /// The name of the directory that holds the stages. Each snapshot is fetched into a stage of its own. The directory is
 /// on the file system of the target, so that a rename can move the files in.
 const STAGE: &str = ".restoring";
-/// The name of the directory beside it, for the files that were replaced, and for those of a damaged backup.
+/// The name of the directory, next to [`STAGE`], that holds replaced files and the files of a damaged backup.
 const ASIDE: &str = ".set-aside";
 /// The suffix of a directory with the files of a damaged backup.
 const INCOMPLETE: &str = ".incomplete";
 /// The working directories of restores. Backups exclude them.
 pub(super) const OF_RESTORES: [&str; 2] = [STAGE, ASIDE];
 
-/// Whether `directory` cannot be renamed: it is a mount point, or the directories in it are mounted elsewhere.
+/// Whether `directory` cannot be renamed: it is a mount point, or it is [`KEPT`], whose subdirectories are mounted
+/// elsewhere.
 fn is_fixed(directory: &Path) -> bool {
     directory.ends_with(KEPT.trim_start_matches('/')) || mount_table::at(&mount_table::own(), directory).is_some()
 }
 
-/// The directory `name` for the work on `target`.
+/// The working directory `name` for `target`: next to `target`, or inside it if `target` cannot be renamed.
 fn beside(target: &Path, name: &str) -> PathBuf {
     if is_fixed(target) { target.join(name) } else { target.with_file_name(name) }
 }
@@ -45,7 +46,7 @@ pub(super) fn fetched(target: &Path, snapshot: &Snapshot) -> PathBuf {
     stage.join(Path::new(&snapshot.path).file_name().unwrap_or_default())
 }
 
-/// Takes over a download of 0.4.0, which had no stage for each snapshot.
+/// Takes over a download of version 0.4.0, which did not give each snapshot a stage of its own.
 pub(super) fn adopt_former_stage(fetched: &Path) -> io::Result<()> {
     let (Some(stage), Some(name)) = (fetched.parent(), fetched.file_name()) else { return Ok(()) };
     let former = stage.with_file_name(name);
@@ -124,7 +125,8 @@ pub(super) fn create_private(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
-/// A volume is restored as a whole or not at all: files of two different times would corrupt a database.
+/// Whether `path` is the directory of a Kubernetes volume. A volume is restored as a whole or not at all, because files
+/// of two different times would corrupt a database.
 fn is_volume(path: &Path) -> bool {
     volume::claim(&path.to_string_lossy()).is_some()
 }
@@ -133,7 +135,7 @@ fn is_of_restores(path: &Path) -> bool {
     OF_RESTORES.iter().any(|name| path.ends_with(name))
 }
 
-/// Whether there is a file below `directory`, apart from the volumes below it.
+/// Whether there is a file below `directory`, not counting those in Kubernetes volumes.
 pub(super) fn has_files(directory: &Path) -> io::Result<bool> {
     has_file_outside(directory, &|path| is_of_restores(path) || is_volume(path))
 }
@@ -143,7 +145,7 @@ pub(super) fn has_any_file(directory: &Path) -> io::Result<bool> {
     has_file_outside(directory, &is_of_restores)
 }
 
-fn has_file_outside(directory: &Path, is_apart: &dyn Fn(&Path) -> bool) -> io::Result<bool> {
+fn has_file_outside(directory: &Path, is_skipped: &dyn Fn(&Path) -> bool) -> io::Result<bool> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries?,
@@ -154,7 +156,7 @@ fn has_file_outside(directory: &Path, is_apart: &dyn Fn(&Path) -> bool) -> io::R
         if !entry.file_type()?.is_dir() {
             return Ok(true);
         }
-        if !is_apart(&path) && has_file_outside(&path, is_apart)? {
+        if !is_skipped(&path) && has_file_outside(&path, is_skipped)? {
             return Ok(true);
         }
     }
@@ -170,12 +172,14 @@ pub(super) fn move_in(fetched: &Path, target: &Path) -> io::Result<()> {
     clear_stage(fetched)
 }
 
+/// Moves the files that `to` lacks from `from` into `to`. An existing file or volume is left as it is.
 fn merge(from: &Path, to: &Path) -> io::Result<()> {
     let (source, present) = match to.symlink_metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return fs::rename(from, to),
         present => (from.symlink_metadata()?, present?),
     };
-    // Another file system that is mounted here is not the one that was saved.
+    // Only two directories on one file system are merged. Another file system that is mounted at `to` is not the one
+    // that was saved.
     if !source.is_dir() || !present.is_dir() || source.dev() != present.dev() {
         return Ok(());
     }
@@ -206,8 +210,8 @@ fn copy_attributes(from: &Path, to: &Path, source: &Metadata) -> io::Result<()> 
     result.and(to.set_permissions(source.permissions()))
 }
 
-/// Puts `fetched` in the place of `target`, and returns where the former files are. Unless a mount is in the way, one
-/// rename exchanges the two, so a power cut leaves either whole.
+/// Replaces `target` with `fetched`, and returns where the former files are. Unless a mount is in the way, a single
+/// rename exchanges the two directories, so after a power cut `target` has either all old or all new files.
 pub(super) fn replace(fetched: &Path, target: &Path) -> io::Result<Option<PathBuf>> {
     if !target.exists() || Obstacles::of(target)?.are_in(&fs::canonicalize(target)?) {
         let aside = set_aside(target)?;
@@ -250,7 +254,8 @@ impl Obstacles {
         let points = Vec::from_iter(mount_table::own().into_iter().map(|mount| PathBuf::from(mount.point)));
         let mounts = Vec::from_iter(points.iter().filter(|it| it.starts_with(&target) && **it != target).cloned());
 
-        // The kept directories are mounted at their own paths, and so are the disks in them.
+        // The subdirectories of `KEPT` are also mounted at their own paths, such as `/data`, and disks may be mounted
+        // in them. Each such mount point is translated to its path below the target.
         let mut fixed = Vec::new();
         if let Some(root) = target.to_str().and_then(|path| path.strip_suffix(KEPT)) {
             let root = format!("{root}/");
@@ -268,7 +273,7 @@ impl Obstacles {
         self.mounts.iter().chain(&self.fixed).any(|path| path.starts_with(directory))
     }
 
-    /// Renames `from`, or else what is in it.
+    /// Renames `from` to `to`. If `from` contains an obstacle, moves its entries one by one instead.
     fn move_away(&self, from: &Path, to: &Path) -> io::Result<()> {
         if is_of_restores(from) || from.ends_with("lost+found") || self.mounts.iter().any(|point| point == from) {
             return Ok(());
@@ -294,7 +299,7 @@ fn new_aside(target: &Path, suffix: &str) -> io::Result<PathBuf> {
         if aside.symlink_metadata().is_err() {
             return Ok(aside);
         }
-        // Another restore has ended in the same second.
+        // Another restore has taken this name in the same second.
         name.push('+');
     }
 }

@@ -1,4 +1,4 @@
-//! What `node-agent restore NAME` shows before it asks.
+//! The plan that `node-agent restore NAME` prints before it asks for confirmation.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,8 +54,8 @@ impl Plan<'_> {
         lines.iter().map(|line| printable(line) + "\n").collect()
     }
 
-    /// What the restore will do with an item, as far as that shows before its disk is mounted. `promised` has the bytes
-    /// that the items before it take on each file system.
+    /// The line that says what the restore will do with `item`. If the item's disk is not mounted yet, its files and
+    /// space cannot be checked. `promised` has the bytes that the earlier items will take on each file system.
     fn outlook(&self, config: &Config, item: &Item, promised: &mut BTreeMap<Option<u64>, u64>) -> String {
         let name = volume::name(&item.target);
         let target = self.paths.resolve(Path::new(&item.target));

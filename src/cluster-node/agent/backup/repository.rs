@@ -1,4 +1,4 @@
-//! Opens the repository that `--from` means, to read it.
+//! Opens, for reading, the repository that `--from` selects.
 
 use log::warn;
 
@@ -22,12 +22,13 @@ pub(crate) struct Repository {
     pub settings: Settings,
     /// `None` if the repository does not exist.
     pub snapshots: Option<Vec<Snapshot>>,
-    /// The node whose line `--from` has chosen.
+    /// The id of the node whose backups `--from` has chosen.
     pub chosen: Option<String>,
 }
 
 impl Repository {
-    /// `from` is a name, an id, or `NAME/ID`. An id is looked up in the repository of `settings`, and among the members.
+    /// Opens the repository that `from` selects: a node's name, its id, or `NAME/ID`. A bare id is looked up among the
+    /// members, and then in the repository of `settings`.
     pub(crate) fn open(
         paths: &Paths,
         settings: Settings,
@@ -35,24 +36,24 @@ impl Repository {
         lock: Option<&Lock>,
     ) -> base::Result<Self> {
         let Some(from) = from else { return Repository::read(paths, settings, lock) };
-        let named = |name: &str| {
+        let open_named = |name: &str| {
             let node = config::value::name(name).map_err(|invalid| format!("--from {from}: {invalid}"))?;
             Repository::read(paths, Settings { backup: settings.backup.clone(), node }, lock)
         };
 
         if let Some((name, id)) = from.split_once('/') {
-            return named(name)?.choose(id);
+            return open_named(name)?.choose(id);
         }
         if let Some(name) = member_name(paths, from) {
-            return named(&name)?.choose(from);
+            return open_named(&name)?.choose(from);
         }
         if from.len() >= ID_CHARS
-            && let Ok(Ok(own)) = named(&settings.node).map(|own| own.choose(from))
+            && let Ok(Ok(own)) = open_named(&settings.node).map(|own| own.choose(from))
         {
             return Ok(own);
         }
 
-        let other = named(from)?;
+        let other = open_named(from)?;
         other.require("check backup.to, and if that is an id, write --from NAME/ID")?;
         Ok(other)
     }
@@ -60,7 +61,8 @@ impl Repository {
     fn read(paths: &Paths, mut settings: Settings, lock: Option<&Lock>) -> base::Result<Repository> {
         let mut listed = Restic::new(paths, &settings, lock)?.snapshots();
 
-        // Any client with write access can create such a repository, so it is accepted only if this node has used it.
+        // The repository may have the placeholder password of the template. Any client with write access can create
+        // such a repository, so it is accepted only if this node has used it under version 0.3.0.
         if listed == Err(Error::Placeholder) && settings.state(paths).is_of_0_3_0() {
             warn!("{}", Error::Placeholder);
             config::placeholders::PASSWORD.clone_into(&mut settings.backup.password);
@@ -74,10 +76,11 @@ impl Repository {
         Ok(Repository { settings, snapshots, chosen: None })
     }
 
-    /// Chooses the line of the node whose id begins with `id`.
+    /// Chooses the backups of the node whose id begins with `id`.
     pub(super) fn choose(self, id: &str) -> base::Result<Repository> {
         let all = self.require("check the name")?;
-        let Some(chosen) = all.iter().map(|it| &it.node_id).find(|node_id| is_start(id, node_id)).cloned() else {
+        let Some(chosen) = all.iter().map(|it| &it.node_id).find(|node_id| is_id_or_prefix(id, node_id)).cloned()
+        else {
             let name = &self.settings.node;
             let remedy = format!("'node-agent backup list --from {name}' shows the ids");
             return Err(format!("{name} has no backup by a node with the id {id}; {remedy}").into());
@@ -91,7 +94,7 @@ impl Repository {
         self.snapshots.as_deref().ok_or_else(|| missing().into())
     }
 
-    /// What precedes an id in the option that chooses a line of this repository.
+    /// The start of the `--from` option that selects a node in this repository. The caller appends the node's id.
     pub(super) fn option_start(&self, config: &Config) -> String {
         match local_node::name(config) {
             Ok(own) if own == self.settings.node => "--from ".to_owned(),
@@ -99,13 +102,13 @@ impl Repository {
         }
     }
 
-    /// The line that `--from` has chosen.
+    /// The history of backups (the [`Line`]) that `--from` has chosen.
     pub(crate) fn chosen_line(&self) -> Option<Line<'_>> {
         Some(Line::of(self.snapshots.as_deref()?, self.chosen.as_deref()?, None))
     }
 }
 
-fn is_start(text: &str, node_id: &str) -> bool {
+fn is_id_or_prefix(text: &str, node_id: &str) -> bool {
     text == node_id || (text.len() >= ID_CHARS && node_id.starts_with(text))
 }
 
@@ -119,7 +122,7 @@ fn member_name(paths: &Paths, id: &str) -> Option<String> {
     let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
     members.extend(expelled.iter().map(|one| (one.node_id.to_string(), one.name.clone())));
 
-    members.into_iter().find(|(node_id, _)| is_start(id, node_id)).map(|(_, name)| name)
+    members.into_iter().find(|(node_id, _)| is_id_or_prefix(id, node_id)).map(|(_, name)| name)
 }
 
 /// The id of this node; `None` before its first start.
@@ -128,17 +131,17 @@ pub(super) fn own_id(paths: &Paths, config: &Config) -> Option<String> {
     Some(identity.node_id().to_string())
 }
 
-/// How a node signs its snapshots, and whose line they continue.
+/// The id with which a node tags its snapshots, and the earlier node whose backups it continues.
 pub(super) struct Writer {
     pub node_id: String,
-    /// `None` if there is none.
+    /// `None` if the node continues no other node's backups.
     pub predecessor: Option<Predecessor>,
     /// Whether the predecessor is certainly another computer.
     pub is_branch: bool,
 }
 
 impl Writer {
-    /// This node in the repository of `settings`, which has the snapshots `all`.
+    /// Determines the writer for this node. `all` are the snapshots in the repository of `settings`.
     pub(super) fn of(paths: &Paths, settings: &Settings, state: &State, all: &[Snapshot], own_id: String) -> Writer {
         if let Some(Fork { node_id, predecessor, is_certain }) = state.fork.clone() {
             return Writer { node_id, predecessor: Some(predecessor), is_branch: is_certain };

@@ -1,5 +1,5 @@
-//! `node-agent restore NAME`: checks the request, shows what it takes, and stores it as an intent. The next start of
-//! the node adopts the settings, and [`super::node_restore`] does the rest.
+//! `node-agent restore NAME`: checks the request, shows what will be restored, and stores the request as an [`Intent`].
+//! The next start of the node adopts the settings, and [`super::node_restore`] does the rest.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,16 +38,17 @@ use upkeep::backup::successor_settings::{self, Files};
 /// The units that read the settings of a node, or wait for its restore.
 const UNITS: [&str; 5] = ["identity", "wg0", "gossip", "node-agent", "k3s"];
 
-/// The number of damaged settings that a restore passes over. A server that only appends has those of every night.
+/// The maximum number of damaged snapshots of the settings that a restore skips. An append-only server has one snapshot
+/// for every night.
 const MAX_DAMAGED_SETTINGS: usize = 20;
 
 pub(crate) struct RestoreRequest<'a> {
     pub name: &'a str,
-    /// The id of the node whose line is taken.
+    /// The id of the node whose backups are restored.
     pub from: Option<&'a str>,
     pub is_new_cluster: bool,
     pub at: &'a At,
-    /// Whether a terminal gets no question.
+    /// Whether to skip the question at the terminal.
     pub is_confirmed: bool,
 }
 
@@ -58,7 +59,7 @@ struct Saved {
     manifest: Manifest,
 }
 
-/// Stores the intent, and starts the node again. It replaces an intent that has not reached etcd.
+/// Stores the intent, and restarts the node. An earlier intent is replaced, unless its restore of etcd has begun.
 pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, request: &RestoreRequest) -> base::Result<()> {
     let is_restoring = node_restore::unfinished(paths).is_some_and(|intent| intent.stage < Stage::Etcd);
     let lock = if is_restoring { Lock::take_from_restore(paths)? } else { Lock::take(paths)? };
@@ -75,7 +76,7 @@ pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, request:
     }
     require_new_node(paths)?;
 
-    // The fetched settings have the secrets of another node.
+    // The fetched settings have the secrets of another node, so the draft is removed whatever the result.
     let prepared = prepare(paths, config, settings, request, earlier.as_ref(), &lock);
     placement::remove_or_warn(&draft(paths));
     prepared?;
@@ -106,6 +107,7 @@ fn open(
     }
 }
 
+/// Chooses the backups, shows the plan, asks for confirmation, and stores the intent.
 fn prepare(
     paths: &Paths,
     config: &Config,
@@ -118,7 +120,7 @@ fn prepare(
     let repository = open(paths, config, settings, request, lock)?;
     let restic = Restic::new(paths, &repository.settings, Some(lock))?;
 
-    // A new node with the old name saves its own files in the same repository.
+    // A new node with the old name saves its own files in the same repository. Those snapshots are ignored.
     let mut all = repository.require("check the name, and backup.to")?.to_vec();
     all.retain(|it| Some(&it.node_id) != own_id.as_ref());
     let moment = request.at.moment(clock::unix_time());
@@ -151,14 +153,14 @@ fn prepare(
 
     let (series, position) = backups.end();
     let Manifest { address, seeds, members, .. } = &saved.manifest;
-    let known = if is_invited { seeds::read(paths) } else { Vec::new() };
+    let own_seeds = if is_invited { seeds::read(paths) } else { Vec::new() };
     let intent = Intent {
         name: request.name.to_owned(),
         series,
         position,
         is_new_cluster: request.is_new_cluster,
         was_alone: members.is_empty(),
-        addresses: address.iter().chain(seeds).chain(&known).cloned().collect(),
+        addresses: address.iter().chain(seeds).chain(&own_seeds).cloned().collect(),
         etcd: backups.etcd().cloned(),
         k3s: saved.manifest.k3s,
         items,
@@ -194,7 +196,8 @@ fn prepare(
         bail!("it is not confirmed");
     }
 
-    // The first run then notices a predecessor that has gone on.
+    // The newest backup of each other node is recorded, so that the first run notices a predecessor that still makes
+    // backups.
     let state =
         State { others: Some(line::ends(&all)), ..State::default().of(&repository.settings.shown_repository()) };
     store(paths, &intent, &saved, &successor.content, &state)
@@ -244,8 +247,9 @@ fn require_etcd(intent: &Intent, config: &Config) -> base::Result<()> {
     Ok(())
 }
 
-/// Whether an invitation has brought this node into the predecessor's cluster. New nodes that have the same fresh key
-/// see each other too, so another member alone shows nothing.
+/// Whether an invitation has brought this node into the predecessor's cluster: a peer is a k3s server, or is a member
+/// that the manifest lists. Any other peer proves nothing, because new nodes with the same fresh key see each other
+/// too.
 fn is_in_cluster(report: &Document, manifest: &Manifest) -> bool {
     report.peers.iter().filter(|peer| peer.verified).any(|peer| {
         peer.k3s.as_deref() == Some(Role::Server.word())
@@ -253,8 +257,8 @@ fn is_in_cluster(report: &Document, manifest: &Manifest) -> bool {
     })
 }
 
-/// The key and the addresses always come from the latest manifest. An earlier key is superseded, and an expelled node
-/// may know it.
+/// Fetches the chosen settings. The key and the addresses always come from the latest manifest, because an earlier key
+/// is superseded, and an expelled node may know it.
 fn fetch_settings(paths: &Paths, restic: &Restic, lock: &Lock, backups: &mut Backups) -> base::Result<Saved> {
     let mut saved = fetch_readable(paths, restic, lock, backups, |backups| backups.latest)?;
     if backups.latest != backups.settings {
@@ -326,9 +330,9 @@ fn present_node_yaml(paths: &Paths) -> base::Result<Zeroizing<Vec<u8>>> {
     content.map_err(|error| format!("this node's node.yaml: {}", reason(&error)).into())
 }
 
-/// The intent is written last, because the other files have no effect without it.
+/// Writes the files of the restore. The intent is written last, because the other files have no effect without it.
 fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8], state: &State) -> std::io::Result<()> {
-    // The successor's key has the token, but cluster.yaml may name the file again.
+    // Restores k3s's token file. The successor's auth key contains the token, but cluster.yaml may name the file again.
     let token = saved.manifest.auth_key.as_deref().and_then(|key| AuthKey::parse(key).ok()?.token());
     let file = NodeYaml::parse(&saved.node_yaml).config.k3s.token_file.filter(|file| file.starts_with("/var"));
     if let Some(file) = file.map(|file| paths.resolve(&file))

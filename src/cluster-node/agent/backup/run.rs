@@ -1,4 +1,5 @@
-//! One run: saves each source, and then the settings with the record.
+//! One backup run: saves each source, and then the settings. The snapshot of the settings carries the run's record,
+//! which lists the other snapshots of the run.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,12 +45,13 @@ struct Run<'a> {
     writer: Writer,
     /// The snapshots of the repository, and those that this run has made since.
     all: Vec<Snapshot>,
-    /// What the next record names.
+    /// The snapshots that the next record lists.
     saved: Vec<Saved>,
     /// The ids of the attempts that a copy with all files has replaced.
     replaced: Vec<String>,
+    /// The sources whose files changed while they were read.
     live: Vec<Live>,
-    /// Where restic has left out other file systems.
+    /// The directories that restic has skipped because they belong to other file systems.
     borders: Vec<PathBuf>,
     failures: Vec<String>,
     is_full: bool,
@@ -58,17 +60,18 @@ struct Run<'a> {
 /// The repository has stopped answering. Each further command would wait a quarter of an hour for it.
 struct Unusable;
 
-/// Makes a backup, and records its result. The error is the cause for which a source is not saved, or the check fails.
+/// Makes a backup, and records its result. Fails if a source is not saved, or if the check of the repository has
+/// failed.
 pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lock) -> base::Result<()> {
     // When memory runs out, the kernel kills the backup rather than a pod. The backup also works without this.
     drop(fs::write("/proc/self/oom_score_adj", "1000"));
 
     let mut state = settings.state(paths);
-    let follows_a_kill = state.is_unfinished;
+    let was_last_run_killed = state.is_unfinished;
     state.begin(clock::unix_time());
     store(paths, &state);
 
-    match Run::open(paths, config, settings, lock, &mut state, follows_a_kill) {
+    match Run::open(paths, config, settings, lock, &mut state, was_last_run_killed) {
         Ok(run) => run.finish()?,
         Err(cause) => {
             state.end(clock::unix_time(), Err(cause.clone()));
@@ -83,14 +86,15 @@ pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lo
     }
 }
 
-/// A failure is only logged: a disk that takes no writes needs its backup most.
+/// Writes the state. A failure is only logged, because a disk that takes no writes needs its backup most.
 fn store(paths: &Paths, state: &State) {
     if let Err(error) = FILE.write(paths, state) {
         warn!("unable to write {}: {}; the status misses this backup", FILE.path(paths).display(), reason(&error));
     }
 }
 
-/// Begins a line after the run `serial`. Under one id, two computers would forget each other's backups.
+/// Gives this node's backups a new id, whose history branches off after the run `serial`. A copy of this node's disk
+/// uses the former id, and under one id the two computers would expire each other's backups.
 fn fork(state: &mut State, former_id: String, serial: u64) -> base::Result<Writer> {
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(base::Error::new)?;
@@ -112,7 +116,7 @@ impl<'a> Run<'a> {
         settings: &'a Settings,
         lock: &'a Lock,
         state: &'a mut State,
-        follows_a_kill: bool,
+        was_last_run_killed: bool,
     ) -> base::Result<Run<'a>> {
         sources::require_data_partition(paths)?;
         sources::require_destination(paths, config, &settings.backup)?;
@@ -134,7 +138,7 @@ impl<'a> Run<'a> {
             }
             all => all?,
         };
-        if follows_a_kill || restic.may_have_left_a_lock() {
+        if was_last_run_killed || restic.may_have_left_a_lock() {
             restic.unlock()?;
         }
 
@@ -190,7 +194,7 @@ impl<'a> Run<'a> {
         result.map(drop)
     }
 
-    /// One source's failure does not stop the others.
+    /// Saves all sources, and then the record. One source's failure does not stop the others.
     fn save_all(&mut self) -> Result<(), Unusable> {
         let volumes = self.paths.resolve(Path::new(backup::volume_directory(self.config)));
         if let Err(cause) = sources::require_disk(self.paths, self.config, &volumes) {
@@ -210,6 +214,7 @@ impl<'a> Run<'a> {
         self.save_record()
     }
 
+    /// Records that the source `name` is not saved. Returns an error if the run cannot go on.
     fn fail(&mut self, name: &str, error: &Error) -> Result<(), Unusable> {
         self.failures.push(format!("{name} is not saved: {error}"));
         self.is_full |= error.is_full();
@@ -265,7 +270,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// The record is saved even without the settings, because no other snapshot counts without it.
+    /// Saves the settings, with the run's record in the snapshot's tags. The record is saved even if the settings
+    /// cannot be written, because no other snapshot counts without it.
     fn save_record(&mut self) -> Result<(), Unusable> {
         let source = sources::settings(self.paths);
         let path = source.path.to_string_lossy();
@@ -277,7 +283,8 @@ impl<'a> Run<'a> {
         let mut record = self.line().next_record(highest, self.saved.clone());
         record.is_branch &= self.writer.is_branch;
 
-        // After a kill, the next run cannot tell whose this record is.
+        // The serial is unknown until restic has stored the record. If this run is killed before then, the next run
+        // cannot tell whether this node or a copy of its disk wrote the record.
         self.state.serial = None;
         self.state.highest_serial = record.serial;
         self.state.predecessor.clone_from(&record.predecessor);
@@ -307,7 +314,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// After a rollback, 0.3.0 would go on in the predecessor's line.
+    /// Stores this node's own id in the intent of its restore. Otherwise, after a rollback, version 0.3.0 would
+    /// continue the backups under the predecessor's id.
     fn keep_id_for_a_rollback(&self) {
         let restore = node_restore::FILE.intact(self.paths).filter(|intent| intent.name == self.settings.node);
         if let Some(intent) = restore.filter(|intent| intent.series != self.writer.node_id) {
@@ -332,6 +340,7 @@ impl<'a> Run<'a> {
         });
     }
 
+    /// Why `source` was read while it changed, instead of from a disk snapshot.
     fn live_cause(&self, source: &Source, obstacle: Option<Obstacle>) -> LiveCause {
         let device = mount_table::device(&source.path);
         let mut points = self.config.disks.keys().map(String::as_str).chain(["/var"]);

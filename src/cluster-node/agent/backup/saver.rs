@@ -19,6 +19,7 @@ pub(super) struct Attempt {
     pub bytes: u64,
     /// The kind in its tag.
     pub tagged: Kind,
+    /// The kind that it has turned out to be.
     pub kind: Kind,
     /// Why it is partial.
     pub failure: Option<Error>,
@@ -31,12 +32,13 @@ pub(super) struct Saver<'a> {
     node_id: &'a str,
     path: &'a str,
     name: &'a str,
-    /// The last snapshot of the source that has all files, and its last complete one.
+    /// The last snapshot of the source that has all files.
     last: Option<&'a Snapshot>,
+    /// The last snapshot of the source during which no file changed.
     complete: Option<&'a Snapshot>,
     /// The snapshots that were made besides the result.
     pub rejected: Vec<Attempt>,
-    /// Why the result is not from a snapshot of the disk, although the source has changed.
+    /// Why no disk snapshot could be used, although the source has changed.
     pub obstacle: Option<Obstacle>,
 }
 
@@ -64,8 +66,11 @@ impl<'a> Saver<'a> {
         }
     }
 
-    /// A large upload may take days, and no snapshot of the disk lasts that long. So a source is also read directly. If it
-    /// has changed meanwhile, it is read again from a snapshot, with little left to upload.
+    /// Saves the source, whose state at the start is `before`.
+    ///
+    /// A large upload may take days, and no disk snapshot lasts that long. So a source is read directly, unless it is
+    /// busy and has a complete backup already. If it changes during the direct read, it is read again from a disk
+    /// snapshot, with little left to upload.
     pub(super) fn save(&mut self, before: &Contents) -> Result<Attempt, Error> {
         let is_busy = before.is_busy(clock::unix_time());
         if is_busy
@@ -90,11 +95,12 @@ impl<'a> Saver<'a> {
     }
 
     fn read_directly(&mut self, before: &Contents, is_busy: bool) -> Result<Attempt, Error> {
-        // A write through mmap changes a timestamp only if its page is clean.
+        // A write through mmap changes a timestamp only if its page is clean, so all pages are written back first.
         let synced = File::open(self.path).and_then(|directory| Ok(nix::unistd::syncfs(&directory)?));
         let best = if synced.is_ok() { Kind::Complete } else { Kind::Live };
 
-        // For the same reason a live parent may have old bytes of a file that looks unchanged.
+        // For the same reason, a parent of the kind `Live` may have old bytes of a file that looks unchanged. So a copy
+        // that is based on such a parent is never accepted as complete: it is made again from the complete parent.
         if is_busy && self.was_live() {
             let copy = self.copy(self.last, before, Kind::Live, best)?;
             if copy.kind != Kind::Complete {
@@ -106,7 +112,7 @@ impl<'a> Saver<'a> {
     }
 
     fn read_frozen(&mut self) -> Option<Attempt> {
-        // A server that only appends keeps a wrong tag, so an attempt that is likely to fail must not claim `complete`.
+        // An append-only server cannot correct a tag, so an attempt that is likely to fail must not claim `complete`.
         let expected = if self.obstacle.is_some() || self.was_live() { Kind::Live } else { Kind::Complete };
 
         let path = Path::new(self.path);
@@ -130,7 +136,8 @@ impl<'a> Saver<'a> {
         }
     }
 
-    /// Runs restic once. `best` is the kind of the copy if the source does not change.
+    /// Runs restic once. The snapshot is tagged as `expected`. `best` is its kind if the source does not change
+    /// meanwhile.
     fn copy(&self, parent: Option<&Snapshot>, before: &Contents, expected: Kind, best: Kind) -> Result<Attempt, Error> {
         let directory = Path::new(self.path);
         let excluded = Vec::from_iter(OF_RESTORES.into_iter().filter(|name| directory.join(name).exists()));

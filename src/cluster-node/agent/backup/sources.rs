@@ -1,4 +1,4 @@
-//! What a node saves, and whether it is there.
+//! Lists the directories that a node saves, and checks that their disks are mounted.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use node::machine::appliance_status;
 use node::state::backup::{self, KEPT};
 use upkeep::backup::copy::{ETCD, SETTINGS};
 
-/// The disks below this kept directory are saved only if `backup.disks` names them.
+/// The disks below this directory are saved only if `backup.disks` names them.
 const FURTHER_DISKS: &str = "/mnt";
 
 /// One directory that becomes a snapshot.
@@ -61,7 +61,7 @@ pub(super) fn files(paths: &Paths, config: &Config, settings: &Backup) -> Vec<So
     sources
 }
 
-/// `/data` and the like; none unless this is a machine.
+/// The directories that a machine keeps across upgrades, such as `/data`. Empty unless this node is a machine.
 pub(super) fn kept_directories(paths: &Paths) -> Vec<PathBuf> {
     let is_machine = paths.resolve(Path::new(KEPT)).is_dir();
     if !is_machine {
@@ -72,7 +72,7 @@ pub(super) fn kept_directories(paths: &Paths) -> Vec<PathBuf> {
     all.map(|directory| paths.resolve(Path::new(directory))).collect()
 }
 
-/// The disks that take the place of a kept directory, or of a part of it.
+/// The disks that are mounted on or below one of the [`kept_directories`].
 fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf> {
     let resolved = |path: &str| paths.resolve(Path::new(path));
     let kept = kept_directories(paths);
@@ -89,7 +89,7 @@ fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf>
     };
     let mounted = kept.iter().filter(is_on_other_disk).cloned();
 
-    // Each volume is a source of its own.
+    // The directory of the volumes is left out, because each volume is a source of its own.
     let volumes = resolved(backup::volume_directory(config));
     let has_destination =
         |point: &Path| matches!(&settings.to, Destination::Directory(to) if resolved(to).starts_with(point));
@@ -144,7 +144,7 @@ pub(super) fn require_data_partition(paths: &Paths) -> base::Result<()> {
 }
 
 impl Source {
-    /// Whether the run writes its files.
+    /// Whether the run itself writes the files of this source, as it does for the settings and etcd.
     pub(super) fn is_staged(&self) -> bool {
         !matches!(self.origin, Origin::Files)
     }
@@ -175,7 +175,8 @@ impl Source {
         }
     }
 
-    /// Removes the files of a staged source. Its directory stays, so that a disk that takes no writes gets its record.
+    /// Removes the files of a staged source. Its directory stays, so that the record can still be saved once the disk
+    /// takes no writes.
     pub(super) fn clear(&self) {
         if self.is_staged() {
             placement::remove_or_warn(&self.path);

@@ -19,21 +19,22 @@ use node::{Host, Paths, clock, supervisor};
 /// The job of a machine.
 const JOB: &str = "node-backup";
 const INTERVAL: Duration = Duration::from_secs(60);
-/// A restore polls its cluster this often, and repeats a stage that has failed after [`INTERVAL`].
+/// A waiting restore polls its cluster at this interval. A stage that has failed is repeated after [`INTERVAL`].
 const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
-/// A run that cannot store its failure, as on a read-only disk, would be due again at once.
+/// The pause after a failed run. A run that cannot store its failure, as on a read-only disk, would otherwise be due
+/// again at once.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
 /// After a boot, k3s gets this time before it is asked for a snapshot of etcd.
 const K3S_START_TIME: Duration = Duration::from_secs(10 * 60);
 
-/// Runs for ever. Without the settings it has no timer.
+/// Runs for ever. While backups are off, it sets no timer, and waits for a change of node.yaml.
 pub(crate) async fn run(paths: Paths) {
     let mut node_yaml = FileWatch::new(&[paths.node_yaml()]);
-    let mut command: Option<Child> = None;
+    let mut running: Option<Child> = None;
     loop {
         let is_restoring = node_restore::unfinished(&paths).is_some();
         if !is_restoring
-            && command.is_none()
+            && running.is_none()
             && Host::new(&paths).config_or_warn().is_some_and(|config| config.backup() == Ok(None))
         {
             node_yaml.changed().await;
@@ -41,14 +42,14 @@ pub(crate) async fn run(paths: Paths) {
         }
         tokio::time::sleep(if is_restoring { RESTORE_INTERVAL } else { INTERVAL }).await;
 
-        let ended = command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        let ended = running.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         let has_failed = ended.is_some_and(|mut child| child.wait().is_ok_and(|status| status.code() == Some(1)));
         if has_failed {
             tokio::time::sleep(if is_restoring { INTERVAL } else { FAILURE_PAUSE }).await;
         }
-        if command.is_none() {
+        if running.is_none() {
             let paths = paths.clone();
-            command = spawn_blocking(move || start_if_due(&Host::new(&paths))).await.ok().flatten();
+            running = spawn_blocking(move || start_if_due(&Host::new(&paths))).await.ok().flatten();
         }
     }
 }

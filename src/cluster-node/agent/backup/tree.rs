@@ -23,7 +23,7 @@ pub(super) struct Tree {
     pub disk_bytes: u64,
     /// The directories in it that belong to other file systems, such as mounts and subvolumes.
     pub borders: Vec<PathBuf>,
-    /// The inodes with several names, which take their space once.
+    /// The inodes with several hard links that were counted already.
     linked: HashSet<u64>,
 }
 
@@ -38,6 +38,7 @@ impl Tree {
         while let Some(directory) = pending.pop() {
             // A part that cannot be walked counts as a file that has changed.
             if tree.read(&directory, top, found.dev(), &mut pending).is_err() {
+                // The uptime differs at each walk, and so the digest does too.
                 tree.contents.files += 1;
                 tree.contents.digest ^= clock::clocks().boot().millis();
             }

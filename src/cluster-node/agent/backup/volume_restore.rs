@@ -29,9 +29,9 @@ pub(crate) struct Request<'a> {
     pub at: &'a At,
 }
 
-/// What has become of a source.
+/// The result of replacing a source with its backup.
 struct Replaced {
-    /// What its snapshot has turned out to be.
+    /// The snapshot, with the kind that its fetched files show.
     snapshot: Snapshot,
     /// Where the former files are.
     aside: Option<PathBuf>,
@@ -47,9 +47,11 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
         bail!("this whole node is being restored; see 'node-agent backup status'");
     }
 
+    // Work out which directory is replaced, and which backups are wanted.
     let present = present_directory(paths, config, request.source)?;
     let present_name = present.as_ref().and_then(|path| path.file_name()?.to_str());
-    // The path of a claim's present directory names the target. Any other path selects the backup.
+    // If the argument is the path of a claim's present directory, it names the target, and the claim selects the
+    // backup. Any other path selects the backup itself.
     let is_target = present_name.is_some() && present_name == request.source.rsplit('/').next();
     let name = if is_target { volume::name(request.source) } else { request.source.to_owned() };
     let wanted = Wanted { name: &name, present: present_name, moment: request.at.moment(clock::unix_time()) };
@@ -107,6 +109,7 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     Ok(lines.join("\n") + "\n")
 }
 
+/// Finds the snapshot to restore and its history, if `--at` names no snapshot.
 fn choose<'a>(
     paths: &Paths,
     config: &Config,
@@ -129,11 +132,12 @@ fn choose<'a>(
         if is_kept && !all.iter().any(|it| wanted.matches(it)) {
             bail!("it is no source of its own; --volume {KEPT} restores /data and the like together");
         }
-        let is_later = wanted.moment.until.is_some() && all.iter().any(|it| wanted.matches(it) && it.kind.has_data());
+        let has_only_later_backups =
+            wanted.moment.until.is_some() && all.iter().any(|it| wanted.matches(it) && it.kind.has_data());
         bail!(
             "{} has no backup with files of it{}; 'node-agent backup list' shows the backups, and --from names another node",
             repository.settings.node,
-            if is_later { " until that time" } else { "" }
+            if has_only_later_backups { " until that time" } else { "" }
         );
     };
     if let Some(rival) = wanted.rival(&line, snapshot) {
@@ -207,7 +211,8 @@ fn require_unused(directory: &Path) -> base::Result<()> {
     let table = mount_table::own();
     let Some(place) = Place::of(&table, directory) else { return Ok(()) };
 
-    // kubelet mounts a volume before the container starts. For other directories, a bind mount does not prove a pod.
+    // kubelet bind-mounts a volume before the container starts, so such a mount shows a use. A bind mount of any other
+    // directory need not belong to a pod.
     let is_volume = volume::claim(&directory.to_string_lossy()).is_some();
     let is_bound = is_volume && table.iter().any(|mount| mount.point != place.mount.point && place.has(mount));
 

@@ -13,7 +13,7 @@ pub(crate) enum Error {
     TooOld,
     NoRepository,
     WrongPassword,
-    /// The repository has the password of the template, and the settings have another.
+    /// The repository has the placeholder password of the template, and the settings have another password.
     Placeholder,
     Locked,
     /// The server has not answered in time.
@@ -23,7 +23,8 @@ pub(crate) enum Error {
     RefusedLogin,
     FullServer,
     FullDisk,
-    /// restic's cache has failed, as on a full disk. It is removed, and the next commands do without one.
+    /// restic's cache has failed, for example on a full disk. The cache is removed, and the next commands run without
+    /// one.
     Cache,
     /// restic has done a part of its work.
     Incomplete(String),

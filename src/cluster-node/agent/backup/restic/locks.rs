@@ -1,7 +1,8 @@
 //! Runs the commands that lock the repository, and removes the locks that have no holder.
 //!
-//! A lock names a host and a pid, and another node with this node's name may use the same pid. So this node records
-//! each of its own restic pids as an empty file, for as long as that process may hold a lock.
+//! A lock names a host and a pid, but another node with this node's name may use the same pid. To recognise its own
+//! locks, this node creates an empty file for each of its restic pids. The file stays for as long as that process may
+//! hold a lock.
 
 use std::fs::{self, File};
 use std::io;
@@ -32,8 +33,8 @@ impl Restic<'_> {
         Ok(list.lines().map(|line| line.trim_matches('"').to_owned()).collect())
     }
 
-    /// Removes the locks of killed runs, and returns whether it has. restic cannot remove a single lock, so all locks
-    /// stay while any of them has a holder.
+    /// Removes the locks of killed runs, and returns whether any were removed. restic cannot remove a single lock, so
+    /// all locks stay while any of them has a living holder.
     pub(in crate::backup) fn unlock(&self) -> Result<bool, Error> {
         let locks = self.locks()?;
         if !locks.iter().all(|id| self.is_stale(id)) {
@@ -49,7 +50,8 @@ impl Restic<'_> {
         Ok(!locks.is_empty())
     }
 
-    /// restic stores a lock by a rename, so only a power cut of the server leaves a damaged one.
+    /// Whether the lock `id` has no holder. A damaged lock is stale: restic stores a lock by a rename, so only a power
+    /// cut of the server damages one.
     fn is_stale(&self, id: &str) -> bool {
         let lock = match self.output(&["cat", "lock", id, "--no-lock"], Timeout::None) {
             Ok(text) => serde_json::from_str::<Lock>(&text),
@@ -89,6 +91,7 @@ impl Restic<'_> {
         File::open(self.holders())?.sync_all()
     }
 
+    /// Runs a command once, and records its pid for as long as it may hold a lock.
     fn as_holder(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
         let child = self.start(arguments)?;
         let holder = self.holders().join(child.id().to_string());

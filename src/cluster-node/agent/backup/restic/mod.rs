@@ -34,7 +34,8 @@ use upkeep::backup::listing;
 use upkeep::backup::record::{FORMAT_TAG, NODE_TAG};
 use upkeep::backup::state::{CHECKED_PARTS, REPAIR};
 
-/// The number of snapshots that one command names. A server that only appends may have any number of expired ones.
+/// The maximum number of snapshots that one command names. An append-only server may have any number of expired
+/// snapshots.
 const MAX_IDS: usize = 1000;
 
 /// A line of restic's output, as far as it is used.
@@ -57,7 +58,8 @@ pub(super) struct Request<'a> {
     /// The names in that directory that are left out.
     pub excluded: &'a [&'a str],
     pub node_id: &'a str,
-    /// The kind that the copy will probably have. A later change of its tag needs the repository's exclusive lock.
+    /// The kind that the snapshot will probably have, which becomes its tag. Changing the tag later needs the
+    /// repository's exclusive lock.
     pub expected: Kind,
     pub further_tags: Vec<String>,
     /// Files that have not changed since this snapshot are not read.
@@ -73,9 +75,9 @@ pub(super) struct Made {
 
 /// Why a snapshot lacks files.
 pub(super) enum Gap {
-    /// They were deleted before restic came to them.
+    /// The files were deleted before restic reached them.
     Vanished,
-    /// They could not be read.
+    /// The files could not be read.
     Unreadable(Error),
 }
 
@@ -85,11 +87,13 @@ pub(super) struct Restored {
     pub result: Result<(), Error>,
     /// The bytes that are on the disk, including those of earlier attempts.
     pub done_bytes: u64,
-    /// Whether only damage has caused its failure. A share that is away for a moment looks the same.
+    /// Whether all errors point to damage in the repository. A network share that is briefly unavailable causes the
+    /// same errors.
     pub is_damaged: bool,
     /// Why restic has given up its connection.
     pub disconnection: Option<String>,
-    /// The files that are not whole; none if restic has not come to its end, and so cannot name all.
+    /// The files that are missing or incomplete. Empty if restic has stopped early, because it then cannot name all of
+    /// them.
     pub missing: Files,
     /// The files that lack an attribute.
     pub refused: Files,
@@ -133,13 +137,14 @@ impl<'a> Restic<'a> {
         Restic { password: placeholders::PASSWORD, ..self.clone() }
     }
 
-    /// Our snapshots, by their times. Fails soon if the server is absent. Each start of restic takes half a second to
-    /// derive the key, so this also tells whether the repository exists.
+    /// The snapshots of this program, sorted by time. Fails soon if the server is absent. This also reports a missing
+    /// repository, because a separate probe would cost half a second: each start of restic derives the key.
     pub(crate) fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
-        // An old restic refuses the second option, and so fails here rather than in the middle of a run.
+        // An old restic refuses `--retry-lock`, and so fails here rather than in the middle of a run.
         let arguments = ["snapshots", "--no-lock", "--retry-lock=1m"];
         let (list, errors) = match self.read(&arguments, Timeout::Short) {
-            // Without a cache, a long list may take more time. Damaged files cause as many errors as an absent server.
+            // The server may be fine: without a cache a long list can exceed the timeout, and damaged files cause as
+            // many errors as an absent server. If the server answers a probe, the list is read again without a timeout.
             Err(Error::Silent | Error::Absent(_)) => {
                 self.probe().and_then(|()| self.read(&arguments, Timeout::None))?
             }
@@ -220,7 +225,7 @@ impl<'a> Restic<'a> {
         self.locking(&arguments, &mut drop)?.result
     }
 
-    /// Removes snapshots, and returns whether they are gone. A server that only appends refuses that, which restic
+    /// Removes snapshots, and returns whether they are gone. An append-only server refuses the removal, which restic
     /// 0.18.0 reports only on stderr.
     pub(super) fn forget(&self, snapshots: &[&Snapshot]) -> Result<bool, Error> {
         let arguments = Vec::from_iter(["forget"].into_iter().chain(ids(snapshots)));
@@ -239,7 +244,8 @@ impl<'a> Restic<'a> {
         self.output(&["check", "--no-lock", &subset], Timeout::None).map(drop)
     }
 
-    /// Frees the space of forgotten snapshots. A full repository has no room for packs that are written anew.
+    /// Frees the space of forgotten snapshots. With `is_full` nothing is repacked, because there is no room for new
+    /// packs.
     pub(super) fn prune(&self, is_full: bool) -> Result<(), Error> {
         let arguments: &[&str] = if is_full { &["prune", "--max-repack-size=0"] } else { &["prune"] };
         self.locking(arguments, &mut drop)?.result
@@ -260,11 +266,11 @@ impl<'a> Restic<'a> {
         // With --delete, restic would empty each directory whose listing it cannot load.
         let arguments = ["restore", "--no-lock", "--sparse", "--verify", &option, &source];
 
-        let mut last = Report::default();
+        let mut last_report = Report::default();
         let mut report = |line: String| {
             if let Ok(report) = serde_json::from_str::<Report>(&line) {
                 progress(report.bytes_done.saturating_add(report.bytes_skipped));
-                last = report;
+                last_report = report;
             }
         };
         let (result, errors) = match self.start(&arguments).and_then(|it| self.finish(it, Timeout::None, &mut report)) {
@@ -273,11 +279,12 @@ impl<'a> Restic<'a> {
             Err(error) => (Err(error), stderr::Errors::default()),
         };
 
-        let has_tried_all = last.message_type == "summary";
+        let has_tried_all = last_report.message_type == "summary";
         let has_all_files = has_tried_all && errors.missing.names.is_empty();
+        // restic also fails if only attributes were refused. That counts as success.
         Restored {
             result: if has_all_files && !errors.refused.names.is_empty() { Ok(()) } else { result },
-            done_bytes: last.bytes_done.saturating_add(last.bytes_skipped),
+            done_bytes: last_report.bytes_done.saturating_add(last_report.bytes_skipped),
             is_damaged: has_tried_all && !has_all_files && !errors.may_pass,
             disconnection: errors.disconnection,
             missing: if has_tried_all { errors.missing } else { Files::default() },

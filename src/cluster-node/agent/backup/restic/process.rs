@@ -21,15 +21,17 @@ use config::backup::Destination;
 use node::Paths;
 use node::state::backup::{self, Settings};
 
-/// The cache is encrypted, and may be large. A boot without a writable disk copies the node's state into memory.
+/// restic's cache, which is encrypted and may be large. It is outside the node's state, because a boot without a
+/// writable disk copies that state into memory.
 const CACHE: &str = "/var/cache/cluster-os/restic";
 
-/// restic tries an absent server for a quarter of an hour. The first request gets this time, and this many errors.
+/// restic retries an absent server for a quarter of an hour. So a command with [`Timeout::Short`] is killed after this
+/// time, or after [`MAX_OPEN_ERRORS`] errors.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_OPEN_ERRORS: usize = 4;
 
 const MAX_CAUSE_CHARS: usize = 400;
-/// A shorter secret would match ordinary words.
+/// Secrets of at least this length are hidden in messages. A shorter secret would match ordinary words.
 const MIN_HIDDEN_BYTES: usize = 6;
 const NICE_INCREMENT: i32 = 10;
 
@@ -51,7 +53,7 @@ pub(super) enum Timeout {
     None,
 }
 
-/// How a command has ended by itself.
+/// The result of a command that has exited by itself.
 pub(super) struct Ending {
     pub result: Result<(), Error>,
     pub errors: Errors,
@@ -76,8 +78,8 @@ impl Restic<'_> {
         let mut command = Command::new("restic");
         command.args(["--json", "--cleanup-cache"]);
 
-        // Each thread of restic needs its own buffers, and some packs wait in memory. The owner's variables may override
-        // these.
+        // These limits save memory: each thread of restic needs its own buffers, and some packs wait in memory. The
+        // owner's variables may override them.
         command.env_clear().envs([("GOMAXPROCS", "2"), ("GOGC", "50"), ("RESTIC_PACK_SIZE", "4")]);
         command.envs([("RESTIC_PROGRESS_FPS", "1"), ("TZ", "UTC")]);
         command.env("RESTIC_CACHE_DIR", self.cache()).envs(&backup.env);
@@ -97,8 +99,8 @@ impl Restic<'_> {
         command
     }
 
-    /// Starts restic from a new thread with a lower priority. The caller's thread keeps its priority, because writers
-    /// pause while that thread takes a snapshot.
+    /// Starts restic from a new thread with a lower priority. The caller's thread keeps its priority, because it takes
+    /// the disk snapshot, during which all writers pause.
     fn spawn(&self, arguments: &[&str]) -> io::Result<Child> {
         let stdin = match self.lock {
             Some(lock) => Stdio::from(lock.shared()?),
@@ -126,7 +128,8 @@ impl Restic<'_> {
         })
     }
 
-    /// Passes on each line of a command's output. The error is why the command was killed.
+    /// Passes each line of the child's stdout to `output`, and waits for the child. If the child has to be killed, the
+    /// error says why.
     pub(super) fn finish(
         &self,
         mut child: Child,
@@ -169,7 +172,7 @@ impl Restic<'_> {
         output: &mut dyn FnMut(String),
     ) -> Result<Errors, Error> {
         let deadline = Instant::now() + OPEN_TIMEOUT;
-        // dbclient's lines are no failed requests.
+        // With SFTP, stderr also has the messages of dbclient, which are not failed requests.
         let counts_errors = timeout == Timeout::Short && !matches!(self.settings.backup.to, Destination::Sftp { .. });
         let mut errors = Errors::default();
 

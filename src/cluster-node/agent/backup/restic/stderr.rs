@@ -1,5 +1,5 @@
-//! What restic's stderr says about a command. restic has no codes for its errors, and passes on the words of HTTP, of
-//! SFTP and of the kernel.
+//! Interprets restic's stderr. restic has no codes for its errors, and passes on the texts of HTTP, of SFTP and of the
+//! kernel, so they are recognised by phrases.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ const FULL_SERVER: &[&str] = &["507 Insufficient Storage"];
 const REFUSED_LOGIN: &[&str] = &["401 Unauthorized"];
 const FULL_DISK: &[&str] = &["no space left on device", "disk quota exceeded"];
 const MISSED_FILE: &[&str] = &["no such file or directory", "not a directory", "changed type"];
-/// A backup cannot use its parent, and reads the files again.
+/// A backup cannot use its parent snapshot, and reads the files again.
 const DAMAGED_PARENT: &[&str] = &["the repository could be damaged", "storing the file again"];
 const DAMAGED_LOCK: &[&str] = &["invalid lock file"];
 /// A file of the repository is gone, or has other bytes than it had.
@@ -33,8 +33,8 @@ const ATTRIBUTE: &[&str] = &["xattr.", "lchown ", "chmod ", "failed to restore t
 /// How the line about a snapshot that cannot be read begins.
 const IGNORED_SNAPSHOT: &str = "Ignoring ";
 
-/// restic does not reopen an SFTP session. If the SSH client has exited with 0, restic still retries each request for a
-/// quarter of an hour. It gets this long to notice the loss, and to report its progress.
+/// How long restic gets to notice a lost SFTP session, and to report its progress. restic does not reopen a session. If
+/// the SSH client has exited with 0, restic still retries each request for a quarter of an hour.
 const LOST_SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of restic's last error lines that are kept.
@@ -74,12 +74,13 @@ impl Complaint {
         has(&self.text, phrases)
     }
 
-    /// ext4 refuses a large attribute with the words for a full disk.
+    /// Whether a restore could not set an attribute of a file. This has to be told from a full disk, because ext4
+    /// refuses a large attribute with the same error text.
     fn is_of_attribute(&self) -> bool {
         self.is_of_restore && ATTRIBUTE.iter().any(|start| self.text.starts_with(start)) && !self.has(MISSED_FILE)
     }
 
-    /// The error that restic would only repeat from now on.
+    /// The error, if this line shows a condition that no retry of restic can overcome.
     pub(super) fn lasting_error(&self) -> Option<Error> {
         let is_of_content = self.file.is_some() && !self.is_of_attribute();
         let is_of_a_write = is_of_content || self.text.starts_with("Save(");
@@ -109,7 +110,7 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// `item` begins with a slash and the name of that directory.
+    /// Adds the file `item`, which restic writes as `/DIRECTORY/PATH`. Only `PATH` is stored.
     fn add(&mut self, item: &str, cause: &str) {
         if self.names.is_empty() {
             cause.clone_into(&mut self.cause);
@@ -122,8 +123,9 @@ impl Files {
 #[derive(Default)]
 pub(super) struct Errors {
     pub lines: usize,
-    /// The number of errors about single files, and of those that do not make a backup partial.
+    /// The number of errors about single files.
     files: usize,
+    /// How many of those errors do not make the backup partial.
     harmless_files: usize,
     /// Whether a file was deleted before a backup came to it.
     pub has_missed_files: bool,
@@ -132,17 +134,18 @@ pub(super) struct Errors {
     pub disconnection: Option<String>,
     /// The files that a restore has not brought whole.
     pub missing: Files,
-    /// Whether one of those files may succeed at the next attempt.
+    /// Whether the next attempt may succeed with one of the `missing` files.
     pub may_pass: bool,
-    /// The files that it has brought without some attribute.
+    /// The files that a restore has brought without some attribute.
     pub refused: Files,
     /// When restic first repeated a request on a session that is lost.
     session_lost: Option<Instant>,
+    /// The last [`KEPT_ERRORS`] lines.
     last: VecDeque<String>,
 }
 
 impl Errors {
-    /// `shown` is the text without the secrets.
+    /// Records a line of stderr. `shown` is its text without the secrets.
     pub(super) fn add(&mut self, complaint: &Complaint, shown: String) {
         self.lines += 1;
         self.ignored_snapshots += usize::from(complaint.text.starts_with(IGNORED_SNAPSHOT));
