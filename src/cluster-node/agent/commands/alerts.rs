@@ -68,7 +68,8 @@ fn show(paths: &Paths) -> Result<(), Failure> {
     print_text(&lines.iter().map(|line| printable(line) + "\n").collect::<String>())
 }
 
-/// Has the agent of this node change its journal. The other nodes with a URL get the change in the next round.
+/// Asks the agent of this node to mute or unmute the fault `id`, and waits until it has. The other nodes with a URL get
+/// the change in the next round.
 fn set_muted(host: &Host, id: &str, is_muted: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     let verb = if is_muted { "mute" } else { "unmute" };
@@ -88,22 +89,22 @@ fn set_muted(host: &Host, id: &str, is_muted: bool) -> Result<(), Failure> {
         warn!("no fault with this ID is open now; the mute applies when one is");
     }
 
-    let own = current::read(paths)?.own.address;
+    let own_address = current::read(paths)?.own.address;
     let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
-    let datagram = Message::Mute(id.to_owned(), is_muted).datagrams(&keyring, own, own).concat();
+    let datagram = Message::Mute(id.to_owned(), is_muted).datagrams(&keyring, own_address, own_address).concat();
     let deadline = Instant::now() + MUTE_TIMEOUT;
     while is_listed() != is_muted {
         if Instant::now() >= deadline {
             return Err(failed("the agent does not answer; look at the unit node-agent"));
         }
-        let sent = UdpSocket::bind((own, 0)).and_then(|socket| socket.send_to(&datagram, (own, PORT)));
+        let sent = UdpSocket::bind((own_address, 0)).and_then(|socket| socket.send_to(&datagram, (own_address, PORT)));
         sent.map_err(|error| failed(&format!("{error}; look at the unit wg0")))?;
         thread::sleep(REPEAT_INTERVAL);
     }
     print_text(&format!("{verb}d {id}\n"))
 }
 
-/// Sends a post and a heartbeat, as far as this node has their URLs.
+/// Sends a test alert and a heartbeat, each if this node has its URL.
 fn test(host: &Host) -> Result<(), Failure> {
     let paths = &host.paths;
     let config = host.config()?;

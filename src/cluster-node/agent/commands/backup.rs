@@ -91,7 +91,7 @@ fn row(it: &Snapshot) -> [String; 6] {
     [date::format(it.time), id, it.kind.word().to_owned(), size::format(it.bytes), name, node]
 }
 
-/// Shows what this node has stored. It asks no server.
+/// Prints the status from what this node has stored, without asking the backup server.
 fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     let findings = backup::findings(paths, Some(config));
     let warnings = findings.iter().map(|finding| ("warning", finding.to_string()));
@@ -137,8 +137,8 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     rows.extend(saved.into_iter().map(|name| ("saves", name)));
     rows.extend(left_out.into_iter().map(|point| ("leaves out", format!("{point}; add it to backup.disks"))));
     rows.extend(ssh_key.map(|key| ("SSH key", key)));
-    let kept = format!("backup.to, backup.password, backup.env and the name {}, off site", settings.node);
-    rows.push(("keep", kept));
+    let to_keep = format!("backup.to, backup.password, backup.env and the name {}, off site", settings.node);
+    rows.push(("keep", to_keep));
     rows.extend(warnings);
     print_rows(rows)
 }

@@ -44,7 +44,7 @@ struct ExpelResult {
     /// The Kubernetes credentials that the expelled node still holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     k3s: Option<Exposure>,
-    /// The guests that an expelled node added, or knows the key of, or is a peer of.
+    /// The guests that an expelled node has added, whose key it knows, or whose peer it was.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     guests_to_review: Vec<Review>,
 }
@@ -57,7 +57,7 @@ enum Deletion {
     /// The API has accepted the deletion, and k3s may not have completed it.
     #[serde(rename = "deleted")]
     Begun,
-    /// No server has confirmed it. The word in JSON is released.
+    /// No server has confirmed the deletion. The JSON value stays "by hand", because released versions print it.
     #[serde(rename = "by hand")]
     Pending,
     #[serde(rename = "none")]
@@ -93,7 +93,7 @@ struct LeftResult {
     key: Option<Fingerprint>,
     #[serde(flatten)]
     changed: Option<KeyChange>,
-    /// These two are by name, and empty in a cluster without k3s.
+    /// This field and `k3s` are keyed by the node's name. Both are empty in a cluster without k3s.
     kubernetes: BTreeMap<String, Deletion>,
     k3s: BTreeMap<String, Exposure>,
     guests_to_review: Vec<Review>,
@@ -127,21 +127,22 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
     }
     warn_of_backups(host);
 
-    // If an earlier identity was expelled by id, the tags under that name are those of a current member.
-    let is_taken = progress.nodes.iter().any(|node| node.name.eq_ignore_ascii_case(&name));
+    // If an earlier identity was expelled by id, a current member may have its name. The gossip tags and the Kubernetes
+    // Node under that name then belong to the current member.
+    let is_name_reused = progress.nodes.iter().any(|node| node.name.eq_ignore_ascii_case(&name));
     let guests_to_review = progress.status.guests_to_review.clone();
     let mut changed = key_change::follow(paths, progress).map_err(failed)?;
     changed.strangers.retain(|stranger| *stranger != name);
 
-    let tags = members.iter().find(|member| member.name == name && !is_taken).map(|member| &*member.tags);
+    let tags = members.iter().find(|member| member.name == name && !is_name_reused).map(|member| &*member.tags);
     let config = host.config_or_warn().cloned().unwrap_or_default();
     let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
     let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
 
-    // Only the name leads to the Node of a member without a record.
+    // A member without a record has no node id, so its Kubernetes Node can only be deleted by name.
     let node = name.to_ascii_lowercase();
     let deleted = match k3s::removal::Server::find(host) {
-        Some(server) if !is_taken => Some(server.delete_node(&node)),
+        Some(server) if !is_name_reused => Some(server.delete_node(&node)),
         _ => None,
     };
     let kubernetes = match exposure {
@@ -150,8 +151,8 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
         Some(_) => await_deletion(paths, &members, &node_ids),
     };
     let (kubernetes, result) = match (kubernetes, deleted) {
-        // The advice would name the Node of the current member.
-        (Deletion::Pending, _) if is_taken => (Deletion::NoK3s, Ok(())),
+        // The advice to delete the Node by hand is left out, because it would name the Node of the current member.
+        (Deletion::Pending, _) if is_name_reused => (Deletion::NoK3s, Ok(())),
         (Deletion::Pending, Some(Ok(()))) => (Deletion::Begun, Ok(())),
         (Deletion::Pending, Some(failure)) => (Deletion::Pending, failure),
         (other, _) => (other, Ok(())),
@@ -238,11 +239,12 @@ fn check_unneeded(paths: &Paths, members: &[Member], wanted: &str) -> base::Resu
     let cause = if living().count() == 1 {
         "it is the only server of k3s that is up; to retire it, first start or add another server".to_owned()
     } else {
-        // Gossip forgets a server that has been off for a day, and etcd does not.
-        let shown = |server: &Server| EtcdMember { address: server.address, is_up: server.is_alive, votes: true };
+        // etcd's own list of members is preferred, because gossip forgets a server that has been off for a day.
+        let as_etcd_member =
+            |server: &Server| EtcdMember { address: server.address, is_up: server.is_alive, votes: true };
         let etcd = match servers.ask(&Request::Etcd, std::slice::from_ref(&target.id)) {
             Ok(Answer::Etcd(members)) => members,
-            _ => servers.all.iter().map(shown).collect(),
+            _ => servers.all.iter().map(as_etcd_member).collect(),
         };
         let Some(shortfall) = Shortfall::after_expulsion(&etcd, target.address) else { return Ok(()) };
         format!("{shortfall}; to retire it, use 'node-agent remove', which first takes it out of etcd")
@@ -296,8 +298,13 @@ impl LeftResult {
     /// Lists the nodes that have left. If a remaining member has the same name, the node id is added.
     fn describe(&self, members: &[NodeProgress]) -> String {
         let label = |(name, id): (&String, &NodeId)| {
-            let is_taken = members.iter().any(|node| node.name == *name && !self.node_ids.contains(&node.node_id));
-            if is_taken { format!("the former {name} (node id {id}; the present {name} stays)") } else { name.clone() }
+            let is_name_reused =
+                members.iter().any(|node| node.name == *name && !self.node_ids.contains(&node.node_id));
+            if is_name_reused {
+                format!("the former {name} (node id {id}; the present {name} stays)")
+            } else {
+                name.clone()
+            }
         };
         printable(&self.left.iter().zip(&self.node_ids).map(label).collect::<Vec<_>>().join(", "))
     }

@@ -2,7 +2,8 @@
 
 use cli::help::Groups;
 
-/// Those that only units run come last.
+/// The heading and the commands of each group. A row is a command, or an action of a command with its description. The
+/// commands that only units run come last.
 pub(super) const GROUPS: Groups = &[
     (
         "See how the cluster is",

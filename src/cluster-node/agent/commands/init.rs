@@ -27,7 +27,8 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Creates identity.json, node.yaml, address.json, the keyring and serf.json, where they are missing or outdated.
 pub fn init(host: &Host) -> Result<(), Failure> {
     let paths = &host.paths;
-    // Without its disk a machine also lacks node.yaml, and advice about that file would mislead.
+    // A machine that has not found its disk also lacks node.yaml. The disk is reported, because advice about that file
+    // would mislead.
     if let Some(status) = appliance_status::read(paths)
         && status.disks.is_none()
         && let Some(cause) = status.in_memory
@@ -51,9 +52,10 @@ pub fn init(host: &Host) -> Result<(), Failure> {
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
 
     let identity = identity(paths, &paths.resolve(&config.identity.path))?;
-    let starts_over = keyring::ensure(paths, &config, local_node::keyring_source(paths))? == Some(Configured::New);
-    // A member of the new cluster may have this node's address, and must keep it. An etcd cannot change its address.
-    if starts_over
+    let has_new_cluster = keyring::ensure(paths, &config, local_node::keyring_source(paths))? == Some(Configured::New);
+    // This node gives up its claim to its mesh address, because a member of the new cluster may have that address and
+    // must keep it. A node with etcd keeps the claim, because etcd cannot change its address.
+    if has_new_cluster
         && !k3s::has_etcd(paths)
         && let Err(error) = local_node::unsettle(paths)
     {
@@ -111,8 +113,8 @@ fn identity(paths: &Paths, path: &Path) -> Result<Identity, Failure> {
 /// Whether node.yaml contained a key before the environment was applied.
 fn has_key(config: &Config, changes: &[Change]) -> bool {
     let from_environment = changes.iter().any(|change| change.key == "cluster.auth_key");
-    let of_gossip = config.discovery.encrypt_key.is_some();
-    of_gossip || (config.cluster.auth_key.is_some() && !from_environment)
+    let has_gossip_key = config.discovery.encrypt_key.is_some();
+    has_gossip_key || (config.cluster.auth_key.is_some() && !from_environment)
 }
 
 /// Writes node.yaml if it does not exist or if the environment has changed it. A failure is only logged: every command
@@ -174,13 +176,13 @@ fn move_virtual_ip(path: &Path) {
 
 /// Waits until this node has an address to announce. Gives up after [`ADDRESS_TIMEOUT`].
 fn await_address(node: &Node) {
-    let has_one = || reachable(&node.config, node.subnet).is_some();
-    if has_one() {
+    let has_address = || reachable(&node.config, node.subnet).is_some();
+    if has_address() {
         return;
     }
     info!("waiting for an address: no interface has one that other nodes can reach");
     let end = Instant::now() + ADDRESS_TIMEOUT;
-    while !has_one() && Instant::now() < end {
+    while !has_address() && Instant::now() < end {
         sleep(Duration::from_millis(50));
     }
 }

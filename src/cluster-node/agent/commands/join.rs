@@ -19,14 +19,17 @@ use node::state::seeds;
 use node::state::serf_config::Gossip;
 use node::{Failure, Host, Paths, print_json, print_text, runtime, underlay};
 
-/// Interval and time limit of repeated joins. Gossip accepts a lost node at a new address 10 s after it has lost the
+/// The interval at which a join is repeated. Gossip accepts a lost node at a new address 10 s after it has lost the
 /// node, and a `serf agent` after half a minute.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a join is repeated.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Timeouts for learning that this node has missed a key, for fetching that key, and for gossip to take it.
+/// Timeout for learning that this node has missed a change of the key.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for fetching the missed key.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for gossip to start using the fetched key.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -47,19 +50,19 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
     let paths = &host.paths;
     let all = targets.join(", ");
     let failed = |cause: String, next: &str| Failure::failed(format!("unable to join {all}: {cause}; {next}"));
-    let running = "is the unit gossip up?";
-    let own = "that is this node itself";
+    let gossip_advice = "is the unit gossip up?";
+    let self_join = "that is this node itself";
 
     let port = host.config_or_warn().map_or(GOSSIP_PORT, |config| config.discovery.bind_port);
     let addresses = underlay::own();
     let others: Vec<String> =
         targets.iter().filter(|target| !is_own_socket(target, port, &addresses)).cloned().collect();
     if others.is_empty() {
-        return Err(failed(own.to_owned(), OWN_ADDRESS_ADVICE));
+        return Err(failed(self_join.to_owned(), OWN_ADDRESS_ADVICE));
     }
 
-    let gossip = Gossip::read(paths).map_err(|cause| failed(cause.to_string(), running))?;
-    let asked = async {
+    let gossip = Gossip::read(paths).map_err(|cause| failed(cause.to_string(), gossip_advice))?;
+    let attempt = async {
         let mut client = Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?;
         let started = Instant::now();
         let (joined, outcome) = loop {
@@ -71,7 +74,7 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
             }
             // A host name may also resolve to this node.
             if members.len() < 2 || others.iter().all(|target| resolves_to_own_host(target, port, &addresses)) {
-                break (joined, Err((own, OWN_ADDRESS_ADVICE)));
+                break (joined, Err((self_join, OWN_ADDRESS_ADVICE)));
             }
             if started.elapsed() > RETRY_TIMEOUT {
                 break (
@@ -95,10 +98,10 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
         Ok((joined, outcome))
     };
 
-    let (joined, outcome) = runtime()?.block_on(asked).map_err(|error| match error {
+    let (joined, outcome) = runtime()?.block_on(attempt).map_err(|error| match error {
         Error::NotJoined(failures) => failed(one_line(&failures), NO_ANSWER_ADVICE),
         Error::Rejected(cause) => failed(cause, NO_ANSWER_ADVICE),
-        error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), running),
+        error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), gossip_advice),
     })?;
     outcome.map_err(|(cause, next)| failed(cause.to_owned(), next))?;
 
@@ -131,7 +134,8 @@ async fn join_with_missed_key(client: &mut Client, paths: &Paths, targets: &[Str
         joined => return joined,
     };
 
-    // A node that has another key closes the connection. It is there, so a busy host may take longer to probe it.
+    // A node that has another key closes the connection. Such a node is certainly up, so a busy host gets more time to
+    // probe it.
     let has_refused = failures.iter().any(|failure| failure.cause == Cause::Closed);
     let timeout = if has_refused { FETCH_TIMEOUT / 2 } else { PROBE_TIMEOUT };
     if !fetches_key(paths, targets, former, timeout).await {
@@ -153,7 +157,8 @@ fn key_after(paths: &Paths, command: &Command) -> Option<Fingerprint> {
     control::ask(paths, command).ok()?.progress.status.key
 }
 
-/// Makes the agent ask `targets` for a key that this node has missed. Returns whether it has another one than `former`.
+/// Makes the agent ask `targets` for a key that this node has missed. Returns whether the agent's key differs from
+/// `former` within `timeout`.
 async fn fetches_key(paths: &Paths, targets: &[String], former: Option<Fingerprint>, mut timeout: Duration) -> bool {
     let Some(present) = key_after(paths, &Command::Probe { targets: targets.to_vec() }) else { return false };
     let before = former.unwrap_or(present);
@@ -164,6 +169,7 @@ async fn fetches_key(paths: &Paths, targets: &[String], former: Option<Fingerpri
         if status.key.is_some_and(|now| now != before) {
             return true;
         }
+        // The agent has learnt that there is a newer key, so it gets the time to fetch it.
         if status.waiting.is_some() || matches!(status.standing, Standing::Superseded { .. }) {
             timeout = FETCH_TIMEOUT;
         }

@@ -24,13 +24,14 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Prints the result as JSON if `json`.
 pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
     let paths = &host.paths;
-    let [reason, span] = [REASON_VARIABLE, TIMEOUT_VARIABLE].map(|name| env::var(name).ok());
-    let by_hand = reason.is_none();
+    let [reason, stop_timeout] = [REASON_VARIABLE, TIMEOUT_VARIABLE].map(|name| env::var(name).ok());
+    // PID 1 sets the variable for a `stop` command, so without it a user has typed this one.
+    let is_manual = reason.is_none();
     if reason.is_some_and(|reason| reason != Reason::Shutdown.word()) {
         return Ok(());
     }
-    // An agent that was killed has not recorded its stop, so the next boot would report a crash.
-    if !by_hand {
+    // An agent that was killed has not recorded its stop. It is recorded here, or the next boot would report a crash.
+    if !is_manual {
         boots::stop(paths);
     }
 
@@ -40,15 +41,18 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
         ))
     };
     let gossip = Gossip::read(paths).map_err(failed)?;
-    let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(LEAVE_TIMEOUT).await };
+    let request = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(LEAVE_TIMEOUT).await };
     runtime()?
-        .block_on(async { timeout(leave_timeout(span.as_deref()), asked).await.unwrap_or(Err(Error::Timeout)) })
+        .block_on(async {
+            timeout(leave_timeout(stop_timeout.as_deref()), request).await.unwrap_or(Err(Error::Timeout))
+        })
         .with_context(|| format!("gossip at {}", gossip.rpc_addr))
         .map_err(failed)?;
     info!("left the cluster");
 
-    // A member that only shuts down keeps its claims, and an etcd is registered under the address for good.
-    let leaves_for_good = by_hand || host.config_or_warn().is_some_and(|config| config.roles.is_ephemeral());
+    // A node that leaves for good gives up its claim to its mesh address. A member that only shuts down keeps the
+    // claim, and so does a node with etcd, which is permanently registered under that address.
+    let leaves_for_good = is_manual || host.config_or_warn().is_some_and(|config| config.roles.is_ephemeral());
     if leaves_for_good
         && !k3s::has_etcd(paths)
         && let Err(error) = local_node::unsettle(paths)
@@ -65,7 +69,7 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
     if json {
         return print_json(&Left { version: 1, left: true });
     }
-    if by_hand {
+    if is_manual {
         let next = match paths.supervisor() {
             Supervisor::Init => "it is back at its next start, or after 'initctl restart gossip'",
             Supervisor::Systemd => {

@@ -1,4 +1,4 @@
-//! `node-agent new-identity`, which `applianced` performs, and the advice that names it.
+//! `node-agent new-identity`, which `applianced` performs.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;

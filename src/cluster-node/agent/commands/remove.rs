@@ -62,14 +62,16 @@ enum State {
 pub(super) fn remove(host: &Host, args: &RemoveArgs) -> Result<(), Failure> {
     let verb = if args.cancel { "cancel the removal of" } else { "remove" };
     let failed = |cause| Failure::failed(printable(&format!("unable to {verb} {}: {cause}", args.name)));
-    let done = run(host, args, true).map_err(failed)?;
+    let loses_volumes = true;
+    let done = run(host, args, loses_volumes).map_err(failed)?;
     if args.json { print_json(&done) } else { print_text(&done.text()) }
 }
 
-/// Removes the node whose successor this one is. Its volumes are not lost, because they are restored here.
+/// Removes the node that this node replaces by a restore. Its volumes are not lost, because they are restored here.
 pub(super) fn predecessor(paths: &Paths, id: &NodeId) -> base::Result<()> {
     let args = RemoveArgs { name: id.to_string(), dry_run: false, cancel: false, force: false, yes: true, json: false };
-    run(&Host::new(paths), &args, false).map(drop)
+    let loses_volumes = false;
+    run(&Host::new(paths), &args, loses_volumes).map(drop)
 }
 
 fn run(host: &Host, args: &RemoveArgs, loses_volumes: bool) -> base::Result<RemoveResult> {
@@ -173,7 +175,8 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Only the membership changes. No server records the removal, so it cannot be cancelled.
+    /// Removes the node from a cluster without k3s. Only the membership changes. No server records the removal, so it
+    /// cannot be cancelled.
     fn perform_without_kubernetes(&self) -> base::Result<()> {
         match self.goal {
             State::Cancelled => Err(unchanged(Refusal::NotRecorded)),
@@ -189,11 +192,12 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Asks the agent what has changed since `before`.
+    /// Builds the result, for which it asks the agent what has changed since `before`.
     fn result(self, before: &Progress, lost_volumes: Vec<LocalVolume>) -> RemoveResult {
         let reply = control::ask(self.paths, &Command::Progress).ok();
         let reply = if self.goal == State::Removed { reply } else { None };
         let after = if self.is_own { None } else { reply.as_ref().map(|reply| &reply.progress) };
+        // If the cluster's key has not changed, the node was ephemeral, and was only forgotten.
         let is_forgotten = !self.is_expelled && after.is_some_and(|after| after.target == before.target);
         let away = match after {
             Some(after) if !is_forgotten => away(after, &self.ids),
@@ -214,7 +218,8 @@ impl<'a> Job<'a> {
     }
 }
 
-/// The names of the members that stay, and were not reached. A reinstalled machine is a member twice.
+/// The names of the remaining members that were not reached. A reinstalled machine is a member twice, and is not listed
+/// if one of its identities is up.
 fn away(progress: &Progress, leaving: &[NodeId]) -> Vec<String> {
     let (away, up): (Vec<_>, Vec<_>) = progress.nodes.iter().partition(|node| node.reach == Reach::Away);
     let away = away.iter().filter(|node| !leaving.contains(&node.node_id) && up.iter().all(|it| it.name != node.name));
@@ -224,8 +229,8 @@ fn away(progress: &Progress, leaving: &[NodeId]) -> Vec<String> {
 /// Names the volumes before the removal is recorded. Fails if the owner is asked, and does not agree.
 fn confirm_loss(volumes: &[LocalVolume], name: &str, args: &RemoveArgs) -> base::Result<()> {
     volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
-    let asks = !volumes.is_empty() && !args.yes && !args.json;
-    if asks && confirm(&format!("Remove {}, and lose that data?", printable(name))) == Some(false) {
+    let must_ask = !volumes.is_empty() && !args.yes && !args.json;
+    if must_ask && confirm(&format!("Remove {}, and lose that data?", printable(name))) == Some(false) {
         return Err(unchanged("it is not confirmed"));
     }
     Ok(())
@@ -239,7 +244,7 @@ fn find_servers(paths: &Paths) -> base::Result<Servers<'_>> {
     Servers::find(paths, &members(paths).unwrap_or_default())
 }
 
-/// Has a server accept `request`, and returns the volumes that are lost.
+/// Sends `request` to a k3s server, and returns the volumes that the removal loses.
 fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> base::Result<Vec<LocalVolume>> {
     let mut living = servers.all.iter().filter(|server| server.is_alive).peekable();
     if living.peek().is_some() && living.all(|server| leaving.contains(&server.id)) {
@@ -267,14 +272,14 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
         }
     };
     let stage = |one: &Departure| one.removal.as_ref().map(|removal| removal.stage);
-    let mut asked = Instant::now();
+    let mut last_poll = Instant::now();
 
     loop {
         // A server that answers slowly is polled less often, which leaves it time for the removal.
-        sleep(asked.elapsed().clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
-        asked = Instant::now();
+        sleep(last_poll.elapsed().clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
+        last_poll = Instant::now();
 
-        // No server answers an expelled node.
+        // If this node removes itself, its expulsion is the end: no server answers an expelled node.
         let standing = || control::ask(paths, &Command::Progress).map(|reply| reply.progress.status.standing);
         if is_own && matches!(standing(), Ok(Standing::Expelled { .. })) {
             return Ok(());

@@ -41,7 +41,7 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
         return Ok(());
     }
 
-    // In user space a successful start does not return, so the last error is removed first.
+    // With WireGuard in user space a successful start does not return, so the last error is cleared beforehand.
     Step::Interface.record(paths, None);
     let record = |failure: &Failure| Step::Interface.record(paths, Some(failure));
     if let Ok(Some(last)) = Document::read(paths) {

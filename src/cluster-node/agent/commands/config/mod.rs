@@ -1,5 +1,5 @@
-//! `node-agent config`: validates a node.yaml, and prints single values of it. `applianced` performs what only a
-//! machine can do.
+//! `node-agent config`: validates a node.yaml, and prints single values of it. The actions that change a machine's
+//! settings are passed to `applianced`.
 
 mod shared_config;
 mod source;
@@ -91,7 +91,7 @@ fn check_file(source: &OsStr) -> Result<(), Failure> {
     print_text(&summary(&name_of(source), &file))
 }
 
-/// Checks the file of a node that is no machine. A variable may supply its key.
+/// Checks the node.yaml of a node that did not boot from the disk image. `CLUSTER_AUTH_KEY` may supply its key.
 fn check_own(paths: &Paths) -> Result<(), Failure> {
     let name = paths.node_yaml().display().to_string();
     let Some(file) = config_file::read(paths)? else {

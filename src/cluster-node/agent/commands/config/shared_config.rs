@@ -61,15 +61,16 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
             let edited = config_editor::edit(paths, &content, mistakes)?;
             let copy = config_state::directory(paths).join(LAST_EDIT_FILE);
             files::replace_bytes(&copy, &edited, true, Location::Run).map_err(config_state::failure)?;
-            let kept =
+            let with_edit_path =
                 |Failure { code, text }| Failure { code, text: format!("{text}; your edit is in {}", copy.display()) };
 
-            // The edited copy would undo that version, which may have removed a key.
+            // If another version has arrived during the edit, the edited copy would undo it. That version may have
+            // removed a key.
             if load(paths)?.history.head() != history.head() {
                 let text = "unable to use the edited file: another version has arrived meanwhile; edit that one";
-                return Err(kept(refusal(text.to_owned())));
+                return Err(with_edit_path(refusal(text.to_owned())));
             }
-            apply(paths, "the edited file", &edited, Duration::from_secs(timeout), is_forced).map_err(kept)
+            apply(paths, "the edited file", &edited, Duration::from_secs(timeout), is_forced).map_err(with_edit_path)
         }
     }
 }
@@ -80,7 +81,7 @@ struct Stored {
     state: State,
 }
 
-/// Reads both under the lock, and releases it.
+/// Reads the history and the state under the lock, and releases the lock.
 fn load(paths: &Paths) -> Result<Stored, Failure> {
     let lock = Lock::take(paths).map_err(config_state::failure)?;
     load_locked(paths, &lock)
@@ -92,8 +93,8 @@ fn load_locked(paths: &Paths, lock: &Lock) -> Result<Stored, Failure> {
     Ok(Stored { history, state })
 }
 
-/// The newest version. The first one starts with this machine's SSH keys, and with the saved file of a restored cluster,
-/// or else with what the machines' files have in common.
+/// The content of the newest cluster.yaml. If there is none yet, it is a first draft with this machine's SSH keys, and
+/// with either the saved file of a restored cluster or the settings that all machines have in common.
 fn current_file(paths: &Paths, history: &History, state: &State) -> Vec<u8> {
     let file = authoring::current_file(history, state);
     if history.head().is_some() {
@@ -161,7 +162,7 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State) -> Option<String> {
 
 fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced: bool) -> Result<(), Failure> {
     let (content, appended) = split(content);
-    // A terminal or an agent may block, so neither is used under the lock: the rollback of a trial needs it.
+    // The terminal and the SSH agent may block, so neither is used under the lock, which the rollback of a trial needs.
     let Stored { history, state } = load(paths)?;
     let draft = draft(paths, name, content, &history, &state)?;
 
@@ -180,7 +181,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         print_text(&format!("{text}\n"))?;
     }
     print_text(&consequences(paths, &draft, &history))?;
-    // An address counts even if this machine's node.yaml overrides it.
+    // A new alert URL is tested even if this machine's node.yaml overrides it.
     let former = history.layer().map(|layer| layer.file.as_bytes()).unwrap_or_default();
     let addresses = health::addresses::try_new(paths, former, draft.file.as_bytes(), is_forced)?;
 
@@ -216,7 +217,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         state.worked_before = working;
     }
 
-    // A full disk must not keep the owner from removing a key.
+    // If the disk is full, the history is held in memory, so that the owner can still remove a key.
     shared_config::store_or_hold(paths, &lock, &history).map_err(|error| shared_config::failure(paths, &error))?;
     lock.publish(paths, &state).map_err(config_state::failure)?;
     let outlook = shared_config::outlook(paths);
@@ -233,8 +234,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     print_text(&format!("version {version} is in force on this machine, on trial\n"))
 }
 
-/// Fails if a machine verifies only signatures of Ed25519, unless the owner insists. Warns of the machines that have
-/// not answered, because they may have the same limit.
+/// For a signature by a key other than Ed25519: fails if a machine cannot verify it, unless `is_forced`. Warns of the
+/// machines that have not answered, because they may have the same limit.
 fn name_older_machines(paths: &Paths, name: &str, is_forced: bool) -> Result<(), Failure> {
     let effect = "an older image verifies only keys of the type ed25519, and takes neither this version nor a \
                   later one until its upgrade";
@@ -274,9 +275,10 @@ fn preview(draft: &Draft, state: &State) -> String {
     lines.join("\n") + "\n"
 }
 
-/// What the version means for a change that has failed, and for Kubernetes.
+/// The warnings about what the new version does to an earlier change that has failed, and to the API of Kubernetes.
 fn consequences(paths: &Paths, draft: &Draft, history: &History) -> String {
     let stopped = draft.warning(history, &shared_config::view(paths));
+    // etcd with one or two servers loses its quorum while a server restarts.
     let stops_api = draft.shared.restarts_k3s() && matches!(k3s::etcd::quorum::count_servers(paths), 1 | 2);
     let restarts = stops_api.then(|| k3s::lease::API_OUTAGE.to_owned());
     stopped.into_iter().chain(restarts).map(|text| format!("warning: {text}\n")).collect()

@@ -1,4 +1,4 @@
-//! Has the owner's SSH agent sign. The protocol is that of draft-ietf-sshm-ssh-agent.
+//! Asks the owner's SSH agent for a signature. The protocol is that of draft-ietf-sshm-ssh-agent.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -33,7 +33,7 @@ pub(crate) fn is_forwarded() -> bool {
     socket().is_some()
 }
 
-/// Signs `data` with one of `keys`, if possible with one that older machines can verify. The error is the cause.
+/// Signs `data` with one of `keys`. Ed25519 keys are tried first, because older machines can verify no others.
 pub(super) fn sign(keys: &BTreeSet<Key>, data: &[u8]) -> base::Result<SshSignature> {
     let (key, signature) = sign_to_blobs(keys, data)?;
     SshSignature::of_blobs(&key, &signature).ok_or_else(|| REFUSED.into())

@@ -105,10 +105,10 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
         GuestRequest { name: name.to_owned(), key, key_made_here, mesh: node.subnet, services, via, endpoint };
 
     let (recorded, progress) = key_change::record(paths, &Command::AddGuest { request }).map_err(&failed)?;
-    let lost =
+    let with_readd_advice =
         |cause: String| failed(format!("{cause}; run 'node-agent guest remove {name}', and add it again").into());
-    let profile: Profile = recorded.guest.ok_or_else(|| lost("node-agent returns no file".to_owned()))?;
-    let gateway = profile.nodes.first().ok_or_else(|| lost("node-agent names no gateway".to_owned()))?;
+    let profile: Profile = recorded.guest.ok_or_else(|| with_readd_advice("node-agent returns no file".to_owned()))?;
+    let gateway = profile.nodes.first().ok_or_else(|| with_readd_advice("node-agent names no gateway".to_owned()))?;
     let port = gateway.endpoint.port();
 
     // A renewal keeps the endpoint that the owner gave earlier.
@@ -118,7 +118,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
 
     // The private key exists only here, so a closed pipe is an error, too.
     let written = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
-    written.map_err(|error| lost(format!("it is recorded, but its file was not written: {error}")))?;
+    written.map_err(|error| with_readd_advice(format!("it is recorded, but its file was not written: {error}")))?;
     if key_made_here
         && io::stderr().is_terminal()
         && let Some(code) = qr_code::draw(&text)
@@ -175,7 +175,8 @@ fn remove(paths: &Paths, name: &str, json: bool, failed: impl Fn(base::Error) ->
     print_text(&removal_text(name, &overview.away))
 }
 
-/// The result of `guest remove`. A node that is `away` may be running without its agent, and `wg0` keeps its peers.
+/// The text that `guest remove` prints. A node in `away` may be running without its agent, and its `wg0` then still
+/// admits the guest.
 fn removal_text(name: &str, away: &[String]) -> String {
     if away.is_empty() {
         return format!("{name} is removed: every node refuses it\n");
@@ -191,7 +192,7 @@ fn removal_text(name: &str, away: &[String]) -> String {
 fn new_key() -> Result<(WgKey, Zeroizing<String>), Failure> {
     let mut bytes = Zeroizing::new([0; 32]);
     random(&mut bytes)?;
-    // It is clamped as by `wg genkey`.
+    // The bits are clamped for Curve25519, as `wg genkey` does.
     bytes[0] &= 248;
     bytes[31] = (bytes[31] & 127) | 64;
     let key = WgKey(PublicKey::from(&StaticSecret::from(*bytes)).to_bytes());
@@ -254,6 +255,7 @@ fn table(guests: &[GuestLine], now: UnixTime) -> String {
 fn print_hosts(paths: &Paths, ssh: bool) -> Result<(), Failure> {
     let document = current::read(paths)?;
     let mut peers: Vec<_> = document.peers.iter().filter(|peer| peer.verified).collect();
+    // Names that differ only in case collide, and the first one wins. Lower-case names come first, then smaller ids.
     peers.sort_by_key(|peer| (peer.name.chars().any(|letter| letter.is_ascii_uppercase()), &peer.node_id));
     let peers = peers.into_iter().filter_map(|peer| Some((peer.name.as_str(), peer.address?)));
     let names = [(document.own.name.as_str(), document.own.address)].into_iter().chain(peers);

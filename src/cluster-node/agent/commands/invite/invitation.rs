@@ -16,7 +16,8 @@ const HEADER: &str = "\
 # It holds the cluster's secret: keep it readable by root alone.
 ";
 
-/// Another LAN may have the same network, and the node would serve the API there.
+/// A comment for the invitation. Another LAN may use the same subnet, and the new node would then serve the API on the
+/// virtual IP there.
 const VIRTUAL_IP_NOTE: &str = "# Remove the line virtual_ip if the new node is on another LAN.\n";
 
 /// The keys of node.yaml that a new node needs. Node-specific keys are left out.
@@ -64,7 +65,7 @@ struct Roles {
     capabilities: Option<Capabilities>,
 }
 
-/// The other capabilities describe one node.
+/// The capabilities that an invitation carries. All others describe a single node, and are not passed on.
 #[derive(Default, Serialize)]
 struct Capabilities {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,7 +123,8 @@ impl Invitation {
         self.roles.as_ref()?.capabilities.as_ref()?.virtual_ip
     }
 
-    /// The text of node.yaml, whose values cluster.yaml may override. `version` is this machine's cluster.yaml.
+    /// The text of node.yaml, whose values cluster.yaml may override. `version` is the version of this machine's
+    /// cluster.yaml.
     pub(super) fn yaml(&self, version: Option<&str>) -> base::Result<Zeroizing<String>> {
         // By default a join key would go on a line of its own, and an operator who copies the line `auth_key:` would
         // miss it.

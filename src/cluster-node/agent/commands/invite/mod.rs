@@ -71,13 +71,13 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
     if report.is_some_and(|report| report.expelled_by.is_some()) {
         return Err(refusal("this node was expelled from the cluster; run the command on another node"));
     }
-    // Ask the agent directly: its report may lag behind an `expel` that was just interrupted.
-    // An agent of version 0.1.0 knows only the second command.
-    let asked = control::ask(paths, &Command::Invite)
+    // Ask the agent directly: its report may lag behind an `expel` that was just interrupted. An agent of version 0.1.0
+    // does not know `Invite`, so it is asked for `Progress`.
+    let from_agent = control::ask(paths, &Command::Invite)
         .or_else(|_| control::ask(paths, &Command::Progress))
         .ok()
         .map(|reply| reply.progress.status);
-    let Some(status) = asked.as_ref().or(report.map(|report| &report.membership)) else { return Ok(()) };
+    let Some(status) = from_agent.as_ref().or(report.map(|report| &report.membership)) else { return Ok(()) };
 
     if status.standing != Standing::Member {
         return Err(refusal("this node's key is superseded; run the command on another node"));
@@ -150,6 +150,7 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
         all.extend(host_address::reachable(config, subnet).map(|own| SocketAddr::new(own, port).to_string()));
     }
 
+    // No other node is known to be alive, so the stored addresses of the other nodes are added.
     if all.len() < 2 {
         let mut stored = seeds::read(paths);
         if stored.is_empty() {
@@ -162,8 +163,8 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
         }
     }
 
-    // The announced addresses are private behind NAT. So the join targets come first, or else this node's public
-    // address: the other nodes have joined through those.
+    // Behind NAT, the announced addresses are private. So the addresses through which the other nodes have joined come
+    // first: the configured join targets, or else this node's public address.
     if let Some(public) = report.and_then(|report| report.own.public_address) {
         let mut outer: Vec<String> =
             config.discovery.bootstrap_peers.iter().map(|target| with_port(target, port)).collect();
@@ -172,17 +173,18 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
         }
         all.splice(..0, outer.into_iter().take(MAX_TARGETS - 1));
     }
-    // The name stays valid when its address changes.
+    // A DNS name comes before all addresses, because it stays valid when the address changes.
     if let Some(name) = config.discovery.advertised_name() {
         all.insert(0, format!("{name}:{port}"));
     }
 
-    // Two homes may use the same private address.
+    // Duplicates are removed. Two nodes in different homes may have the same private address.
     let mut seen = BTreeSet::new();
     all.retain(|target| seen.insert(target.clone()));
     all.truncate(MAX_TARGETS);
 
-    // The new node may reach only one of this host's networks, or have only one version of IP.
+    // This host's other addresses are appended, if gossip listens on them. The new node may reach only one of this
+    // host's networks, or have only one version of IP.
     if let Some(own) = members.iter().find(|member| report.is_some_and(|report| report.own.name == member.name)) {
         let bound = sockets::on_port(own.port);
         let mut others = other_addresses::read(&own.tags, config.networking.subnet);

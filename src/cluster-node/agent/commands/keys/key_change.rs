@@ -85,19 +85,19 @@ fn is_absent(error: &io::Error) -> bool {
 /// the next step.
 pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyChange> {
     let started = Instant::now();
-    let mut answered = Instant::now();
-    let mut last = None;
-    let mut since = Instant::now();
+    let mut last_answer = Instant::now();
+    let mut last_obstacle = None;
+    let mut obstacle_since = Instant::now();
     let mut logged = BTreeSet::new();
     let strangers = progress.strangers.clone();
 
     while let Some(obstacle) = Obstacle::of(&progress) {
-        if last.as_ref() != Some(&obstacle.text) {
-            last = Some(obstacle.text.clone());
-            since = Instant::now();
+        if last_obstacle.as_ref() != Some(&obstacle.text) {
+            last_obstacle = Some(obstacle.text.clone());
+            obstacle_since = Instant::now();
         }
         let timeout = if obstacle.kind == ObstacleKind::Transient { CHANGE_TIMEOUT } else { OBSTACLE_TIMEOUT };
-        let has_timed_out = since.elapsed() >= timeout || started.elapsed() >= CHANGE_TIMEOUT;
+        let has_timed_out = obstacle_since.elapsed() >= timeout || started.elapsed() >= CHANGE_TIMEOUT;
         if obstacle.kind == ObstacleKind::Fatal || has_timed_out {
             match obstacle.kind {
                 ObstacleKind::Cosmetic => break,
@@ -108,7 +108,7 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
             }
         }
 
-        if since.elapsed() >= PROGRESS_DELAY && logged.insert(obstacle.text.clone()) {
+        if obstacle_since.elapsed() >= PROGRESS_DELAY && logged.insert(obstacle.text.clone()) {
             info!("waiting for {}", obstacle.text);
         }
 
@@ -116,9 +116,9 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
         match control::ask(paths, &Command::Progress) {
             Ok(reply) => {
                 progress = reply.progress;
-                answered = Instant::now();
+                last_answer = Instant::now();
             }
-            Err(_) if answered.elapsed() < AGENT_TIMEOUT => {}
+            Err(_) if last_answer.elapsed() < AGENT_TIMEOUT => {}
             Err(error) => {
                 base::bail!("it is recorded, but node-agent does not answer any more: {error}; start its unit");
             }
@@ -189,7 +189,7 @@ enum ObstacleKind {
 impl Obstacle {
     fn of(progress: &Progress) -> Option<Obstacle> {
         let obstacle = |kind, text: String| Some(Obstacle { kind, text: printable(&text) });
-        let at = |reach: Reach| names(progress.nodes.iter().filter(|node| node.reach == reach)).join(", ");
+        let names_at = |reach: Reach| names(progress.nodes.iter().filter(|node| node.reach == reach)).join(", ");
         let status = &progress.status;
 
         if let Some(dispute) = status.disputes.iter().find(|dispute| dispute.member) {
@@ -205,12 +205,12 @@ impl Obstacle {
             );
         }
 
-        let behind = at(Reach::Behind);
+        let behind = names_at(Reach::Behind);
         if !behind.is_empty() {
             return obstacle(ObstacleKind::Transient, format!("{behind} to take the new key"));
         }
 
-        let silent = at(Reach::NoAgent);
+        let silent = names_at(Reach::NoAgent);
         if !silent.is_empty() {
             let text = format!("{silent}, where gossip runs and node-agent does not answer: start it there");
             return obstacle(ObstacleKind::Persistent, text);
@@ -226,7 +226,7 @@ impl Obstacle {
             return obstacle(ObstacleKind::Transient, text);
         }
 
-        let switched = at(Reach::Switched);
+        let switched = names_at(Reach::Switched);
         if !switched.is_empty() {
             return obstacle(ObstacleKind::Cosmetic, format!("gossip to show {switched} with the new key"));
         }

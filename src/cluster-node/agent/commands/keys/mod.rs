@@ -160,7 +160,8 @@ impl Session {
         self.failed(format!("{}: {error}", self.label), "'node-agent keys list' shows the present state")
     }
 
-    /// Requests the keys of every node, and compares them with the records of the members.
+    /// Requests the keys of every node, and compares them with the records of the members. Returns how the keys are
+    /// distributed, and the keys themselves.
     fn census(&mut self) -> Result<(KeyDistribution, Vec<Key>), Failure> {
         let answer = self.ask(None, "").map_err(|error| self.silent(&error))?;
         let mut count = KeyCounts { nodes: answer.nodes, answered: answer.answered, ..KeyCounts::default() };
@@ -219,9 +220,9 @@ fn await_settled(paths: &Paths) -> Option<Progress> {
     let started = Instant::now();
     loop {
         let progress = control::ask(paths, &Command::Progress).ok()?.progress;
-        let is_passing = progress.status.waiting.as_ref().is_some_and(|wait| !wait.needs_owner());
-        let is_noticed = progress.outsiders.is_empty() || progress.status.waiting.is_some();
-        let is_settled = !is_passing && is_noticed;
+        let will_clear = progress.status.waiting.as_ref().is_some_and(|wait| !wait.needs_owner());
+        let awaits_gossip = !progress.outsiders.is_empty() && progress.status.waiting.is_none();
+        let is_settled = !will_clear && !awaits_gossip;
         if is_settled || started.elapsed() >= SETTLE_TIMEOUT {
             return Some(progress);
         }
@@ -240,6 +241,7 @@ fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progres
     let ring = keyring::read(&paths.keyring())?.unwrap_or_default();
 
     let listed = |names: BTreeSet<&str>| names.into_iter().collect::<Vec<_>>().join(", ");
+    // The expelled nodes that can decrypt the request, because they know a key that this node still has.
     let readers = match progress {
         Some(progress) => progress.status.exposed_to.iter().map(String::as_str).collect(),
         None => ring
@@ -249,6 +251,7 @@ fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progres
             .flat_map(|key| exposure(&key))
             .collect::<BTreeSet<_>>(),
     };
+    // The expelled nodes that know `key` itself.
     let holders = Secret::parse(&key.text).map(|key| exposure(&key)).unwrap_or_default();
 
     if step == Step::Remove {
@@ -316,7 +319,8 @@ pub(super) fn change(
         return Err(session.failed(printable(&Refused::Isolated(absent_majority).to_string()), "nothing was changed"));
     }
     if step == Step::Use {
-        // A node with a full disk or an older gossip has the key only in memory, and its record does not name it.
+        // Wait until the record of each node names the key. A node with a full disk or an older gossip has the key only
+        // in memory, and its record does not name it.
         session
             .wait(|census| census.announced(name))
             .map_err(|cause| session.failed(cause, &missing_key_advice(name)))?;

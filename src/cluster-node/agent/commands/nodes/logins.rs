@@ -1,4 +1,4 @@
-//! Names the machines on which a key works that cluster.yaml does not list.
+//! Warns of the machines that still accept an SSH key which cluster.yaml does not list.
 
 use super::table::Row;
 use crate::shared_config::summary::login_digests;
@@ -6,21 +6,22 @@ use config::NodeYaml;
 use node::Paths;
 use node::machine::shared_config;
 
-/// The warnings about the SSH keys of `nodes`, by the newest version that this machine knows.
+/// The warnings about the SSH keys of `nodes`, compared with the newest cluster.yaml that this machine knows.
 pub(super) fn warnings(paths: &Paths, nodes: &[Row]) -> Vec<String> {
     let history = shared_config::history(paths);
     let Some(version) = history.head().map(|head| head.name()) else { return Vec::new() };
     let listed = login_digests(&NodeYaml::parse(history.chain().file.as_bytes()).login.keys.join("\n"));
 
-    let has_other = |row: &Row| row.summary.config.iter().flat_map(|it| &it.logins).any(|key| !listed.contains(key));
-    // A node reports its logins before its health.
+    let has_unlisted_key =
+        |row: &Row| row.summary.config.iter().flat_map(|it| &it.logins).any(|key| !listed.contains(key));
+    // A node reports its logins before its health. So a node with a health and no logins runs an older version.
     let is_older = |row: &Row| row.summary.config.is_none() && row.summary.healthy.is_some();
     let is_silent = |row: &Row| row.summary.config.is_none() && !is_older(row);
     let may_work =
         |names: String, why: &str| format!("if you have removed an SSH key, it may still work on {names}: {why}");
 
     let mut texts = Vec::new();
-    if let Some(names) = names_where(nodes, has_other) {
+    if let Some(names) = names_where(nodes, has_unlisted_key) {
         texts.push(format!("an SSH key that cluster.yaml {version} lacks still works on {names}"));
     }
     if let Some(names) = names_where(nodes, is_older) {

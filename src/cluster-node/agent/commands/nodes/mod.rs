@@ -98,7 +98,7 @@ fn width() -> usize {
 pub(super) struct Verifiers {
     /// These machines follow cluster.yaml, but refuse such a signature.
     pub older: Vec<String>,
-    /// These nodes are older than cluster.yaml.
+    /// These nodes run a version that does not know cluster.yaml at all.
     pub oldest: Vec<String>,
     /// These nodes have not answered.
     pub silent: Vec<String>,
@@ -126,9 +126,9 @@ pub(super) fn own_values(paths: &Paths) -> Result<Vec<BTreeSet<String>>, Failure
 
 /// What each other node that answers says about its k3s.
 pub(super) fn k3s_versions(paths: &Paths) -> BTreeMap<String, VersionReport> {
-    // The first stage of an answer has neither its settings nor its k3s.
-    let has_told = |row: &Row| !row.is_own && (row.summary.config.is_some() || row.summary.healthy.is_some());
-    let rows = query_all(paths).map(|all| all.nodes).unwrap_or_default().into_iter().filter(has_told);
+    // A node answers in stages, and the first stage has neither its settings nor its k3s. Such a node is left out.
+    let has_reported = |row: &Row| !row.is_own && (row.summary.config.is_some() || row.summary.healthy.is_some());
+    let rows = query_all(paths).map(|all| all.nodes).unwrap_or_default().into_iter().filter(has_reported);
     rows.map(|row| (row.name, row.summary.k3s.unwrap_or_default())).collect()
 }
 
@@ -165,8 +165,8 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
         nodes.push(row(&peer.name, peer.address, silent));
     }
 
-    // A node that has shut down is no peer, and gossip does not remember a failed one over a restart.
-    // A node that is excluded from the cluster knows nothing of the others.
+    // Adds the members that are not among the peers: a node that has shut down is no peer, and gossip forgets a failed
+    // node over a restart. If this node is excluded from the cluster, it knows nothing about the members.
     let members = match stored {
         Some(stored) if document.membership.standing == Standing::Member => stored.member_names(),
         _ => BTreeSet::new(),
@@ -196,7 +196,7 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     Ok(Nodes { version: 1, nodes })
 }
 
-/// The living peers that have not answered, and to which only pings pass.
+/// The living peers that have not answered, and to which a firewall lets only pings pass.
 async fn filtered(document: &Document, answers: &BTreeMap<Ipv4Addr, Stage>) -> Vec<Ipv4Addr> {
     let own = document.own.address;
     let mut tests = tokio::task::JoinSet::new();

@@ -21,7 +21,8 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The interval at which a request is repeated until its final reply arrives.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The last stage that each node has sent in time, by its mesh address. This node is asked without its agent.
+/// The last stage of its summary that each node has sent in time, by mesh address. This node's summary is collected
+/// directly, without its agent.
 pub(super) async fn ask(paths: &Paths, document: &Document, keyring: &Keyring) -> BTreeMap<Ipv4Addr, Stage> {
     let own = document.own.address;
     let peers = document.peers.iter().filter_map(|peer| peer.address).collect();
@@ -33,7 +34,8 @@ pub(super) async fn ask(paths: &Paths, document: &Document, keyring: &Keyring) -
     answers
 }
 
-/// How long after the first request a node is waited for, if `last` is its last stage.
+/// How long to wait for a node, counted from the first request. `last` is the last stage that it has sent, whose flag
+/// says whether it is final.
 fn timeout_after(last: Option<&Stage>) -> Duration {
     match last {
         Some((true, _)) => Duration::ZERO,

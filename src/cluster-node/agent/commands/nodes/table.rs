@@ -9,10 +9,10 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-/// The columns that a table loses, in this order, until it fits the terminal.
+/// The columns that are dropped, in this order, until the table fits the terminal.
 const DISPENSABLE: [&str; 4] = ["LOAD", "UPTIME", "MEMORY", "DISK"];
 
-/// A line for each node, and then their findings. The table has at most `width` columns.
+/// A line for each node, and then their findings. The lines of the table are at most `width` characters wide.
 pub(super) fn text(nodes: &[Row], width: usize) -> String {
     let has_config = nodes
         .iter()
@@ -30,7 +30,7 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
     }
     let mut text: String = table(&rows).lines().map(|line| truncated(line, width) + "\n").collect();
 
-    // Several nodes have the same finding about the cluster.
+    // Duplicate lines are dropped, because several nodes may have the same finding about the cluster.
     let mut seen = BTreeSet::new();
     let lines = nodes.iter().flat_map(errors).chain(nodes.iter().flat_map(warnings));
     let problems: String = lines.filter(|line| seen.insert(line.clone())).map(|line| line + "\n").collect();

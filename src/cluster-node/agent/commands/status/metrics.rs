@@ -90,7 +90,7 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
     all.push(family("missing_member_last_seen_time_seconds", help, last_seen));
 
     for (name, help, value) in PEER_METRICS {
-        // The address keeps two peers apart whose names differ only in control characters.
+        // The address is a label too. It keeps two peers apart whose names differ only in control characters.
         let sample = |peer: &Peer| {
             Some((labels(&[("peer", &peer.name), ("address", &peer.address?.to_string())]), value(peer)?))
         };

@@ -169,15 +169,16 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
     let mut end: String = notes(document, uptime).iter().map(|(label, note)| labelled(label, [note])).collect();
     end.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
 
-    // Some findings have a line with a label of their own.
-    let known: BTreeSet<String> =
+    // Some findings already have a line with a label of their own. The texts of those lines are collected, so that no
+    // finding is printed twice.
+    let printed_texts: BTreeSet<String> =
         (text.clone() + &end).lines().filter_map(|it| it.get(LABEL_WIDTH + 1..)).map(str::to_owned).collect();
-    // The first finding about tunnels has the cause of the others.
+    // Only the first finding about tunnels is printed, because it has the cause of the others.
     let repeats = Vec::from_iter(document.findings.iter().filter(|it| it.kind == Kind::Tunnel).skip(1));
-    let is_said = |it: &Finding| repeats.contains(&it) || (it.kind == Kind::Membership && it.key == "expelled");
-    for finding in document.findings.errors().chain(document.findings.warnings()).filter(|it| !is_said(it)) {
+    let is_redundant = |it: &Finding| repeats.contains(&it) || (it.kind == Kind::Membership && it.key == "expelled");
+    for finding in document.findings.errors().chain(document.findings.warnings()).filter(|it| !is_redundant(it)) {
         let message = printable(&finding.to_string());
-        if !known.contains(&message) {
+        if !printed_texts.contains(&message) {
             text.push_str(&labelled(label(finding), [&message]));
         }
     }

@@ -30,7 +30,7 @@ struct NodeBox {
     lines: [String; 3],
     title: String,
     state: Option<State>,
-    /// The number of the node at which its line begins: its relay, or 0 for this node.
+    /// The index of the node at which the line to this box begins: its relay, or 0 for this node.
     from: usize,
 }
 
@@ -46,20 +46,21 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
     nodes.extend(document.peers.iter().map(|peer| peer_box(document, peer, now)));
     let title = format!("The mesh as {} sees it", own.name);
 
+    // The sizes: all boxes are as wide as the longest line, and stand on a circle that has room for all.
     let columns = nodes.iter().flat_map(|node| &node.lines).map(|line| width(line)).max().unwrap_or(0);
-    let wide = to_f64(columns) * text_width("m", FONT_SIZE_PX) + 2.0 * PADDING;
-    let radius = MIN_RADIUS.max(to_f64(nodes.len()) * (wide.max(BOX_HEIGHT) + BOX_GAP) / TAU);
-    let across = 2.0 * (radius + MARGIN) + wide;
-    let down = 2.0 * (radius + MARGIN) + BOX_HEIGHT;
+    let box_width = to_f64(columns) * text_width("m", FONT_SIZE_PX) + 2.0 * PADDING;
+    let radius = MIN_RADIUS.max(to_f64(nodes.len()) * (box_width.max(BOX_HEIGHT) + BOX_GAP) / TAU);
+    let total_width = 2.0 * (radius + MARGIN) + box_width;
+    let circle_height = 2.0 * (radius + MARGIN) + BOX_HEIGHT;
     let legend = State::ALL.map(|state| format!("{} {}", count(document, state), legend(state)));
     let legend_width = legend.iter().map(|text| text_width(text, FONT_SIZE_PX) + BOX_GAP + 2.0 * MARGIN).sum::<f64>();
-    let across = across.max(legend_width + MARGIN).max(text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN);
+    let total_width = total_width.max(legend_width + MARGIN).max(text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN);
 
-    let mut svg = Svg::new(across, down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT, &title);
+    let mut svg = Svg::new(total_width, circle_height + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT, &title);
     svg.describe(&description(document, now));
     svg.text("head", MARGIN, MARGIN + 2.0, "font-weight=\"bold\"", &title);
 
-    let x = across / 2.0;
+    let x = total_width / 2.0;
     let y = 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius;
     // This node is at the top; the others follow clockwise.
     let position = |number: usize| {
@@ -67,6 +68,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
         (x + radius * angle.cos(), y + radius * angle.sin())
     };
 
+    // The tunnels are drawn first, so that the boxes cover their ends.
     for (number, node) in nodes.iter().enumerate() {
         if let Some(state) = node.state {
             let (from_x, from_y) = position(node.from);
@@ -84,7 +86,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
         };
         svg.rect(
             class,
-            Rect { x: x - wide / 2.0, y: y - BOX_HEIGHT / 2.0, width: wide, height: BOX_HEIGHT },
+            Rect { x: x - box_width / 2.0, y: y - BOX_HEIGHT / 2.0, width: box_width, height: BOX_HEIGHT },
             more,
             &node.title,
         );
@@ -94,8 +96,9 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
         }
     }
 
+    // The legend, below the circle.
     let mut x = MARGIN;
-    let y = down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT / 2.0;
+    let y = circle_height + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT / 2.0;
     for (state, text) in State::ALL.into_iter().zip(&legend) {
         let (class, dashes) = line(state);
         svg.path(class, &format!("M{x:.1} {:.1}L{:.1} {:.1}", y - 4.0, x + BOX_GAP, y - 4.0), dashes);

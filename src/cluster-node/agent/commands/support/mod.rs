@@ -26,8 +26,9 @@ use secrets::COMMAND_TIMEOUT;
 
 /// The directory that the archive unpacks into.
 const DIRECTORY: &str = "clusteros-support";
-/// How much of the end of each file is taken, and of how many logs, the most recent first.
+/// How much of the end of each file is taken.
 const MAX_FILE_BYTES: u64 = 256 << 10;
+/// How many logs are taken, the most recent first.
 const MAX_LOGS: usize = 64;
 
 /// The commands of this program whose output is taken.
@@ -69,7 +70,7 @@ pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
     let failed =
         |cause: &str, next: &str| Failure::failed(format!("unable to write {}: {cause}; {next}", path.display()));
 
-    // A user who cannot read the secrets could not have them removed from the logs.
+    // The archive needs the secrets, so that it can remove them from the logs. A user who cannot read them gets none.
     let is_denied = |path: PathBuf| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if [host.paths.node_yaml(), host.paths.keyring()].into_iter().any(is_denied) {
         return Err(failed("only root can read this node's files", "run as root"));
@@ -119,7 +120,7 @@ fn entries(host: &Host) -> Vec<Entry> {
         }
     }
 
-    // The key may have changed meanwhile.
+    // The secrets are read again, because the key may have changed meanwhile.
     secrets::of_state(paths, &mut redactor);
     entries.into_iter().map(|entry| cleaned(entry, &redactor)).collect()
 }
@@ -157,7 +158,7 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
 
     let mut entries = Vec::new();
     for (name, mut value) in values {
-        // A value without a name only teaches the redactor its secrets.
+        // `strip` also teaches the redactor the secrets. That is the only use of a value without a name.
         redactor.strip(&mut value);
         if let Some(name) = name {
             entries.push((format!("configuration/{name}.json"), format!("{value:#}\n")));

@@ -15,7 +15,8 @@ use config::value;
 
 /// What stands in place of a secret.
 const REDACTED: &str = "[redacted]";
-/// This many consecutive characters of a known secret are recognised, so a wrapped or truncated one is, too.
+/// Any run of this many characters of a known secret is recognised. So a secret is also found if it is wrapped or
+/// truncated.
 const WINDOW_BYTES: usize = 12;
 /// A shorter secret is not searched for: it would match ordinary words.
 const MIN_SECRET_BYTES: usize = 6;
@@ -56,6 +57,7 @@ const OWN_PROGRAMS: &[&str] = &["node-agent", "applianced", "initctl"];
 /// The known secrets, and the known public keys.
 #[derive(Default)]
 pub(super) struct Redactor {
+    /// Every run of [`WINDOW_BYTES`] bytes of every known secret, in each encoding.
     windows: HashSet<Vec<u8>>,
     /// The secrets that are shorter than a window.
     short: HashSet<String>,
@@ -73,7 +75,7 @@ impl Redactor {
         let list = format!("{secret:?}");
         let mut forms = vec![hex.to_uppercase(), hex, list.replace(' ', ""), list, bs58::encode(secret).into_string()];
         forms.push(String::from_utf8_lossy(secret).into_owned());
-        // Inside a longer value a secret may begin at each of the three bytes of a group.
+        // Base64 encodes groups of three bytes, and inside a longer value a secret may begin at each byte of a group.
         for rest in (0..3).filter_map(|start| secret.get(start..)) {
             let base64 = STANDARD_NO_PAD.encode(rest);
             forms.extend([base64.replace('+', "%2B").replace('/', "%2F"), base64, URL_SAFE_NO_PAD.encode(rest)]);
@@ -116,8 +118,8 @@ impl Redactor {
         self.public.insert(word.trim_end_matches('=').to_owned());
     }
 
-    /// Replaces the secrets of a configuration, and learns them. Every value of an `env` is replaced, and every argument
-    /// of another program, since nothing may show that it is secret.
+    /// Replaces the secrets of a configuration, and learns them. Every value of an `env` is replaced, and every
+    /// argument of a foreign program, because these may be secret without any sign of it.
     pub(super) fn strip(&mut self, value: &mut Value) {
         match value {
             Value::Object(entries) => {
@@ -162,7 +164,7 @@ impl Redactor {
                 }
             }
         }
-        // A message may name the server of the backups, so only the password in `to` is learnt.
+        // `backup.to` is hidden as a whole, but only its password is learnt: log messages may still name the server.
         if name == "backup"
             && let Some(to) = value.get_mut("to")
         {
@@ -180,13 +182,15 @@ impl Redactor {
             *value = base::url::redacted(&url).into();
         }
 
-        // The values of a unit's `secrets` are paths.
+        // A secret name hides its value, with two exceptions: a unit may have any name, and the values of a unit's
+        // `secrets` are paths.
         if !is_secret_name(name) || has_unit_keys(value) {
             self.strip(value);
         } else if name != "secrets" {
             self.take(value);
         }
 
+        // Every value of these tables is hidden. Only the long ones that are not paths are learnt as secrets.
         if ["env", "wifi"].contains(&name) && !value.is_string() && !has_unit_keys(value) {
             for_each_scalar(value, &mut |scalar| {
                 let text = std::mem::replace(scalar, REDACTED.into());
@@ -210,6 +214,7 @@ impl Redactor {
 
     /// The text without its secrets.
     pub(super) fn redact(&self, text: &str) -> String {
+        // First, mark the bytes of known secrets, and of values that their context shows to be secret.
         let bytes = text.as_bytes();
         let mut hidden = vec![false; bytes.len()];
         let windows = bytes.windows(WINDOW_BYTES).enumerate().filter(|(_, window)| self.windows.contains(*window));
@@ -219,6 +224,7 @@ impl Redactor {
             hidden[range].fill(true);
         }
 
+        // Then decide for whole words: a public key is shown, and a word that is partly secret is hidden entirely.
         for word in words(text, |byte| byte.is_ascii_alphanumeric() || b"+/_-%".contains(&byte)) {
             let letters = &text[word.clone()];
             if self.public.contains(letters) {
@@ -228,6 +234,7 @@ impl Redactor {
             }
         }
 
+        // Finally, replace each hidden run, together with its base64 padding.
         let mut clean = String::with_capacity(text.len());
         let mut was_hidden = false;
         for (at, letter) in text.char_indices() {
@@ -251,7 +258,8 @@ fn strip_command(value: &mut Value) {
         if !words.rsplit('/').next().is_some_and(|name| OWN_PROGRAMS.contains(&name)) {
             arguments.fill(REDACTED.into());
         }
-        // A whole command line in one word is a mistake that a bug report may well be about.
+        // A user may have written a whole command line as one word. A bug report may well be about that mistake, so the
+        // program stays visible.
         if let Some((first, _)) = words.split_once(char::is_whitespace) {
             *program = format!("{first} {REDACTED}").into();
         }
@@ -295,10 +303,13 @@ fn words(text: &str, belong: fn(u8) -> bool) -> impl Iterator<Item = Range<usize
     })
 }
 
-/// Whether a word contains as many random digits as a key has. Paths and identifiers have few capitals.
+/// Whether a word looks like a key: it is long enough, and is either hexadecimal or has the mix of cases of random
+/// base64. Paths and identifiers have few capitals.
 fn looks_like_key(word: &str) -> bool {
-    let share = |class: fn(&u8) -> bool| word.bytes().filter(class).count() * 6 >= word.len();
-    let is_base64 = word.len() >= MIN_BASE64_CHARS && share(u8::is_ascii_uppercase) && share(u8::is_ascii_lowercase);
+    // A class of letters is common if it makes up at least a sixth of the word.
+    let is_common = |class: fn(&u8) -> bool| word.bytes().filter(class).count() * 6 >= word.len();
+    let is_base64 =
+        word.len() >= MIN_BASE64_CHARS && is_common(u8::is_ascii_uppercase) && is_common(u8::is_ascii_lowercase);
     is_base64 || words(word, |byte| byte.is_ascii_hexdigit()).any(|run| run.len() >= MIN_HEX_CHARS)
 }
 
@@ -328,7 +339,7 @@ fn value_after(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     let rest = rest.trim_start_matches(' ');
     let (rest, length) = match rest.strip_prefix(['"', '\'']) {
         Some(quoted) => (quoted, closing_quote(quoted, rest.as_bytes()[0])),
-        // After a quoted name only a quoted value is text, and the JSON has to stay valid.
+        // After a quoted name, as in JSON, only a quoted value is replaced. Otherwise the JSON would become invalid.
         None if after.starts_with('"') => return None,
         None => (rest, rest.find([' ', '\t', '\n', '"', '\\']).unwrap_or(rest.len())),
     };

@@ -111,5 +111,6 @@ pub(super) fn of_units(paths: &Paths, table: &Value, redactor: &mut Redactor) {
     }
 }
 
-/// Timeout for each command. `node-agent status` waits 10 s each for a gossip and a device that hang.
+/// Timeout for each command. `node-agent status` may wait 10 s for a gossip that hangs, and 10 s for a device that
+/// hangs.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);

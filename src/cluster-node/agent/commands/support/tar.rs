@@ -14,11 +14,13 @@ pub(super) fn archive(files: &[(String, String)], unix_secs: u64) -> Vec<u8> {
         header.extend(
             format!("0000600\0{0:07o}\0{0:07o}\0{1:011o}\0{unix_secs:011o}\0{2:8}0", 0, content.len(), "").bytes(),
         );
+        // The magic string and the version 00 are at offset 257.
         header.resize(257, 0);
         header.extend(b"ustar\x0000");
         header.resize(BLOCK_BYTES, 0);
 
         let sum: u32 = header.iter().copied().map(u32::from).sum();
+        // The checksum is at offset 148. The last of its eight blanks stays.
         header.splice(148..155, format!("{sum:06o}\0").bytes());
 
         bytes.extend(header);
@@ -26,6 +28,7 @@ pub(super) fn archive(files: &[(String, String)], unix_secs: u64) -> Vec<u8> {
         bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);
     }
 
+    // Two empty blocks end the archive.
     bytes.resize(bytes.len() + 2 * BLOCK_BYTES, 0);
     bytes
 }

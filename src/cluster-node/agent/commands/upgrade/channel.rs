@@ -30,7 +30,7 @@ use upkeep::upgrade::rollout::MemberState;
 use upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
 use upkeep::upgrade::turn::{Survey, Turn};
 
-/// Timeout for the time of the peers.
+/// Timeout for asking the peers for their time.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_CHANNEL: &str = "upgrade.channel is not set; add it with 'node-agent config edit'";
 
@@ -48,15 +48,15 @@ fn open_lock(host: &Host) -> Result<File, Failure> {
     lock::open(&path).map_err(|error| failed(format!("{}: {}", path.display(), reason(&error))))
 }
 
-/// Installs the release on all running machines that lack it, or on the `only` one. It ignores `wait` and the window,
-/// and also installs a release that is blocked.
+/// Installs the release on all running machines that lack it, or on the `only` one. It ignores `upgrade.wait` and the
+/// upgrade window, and also installs a release that is blocked.
 pub fn install_now(host: &Host, without: &[String], only: Option<&str>) -> Result<(), Failure> {
     let paths = &host.paths;
-    let single = open_lock(host)?;
+    let channel_lock = open_lock(host)?;
     let channel = Channel { paths, url: host.config()?.upgrade().channel.ok_or_else(|| failed(NO_CHANNEL))? };
-    if !lock::take_now(&single) {
+    if !lock::take_now(&channel_lock) {
         info!("waiting, because this machine reads the channel or upgrades another one");
-        single.lock().map_err(|error| failed(reason(&error)))?;
+        channel_lock.lock().map_err(|error| failed(reason(&error)))?;
     }
     let _rollout_lock = lock(paths)?;
 
@@ -75,24 +75,25 @@ pub fn install_now(host: &Host, without: &[String], only: Option<&str>) -> Resul
     rollout::command(paths, &files, only.map_or(Scope::Running, Scope::Only), without)
 }
 
-/// Performs what is due. If the owner has typed the command, the channel is read first, and the result is printed.
+/// Performs the steps that are due. If the owner has typed the command, the channel is read first, and the result is
+/// printed.
 pub fn follow(host: &Host) -> Result<(), Failure> {
     let paths = &host.paths;
-    let single = open_lock(host)?;
-    if !lock::take_now(&single) {
+    let channel_lock = open_lock(host)?;
+    if !lock::take_now(&channel_lock) {
         return Err(failed(
             "this machine is reading it or upgrading a machine; try again later, or see 'initctl logs node-agent'",
         ));
     }
 
-    // The rollout lock is held from one turn to the next.
+    // The rollout lock, once taken, is held until the command ends, so that it covers the turns of all machines.
     let mut scheduler = upgrade_state::scheduler(paths, removed::names);
     let mut rollout_lock = None;
     let is_typed = std::env::var_os(SCHEDULED_VARIABLE).is_none();
     let mut must_read = is_typed;
     let mut outcome = Ok(());
     loop {
-        // The owner may end a rollout by changing node.yaml.
+        // The settings are read at each step, because the owner may end a rollout by changing node.yaml.
         let host = Host::new(paths);
         let config = host.config()?;
         let settings = upkeep::upgrade::channel_settings::settings(config, || node::state::time_zone::local(paths));
@@ -138,7 +139,8 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
     }
 }
 
-/// This machine during one step.
+/// This machine during one step. A keeper is one of the machines that download the channel's releases and coordinate
+/// their rollouts.
 struct Keeper<'a> {
     peers: Peers<'a>,
     channel: Channel<'a>,
@@ -167,13 +169,14 @@ impl Keeper<'_> {
         Ok(Now { unix: clock::unix_time(), is_set, is_outvoted: comparison.is_own_wrong() })
     }
 
-    /// Returns why the channel is unusable, if it is. A machine that is no keeper reads at most the index.
+    /// Reads the channel, and returns why it is unusable, if it is. The first [`KEEPERS`] living machines with a
+    /// channel, by name, are the keepers. Any other machine reads at most the index.
     fn poll(&mut self, must_read: bool) -> Result<Option<String>, Failure> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
         let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
         let is_keeper = self.scheduler.ranked(clock::unix_time(), &self.settings, keepers.take(KEEPERS).count());
 
-        // Any machine may become a keeper, and must then know those that are off.
+        // Any machine may become a keeper later, and must then know the machines that are off.
         self.scheduler.learn(self.peers.share_with_all(&self.ledger).iter(), &mut self.ledger);
         if !is_keeper {
             if !must_read {
@@ -183,11 +186,12 @@ impl Keeper<'_> {
             return Ok(self.channel.index().err().map(|error| self.cause(&error)));
         }
 
-        // A machine that cannot store must not download the same file every minute.
+        // The state is stored before the download. Otherwise a machine that cannot write would download the same file
+        // every minute.
         self.store()?;
         let wanted = self.channel.index().and_then(|index| self.scheduler.wanted(index, &self.ledger));
         let files: Result<Vec<Claim>, _> = wanted.and_then(|wanted| {
-            // The replaced release makes room first.
+            // The files of the replaced release are removed first, to make room.
             self.channel.keep_only(wanted.iter().map(|listing| &listing.claim));
             wanted.into_iter().map(|listing| self.fetch(listing)).collect()
         });
@@ -209,7 +213,7 @@ impl Keeper<'_> {
         let objection = File::open(&path).ok().and_then(|file| legacy_signers::objection(&self.peers, &file, &claim));
         let Some(objection) = objection else { return Ok(claim) };
 
-        // A stored copy keeps its signature, so the file would not be fetched again after it is signed anew.
+        // The file is removed. Otherwise this copy would keep its signature after the channel's file is signed anew.
         channel_files::remove_or_warn(&path);
         Err(PollError::Refused(format!("{name}: {objection}")))
     }
@@ -234,6 +238,7 @@ impl Keeper<'_> {
         Ok(members)
     }
 
+    /// Collects the states of all members, and upgrades one machine if the scheduler and the other machines agree.
     fn survey(&mut self) -> Result<(), Failure> {
         let members = self.members()?;
         let own = &self.peers.own;

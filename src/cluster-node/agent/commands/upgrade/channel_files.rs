@@ -53,7 +53,8 @@ impl Channel<'_> {
         self.paths.channel_files().join(format!("{}-{}.upgrade", claim.version, claim.architecture))
     }
 
-    /// Copies the file `name` of the channel to `out`. `excess` is the error for one above `max_bytes`.
+    /// Copies the file `name` of the channel to `out`. `excess` is the error message for a file larger than
+    /// `max_bytes`.
     fn download(&self, name: &str, max_bytes: u64, excess: &str, out: &mut dyn Write) -> base::Result<()> {
         let began = Instant::now();
         let mut buffer = vec![0; 1 << 16];
@@ -99,7 +100,8 @@ impl Channel<'_> {
         Ok(done > 0 && read_manifest(&copy.file).is_ok_and(|own| own.starts_with(&start[..done])))
     }
 
-    /// Stores the verified file of `listing`. A copy serves only while its signer is trusted, and the channel has it.
+    /// Downloads, verifies and stores the file of a listing. A stored copy is reused only while its signer is trusted
+    /// and the channel still offers the same file.
     pub fn fetch(&self, Listing { claim, file: name }: Listing) -> Result<Claim, PollError> {
         if let Some(copy) = self.open(&claim)
             && self.still_offers(&name, &copy).context(&name).map_err(unavailable)?
@@ -121,6 +123,7 @@ impl Channel<'_> {
         let excess = format!("there is room for only {room} bytes; check that file, and /var");
         self.download(&name, room, &excess, &mut upgrade.file).map_err(unavailable)?;
 
+        // If the file has no valid signature of its own, the channel may have one in a separate file.
         if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
             let mut signature = Vec::new();
             self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, OTHER_CONTENT, &mut signature)

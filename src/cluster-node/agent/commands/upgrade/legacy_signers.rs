@@ -13,7 +13,7 @@ use upkeep::upgrade::rollout::{Plan, RemoteAction, Report};
 use upkeep::upgrade::ssh_format::{KeyId, is_ed25519};
 use upkeep::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 
-/// Fails if an older machine of `plan` gets a file that a key of another kind than Ed25519 has signed.
+/// Fails if `plan` gives an older machine a file whose signing key is not Ed25519. Older machines verify no other kind.
 pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Plan) -> Result<(), Failure> {
     let is_other_kind =
         |file: usize| files.get(file).and_then(|it| signer(&it.file)).is_some_and(|key| !is_ed25519(&key));
@@ -31,9 +31,12 @@ pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Pl
     Err(failed(format!("{} (nothing was changed)", advice(&names))))
 }
 
-/// Names the older machines that need this file of a channel, if a key of another kind than Ed25519 has signed it.
+/// Why a channel's file must be refused: its signing key is not Ed25519, and an older machine needs the file. `None` if
+/// there is no objection.
 pub(super) fn objection(peers: &Peers<'_>, file: &File, claim: &Claim) -> Option<String> {
-    signer(file).filter(|key| !is_ed25519(key))?;
+    if is_ed25519(&signer(file)?) {
+        return None;
+    }
 
     let verifiers = nodes::verifiers(peers.paths).ok()?;
     let mut names = [verifiers.older, verifiers.oldest].concat();

@@ -40,11 +40,12 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
 /// The machines that the owner's command upgrades.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope<'a> {
-    /// All, and only if all are healthy.
+    /// All machines, and only if all are healthy.
     All,
-    /// Those that are on, whatever errors they have.
+    /// The machines that are on, whatever errors they have.
     Running,
-    /// This one of them, which then soaks the image.
+    /// Only the machine with this name, which then soaks the image: it runs the image for a while before the others get
+    /// it.
     Only(&'a str),
 }
 
@@ -56,7 +57,7 @@ pub(super) fn command(
     without: &[String],
 ) -> Result<(), Failure> {
     let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
-    // An owner who leaves nodes out has seen that they are down, and insists.
+    // An owner who leaves nodes out knows that they are down, and so the rollout may stop etcd's quorum.
     let urgency = if without.is_empty() { Urgency::Owner } else { Urgency::Overdue };
 
     let mut peers = Peers::open(paths)?;
@@ -142,12 +143,13 @@ pub(super) struct Rollout<'a> {
     /// The new images, and what their manifests say.
     pub files: &'a [UpgradeFile],
     pub claims: &'a [Claim],
-    /// Decides whether a turn of the owner's command may interrupt etcd's quorum.
+    /// Decides whether the upgrade of a node may interrupt etcd's quorum. Only the owner's command uses it.
     pub urgency: Urgency,
 }
 
 impl Rollout<'_> {
-    /// Makes the plan, once nothing is in its way. Also returns the members whose troubles do not stop it.
+    /// Makes the plan, and waits for transient obstacles to clear. Also returns the excused members, which may be
+    /// unreachable or have errors during the rollout.
     fn plan(&self, scope: Scope<'_>, without: &[String]) -> Result<(Plan, Vec<String>), Failure> {
         let Peers { paths, own, .. } = self.peers;
         let can_drain = k3s::is_server(paths, &own.config)?;
@@ -200,7 +202,8 @@ impl Rollout<'_> {
         let paths = self.peers.paths;
         let config = &self.peers.own.config;
         let is_unattended = self.peers.is_unattended;
-        // An interrupted rollout may have left a node cordoned. A release may be the fix for an API that is down.
+        // An interrupted rollout may have left a node cordoned. If the API is down, an unattended rollout goes on, and
+        // so does one that excuses this node: the release may be the fix for the API.
         if k3s::is_server(paths, config)?
             && let Err(cause) = k3s::uncordon_drained(paths, config)
             && !is_unattended
@@ -214,19 +217,21 @@ impl Rollout<'_> {
         let versions = self.claims.iter().map(|file| file.version.to_string()).collect();
         let started = Instant::now();
         let mut meter = None;
-        let mut recorded = None;
+        let mut current_node = None;
         let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, excused.to_vec(), Duration::ZERO);
 
         loop {
             let mut lines = coordinator.take_lines();
-            // The last line of a turn would count only one machine.
+            // The coordinator's last line counts the upgraded machines. It is dropped if this rollout covers only one
+            // machine, and an unattended rollout drops all its closing lines.
             match action {
                 Action::End(Ok(())) if is_unattended => lines.clear(),
                 Action::End(Ok(())) if self.peers.orders_soak => _ = lines.pop(),
                 _ => {}
             }
             let printed = lines.into_iter().try_for_each(|line| print_line(&line));
-            // If the terminal has gone, the rollout ends only before it changes a node again.
+            // If the terminal has gone, the rollout still waits for the current node and uncordons it. It stops before
+            // its next change.
             if !matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon) {
                 printed?;
             }
@@ -234,9 +239,9 @@ impl Rollout<'_> {
             let event = match action {
                 Action::Ask(node, request) => {
                     if let RemoteAction::Install { version, .. } = &request
-                        && recorded.as_ref() != Some(&node)
+                        && current_node.as_ref() != Some(&node)
                     {
-                        recorded = Some(node.clone());
+                        current_node = Some(node.clone());
                         if let Ok(version) = version.parse::<Version>() {
                             self.begin_turn(&node, &version, excused)?;
                         }
@@ -262,8 +267,9 @@ impl Rollout<'_> {
         }
     }
 
-    /// Takes the lease for the owner's upgrade of `node`, and records that in the ledgers. If the machine does not return,
-    /// no channel repeats the version. Does nothing for a channel's keeper, which has taken these steps already.
+    /// Takes the maintenance lease for the owner's upgrade of `node`, and records the attempt in the upgrade ledgers of
+    /// all machines. If the machine does not return, no channel then installs the version elsewhere. Does nothing for a
+    /// rollout from a channel, which has taken these steps already.
     fn begin_turn(&self, node: &str, version: &Version, excused: &[String]) -> Result<(), Failure> {
         let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
         lease::await_turn(paths, &own.config, Reason::Image)
@@ -283,14 +289,15 @@ impl Rollout<'_> {
         let mut ledger = upgrade_state::ledger(paths).ledger;
         let attempt = ledger.begin(node, version, clock::unix_time());
         attempt.was_healthy = excused.iter().all(|name| name != node);
-        // A machine that soaks asks the ledger before it reboots.
+        // A machine that soaks the image reads this flag before it reboots.
         attempt.may_stop_etcd = is_needed;
         self.peers.share_with_all(&ledger);
         Ok(())
     }
 
-    /// Returns the URL from which other nodes download the file. Unless that is the plain http URL of the command, this
-    /// node serves the file. A password then never leaves it, and the other nodes need no proxy.
+    /// Returns the URL from which other nodes download the file. That is the URL of the command if it is plain http,
+    /// and otherwise this node serves the file. So a password never leaves this node, and the other nodes need no
+    /// proxy.
     fn url(&self, upgrade: &UpgradeFile) -> Result<String, Failure> {
         let Peers { paths, own, .. } = self.peers;
         if let Some(url) = upgrade.source.shared_url().filter(|url| !is_proxied(paths, url)) {

@@ -18,7 +18,7 @@ use upkeep::settings::shared_config::link::signers_of;
 use upkeep::upgrade::manifest;
 use upkeep::upgrade::ssh_signature::{NAMESPACE, armor, signed_data};
 
-/// The copy has no name, and is on the file system of this path.
+/// The signed copy is an unnamed temporary file, on the file system of this path.
 const COPY: &str = "/var/lib/cluster-os/upgrade.part";
 
 /// Returns a signed copy, if `upgrade` is an unsigned local file and the owner has forwarded an agent. A download is
