@@ -1,4 +1,5 @@
-//! Seals the requests to a peer, and its answers. They are direct requests of gossip, like the exchange of statements.
+//! Encrypts and authenticates (seals) the requests to a peer, and its answers. They travel as direct requests of
+//! gossip, as the membership's statements do.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -23,6 +24,8 @@ pub(crate) struct Envelope<T> {
     pub body: T,
 }
 
+/// Encrypts `body` for the peer with the key `to`. The `kind` is the first byte, both outside and inside the
+/// encryption.
 pub(crate) fn seal(kind: u8, from: &Identity, to: WgKey, nonce: Nonce, body: impl Serialize) -> Option<Vec<u8>> {
     let mut text = vec![kind];
     let mut salt = [0; 32];
@@ -43,7 +46,8 @@ pub(crate) fn sockets(name: &str, tunnel: Option<Ipv4Addr>, members: &[Member], 
     let member = members.iter().find(|member| member.name == name);
     let port = member.map_or(port, |member| member.port);
 
-    // The tunnel also passes NAT, but gossip may be bound to one outer address.
+    // The tunnel comes first, because it also passes NAT. The outer address follows, because gossip may be bound to it
+    // alone.
     let hosts = tunnel.map(IpAddr::from).into_iter().chain(member.map(|member| member.addr));
     hosts.map(|host| SocketAddr::new(host, port)).collect()
 }
@@ -61,8 +65,8 @@ impl<'a> Question<'a> {
         Some(Question { own, peer, nonce, sealed: seal(kind, own, peer, nonce, body)? })
     }
 
-    /// Sends the request, and waits for a response of the given `kind`. `None` is a response that is not the peer's
-    /// answer to this request.
+    /// Sends the request, and waits for a response of the given `kind`. `Ok(None)` means that the response is not this
+    /// peer's answer to this request.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, socket: SocketAddr, kind: u8) -> Result<Option<T>, NoResponse> {
         let bytes = direct::send(socket, &self.sealed).await?;
         let answer = open(kind, self.own, &bytes).filter(|(from, it)| *from == self.peer && it.nonce == self.nonce);

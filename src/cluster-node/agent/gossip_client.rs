@@ -35,7 +35,8 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a test connection to a lost node, before gossip is asked to join it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long gossip keeps the detours of an earlier agent, if this one needs none.
+/// How long gossip keeps the detours that an earlier agent has set, if this agent needs none. A detour makes gossip
+/// reach a member through its mesh address.
 const INHERITED_DETOURS_LIFETIME: Duration = Duration::from_secs(10);
 
 /// What this node announces in gossip, and how it reaches gossip.
@@ -111,7 +112,7 @@ async fn listen(
     loop {
         let started = Instant::now();
         let members = client.members().await?;
-        let burst = (started.elapsed() * 4).clamp(MIN_DEBOUNCE, MAX_DEBOUNCE);
+        let debounce = (started.elapsed() * 4).clamp(MIN_DEBOUNCE, MAX_DEBOUNCE);
 
         // `out` is closed when this node has changed its address and the agent has restarted its loop. Another task
         // then watches gossip, and the tags here are stale.
@@ -129,7 +130,7 @@ async fn listen(
             event = client.next_event() => {
                 event?;
                 // Drains the rest of the burst. If the connection has broken, the next request returns the error.
-                drop(timeout(burst, async { while client.next_event().await.is_ok() {} }).await);
+                drop(timeout(debounce, async { while client.next_event().await.is_ok() {} }).await);
             }
             // If the sender is gone, this branch is disabled: the tags cannot change any more.
             Ok(()) = tags.changed() => {}
@@ -139,11 +140,11 @@ async fn listen(
     }
 }
 
-/// Keeps gossip's detours equal to `detours`, until their sender is gone. It has a connection of its own, because a
-/// gossip without this request closes the connection.
+/// Keeps gossip's detours equal to `detours`, until their sender is gone. It uses a separate connection, because a
+/// gossip that does not know this request closes the connection.
 async fn set_detours(own: &Own, detours: &mut watch::Receiver<Tags>) {
     if detours.borrow_and_update().is_empty() {
-        // Those of an earlier agent stay until this one has heard from its peers.
+        // The detours of an earlier agent stay until this agent has heard from its peers.
         drop(timeout(INHERITED_DETOURS_LIFETIME, detours.changed()).await);
     }
     loop {
@@ -161,7 +162,7 @@ async fn set_detours(own: &Own, detours: &mut watch::Receiver<Tags>) {
 async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Result<(), Error> {
     let Some(me) = members.iter().find(|member| member.name == own.name) else { return Ok(()) };
     let tags = own.tags.borrow().clone();
-    let gone: Vec<&str> = TAGS
+    let obsolete: Vec<&str> = TAGS
         .into_iter()
         .chain([
             FIRST_TAG,
@@ -177,10 +178,10 @@ async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Re
         .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
         .collect();
 
-    if gone.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {
+    if obsolete.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {
         return Ok(());
     }
-    match client.set_tags(&tags, &gone).await {
+    match client.set_tags(&tags, &obsolete).await {
         Err(Error::Rejected(cause)) => {
             warn!("unable to announce this node's record: {cause}; the other nodes do not let it in");
             Ok(())
@@ -207,9 +208,12 @@ async fn announce_address(
 
     // A gossip that has started on a host without IPv6 does not listen on it.
     let is_refused = |error: std::io::Error| error.kind() == std::io::ErrorKind::ConnectionRefused;
-    let is_deaf = address.is_ipv6() && TcpStream::connect(("::1", own.port)).await.is_err_and(is_refused);
-    let moved =
-        if is_deaf { Err(Error::Rejected("it listens only on IPv4".into())) } else { client.advertise(address).await };
+    let lacks_ipv6 = address.is_ipv6() && TcpStream::connect(("::1", own.port)).await.is_err_and(is_refused);
+    let moved = if lacks_ipv6 {
+        Err(Error::Rejected("it listens only on IPv4".into()))
+    } else {
+        client.advertise(address).await
+    };
 
     match moved {
         Err(Error::Rejected(cause)) => {

@@ -55,8 +55,8 @@ fn gossip_bind(config: &Config, announced: IpAddr) -> IpAddr {
     if bind.is_unspecified() && (announced.is_ipv6() || serves_both()) { Ipv6Addr::UNSPECIFIED.into() } else { bind }
 }
 
-/// Stores the record with which the node has `moved` to another mesh address, and updates the files that contain the
-/// address. Fails if the record cannot be stored: after a restart the node would return to the address that it lost.
+/// Stores `moved`, the node's record with a new mesh address, and updates the files that contain the address. Fails if
+/// the record cannot be stored: after a restart the node would return to the address that it lost.
 pub(super) fn relocate(paths: &Paths, node: &mut Node, moved: OwnRecord) -> Result<(), Failure> {
     node.set_own(moved);
     node.store(paths).map_err(|error| relocation_failure(paths, &error.to_string()))?;

@@ -11,10 +11,11 @@ use base::logging::reason;
 use cluster::alerts::post::Outcome;
 use node::{Paths, http, run};
 
-/// Timeout for the child, which ends its request earlier by itself.
+/// Timeout for the child. The child's HTTP request has a shorter timeout of its own.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A post, or a heartbeat if it has no text. The child reads it from stdin, since the URL is a secret.
+/// An alert to post, or a heartbeat if `text` is `None`. The child reads the request from stdin, since the URL is a
+/// secret.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Request {
     pub url: Option<String>,

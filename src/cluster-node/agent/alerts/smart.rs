@@ -16,7 +16,8 @@ use node::{Paths, files, run};
 const CHECK_INTERVAL: Duration = Duration::from_secs(CHECK_INTERVAL_SECS);
 const SMARTCTL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The last check. It has a thread of its own, because a failing disk can block a process beyond any timeout.
+/// The start time and the thread of the last check. A check runs in a thread of its own, because a failing disk can
+/// block a process beyond any timeout.
 #[derive(Default)]
 pub(super) struct Monitor(Option<(Instant, JoinHandle<()>)>);
 
@@ -60,7 +61,7 @@ fn check(paths: &Paths) {
     }
 }
 
-/// Sticks, card readers and virtual disks have no SMART.
+/// Whether `device` should support SMART. USB sticks, card readers and virtual disks do not.
 fn is_real_disk(paths: &Paths, device: &str) -> bool {
     let directory = paths.resolve(Path::new(&device.replacen("/dev", "/sys/block", 1)));
     let read = |name| fs::read_to_string(directory.join(name)).unwrap_or_default();

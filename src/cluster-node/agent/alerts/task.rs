@@ -1,5 +1,5 @@
-//! The task that runs [`Alerts`]. The main loop tells it the cluster and the settings, and the responder of the
-//! summaries passes on its datagrams.
+//! The task that runs [`Alerts`]. The main loop sends it the state of the cluster and the settings. Datagrams about
+//! alerts arrive on the port of the summaries, and the responder on that port forwards them to this task.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -30,15 +30,17 @@ use node::state::alert_urls;
 use node::state::stored::{ALERT_STATUS, ALERTS};
 use node::{Host, Paths, clock};
 
-/// Further datagrams are dropped, and the next round repeats their content.
+/// Capacity of the queue of received datagrams. A datagram that does not fit is dropped; the next round repeats its
+/// content.
 const MAX_QUEUED_DATAGRAMS: usize = 256;
-/// The pause between two repetitions of a test post that has failed at an edit.
+/// A change of the alert URL is followed by a test post. If that post has failed, it is repeated at this interval.
 const TEST_INTERVAL: Duration = Duration::from_secs(240);
 
 /// What the task knows from the main loop.
 #[derive(Clone)]
 struct Input {
-    /// The section `alerts:` of the last configuration that has loaded, so that a typo in the file is posted.
+    /// The section `alerts:` of the last configuration that could be loaded. So a typo that breaks the file can still
+    /// be posted as an alert.
     urls: config::alerts::Alerts,
     settings: Settings,
     view: Option<View>,
@@ -99,13 +101,14 @@ impl Task {
         Task { input, urls, datagrams }
     }
 
-    /// Tells the task the present state.
+    /// Sends the present state of the cluster and the settings to the task.
     pub(crate) fn update(&mut self, reconciler: &Reconciler, config: Option<&Config>) {
         let alerts = self.urls.usable(config);
         self.input.send_replace(Input::new(reconciler, alerts));
     }
 }
 
+/// The task itself: feeds events to the state machine, and performs its actions.
 struct Performer {
     machine: Alerts,
     paths: Paths,
@@ -118,7 +121,9 @@ struct Performer {
     jobs: JoinSet<Event>,
     smart: smart::Monitor,
     status: Status,
+    /// Whether the last write of the stored alerts has failed. Only the first failure in a row is logged.
     is_unsaved: bool,
+    /// The earliest time at which a failed test post is repeated.
     next_test: Time,
 }
 
@@ -126,7 +131,7 @@ impl Performer {
     async fn run(mut self, mut inputs: watch::Receiver<Input>, mut datagrams: mpsc::Receiver<Datagram>) {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         loop {
-            let left = self.machine.deadline().map(|deadline| deadline.since(clock::clocks().boot()));
+            let time_left = self.machine.deadline().map(|deadline| deadline.since(clock::clocks().boot()));
             let event = tokio::select! {
                 changed = inputs.changed() => {
                     if changed.is_err() {
@@ -144,7 +149,7 @@ impl Performer {
                     self.summary(from, &buffer[..length])
                 }
                 Some(done) = self.jobs.join_next() => done.ok(),
-                () = sleep(left.unwrap_or_default()), if left.is_some() => Some(Event::Wake),
+                () = sleep(time_left.unwrap_or_default()), if time_left.is_some() => Some(Event::Wake),
             };
             let Some(event) = event else { continue };
 
@@ -215,7 +220,8 @@ impl Performer {
         }
     }
 
-    /// Repeats the test post of an edit until it arrives. This node may not be the sender, and then posts nothing else.
+    /// Repeats a failed test post until one is delivered. A delivered alert would also clear the failure, but a node
+    /// that is not the cluster's sender posts no alerts.
     fn repeat_failed_test(&mut self) {
         let now = clock::clocks().boot();
         let Some(url) = self.input.urls.url.clone() else { return };
@@ -232,7 +238,8 @@ impl Performer {
         });
     }
 
-    /// Sends what `make` returns. Without the interface or a path the datagrams are lost.
+    /// Sends the datagrams that `make` returns to the node `name`. They are lost if the interface or the path to that
+    /// node is down.
     async fn send(&mut self, name: &str, make: impl FnOnce(&Keyring, SocketAddrV4, Ipv4Addr, Nonce) -> Vec<Vec<u8>>) {
         if self.socket.is_none() && getrandom::fill(&mut self.nonce).is_ok() {
             self.socket = UdpSocket::bind((self.address, 0)).await.ok();

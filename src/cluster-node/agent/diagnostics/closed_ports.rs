@@ -16,10 +16,10 @@ use network::report::Document;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A port is reported after this many failures in a row. By then gossip has noticed a host that is down.
 const MIN_FAILURES: u32 = 6;
-/// The tests of a port end after this many. Gossip's next failure starts them again.
+/// The tests of a port end after this many failures. Gossip's next failure to connect starts them again.
 const MAX_FAILURES: u32 = 150;
 
-/// Starts to test the port of a member to which gossip was unable to connect, if that is the problem.
+/// If `problem` says that gossip was unable to connect to a member, starts testing that member's port.
 pub(super) fn follow(problem: &Problem, reasons: &watch::Sender<Reasons>) {
     let Problem::NoTcp(name, address) = problem else { return };
     let port = Port { name: name.to_string(), address: *address };
@@ -28,6 +28,7 @@ pub(super) fn follow(problem: &Problem, reasons: &watch::Sender<Reasons>) {
             ports.insert(port.clone(), false);
             tokio::spawn(test(port, reasons.clone()));
         }
+        // The report has not changed yet.
         false
     });
 }
@@ -51,12 +52,13 @@ async fn test(port: Port, reasons: watch::Sender<Reasons>) {
     reasons.send_if_modified(|reasons| reasons.ports.remove(&port) == Some(true));
 }
 
-/// The advice for the closed ports of living members. Behind NAT gossip uses the tunnel, which has its own advice.
+/// The advice for the closed ports of living members. Members behind NAT are left out: gossip reaches them through the
+/// tunnel, which has its own advice.
 pub(crate) fn advice(reasons: &Reasons, document: &Document, members: &[Member]) -> Vec<Reason> {
     let is_detoured = |peer: &network::report::Peer| peer.via.is_some() || peer.nat || peer.other_address;
-    let plain = document.peers.iter().filter(|peer| peer.connected && !is_detoured(peer));
+    let direct = document.peers.iter().filter(|peer| peer.connected && !is_detoured(peer));
     let living: Vec<&String> =
-        plain.filter(|peer| peer.status == Status::Alive.word()).map(|peer| &peer.name).collect();
+        direct.filter(|peer| peer.status == Status::Alive.word()).map(|peer| &peer.name).collect();
     // A member that has moved accepts no connection at its former address.
     let is_current = |Port { name, address }: &Port| {
         let is_there = |member: &Member| member.addr.to_canonical() == address.ip().to_canonical();

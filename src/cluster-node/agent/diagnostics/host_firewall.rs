@@ -1,4 +1,5 @@
-//! Follows the counters of [`network::firewall::drops`], and sends one peer a test packet for its counters.
+//! Detects a firewall of the host that drops mesh traffic, by the counters of [`network::firewall::drops`]. Also sends
+//! test packets to one peer, so that the peer's counters have something to count.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -57,7 +58,7 @@ impl Monitor {
     }
 
     /// Adds the finding to the report, and sends a test packet to the peer with the next higher address. So each node
-    /// gets one a minute, however large the cluster is.
+    /// gets one test packet a minute, however large the cluster is.
     pub(crate) fn report(&mut self, document: &mut Document) {
         document.host_firewall_drops = self.drops;
         let own = document.own.address;

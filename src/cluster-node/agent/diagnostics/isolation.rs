@@ -12,15 +12,16 @@ use network::report::Peer;
 
 /// The start of the problem's text. Its cause follows.
 pub(crate) const DECLARED_FAILED: &str = "the other nodes keep declaring this one failed";
-/// The warning in its place, if the fault may as well be that of the peers.
+/// The warning that replaces [`DECLARED_FAILED`] if the fault may as well be that of the peers.
 pub(crate) const LOSING_EACH_OTHER: &str =
     "this node and its peers keep losing each other; check the cable and the uplink at both ends";
 
-/// A reboot, a partition or a change of the key causes one or two declarations.
+/// The number of declarations that makes a problem. A reboot, a partition or a change of the key causes one or two.
 const MIN_DECLARATIONS: u32 = 3;
 /// Declarations within this time have one cause, and count once.
 const MIN_GAP: Duration = Duration::from_secs(15);
-/// The series ends after this time without one. A node that gets no packets learns of them every 30 s, by push/pull.
+/// The series ends after this time without a declaration. A node that gets no UDP packets learns of declarations every
+/// 30 s, by push/pull.
 const MAX_GAP: Duration = Duration::from_secs(100);
 
 /// The present series of declarations that this node has failed.
@@ -49,7 +50,7 @@ impl Declarations {
         hosts.len() <= 1 && alone_at.is_some_and(|alone_at| self.last <= alone_at + MAX_GAP)
     }
 
-    /// The problem of this node, which gossip shows as `own`, while there are too many recent declarations.
+    /// The problem to report while there are too many recent declarations. `own` is this node as gossip shows it.
     pub(crate) fn trouble(self, own: &Member, now: Time) -> Option<String> {
         if self.count < MIN_DECLARATIONS || now > self.last + MAX_GAP {
             return None;
@@ -63,8 +64,8 @@ impl Declarations {
     }
 }
 
-/// The problem of a node that refuses every living member. A member that has to stay out does not count, nor does one
-/// whose refusal ends by itself.
+/// The problem to report if this node refuses every living member. Refusals that are [expected](is_expected) do not
+/// count.
 pub(crate) fn refuses_all(roster: &Roster, members: &[Member]) -> Option<String> {
     if roster.verified().any(|peer| peer.status() == Status::Alive) {
         return None;

@@ -24,7 +24,7 @@ pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
     let mut namesake = Namesake::new(id, clock::unix_time());
     while !reasons.is_closed() {
         if let Ok(mut subscription) = Problems::subscribe(&own.rpc, &own.password).await {
-            // Gossip has restarted, so the other nodes were right to declare it failed.
+            // Gossip has restarted, so the other nodes were right to declare this node failed. The count starts again.
             reasons.send_if_modified(|reasons| {
                 let before = std::mem::take(&mut reasons.declarations);
                 before != reasons.declarations

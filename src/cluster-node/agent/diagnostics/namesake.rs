@@ -35,7 +35,9 @@ impl Namesake {
         self.is_running(node_id, UnixTime::from_secs(generation), now).then(|| Reason::new(ReasonKind::Name, text))
     }
 
-    /// The record of an earlier installation on this machine was signed before this node started, and does not return.
+    /// Whether the identity `node`, whose record was `signed` at that time, belongs to a running machine. It may
+    /// instead be an earlier installation on this machine. The record of such an installation was signed before this
+    /// node started, and disappears within [`REPLACE_TIMEOUT`].
     fn is_running(&mut self, node: NodeId, signed: UnixTime, now: UnixTime) -> bool {
         if node == self.own {
             return false;

@@ -12,30 +12,33 @@ use network::report::tunnel_state::FIRST_HANDSHAKE_GRACE;
 
 /// Replaces the advice about gossip's UDP port by that about WireGuard's. `port` is this node's WireGuard port.
 pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &[Member], port: u16, now: UnixTime) {
-    let is_inside =
+    let has_private_address =
         |name: &str| members.iter().any(|member| member.name == name && is_private(member.addr.to_canonical()));
-    let is_own_inside = is_inside(&document.own.name);
+    let is_own_inside = has_private_address(&document.own.name);
     let never_connected =
         document.peers.iter().filter(|peer| peer.present && peer.via.is_none() && peer.handshake.is_none());
     let is_overdue = |since: UnixTime| now >= since + FIRST_HANDSHAKE_GRACE;
-    let across: Vec<_> = never_connected.filter(|peer| is_inside(&peer.name) != is_own_inside).collect();
+    // The peers without a handshake, where exactly one of the two ends has a private address.
+    let across_nat: Vec<_> = never_connected.filter(|peer| has_private_address(&peer.name) != is_own_inside).collect();
 
-    let text = across
+    let text = across_nat
         .iter()
         .filter(|peer| peer.since.is_some_and(is_overdue))
         .find_map(|peer| Some(tunnel_advice(&peer.name, peer.endpoint?, is_own_inside, port)));
 
-    if !across.is_empty() || document.own.public_address.is_some() {
+    // Where NAT is involved, gossip's advice about UDP is replaced.
+    if !across_nat.is_empty() || document.own.public_address.is_some() {
         reasons.retain(|reason| reason.kind != ReasonKind::Udp);
     }
     let detoured = || document.peers.iter().filter(|peer| peer.nat || peer.other_address || peer.via.is_some());
     reasons.retain(|reason| !detoured().any(|peer| reason.member.as_ref() == Some(&peer.name)));
     reasons.extend(text.map(|text| Reason::new(ReasonKind::Udp, text)));
 
-    // A missing interface or a second node with this name also silences UDP, and a member that is off answers nothing.
-    let has_cause = document.own.mode == "absent" || reasons.iter().any(|reason| reason.kind == ReasonKind::Name);
+    // The advice about UDP is also dropped if the silence has another cause: a missing interface, a second node with
+    // this name, or a member that is off.
+    let has_other_cause = document.own.mode == "absent" || reasons.iter().any(|reason| reason.kind == ReasonKind::Name);
     let is_alive = |name: &String| members.iter().any(|member| member.name == *name && member.status == Status::Alive);
-    let is_udp_at_fault = |reason: &Reason| !has_cause && reason.member.as_ref().is_none_or(is_alive);
+    let is_udp_at_fault = |reason: &Reason| !has_other_cause && reason.member.as_ref().is_none_or(is_alive);
     reasons.retain(|reason| reason.kind != ReasonKind::Udp || is_udp_at_fault(reason));
 }
 

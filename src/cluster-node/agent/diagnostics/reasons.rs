@@ -106,7 +106,7 @@ impl Reasons {
 const OTHER_KEY_ADVICE: &str = "give the one that is to join the key of 'node-agent invite' on a member; if it ignores \
                                 that key, first run 'node-agent keys rotate' in the inviting cluster";
 
-/// Explains a problem, with its remedy. `None` if it is no evidence by itself.
+/// Explains a problem, with its remedy. `None` if a single report of the problem proves nothing.
 fn reason(problem: &Problem) -> Option<Reason> {
     const OTHER: &str = "another node";
     Some(match problem {
@@ -141,7 +141,7 @@ fn reason(problem: &Problem) -> Option<Reason> {
         Problem::JoinFailed(JoinFailure { target, cause, .. }) => {
             let remedy = match cause {
                 Cause::Closed => "; is its cluster key the same?",
-                // A firewall that rejects a connection causes one of the last two.
+                // A firewall that rejects a connection causes `NoRoute` or `Refused`.
                 Cause::TimedOut | Cause::NoRoute | Cause::Refused => {
                     "; is that host up, and its gossip port open for TCP?"
                 }

@@ -234,8 +234,8 @@ impl Agent<'_> {
 
 /// Limits an action on the device to [`DEVICE_TIMEOUT`].
 async fn with_device_timeout<T>(action: impl Future<Output = Result<T, wg::Error>>) -> Result<T, wg::Error> {
-    let late = |_| Err(wg::Error::Refused("no answer".to_owned(), std::io::ErrorKind::TimedOut.into()));
-    timeout(DEVICE_TIMEOUT, action).await.unwrap_or_else(late)
+    let timed_out = |_| Err(wg::Error::Refused("no answer".to_owned(), std::io::ErrorKind::TimedOut.into()));
+    timeout(DEVICE_TIMEOUT, action).await.unwrap_or_else(timed_out)
 }
 
 /// Timeout for an action on the device. A userspace device does not answer if its process is stopped or hangs.

@@ -38,7 +38,7 @@ pub(crate) struct Agent<'a> {
     pub events: mpsc::Sender<Event>,
     /// The tags that gossip has to show for this node.
     pub tags: watch::Sender<Tags>,
-    /// The address at which gossip has to show this node; `None` while the present one is right.
+    /// The address that gossip has to advertise for this node; `None` while the present one is right.
     pub advertise: watch::Sender<Option<IpAddr>>,
     /// The mesh addresses at which gossip has to reach members, by their names.
     pub detours: watch::Sender<Tags>,
@@ -53,7 +53,7 @@ pub(crate) struct Agent<'a> {
     pub guests: GuestTable,
     pub host_firewall: host_firewall::Monitor,
     pub changes: Option<Changes>,
-    /// Whether `k3s::follow_address` has run since this mesh address is on the link.
+    /// Whether `k3s::follow_address` has run since the interface got this mesh address.
     pub k3s_follows: bool,
     pub clock: clock::TimeStore,
     pub time_requests: UdpServer,
@@ -161,14 +161,17 @@ pub(super) struct Outputs {
     pub key_changed: Option<Time>,
     /// When the hosts with another key were last probed.
     pub probed: Option<Time>,
-    /// When the living member with this node's identity counts as a second computer.
+    /// The time from which a living member with this node's identity counts as a second computer.
     pub copy_proven_at: Option<Time>,
     pub restores: k3s::etcd::Follower,
     pub lan: LanWatch,
     /// Whether the last write of `last-seen.json` has failed.
     pub sightings_unsaved: bool,
+    /// The last message of `log_once`.
     pub last_message: String,
+    /// The last status text sent to the supervisor.
     pub status: String,
+    /// Whether readiness was reported to the supervisor.
     pub ready: bool,
     pub peers_json: String,
 }

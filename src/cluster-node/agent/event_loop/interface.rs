@@ -14,9 +14,9 @@ use network::wg::{self, Device, EndpointProber, Mode, ProbeTarget, Settings};
 use node::clock::{self, HandshakeTimeCorrection};
 use node::supervisor;
 
-/// Number of device reads at which every peer is sent a packet after this host's address has changed. A peer sends to
-/// the source address of the last packet that it received. One packet may be lost, and the next would only be the
-/// keepalive.
+/// After this host's address has changed, every peer is sent a packet at each of this many device reads. A peer sends
+/// to the source address of the last packet that it received. If a single packet were lost, the peer would learn the
+/// address only from the next keepalive.
 const WAKEUP_COUNT: u8 = 3;
 
 /// The WireGuard interface of the mesh.
@@ -69,9 +69,9 @@ impl Interface {
             && device.mode() == Mode::Kernel
             && !is_first_read
         {
-            let back = restore_endpoints(before, &observed);
-            device.apply(&back).await?;
-            apply_operations(&mut observed, &back);
+            let restorations = restore_endpoints(before, &observed);
+            device.apply(&restorations).await?;
+            apply_operations(&mut observed, &restorations);
         }
 
         if is_first_read && !observed.peers.is_empty() {

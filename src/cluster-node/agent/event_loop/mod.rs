@@ -30,10 +30,11 @@ use node::files::{Location, create_parent};
 use node::state::{boots, stored};
 use node::{Failure, Node, Paths, clock, lock, runtime, supervisor};
 
-/// A child of a killed agent holds the lock until its exec.
+/// How long to wait for the agent's lock. A child of a killed agent holds the lock until its exec.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-/// systemd holds up the boot and `systemctl start` until the agent is ready. It starts the agent when gossip and the
-/// interface are up or have failed, so a longer wait would not help.
+/// Under systemd, the agent reports readiness after this time at the latest, because systemd holds up the boot and
+/// `systemctl start` until then. The agent is started when gossip and the interface are up or have failed, so a longer
+/// wait would not help.
 const SYSTEMD_READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until SIGTERM or SIGINT.
@@ -52,7 +53,8 @@ pub fn start(paths: &Paths) -> Result<(), Failure> {
     ended
 }
 
-/// Takes the lock of the only agent. Fails only if another agent holds it: a broken `/run` must not keep the node down.
+/// Takes the lock that allows only one agent. Fails only if another agent holds it: a broken `/run` must not keep the
+/// node down.
 fn lock_out_others(paths: &Paths) -> Result<Option<File>, Failure> {
     let path = paths.agent_lock();
     let opened = create_parent(&path, Location::Run).and_then(|()| lock::open_private(&path));
@@ -67,9 +69,9 @@ fn lock_out_others(paths: &Paths) -> Result<Option<File>, Failure> {
     Ok(Some(file))
 }
 
-/// Restarts the unit wg0 if the interface has another name, identity or address. Only that unit checks a new subnet
-/// against the host's networks. A restart of the node's service leaves it alone otherwise, so that an upgrade keeps the
-/// tunnels. The loop applies all other settings itself.
+/// Restarts the unit wg0 if the existing interface has another name, identity or address than this node now needs. Only
+/// that unit checks a new subnet against the host's networks. Otherwise a restart of the node's service does not
+/// restart wg0, so that an upgrade keeps the tunnels. The main loop applies all other settings itself.
 fn replace_former_interface(paths: &Paths, node: &Node) {
     let Ok(Some(Document { own: last, .. })) = Document::read(paths) else { return };
     let is_former = wg::down_former(&Settings::of(node), &last.interface, &last.node_id);
@@ -138,7 +140,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
     let ready_deadline = Instant::now() + SYSTEMD_READY_TIMEOUT;
     let mut most_members = 0;
     loop {
-        // A device that hangs must not delay the exit.
+        // The signals are also awaited during the actions, so that a device that hangs does not delay the exit.
         tokio::select! {
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
@@ -147,7 +149,8 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
             },
         }
 
-        // malloc keeps the heap of a burst of ephemeral nodes, unless it is told to return it.
+        // When the number of members has halved, as after a burst of ephemeral nodes, free memory is returned to the
+        // kernel. malloc would otherwise keep it.
         if let Some(members) = agent.reconciler.members().map(<[_]>::len) {
             most_members = most_members.max(members);
             if members < most_members / 2 {
@@ -156,7 +159,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
             }
         }
 
-        let left = agent.deadline().since(clock::clocks().boot());
+        let time_left = agent.deadline().since(clock::clocks().boot());
         let event = tokio::select! {
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
@@ -184,7 +187,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
                 agent.release_supervisor();
                 Event::Wake
             }
-            () = sleep(left) => Event::Wake,
+            () = sleep(time_left) => Event::Wake,
         };
         agent.handle(event);
     }

@@ -16,7 +16,7 @@ use network::wg::{self, Mode};
 use node::files::{self, Location};
 use node::{Paths, clock, notify};
 
-/// Minimum interval between probes of the hosts that call this node with another key.
+/// Minimum interval between probes of the hosts that contact this node with another key.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// Gossip shows the former name of a renamed node as alive for some seconds. A member that stays alive for longer is
 /// another computer.
@@ -87,7 +87,7 @@ impl Agent<'_> {
         }
     }
 
-    /// Records how long another member has had this node's identity.
+    /// Starts or clears the timer after which another member with this node's identity counts as a second computer.
     fn follow_original(&mut self) {
         if self.reconciler.roster().original().is_some() {
             self.outputs.copy_proven_at.get_or_insert(clock::uptime() + FORMER_NAME_LIFETIME);
@@ -119,7 +119,7 @@ impl Agent<'_> {
         }
     }
 
-    /// Probes the hosts that call this node with another key, while it is alone. A bootstrap node with an empty disk
+    /// While this node is alone, probes the hosts that contact it with another key. A bootstrap node with an empty disk
     /// has no join target to probe, but its old cluster keeps contacting it.
     fn probe_callers(&mut self, reasons: &[Reason]) {
         let callers: Vec<IpAddr> = reasons.iter().filter_map(|reason| reason.host).collect();
@@ -225,7 +225,8 @@ impl Agent<'_> {
     }
 }
 
-/// Stores which jobs have failed, for the next boot. A disk that takes no writes is a finding of its own.
+/// Stores which jobs have failed, for the next boot. A failed write is ignored, because a disk that takes no writes is
+/// reported separately.
 pub(super) fn store_failed_jobs(paths: &Paths) {
     if let Some(status) = node::supervisor::status() {
         drop(node::state::stored::FAILED_JOBS.update(paths, |jobs| jobs.update(&status.units)));

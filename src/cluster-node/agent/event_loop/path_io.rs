@@ -1,4 +1,5 @@
-//! Performs the actions of the pathfinder: its datagrams, the kernel's forwarding, and gossip's detours.
+//! Performs the actions of the pathfinder, which finds paths between nodes behind NAT: sends and receives its
+//! datagrams, and turns on the kernel's forwarding.
 
 use std::future::pending;
 use std::io;
@@ -71,7 +72,7 @@ impl PathIo {
             sleep(deadline.since(clock::clocks().boot())).await;
         };
         tokio::select! {
-            // An answer that waits in the socket must not count as lost.
+            // The socket is polled first, so that an answer which has arrived does not count as lost.
             biased;
             event = self.receive() => event,
             () = timer => Event::PathTimer,
@@ -82,7 +83,8 @@ impl PathIo {
         let Some(socket) = &self.socket else { return pending().await };
         let mut buffer = [0; MAX_MESSAGE_BYTES];
         loop {
-            // Only the peer's agent can have bound this port, so no other process on that node speaks for it.
+            // Only datagrams from the pathfinder's port count. The peer's agent has bound that port, so no other
+            // process on that node can send from it.
             if let Ok((length, SocketAddr::V4(from))) = socket.recv_from(&mut buffer).await
                 && from.port() == PORT
                 && let Some(message) = buffer.get(..length).and_then(Message::decode)

@@ -1,5 +1,5 @@
-//! Builds the content of peers.json, with the findings about the mesh. Everything here only reads: the actions between
-//! the steps are in `outputs.rs`.
+//! Builds the content of peers.json, with the findings about the mesh. The functions here change nothing. `outputs.rs`
+//! calls them in order, and performs the actions between them.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -91,12 +91,15 @@ impl Agent<'_> {
         }
 
         document.name_conflict = reasons.iter().find(|one| one.kind == ReasonKind::Name).map(|one| one.text.clone());
-        // A copy of a machine's disk also has its name, so the roster cannot recognise it.
+        // A copy of a machine's disk also has the machine's name, so the roster cannot recognise it as a copy. It shows
+        // only as a conflict of names.
         if document.name_conflict.is_some() && self.host.is_machine() {
             document.findings.push(Finding::from_message(Severity::Warning, Kind::Mesh, "name", SAME_NAME_ADVICE));
         }
 
-        // An ephemeral node is forgotten by itself, but k3s accepts only one node per name until then.
+        // Warns of the absent members that have this node's name, which are usually earlier installations on this
+        // machine. An ephemeral one is forgotten automatically, and so matters only with k3s, which accepts one node
+        // per name.
         let has_k3s = || self.host.config_or_warn().is_some_and(|config| config.is_k3s_enabled());
         let predecessors = self.reconciler.sightings().predecessors().iter();
         let lasting = predecessors.filter(|id| !self.reconciler.membership().is_ephemeral(id) || has_k3s());
@@ -116,6 +119,7 @@ impl Agent<'_> {
         let address = discovery.advertised_address().filter(|it| is_literal && !self.node.subnet.contains(*it));
         let is_bound = || sockets::on_port(own.port).contains(&discovery.bind_addr);
 
+        // Each setting, and whether the running node still differs from it.
         let settings = [
             ("key", self.node.has_waiting_key()),
             ("name", discovery.node_name.as_ref().is_some_and(|name| *name != self.node.name)),
@@ -139,8 +143,8 @@ impl Agent<'_> {
         Some(Finding::from_message(Severity::Warning, Kind::Mesh, "advertise", message))
     }
 
-    /// Corrects the reasons by the state of the tunnels, which the draft must have, and adds the findings of a node
-    /// that is isolated.
+    /// Corrects the reasons by the state of the tunnels, and adds the findings of a node that is isolated. The draft
+    /// must have the state of the tunnels already.
     pub(super) fn finish_report(&self, Draft { mut document, mut reasons }: Draft) -> Document {
         let members = self.members();
         nat_advice::correct(&mut reasons, &document, members, self.reconciler.local().record.port, clock::unix_time());
@@ -172,14 +176,14 @@ impl Agent<'_> {
     /// The finding if the other nodes keep declaring this one failed. It names the cause, if `reasons` has one.
     fn declared_failed(&self, document: &Document, reasons: &[Reason]) -> Option<Finding> {
         let own = self.own_member()?;
-        // Without the interface, another finding has the cause.
+        // If the interface is missing, another finding reports that as the cause.
         self.link.mode()?;
         let declarations = self.reasons.borrow().declarations;
         let effect = declarations.trouble(own, clock::uptime())?;
 
         let conflict = reasons.iter().find(|reason| matches!(reason.kind, ReasonKind::Name | ReasonKind::Address));
-        let behind_nat = reasons.iter().find(|reason| reason.kind == ReasonKind::Udp && reason.member.is_none());
-        let cause = conflict.or(behind_nat);
+        let nat_reason = reasons.iter().find(|reason| reason.kind == ReasonKind::Udp && reason.member.is_none());
+        let cause = conflict.or(nat_reason);
 
         let lost_all_at = self.reconciler.history().lost_all_at;
         if cause.is_none() && declarations.may_be_remote(lost_all_at, &document.peers) {

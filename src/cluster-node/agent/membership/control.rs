@@ -73,7 +73,7 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
 }
 
 async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Result<()> {
-    // The socket has the mode of the umask for a moment, so the user is checked, too.
+    // Between the bind and the chmod, the socket has the mode of the umask. So the client's user is checked, too.
     if ![0, geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
         return Ok(());
     }

@@ -56,17 +56,17 @@ pub async fn resolve(target: &str, port: u16) -> Vec<SocketAddr> {
 
 /// Passes the direct requests for this node to the reconciler, and its responses back. Reconnects whenever gossip
 /// restarts, and returns when the reconciler is gone.
-pub(super) async fn serve(own: Own, mailbox: Mailbox, mut other: Handler) {
+pub(super) async fn serve(own: Own, mailbox: Mailbox, mut other_handler: Handler) {
     while !mailbox.is_closed() {
         if let Ok(client) = Client::connect(&own.rpc, &own.password).await {
             // The task that follows the members logs why a connection has ended.
-            drop(listen(client, &own, &mailbox, &mut other).await);
+            drop(listen(client, &own, &mailbox, &mut other_handler).await);
         }
         sleep(RECONNECT_DELAY).await;
     }
 }
 
-async fn listen(mut client: Client, own: &Own, mailbox: &Mailbox, other: &mut Handler) -> Result<(), Error> {
+async fn listen(mut client: Client, own: &Own, mailbox: &Mailbox, other_handler: &mut Handler) -> Result<(), Error> {
     let subscribed = client.take_direct_requests().await;
     if subscribed.as_ref().is_err_and(Error::is_unsupported) {
         mailbox.post(Event::Direct(false)).await;
@@ -82,7 +82,7 @@ async fn listen(mut client: Client, own: &Own, mailbox: &Mailbox, other: &mut Ha
             () = mailbox.closed() => return Ok(()),
         };
 
-        if let Some(response) = other(&question.payload) {
+        if let Some(response) = other_handler(&question.payload) {
             client.respond(question.id, &response).await?;
         } else if let Some(Action::Respond(_, response)) =
             mailbox.ask(|ticket| Event::Request(ticket, question.payload)).await

@@ -1,10 +1,11 @@
-//! Finds the traces of the key changes that a version without statements has made on this node.
+//! Recovers what a version without the membership's signed statements has left of its key changes on this node.
 
 use cluster::membership::{Secret, Stored};
 use node::state::{local_node, membership_file, serf_config};
 use node::{Failure, Node, Paths};
 
-/// Adds to `stored` the key before those changes, and the key after them. `primary` is the key of the keyring.
+/// Adds two keys to `stored`: the key from before such changes, and the key that resulted from them. `primary` is the
+/// keyring's primary key.
 pub(super) fn recall(paths: &Paths, node: &Node, primary: &Secret, stored: &mut Stored) -> Result<(), Failure> {
     if node.legacy_key.is_empty() {
         return Ok(());
@@ -16,7 +17,8 @@ pub(super) fn recall(paths: &Paths, node: &Node, primary: &Secret, stored: &mut 
     if node.legacy_key == primary.fingerprint().to_string() {
         stored.recall_legacy_key(primary, fingerprint);
     }
-    // The configured key can also be one that `init` has yet to apply, or that of the node's previous cluster.
+    // A configured key that is no longer in the keyring may be the cluster's first key. But it may also be a key that
+    // `init` has yet to apply, or the key of the node's previous cluster, so both cases are ruled out.
     if !node.keyring.fingerprints().contains(&fingerprint)
         && local_node::keyring_source(paths) == Some(fingerprint.to_string())
         && !membership_file::read(&paths.previous_membership())?.is_some_and(|previous| previous.has_had(&configured))

@@ -81,6 +81,7 @@ async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox)
                 Ok(()) => DONE.to_owned(),
                 Err(cause) => {
                     warn!("unable to take an order to expel a node: {cause}; nothing was changed");
+                    // A character takes up to four bytes.
                     cause.to_string().chars().take(MAX_ANSWER_BYTES / 4).collect()
                 }
             }
@@ -95,7 +96,8 @@ async fn obey(own: &Own, mailbox: &Mailbox, sealed: Vec<u8>) -> base::Result<()>
         return Err("node-agent is ending".into());
     };
     let Some((step, key)) = step? else { return Ok(()) };
-    // A serf agent closes the connection at this request, and the answer must still be sent on the first one.
+    // The key is set over a new connection. A `serf agent` closes the connection at this request, and the answer to the
+    // order must still be sent on the first connection.
     let done = async { Client::connect(&own.rpc, &own.password).await?.own_key(step.word(), &key.text()).await };
     done.await.context("its gossip does not take the key")
 }

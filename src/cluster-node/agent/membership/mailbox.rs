@@ -1,4 +1,4 @@
-//! The channel by which the tasks of membership reach the reconciler.
+//! The channel by which the membership tasks reach the reconciler.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +14,7 @@ use cluster::reconciler;
 pub(crate) struct Mailbox {
     pub(crate) events: mpsc::Sender<reconciler::Event>,
     pub(crate) last_ticket: Arc<AtomicU64>,
+    /// The tasks that wait for a reply, by the ticket of their request.
     pub(crate) waiting: Arc<Mutex<BTreeMap<Ticket, oneshot::Sender<Action>>>>,
 }
 

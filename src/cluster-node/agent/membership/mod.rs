@@ -47,7 +47,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
 
     let configured = configured_keys(node);
 
-    // A kernel that gives no random bytes is reported here, since a later draw cannot return an error.
+    // A test draw: a kernel that gives no random bytes is reported here, since a later draw cannot return an error.
     random(&mut [0; 32])?;
     let identity = Arc::clone(&node.identity);
     let name = node.name.clone();
@@ -73,14 +73,15 @@ fn lost_state(paths: &Paths, primary: &Secret) -> Option<Stored> {
 
 /// The fingerprints of the keys in the configuration.
 fn configured_keys(node: &Node) -> Vec<Fingerprint> {
-    // A key that `init` has yet to apply would be taken for an earlier one.
+    // A key that `init` has yet to apply is left out, because it would be mistaken for an earlier key of the cluster.
     if node.has_waiting_key() {
         return Vec::new();
     }
 
-    // `discovery.encrypt_key` overrides the key of `auth_key`, which applies again if node.yaml is lost.
-    let hidden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
-    let keys = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
+    // `discovery.encrypt_key` overrides the key of `auth_key`. The overridden key counts too, because it applies again
+    // if node.yaml is lost.
+    let overridden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
+    let keys = serf_config::gossip_key(&node.config).into_iter().chain(overridden);
     keys.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect()
 }
 
@@ -99,16 +100,16 @@ impl Performer {
         paths: &Paths,
         own: Own,
         events: mpsc::Sender<reconciler::Event>,
-        other: direct::Handler,
+        other_handler: direct::Handler,
     ) -> Performer {
         let mailbox = Mailbox { events, last_ticket: Arc::default(), waiting: Arc::default() };
-        tokio::spawn(direct::serve(own.clone(), mailbox.clone(), other));
+        tokio::spawn(direct::serve(own.clone(), mailbox.clone(), other_handler));
         tokio::spawn(legacy_queries::serve(paths.clone(), own.clone(), mailbox.clone()));
         tokio::spawn(control::serve(paths.clone(), own.clone(), mailbox.clone()));
         Performer { paths: paths.clone(), own, mailbox, is_stored: paths.membership().exists() }
     }
 
-    /// Whether `node-agent init` has set the file aside since the last call.
+    /// Whether `node-agent init` has set membership.json aside since the last call.
     pub(super) fn was_reset(&mut self) -> bool {
         let is_gone = self.is_stored && matches!(self.paths.membership().try_exists(), Ok(false));
         self.is_stored &= !is_gone;
@@ -172,7 +173,7 @@ impl Performer {
                 ));
             }
             Action::MarkLeft(name) => self.spawn(move |own| async move {
-                // If this fails, the other nodes forget the member after its hour.
+                // If this fails, the other nodes forget the member an hour later.
                 drop(Client::connect(&own.rpc, &own.password).await.ok()?.mark_left(&name).await);
                 None
             }),
@@ -202,7 +203,7 @@ async fn set_key(own: &Own, step: KeyUse, key: &Secret, keyring: &std::path::Pat
     let done = async { client?.own_key(step.word(), &key.text()).await };
     match done.await {
         Ok(()) => KeySet::Done,
-        // A gossip that forwards direct requests refuses a switch only if it cannot save the key.
+        // A gossip that supports direct requests refuses to switch keys only if it cannot save the keyring.
         Err(error @ Error::Rejected(_)) if step == KeyUse::Switch && !error.is_unauthorized() => {
             KeySet::Unsaved(format!("unable to write {}: {error}", keyring.display()))
         }

@@ -88,7 +88,7 @@ pub(crate) struct Servers<'a> {
 }
 
 impl<'a> Servers<'a> {
-    /// Finds the servers. The `members` of gossip have their ports.
+    /// Finds the servers. The `members` of gossip supply their ports.
     pub(crate) fn find(paths: &'a Paths, members: &[Member]) -> base::Result<Servers<'a>> {
         let node = Node::load(paths)?;
         let own = k3s::removal::Server::find(&node::Host::new(paths)).map(|_| Server {
@@ -104,7 +104,8 @@ impl<'a> Servers<'a> {
         let others = peers.into_iter().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
         let mut all: Vec<Server> = others.filter_map(|peer| Server::of(peer, members, &node)).collect();
         if let Some(own) = own {
-            // A k3s that is still joining lets each request time out.
+            // This node is asked first if its k3s is up, and otherwise last: a k3s that is still joining lets each
+            // request time out.
             let is_up = supervisor::is_active("k3s");
             all.insert(if is_up { 0 } else { all.len() }, own);
         }
@@ -128,6 +129,7 @@ impl<'a> Servers<'a> {
                 server.ask(&self.node, request)
             };
             match answer {
+                // Another server may still accept the request.
                 Ok(answer @ Answer::Refused(Refusal::Leaving | Refusal::Unknown)) => refusal = Some(answer),
                 Ok(answer) => return Ok(answer),
                 Err(cause) => causes.push(printable(&format!("{}: {cause}", server.name))),

@@ -1,5 +1,5 @@
-//! The work that only a server of k3s can do: the removal of nodes from Kubernetes. A command on any node asks for it
-//! (`client`), a server answers (`responder`), and completes it (`remover`).
+//! The removal of nodes from Kubernetes, which only a k3s server can do. A command on any node requests it (`client`).
+//! A server answers the request (`responder`), and completes the removal (`remover`).
 
 pub(crate) mod census;
 pub(crate) mod client;

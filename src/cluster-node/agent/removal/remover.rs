@@ -23,9 +23,10 @@ use node::{Host, Paths, supervisor};
 /// The interval between checks while a removal is open or the API fails. It doubles while nothing happens.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval at rest. Another server may have recorded a removal, and failed.
+/// The interval while no removal is open. The checks go on, because another server may have recorded a removal and then
+/// failed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(300);
-/// This server takes over the work of a living one if the record has not changed for this long.
+/// This server takes over a removal from another living server if the record has not changed for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Runs for ever.
@@ -35,6 +36,7 @@ pub(crate) async fn run(paths: Paths) {
     task::repeat(paths, remover).await;
 }
 
+/// The outcome of one check, which decides when the next one follows.
 enum Pace {
     Idle,
     Working,
@@ -45,9 +47,11 @@ struct Remover {
     triggers: FileWatch,
     /// The longest wait for the next check.
     interval: Duration,
-    /// The last activity, and when it was first seen.
+    /// The last observed state of the removals.
     activity: Option<Activity>,
+    /// When `activity` last changed.
     changed: Instant,
+    /// The last error, so that it is logged once.
     logged: Option<String>,
 }
 
@@ -122,7 +126,8 @@ fn hand_over(paths: &Paths, id: &NodeId) {
     }
 }
 
-/// The owner's command has checked that most members are present, and the Node is deleted by now.
+/// Expels the node, whose Kubernetes Node is deleted by now. `force` is set, because the owner's command has already
+/// checked that most members are present.
 fn expel(paths: &Paths, id: &NodeId) -> base::Result<()> {
     let command = Command::Remove { node: id.clone(), force: true, dry_run: false };
     let reply = control::ask(paths, &command).map_err(base::Error::new)?;

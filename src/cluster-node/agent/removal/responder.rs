@@ -17,14 +17,15 @@ use node::{Paths, clock};
 
 /// A request is valid for this long, and is remembered for as long. So a replayed one is not performed again.
 const MAX_AGE: Duration = Duration::from_secs(300);
-/// The limits of the requests that are remembered, and of those that ask Kubernetes at once.
+/// The maximum number of requests that are remembered.
 const MAX_JOBS: usize = 4096;
+/// The maximum number of requests that query Kubernetes at once.
 const MAX_RUNNING_JOBS: usize = 8;
 
 /// Performs a request on this node.
 pub(super) fn answer(paths: &Paths, request: &Request) -> base::Result<Answer> {
     let answer = k3s::removal::answer(paths, request, || census::read(paths));
-    // A command that asks for the progress may have lost the server that did the work.
+    // Wakes the remover, also for a request for the progress: the server that did the work may have failed.
     if !matches!(request, Request::Check(_) | Request::Etcd | Request::HandOver) {
         // If the file cannot be written, the remover still runs after its interval.
         drop(std::fs::write(paths.k3s_removal_trigger(), ""));

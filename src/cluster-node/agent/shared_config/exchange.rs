@@ -33,7 +33,7 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// The route to a peer. The `members` of gossip have the ports; `port` is this node's.
+    /// The route to a peer. Its port is taken from the `members` of gossip, and defaults to `port`.
     pub(super) fn to(peer: &report::Peer, members: &[Member], port: u16) -> Option<Route> {
         let tunnel = if peer.connected { peer.address } else { None };
         Some(Route {

@@ -1,4 +1,5 @@
-//! Takes one step of the [`Follower`] on the files of this machine. It blocks, on the lock, the lease and the checks.
+//! Takes one step of the [`Follower`], the state machine that applies cluster.yaml, on the files of this machine. A
+//! step may block on the lock, the lease and the health checks.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -45,7 +46,7 @@ impl<T> Cached<T> {
 }
 
 impl Cached<History> {
-    /// The versions. If their file has got lost or damaged, it is written again.
+    /// The stored versions. If their file is lost or damaged, it is written again from this cache.
     fn restored(&mut self, paths: &Paths, lock: &Lock) -> Result<&History, Failure> {
         shared_config::store_held(paths, lock);
         let present = Some(stamp(&shared_config::current_path(paths)));
@@ -142,7 +143,8 @@ impl FollowerDriver {
         Ok(Some(step))
     }
 
-    /// A command may have been interrupted between taking the lease and making its change.
+    /// Releases a lease that no change uses. A command may have been interrupted between taking the lease and making
+    /// its change.
     fn release_stray_lease(&mut self, paths: &Paths, now: Time) {
         let is_stray =
             self.follower.report().phase == Phase::Idle && lease::reasons(paths).contains(&Reason::K3sSettings);

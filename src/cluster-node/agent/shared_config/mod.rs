@@ -1,5 +1,5 @@
-//! The task that follows cluster.yaml on a machine, and the answers of every node to the polls of machines.
-//! [`upkeep::settings::shared_config`] decides.
+//! The task that follows cluster.yaml on a machine. Machines poll the other nodes for newer versions, and every node
+//! answers those polls here. [`upkeep::settings::shared_config`] makes the decisions.
 
 mod exchange;
 mod follower;
@@ -30,12 +30,13 @@ use upkeep::settings::shared_config::peers::{Report, Request, Response};
 
 /// The number of polls that run at once. It limits the memory that their answers can take.
 const MAX_RUNNING_POLLS: usize = 8;
-/// The number of received polls that wait for the next step. A further one is only answered.
+/// The maximum number of received polls that wait for the next step. A poll that does not fit is answered, but not
+/// passed to the state machine.
 const MAX_QUEUED_POLLS: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The pause after an event, which lets more of them gather.
 const DEBOUNCE: Duration = Duration::from_millis(250);
-/// The longest wait. The end of a trial boot wakes no watch of its own, and a watch may have failed.
+/// The longest wait between two steps. No watched file changes at the end of a trial boot, and a watch may have failed.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// What this node answers; `None` on a machine before its first step.
@@ -107,8 +108,8 @@ struct Stepped {
 impl Stepped {
     fn take(mut driver: FollowerDriver, paths: &Paths, name: &str) -> Stepped {
         let step = driver.step(paths, name).inspect_err(|failure| driver.fail(paths, failure));
-        let asks = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
-        let members = if asks { gossip_client::members(paths).unwrap_or_default() } else { Vec::new() };
+        let asks_peers = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
+        let members = if asks_peers { gossip_client::members(paths).unwrap_or_default() } else { Vec::new() };
         Stepped { driver, step, members }
     }
 
@@ -141,7 +142,7 @@ async fn follow(
         let Stepped { driver: returned, step, members } = stepped.unwrap_or_else(|_| Stepped::after_panic());
         driver = returned;
         let Ok(step) = step else {
-            // The peers must not wait for a turn that this machine cannot take.
+            // This machine answers with an empty report, so that the peers do not wait for a turn that it cannot take.
             answers.send_replace(Some(Default::default()));
             sleep(RETRY_DELAY).await;
             continue;
@@ -149,7 +150,8 @@ async fn follow(
 
         if step.is_some() {
             let report = driver.follower.report().clone();
-            // A machine that has moved reports no version, and keeps the secrets of its former cluster.
+            // A machine that has moved to another cluster reports no version. It must not hand out its stored versions,
+            // which have the secrets of its former cluster.
             let chain = if report.head.is_some() { driver.history().chain().clone() } else { Chain::default() };
             answers.send_replace(Some((report, chain)));
         }

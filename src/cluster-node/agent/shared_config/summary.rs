@@ -35,7 +35,7 @@ pub(crate) fn own(host: &Host) -> SharedConfig {
 /// The start of the digest of each key in the text of an `authorized_keys`, whatever its options and its comment.
 pub(crate) fn login_digests(text: &str) -> BTreeSet<String> {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    // The base64 of every key begins with the length of its type.
+    // The base64 of every key begins with `AAAA`, which encodes the high bytes of the length of its type name.
     let blobs = lines.filter_map(|line| line.split_whitespace().find(|word| word.starts_with("AAAA")));
     blobs.map(|blob| digest_of(blob).to_string().chars().take(SharedConfig::LOGIN_CHARS).collect()).collect()
 }

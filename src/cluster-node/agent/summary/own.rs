@@ -42,7 +42,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
 
     let host = &Host::new(paths);
     summary.config = Some(crate::shared_config::summary::own(host));
-    // The survey makes a finding of the error.
+    // An error is ignored here, because the survey below reports it as a finding.
     let config = host.config().ok();
     summary.k3s = config.and_then(|config| k3s::k3s_binary::version_report(paths, config));
     summary.kubernetes = config.and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
@@ -54,7 +54,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
     send((true, with_survey(&summary, &survey, true)));
 }
 
-/// `summary` with the findings of `survey`. It has no verdict on the health unless that `is_decided`.
+/// `summary` with the findings of `survey`. The result has a verdict on the health only if `is_decided`.
 fn with_survey(summary: &Summary, survey: &Survey, is_decided: bool) -> Summary {
     let kubernetes = survey.kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
     let stage = Summary { kubernetes, starting: survey.waits_for(), ..summary.clone() }.with_findings(&survey.findings);

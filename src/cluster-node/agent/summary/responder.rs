@@ -21,13 +21,13 @@ use node::state::keyring;
 const FRESH_AGE: Duration = Duration::from_millis(500);
 /// Up to this age, a summary is sent in place of one whose collection takes long.
 const MAX_AGE: Duration = Duration::from_secs(15);
-/// The number of requests that wait for a collection. A further one is repeated by its sender.
+/// The maximum number of requests that wait for a collection. A request that does not fit is repeated by its sender.
 const MAX_WAITING: usize = 64;
 
 /// A datagram, with the mesh address that it is from.
 pub(crate) type Datagram = (Ipv4Addr, Vec<u8>);
 
-/// Has `server` answer the requests on the mesh address.
+/// Starts `server` on the mesh address, to answer the requests.
 pub(crate) async fn serve(
     server: &mut UdpServer,
     paths: &Paths,
@@ -77,12 +77,13 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
                 running = None;
                 std::mem::take(&mut waiting)
             } else {
-                // The repeated request fetches it.
+                // A stage that is not final is sent only when the requester repeats its request.
                 running = Some(summary);
                 continue;
             },
         };
 
+        // The best answer is a running collection that has its verdict, then a recent finished one, then any stage.
         let recent = finished.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, summary)| summary);
         let decided = running.as_ref().filter(|stage| stage.healthy.is_some());
         let Some(summary) = decided.or(recent).or(running.as_ref()) else { continue };

@@ -50,8 +50,8 @@ pub(crate) enum Step {
     Install,
 }
 
-/// Installs an image, and records it for a soak if no owner watches. The record comes first, because a power cut after
-/// the install boots the image.
+/// Installs an image. An unattended install is also recorded for a soak, the period in which the machine runs the image
+/// before others get it. The record is written first, because a power cut after the install boots the image.
 pub(crate) fn install_image(
     paths: &Paths,
     upgrade: &UpgradeFile,
@@ -69,7 +69,8 @@ pub(crate) fn install_image(
 
     let result = call(paths, Step::Install, upgrade, progress);
 
-    // The record of a failed soak is about to be removed. The ledger must now block that release instead.
+    // The owner's install removes the record of an earlier soak below. If that soak has failed, the ledger must block
+    // its release from now on.
     if result.is_ok()
         && !is_unattended
         && let Some(Record { soak, .. }) = &earlier
@@ -79,6 +80,7 @@ pub(crate) fn install_image(
         upgrade_state::record_rollback(paths, &soak.version);
     }
 
+    // A failed unattended install restores the earlier record. The owner's successful install ends any soak.
     match (&result, is_unattended, earlier) {
         (Err(_), true, Some(earlier)) => _ = earlier.store(paths),
         (Err(_), true, None) | (Ok(()), false, _) => remove_soak_record(paths),
@@ -112,7 +114,7 @@ pub(crate) fn call(
     result.map_err(|cause| refused(&upgrade.source.name, cause))
 }
 
-/// The outer error is that of the process, and the inner one is its refusal.
+/// Runs `applianced upgrade STEP`. The outer error is a failure to run it, and the inner error is its refusal.
 fn run_applianced(
     paths: &Paths,
     step: &str,

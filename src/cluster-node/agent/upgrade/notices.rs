@@ -18,10 +18,10 @@ fn settings(paths: &Paths, config: Option<&Config>) -> Option<Settings> {
     channel_settings::settings(config?, || node::state::time_zone::local(paths))
 }
 
-/// The lines `upgrade` of the status.
+/// The lines of the status that have the label `upgrade`.
 pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     let paths = &host.paths;
-    // The error is among the `findings`.
+    // An error of the configuration is ignored here, because it is among the `findings`.
     let config = host.config().ok();
     let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
     let unproven = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
@@ -38,18 +38,18 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
         Standing::Retry(version) => Some(format!("{version} gets another try here, if the channel still has it")),
         Standing::Failed => None,
     });
-    let own = unproven.into_iter().chain(late_rollback(paths)).chain(soak);
+    let of_machine = unproven.into_iter().chain(late_rollback(paths)).chain(soak);
 
-    let Some(settings) = settings(paths, config) else { return own.collect() };
+    let Some(settings) = settings(paths, config) else { return of_machine.collect() };
     let line = match lost_ledger(paths) {
         Some(_) => format!("{}: this machine has lost the list of barred releases, and begins none", settings.channel),
         None => scheduler(paths, removed::names).line(clock::unix_time(), &settings, &ledger),
     };
     let of_channel = findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string);
-    [line].into_iter().chain(own).chain(of_channel).collect()
+    [line].into_iter().chain(of_machine).chain(of_channel).collect()
 }
 
-/// A rollback during the soak. The line `system` shows only a rollback after failed trial boots.
+/// The line about a rollback during the soak. The status line `system` shows only a rollback after failed trial boots.
 fn late_rollback(paths: &Paths) -> Option<String> {
     let record = soak_state::FILE.intact(paths)?;
     let (version, _) = running_image(paths)?;

@@ -19,7 +19,7 @@ pub(crate) struct Peers<'a> {
     run: String,
     /// Whether no owner watches the rollout.
     pub is_unattended: bool,
-    /// Whether the owner's command leaves its machine to soak the image.
+    /// Whether the owner's command upgrades a single machine, which then soaks the image.
     pub orders_soak: bool,
 }
 
@@ -32,7 +32,8 @@ impl Peers<'_> {
     pub fn open(paths: &Paths) -> Result<Peers<'_>, Failure> {
         let queries = Queries::open(paths).map_err(failed)?;
         let own = Node::load(paths)?;
-        // Nodes store the id to recognise a replay, and the clock of a machine may repeat itself.
+        // The id is random. Nodes store it to recognise a replay, so it cannot be a time: the clock of a machine may go
+        // back.
         let mut bytes = [0; 32];
         random(&mut bytes)?;
         let run = format!("{} {:016x}", own.name, base::text::hash(bytes));
@@ -98,7 +99,8 @@ impl Peers<'_> {
         self.ask(node, RemoteAction::CountEtcd)?.is_needed_by_etcd
     }
 
-    /// Has `node` merge `ledger` into its own. A node of an earlier version answers without a ledger.
+    /// Asks `node` to merge `ledger` into its own, with one retry. A node of an earlier version answers without a
+    /// ledger.
     pub fn share(&self, node: &str, ledger: &Ledger) -> Option<Report> {
         if node == self.own.name {
             return Some(shared(&Host::new(self.paths), ledger));

@@ -16,12 +16,14 @@ pub(crate) fn drain_and_reboot(
     is_unattended: bool,
     announce: impl FnOnce(Option<String>) -> base::Result<()>,
 ) -> base::Result<()> {
-    // The mark lets `undo_drain` uncordon this node, so the owner's own drain gets none. The mark of a failed turn is
-    // locked again, so that its drain is not undone during this turn.
+    // The mark file tells `undo_drain` that a rollout has drained this node, and that it may uncordon the node. So a
+    // node that the owner has drained gets no mark. A mark that a failed turn has left is locked again, so that its
+    // drain is not undone during this turn.
     let needs_mark = paths.rollout_drain().exists() || !paths.k3s_drained().exists();
     let _mark = if needs_mark { mark(paths) } else { None };
 
-    // Without Kubernetes no drain can succeed, and the image may be the fix.
+    // If Kubernetes was broken before the install and still is, the drain is skipped: it cannot succeed, and the image
+    // may be the fix.
     let was_broken = upgrade_state::stored_baseline(paths).is_some_and(|baseline| baseline.kubernetes.is_none());
     let condition = if was_broken { k3s::condition(paths, config, false) } else { None };
     let is_broken = condition.as_ref().is_some_and(|it| it.ready != Some(true));
@@ -43,7 +45,8 @@ pub(crate) fn drain_and_reboot(
     Ok(())
 }
 
-/// Creates the file by which [`undo_drain`] recognises a drain whose process has ended.
+/// Creates and locks the mark file. If it exists without a lock, [`undo_drain`] knows that the drain's process has
+/// ended.
 fn mark(paths: &Paths) -> Option<File> {
     let path = paths.rollout_drain();
     // The former holder of the lock may have removed the file.
@@ -65,7 +68,7 @@ fn remove_mark(paths: &Paths) {
 /// Uncordons this node, if a rollout has drained it and has not rebooted it.
 pub(super) fn undo_drain(paths: &Paths, config: &Config) {
     let Some(_mark) = File::open(paths.rollout_drain()).ok().filter(lock::take_now) else { return };
-    // The owner drains a node by stopping that unit.
+    // The owner drains a node by stopping the unit k3s-node. Such a node stays cordoned.
     let uncordoned = if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) };
     match uncordoned {
         Ok(()) => remove_mark(paths),

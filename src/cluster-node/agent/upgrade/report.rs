@@ -25,7 +25,8 @@ pub(super) fn truncated(text: &str, max_chars: usize) -> String {
     text.chars().take(max_chars).collect()
 }
 
-/// The baseline of the running image, if that is marked good and its pods have not run with it yet.
+/// The baseline (the state before the upgrade) of the running image, if the image is marked good although its pods have
+/// not run with it yet.
 pub(super) fn unproven(paths: &Paths) -> Option<Baseline> {
     let (version, status) = running_image(paths)?;
     if status? == UpgradeStatus::OnTrial {
@@ -45,13 +46,14 @@ pub(super) fn has_disk(paths: &Paths) -> bool {
     appliance_status::read(paths).is_some_and(|status| status.esp_for_upgrade().is_ok())
 }
 
-/// Whether this node is in a change other than an upgrade. A coordinator of 0.2.0 knows the lease only by this.
+/// Whether this node is in a change other than an upgrade. A coordinator of version 0.2.0 learns of the lease only
+/// through this flag.
 fn is_changing(paths: &Paths) -> bool {
     k3s::lease::reasons(paths).iter().any(|reason| *reason != Reason::Image)
         || config_state::peek(paths).is_ok_and(|state| state.shared_trial().is_some())
 }
 
-/// The window of this machine; `None` if it follows that of the keepers.
+/// The upgrade window of this machine; `None` if it follows that of the machines which coordinate the rollouts.
 pub(super) fn own_window(host: &Host) -> Option<OwnWindow> {
     let zone = || node::state::time_zone::local(&host.paths);
     channel_settings::own_window(host.config_or_warn()?, zone, clock::unix_time())
@@ -86,7 +88,8 @@ pub(super) fn report(host: &Host) -> Report {
     let mut report = Report { is_coordinator: lock::is_held(&paths.rollout_lock()), ..Report::default() };
     let config = host.config_or_warn();
     let budgets = || k3s::inspection::strict_budgets(paths, config?).map(first_names);
-    // A server that gets no image still knows the budgets that stop the drains of the machines.
+    // A node without a disk image gets no upgrade. As a server it still knows the PodDisruptionBudgets that stop the
+    // drains of the machines.
     let Some((version, status)) = running_image(paths) else { return Report { strict_budgets: budgets(), ..report } };
 
     report.running(&version, status);
@@ -106,7 +109,8 @@ pub(super) fn report(host: &Host) -> Report {
     }
 
     let unreachable = unreachable(&survey);
-    // A truncated list would make the coordinator excuse too much, so a list that is too long is left out.
+    // A truncated list would make the coordinator excuse too much, so a list that is too long is left out. In JSON each
+    // name also takes two quotes and a comma.
     if unreachable.iter().map(|name| name.len() + r#""","#.len()).sum::<usize>() <= MAX_UNREACHABLE_BYTES {
         report.unreachable = unreachable;
     }

@@ -206,7 +206,8 @@ impl InstallOrder {
             Ok(()) => Phase::Installed,
             Err(failure) => refuse(&failure.into()),
         };
-        // The image of a failed turn is left to the next one, even if that installs nothing.
+        // An image that an earlier, failed turn has left pending now belongs to this turn, even if this turn installs
+        // nothing.
         let has_image = phase == Phase::Installed || self.was_pending;
         lock_task(task).participant.finish(phase);
 

@@ -14,7 +14,7 @@ use node::{Failure, Paths};
 use upkeep::upgrade::manifest::Claim;
 use upkeep::upgrade::progress::Transfer;
 
-/// Has the whole URL, while the command line has the redacted one.
+/// The variable that holds the whole URL, while the command line has the redacted one.
 const URL_VARIABLE: &str = "CLUSTEROS_UPGRADE_URL";
 
 /// The names of the variables for the URLs of a command line, in their order.
@@ -22,7 +22,7 @@ fn url_variables() -> impl Iterator<Item = String> {
     iter::once(URL_VARIABLE.to_owned()).chain((2_usize..).map(|number| format!("{URL_VARIABLE}_{number}")))
 }
 
-/// Keeps the whole URLs from the child `command`.
+/// Removes the variables with the whole URLs from the environment of `command`.
 pub(super) fn hide_urls(command: &mut Command) {
     for name in url_variables().take_while(|name| env::var_os(name).is_some()) {
         command.env_remove(name);
@@ -63,7 +63,7 @@ impl Source {
         {
             let hide = |argument: OsString| secret_of(&argument).map_or(argument, |source| source.name.clone().into());
             let urls = url_variables().zip(sources.iter().map(|source| &source.whole));
-            // If that fails, the command goes on with its arguments.
+            // If the exec fails, the command goes on with the secrets in its arguments.
             drop(Command::new(program).args(env::args_os().skip(1).map(hide)).envs(urls).exec());
         }
         sources

@@ -1,5 +1,5 @@
-//! The task of `node-agent start` that does what upgrades leave for later, and starts `node-agent upgrade --channel`
-//! when that is due. That command is a process of its own, so that the agent stays small.
+//! The task of `node-agent start` that finishes or cleans up after upgrades, and starts `node-agent upgrade --channel`
+//! when that is due. That command runs as a separate process, so that the agent stays small.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -26,7 +26,7 @@ use upkeep::upgrade::soak::{Stage, Standing};
 use upkeep::upgrade::turn::Survey;
 use upkeep::upgrade::{Baseline, UpgradeStatus};
 
-/// The interval between checks. The first one waits for it, too, so that gossip has found the other nodes.
+/// The interval between checks. The first check also waits this long, so that gossip has found the other nodes.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tells `node-agent upgrade --channel` that this task has started it, and not the owner.
@@ -37,7 +37,7 @@ struct Task {
     /// Watches the pods of an image that was marked good without them.
     evidence: Option<(Observer, Judge)>,
     command: Option<Child>,
-    /// Whether a survey has shown that this machine is the first with its image.
+    /// Whether this machine is known to be the first with its image, and so has to complete the soak.
     is_first: bool,
 }
 
@@ -52,7 +52,8 @@ pub(crate) async fn run(paths: Paths) {
 }
 
 struct Watch {
-    /// After the owner's rollback only seconds are left to tell the other nodes.
+    /// A change of the ledger starts a check at once: after the owner's rollback only seconds are left to tell the
+    /// other nodes.
     ledger: FileWatch,
     task: Task,
 }
@@ -103,7 +104,7 @@ impl Task {
         }
     }
 
-    /// Ends the soak if another machine has done it.
+    /// Ends this machine's soak if another machine has already soaked the same image.
     fn end_needless_soak(&mut self, host: &Host) {
         let paths = &host.paths;
         if self.is_first || !matches!(soak_state::standing(host), Some(Standing::Soaking(_))) {
@@ -124,6 +125,7 @@ impl Task {
         }
     }
 
+    /// Observes the pods of an image that was marked good without them, and records whether they run.
     fn gather_evidence(&mut self, paths: &Paths) {
         let Some((baseline, expectation)) = unproven(paths).and_then(|it| Some((it.clone(), it.kubernetes?))) else {
             self.evidence = None;
@@ -149,7 +151,8 @@ impl Task {
     }
 }
 
-/// Removes an image whose unattended install has lost its process. Only a power cut would still boot it.
+/// Removes a pending image whose unattended install has lost its process. No rollout will reboot into it any more, but
+/// a power cut would.
 fn discard_orphan(paths: &Paths) {
     let Some((_, Some(UpgradeStatus::Pending(pending)))) = running_image(paths) else { return };
     let record = soak_state::FILE.intact(paths).filter(|record| record.soak.version.to_string() == pending);
@@ -161,7 +164,7 @@ fn discard_orphan(paths: &Paths) {
     }
 }
 
-/// Sends a rollback of this machine to the other nodes, until one has stored it.
+/// Sends the news of this machine's rollback to the other nodes, until one of them has stored it.
 fn tell_rollback(paths: &Paths) {
     let own = upgrade_state::ledger(paths);
     if !own.has_news {
@@ -171,8 +174,8 @@ fn tell_rollback(paths: &Paths) {
     let Ok(peers) = Peers::open(paths) else { return };
     let answers = peers.share_with_all(&own.ledger);
     if answers.iter().any(|(name, answer)| *name != peers.own.name && answer.ledger.is_some()) {
-        // If this fails, the next check sends the rollback again.
-        // A ledger that has changed meanwhile still has news.
+        // The flag is cleared, unless the ledger has changed meanwhile. If the write fails, the next check sends the
+        // rollback again.
         drop(upgrade_state::update_ledger(paths, |now| now.has_news &= now.ledger != own.ledger));
     }
 }
