@@ -32,7 +32,7 @@ impl Advertise {
         let name = text.strip_suffix('.').unwrap_or(text);
         let last = name.rsplit('.').next().unwrap_or_default();
 
-        // A number at the end is a mistyped address, and the resolver would read `10.1` as 10.0.0.1.
+        // A name whose last label is a number is a mistyped address. The resolver would read `10.1` as 10.0.0.1.
         if name.len() > MAX_NAME_BYTES || !name.split('.').all(is_label) || last.bytes().all(|b| b.is_ascii_digit()) {
             return Err(format!("{text:?} is neither an IP address nor a DNS name").into());
         }

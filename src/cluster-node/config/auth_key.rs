@@ -47,7 +47,8 @@ impl AuthKey {
             return decode(body).ok_or_else(|| Invalid::new("the join key is cut off or mistyped", DAMAGED_KEY_ADVICE));
         }
 
-        // Without this check the rest of a join key could pass as base64, and the node would bootstrap another cluster.
+        // Detects a join key whose prefix is damaged or missing. Otherwise the rest could pass as a cluster key in
+        // base64, and the node would bootstrap another cluster.
         let has_body = (0..=PREFIX.len() + 1).filter_map(|start| word.get(start..)).any(|body| decode(body).is_some());
         if has_body || word.contains(PREFIX) {
             let cause = format!("a join key begins with '{PREFIX}', and has no quotes around it");

@@ -1,7 +1,8 @@
 //! `backup:`. Like [`crate::virtual_ip`], it is stored below `roles.capabilities`, where older versions accept it.
 //!
-//! Those versions accept any value there, so a mistake in the stored form is only a warning. No mistake keeps a node from
-//! starting, but each stops the backups: a default in place of a mistyped retention would delete some.
+//! Those versions accept any value there, so a mistake in the stored form is only a warning. A mistake in this section
+//! never keeps a node from starting, but it stops the backups: a default in place of a mistyped retention would delete
+//! snapshots.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ pub const KEY: &str = "backup";
 const KEYS: [&str; 8] = ["to", "password", "env", "schedule", "disks", "keep_daily", "keep_weekly", "keep_monthly"];
 const DEFAULT_SCHEDULE: &str = "0 2 * * *";
 const MAX_KEPT: usize = 1000;
-/// The starts of the variables that would redirect restic, or that the run sets itself.
+/// The prefixes of the variables that `backup.env` may not set: they would redirect restic, or the run sets them
+/// itself.
 const RESERVED_VARIABLES: [&str; 6] = ["RESTIC_PASSWORD", "RESTIC_REPOSITORY", "LD_", "PATH", "HOME", "TMPDIR"];
 
 /// The settings of backups. Most are secrets, so there is no `Debug`.
@@ -113,7 +115,7 @@ impl Destination {
         }
     }
 
-    /// The login becomes a word of a command, so it may have only the characters of names.
+    /// Parses an SFTP destination. The login becomes a word of a command, so it may have only the characters of names.
     fn sftp(location: &str, rest: &str) -> Option<Destination> {
         let (login, port) = match rest.strip_prefix("//") {
             Some(url) => {
@@ -144,7 +146,7 @@ fn credentials(url: &str) -> Option<&str> {
     Some(authority.rsplit_once('@')?.0)
 }
 
-/// Whether Go's parser of URLs accepts these credentials. Its error would show them.
+/// Whether Go's URL parser, which restic uses, accepts these credentials. Its error message would show them.
 fn is_escaped(credentials: &str) -> bool {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(letter);
     let is_escape = |rest: &str| rest.get(..2).is_some_and(|digits| digits.chars().all(|it| it.is_ascii_hexdigit()));

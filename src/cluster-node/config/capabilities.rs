@@ -1,5 +1,6 @@
-//! The settings below `roles.capabilities`. 0.1.0c and earlier versions accept any key and value there, so a value
-//! that has another form than the setting of its name is the owner's own. It is ignored, with a warning.
+//! The settings below `roles.capabilities`. 0.1.0c and earlier versions accept any key and value there, so an owner may
+//! have used a setting's name for something else. A value that does not have the setting's form is therefore ignored,
+//! with a warning.
 
 use crate::reader::{Field, Fields, Reader};
 

@@ -1,18 +1,18 @@
-//! Recognises a key whose `#` the owner has removed, while the first line of its section is still a comment.
+//! Recognises a key that the owner has uncommented, while the header line of its section is still commented out.
 
 use std::collections::BTreeMap;
 
 use crate::Mistake;
 use crate::document::{SECTIONS, decode, has_content};
 
-/// Replaces the remedy of each of `mistakes` that stands below such a comment in the file `bytes`.
+/// Replaces the remedy of each of `mistakes` that stands below a commented-out section header in the file `bytes`.
 pub(super) fn advise<'a>(bytes: &[u8], mistakes: impl Iterator<Item = &'a mut Mistake>) {
     let mut mistakes = mistakes.peekable();
     if mistakes.peek().is_none() {
         return;
     }
 
-    // For each line at which a section begins: its name, if that line is a comment.
+    // Maps the first line of each block to the name of its commented-out section, or to `None` for any other block.
     let (text, _) = decode(bytes);
     let mut starts = BTreeMap::new();
     for (line, number) in text.lines().zip(1..) {

@@ -7,14 +7,15 @@ use zeroize::Zeroizing;
 use crate::document::{decode, has_content};
 use crate::tree;
 
-/// Returns `new` with the comments of `old` that it lacks. Each stands above the key that it stood above or beside. If
-/// that key is gone, it stands at the end.
+/// Returns `new` with the comments of `old` that it lacks. Each comment is put above the key that it stood above or
+/// beside. If that key is gone, the comment is put at the end.
 pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
     let (old, _) = decode(old);
     let (text, _) = decode(new);
     let present: BTreeSet<&str> = text.lines().filter_map(comment_of).collect();
     let new_paths = key_paths(&text);
 
+    // Index the lines of the new file by the name of their key.
     let mut lines_by_name: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (at, path) in new_paths.iter().enumerate() {
         if let Some(&name) = path.last() {
@@ -22,6 +23,7 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
         }
     }
 
+    // Assign each missing comment to a line of the new file.
     let mut placed = BTreeMap::<usize, Vec<&str>>::new();
     let mut pending = Vec::new();
     let mut orphans = Vec::new();
@@ -51,7 +53,8 @@ pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
         result.extend([comment, "\n"]);
     }
 
-    // A line of a block scalar can look like a key.
+    // A line of a block scalar can look like a key, and a comment there would change the value. The comments are then
+    // dropped.
     let is_same = tree::parse(result.as_bytes()).ok() == tree::parse(new).ok();
     let content = if is_same { result.as_bytes() } else { new };
     Zeroizing::new(content.to_vec())
@@ -69,7 +72,7 @@ fn indentation(line: &str) -> usize {
     line.len() - line.trim_start_matches(' ').len()
 }
 
-/// For each line the path of the key that it begins with, or an empty one.
+/// For each line, the path of the key that the line begins with. The path is empty for a line without a key.
 fn key_paths(text: &str) -> Vec<Vec<&str>> {
     let mut open: Vec<(usize, &str)> = Vec::new();
     let mut paths = Vec::new();

@@ -1,5 +1,5 @@
-//! Moves what the machines' files have in common into the first cluster.yaml. In node.yaml these values would override
-//! every later change there.
+//! Moves the values that all machines have in their node.yaml into the first cluster.yaml. If they stayed in node.yaml,
+//! they would override every later change in cluster.yaml.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use crate::virtual_ip::{MOVED_KEYS, stored_form};
 use crate::{k3s_binary, tree};
 use base::text;
 
-/// The keys that can move, as cluster.yaml has them. The password stays, because it must also work in an older image.
+/// The keys that can move, as cluster.yaml names them. The login password does not move, because it must also work in
+/// an older image.
 pub const KEYS: [&str; 10] = [
     "firewall",
     "k3s",
@@ -24,9 +25,10 @@ pub const KEYS: [&str; 10] = [
     "network.ntp",
     crate::time_zone::KEY,
 ];
-/// Those of them whose change needs no trial. The owner may change these in the first edit already.
+/// The [`KEYS`] whose change needs no trial. The owner may already change these in the first edit.
 const UNTRIED_KEYS: [&str; 4] = ["alerts", "upgrade", "backup", crate::time_zone::KEY];
-/// The start of the comment in cluster.yaml that has the digests of all moved values. An older version would refuse a key.
+/// The start of the comment in cluster.yaml that lists the digests of all moved values. It is a comment because an
+/// older version would refuse a new key.
 const TAKEN: &str = "# This file replaces the values of node.yaml that have these digests:";
 const DIGEST_CHARS: usize = 8;
 
@@ -47,12 +49,13 @@ fn digest(key: &str, value: &Value) -> String {
     text::to_hex(&Sha256::digest(setting.to_string())).chars().take(DIGEST_CHARS).collect()
 }
 
-/// What a machine with this node.yaml tells the others.
+/// The digests of the movable values in the node.yaml `own`. A machine reports them to the others.
 pub fn digests(own: &[u8]) -> Vec<String> {
     chosen(own).iter().map(|(key, value)| digest(key, value)).collect()
 }
 
-/// The cluster.yaml `shared` with each value of `own` that all machines have. `others` are their [`digests`].
+/// Returns the cluster.yaml `shared`, with each value of the node.yaml `own` that all other machines have too. `others`
+/// are the [`digests`] of those machines.
 pub fn added(shared: &[u8], own: &[u8], others: &[BTreeSet<String>]) -> Vec<u8> {
     let mut common = chosen(own);
     common.retain(|key, value| others.iter().all(|other| other.contains(&digest(key, value))));
@@ -73,8 +76,8 @@ fn taken(shared: &[u8]) -> String {
     String::from_utf8_lossy(shared).lines().find_map(|line| line.strip_prefix(TAKEN)).unwrap_or_default().to_owned()
 }
 
-/// A key whose value the first cluster.yaml has taken over from `own`, and changes already. Its trial would try nothing,
-/// and node.yaml would override it for good.
+/// Finds a key that the first cluster.yaml takes over from the node.yaml `own` and changes at the same time, although a
+/// change of it needs a trial. node.yaml would override the new value for good, so the trial would test nothing.
 pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
     let taken = taken(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
@@ -97,8 +100,8 @@ fn differs(own: &Value, shared: &Value) -> bool {
     }
 }
 
-/// The node.yaml `own` without the chosen values that the cluster.yaml `shared` has too, or has taken over and changed;
-/// `None` if there are none.
+/// Returns the node.yaml `own` without the values that the cluster.yaml `shared` makes redundant: those that it has
+/// too, and those that it has taken over and changed. `None` if there are no such values.
 pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
     let taken = taken(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
@@ -109,7 +112,7 @@ pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
             (_, Some(_)) if UNTRIED_KEYS.contains(&key) && taken.contains(&digest(key, &value)) => {
                 repeated.push(stored_key(key))
             }
-            // The checksum of a binary fits only its source.
+            // Sections are compared key by key, except `k3s_binary`: its checksum fits only its source.
             (Value::Object(own), Some(Value::Object(shared))) if key != k3s_binary::KEY => {
                 let names = own.iter().filter(|(name, value)| shared.get(*name) == Some(value));
                 repeated.extend(names.map(|(name, _)| format!("{}.{name}", stored_key(key))));

@@ -19,7 +19,7 @@ const MAX_LABEL_BYTES: usize = 16;
 /// The disks by their mount points, which are normalised, and none of which is below another.
 pub type WantedDisks = BTreeMap<String, WantedDisk>;
 
-/// One entry. It has a serial number, a label, or both, and all that it has must match.
+/// One entry of `disks:`. It has a serial number, a label, or both. A disk must match each of those that is given.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct WantedDisk {
     /// The serial number of the disk.

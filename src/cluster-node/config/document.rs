@@ -1,4 +1,5 @@
-//! Turns the bytes of node.yaml into a tree with line numbers. A syntax error costs only its top-level section.
+//! Turns the bytes of node.yaml into a tree with line numbers. After a syntax error only the top-level section that
+//! contains it is lost.
 
 use std::borrow::Cow;
 use std::fmt::{self, Formatter};
@@ -105,8 +106,8 @@ impl Document {
         document
     }
 
-    /// Parses a text with a syntax error section by section. Each section is parsed behind the good ones before it,
-    /// whose anchors it may use, and a bad one is replaced by empty lines.
+    /// Parses a text with a syntax error section by section. Each section is parsed together with the good sections
+    /// before it, whose anchors it may use. A bad section is replaced by empty lines, which keeps the line numbers.
     fn recover(text: &str, error: &Error) -> Document {
         let empty = || Node { line: 1, kind: Kind::Null };
         let mut document = Document { root: empty(), unreadable: Vec::new(), mistakes: Vec::new() };
@@ -143,7 +144,8 @@ impl Document {
             }
 
             document.unreadable.extend(name);
-            // A header that is indented by mistake must not make its section count as absent.
+            // The bad chunk may contain the header of another section that is indented by mistake. That section is
+            // reported as unreadable, so that it does not count as absent.
             for (line, hidden) in (first..).zip(chunk.lines()).filter_map(|(at, line)| Some((at, section_of(line)?))) {
                 let is_role = name == Some("roles") && matches!(hidden, "k3s" | "virtual_ip");
                 if !is_role && !document.unreadable.contains(&hidden) {
@@ -218,7 +220,8 @@ fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usiz
     let line = error.location().map_or(first, |location| location.line() as usize).max(first).min(last);
     let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
 
-    // The parser reports a tab at the value before it, which might continue in the next line.
+    // The parser reports a tab at the line before it, because the value there might continue. So the next line with
+    // content is checked too.
     let lines = (1..=last).zip(text.lines()).skip(line.saturating_sub(1)).filter(|(_, line)| has_content(line));
     if let Some((line, _)) = lines.take(2).find(|(_, line)| line.trim_start_matches(' ').starts_with('\t')) {
         let invalid = Invalid::new("the line is indented with a tab", "write spaces in its place");
@@ -288,7 +291,7 @@ fn located(raw: Spanned<Raw>, source: &str) -> Node {
             let span = raw.defined.span();
             let range = span.byte_offset().zip(span.byte_len()).map(|(at, length)| at as usize..(at + length) as usize);
             let written = range.and_then(|range| source.get(range)).map_or_else(|| value.to_string(), str::to_owned);
-            // JSON has no infinity, which `3e4567` is to YAML.
+            // YAML reads `3e4567` as infinity. JSON has no infinity and yields null, so only the text is kept.
             Kind::Scalar(Zeroizing::new(written), Some(value).filter(|value| !value.is_null()))
         }
         Raw::List(items) => Kind::List(items.into_iter().map(|item| located(item, source)).collect()),

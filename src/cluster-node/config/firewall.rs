@@ -41,7 +41,8 @@ impl Firewall {
     }
 
     pub(super) fn read(reader: &mut Reader, section: &Field) -> Firewall {
-        // An `allow` that has lost its indentation leaves this section empty.
+        // The keys are registered even if the section is empty, so that an `allow` which has lost its indentation
+        // counts as misplaced.
         let known = ["allow", "trust"];
         reader.know(&known);
 

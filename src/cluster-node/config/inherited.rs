@@ -1,11 +1,12 @@
-//! The values of node.yaml that the owner has not chosen for this machine, and that yield to cluster.yaml.
+//! The values of node.yaml that the owner has not chosen for this machine, and that cluster.yaml therefore overrides.
 //!
-//! They come from the image, from an invitation, or from cluster.yaml itself. They stand at their usual keys, so they
-//! also apply before the machine has cluster.yaml, and in an older image. `roles.capabilities.inherited`, which 0.1.0b
-//! and later accept, has a mark with the source and a digest of each. A value that the owner edits no longer matches its
-//! mark, and so overrides cluster.yaml.
+//! Such a value comes from the image, from an invitation, or from cluster.yaml itself. It is written at its usual key,
+//! so it also applies before the machine has cluster.yaml, and in an older image. For each such value,
+//! `roles.capabilities.inherited` has a *mark*: the value's source and its digest. Versions from 0.1.0b on accept that
+//! key. A value that the owner edits no longer matches its mark, and so overrides cluster.yaml.
 //!
-//! A restored machine also has *stand-ins* for the other values of its saved cluster.yaml. Any cluster.yaml ends them.
+//! A restored machine also has *stand-ins*: copies of the other values of its saved cluster.yaml. They are removed as
+//! soon as the machine has any cluster.yaml.
 
 use std::collections::BTreeMap;
 
@@ -28,12 +29,15 @@ const NTP: &str = "network.ntp";
 /// The time server in the image's node.yaml.
 const IMAGE_NTP: &str = "pool.ntp.org";
 const VIRTUAL_IP: &str = "roles.capabilities.virtual_ip";
-/// The mark that keeps a `firewall.allow` of the owner from counting as that of the image.
+/// The mark of a `firewall.allow` that the owner has chosen. Without it, a list equal to the image's would count as
+/// inherited.
 const CHOSEN: &str = "own";
 
-/// What a cluster.yaml has besides the SSH keys and [`settings`], at its stored place in node.yaml.
+/// The sections of cluster.yaml that get stand-ins, at their stored place in node.yaml. The SSH keys and the
+/// [`settings`] are inherited instead.
 const STAND_IN_SECTIONS: [&str; 3] =
     ["roles.capabilities.alerts", "roles.capabilities.upgrade", "roles.capabilities.backup"];
+/// The single values that get stand-ins.
 const STAND_IN_VALUES: [&str; 3] =
     ["login.password_hash", "roles.capabilities.time_zone", "roles.capabilities.k3s_version"];
 
@@ -46,9 +50,9 @@ enum Source {
     Image,
     /// An invitation. The value stays until cluster.yaml has another.
     Invitation,
-    /// cluster.yaml. The value goes when cluster.yaml loses it.
+    /// cluster.yaml. The value is removed when cluster.yaml no longer has it.
     Shared,
-    /// A saved cluster.yaml. The value goes when the machine has any cluster.yaml.
+    /// A saved cluster.yaml. The value is removed when the machine has any cluster.yaml.
     Backup,
 }
 
@@ -152,7 +156,8 @@ pub(crate) fn end_stand_ins(file: &mut Sections) {
     }
 }
 
-/// Removes the entries that name versions of cluster.yaml, which a successor does not have.
+/// Removes the entries that name versions of cluster.yaml. A node that is restored from this file does not have those
+/// versions.
 pub fn forget_versions(file: &mut Sections) {
     for entry in [VERSION, KEYS_ORIGIN] {
         remove(file, &format!("{KEY}.{entry}"));
@@ -168,6 +173,7 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
     let mut marks = Map::new();
     let lacked_list = lacks_list_of_ports(file);
     marks.extend(mark_of(file, KEYS_ORIGIN).map(|origin| (KEYS_ORIGIN.to_owned(), origin.clone())));
+    // Remove the inherited values that `shared` replaces or no longer has, and renew the marks of those that stay.
     for (key, value) in settings(file) {
         let is_offered = overlaps(&offered, &key);
         match Source::of(file, &key, &value) {
@@ -182,13 +188,15 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
         }
     }
 
+    // Add the shared values, except where a value has stayed.
     let kept = settings(file);
     for (key, value) in offered.into_iter().filter(|(key, _)| !overlaps(&kept, key)) {
         marks.insert(key.clone(), Source::Shared.mark(&value));
         set(file, &key, value);
     }
 
-    // Without a list all ports are open. A machine that has had a list loses it only by `firewall: false`.
+    // Without `firewall.allow` all ports are open. So a machine that has had the list keeps at least SSH's port in it,
+    // and only `firewall: false` opens everything.
     if !lacked_list && lacks_list_of_ports(file) {
         marks.retain(|key, _| key != FIREWALL && key != ALLOW);
         set(file, ALLOW, only_ssh());

@@ -1,5 +1,5 @@
 //! `install:`, with which a machine that runs from a USB stick moves to its internal disk. It is never stored below
-//! `roles.capabilities`, because the owner must see on a used stick whether it still erases a disk.
+//! `roles.capabilities`, because the owner must be able to see on a used stick whether that stick still erases a disk.
 
 use serde::Serialize;
 

@@ -8,13 +8,14 @@ pub const KEY: &str = "kernel_arguments";
 pub const GPU_ARGUMENT: &str = "clusteros.gpu";
 /// The room in a boot entry, which is one sector.
 const MAX_BYTES: usize = 220;
-/// The image sets these. With another value a trial boot might never end.
+/// The arguments that the image sets itself. With another value a trial boot might never end.
 const RESERVED: [&str; 5] = ["init", "rdinit", "initrd", "panic", "--"];
 
 /// Reads a text or a list. Only white space separates arguments, because many of them have a comma.
 pub(super) fn read(reader: &mut Reader, field: &Field, has_gpu: bool) -> Vec<String> {
     let mut arguments = Vec::new();
     let items = field.items();
+    // In `[console=ttyS1,9600]` YAML splits at the comma: an item with `=` is then followed by one on the same line.
     let mut neighbours = items.iter().zip(items.iter().skip(1));
     let has_split_value = neighbours
         .any(|(first, next)| first.line == next.line && first.scalar().is_some_and(|text| text.contains('=')));

@@ -1,7 +1,7 @@
 //! `node.yaml`: parses the file once, into typed values and typed mistakes. The crate is pure.
 //!
-//! `network:`, `login:`, `firewall:`, `disks:` and `k3s_binary:` stand alone: a mistake in one leaves the node in its
-//! cluster, and they still apply after a mistake elsewhere. That holds for a syntax error, too.
+//! `network:`, `login:`, `firewall:`, `disks:` and `k3s_binary:` are independent of the rest. A mistake in one of them
+//! leaves the node in its cluster, and they still apply after a mistake elsewhere. Both also hold for a syntax error.
 #![forbid(unsafe_code)]
 // This runs on a machine before PID 1, where a panic would end the boot.
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
@@ -85,6 +85,7 @@ impl NodeYaml {
         let Document { root, unreadable, mistakes } = Document::parse(bytes);
         let mut reader = Reader::new(mistakes.clone());
         let file = NodeYaml::read(&mut reader, &root, &unreadable);
+        // If the file has keys that a later version may know, it is read again, with those keys ignored.
         let mut file = match reader.ignoring_later_keys(mistakes.clone()) {
             None => NodeYaml { mistakes: reader.finish(), ..file },
             Some(mut reader) => {

@@ -22,7 +22,8 @@ pub struct Login {
 }
 
 impl Login {
-    /// Returns the valid logins. A misspelt key allows none, because it may be meant to restrict them.
+    /// Returns the valid logins. If the section has an unknown key, no login is allowed, because that key may be meant
+    /// to restrict them.
     pub(super) fn read(reader: &mut Reader, section: &Field) -> Login {
         let before = reader.count();
         let fields = reader.fields(section, &[KEYS, "password_hash"]);
@@ -50,7 +51,8 @@ impl Login {
         if has_unknown_key { Login::default() } else { Login { keys, password_hash } }
     }
 
-    /// Whether the comment of a key has another key, which is damaged or has options.
+    /// Whether the comment of a key contains another key. That key was not split off, because it is damaged or has
+    /// options.
     pub(super) fn has_key_in_comment(&self) -> bool {
         self.keys.iter().any(|key| key.split(' ').skip(2).any(|word| word.starts_with("AAAA")))
     }
@@ -154,6 +156,7 @@ fn password_hash(text: &str) -> Result<(), &'static str> {
         _ => return Err("not the hash of a password"),
     };
 
+    // The length of the encoded hash: `$6$` is SHA-512, and `$5$` is SHA-256.
     let length = match kind {
         "6" => 86,
         "5" => 43,

@@ -119,7 +119,8 @@ impl Settings {
             let route = route(reader, &item, &link);
             link.routes.extend(route);
         }
-        // A gateway cannot be checked against an invalid address, and means nothing beside `address: dhcp`.
+        // The gateway is skipped if the address is invalid, because it cannot be checked then. It is also skipped
+        // beside `address: dhcp`, where it has no effect.
         if is_address_valid && (!link.addresses.is_empty() || keys.get("address").node.is_none()) {
             reader.list(&keys.get("gateway"), |text| gateway(text, &link).map(|found| link.gateways.push(found)));
         }
@@ -138,8 +139,8 @@ impl Settings {
             mtu => Ok(mtu),
         });
 
-        // A named interface without an address uses DHCP, so it is listed too: that keeps it from getting the static
-        // address of the NIC with carrier.
+        // A named interface without an address uses DHCP, and is listed too. Otherwise it could get the static address
+        // that is meant for the NIC with carrier.
         if link != LinkSettings::default() {
             self.links.push(link);
         }
@@ -237,6 +238,7 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
     if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         return Err(format!("{address} cannot be the address of a link").into());
     }
+    // The network address and the broadcast address are refused. A /31 and a /32 have neither.
     if let (IpAddr::V4(own), 1..=30) = (address, prefix) {
         let host = own.to_bits() & (u32::MAX >> prefix);
         if host == 0 || host == u32::MAX >> prefix {

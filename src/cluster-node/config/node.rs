@@ -295,7 +295,7 @@ impl Config {
         Some(Invalid::new(format!("{address} {cause}"), "write a free address of the nodes' LAN"))
     }
 
-    /// Whether the first k3s server is both named and elected.
+    /// Whether both `bootstrap`, which names the first k3s server, and `expect`, which elects it, are set.
     pub(super) fn has_two_first_servers(&self) -> bool {
         self.discovery.bootstrap == Some(true) && self.discovery.expect.is_some()
     }

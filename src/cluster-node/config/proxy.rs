@@ -69,7 +69,7 @@ impl Proxies {
 
 /// Validates `network.proxy`, and returns it as it is written.
 fn validate(text: &str) -> Result<String, Invalid> {
-    // `node-agent support` recognises a password by the scheme before it.
+    // The scheme is required because `node-agent support` recognises a password only after a scheme.
     if text.contains('@') && !text.contains("://") {
         return Err(Invalid::new("a proxy with a password needs a scheme", "begin it with http://"));
     }
@@ -131,7 +131,7 @@ fn covers(exception: &str, host: &str) -> bool {
     let exception = plain(exception);
     let host = plain(host);
 
-    // curl knows only a lone star, but 0.1.0 took patterns such as `10.*`.
+    // curl knows only a single `*`, but version 0.1.0 accepted patterns such as `10.*`.
     if exception.contains('*') {
         return matches_pattern(&exception, &host);
     }

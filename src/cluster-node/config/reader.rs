@@ -17,7 +17,7 @@ use base::text;
 const LINK_KEYS: [&str; 7] = ["address", "gateway", "dns", "vlan", "ntp", "links", "routes"];
 /// The start of the cause of a key that its map cannot have.
 pub(super) const UNKNOWN_KEY: &str = "unknown key";
-/// An unknown key that is longer than this is not quoted: it may be a secret that has lost its key.
+/// An unknown key that is longer than this is not shown in the message: it may be a secret whose key was lost.
 const MAX_QUOTED_KEY_BYTES: usize = 21;
 
 /// A key of the file, which may be absent.
@@ -103,8 +103,9 @@ impl Reader {
         Reader { mistakes, ..Reader::default() }
     }
 
-    /// A reader for a second pass, if this one has met keys that a later version may know. A key that another map may
-    /// have is not among them, because its indentation is probably wrong.
+    /// A reader for a second pass, which ignores the unknown keys that a later version may know. `None` if this reader
+    /// has met no such key. A key that is valid in another map is not ignored, because its indentation is probably
+    /// wrong.
     pub fn ignoring_later_keys(&self, mistakes: Vec<Mistake>) -> Option<Reader> {
         let ignored = &self.unrecognised - &self.known;
         (!ignored.is_empty()).then(|| Reader { ignored, ..Reader::new(mistakes) })
@@ -120,7 +121,8 @@ impl Reader {
         self.mistakes.iter().filter(|mistake| mistake.invalidates()).count()
     }
 
-    /// Records a mistake. If the value has a character that only looks like one of the syntax, that is the remedy.
+    /// Records a mistake. If the value has a character that only looks like one of YAML's, such as a typographic quote,
+    /// the remedy points that out instead.
     pub fn report(&mut self, field: &Field, invalid: impl Into<Invalid>) {
         let mut invalid = invalid.into();
         invalid.remedy = field.scalar().and_then(text::lookalike).map(str::to_owned).or(invalid.remedy);
@@ -242,7 +244,8 @@ impl Reader {
     }
 }
 
-/// The remedy for the unknown `key` of the map at `path`, if it looks like a slip. `known` are the keys of that map.
+/// The remedy for the unknown `key` of the map at `path`, if it looks like a typo or a known mistake. `known` are the
+/// keys of that map.
 fn correction(path: &str, key: &str, known: &[&str]) -> Option<String> {
     match (path, key) {
         ("networking", key) if LINK_KEYS.contains(&key) => {
@@ -271,14 +274,15 @@ fn convert_scalar<T: DeserializeOwned>(text: &str, typed: Option<&Value>) -> Opt
     serde_saphyr::from_str(text).ok()
 }
 
-/// Whether an unknown key of `map` has the form of a key, and a node can do without it.
+/// Whether an unknown key of `map` may belong to a later version: it has the form of a key, and ignoring it is safe.
 fn may_be_later_key(map: &Field, key: &str) -> bool {
     let is_name = key.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'));
     let holds = |is_wanted: fn(&str) -> bool| map.child(key).node.is_some_and(|node| contains(node, is_wanted));
     let has_address = holds(|text| text.split('/').next().is_some_and(|start| start.parse::<IpAddr>().is_ok()));
 
-    // If such a key stands in place of the known one, ignoring it would open every port, end every login, lose k3s,
-    // or change the machine's address.
+    // The unknown key may be a misspelling of one of the `needed` keys. Ignoring it would then open every port, end
+    // every login, lose k3s, or change the machine's address. So it is ignored only if one of those keys is present
+    // too.
     let needed: &[&str] = match map.key.as_str() {
         "" if holds(|text| text == "allow") => &["firewall"],
         "" if holds(|text| [crate::ssh_keys::KEYS, "password_hash"].contains(&text)) => &["login"],
@@ -291,7 +295,7 @@ fn may_be_later_key(map: &Field, key: &str) -> bool {
         _ => &[],
     };
 
-    // An interface that has lost its line `links:` would lose its address.
+    // The key may be an interface that has lost its line `links:`. Ignoring it would lose its address.
     let is_link = map.key == "network" && map.child(key).child("address").node.is_some();
     is_name && !is_link && (needed.is_empty() || needed.iter().any(|name| map.child(name).node.is_some()))
 }

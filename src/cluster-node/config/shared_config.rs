@@ -23,7 +23,8 @@ const SHARED_KEYS: [&str; 11] = [
     "network.ntp",
     "time_zone",
 ];
-/// Those of them that are not copied into node.yaml, as the [`inherited`] ones are.
+/// The [`SHARED_KEYS`] that are merged only in memory. The others are also copied into node.yaml, as [`inherited`]
+/// values.
 const UNCOPIED_KEYS: [&str; 6] = ["login", "k3s_version", "alerts", "upgrade", "backup", "time_zone"];
 
 /// A cluster.yaml on a machine.
@@ -40,7 +41,7 @@ impl Layer {
         Layer { file: file.to_owned(), replaces_keys: true }
     }
 
-    /// This layer with the values of `other` for all that restarts k3s.
+    /// This layer, with the values of `other` for all settings whose change restarts k3s.
     #[must_use]
     pub fn with_k3s_of(&self, other: Option<&Layer>) -> Layer {
         self.with_sections_of(other, &["k3s", "k3s_version", "roles", "virtual_ip"])
@@ -66,7 +67,8 @@ impl Layer {
         Layer { file, ..*self }
     }
 
-    /// The node.yaml `own`, with the shared values for which the owner has chosen none there.
+    /// Merges this layer below the node.yaml `own`: returns `own` with the shared values for which the owner has chosen
+    /// none.
     ///
     /// # Errors
     /// The mistakes that only the two files together have. They have no line.
@@ -81,7 +83,8 @@ impl Layer {
             let mut file = Value::Object(std::mem::take(sections));
             for key in UNCOPIED_KEYS {
                 let Some(value) = shared.pointer(&pointer(key)).filter(|value| !value.is_null()) else { continue };
-                // A key that older images refuse is stored below `roles.capabilities`, and must still override.
+                // node.yaml stores a key that older images refuse below `roles.capabilities`. The shared value is then
+                // merged at that place, so that the stored value still overrides it.
                 let stored = format!("roles.capabilities.{key}");
                 let own = |key: &str| file.pointer(&pointer(key)).filter(|value| !value.is_null());
                 let is_stored = own(&stored).is_some_and(|own| own.is_object() == value.is_object());
@@ -102,8 +105,8 @@ impl Layer {
         if mistakes.is_empty() { Ok(merged) } else { Err(mistakes) }
     }
 
-    /// The node.yaml `own` with the shared SSH keys and the [`inherited`] values; `None` if it has exactly those. If that
-    /// file would have a mistake, it gets only the keys.
+    /// The node.yaml `own`, with copies of the shared SSH keys and of the [`inherited`] values. `None` if it has those
+    /// already. If the result would have a mistake, only the keys are copied.
     pub fn mirrored(&self, own: &[u8]) -> Option<Vec<u8>> {
         let shared = tree::parse(self.file.as_bytes()).ok()?;
         let copied = tree::edit(own, |sections| {
@@ -117,7 +120,8 @@ impl Layer {
         if is_good { Some(copied) } else { self.with_only_keys(own) }
     }
 
-    /// Changes the `sections` of `own`. A section `login` that has the right keys keeps its comments.
+    /// Copies the inherited values and the SSH keys into `sections`, which are those of `own`. A section `login` that
+    /// has the right keys is not touched, and so keeps its comments.
     fn copy_into(&self, sections: &mut Map<String, Value>, own: &[u8], shared: &Value) {
         if let Some(shared) = shared.as_object() {
             inherited::follow(sections, shared);
@@ -144,7 +148,7 @@ impl Layer {
     }
 }
 
-/// What the units of a machine get. If the two files do not go together, only the shared SSH keys apply.
+/// The merged settings that the units of a machine get. If the two files conflict, only the shared SSH keys apply.
 pub fn effective(own: &[u8], layer: Option<&Layer>) -> Vec<u8> {
     let Some(layer) = layer else { return own.to_vec() };
     match layer.below(own) {

@@ -32,6 +32,7 @@ pub(super) fn escape_backslashes(text: &str) -> Zeroizing<String> {
         let rest = letters.as_str();
         escaped.push(letter);
         match (letter, fields) {
+            // A key has the fields type, base64 and comment, so the comment begins when two fields have ended.
             ('"', None) if begins_key(rest) => fields = Some(0),
             ('"' | '\n', Some(_)) => fields = None,
             (' ', Some(count)) if previous != ' ' => fields = Some(count + 1),

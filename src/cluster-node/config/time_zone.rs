@@ -7,7 +7,7 @@ use crate::{Config, Invalid, capabilities};
 /// The name of the key, at the top level and below `roles.capabilities`.
 pub const KEY: &str = "time_zone";
 
-/// The name becomes a path, so it has no dot. Only the machine knows which zones exist.
+/// Validates the name of a zone. It becomes a path, so it must have no dot. Only the machine knows which zones exist.
 fn parse(text: &str) -> Result<String, Invalid> {
     if !text.split('/').all(is_name_component) {
         return Err(Invalid::new("not the name of a time zone", "write one such as America/New_York"));

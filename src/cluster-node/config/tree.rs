@@ -23,7 +23,7 @@ pub fn parse_leniently(bytes: &[u8]) -> Result<Value, Vec<Mistake>> {
     parse(bytes).or_else(|mistakes| lenient_tree(bytes).map(|root| as_written(&root, None)).ok_or(mistakes))
 }
 
-/// `section` is the top-level key above `node`.
+/// Converts `node` to JSON, as [`parse`] describes. `section` is the top-level key above `node`.
 fn as_written(node: &Node, section: Option<&str>) -> Value {
     match &node.kind {
         Kind::Null => Value::Null,
@@ -66,7 +66,7 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
             None => String::new(),
         };
         match parts.iter_mut().find(|part| part.lines().next().and_then(section_of) == Some(name)) {
-            // The comments at the end of a section are mostly about the next one.
+            // The comments at the end of a section are kept, because they are mostly about the next section.
             Some(part) => {
                 let comments: usize =
                     part.split_inclusive('\n').rev().take_while(|line| !has_content(line)).map(str::len).sum();
@@ -76,6 +76,7 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
         }
     }
 
+    // If the patched text does not parse to the wanted values, the whole file is written anew.
     let text = parts.concat();
     let after = Value::Object(after);
     let is_right = parse(text.as_bytes()).is_ok_and(|parsed| parsed == after);

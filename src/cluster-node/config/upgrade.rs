@@ -17,7 +17,8 @@ const DAY_SECS: u64 = 86_400;
 const DEFAULT_WAIT: Duration = Duration::from_secs(3 * DAY_SECS);
 pub const DEFAULT_SOAK: Duration = Duration::from_secs(30 * 60);
 const DEFAULT_LENGTH: Duration = Duration::from_secs(4 * 3600);
-/// A rollout waits half an hour for a missing member, which must leave time for the others.
+/// The shortest window. A rollout waits half an hour for a missing member, and must then still have time for the
+/// others.
 const MIN_LENGTH: Duration = Duration::from_secs(3600);
 
 /// The settings of upgrades. It has no `Debug`, because the URL may have a password.

@@ -19,6 +19,7 @@ pub const MOVED_KEYS: &[&str] = &[KEY, "alerts", "upgrade", "backup", "time_zone
 
 pub(crate) fn parse(text: &str) -> Result<Ipv4Addr, Invalid> {
     let cause = match text.parse() {
+        // The first octet excludes 0.0.0.0/8, loopback, multicast and the reserved range.
         Ok(IpAddr::V4(address)) if matches!(address.octets(), [1..=126 | 128..=223, ..]) => return Ok(address),
         Ok(IpAddr::V4(_)) => "not an address that a host of a LAN can have",
         Ok(IpAddr::V6(_)) => "IPv6 is not supported",

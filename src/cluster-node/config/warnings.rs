@@ -1,6 +1,7 @@
 //! Finds what node.yaml accepts although it has no effect, or not the intended one.
 //!
-//! These are no mistakes: released versions accept them, and a machine does not boot with a file that has a mistake.
+//! These are warnings and not mistakes, because released versions accept them, and a machine does not boot with a file
+//! that has a mistake.
 
 use crate::login::Login;
 use crate::reader::{Field, Reader};
@@ -36,7 +37,7 @@ pub fn is_placeholder(warning: &Mistake) -> bool {
     warning.invalid == placeholders::invalid()
 }
 
-/// The warnings of a file, with those that are `known` already, in the order of the lines.
+/// All warnings of a file, in the order of the lines. `known` are the warnings that the caller has found already.
 pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mistake>) -> Vec<Mistake> {
     let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));
     let mut reader = Reader::new(Vec::new());
@@ -85,6 +86,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
         reader.report(&at("login.ssh_authorized_keys"), Invalid::new(cause, "copy its whole line, without options"));
     }
 
+    // The field of a key that may be written at the top level, or stored below `roles.capabilities`.
     let written = |key: &str| if at(key).node.is_some() { at(key) } else { at(&format!("roles.capabilities.{key}")) };
     if config.alerts().url.is_some_and(|url| PUBLIC_TOPICS.iter().any(|topic| url.ends_with(topic))) {
         let invalid = Invalid::new("strangers can read this topic, because it was an example", "choose a random name");
@@ -120,6 +122,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
     });
 
     if config.k3s_role().is_err() {
+        // The roles alone, without `bootstrap` and `expect`, show which of the two conflicts this is.
         let (rival, remedy) = match role::role(None, false, false, &config.roles.enabled) {
             Ok(_) => ("discovery.bootstrap makes it the first server", "write server, or remove bootstrap"),
             Err(_) => ("also a server", "remove one role"),

@@ -1,8 +1,10 @@
-//! Words advice for the supervisor of a node.
+//! Adapts the commands in a piece of advice to the supervisor of the node.
 //!
-//! Messages are written with the commands of `initctl`. One that needs all of node.yaml applied says [`RESTART`].
+//! Messages are written with the commands of `initctl`. A message whose remedy needs all of node.yaml to be applied
+//! again contains [`RESTART`].
 
-/// The words of a message for a restart of the whole node.
+/// The phrase with which a message asks for a restart of the whole node. [`Supervisor::advice`] replaces it by a
+/// command.
 pub const RESTART: &str = "then restart this node";
 
 /// The units of a node without k3s, in the order of their start, each with its service in Debian's package.

@@ -1,7 +1,7 @@
-//! Finds a boot that had no shutdown before it.
+//! Detects a boot that was not preceded by a shutdown.
 //!
-//! The agent marks the boot in which it starts, and removes the mark when it stops. So the mark of another boot proves a
-//! crash, and a version that knows no marks causes none.
+//! The agent stores the id of the boot in which it starts, and removes that mark when it stops. So a mark with the id
+//! of another boot proves a crash. An older version writes no mark, and so causes no false report.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const CAUSES: [&str; 6] = ["Kernel panic", "BUG", "Oops:", "RIP: 0010", "Hardwar
 /// The present boot of a machine, or run of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Boot {
-    /// Differs from that of every other boot.
+    /// An id that differs from that of every other boot.
     pub id: String,
     /// How long ago it began.
     pub age: Duration,
@@ -33,9 +33,9 @@ pub struct Boot {
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct Crash {
-    /// The id of the boot after it.
+    /// The id of the boot after the crash.
     next_boot: String,
-    /// When that began.
+    /// When that boot began.
     #[serde(with = "base::time::seconds")]
     at: UnixTime,
     kernel_lines: Vec<String>,
@@ -56,7 +56,7 @@ impl Boots {
         self.running.as_ref().is_some_and(|marked| *marked != boot.id)
     }
 
-    /// The agent starts. `kernel_log` is what the previous kernel has left, if anything.
+    /// Records that the agent starts. `kernel_log` is the log that the previous kernel has left, if any.
     pub fn start(&mut self, boot: &Boot, now: UnixTime, kernel_log: &str) {
         if self.has_crashed_before(boot) {
             let at = now - boot.age;
@@ -66,7 +66,8 @@ impl Boots {
         self.running = Some(boot.id.clone());
     }
 
-    /// The agent stops in order, or the node shuts down. The mark of an earlier boot stays for the next start.
+    /// Records that the agent stops in order, or that the node shuts down. The mark of an earlier boot stays, so that
+    /// the next start still finds that crash.
     pub fn stop(&mut self, boot: &Boot) {
         self.running.take_if(|running| *running == boot.id);
     }
@@ -80,7 +81,7 @@ impl Boots {
 impl Crash {
     /// The event for this crash; `None` if it is too old to be listed.
     fn finding(&self, boot: &Boot, now: UnixTime, date: impl Fn(UnixTime) -> String) -> Option<Finding> {
-        // The clock may have been set since the boot.
+        // If the clock was set since this boot, the stored time is wrong, and is computed again.
         let began = now - boot.age;
         let at = if self.next_boot == boot.id && began.abs_diff(self.at) > MAX_DRIFT { began } else { self.at };
 

@@ -3,7 +3,7 @@
 use crate::finding::{Finding, Severity};
 use crate::kind::Kind;
 
-/// What a node with an interface knows of the other members, by their names.
+/// What a node whose WireGuard interface is up knows about the other members. Members are given by name.
 #[derive(Clone, Debug, Default)]
 pub struct Connection {
     /// The verified peers that gossip shows as alive.
@@ -14,9 +14,10 @@ pub struct Connection {
     pub cut_off: Vec<(String, String)>,
     /// The members that are not alive.
     pub missing: Vec<String>,
-    /// The addresses that the node asks while it is alone.
+    /// The addresses that the node tries to join while it is alone.
     pub asking: Vec<String>,
-    /// Whether it begins the cluster. It is then alone until the others start, and they may wait until it is healthy.
+    /// Whether this node bootstraps the cluster. It is then alone until the others start, and they may wait until it is
+    /// healthy.
     pub is_bootstrap: bool,
     /// The likeliest reason why gossip cannot reach other nodes.
     pub reason: Option<String>,
@@ -69,8 +70,8 @@ impl Connection {
     }
 }
 
-/// How bad it is that a node works with none of its `living` members. With a single one, either may have the fault. The
-/// node that begins the cluster is then as healthy as it is while that member is off.
+/// The severity if a node can reach none of its `living` members. With a single such member, the fault may be at either
+/// end. A bootstrap node then gets only a warning, as it stays healthy while that member is off.
 pub fn severity_of_isolation(is_bootstrap: bool, living: usize) -> Severity {
     if is_bootstrap && living == 1 { Severity::Warning } else { Severity::Error }
 }

@@ -26,7 +26,7 @@ pub struct FileSystem {
 }
 
 impl FileSystem {
-    /// Whether it takes no writes, and whether it is nearly full.
+    /// The findings if the file system takes no writes, or is nearly full.
     pub fn findings(&self) -> Vec<Finding> {
         let top = if self.point == STATE_DIRECTORY { "/var" } else { &self.point };
         let percent = |used: u64, total: u64| (u128::from(used) * 100).div_ceil(u128::from(total.max(1)));

@@ -21,7 +21,7 @@ const MAX_PEERS: usize = 12;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// It is shown, and not posted: it is intended, ends by itself, or is posted in another way.
+    /// It is shown, but not posted as an alert: it is intended, ends by itself, or is posted in another way.
     Note,
     /// It is shown and posted, and the node is healthy.
     #[default]
@@ -53,19 +53,22 @@ pub struct Finding {
     pub text: String,
     /// What to do; empty if the text says it.
     pub remedy: String,
-    /// An event is posted once and at once. A fault is posted when it has lasted, and again when it has ended.
+    /// Whether it is a one-time event, which is posted once, without delay. Otherwise it is a fault, which is posted
+    /// when it has lasted for a while, and again when it has ended.
     pub is_event: bool,
     /// Whether it concerns the whole cluster. It is then posted once, however many nodes have it.
     pub is_cluster_wide: bool,
-    /// Whether the node only waits for a step that is under way. Such an error fails the health check like any other, but
-    /// is not shown as wrong.
+    /// Whether the node only waits for a step that is under way. Such an error fails the health check like any other,
+    /// but the status labels it `waiting` instead of `wrong`.
     pub is_waiting: bool,
-    /// The members whose faults would explain it. It is not posted while all of them are reported themselves.
+    /// The members whose faults would explain this finding. It is not posted while each of those members has an alert
+    /// itself.
     pub peers: Vec<String>,
 }
 
 impl Finding {
-    /// Mutes and alerts are stored by `kind` and `key`, so a released key never changes. `remedy` may be empty.
+    /// Creates a fault. Mutes and alerts are stored by `kind` and `key`, so a key must not change once it is released.
+    /// `remedy` may be empty.
     pub fn new(
         severity: Severity,
         kind: Kind,
@@ -103,8 +106,8 @@ impl Finding {
         Finding { is_event: true, ..Finding::warning(kind, key, text, remedy) }
     }
 
-    /// For a message that is worded elsewhere, or that quotes an error which may bring its own remedy. The remedy is
-    /// what follows the first `"; "`.
+    /// Creates a fault from a whole message: one that is worded elsewhere, or that quotes an error with its own remedy.
+    /// The remedy is what follows the first `"; "`.
     pub fn from_message(severity: Severity, kind: Kind, key: impl AsRef<str>, message: impl Display) -> Finding {
         let message = message.to_string();
         let (text, remedy) = split(&message);
@@ -144,7 +147,8 @@ impl Finding {
         !self.is_error() && !is_upgrade_result
     }
 
-    /// Replaces control characters, and shortens it for another node. A long text leaves the remedy whole.
+    /// Replaces control characters, and shortens the finding so that it can be sent to another node. The text is cut to
+    /// fit beside the remedy.
     #[must_use]
     pub fn sanitized(self) -> Finding {
         let kind = Kind::from(printable(self.kind.word()).chars().take(MAX_KIND_CHARS).collect::<String>());
@@ -175,6 +179,7 @@ pub fn short_key(key: &str) -> String {
         return key;
     }
 
+    // The first four bytes of the SHA-256, as a big-endian number.
     let digest = Sha256::digest(&key).iter().take(4).fold(0, |digest, byte| digest << 8 | u32::from(*byte));
     let end = format!("-{digest:08x}");
     key.chars().take(MAX_KEY_CHARS - end.len()).chain(end.chars()).collect()
@@ -190,7 +195,7 @@ fn shortened(text: &str, max_bytes: usize) -> String {
     kept.map(|(_, letter)| letter).chain("...".chars()).collect()
 }
 
-/// As released, `text` is the whole message. `remedy` repeats its end.
+/// The JSON form of a [`Finding`]. As in released versions, `text` is the whole message, and `remedy` repeats its end.
 #[derive(Deserialize, Serialize)]
 struct Json {
     #[serde(alias = "subsystem")]

@@ -1,4 +1,4 @@
-//! The key of a finding that names something.
+//! Derives the key of a finding from words.
 
 /// Every message of the project has this between its cause and its remedy.
 pub(crate) const SEPARATOR: &str = "; ";

@@ -9,7 +9,7 @@ macro_rules! kinds {
         #[serde(from = "String", into = "String")]
         pub enum Kind {
             $($(#[$doc])+ $kind,)+
-            /// A kind of a later version. It keeps its name, so that the journals of both versions are equal.
+            /// A kind of a later version. It keeps its name, so that nodes of both versions store the same alerts.
             Other(String),
         }
 
@@ -122,7 +122,8 @@ kinds! {
 }
 
 impl Kind {
-    /// Whether a server finds it through the API, so that it says nothing about the node that reports it.
+    /// Whether a server makes such a finding from the API of Kubernetes. It then says nothing about the node that
+    /// reports it.
     pub const fn is_of_kubernetes(&self) -> bool {
         matches!(self, Kind::Etcd | Kind::Kubernetes | Kind::Workload)
     }

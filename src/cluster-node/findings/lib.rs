@@ -3,7 +3,8 @@
 //! Everything that the owner should know of is a [`Finding`]. The crate `health` collects a node's [`Findings`], and the
 //! status, the health check, `nodes`, the console, the metrics, the alerts and the trials filter that list.
 //!
-//! The modules here judge what every node has. Each other feature judges its own state, and returns findings too.
+//! The modules here check what every node has, such as units and file systems. Every other feature checks its own state
+//! in its own crate, and also returns findings.
 #![forbid(unsafe_code)]
 
 pub mod advice;

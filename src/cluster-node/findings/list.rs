@@ -9,7 +9,7 @@ use crate::finding::{Finding, Severity, short_key};
 use crate::kind::Kind;
 use crate::legacy_key;
 
-/// The findings of one node: the errors, and then the others. Kind and key identify each.
+/// The findings of one node: first the errors, then the others. Each has a unique pair of kind and key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "Json", into = "Json")]
 pub struct Findings(Vec<Finding>);
@@ -53,8 +53,8 @@ impl Findings {
     }
 }
 
-/// The prefix of the health check's message, for an error that may cause later errors. `None` for an independent error
-/// of the host.
+/// The prefix of the health check's message, for an error that may be the cause of the later ones, and so is shown
+/// alone. `None` for an independent error of the host.
 fn heading(error: &Finding) -> Option<&'static str> {
     match error.kind {
         Kind::Agent | Kind::InvalidConfig => Some(""),

@@ -1,4 +1,5 @@
-//! Judges a unit of PID 1. None fails the health check by itself: a broken app must not restart its node.
+//! Makes the findings about a unit of PID 1. They are all warnings: a broken app must not fail the health check, which
+//! could restart its node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use units::unit::UnitState::{Backoff, Done, Failed, Starting, Stopping, Stuck, U
 
 /// A service has recovered when it has been up for twice its previous run, and at least for this long.
 const MIN_RUN: Duration = Duration::from_secs(10);
-/// A failure after a longer run is no part of a series.
+/// A failure after a run that is longer than this does not count as a repeated failure.
 const MAX_RUN: Duration = Duration::from_secs(2 * 3600);
 
 /// The fault of a unit. PID 1 stamps its history in milliseconds, so `now` needs that precision.
@@ -42,12 +43,13 @@ fn fault(kind: Kind, name: &str, text: String, why: Option<&str>) -> Finding {
     Finding::warning(kind, name, text + &why, format!("see 'initctl logs {name}'"))
 }
 
-/// The content of `failed-jobs.json`: the cause of each failure, by the name of the job. PID 1 forgets it at a reboot.
+/// The content of `failed-jobs.json`: the cause of each failure, by the name of the job. It is stored because PID 1
+/// forgets failures at a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct FailedJobs(BTreeMap<String, Option<String>>);
 
 impl FailedJobs {
-    /// Takes over the results of the runs that have ended, and forgets the jobs that the table lacks.
+    /// Stores the results of the runs that have ended, and forgets the jobs that are no longer in the unit table.
     pub fn update(&mut self, units: &[UnitStatus]) {
         let mut failures = BTreeMap::new();
         for unit in units.iter().filter(|unit| unit.schedule.is_some()) {
@@ -77,13 +79,15 @@ fn failed_run(unit: &UnitStatus) -> Option<&HistoryEntry> {
 
 /// The last failure of a service, if it has followed another one, and the service has not recovered.
 fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
+    // Split the history at the last failure. `run` is the run that it ended, and `after` is what has followed.
     let last_backoff = unit.history.iter().rposition(|entry| entry.state == Backoff)?;
     let (before, since) = unit.history.split_at(last_backoff);
     let (failure, after) = since.split_first()?;
     let run = before.rsplit(|entry| entry.state == Backoff).next()?;
     let starts = |entries: &[HistoryEntry]| entries.iter().filter(|entry| entry.state == Starting).count();
 
-    // The history is short, and may have lost the failure before. Two starts without one between them were requested.
+    // The history is short, and may have lost the previous failure, so PID 1's count of restarts shows whether there
+    // was one. Two starts without a failure between them mean that a user has requested one of them.
     let is_repeated = starts(run) <= 1 && unit.restarts as usize > starts(after);
     let is_retried =
         starts(after) <= 1 && after.iter().all(|it| matches!(it.state, Waiting | Starting | Up | Stopping));
@@ -100,7 +104,7 @@ fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
     if keeps_failing && !is_intended { Some(failure) } else { None }
 }
 
-/// Whether PID 1 has ended the run, as after a failed probe.
+/// Whether PID 1 has stopped the service during `run`, as it does after a failed probe.
 fn has_stop(run: &[HistoryEntry]) -> bool {
     run.iter().any(|entry| entry.state == Stopping)
 }

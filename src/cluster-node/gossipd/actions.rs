@@ -112,8 +112,8 @@ impl EventLoop {
                 self.log(Level::Debug, &format!("agent: script '{}' output: {output}", outcome.command));
             }
             // As in Serf, the output of a failed script is not sent as a response.
-            let answers = outcome.failure.is_none() && !outcome.output.is_empty();
-            if answers && let Some(key) = outcome.query {
+            let has_response = outcome.failure.is_none() && !outcome.output.is_empty();
+            if has_response && let Some(key) = outcome.query {
                 self.deliver(Event::Respond { key, payload: outcome.output });
             }
         }

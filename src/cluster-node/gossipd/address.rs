@@ -64,8 +64,9 @@ pub fn advertised(bind: SocketAddr, advertise: Option<SocketAddr>) -> Option<Soc
     Some(SocketAddr::new(private(found).unwrap_or(found), port))
 }
 
-/// For a public IPv4 address, a private one of this host, on the same interface if possible. Tunnels and the networks
-/// of containers and virtual machines are excluded, since other hosts cannot reach this one there. Serf includes them.
+/// If `public` is a public IPv4 address, returns a private address of this host, on the same interface if possible.
+/// Unlike Serf, this excludes tunnels and the networks of containers and virtual machines, since other hosts cannot
+/// reach this one there.
 fn private(public: IpAddr) -> Option<IpAddr> {
     if !public.is_ipv4() || is_private(&public) {
         return None;
@@ -80,8 +81,8 @@ fn private(public: IpAddr) -> Option<IpAddr> {
         .filter(|(ip, _)| is_private(ip))
         .collect();
 
-    let near = all.iter().find(|(_, name)| Some(name) == interface.as_ref());
-    near.or(all.first()).map(|(ip, _)| *ip)
+    let on_same_interface = all.iter().find(|(_, name)| Some(name) == interface.as_ref());
+    on_same_interface.or(all.first()).map(|(ip, _)| *ip)
 }
 
 /// Whether an IPv4 address is private (RFC 1918), or reserved for carrier-grade NAT (RFC 6598) or benchmarks (RFC
@@ -103,12 +104,13 @@ fn is_bridge_or_vxlan(interface: &str) -> bool {
 /// The source address that the kernel picks for outgoing packets. No packet is sent. The destinations are reserved for
 /// documentation (RFC 5737, RFC 3849).
 fn default_source(v6: bool) -> Option<IpAddr> {
-    let far: [IpAddr; 2] =
+    let destinations: [IpAddr; 2] =
         [Ipv4Addr::new(203, 0, 113, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
-    far.into_iter().take(if v6 { 2 } else { 1 }).find_map(|to| source(SocketAddr::new(to, DEFAULT_PORT)))
+    destinations.into_iter().take(if v6 { 2 } else { 1 }).find_map(|to| source(SocketAddr::new(to, DEFAULT_PORT)))
 }
 
-/// The first address of an interface other than the loopback.
+/// The first usable address of an interface other than the loopback, preferring a stable one. IPv6 counts only with
+/// `v6`.
 fn first(v6: bool) -> Option<IpAddr> {
     let usable = |ip: &IpAddr| (v6 || ip.is_ipv4()) && !ip.is_loopback() && !is_link_local(ip);
     let transient = transient();
@@ -163,15 +165,15 @@ fn network(interface: &InterfaceAddress, v6: bool) -> Option<Network> {
         // The kernel accepts this broadcast address even if the interface is configured with another one. Only networks
         // up to /30 have one.
         let all = Ipv4Addr::from(u32::from(own) | !mask);
-        let fits = interface.flags.contains(InterfaceFlags::IFF_BROADCAST) && length <= 30;
-        return fits.then(|| Network { own: own.into(), length, all: (all, 0).into() });
+        let has_broadcast = interface.flags.contains(InterfaceFlags::IFF_BROADCAST) && length <= 30;
+        return has_broadcast.then(|| Network { own: own.into(), length, all: (all, 0).into() });
     }
 
     let own = address.as_sockaddr_in6()?.ip();
     let mask = mask.as_sockaddr_in6()?.ip();
     // Link-local addresses are excluded: they need a scope id, which gossip does not transmit.
-    let fits = v6 && interface.flags.contains(InterfaceFlags::IFF_MULTICAST) && !own.is_unicast_link_local();
-    if !fits {
+    let has_multicast = v6 && interface.flags.contains(InterfaceFlags::IFF_MULTICAST) && !own.is_unicast_link_local();
+    if !has_multicast {
         return None;
     }
 

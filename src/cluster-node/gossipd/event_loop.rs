@@ -108,7 +108,7 @@ pub struct EventLoop {
     /// Whether the UDP socket serves both IPv4 and IPv6.
     pub(super) v6: bool,
     pub(super) sources: ReplySources,
-    /// The address in the status that the supervisor has.
+    /// The address that was last reported to the supervisor.
     reported: Option<SocketAddr>,
     wait: Wait,
     buffer: Vec<u8>,
@@ -180,6 +180,7 @@ impl EventLoop {
 
             if let Err(errno) = self.wait.sleep(limit) {
                 self.log(Level::Err, &format!("agent: unable to wait: {errno}"));
+                // EX_SOFTWARE of sysexits.h.
                 return ExitCode::from(70);
             }
             self.handle_ready(&watched);
@@ -303,10 +304,12 @@ impl EventLoop {
     fn handle_ready(&mut self, watched: &Watched) {
         let is_ready = |wait: &Wait, index: usize| wait.found(index) != (false, false);
         if is_ready(&self.wait, watched.udp) {
-            self.receive(false);
+            let is_broadcast = false;
+            self.receive(is_broadcast);
         }
         if watched.broadcast.is_some_and(|index| is_ready(&self.wait, index)) {
-            self.receive(true);
+            let is_broadcast = true;
+            self.receive(is_broadcast);
         }
 
         for (conn_id, index) in &watched.connections {
@@ -364,11 +367,13 @@ impl EventLoop {
             match receive(socket, &mut self.buffer) {
                 Ok(Datagram { length, from, destination }) => {
                     let bytes = self.buffer.get(..length).unwrap_or_default();
-                    let refused = self.resources.node.refused();
+                    let refused_before = self.resources.node.refused();
                     self.resources.node.handle(now(), Event::Datagram { from, bytes }, &mut self.resources.rng);
-                    // A sender without the key must neither change the source for a member, nor fill the table.
+                    // Remembers to which local address the sender writes, so that replies come from that address. A
+                    // datagram that the node has refused, as for a wrong key, must neither change a member's entry nor
+                    // fill the table.
                     if let Some(destination) = destination
-                        && self.resources.node.refused() == refused
+                        && self.resources.node.refused() == refused_before
                     {
                         self.sources.note(from, destination, Instant::now());
                     }

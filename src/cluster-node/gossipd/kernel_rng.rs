@@ -7,8 +7,8 @@ const BUFFER_BYTES: usize = 256;
 
 /// A source of random numbers that reads them from the kernel.
 ///
-/// The numbers that pick members and delays are read in advance. The bytes of [`Rng::fill`] become nonces, and are read
-/// at each call: a virtual machine that is reverted to a snapshot would repeat a buffer.
+/// The numbers that pick members and delays come from a buffer. The bytes of [`Rng::fill`] become nonces, and are read
+/// from the kernel at each call: a virtual machine that is reverted to a snapshot would repeat the buffer's bytes.
 #[derive(Debug)]
 pub struct KernelRng {
     buffer: [u8; BUFFER_BYTES],

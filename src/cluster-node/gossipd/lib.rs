@@ -135,15 +135,15 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
     }
 
     let keyring = keyring(&settings).map_err(config_error)?;
-    let searches = settings.retry_join.iter().any(|target| node::discovery_port(target).is_some());
-    if searches && keyring.is_none() {
+    let searches_lan = settings.retry_join.iter().any(|target| node::discovery_port(target).is_some());
+    if searches_lan && keyring.is_none() {
         return Err(config_error(
             "unable to look for nodes on the networks of this host: without a key strangers would join; give one with -encrypt or \
              -keyring-file, or name nodes with -retry-join"
                 .to_owned(),
         ));
     }
-    let broadcast = if searches { broadcast(&udp, &mut logger) } else { None };
+    let broadcast = if searches_lan { broadcast(&udp, &mut logger) } else { None };
 
     let tags = tags(&settings).map_err(config_error)?;
     let scripts = scripts(&settings).map_err(config_error)?;

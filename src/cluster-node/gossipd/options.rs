@@ -50,7 +50,7 @@ struct Given {
 pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, OptionsError> {
     let mut arguments = arguments.map(|argument| argument.to_string_lossy().into_owned()).peekable();
     let mut given = Vec::new();
-    let mut chosen = Vec::new();
+    let mut config_files = Vec::new();
     let mut unread = Vec::new();
 
     // Allows the same command line as `serf agent`.
@@ -90,14 +90,14 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
             Some(key) => given.push(Given { key, text: Zeroizing::new(value) }),
             // As in Serf, both options take a file or a directory.
             None if fs::metadata(&value).is_ok_and(|found| found.is_dir()) => {
-                chosen.extend(config_directory(Path::new(&value), &mut unread)?);
+                config_files.extend(config_directory(Path::new(&value), &mut unread)?);
             }
-            None => chosen.push(PathBuf::from(value)),
+            None => config_files.push(PathBuf::from(value)),
         }
     }
 
     let mut settings = Settings { warnings: unread, ..Settings::default() };
-    for path in &chosen {
+    for path in &config_files {
         file(path, &mut settings)?;
     }
 

@@ -96,7 +96,8 @@ impl Resolver {
         let mut answers: Vec<_> = self.answers.try_iter().collect();
         self.running = self.running.saturating_sub(answers.len());
 
-        // Without a running lookup no later call would start the queued ones.
+        // After a failure to start a lookup, the next queued one is tried. If no lookup were running, nothing would
+        // wake the loop to start the rest.
         while let Some(failed) = self.start_lookups() {
             answers.push(failed);
             if self.running > 0 {

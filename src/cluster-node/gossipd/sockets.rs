@@ -25,8 +25,8 @@ const MAX_BIND_ATTEMPTS: usize = 32;
 /// The largest TCP segment, which fits into the 1280 bytes that every IPv6 path carries.
 const MAX_SEGMENT_BYTES: u32 = 1220;
 
-/// Lets the packets of a TCP socket pass a path with a small MTU that drops ICMP. Both ends keep to the segment size,
-/// and accepted connections inherit the options.
+/// Sets the options with which a TCP connection passes a path that has a small MTU and drops ICMP. Both ends keep to
+/// the segment size, and accepted connections inherit the options.
 fn limit_segments(socket: &impl AsFd) {
     // Failures are ignored: on any other path the connection works without these options.
     setsockopt(socket, sockopt::TcpMaxSeg, &MAX_SEGMENT_BYTES).unwrap_or_default();

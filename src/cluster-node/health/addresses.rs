@@ -1,5 +1,5 @@
-//! Tries the addresses that an edit gives to `alerts.url` and `upgrade.channel`. No trial would notice a typo there,
-//! and the owner would learn of it only by silence.
+//! Tests the URLs that an edit gives to `alerts.url` and `upgrade.channel`. A trial would not notice a typo there, and
+//! the owner would only notice that no alerts or upgrades arrive.
 
 use crate::checks;
 use cluster::alerts::post::test_text;
@@ -11,14 +11,14 @@ use node::{Failure, Paths, http, print_text};
 
 const KEY_PREFIX: &str = "new-url/";
 
-/// What the try of an edit's addresses has found. Pass it to [`Tried::publish`] once the edit is made.
+/// The result of testing an edit's URLs. Pass it to [`Tried::publish`] once the edit is made.
 pub struct Tried {
     has_new_url: bool,
     post_failure: Option<Finding>,
 }
 
-/// Tries those addresses of the settings `new` that `old` lacks, and warns of each failure. It fails if the owner is at
-/// a terminal, and gives the edit up.
+/// Tests the URLs that differ between the settings `old` and `new`, and warns of each failure. Fails if a test has
+/// failed and the owner, asked at a terminal, gives up the edit.
 pub fn try_new(paths: &Paths, old: &[u8], new: &[u8], is_forced: bool) -> Result<Tried, Failure> {
     let [old, new] = [old, new].map(|content| NodeYaml::parse(content).config);
     let url = new.alerts().url;
@@ -44,7 +44,7 @@ fn post(paths: &Paths, url: &str) -> Option<Finding> {
     Some(Finding::from_message(Severity::Warning, Kind::Alerts, key(url), message))
 }
 
-/// The key has too few bits of a digest to tell anything of the URL, which is a secret.
+/// The key of the finding about `url`. The URL is a secret, so the key has only 16 bits of its hash.
 fn key(url: &str) -> String {
     format!("{KEY_PREFIX}{:04x}", base::text::hash(url.bytes()) & 0xffff)
 }
@@ -56,8 +56,9 @@ pub(crate) fn is_outdated(finding: &Finding, config: Option<&Config>) -> bool {
 }
 
 impl Tried {
-    /// Lists a failed post as a finding. The sender then has an alert that it cannot post, and ends the heartbeat. A
-    /// failure of the channel is not listed, because the machines that read the channel report it.
+    /// Lists a failed test post as a finding. The node that sends the alerts then has an alert that it cannot post, and
+    /// so stops its heartbeat. A failure of the channel is not listed, because the machines that read the channel
+    /// report it.
     pub fn publish(self, paths: &Paths) {
         if self.has_new_url {
             appliance_status::publish(paths, &Kind::Alerts, Vec::from_iter(self.post_failure));

@@ -36,8 +36,8 @@ pub fn file_system(paths: &Paths, point: &str, is_essential: bool) -> Option<Fil
     })
 }
 
-/// Recent kernels set no flag when ext4 stops writing after an error. Only a write shows that state. A write would
-/// wake a healthy disk, so it is tried only after ext4 has counted an error.
+/// Whether ext4 has stopped writing after an error. Recent kernels set no flag for that, so only a write shows it. A
+/// write would wake a healthy disk, so it is tried only after ext4 has counted an error.
 fn has_aborted(path: &Path) -> bool {
     let probed = fs::metadata(path).and_then(|metadata| {
         if ext4_error_count(metadata.dev()).is_some_and(|count| count.trim() != "0") {
@@ -58,6 +58,7 @@ fn ext4_error_count(device: u64) -> Option<String> {
 pub(crate) fn file_systems(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let device = |path: &Path| fs::metadata(paths.resolve(path)).ok().map(|metadata| metadata.dev());
     let is_mounted = |point: &str| device(Path::new(point)) != Path::new(point).parent().and_then(device);
+    // Each mount point is paired with whether its file system is essential.
     let of_k3s = K3S_DIRECTORIES.map(|point| (point, config.is_some_and(Config::is_k3s_enabled)));
     let of_apps = config.into_iter().flat_map(|config| config.disks.keys()).map(|point| (point.as_str(), false));
     let further = of_k3s.into_iter().chain(of_apps).filter(|(point, _)| is_mounted(point));
@@ -68,7 +69,7 @@ pub(crate) fn file_systems(paths: &Paths, config: Option<&Config>) -> Vec<Findin
     let found = points.filter_map(|(point, is_essential)| file_system(paths, point, is_essential));
     let mut all: Vec<Finding> = found.flat_map(|file_system| file_system.findings()).collect();
 
-    // A machine knows more about its data partition.
+    // On a machine, the more detailed finding about the data partition replaces the general one.
     if let Some(message) = disk_facts::trouble(paths) {
         all.retain(|finding| finding.kind != Kind::Storage || finding.key != STATE_DIRECTORY);
         all.insert(0, Finding::from_message(Severity::Error, Kind::Storage, STATE_DIRECTORY, message));

@@ -1,7 +1,7 @@
 //! Collects the findings of this node, for `node-agent` and `applianced`. It needs no writable disk.
 //!
-//! A new kind of finding is one function in `sources.rs`. [`Survey`] adds what takes a request: the state of the mesh, of
-//! the clocks, and of Kubernetes.
+//! A new kind of finding is one function in `sources.rs`, if it only reads files. [`Survey`] adds the findings that
+//! need a request: those about the mesh, the clocks and Kubernetes.
 #![forbid(unsafe_code)]
 
 pub mod addresses;

@@ -19,7 +19,7 @@ pub(crate) fn published(paths: &Paths, config: Option<&Config>) -> Vec<Finding> 
         Finding::warning(Kind::Install, format!("this-node-is-on-{disk}-now"), text, "")
     });
 
-    // The finding about the data partition already has the reason for running from memory.
+    // The reason for running from memory is left out, because the finding about the data partition has it already.
     let others = status.problems.into_iter().filter(|finding| status.in_memory != Some(finding.to_string()));
     moved.into_iter().chain(others).filter(|finding| !addresses::is_outdated(finding, config)).collect()
 }
@@ -28,7 +28,7 @@ pub(crate) fn shared_config(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     shared_config::view(paths).findings()
 }
 
-/// The age of the image, its rollback, and what a failed one has broken.
+/// The findings about the image: its age, a rollback, and what a failed image has broken.
 pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let Some(status) = appliance_status::read(paths) else { return Vec::new() };
     let Some(RunningImage { version, .. }) = RunningImage::read(paths) else { return Vec::new() };
@@ -58,7 +58,7 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     upgrade_state::scheduler(paths, removed::names).findings(&settings, &upgrade_state::ledger(paths).ledger)
 }
 
-/// A key of node.yaml with which an expelled node can make a repair stick.
+/// Warns of a key in node.yaml that an expelled node knows, and with which it can make a repair stick.
 pub(crate) fn repair_keys(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some(config) = config else { return Vec::new() };
     if !paths.is_machine() || !paths.expelled().exists() {

@@ -10,7 +10,7 @@ use units::control::status::UnitStatus;
 /// Returns the findings of one part. Each health check runs it. The configuration is `None` if it does not load.
 type Source = fn(&Paths, Option<&Config>) -> Vec<Finding>;
 
-/// The health check begins with the first error, so causes are listed before their effects.
+/// The message of the health check begins with the first error, so causes are listed before their effects.
 const SOURCES: &[Source] = &[
     disks::file_systems,
     disks::smart,
@@ -39,7 +39,7 @@ const SOURCES: &[Source] = &[
     removals,
 ];
 
-/// The findings that take no request.
+/// The findings that come from files alone, without a request to another program or node.
 pub fn local(paths: &Paths, config: Option<&Config>) -> Findings {
     SOURCES.iter().flat_map(|source| source(paths, config)).collect()
 }

@@ -1,4 +1,4 @@
-//! Makes the whole list of this node's findings.
+//! Collects all findings of this node into a [`Survey`].
 
 use std::thread;
 use std::time::Duration;
@@ -22,9 +22,9 @@ const MAX_CLOCKS_AGE: Duration = Duration::from_secs(240);
 /// How recent the costly answers have to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// For what runs all the time: stored answers count.
+    /// For checks that run all the time: stored answers are good enough.
     Check,
-    /// For `node-agent nodes`: a server has read the cluster in the last seconds.
+    /// For `node-agent nodes`: a server uses answers of Kubernetes from the last few seconds.
     Overview,
     /// For `node-agent status`: everything is asked now.
     Status,
@@ -50,10 +50,11 @@ impl Survey {
         Survey::in_stages(host, depth, |_, _| {})
     }
 
-    /// Like [`Survey::take`]. Before each wait, `show` gets what is known, and whether that decides the health.
+    /// Like [`Survey::take`], but calls `show` before each slow step. It gets the findings so far, and whether they
+    /// already decide the node's health.
     pub fn in_stages(host: &Host, depth: Depth, show: impl Fn(&Survey, bool)) -> Survey {
         let paths = &host.paths;
-        // `without_kubernetes` makes a finding of the error.
+        // An error is ignored here, because `without_kubernetes` reports it as a finding.
         let config = host.config().ok();
         let with_k3s = config.filter(|config| config.is_k3s_enabled());
         thread::scope(|scope| {
@@ -65,7 +66,8 @@ impl Survey {
 
             survey.kubernetes = condition.and_then(|thread| thread.join().ok()?);
             survey.findings.extend(survey.kubernetes.as_ref().and_then(Condition::finding));
-            // Without the API the stored findings are out of date, and the condition has the cause.
+            // If the API does not answer, the stored findings about Kubernetes are out of date, and are left out. The
+            // finding about the node's condition has the cause.
             let has_api = survey.kubernetes.as_ref().is_some_and(|condition| condition.ready.is_some());
             let mut interim = survey.clone();
             if has_api && depth == Depth::Overview {
@@ -113,6 +115,7 @@ impl Survey {
             findings
                 .extend(network::connection::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
 
+            // If the failure of the unit wg0 is reported, the findings that only follow from it are dropped.
             let failure = Step::Interface.failure(paths);
             if failure.is_some_and(|failure| document.findings.iter().any(|it| it.to_string() == failure)) {
                 findings = findings.iter().filter(|it| !follows_from_missing_interface(it)).cloned().collect();

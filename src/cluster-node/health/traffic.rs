@@ -1,5 +1,5 @@
-//! The checks around the owner's trial of a network or a firewall. The owner waits at a terminal, and may be repairing
-//! the network, so they have a time limit.
+//! The checks before and after the owner's trial of a change to the network or the firewall. They have a time limit,
+//! because the owner waits at a terminal, and may be repairing the network.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;
@@ -24,7 +24,8 @@ pub fn working(paths: &Paths, state: &State, difference: &Difference) -> BTreeSe
     if !difference.changes_traffic() {
         return BTreeSet::new();
     }
-    // The trial that this one replaces may have broken them already.
+    // This change may replace a trial that has broken the checks already. Then the checks that worked before that trial
+    // count.
     if state.awaits_confirmation() && !state.worked_before.is_empty() {
         return state.worked_before.clone();
     }
@@ -50,7 +51,8 @@ pub fn regression(paths: &Paths, before: &BTreeSet<Check>, timeout: Duration) ->
     }
 }
 
-/// One entry for each check that has ended in time. A slower one is left to end with the command.
+/// Runs the `wanted` checks, and returns one entry for each that has ended by `deadline`. A slower check goes on in its
+/// thread until the command exits.
 fn run_until(paths: &Paths, wanted: BTreeSet<Check>, deadline: Instant) -> Vec<Results> {
     let (sender, receiver) = mpsc::channel();
     let paths = paths.clone();

@@ -33,11 +33,14 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const START_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The input of root's shell, and its output. After a command, that shell would take the key for an owner's edit.
+/// The input of root's shell. The check sends it on stdin instead of passing a command to ssh: after a command, that
+/// shell would mistake the throwaway key for an edit by the owner.
 const SHELL_INPUT: &str = "echo logged' 'in\n";
+/// The output that shows that the shell has run [`SHELL_INPUT`].
 const SHELL_OUTPUT: &str = "logged in";
 
-/// It applies to a machine that has a key for logins, unless `ssh` is among the units that the owner has `stopped`.
+/// Checks the SSH login. The check applies to a machine that has a key for logins, unless `ssh` is among the units that
+/// the owner has `stopped`.
 pub(super) fn check(host: &Host, units: &[UnitStatus], stopped: &BTreeSet<&str>) -> Option<Result<(), Finding>> {
     let is_off = stopped.contains("ssh");
     let has_keys = host.paths.resolve(Path::new(AUTHORIZED_KEYS)).metadata().is_ok_and(|file| file.len() > 0);
@@ -49,7 +52,7 @@ pub(super) fn check(host: &Host, units: &[UnitStatus], stopped: &BTreeSet<&str>)
         return None;
     }
 
-    // An image may have renamed the unit.
+    // A later image may have renamed the unit, so any unit that runs dropbear serves too.
     let unit = units.iter().find(|unit| unit.name == "ssh");
     let renamed = || units.iter().filter_map(|unit| unit.pid).find(|pid| dropbear_of(*pid).is_ok());
     let pid = unit.and_then(|unit| unit.pid).or_else(renamed);
@@ -165,7 +168,7 @@ fn log_in(mut server: Command) -> io::Result<()> {
     let mut client = Command::new("dbclient");
     client.env_remove("SSH_AUTH_SOCK").stdin(File::open("check.input")?);
     match output(client.args(["-T", "-y", "-y", "-i", "check.key", "root@127.0.0.1"])) {
-        Ok(said) if said.contains(SHELL_OUTPUT) => Ok(()),
+        Ok(stdout) if stdout.contains(SHELL_OUTPUT) => Ok(()),
         Ok(_) => Err(io::Error::other("root's shell does not answer")),
         Err(error) => Err(refusal(&fs::read_to_string("check.log")?).map_or(error, io::Error::other)),
     }

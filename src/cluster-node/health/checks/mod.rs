@@ -55,7 +55,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     let mesh_fault =
         || all_findings.errors().find(|it| matches!(it.kind, Kind::Agent | Kind::Mesh | Kind::Tunnel)).cloned();
 
-    // Only a machine has an image that could disable a unit.
+    // On a machine only a stop by the owner excuses a unit, because a new image could have disabled it.
     let is_stopped = |unit: &UnitStatus| if host.is_machine() { stopped.contains(&*unit.name) } else { unit.off() };
     let unit = |name: &str| units.iter().find(|unit| unit.name == name && !is_stopped(unit));
     let of_kubernetes = |config: &Config| match units.iter().find(|unit| unit.name == "k3s") {

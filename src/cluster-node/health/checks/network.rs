@@ -35,7 +35,8 @@ fn is_local(address: &IpAddr) -> bool {
     }
 }
 
-/// A node without peers fails too: after a boot without a network it may know of none.
+/// Checks that a peer answers a ping through the mesh. A node without peers fails too: after a boot without a network
+/// it may know of none.
 pub(super) fn peer(paths: &Paths) -> Result<(), Finding> {
     let answers = current::read(paths).is_ok_and(|mut document| {
         document.peers.sort_by_key(|peer| !peer.connected);
@@ -50,7 +51,7 @@ pub(super) fn peer(paths: &Paths) -> Result<(), Finding> {
     Err(Finding::error(Kind::Tunnel, "no-peer-answers-through-the-mesh", text, "see 'node-agent status'"))
 }
 
-/// It does not apply to a node without a ready pod in the pod network.
+/// Checks that a pod of this node answers a ping. `None` if the node has no ready pod in the pod network.
 pub(super) fn pods(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
     if !config.is_k3s_enabled() {
         return None;
