@@ -1,7 +1,8 @@
-//! Other addresses at which single members are reached, such as the mesh address of a member behind NAT.
+//! Detours: addresses that replace the advertised addresses of single members, such as the mesh address of a member
+//! behind NAT.
 //!
-//! A detour goes by the member's name, because members behind different routers may advertise the same address. It only
-//! changes where this node sends to, and never what it tells others.
+//! Detours are keyed by the member's name, because members behind different routers may advertise the same address. A
+//! detour changes only where this node sends its packets. This node still gossips the advertised address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -37,6 +37,7 @@ fn translate(text: &str, max_bytes: usize) -> Option<String> {
                     let rest: String = letters.clone().collect();
                     let literal = rest.split_once("\\E").map_or(rest.as_str(), |(literal, _)| literal);
                     out.push_str(&regex_lite::escape(literal));
+                    // Continue after the literal, and skip the two characters of `\E`.
                     letters = text.get(text.len() - rest.len() + literal.len()..)?.chars().peekable();
                     letters.nth(1);
                 }
@@ -102,15 +103,16 @@ fn category(letters: &mut Peekable<Chars<'_>>, mut negated: bool) -> Option<Stri
         }
         letter => letter.into(),
     };
-    let of = |known: &&str| name == "Any" || (!name.is_empty() && known.starts_with(&name));
-    if !CATEGORIES.iter().any(of) {
+    // A name of one letter, such as `L`, selects all categories that start with that letter.
+    let is_selected = |known: &&str| name == "Any" || (!name.is_empty() && known.starts_with(&name));
+    if !CATEGORIES.iter().any(is_selected) {
         return None;
     }
 
     let mut ranges = String::new();
     let mut start = 0_u32;
     let mut end = 0_u32;
-    let mut put = |start: u32, end: u32| {
+    let mut write_range = |start: u32, end: u32| {
         // Surrogates are not characters, and `regex-lite` refuses them.
         for (start, end) in [(start, end.min(0xd800)), (start.max(0xe000), end)] {
             if start < end {
@@ -119,14 +121,15 @@ fn category(letters: &mut Peekable<Chars<'_>>, mut negated: bool) -> Option<Stri
         }
     };
 
+    // `start..end` grows over adjacent runs that belong to the result. A run that does not belong to it ends the range.
     for (length, kind) in runs() {
-        if CATEGORIES.get(kind).is_some_and(&of) == negated {
-            put(start, end);
+        if CATEGORIES.get(kind).is_some_and(&is_selected) == negated {
+            write_range(start, end);
             start = end + length;
         }
         end += length;
     }
-    put(start, end);
+    write_range(start, end);
 
     // `regex-lite` rejects an empty class, so a negated full range stands in for it.
     Some(if ranges.is_empty() { "^\\x{0}-\\x{10ffff}".to_owned() } else { ranges })

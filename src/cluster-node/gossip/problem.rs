@@ -25,8 +25,8 @@ pub enum Problem {
     UdpRestored(Name),
     /// Another member has declared this node failed, and no ping had arrived for a while.
     DeclaredFailed,
-    /// Another member has these tags for this node's name and address. They are those of an earlier run, or of a node
-    /// with the same name and the same private address.
+    /// Another member has these tags for this node's name and address. The tags come from an earlier run of this node,
+    /// or from another node with the same name and the same private address.
     OtherTags(Tags),
     /// This member has not accepted the TCP connection for a push/pull at this address.
     NoTcp(Name, SocketAddr),
@@ -35,7 +35,7 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// The problem behind a refused message, if that is a mismatch of keys.
+    /// The problem behind a refused message; `None` unless the message was refused for a mismatch of keys.
     pub(crate) fn of_refusal(refusal: Refusal, from: Option<SocketAddr>) -> Option<Problem> {
         match refusal {
             Refusal::Key => Some(Problem::UnknownKey(from)),
@@ -150,7 +150,7 @@ impl From<Problem> for ProblemRecord {
 }
 
 impl ProblemRecord {
-    /// The problem; `None` for a kind of a later version.
+    /// Decodes the problem. `None` if its kind was added by a later version, or if a required field is missing.
     pub fn problem(self) -> Option<Problem> {
         let address = self.address.and_then(|address| address.parse().ok());
         Some(match self.kind.as_str() {

@@ -19,8 +19,8 @@ impl<K> Default for RateLimiter<K> {
 }
 
 impl<K: Ord> RateLimiter<K> {
-    /// Counts a line of this kind. Returns `None` if the line is suppressed. Otherwise returns a suffix for it, with
-    /// the number of lines suppressed before it, if any.
+    /// Counts a line of this kind. Returns `None` if the line is suppressed. Otherwise returns a suffix for the line
+    /// that says how many lines were suppressed before it. The suffix is empty if none were.
     pub fn count(&mut self, now: Time, kind: K) -> Option<String> {
         let Some((logged, suppressed)) = self.0.get_mut(&kind) else {
             self.0.insert(kind, (now, 0));

@@ -45,7 +45,7 @@ impl Node {
 
     /// Performs a request. `None` if its response is deferred.
     fn answer(&mut self, now: Time, conn_id: ConnectionId, request: NodeRequest) -> Option<NodeResponse> {
-        let plain = |result: Result<(), Refusal>| match result {
+        let done_or_refused = |result: Result<(), Refusal>| match result {
             Ok(()) => NodeResponse::Done,
             Err(refusal) => NodeResponse::Refused(refusal.to_string()),
         };
@@ -53,7 +53,7 @@ impl Node {
         Some(match request {
             NodeRequest::Event(NewEvent { name, payload, coalesce }) => {
                 self.log(Level::Debug, format!("agent: Requesting user event send: {name}. Coalesced: {coalesce}."));
-                plain(self.serf.user_event(now, name, payload, coalesce))
+                done_or_refused(self.serf.user_event(now, name, payload, coalesce))
             }
             NodeRequest::ForceLeave(ForceLeave { node, prune }) => {
                 self.log(Level::Info, format!("agent: Force leaving node: {node}"));
@@ -68,6 +68,7 @@ impl Node {
                 NodeResponse::Members(self.serf.members().filter(|member| filter.matches(member)).cloned().collect())
             }
             NodeRequest::Tags(TagChange { set, delete }) => {
+                // If earlier changes are still being saved, this change builds on the newest of them.
                 let mut tags = self.tag_requests.back().map_or(self.serf.tags(), |(_, tags)| tags).clone();
                 delete.iter().for_each(|tag| drop(tags.remove(tag)));
                 tags.extend(set);
@@ -109,7 +110,7 @@ impl Node {
                 Err(refusal) => NodeResponse::Refused(refusal.to_string()),
             },
             NodeRequest::Respond { key, payload } if Node::is_direct(key) => self.respond_direct(key, &payload),
-            NodeRequest::Respond { key, payload } => plain(self.serf.respond(now, key, payload)),
+            NodeRequest::Respond { key, payload } => done_or_refused(self.serf.respond(now, key, payload)),
             NodeRequest::Keys(operation) => match self.serf.keys(now, operation) {
                 Ok(key) => {
                     self.key_requests.insert(key, conn_id);
@@ -121,8 +122,8 @@ impl Node {
         })
     }
 
-    /// Handles the result of saving new tags: applies them, and answers the client. As in Serf, tags that could not be
-    /// saved are not applied, since the next start would lose them.
+    /// Handles the result of saving new tags: applies them, and answers the client. `why` is the error if the write
+    /// failed. As in Serf, tags that could not be saved are not applied, since the next start would lose them.
     pub(super) fn tags_saved(&mut self, why: Option<String>) {
         let Some((conn_id, tags)) = self.tag_requests.pop_front() else { return };
         let answer = match why {

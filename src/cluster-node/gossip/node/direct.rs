@@ -14,12 +14,13 @@ use base::Time;
 /// The query name under which a client receives a direct request.
 pub const DIRECT_QUERY: &str = "direct";
 
-/// Set in the key of a direct request; the other bits are its connection id. Serf's query keys count up from 1, so the
-/// two never collide.
+/// Set in the key of a direct request; the other bits are its connection id. Serf's query keys count up from 1, so they
+/// never collide with the keys of direct requests.
 const DIRECT_KEY_FLAG: u64 = 1 << 63;
 
 impl Node {
-    /// Offers a direct request to the newest client that has subscribed. Without one the connection is closed.
+    /// Offers a direct request to the newest client that has subscribed. If no client takes the request, the connection
+    /// is closed.
     pub(super) fn offer_direct(&mut self, now: Time, conn_id: ConnectionId, payload: Vec<u8>) {
         let Some(peer) = self.peers.get_mut(&conn_id) else { return };
         peer.awaiting = Awaiting::Client;

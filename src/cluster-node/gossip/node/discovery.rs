@@ -1,8 +1,8 @@
 //! Discovers nodes with the same key on this host's local networks, without a configured address.
 //!
-//! This node broadcasts an encrypted ping without a target name. Each node that can decrypt it sends an ack, `serf
-//! agent` included. This node joins through the first few responders, and then only through those that are not members
-//! yet.
+//! This node broadcasts an encrypted ping without a target name. Each node that can decrypt it sends an ack,
+//! `serf agent` included. This node joins through the first few responders, and after that only through responders that
+//! are not members yet.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,16 +29,17 @@ const PING_INTERVAL_IN_CLUSTER: Duration = Duration::from_secs(5 * 60);
 /// flood the sender.
 const MAX_ACKS: usize = 16;
 /// This many responders are joined even if they are members already: gossip about this node may take half a minute to
-/// reach another one.
+/// reach another member.
 const MIN_JOINS: usize = 3;
 
-/// Returns the port for discovery if `target` is 255.255.255.255, or 0 if that has no port. `None` for any other
-/// target.
+/// Returns the port for discovery if `target` is the broadcast address 255.255.255.255. The port is 0 if `target` names
+/// none. Returns `None` for any other target.
 pub fn discovery_port(target: &str) -> Option<u16> {
     let (host, port) = host(target, 0)?;
     (host.parse() == Ok(Ipv4Addr::BROADCAST)).then_some(port)
 }
 
+/// The state of discovery: the schedule of the pings, and the nodes that have answered.
 #[derive(Debug)]
 pub struct Discovery {
     port: u16,
@@ -51,7 +52,7 @@ pub struct Discovery {
     seq: Option<u32>,
     /// The authentication tags of the last pings. This host receives its own broadcasts, and recognises them by these
     /// tags.
-    own: Vec<AuthTag>,
+    own_auth_tags: Vec<AuthTag>,
     /// Nodes that have acked and are still to be joined.
     responders: VecDeque<SocketAddr>,
     /// Whether a join through one of these nodes is in progress.
@@ -71,7 +72,7 @@ impl Discovery {
             due,
             pings: 0,
             seq: None,
-            own: Vec::new(),
+            own_auth_tags: Vec::new(),
             responders: VecDeque::new(),
             joining: false,
             joined: 0,
@@ -85,7 +86,7 @@ impl Discovery {
 
     /// Whether this node broadcast the packet with this authentication tag.
     pub fn is_own(&self, seal: &AuthTag) -> bool {
-        self.own.contains(seal)
+        self.own_auth_tags.contains(seal)
     }
 
     /// Whether an ack answers the last ping.
@@ -120,7 +121,8 @@ impl Node {
         self.actions.push_back(Action::Networks);
     }
 
-    /// Broadcasts a ping in each network, except those with a live member of a smaller name: that member pings there.
+    /// Broadcasts a ping in each network. Only the live member with the smallest name pings in a network, so this node
+    /// skips the networks that contain a member with a smaller name.
     pub(super) fn broadcast_discovery_ping(&mut self, networks: &[Network], rng: &mut dyn Rng) {
         if networks.is_empty() {
             // No interface has an address yet, so the delays stay short.
@@ -130,13 +132,13 @@ impl Node {
 
         let seq = rng.next() as u32;
         self.lan.seq = Some(seq);
-        self.lan.own.clear();
+        self.lan.own_auth_tags.clear();
 
         let port = if self.lan.port == 0 { self.port } else { self.lan.port };
-        let before: Vec<IpAddr> =
+        let ips_of_smaller_names: Vec<IpAddr> =
             self.present().filter(|member| member.name < self.name).filter_map(|member| member.addr.ip()).collect();
         for network in networks {
-            if before.iter().any(|ip| network.contains(*ip)) {
+            if ips_of_smaller_names.iter().any(|ip| network.contains(*ip)) {
                 continue;
             }
 
@@ -154,7 +156,7 @@ impl Node {
             };
 
             for bytes in packet::encode(&[ping.encode()], None, &layers, rng) {
-                self.lan.own.extend(bytes.last_chunk::<{ size_of::<AuthTag>() }>());
+                self.lan.own_auth_tags.extend(bytes.last_chunk::<{ size_of::<AuthTag>() }>());
                 self.actions.push_back(Action::Send { to, bytes });
             }
 
@@ -166,6 +168,7 @@ impl Node {
     /// Whether to ack a ping without a target name. With many members in the sender's network, each replies with a
     /// probability that yields about [`MAX_ACKS`] acks.
     pub(super) fn should_ack_discovery_ping(&self, from: SocketAddr, rng: &mut dyn Rng) -> bool {
+        // The sender's prefix length is unknown, so the usual one is assumed.
         let length = if from.is_ipv4() { 24 } else { 64 };
         let near = Network { own: from.ip(), length, all: from };
         let neighbours = self.present().filter_map(|member| member.addr.ip()).filter(|ip| near.contains(*ip)).count();

@@ -14,8 +14,8 @@ pub struct ConnectionId(pub(super) u64);
 
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// A deadline has passed. Send this at [`super::Node::deadline`], after all pending events: otherwise an ack that
-    /// arrived in time would count as late.
+    /// A deadline has passed. Report this event at [`super::Node::deadline`], after all pending events: otherwise an
+    /// ack that arrived in time would count as late.
     Tick,
     /// A datagram arrived.
     Datagram {
@@ -62,7 +62,7 @@ pub enum Event<'a> {
         /// The response.
         payload: Vec<u8>,
     },
-    /// The result of an [`Action::Keyring`]. The node then answers the requester of the change.
+    /// The result of an [`Action::Keyring`]. The node then answers whoever requested the change of the keys.
     KeysSaved {
         /// The id of the key operation.
         key: u64,
@@ -147,11 +147,11 @@ pub struct Network {
 impl Network {
     /// Whether an address belongs to this network.
     pub(super) fn contains(&self, ip: IpAddr) -> bool {
-        let differ = match (self.own, ip) {
+        let common_prefix_bits = match (self.own, ip) {
             (IpAddr::V4(own), IpAddr::V4(ip)) => (u32::from(own) ^ u32::from(ip)).leading_zeros(),
             (IpAddr::V6(own), IpAddr::V6(ip)) => (u128::from(own) ^ u128::from(ip)).leading_zeros(),
             _ => return false,
         };
-        differ >= self.length.into()
+        common_prefix_bits >= self.length.into()
     }
 }

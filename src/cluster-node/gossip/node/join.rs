@@ -12,6 +12,7 @@ const MAX_PARALLEL_ATTEMPTS: usize = 8;
 /// Maximum number of addresses that a join tries.
 const MAX_JOIN_ADDRESSES: usize = 1024;
 
+/// What started a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A client, which waits for the answer.
@@ -60,7 +61,7 @@ impl Display for StreamError {
 /// The result of a whole join.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// What started it.
+    /// What started the join.
     pub origin: Origin,
     /// Number of successful push/pulls.
     pub joined: usize,
@@ -68,14 +69,14 @@ pub struct Outcome {
     pub error: String,
     /// The same errors, typed.
     pub failures: Vec<JoinFailure>,
-    /// The first mismatch of keys among them.
+    /// The first mismatch of keys among the errors.
     pub mismatch: Option<Problem>,
 }
 
 #[derive(Debug)]
 struct Join {
     origin: Origin,
-    /// Addresses that are still to be tried.
+    /// Addresses that are still to be tried, each with the index of its target.
     waiting: VecDeque<(usize, SocketAddr)>,
     /// Number of lookups in progress.
     lookups: usize,
@@ -88,6 +89,7 @@ struct Join {
 }
 
 impl Join {
+    /// Records that the target with the index `at` could not be resolved.
     fn unresolved(&mut self, at: usize, target: String, cause: String) {
         let text = format!("Failed to resolve {target}: {cause}");
         self.errors.push((at, text, JoinFailure { target, connected: false, cause: Cause::Other(cause) }));
@@ -100,6 +102,7 @@ pub struct Joins {
     joins: BTreeMap<JoinId, Join>,
     /// For each lookup in progress: its join, and the index and text of its target.
     lookups: BTreeMap<u64, (JoinId, usize, String)>,
+    /// The last id that was assigned. Joins and lookups share this counter.
     last: u64,
 }
 
@@ -231,8 +234,8 @@ pub fn host(target: &str, port: u16) -> Option<(String, u16)> {
         Some((host, port)) => (host, port.parse().ok()?),
         None => (target, port),
     };
-    let fits = |letter: char| !letter.is_whitespace() && !letter.is_control() && letter != ':';
-    (!host.is_empty() && host.len() < 256 && host.chars().all(fits)).then(|| (host.to_owned(), port))
+    let is_allowed = |letter: char| !letter.is_whitespace() && !letter.is_control() && letter != ':';
+    (!host.is_empty() && host.len() < 256 && host.chars().all(is_allowed)).then(|| (host.to_owned(), port))
 }
 
 #[cfg(test)]

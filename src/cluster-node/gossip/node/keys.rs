@@ -41,7 +41,8 @@ impl Node {
 
     /// Responds to a key operation after the keyring file was written, or the write failed. A new key that could not be
     /// saved is removed from memory: otherwise the cluster could switch to a key that this node loses at its next
-    /// start. `serf agent` keeps such a key. All other changes stay in memory here, too.
+    /// start. `serf agent` keeps such a key. Any other change stays in memory even if the write failed, as in
+    /// `serf agent`.
     pub(super) fn keys_saved(&mut self, now: Time, operation_id: u64, write_error: Option<String>) {
         if operation_id == OWN_KEYS_OPERATION {
             return self.own_keys_saved(write_error);
@@ -61,6 +62,7 @@ impl Node {
             return Some(NodeResponse::Refused("No keyring to modify (encryption not enabled)".to_owned()));
         };
 
+        // The keyring to use if the keyring file cannot be written.
         let mut fallback = ring.clone();
         let done = match step {
             OwnKey::Hear => match ring.install(key.clone()) {
@@ -73,8 +75,9 @@ impl Node {
             OwnKey::Use => ring.install(key.clone()).and_then(|_| ring.use_key(key.bytes())),
             OwnKey::Alone => Keyring::new(key).map(|alone| *ring = alone),
             OwnKey::Switch | OwnKey::SwitchUnsaved => Keyring::new(key).map(|alone| {
-                // A queued query came from a holder of the old key. If it were rebroadcast under the new key, it could
-                // make the other nodes install a key of that holder, and then list the new key to the holder.
+                // A queued query came from a holder of the old key. If it were rebroadcast under the new key, the query
+                // could make the other nodes install a key that the holder has chosen, and then reveal the new key to
+                // the holder by `list-keys`.
                 self.serf.drop_queued_queries();
                 self.unlisted_keys.clear();
                 *ring = alone.clone();
@@ -129,7 +132,7 @@ fn listed<'a>(ring: &'a Keyring, unlisted_keys: &'a [Key]) -> impl Iterator<Item
 fn apply_change(ring: &mut Keyring, change: KeyChange, unlisted_keys: &mut Vec<Key>) -> KeyOutcome {
     if let KeyChange::Install(bytes) | KeyChange::Use(bytes) | KeyChange::Remove(bytes) = &change {
         // A cluster-wide operation names this key, so the key is no longer unlisted.
-        unlisted_keys.retain(|unlisted_keys| unlisted_keys.bytes() != bytes.as_slice());
+        unlisted_keys.retain(|key| key.bytes() != bytes.as_slice());
     }
     let done = match change {
         KeyChange::Install(bytes) => Key::new(&bytes).and_then(|key| ring.install(key)).map(drop),

@@ -129,11 +129,13 @@ pub struct Node {
     /// The local keyring change that is being saved: the requesting client, and the keyring and unlisted keys to
     /// restore if the write fails.
     own_keys: Option<(ConnectionId, Keyring, Vec<Key>)>,
+    /// The latest lines of the log, for new monitors.
     lines: VecDeque<Line>,
     /// The latest problems with their times, for new subscribers.
     problems: VecDeque<(Time, Problem)>,
     actions: VecDeque<Action>,
     last_conn_id: u64,
+    /// Whether [`Action::Exit`] has been requested.
     ended: bool,
 }
 
@@ -143,7 +145,7 @@ impl Node {
         let name = setup.serf.name.clone();
         let addr = setup.serf.addr.clone();
         let port = setup.serf.port;
-        let keeps = setup.keep_joining;
+        let keep_joining = setup.keep_joining;
         let tombstone = setup.serf.tombstone_timeout;
 
         let mut serf = Serf::new(setup.serf, past, now, rng)?;
@@ -154,7 +156,8 @@ impl Node {
             swim::Config { profile, encrypted, tombstone, validate_names: setup.validate_names, ..Default::default() };
         let swim = Swim::new(config, local, now, rng, &mut serf);
 
-        let searched = if encrypted { setup.seeds.iter().find_map(|target| discovery_port(target)) } else { None };
+        // Discovery needs encryption: only the key tells this cluster's nodes from others in the network.
+        let lan_port = if encrypted { setup.seeds.iter().find_map(|target| discovery_port(target)) } else { None };
         let seeds = setup.seeds.into_iter().filter(|target| discovery_port(target).is_none()).collect();
 
         let mut node = Node {
@@ -172,8 +175,8 @@ impl Node {
             sessions: BTreeMap::new(),
             peers: BTreeMap::new(),
             joins: Joins::default(),
-            seeds: Seeds::new(seeds, keeps, setup.retry_interval, setup.retry_max, setup.replay, now),
-            lan: Discovery::new(searched, setup.replay, now),
+            seeds: Seeds::new(seeds, keep_joining, setup.retry_interval, setup.retry_max, setup.replay, now),
+            lan: Discovery::new(lan_port, setup.replay, now),
             unknown_node: None,
             refusals: Refusals::default(),
             replay_filter: ReplayFilter::default(),
@@ -278,9 +281,9 @@ impl Node {
 
     /// When [`Event::Tick`] is due, unless another event comes first.
     pub fn deadline(&self) -> Option<Time> {
-        let late = self.peers.values().map(|peer| peer.until).min();
-        let own = [self.seeds.deadline(), self.lan.deadline(), self.unknown_node_deadline(), late];
-        [self.swim.deadline(&self.serf), self.serf.deadline()].into_iter().chain(own).flatten().min()
+        let stream_timeout = self.peers.values().map(|peer| peer.until).min();
+        let node_deadlines = [self.seeds.deadline(), self.lan.deadline(), self.unknown_node_deadline(), stream_timeout];
+        [self.swim.deadline(&self.serf), self.serf.deadline()].into_iter().chain(node_deadlines).flatten().min()
     }
 
     /// The bytes to write next on a connection; may be empty.
@@ -289,8 +292,8 @@ impl Node {
         peer.or_else(|| self.sessions.get(&conn_id).map(Session::output)).unwrap_or_default()
     }
 
-    /// Removes `count` written bytes from [`Node::output`]. If a client's requests waited for this, they are served
-    /// with the next event.
+    /// Removes `count` written bytes from [`Node::output`]. If a client's requests were held back by its unwritten
+    /// output, they are served with the next event.
     pub fn wrote(&mut self, conn_id: ConnectionId, count: usize) {
         if let Some(peer) = self.peers.get_mut(&conn_id) {
             peer.wrote(count);
@@ -356,6 +359,7 @@ impl Node {
             }
         };
 
+        // An encrypted packet ends with its authentication tag, which identifies the packet.
         let seal = self.keyring.as_ref().and_then(|_| bytes.last_chunk());
         if seal.is_some_and(|seal| self.lan.is_own(seal)) {
             return;

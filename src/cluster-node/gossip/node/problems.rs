@@ -1,6 +1,7 @@
 //! Reports [`Problem`]s to the clients that have subscribed to them.
 //!
-//! A problem that any host can cause is reported only together with its warning, so the log's rate limits apply.
+//! Some problems can be caused by any host. They are reported only when their warning is logged, so the log's rate
+//! limits apply to them too.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use super::Node;
 use crate::problem::Problem;
 use base::Time;
 
-/// A new subscriber gets the problems of this period, since the warning of a lasting one repeats only once a minute.
+/// A new subscriber gets the problems of this past period. A lasting problem is reported only once a minute, so the
+/// subscriber would otherwise have to wait for it.
 const HISTORY_PERIOD: Duration = Duration::from_secs(120);
 /// Maximum number of problems that are kept for new subscribers.
 const MAX_HISTORY: usize = 64;
@@ -16,7 +18,7 @@ const MAX_HISTORY: usize = 64;
 pub(super) const MAX_JOIN_PROBLEMS: usize = 16;
 
 impl Node {
-    /// Sends a problem to the subscribers, and keeps it for later ones.
+    /// Sends a problem to the subscribers, and keeps it for later subscribers.
     pub(super) fn report(&mut self, now: Time, problem: Problem) {
         self.sessions.values_mut().for_each(|session| session.problem(&problem));
         self.problems.retain(|(_, earlier)| *earlier != problem);

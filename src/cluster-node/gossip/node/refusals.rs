@@ -15,7 +15,7 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// Counts one refusal, and returns the line to log, if one is due.
+    /// Counts one refusal of the kind `what`. Returns the line to log, unless the rate limit suppresses it.
     pub fn count(&mut self, now: Time, what: &'static str, from: Option<SocketAddr>, why: &str) -> Option<String> {
         self.total += 1;
         let more = self.limiter.count(now, what)?;
@@ -29,8 +29,8 @@ impl Refusals {
     }
 }
 
-/// The kind under which a refused packet is logged. Each reason has its own, so that frequent refusals for one reason
-/// do not suppress the lines of another.
+/// The kind under which a refused packet is logged. Each reason has its own kind, so that frequent refusals for one
+/// reason do not suppress the lines of another.
 pub fn kind(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::Label => "Packet of another cluster refused",

@@ -16,8 +16,11 @@ impl ReplayFilter {
     pub fn is_new(&mut self, seal: &AuthTag) -> bool {
         let seal = u128::from_be_bytes(*seal);
         self.0.resize(FILTER_SLOTS, 0);
-        let slot = self.0.get_mut((seal >> 64) as usize % FILTER_SLOTS);
-        slot.is_none_or(|slot| std::mem::replace(slot, seal as u64) != seal as u64)
+        // The upper 64 bits of the tag select the slot, and the slot stores the lower 64 bits.
+        let Some(slot) = self.0.get_mut((seal >> 64) as usize % FILTER_SLOTS) else { return true };
+        let is_new = *slot != seal as u64;
+        *slot = seal as u64;
+        is_new
     }
 }
 

@@ -26,7 +26,9 @@ pub struct Seeds {
     targets: Vec<String>,
     /// Whether to keep joining after a success.
     keep: bool,
+    /// The longest delay after a failed join.
     interval: Duration,
+    /// Maximum number of attempts before the first success; 0: no limit.
     max: usize,
     replay: bool,
     tries: usize,
@@ -66,11 +68,11 @@ impl Seeds {
     /// The log level of a failed join: a warning, or debug if the same error was logged within
     /// [`MIN_WARNING_INTERVAL`].
     fn failure_log_level(&mut self, now: Time, error: &str) -> Level {
-        let again = self
+        let is_repeated = self
             .last_warning
             .as_ref()
-            .is_some_and(|(last_warning, text)| text == error && now.since(*last_warning) < MIN_WARNING_INTERVAL);
-        if again {
+            .is_some_and(|(warned_at, text)| text == error && now.since(*warned_at) < MIN_WARNING_INTERVAL);
+        if is_repeated {
             return Level::Debug;
         }
         self.last_warning = Some((now, error.to_owned()));
@@ -95,8 +97,8 @@ impl Node {
             return;
         }
         self.seeds.due = None;
-        let all = self.seeds.answered >= self.seeds.targets.len();
-        if self.seeds.tries > 0 && self.seeds.exchanged && all && !self.is_alone() {
+        let all_answered = self.seeds.answered >= self.seeds.targets.len();
+        if self.seeds.tries > 0 && self.seeds.exchanged && all_answered && !self.is_alone() {
             // This node has other members, and every seed has answered: the seeds are checked again later.
             self.seeds.backoff = self.seeds.interval;
             self.seeds.tries = 1;
@@ -119,14 +121,14 @@ impl Node {
     /// that has restarted and forgotten the cluster, and only a new join finds it. After a partition that outlasts the
     /// reaping of failed members, only the seeds lead to the other side.
     pub(super) fn reschedule_seeds(&mut self, now: Time, event: &Event) {
-        let lost = match event {
+        let has_lost_member = match event {
             Event::Members { kind: MemberEventKind::Leave | MemberEventKind::Failed, .. } => true,
             Event::Members { kind: MemberEventKind::Reap, members } => {
                 members.iter().any(|member| member.status == Status::Failed)
             }
             _ => false,
         };
-        if lost {
+        if has_lost_member {
             self.seeds.answered = 0;
             if self.is_alone() {
                 self.lan.restart(now);
@@ -143,8 +145,8 @@ impl Node {
         let level = if origin == Origin::Seeds && self.seeds.tries > 1 { Level::Debug } else { Level::Info };
         self.log(level, format!("agent: joining: [{}] replay: {replay}", targets.join(" ")));
         // User events that this node has missed since its first push/pull are reported, even without `replay`.
-        let again = matches!(origin, Origin::Seeds | Origin::Found) && self.seeds.exchanged;
-        self.serf.ignore_old(!replay && !again);
+        let is_rejoin = matches!(origin, Origin::Seeds | Origin::Found) && self.seeds.exchanged;
+        self.serf.ignore_old(!replay && !is_rejoin);
         let (id, lookups) = self.joins.begin(origin, targets, self.port);
         for (lookup, host, port) in lookups {
             self.actions.push_back(Action::Resolve { lookup, host, port });
@@ -163,8 +165,8 @@ impl Node {
             self.serf.ignore_old(false);
         }
 
-        let known = origin == Origin::Seeds && self.seeds.answered == joined;
-        let level = if known { Level::Debug } else { Level::Info };
+        let is_same_as_last_time = origin == Origin::Seeds && self.seeds.answered == joined;
+        let level = if is_same_as_last_time { Level::Debug } else { Level::Info };
         if joined > 0 {
             self.serf.join_intent(now);
             self.log(level, format!("agent: joined: {joined} nodes"));
@@ -204,16 +206,18 @@ impl Node {
         let seeds = &mut self.seeds;
         seeds.answered = joined;
 
-        // If this node is still alone, the seed that answered may be the node itself. Otherwise the retries stop: a
-        // seed may leave and return in another cluster, and one more join would merge the two clusters.
+        // The retries stop once a join has found other members. A seed may later move to another cluster, and one more
+        // join would then merge the two clusters. If this node is still alone, the retries go on: the seed that
+        // answered may be this node itself.
         if joined > 0 && !alone && !seeds.keep {
             self.log(level, format!("agent: Join completed. Synced with {joined} initial agents"));
             return;
         }
 
         let pause = if joined == 0 && (alone || !seeds.exchanged) {
-            // A node that has joined once had valid seeds, so it does not give up.
-            if seeds.max > 0 && seeds.tries >= seeds.max && alone && !seeds.exchanged {
+            // Only a node that has never joined gives up. An earlier success proves that the seeds are valid.
+            let is_out_of_attempts = seeds.max > 0 && seeds.tries >= seeds.max;
+            if is_out_of_attempts && alone && !seeds.exchanged {
                 self.log(Level::Err, "agent: maximum retry join attempts made, exiting".to_owned());
                 return self.exit(false);
             }
@@ -229,11 +233,9 @@ impl Node {
         if joined > 0 {
             self.log(level, format!("agent: Join completed. Synced with {joined} initial agents"));
         } else {
-            let level = if self.seeds.last_warning.as_ref().is_some_and(|(last_warning, _)| *last_warning == now) {
-                Level::Warn
-            } else {
-                Level::Debug
-            };
+            // This line gets the level of the line with the error, which was just logged.
+            let has_just_warned = self.seeds.last_warning.as_ref().is_some_and(|(warned_at, _)| *warned_at == now);
+            let level = if has_just_warned { Level::Warn } else { Level::Debug };
             self.log(level, format!("agent: Join failed, retrying in {pause:?}, then again and again"));
         }
     }

@@ -29,12 +29,12 @@ const SUSPICIOUS_STREAMS_PER_HOST: usize = 16;
 const REQUEST_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Accepts a stream from another node. At [`MAX_INBOUND_STREAMS`], one without a complete request is evicted.
+    /// Accepts a stream from another node. At [`MAX_INBOUND_STREAMS`], a stream whose request is incomplete is evicted.
     /// Returns `None` if there is no such stream: the caller then closes the new one.
     pub fn accept(&mut self, now: Time, from: SocketAddr) -> Option<ConnectionId> {
-        let theirs =
+        let inbound_streams =
             self.peers.values().filter(|peer| !matches!(peer.awaiting, Awaiting::OutboundReply { .. })).count();
-        if theirs >= MAX_INBOUND_STREAMS {
+        if inbound_streams >= MAX_INBOUND_STREAMS {
             let Some((eviction_candidate, host)) = self.eviction_candidate(now) else {
                 self.refuse(now, "Too many connections", Some(from), "one more is closed");
                 return None;
@@ -50,16 +50,19 @@ impl Node {
     }
 
     /// Picks an inbound stream to evict, among those without a complete request. If a host has at least
-    /// [`SUSPICIOUS_STREAMS_PER_HOST`], this is the oldest stream of the host with the most. Otherwise, as when many
-    /// nodes start at once, it is the stream with the fewest bytes among those older than [`REQUEST_GRACE_PERIOD`].
+    /// [`SUSPICIOUS_STREAMS_PER_HOST`], picks the oldest stream of the host that has the most. Otherwise, as when many
+    /// nodes start at once, picks the stream with the fewest bytes among those older than [`REQUEST_GRACE_PERIOD`].
     fn eviction_candidate(&self, now: Time) -> Option<(ConnectionId, SocketAddr)> {
         let incomplete = || self.peers.iter().filter(|(_, peer)| matches!(peer.awaiting, Awaiting::InboundRequest(_)));
+        // For each host: the number of its streams, and the id and the address of its oldest stream.
         let mut hosts = BTreeMap::new();
         for (conn_id, peer) in incomplete() {
             hosts.entry(peer.address.ip()).or_insert((0, Reverse(*conn_id), peer.address)).0 += 1;
         }
         let largest = hosts.into_values().max().filter(|(count, ..)| *count >= SUSPICIOUS_STREAMS_PER_HOST);
         let largest = largest.map(|(_, Reverse(conn_id), address)| (conn_id, address));
+
+        // All inbound streams have the same timeout, so the deadline of a stream shows its age.
         let new_deadline = now + self.profile.stream_timeout;
         let slow = incomplete().filter(|(_, peer)| peer.until + REQUEST_GRACE_PERIOD <= new_deadline);
         largest.or_else(|| {
@@ -68,7 +71,8 @@ impl Node {
         })
     }
 
-    /// Connects to another node, to send `request`, or a push/pull if that is `None`.
+    /// Connects to another node to send `request`. Without a request, a push/pull is sent. `until` is the deadline of
+    /// the connection; without one, the profile's stream timeout applies.
     pub(super) fn connect(
         &mut self,
         now: Time,
@@ -196,7 +200,7 @@ impl Node {
         }
     }
 
-    /// Counts a refused stream. Its sender gets an error if memberlist has one for it.
+    /// Counts a refused stream. The sender gets an error message if memberlist defines one for this refusal.
     fn refuse_stream(&mut self, now: Time, conn_id: ConnectionId, refusal: Refusal, rng: &mut dyn Rng) {
         let from = self.peers.get(&conn_id).map(|peer| peer.address);
         self.refuse_and_report(now, "Stream refused", from, &refusal.to_string(), Problem::of_refusal(refusal, from));
@@ -220,7 +224,7 @@ impl Node {
             (Reply::Ack(_) | Reply::PushPull(_), _) => Err("unexpected reply".to_owned()),
         };
         let error = |text: String| {
-            // memberlist's protocol has only this text for a key that the other node lacks.
+            // memberlist's protocol has no error codes: only this text shows that the other node lacks this node's key.
             let mismatch = text.contains("No installed keys could decrypt").then_some(Problem::UnknownKey(None));
             StreamError { dialing: None, cause: Cause::Other(text), mismatch }
         };

@@ -21,15 +21,18 @@ pub struct UnknownNode {
 }
 
 impl Node {
-    /// Stores the sender of a ping if it is not a known member, and if no other one is stored.
+    /// Stores the sender of a ping if it is not a known member, and if no other unknown node is stored.
     pub(super) fn note_unknown_sender(&mut self, now: Time, ping: &Ping) {
         if self.unknown_node.is_some() || ping.node != self.name {
             return;
         }
         let Some(source) = &ping.source else { return };
 
-        let unknown = !source.node.is_empty() && self.serf.member(&source.node).is_none();
-        if let Some(at) = source.addr.socket(source.port).filter(|at| unknown && at.port() != 0) {
+        let is_unknown = !source.node.is_empty() && self.serf.member(&source.node).is_none();
+        if is_unknown
+            && let Some(at) = source.addr.socket(source.port)
+            && at.port() != 0
+        {
             self.unknown_node = Some(UnknownNode { until: now + UNKNOWN_NODE_DELAY, node: source.node.clone(), at });
         }
     }

@@ -1,4 +1,5 @@
-//! Filters for members, in requests of clients, and for events, in requests and event handlers.
+//! Filters that select members for a client's request, and filters that select events for a client's stream or an event
+//! handler.
 
 use regex_lite::Regex;
 
@@ -34,24 +35,28 @@ impl MemberFilter {
         if tags.len() > MAX_FILTER_TAGS {
             return None;
         }
-        let whole = |text: &[u8]| {
+        let compile_anchored = |text: &[u8]| {
             let text = format!("^{}$", std::str::from_utf8(text).ok()?);
             go_regex::compile(&text, MAX_REGEX_BYTES)
         };
-        let optional = |text: &[u8]| if text.is_empty() { Some(None) } else { whole(text).map(Some) };
+        // The outer `None` is an invalid expression. The inner `None` is an empty one, which admits all members.
+        let optional = |text: &[u8]| if text.is_empty() { Some(None) } else { compile_anchored(text).map(Some) };
         Some(MemberFilter {
             name: optional(name)?,
             status: optional(status)?,
-            tags: tags.iter().map(|(tag, text)| Some((tag.clone(), whole(text.bytes())?))).collect::<Option<_>>()?,
+            tags: tags
+                .iter()
+                .map(|(tag, text)| Some((tag.clone(), compile_anchored(text.bytes())?)))
+                .collect::<Option<_>>()?,
         })
     }
 
     /// Whether a member passes the filter. A missing tag counts as empty.
     pub fn matches(&self, member: &Member) -> bool {
         let fits = |regex: &Regex, bytes: &[u8]| regex.is_match(&String::from_utf8_lossy(bytes));
-        let tagged =
+        let tags_match =
             |tags: &Tags| self.tags.iter().all(|(tag, regex)| fits(regex, tags.get(tag).map_or(&[][..], Name::bytes)));
-        (self.tags.is_empty() || tagged(&member.tags()))
+        (self.tags.is_empty() || tags_match(&member.tags()))
             && self.status.as_ref().is_none_or(|regex| regex.is_match(member.status.as_str()))
             && self.name.as_ref().is_none_or(|regex| fits(regex, member.name.bytes()))
     }

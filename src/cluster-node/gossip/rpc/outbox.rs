@@ -21,6 +21,7 @@ pub struct Outbox {
 
 #[derive(Debug)]
 struct Chunk {
+    /// Whether the chunk is a record of a stream, and so counts towards [`MAX_PENDING_RECORDS`].
     record: bool,
     bytes: Vec<u8>,
 }

@@ -59,7 +59,8 @@ pub enum Command {
 #[derive(Debug)]
 pub enum NodeRequest {
     /// Send a user event to all members. The response is [`NodeResponse::Done`](super::NodeResponse::Done) or
-    /// [`NodeResponse::Refused`](super::NodeResponse::Refused), as for all requests below that name no other one.
+    /// [`NodeResponse::Refused`](super::NodeResponse::Refused). The same holds for each request below that names no
+    /// response.
     Event(NewEvent),
     /// Mark a failed member as left.
     ForceLeave(ForceLeave),
@@ -71,7 +72,8 @@ pub enum NodeRequest {
     Tags(TagChange),
     /// Advertise this address to the other members. Serf does not have this request.
     Advertise(IpAddr),
-    /// Reach these members at other addresses, and all others at their own. Serf does not have this request.
+    /// Reach these members at the given addresses, and all other members at their advertised addresses. Serf does not
+    /// have this request.
     Detour(Detours),
     /// Statistics. Response: [`NodeResponse::Stats`](super::NodeResponse::Stats).
     Stats,
@@ -104,9 +106,9 @@ pub enum NodeRequest {
 pub enum OwnKey {
     /// Decrypt packets with the key. It is neither saved nor listed by `list-keys`.
     Hear,
-    /// Make it the primary key, and save it.
+    /// Make the key the primary key, and save the keyring.
     Use,
-    /// Make it the only key, and save it.
+    /// Make the key the only key, and save the keyring.
     Alone,
     /// Like `Alone`, but the key stays in use if it cannot be saved, and queries under the old keys are dropped.
     Switch,
@@ -221,7 +223,7 @@ record!(NewEvent { "Name" => name, "Payload" => payload, "Coalesce" => coalesce 
 pub struct ForceLeave {
     /// The member.
     pub node: Name,
-    /// Whether to forget it, too.
+    /// Whether to remove the member from the list of members, too.
     pub prune: bool,
 }
 record!(ForceLeave { "Node" => node, "Prune" => prune });

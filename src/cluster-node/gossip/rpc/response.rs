@@ -16,7 +16,8 @@ pub enum NodeResponse {
     Done,
     /// The request was refused, for this reason.
     Refused(String),
-    /// The number of joined nodes, and if that is zero the errors: as a text, and typed.
+    /// The result of a join: the number of joined nodes, the errors as one text, and the errors as records. There are
+    /// errors only if no node was joined.
     Joined(usize, String, Vec<JoinFailure>),
     Members(Vec<Member>),
     Stats(Box<Stats>),

@@ -15,7 +15,8 @@ use base::Time;
 const RPC_VERSION: i64 = 1;
 /// Maximum number of streams of a client.
 const MAX_STREAMS: usize = 256;
-/// Maximum number of a client's own pending queries, and also of those that it may respond to.
+/// Maximum number of pending queries that a client has sent. The same limit applies to the queries that it may respond
+/// to.
 const MAX_QUERIES: usize = 1024;
 
 /// Limit for the unread responses, and also for the incomplete request, of an unauthenticated client.
@@ -61,7 +62,8 @@ enum ResponseKind {
     Plain,
     /// The response to `respond` for the query with this id, which has no body.
     Response(u64),
-    /// The response has a body even on an error. It has the typed failures only if this is true.
+    /// The response to `join`, which has a body even on an error. The flag says whether the client has requested the
+    /// typed failures.
     Join(bool),
     Keys,
     /// The log lines with which a monitor starts.
@@ -110,7 +112,8 @@ impl Session {
         }
     }
 
-    /// The next request to the node; `None` until the last one is answered and a complete one has arrived.
+    /// The next request to the node; `None` while the previous request is unanswered, or the next request is
+    /// incomplete.
     pub fn next(&mut self, now: Time) -> Option<NodeRequest> {
         let request = self.request(now);
         if self.is_unauthenticated() && self.input.shrink() > MAX_UNAUTHENTICATED_BYTES {
@@ -157,7 +160,8 @@ impl Session {
         None
     }
 
-    /// Sends a response without a body: an error, or a success if `error` is empty.
+    /// Sends a response without a body: an error, or a success if `error` is empty. Always returns `None`, so that a
+    /// caller with no request for the node can return the result.
     fn send_header(&mut self, seq: u64, error: &str) -> Option<NodeRequest> {
         self.outbox.answer(response::header(seq, error));
         if !self.authenticated && self.outbox.bytes() > MAX_UNAUTHENTICATED_BYTES {
@@ -169,8 +173,8 @@ impl Session {
 
     /// Performs a command that needs nothing from the node, or returns the request for the node.
     fn execute(&mut self, now: Time, seq: u64, command: Command) -> Option<NodeRequest> {
-        let free = matches!(command, Command::Handshake(_) | Command::Auth(_));
-        if !self.authenticated && !free {
+        let is_allowed_without_auth = matches!(command, Command::Handshake(_) | Command::Auth(_));
+        if !self.authenticated && !is_allowed_without_auth {
             return self.send_header(seq, "Authentication required");
         }
 
@@ -188,9 +192,9 @@ impl Session {
             }
             Command::Auth(secret) => {
                 // If no secret is configured, any is accepted, as in Serf.
-                let same = self.secret.is_empty() || constant_time_eq(&self.secret, &secret);
-                self.authenticated |= same;
-                return self.send_header(seq, if same { "" } else { "Invalid authentication token" });
+                let is_accepted = self.secret.is_empty() || constant_time_eq(&self.secret, &secret);
+                self.authenticated |= is_accepted;
+                return self.send_header(seq, if is_accepted { "" } else { "Invalid authentication token" });
             }
             Command::Stream(types) => {
                 let error = self.stream(seq, &types).err().unwrap_or_default();
@@ -366,7 +370,7 @@ impl Session {
         }
     }
 
-    /// Sends a reply to the query with this key, if it is this client's.
+    /// Passes on a member's reply to the query with this key, if this client has sent that query.
     pub fn reply(&mut self, key: u64, reply: &Reply) {
         let Some(at) = self.queries.iter().position(|(own, _)| *own == key) else { return };
         let Some((_, seq)) = self.queries.get(at).copied() else { return };

@@ -11,8 +11,8 @@ use base::Time;
 
 /// The coalesce period and the quiescent period for user events, as in Serf.
 const USER_EVENT_WINDOW: Window = Window { max_delay: Duration::from_secs(3), quiet_period: Duration::from_secs(1) };
-/// The periods for member events. Serf uses those of user events. They are shorter here, since a WireGuard tunnel is
-/// set up only after the event, and a burst of updates takes less time.
+/// The periods for member events. Serf uses the same periods as for user events. These are shorter, because a WireGuard
+/// tunnel is set up only after the event is reported, and because a burst of member updates is over sooner.
 const MEMBER_EVENT_WINDOW: Window =
     Window { max_delay: Duration::from_secs(1), quiet_period: Duration::from_millis(100) };
 /// Maximum number of delayed user events. If there are more, all are reported at once.
@@ -52,12 +52,14 @@ impl Timer {
 #[derive(Debug, Default)]
 pub struct Coalescer {
     members: Timer,
+    /// The newest delayed event of each member.
     latest: BTreeMap<Name, (MemberEventKind, Member)>,
     /// The last reported event of each member, and the member's record at that time.
     reported: BTreeMap<Name, (MemberEventKind, Arc<Record>)>,
     users: Timer,
     /// For each name, the newest Lamport time and its events. Several events can have the same time.
     newest: BTreeMap<Name, (u64, Vec<Event>)>,
+    /// Number of delayed user events.
     delayed: usize,
 }
 
@@ -120,14 +122,16 @@ impl Coalescer {
     /// not repeated, unless it is an update or the member's record has changed. Serf compares only the kind, and does
     /// not report a member that restarts at once with other tags.
     fn flush_members(&mut self, due: &mut Vec<Event>) {
-        let mut of: BTreeMap<MemberEventKind, Vec<Member>> = BTreeMap::new();
+        let mut by_kind: BTreeMap<MemberEventKind, Vec<Member>> = BTreeMap::new();
         for (name, (kind, member)) in std::mem::take(&mut self.latest) {
-            let known = self
+            let was_reported_alive = self
                 .reported
                 .get(&name)
                 .is_some_and(|(last, _)| matches!(last, MemberEventKind::Join | MemberEventKind::Update));
-            // The member joined and changed its tags within the delay. Serf reports only the update.
-            let kind = if kind == MemberEventKind::Update && !known { MemberEventKind::Join } else { kind };
+            // An update of a member that was not reported as alive means that it joined and changed its tags within the
+            // delay. That is reported as a join; Serf reports only the update.
+            let kind =
+                if kind == MemberEventKind::Update && !was_reported_alive { MemberEventKind::Join } else { kind };
 
             let last = match kind {
                 MemberEventKind::Reap => self.reported.remove(&name),
@@ -143,10 +147,10 @@ impl Coalescer {
                 _ => kind,
             };
 
-            of.entry(kind).or_default().push(member);
+            by_kind.entry(kind).or_default().push(member);
         }
 
-        due.extend(of.into_iter().map(|(kind, members)| Event::Members { kind, members }));
+        due.extend(by_kind.into_iter().map(|(kind, members)| Event::Members { kind, members }));
     }
 }
 

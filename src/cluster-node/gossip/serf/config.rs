@@ -9,11 +9,12 @@ use crate::wire::{Addr, Tags};
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the node keeps running after memberlist's leave, so that the leave propagates.
 pub const LEAVE_PROPAGATE_DELAY: Duration = Duration::from_secs(1);
-/// How often members are reaped that failed or left too long ago.
+/// How often this node reaps (forgets) the members that failed or left too long ago.
 pub const REAP_INTERVAL: Duration = Duration::from_secs(15);
 /// The tag of a member that is not expected back after its leave. Serf has no such tag.
 pub const EPHEMERAL_TAG: &str = "eph";
-/// The longest tombstone of such a member. Every push/pull carries all tombstones.
+/// How long, at most, a member with [`EPHEMERAL_TAG`] is remembered after it has left. The time is short because every
+/// push/pull carries all remembered members.
 pub const EPHEMERAL_TOMBSTONE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the intent of an unknown node is kept.
 pub const INTENT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -35,7 +36,8 @@ pub const MAX_RESPONSE_BYTES: usize = 1024;
 pub const MAX_RECENT_EVENT_BYTES: usize = 2 * 1024 * 1024;
 /// Number of remembered queries. Serf has no limit.
 pub const MAX_RECENT_QUERIES: usize = 64 * 1024;
-/// Maximum number of pending queries of this node, and also of those of other nodes. Serf has no limit.
+/// Maximum number of pending queries that this node has sent. The same limit applies to received queries. Serf has no
+/// limit.
 pub const MAX_PENDING_QUERIES: usize = 1024;
 /// The names of Serf's internal queries start with this.
 pub const INTERNAL_QUERY_PREFIX: &[u8] = b"_serf_";
@@ -81,7 +83,7 @@ pub struct Config {
     pub snapshot: bool,
     /// Whether a node that has left rejoins the members of its snapshot after a restart.
     pub rejoin: bool,
-    /// Whether this node exits if another node has the same name and most members know the other one.
+    /// Whether this node exits if another node has the same name and most members know the other node by that name.
     pub resolve_conflicts: bool,
 }
 

@@ -113,13 +113,13 @@ impl Coordinate {
             unit = [1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0];
         }
 
-        let mut apply_force = *self;
-        apply_force.vec.iter_mut().zip(unit).for_each(|(part, unit)| *part += unit * force);
+        let mut moved = *self;
+        moved.vec.iter_mut().zip(unit).for_each(|(part, unit)| *part += unit * force);
         if apart > ZERO_THRESHOLD {
-            let height = (apply_force.height + other.height) * force / apart + apply_force.height;
-            apply_force.height = height.max(MIN_HEIGHT_SECONDS);
+            let height = (moved.height + other.height) * force / apart + moved.height;
+            moved.height = height.max(MIN_HEIGHT_SECONDS);
         }
-        apply_force
+        moved
     }
 }
 
@@ -188,6 +188,7 @@ impl Vivaldi {
     fn move_by(&mut self, other: &Coordinate, rtt: f64, rng: &mut dyn Rng) {
         let distance = self.coordinate.distance(other);
         let relative_error = (distance - rtt).abs() / rtt;
+        // The sample counts for more, the less certain this node's coordinate is compared with the other node's.
         let weight = self.coordinate.error / (self.coordinate.error + other.error).max(ZERO_THRESHOLD);
         let error = ERROR_WEIGHT * weight * relative_error + self.coordinate.error * (1.0 - ERROR_WEIGHT * weight);
         self.coordinate.error = error.min(MAX_ERROR);

@@ -98,8 +98,9 @@ impl Delegate for Serf {
         if !self.config.coordinates || payload.is_empty() || self.members.get(node).is_none() {
             return;
         }
-        let read = Payload::decode(payload).ok().and_then(|payload| Coordinate::try_from(&payload).ok());
-        let Some(coordinate) = read.filter(|coordinate| self.vivaldi.learn(node, coordinate, rtt, &mut self.rng))
+        let decoded = Payload::decode(payload).ok().and_then(|payload| Coordinate::try_from(&payload).ok());
+        // `learn` updates this node's own coordinate, and returns false if it rejects the sample.
+        let Some(coordinate) = decoded.filter(|coordinate| self.vivaldi.learn(node, coordinate, rtt, &mut self.rng))
         else {
             return self.warn(now, WarningKind::Coordinate, || {
                 format!("serf: Rejected coordinate from node {node} after {} ms", rtt.as_millis())

@@ -1,6 +1,7 @@
 //! Lamport clocks: counters that order events without synchronised time.
 
-/// The largest step of a clock. A received time that is further ahead is forged, and could use up all later times.
+/// The largest step of a clock. A received time that is further ahead must be forged. If it were accepted, it could
+/// push the clock to its maximum and leave no times for later events.
 const MAX_CLOCK_STEP: u64 = 1 << 32;
 
 /// A Lamport clock. It starts at 1: time 0 stands for a member that has sent no intent.
@@ -27,8 +28,8 @@ impl Clock {
         }
     }
 
-    /// Like [`Clock::witness`], but without the limit of [`MAX_CLOCK_STEP`]. At startup the node adopts the clock of
-    /// its snapshot or of the other members. Only times from 2^63 on are refused.
+    /// Like [`Clock::witness`], but without the limit of [`MAX_CLOCK_STEP`]. Used at startup, when the node adopts the
+    /// clock of its snapshot or of the other members. Only times from 2^63 on are refused.
     pub fn follow(&mut self, time: u64) {
         if time >= self.0 && time < 1 << 63 {
             self.0 = time + 1;

@@ -1,7 +1,7 @@
 //! The state machine of everything that Serf adds to memberlist.
 //!
-//! It gets members and messages as memberlist's [`Delegate`](crate::swim::Delegate) and requests from the node,
-//! and returns [`Output`]s. The caller passes the time, and once a seed for random numbers.
+//! It gets members and messages as memberlist's [`Delegate`](crate::swim::Delegate) and requests from the node, and
+//! returns [`Output`]s. The caller passes the current time with each call, and a seed for random numbers at creation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -54,7 +54,7 @@ pub struct SerfStats {
 #[derive(Debug)]
 pub struct Serf {
     pub(super) config: Config,
-    /// Relays, query ids and coordinates need no cryptographic randomness.
+    /// A fast generator: the choice of relays, query ids and coordinates need no cryptographic randomness.
     pub(super) rng: SplitMix64,
     pub(super) clock: Clock,
     pub(super) event_clock: Clock,
@@ -207,9 +207,12 @@ impl Serf {
     /// When to call [`Serf::tick`] at the latest; `None` if nothing is pending.
     pub fn deadline(&self) -> Option<Time> {
         let coalesced = self.coalescer.as_ref().and_then(Coalescer::deadline);
-        let noted = self.snapshot.as_ref().and_then(SnapshotWriter::deadline);
-        let asked = self.sent_queries.values().map(|sent| sent.until).min();
-        [coalesced, noted, asked, self.maintenance_deadline(), self.leave.deadline()].into_iter().flatten().min()
+        let snapshot_write = self.snapshot.as_ref().and_then(SnapshotWriter::deadline);
+        let query_timeout = self.sent_queries.values().map(|sent| sent.until).min();
+        [coalesced, snapshot_write, query_timeout, self.maintenance_deadline(), self.leave.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub fn members(&self) -> impl Iterator<Item = &Member> {
@@ -224,8 +227,8 @@ impl Serf {
         self.detours = detours;
     }
 
-    /// Where packets for the node `name` at `address` are sent. A node at another address than the member of that name
-    /// is not that member, and gets no detour.
+    /// Where packets for the node `name` at `address` are sent. The detour of the member `name` applies only if the
+    /// member has that address. Otherwise the node is a different one with the same name.
     pub(super) fn route(&self, name: &Name, address: SocketAddr) -> SocketAddr {
         let is_member = self.member(name).is_some_and(|member| member.socket() == Some(address));
         if is_member { self.detours.route(name, address) } else { address }
@@ -295,7 +298,7 @@ impl Serf {
                 format!("serf: {}{forced}: {}", kind.log_name(), member.name)
             }
         };
-        // A node changes its tags often.
+        // Nodes change their tags often, so updates are logged only at the debug level.
         self.log(if kind == MemberEventKind::Update { Level::Debug } else { Level::Info }, text);
 
         if let Some(snapshot) = &mut self.snapshot {

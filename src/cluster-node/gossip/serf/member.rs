@@ -75,7 +75,7 @@ pub(super) struct MemberEntry {
     pub member: Member,
     /// The Lamport time of the last intent that was applied to it.
     pub status_ltime: u64,
-    /// When it failed or left; `None` if it did not.
+    /// When the member failed or left; `None` while it is alive or leaving.
     pub gone: Option<Time>,
     pub coordinate: Option<Coordinate>,
 }

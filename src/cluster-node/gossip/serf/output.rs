@@ -71,7 +71,7 @@ pub enum Output {
 /// A reply to a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// This member received it.
+    /// This member has received the query.
     Ack(Name),
     /// This member's response.
     Response(Name, Vec<u8>),
@@ -135,7 +135,7 @@ pub struct KeyReport {
     pub keys: Option<BTreeMap<Name, usize>>,
     /// Number of members that were asked.
     pub nodes: usize,
-    /// Number of members that failed.
+    /// Number of members that reported an error.
     pub errors: usize,
     /// Number of responses.
     pub responses: usize,

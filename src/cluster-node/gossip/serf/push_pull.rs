@@ -22,7 +22,9 @@ impl Serf {
         // Older events are omitted: the other node would refuse them with a warning at each push/pull.
         let oldest = self.event_clock.time().saturating_sub(SLOT_COUNT as u64);
         let left = self.members.iter().filter(|(_, entry)| entry.member.status == Status::Left);
-        // The other node takes each time for that of a join, and would then ignore a leave intent that is on its way.
+        // The other node treats each member's time as that of a join intent. For a leaving member it would then ignore
+        // the leave intent, which has the same time and may still be on its way. So a leaving member's time is lowered
+        // by one.
         let join_time =
             |entry: &MemberEntry| entry.status_ltime.saturating_sub(u64::from(entry.member.status == Status::Leaving));
 
@@ -58,15 +60,16 @@ impl Serf {
         // A seed can be this node itself. Its own state does not count as that of another node.
         self.has_merged_state |= state.status_ltimes.keys().any(|name| *name != self.config.name);
 
-        // A leave gets the Lamport time after the node's last known intent. memberlist's part of the push/pull is
-        // merged first: a member that it reports as alive has returned, even if the join intent is not newer than the
-        // leave. So only failed members are marked as left. A leave of this node itself is handled too, so that the
-        // node refutes it.
+        // Apply the other node's list of members that have left, but only to members that are failed here. memberlist's
+        // part of the push/pull was merged first, so a member that is alive now has returned, even if its join intent
+        // is not newer than the leave. If the list names this node, the leave is handled too, so that this node refutes
+        // it.
         for node in &state.left {
             let failed = self.members.get(node).is_some_and(|entry| entry.member.status == Status::Failed);
             if !failed && *node != self.config.name {
                 continue;
             }
+            // The leave gets the Lamport time after the member's last known intent.
             let ltime = state.status_ltimes.get(node).copied().unwrap_or_default().saturating_add(1);
             self.handle_leave_intent(now, &LeaveIntent { ltime, node: node.clone(), prune: false });
         }

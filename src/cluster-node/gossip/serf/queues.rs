@@ -7,7 +7,8 @@ use crate::swim::broadcast::{Ticket, memberlist_retransmit_limit, retransmit_lim
 /// bytes, encryption takes 29 and the framing 5.
 const MAX_BROADCAST_BYTES: usize = 1400 - 29 - 5;
 
-/// A queue with more messages is pruned at once to half of this number. The periodic check would be too late.
+/// A queue with more messages is pruned at once to half of this number. A flood of messages could otherwise use too
+/// much memory before the next periodic check.
 const HARD_QUEUE_LIMIT: usize = 8192;
 
 #[derive(Debug)]

@@ -51,6 +51,7 @@ impl<T: Ord + Clone> Ring<T> {
     }
 
     /// Accepts an item of `time`, unless it was accepted before or is too old. The `clock` must have witnessed `time`.
+    /// `weight` is what the item counts towards the capacity.
     pub fn admit(&mut self, time: u64, clock: u64, item: &T, weight: usize) -> Admission {
         if time < self.minimum {
             return Admission::BeforeMinimum;
@@ -63,6 +64,7 @@ impl<T: Ord + Clone> Ring<T> {
             self.slots.resize_with(SLOT_COUNT, || Slot { time: 0, items: BTreeSet::new(), weight: 0 });
         }
 
+        // Times that differ by a multiple of `SLOT_COUNT` share a slot, and the newer time takes the slot over.
         let index = (time % SLOT_COUNT as u64) as usize;
         if let Some(slot) = self.slots.get_mut(index)
             && slot.time != time
@@ -104,9 +106,9 @@ impl<T: Ord + Clone> Ring<T> {
 
     /// All slots in their order; `None` for an empty one.
     pub fn slots(&self) -> impl Iterator<Item = Option<(u64, &BTreeSet<T>)>> {
-        let of = |slot: &'_ Slot<T>| -> bool { !slot.items.is_empty() };
-        (0..SLOT_COUNT)
-            .map(move |index| self.slots.get(index).filter(|slot| of(slot)).map(|slot| (slot.time, &slot.items)))
+        (0..SLOT_COUNT).map(move |index| {
+            self.slots.get(index).filter(|slot| !slot.items.is_empty()).map(|slot| (slot.time, &slot.items))
+        })
     }
 
     /// The weight of all items.

@@ -165,7 +165,7 @@ impl SnapshotWriter {
         if !self.rejoin {
             self.state.alive.clear();
         }
-        self.state.length += 6;
+        self.state.length += b"leave\n".len();
         self.out.push(SnapshotWrite::Sync(b"leave\n".to_vec()));
     }
 
@@ -190,12 +190,11 @@ impl SnapshotWriter {
             Some(SnapshotWrite::Append(text)) => text.extend_from_slice(line),
             _ => self.out.push(SnapshotWrite::Append(line.to_vec())),
         }
-        if self.state.length
-            > MIN_COMPACTION_BYTES
-                .max(COMPACTION_FACTOR * BYTES_PER_MEMBER * self.state.alive.len())
-                .max(COMPACTION_FACTOR * self.compacted_length)
-        {
-            let text = self.whole();
+
+        let estimated_length = BYTES_PER_MEMBER * self.state.alive.len();
+        let max_length = MIN_COMPACTION_BYTES.max(COMPACTION_FACTOR * estimated_length.max(self.compacted_length));
+        if self.state.length > max_length {
+            let text = self.compacted();
             self.state.length = text.len();
             self.compacted_length = text.len();
             self.out = vec![SnapshotWrite::Rewrite(text)];
@@ -203,7 +202,7 @@ impl SnapshotWriter {
     }
 
     /// The compacted file: the shortest one with the same meaning.
-    fn whole(&self) -> Vec<u8> {
+    fn compacted(&self) -> Vec<u8> {
         let mut text = Vec::new();
         for (name, address) in &self.state.alive {
             text.extend_from_slice(&[b"alive: ", name.bytes(), format!(" {address}\n").as_bytes()].concat());

@@ -13,7 +13,8 @@ use base::Time;
 const EVENT_OVERHEAD_BYTES: usize = 96;
 
 impl Serf {
-    /// Sends a user event to all members. With `coalesce` they may report only the newest one of its name.
+    /// Sends a user event to all members. With `coalesce`, a member may skip this event if a newer event with the same
+    /// name arrives.
     pub fn user_event(&mut self, now: Time, name: Name, payload: Vec<u8>, coalesce: bool) -> Result<(), Refusal> {
         let limit = self.config.event_size;
         let size = name.bytes().len() + payload.len();
@@ -150,7 +151,8 @@ mod tests {
         let mut send_event = |size: usize| serf.user_event(at(0), "n".into(), vec![b'x'; size], true);
         assert_eq!(send_event(512), Err(Refusal::EventBefore(512)));
         assert_eq!(send_event(511), Err(Refusal::EventAfter(512)));
-        // Type, map, four names, a bool, a time, the name, the length of the payload.
+        // The encoded bytes besides the payload: the type, the map's head, four field names, a bool, the Lamport time,
+        // the event's name, and the payload's length.
         let frame = 1 + 1 + 3 + 1 + 6 + 1 + 5 + 2 + 8 + 3;
         assert_eq!(send_event(512 - frame + 1), Err(Refusal::EventAfter(512)));
         assert_eq!(send_event(512 - frame), Ok(()));

@@ -17,7 +17,7 @@ pub fn memberlist_retransmit_limit(multiplier: u32, members: usize) -> u32 {
 
 /// How often this node sends a message in a cluster of `members`. The receivers are random. With 4 transmissions,
 /// memberlist's limit in a small cluster, one message in fifty misses a node, which then waits for the next push/pull.
-/// With 12 it is one in 100,000.
+/// With 12 transmissions, the default minimum here, one message in 100,000 does.
 pub fn retransmit_limit(multiplier: u32, members: usize) -> u32 {
     memberlist_retransmit_limit(multiplier, members).max(multiplier.saturating_mul(3))
 }
@@ -53,6 +53,7 @@ struct Broadcast {
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
     waiting: BTreeMap<Rank, Broadcast>,
+    /// The index: for each member, the rank of the queued message about it.
     about: HashMap<Name, Rank>,
     next: u64,
 }
@@ -72,7 +73,8 @@ impl Queue {
         ticket
     }
 
-    /// Puts a message before all others. Among them it would be sent again only after each new one had caught up.
+    /// Puts a message before all others. Otherwise it would be sent again only after every newer message had been sent
+    /// equally often.
     pub fn make_urgent(&mut self, ticket: Ticket) {
         let Some((rank, broadcast)) = self.waiting.extract_if(.., |rank, _| rank.ticket.0 == ticket).next() else {
             return;
@@ -163,7 +165,9 @@ impl Queue {
 
     /// Removes the name of a dropped message from the index.
     fn forget(&mut self, about: Option<Name>) {
-        if about.is_some_and(|name| self.about.remove(&name).is_some()) && self.about.is_empty() {
+        let Some(name) = about else { return };
+        let was_indexed = self.about.remove(&name).is_some();
+        if was_indexed && self.about.is_empty() {
             // The index may be large after a burst of messages about all members.
             self.about.shrink_to_fit();
         }

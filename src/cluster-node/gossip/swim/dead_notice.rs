@@ -63,14 +63,15 @@ impl DeadNotices {
         }
     }
 
-    /// Returns up to `count` members that are still dead, starting at a random one.
+    /// Takes up to `count` consecutive failures from a random position, and returns the members among them that are
+    /// still dead.
     fn sample<'a>(&self, count: usize, table: &'a MemberTable, rng: &mut dyn Rng) -> Vec<&'a Member> {
         let first = if self.failed.len() > count { rng.below(self.failed.len()) } else { 0 };
         let all = self.failed.iter().cycle().skip(first).take(count.min(self.failed.len()));
-        let still = |(since, slot): &(Time, Slot)| {
+        let if_still_dead = |(since, slot): &(Time, Slot)| {
             table.get(*slot).filter(|member| member.state == State::Dead && member.since == *since)
         };
-        all.filter_map(still).collect()
+        all.filter_map(if_still_dead).collect()
     }
 
     /// Counts a correction. Returns false if there were too many in this interval.
@@ -82,8 +83,8 @@ impl DeadNotices {
 }
 
 impl Swim {
-    /// Sends dead notices to some failed members, so that they can refute them. The count is scaled so that a failed
-    /// member gets equally many from a small and from a large cluster.
+    /// Sends dead notices to some failed members, so that they can refute them. Each node sends a notice only with a
+    /// certain probability, so that a failed member gets equally many from a small and from a large cluster.
     pub(super) fn send_dead_notices(&mut self, cx: &mut Context) {
         if self.dead_notices.deadline().is_none_or(|at| at > cx.now) {
             return;
@@ -91,9 +92,12 @@ impl Swim {
         let profile = self.config.profile;
         self.dead_notices.forget(cx.now, profile.gossip_to_the_dead);
         self.dead_notices.at = cx.now + profile.probe_interval;
-        let each = (NOTICES_PER_INTERVAL / self.table.len_without_left() as f64).min(1.0);
-        let wanted = self.dead_notices.failed.len() as f64 * each;
+
+        let probability = (NOTICES_PER_INTERVAL / self.table.len_without_left() as f64).min(1.0);
+        let wanted = self.dead_notices.failed.len() as f64 * probability;
+        // Round up or down at random, so that the mean is `wanted`.
         let count = wanted as usize + usize::from(cx.rng.fraction() < wanted.fract());
+
         let from = self.my_name();
         let mut sends = Vec::new();
         for member in self.dead_notices.sample(count, &self.table, cx.rng) {
@@ -104,8 +108,8 @@ impl Swim {
         }
     }
 
-    /// Returns dead notices to piggyback on a ping. A receiver with a newer incarnation of the member replies with
-    /// that.
+    /// Returns dead notices to piggyback on a ping. A receiver that knows a newer incarnation of the member replies
+    /// with the member's alive message.
     pub(super) fn dead_notices_for_ping(&self, cx: &mut Context) -> Vec<Vec<u8>> {
         let from = self.my_name();
         let sample = self.dead_notices.sample(MAX_NOTICES_PER_PING, &self.table, cx.rng);
@@ -113,8 +117,8 @@ impl Swim {
     }
 
     /// Handles a ping from a member that is marked dead or left: sends a dead notice to the source of the ping. The
-    /// member may have moved, so that no other node reaches it. Or it has restarted after a leave, with an incarnation
-    /// lower than that of the leave.
+    /// member may not learn of its state in any other way. It may have moved, so that no other node reaches it. Or it
+    /// may have restarted after a leave, with a lower incarnation than the leave had.
     pub(super) fn answer_gone_member(&mut self, cx: &mut Context, to: SocketAddr, name: &Name) {
         let Some(member) = self.member(name).filter(|member| member.state.is_gone()) else { return };
         let part = dead_notice(member, &self.my_name());
@@ -210,7 +214,7 @@ mod tests {
             times += fixture.sent().iter().filter(|(to, _)| *to == address_of("b")).count();
         }
 
-        // 2000 rounds x 3 / 302 nodes.
+        // About 20 are expected: 2000 rounds x 3 notices / 302 nodes.
         assert!((10..=30).contains(&times), "{times}");
     }
 

@@ -34,7 +34,7 @@ pub trait Delegate {
     /// Handles a change of a member.
     fn notice(&mut self, now: Time, notice: &Notice);
 
-    /// Whether the delegate has begun to leave, which it does before memberlist.
+    /// Whether the delegate has begun to leave, which it does before memberlist begins its own leave.
     fn is_leaving(&self) -> bool {
         false
     }

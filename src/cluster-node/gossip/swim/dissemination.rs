@@ -14,8 +14,8 @@ use crate::wire::packet::{COMPOUND_OVERHEAD_BYTES, MAX_PACKET_BYTES, PART_OVERHE
 /// Above this queue length, messages that were sent at least once are dropped, as in Serf. With 4096 members, sending
 /// 4096 messages once takes 10 s and a suspicion lasts 14 s, so a longer queue would hold stale messages.
 const MAX_QUEUE_DEPTH: usize = 4096;
-/// Under congestion a broadcast is sent 5 times instead of 12. With more, a slow uplink stays full for over a minute. With
-/// fewer, so many nodes miss a refutation that their joins cost more than is saved.
+/// Under congestion a broadcast is sent 5 times instead of 12. With more transmissions, a slow uplink stays full for
+/// over a minute. With fewer, many nodes miss a refutation, and their later joins cause more traffic than was saved.
 const CONGESTED_RETRANSMIT_PERCENT: u32 = 40;
 /// A leaving node keeps this much of each datagram free for Serf's intent, which memberlist's messages would crowd out.
 const LEAVE_INTENT_BYTES: usize = 300;
@@ -53,7 +53,8 @@ impl Swim {
     }
 
     /// Sends a message. If the receiver is a known member at this address, queued broadcasts are piggybacked. Other
-    /// receivers get none: each broadcast is sent only a few times, and one to a wrong address would be wasted.
+    /// receivers get none: each broadcast is sent only a few times, and a transmission to a wrong address would be
+    /// wasted.
     pub(super) fn send_message(&mut self, cx: &mut Context, to: SocketAddr, name: Option<&Name>, message: &Message) {
         let first = vec![message.encode()];
         let member = name.and_then(|name| self.member(name));
@@ -70,7 +71,8 @@ impl Swim {
     }
 
     /// Fills a datagram: after `parts` come memberlist's queued broadcasts, then those of the delegate. Under
-    /// congestion they wait for their budget, and are sent less often. A leave does not wait: its process will exit.
+    /// congestion, broadcasts are rate-limited and are sent fewer times. A leaving node ignores congestion, because its
+    /// process is about to exit.
     pub(super) fn fill(&mut self, cx: &mut Context, mut parts: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         let overhead = COMPOUND_OVERHEAD_BYTES + if self.config.encrypted { ENCRYPTION_OVERHEAD_BYTES } else { 0 };
         let used =
@@ -90,6 +92,7 @@ impl Swim {
         parts.extend(self.queue.take(PART_OVERHEAD_BYTES, max_bytes, limit));
 
         let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
+        // Each message of the delegate needs one more byte, for the type `USER`.
         if max_bytes > PART_OVERHEAD_BYTES + 1 {
             let queued = cx.delegate.broadcasts(PART_OVERHEAD_BYTES + 1, max_bytes);
             let messages = queued.into_iter().filter(|message| !message.is_empty());

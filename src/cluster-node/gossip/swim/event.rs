@@ -21,7 +21,7 @@ pub enum Outcome {
     Answered,
     /// The host refused the connection.
     Refused,
-    /// No such ack arrived.
+    /// No ack with that sequence number arrived in time.
     Silent,
 }
 
@@ -73,8 +73,8 @@ pub enum Action {
     Send {
         /// The receiver.
         to: SocketAddr,
-        /// The highest protocol version of the receiver, in the cases in which memberlist looks it up. From version 5
-        /// on, the packet gets a checksum.
+        /// The highest protocol version of the receiver. `None` for the kinds of packets for which memberlist does not
+        /// look it up either. From version 5 on, the packet gets a checksum.
         node_pmax: Option<u8>,
         /// Encoded messages: one or more, none of them empty.
         parts: Vec<Vec<u8>>,
@@ -132,7 +132,7 @@ pub enum Warning {
     Misdirected {
         /// The sender.
         from: SocketAddr,
-        /// The node that it was for.
+        /// The node that the ping was for.
         node: Name,
     },
     /// A member answers over TCP, but not over UDP.

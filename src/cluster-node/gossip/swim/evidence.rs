@@ -9,7 +9,8 @@ use base::Time;
 
 /// The limit of pending problems, and of the members that are known to answer only over TCP.
 const MAX_ENTRIES: usize = 64;
-/// A node gets a ping in each probe interval on average. After this many intervals without one, no member reaches it.
+/// A node gets a ping in each probe interval on average. After this many intervals without a ping, the node assumes
+/// that no member can reach it.
 const SILENT_INTERVALS: u32 = 5;
 
 /// The problems that the node has not fetched yet.
@@ -20,7 +21,7 @@ pub struct Evidence {
     without_udp: BTreeSet<Name>,
     /// When the last ping arrived.
     pinged: Option<Time>,
-    /// When a ping last ended a silence.
+    /// When a ping last arrived after [`SILENT_INTERVALS`] without any.
     silence_ended: Option<Time>,
 }
 
@@ -37,21 +38,23 @@ impl Evidence {
     }
 
     pub(super) fn pinged(&mut self, now: Time, probe_interval: Duration) {
-        if !is_recent(self.pinged.replace(now), now, probe_interval) {
+        let previous_ping = self.pinged.replace(now);
+        if !is_recent(previous_ping, now, probe_interval) {
             self.silence_ended = Some(now);
         }
     }
 
-    /// Records that another member has declared this node failed. That says nothing about a node whose pings have kept
-    /// arriving: a member that loses its own network declares all others failed.
+    /// Records that another member has declared this node failed. This is a problem only if no pings arrive, or if they
+    /// have only just resumed. If pings have kept arriving, the fault is the accuser's: a member that loses its own
+    /// network declares all others failed.
     pub(super) fn declared_failed(&mut self, now: Time, probe_interval: Duration) {
         if !is_recent(self.pinged, now, probe_interval) || is_recent(self.silence_ended, now, probe_interval) {
             self.add(Problem::DeclaredFailed);
         }
     }
 
-    /// Records a probe that was answered only over TCP. A single one proves nothing: a datagram may be lost, and a
-    /// network may return in the middle of a probe.
+    /// Records a probe that was answered only over TCP. Only the second such probe in a row is a problem, since a
+    /// single one proves nothing: a datagram may be lost, and a network may return in the middle of a probe.
     pub(super) fn answered_over_tcp(&mut self, member: &Name) {
         if self.without_udp.contains(member) {
             return self.add(Problem::NoUdp(member.clone()));
@@ -82,6 +85,8 @@ mod tests {
     #[test]
     fn a_declaration_counts_only_during_or_just_after_a_time_without_pings() {
         let mut fixture = Fixture::among(&["b", "c"]);
+        // The columns: seconds without a ping, the pings that follow, and whether being declared dead is then a
+        // problem.
         for (silent_secs, pings, counts) in [(0, 0, true), (0, 9, false), (2, 1, false), (9, 0, true), (9, 1, true)] {
             fixture.now += Duration::from_secs(silent_secs);
             for seq in 0..pings {

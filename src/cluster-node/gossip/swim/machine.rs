@@ -115,6 +115,7 @@ impl Swim {
         let me = Member { record, incarnation: 1, state: State::Alive, since: now };
 
         let profile = config.profile;
+        // The timers start at random offsets, so that nodes that start together do not send together.
         let mut stagger = |interval: Duration| now + interval.mul_f64(rng.fraction());
         let mut swim = Swim {
             table: MemberTable::new(me.clone(), config.members),
@@ -177,13 +178,16 @@ impl Swim {
     pub fn deadline(&self, delegate: &dyn Delegate) -> Option<Time> {
         let has_peers = self.table.len_without_left() > 1;
         let has_broadcasts = !self.queue.is_empty() || delegate.pending();
-        let probe = self.probe.as_ref().map_or(has_peers.then_some(self.probe_at), |probe| Some(probe.deadline()));
+        let probe = match &self.probe {
+            Some(running) => Some(running.deadline()),
+            None => has_peers.then_some(self.probe_at),
+        };
         let gossip = (has_peers && has_broadcasts).then_some(self.gossip_at);
         let push_pull = (self.table.present_others() > 0).then_some(self.push_pull_at);
-        let failed = self.dead_notices.deadline();
-        let moves = [self.leave_state.deadline(), self.relocation.deadline()];
-        let others = [self.suspicions.deadline(), self.relays.deadline(), failed];
-        [probe, gossip, push_pull].into_iter().chain(others).chain(moves).flatten().min()
+        let dead_notices = self.dead_notices.deadline();
+        let departures = [self.leave_state.deadline(), self.relocation.deadline()];
+        let others = [self.suspicions.deadline(), self.relays.deadline(), dead_notices];
+        [probe, gossip, push_pull].into_iter().chain(others).chain(departures).flatten().min()
     }
 
     /// Adds members as alive, without broadcasts or notices. Simulations use this to set up large clusters.
@@ -213,8 +217,8 @@ impl Swim {
         member.socket().map(|advertised| self.detours.route(&member.name, advertised))
     }
 
-    /// Where packets for the node `name` at `address` are sent. A node at another address than the member of that name
-    /// is not that member, and gets no detour.
+    /// Where packets for the node `name` at `address` are sent. The detour of the member `name` applies only if the
+    /// member has that address. Otherwise the node is a different one with the same name.
     pub(super) fn route_to(&self, name: Option<&Name>, address: SocketAddr) -> SocketAddr {
         let member = name.and_then(|name| self.member(name)).filter(|member| member.socket() == Some(address));
         member.and_then(|member| self.route(member)).unwrap_or(address)

@@ -61,7 +61,7 @@ pub enum State {
 }
 
 impl State {
-    /// Whether it has failed or left.
+    /// Whether the member has failed or left.
     pub fn is_gone(self) -> bool {
         match self {
             State::Alive | State::Suspect => false,
@@ -86,7 +86,7 @@ impl From<State> for push_pull::State {
 pub struct Member {
     /// What it announces about itself.
     pub record: Arc<Record>,
-    /// The version of the record: a higher one replaces it.
+    /// The version of the record. A record with a higher incarnation replaces this one.
     pub incarnation: u32,
     pub state: State,
     /// The time since which it has this state.

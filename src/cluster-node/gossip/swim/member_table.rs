@@ -23,7 +23,8 @@ const MAX_SCANNED_MEMBERS: usize = 64;
 pub(super) struct Retention<'a> {
     pub dead: Duration,
     pub left: Duration,
-    /// A member that has left and is not listed is kept only as long as a dead one.
+    /// Whether the delegate still lists a member. If it does not, a member that has left is kept only as long as a dead
+    /// one.
     pub is_listed: &'a dyn Fn(&Name) -> bool,
 }
 
@@ -149,13 +150,13 @@ impl MemberTable {
         let MemberTable { slots, free, names, ring, left, .. } = self;
         ring.retain(|slot| {
             let Some(entry) = slots.get_mut(slot.0 as usize) else { return false };
-            let old = |member: &Member| match member.state {
+            let is_expired = |member: &Member| match member.state {
                 State::Alive | State::Suspect => false,
                 State::Left if (keep.is_listed)(&member.name) => now.since(member.since) > keep.left,
                 State::Dead | State::Left => now.since(member.since) > keep.dead,
             };
 
-            if *slot == ME || !entry.as_ref().is_some_and(old) {
+            if *slot == ME || !entry.as_ref().is_some_and(is_expired) {
                 return true;
             }
 
@@ -202,6 +203,7 @@ impl MemberTable {
             return picked;
         }
 
+        // As in memberlist, the sampling gives up after three tries for each member.
         for _ in 0..3 * self.ring.len() {
             if picked.len() >= count {
                 break;

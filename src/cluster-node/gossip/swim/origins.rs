@@ -1,9 +1,10 @@
-//! Keeps a member alive whose detour is blocked, while its own pings still arrive.
+//! Keeps a member alive if its detour (see [`Detours`](crate::Detours)) is blocked, but its own pings still arrive.
 //!
-//! The source address of such a ping is the member's *origin*: behind NAT, the mapping that its router keeps open. Only
-//! the messages that follow a missed ack are copied to it, so a detour that works costs nothing more.
+//! The source address of such a ping is the member's *origin*: behind NAT, the mapping that its router keeps open.
+//! Messages are copied to the origin only after a missed ack, so there is no extra traffic while the detour works.
 //!
-//! Such a ping also shows when the member has restarted at another address.
+//! A member's ping also shows when the member has restarted at another address. This node then *challenges* the member:
+//! it suspects the member's old address.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -38,8 +39,9 @@ impl Swim {
         }
     }
 
-    /// Suspects a member whose name is in use at another address. Acks prove nothing then, because the detour also
-    /// leads to a member that has moved. Only a node at the listed address can refute the suspicion.
+    /// Suspects a member whose name is in use at another address. Probes would not find out that the old address is
+    /// dead: they take the detour, which also leads to the member at its new address. Only a node at the listed address
+    /// can refute the suspicion.
     fn challenge(&mut self, cx: &mut Context, name: &Name) {
         let Some((state, incarnation)) = self.member(name).map(|one| (one.state, one.incarnation)) else { return };
         if state == State::Alive {
@@ -52,7 +54,8 @@ impl Swim {
         self.suspect(cx, Suspect { incarnation, node: name.clone(), from: self.my_name() });
     }
 
-    /// Pings a member at its origin, if it has one. A suspected member is told so, because only it can refute that.
+    /// Pings a member at its origin, if it has one. A suspected member also gets the suspect message, because only the
+    /// member itself can refute the suspicion.
     pub(super) fn ping_origin(&mut self, name: &Name, seq: u32) {
         let Some((member, source)) = self.member(name).zip(self.me().map(|me| source_of(me))) else { return };
         let suspect = Suspect { incarnation: member.incarnation, node: name.clone(), from: source.node.clone() };

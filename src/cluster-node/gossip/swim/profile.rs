@@ -47,8 +47,8 @@ pub const LAN: Profile = Profile {
     gossip_nodes: 3,
     gossip_interval: Duration::from_millis(200),
     gossip_to_the_dead: Duration::from_secs(30),
-    // Serf's default is never, which locks out for a day a node that lost power and returned at another address. In the
-    // simulation with 20 % packet loss, no member was wrongly considered dead for more than 6 s.
+    // Serf's default is never. A node that loses power and returns at another address is then locked out for a day. In
+    // the simulation with 20 % packet loss, no member was wrongly considered dead for more than 6 s.
     reclaim: Some(Duration::from_secs(10)),
 };
 
@@ -86,7 +86,7 @@ impl Profile {
         if nodes <= 32 {
             return self.push_pull_interval;
         }
-        // ceil(log2(nodes)) - 5
+        // ceil(log2(nodes)) - log2(32)
         let doublings = (nodes - 1).ilog2() + 1 - 5;
         self.push_pull_interval * (doublings + 1)
     }
@@ -99,6 +99,7 @@ impl Profile {
     /// The duration of a suspicion that enough members have confirmed, in a cluster of `nodes`.
     pub fn suspicion_min(&self, nodes: usize) -> Duration {
         let scale = (nodes.max(1) as f64).log10().max(1.0);
+        // As in memberlist, the scale is cut to three decimal places.
         self.probe_interval * self.suspicion_multiplier * (scale * 1000.0) as u32 / 1000
     }
 
@@ -110,6 +111,7 @@ impl Profile {
     /// Number of confirmations that shorten a suspicion to the minimum, in a cluster of `nodes`.
     pub fn confirmations(&self, nodes: usize) -> u32 {
         let wanted = self.suspicion_multiplier.saturating_sub(2);
+        // Neither this node nor the suspect can confirm. With too few other nodes, no confirmation is expected.
         if nodes.saturating_sub(2) < wanted as usize { 0 } else { wanted }
     }
 }

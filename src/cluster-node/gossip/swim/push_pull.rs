@@ -10,11 +10,11 @@ use crate::wire::push_pull::{self, NodeState, PushPull};
 use base::Time;
 use base::rng::Rng;
 
-/// Above this number of members, the whole states are most of what a node at rest sends.
+/// Above this number of members, push/pulls are most of an idle node's traffic, so some of them are skipped.
 const MAX_SMALL_CLUSTER: usize = 16;
-/// After a change of a member this many push/pulls take place, which reach the nodes that have missed the change.
+/// After a member has changed, this many push/pulls are not skipped. They update the nodes that have missed the change.
 const ROUNDS_AFTER_CHANGE: usize = 2;
-/// Then one of this many does.
+/// After [`ROUNDS_AFTER_CHANGE`], only one in this many push/pulls takes place.
 const REST_FACTOR: usize = 4;
 
 impl Swim {
@@ -49,11 +49,13 @@ impl Swim {
     /// skipped: no other node would accept it either.
     fn verify(&self, nodes: &[NodeState]) -> Result<(), Incompatible> {
         let mut common = VersionRange::default();
-        let here = self.table.iter();
-        let there = || nodes.iter().filter_map(|node| Some((node, versions(&node.vsn)?)));
-        here.filter(|member| member.state == State::Alive).for_each(|member| common.narrow(&member.vsn));
-        there().filter(|(node, _)| node.state == push_pull::State::Alive).for_each(|(_, vsn)| common.narrow(&vsn));
-        there().try_for_each(|(node, vsn)| common.admit(&node.name, &vsn))?;
+        let local = self.table.iter();
+        let remote = || nodes.iter().filter_map(|node| Some((node, versions(&node.vsn)?)));
+
+        local.filter(|member| member.state == State::Alive).for_each(|member| common.narrow(&member.vsn));
+        remote().filter(|(node, _)| node.state == push_pull::State::Alive).for_each(|(_, vsn)| common.narrow(&vsn));
+
+        remote().try_for_each(|(node, vsn)| common.admit(&node.name, &vsn))?;
         self.table.iter().try_for_each(|member| common.admit(&member.name, &member.vsn))
     }
 
@@ -66,8 +68,8 @@ impl Swim {
             // A member that is dead in the received state only becomes a suspect, so that it can still refute.
             push_pull::State::Dead | push_pull::State::Suspect => {
                 let from = self.my_name();
-                let is_current = self.me().is_some_and(|me| me.name == name && incarnation >= me.incarnation);
-                if is_current && state == push_pull::State::Dead {
+                let accuses_this_node = self.me().is_some_and(|me| me.name == name && incarnation >= me.incarnation);
+                if accuses_this_node && state == push_pull::State::Dead {
                     self.evidence.declared_failed(cx.now, self.config.profile.probe_interval);
                 }
                 self.handle_suspect(cx, Suspect { incarnation, node: name, from });
@@ -85,8 +87,10 @@ impl Swim {
         if self.congestion.is_detected(now) {
             self.quiet_rounds = self.quiet_rounds.max(ROUNDS_AFTER_CHANGE);
         }
-        // All nodes come to rest together, so each chooses a phase of its own.
-        self.quiet_rounds += 1 + if self.quiet_rounds == ROUNDS_AFTER_CHANGE { rng.below(REST_FACTOR) } else { 0 };
+        // All nodes begin to skip at the same time. Each adds a random offset once, so that they do not all skip the
+        // same rounds.
+        let offset = if self.quiet_rounds == ROUNDS_AFTER_CHANGE { rng.below(REST_FACTOR) } else { 0 };
+        self.quiet_rounds += 1 + offset;
         self.quiet_rounds > ROUNDS_AFTER_CHANGE && !self.quiet_rounds.is_multiple_of(REST_FACTOR)
     }
 

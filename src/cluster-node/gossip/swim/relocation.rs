@@ -1,7 +1,7 @@
 //! Changes this node's address while it runs.
 //!
-//! Other members accept no other address for the name of a live member. So this node first broadcasts that it has left,
-//! and then its new address, which the others accept at once. No leave intent of Serf is sent: Serf reports the node as
+//! Members do not accept a new address for a member that is alive. So this node first broadcasts that it has left, and
+//! then its new address, which the others accept at once. No leave intent of Serf is sent: Serf reports the node as
 //! failed in between, not as left.
 
 use std::sync::Arc;
@@ -75,14 +75,16 @@ impl Swim {
         self.relocation.pending = Some(PendingMove { to, ticket, until: cx.now + within, accused: incarnation });
     }
 
-    /// Repeats both broadcasts for a member that still lists this node at a former address, with the incarnation
-    /// `stale`. That is quicker than the failure of that address. The other members ignore the outdated leave.
+    /// Broadcasts the leave and the new address again, because some member still lists this node at a former address,
+    /// with the incarnation `stale`. That is quicker than waiting until that member finds the former address dead. The
+    /// other members ignore the leave, since its incarnation is outdated.
     pub(super) fn repeat_relocation(&mut self, stale: u32) {
         if self.relocation.is_pending() {
             return;
         }
         let gone = Dead { incarnation: stale, node: self.my_name(), from: self.my_name() };
-        // No member has the empty name, so the announcement does not replace the leave in the queue.
+        // The queue holds one message for each name. The leave is queued under the empty name, which no member has, so
+        // that the announcement does not replace it.
         self.broadcast(&Name::default(), &Message::Dead(gone));
         self.announce();
     }
@@ -90,9 +92,12 @@ impl Swim {
     /// Changes the address and announces the new one, once the broadcast about the old one has been sent often enough.
     pub(super) fn advance_relocation(&mut self, cx: &mut Context) {
         let Some(pending) = &self.relocation.pending else { return };
-        let announced =
+        let is_leave_announced =
             self.was_disseminated(pending.ticket) || pending.until <= cx.now || self.table.present_others() == 0;
-        let Some(pending) = self.relocation.pending.take_if(|_| announced) else { return };
+        if !is_leave_announced {
+            return;
+        }
+        let Some(pending) = self.relocation.pending.take() else { return };
 
         if let Some((addr, port)) = self.me().map(|me| (me.addr.clone(), me.port)) {
             self.relocation.former.insert(0, (addr, port));

@@ -23,7 +23,7 @@ impl Suspicion {
         Suspicion { since: now, min, max, wanted, confirmed: 0, accusers: vec![accuser] }
     }
 
-    /// Counts a confirmation. Returns whether it is new, and so to be forwarded.
+    /// Counts a confirmation. Returns whether the confirmation is new. Only a new one is forwarded.
     pub fn confirm(&mut self, from: &Name) -> bool {
         if self.confirmed >= self.wanted || self.accusers.contains(from) {
             return false;
@@ -42,10 +42,11 @@ impl Suspicion {
         if self.wanted == 0 {
             return self.since + self.min;
         }
-        let part = (f64::from(self.confirmed) + 1.0).ln() / (f64::from(self.wanted) + 1.0).ln();
+        // The timeout falls from `max` to `min` with the logarithm of the confirmations, in whole milliseconds.
+        let progress = (f64::from(self.confirmed) + 1.0).ln() / (f64::from(self.wanted) + 1.0).ln();
         let min = self.min.as_secs_f64();
         let max = self.max.as_secs_f64();
-        let millis = (1000.0 * (max - part * (max - min))).max(0.0).floor();
+        let millis = (1000.0 * (max - progress * (max - min))).max(0.0).floor();
         self.since + Duration::from_millis(millis as u64).max(self.min)
     }
 }
@@ -75,7 +76,7 @@ mod tests {
             assert!(suspicion.confirm(&from.into()));
             seen.push(millis(&suspicion));
         }
-        // 24 - 20 x ln(c + 1) / ln(4)
+        // With c confirmations, the timeout is 24 s - 20 s x ln(c + 1) / ln(4).
         assert_eq!(seen, [24_000, 14_000, 8_150, 4_000]);
     }
 

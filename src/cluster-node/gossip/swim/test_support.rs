@@ -15,8 +15,10 @@ pub const PORT: u16 = 7946;
 #[derive(Debug, Default)]
 pub struct RecordingDelegate {
     pub notices: Vec<Notice>,
+    /// The received user messages.
     pub users: Vec<Vec<u8>>,
     pub merged: Vec<(Vec<u8>, bool)>,
+    /// The completed pings: the member, the round-trip time, and the payload of the ack.
     pub trips: Vec<(Name, Duration, Vec<u8>)>,
     pub broadcasts: Vec<Vec<u8>>,
 }
@@ -85,7 +87,8 @@ pub fn suspect(name: &str, incarnation: u32, from: &str) -> Message {
     Message::Suspect(Suspect { incarnation, node: name.into(), from: from.into() })
 }
 
-/// Creates the message of `from` that `name` is dead. If both are the same, it has left.
+/// Creates the message of `from` that `name` is dead. If both names are the same, the message means that the node has
+/// left.
 pub fn dead(name: &str, incarnation: u32, from: &str) -> Message {
     Message::Dead(Dead { incarnation, node: name.into(), from: from.into() })
 }

@@ -19,20 +19,23 @@ use base::Time;
 /// Size limit of a name. A longer one would not fit into every datagram.
 const MAX_NAME_BYTES: usize = 512;
 const MAX_META_BYTES: usize = 512;
-/// Above this, an incarnation is accepted only if it is close to the known one: an accusation with `u32::MAX` could not
-/// be refuted.
+/// Above this, an incarnation is accepted only if it is close to the known one. A refutation needs a higher
+/// incarnation, so an accusation with `u32::MAX` could not be refuted.
 const HIGH_INCARNATION: u32 = u32::MAX / 2;
 /// The largest plausible increase of an incarnation between two received messages.
 const MAX_INCARNATION_STEP: u32 = 1 << 16;
-/// The highest incarnation of an accusation that this node refutes. Other members may remember a high incarnation from
-/// before its restart; then they accept slightly higher ones.
+/// The highest incarnation of an accusation that this node refutes. It is above [`HIGH_INCARNATION`], because other
+/// members may remember a high incarnation from before this node's restart. They accept a refutation that is only
+/// slightly higher than what they remember.
 const MAX_REFUTED_INCARNATION: u32 = HIGH_INCARNATION + MAX_INCARNATION_STEP / 2;
-/// On slow paths a suspicion lasts this many round trips: it and its refutation each take several hops.
+/// On slow paths a suspicion lasts this many round trips: the suspect message and its refutation each take several
+/// hops.
 const REFUTATION_ROUND_TRIPS: u32 = 10;
 
 /// The suspected members, and when each suspicion ends.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Suspicions {
+    /// The suspicion of each suspected member.
     of: BTreeMap<Slot, Suspicion>,
     ends: BTreeSet<(Time, Slot)>,
 }
@@ -81,6 +84,7 @@ impl Suspicions {
 }
 
 impl Swim {
+    /// Handles an alive message: adds a new member, or updates a known one.
     pub(super) fn alive(&mut self, cx: &mut Context, alive: Alive) {
         let known = self.table.find(&alive.node);
         if known == Some(ME) && self.is_leaving() {
@@ -113,8 +117,9 @@ impl Swim {
         }
 
         if !self.table.has_capacity() {
-            let short = self.config.profile.gossip_to_the_dead;
-            self.table.forget(cx.now, Retention { dead: short, left: short, is_listed: &|_| true });
+            // Make room: members that have left are kept no longer than dead ones.
+            let keep = self.config.profile.gossip_to_the_dead;
+            self.table.forget(cx.now, Retention { dead: keep, left: keep, is_listed: &|_| true });
         }
 
         let Alive { incarnation, node: name, addr, port, meta, .. } = alive;
@@ -130,9 +135,9 @@ impl Swim {
     fn alive_again(&mut self, cx: &mut Context, slot: Slot, member: &Member, alive: Alive) {
         // `serf agent` also accepts an alive message without versions for a known member. The known versions stay.
         let vsn = versions(&alive.vsn).unwrap_or(member.vsn);
-        let same = |record: &Record| record.addr == alive.addr && record.port == alive.port;
-        let moved = !same(member);
+        let moved = member.addr != alive.addr || member.port != alive.port;
 
+        // The message is a stale one about a former address of this node.
         if moved && slot == ME && self.relocation.was_at(&alive.addr, alive.port) {
             if alive.incarnation >= member.incarnation {
                 self.refute(alive.incarnation);
@@ -140,6 +145,7 @@ impl Swim {
             return self.repeat_relocation(alive.incarnation);
         }
 
+        // Another node claims the member's name.
         if moved && !self.may_move(cx.now, member) {
             let Alive { incarnation, node: name, addr, port, meta, .. } = alive;
             let record = Arc::new(Record { name, addr, port, meta, vsn });
@@ -148,8 +154,9 @@ impl Swim {
         }
 
         if slot == ME {
-            let equal = alive.incarnation == member.incarnation && alive.meta == member.meta && alive.vsn == member.vsn;
-            if alive.incarnation < member.incarnation || equal {
+            let is_own_announcement =
+                alive.incarnation == member.incarnation && alive.meta == member.meta && alive.vsn == member.vsn;
+            if alive.incarnation < member.incarnation || is_own_announcement {
                 return;
             }
             if alive.meta != member.meta {
@@ -167,15 +174,15 @@ impl Swim {
         let updated = Record { name: member.name.clone(), addr, port, meta, vsn };
         let record = if updated == *member.record { member.record.clone() } else { Arc::new(updated) };
         let since = if member.state == State::Alive { member.since } else { cx.now };
-        let now = Member { record, incarnation, state: State::Alive, since };
-        self.table.change(slot, |entry| *entry = now.clone());
+        let current = Member { record, incarnation, state: State::Alive, since };
+        self.table.change(slot, |entry| *entry = current.clone());
 
         if member.state.is_gone() {
-            return self.arrived(cx, now);
+            return self.arrived(cx, current);
         }
-        self.broadcast(&now.name, &Message::Alive(now.alive(incarnation)));
-        if now.meta != member.meta {
-            cx.delegate.notice(cx.now, &Notice::Updated(now));
+        self.broadcast(&current.name, &Message::Alive(current.alive(incarnation)));
+        if current.meta != member.meta {
+            cx.delegate.notice(cx.now, &Notice::Updated(current));
         }
     }
 
@@ -253,6 +260,8 @@ impl Swim {
             let incarnation = member.incarnation;
             let node = member.name.clone();
             let from = self.my_name();
+
+            // Under congestion the refutation may still be on its way, so the suspicion is extended.
             let max = self.config.profile.suspicion_max(self.table.len_without_left());
             let slow_refutation = (self.congestion.round_trip(cx.now) * REFUTATION_ROUND_TRIPS).min(max);
             let rest = slow_refutation.saturating_sub(cx.now.since(member.since));
@@ -271,7 +280,8 @@ impl Swim {
         }
     }
 
-    /// Marks a member as dead or left. Returns the ticket of the broadcast, if this is new.
+    /// Marks a member as dead or left. Returns the ticket of the broadcast; `None` if the member's state has not
+    /// changed.
     pub(super) fn dead(&mut self, cx: &mut Context, dead: Dead) -> Option<Ticket> {
         let slot = self.table.find(&dead.node)?;
         let member = self.table.get(slot)?;
@@ -356,7 +366,8 @@ impl Swim {
             self.warn(Warning::Unusable { node: short(node), why: "its name, or that of its accuser, is too long" });
             return false;
         }
-        // A node that could refute an accusation only with an incarnation that others reject would be locked out.
+        // The limit keeps a forged accusation from locking a node out: the node's refutation would need an incarnation
+        // so high that the other members reject it.
         let max_incarnation =
             if self.table.find(node) == Some(ME) { MAX_REFUTED_INCARNATION } else { HIGH_INCARNATION };
         if incarnation > self.member(node).map_or(0, |member| member.incarnation).max(max_incarnation) {
@@ -379,7 +390,7 @@ fn short(name: &Name) -> Name {
 
 /// The reason to ignore an alive message, if there is one; `before` is the node's known incarnation.
 fn unusable(alive: &Alive, before: Option<u32>) -> Option<&'static str> {
-    let nowhere = |ip: IpAddr| match ip {
+    let is_not_unicast = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast(),
         IpAddr::V6(ip) => ip.is_unspecified() || ip.is_multicast(),
     };
@@ -389,7 +400,7 @@ fn unusable(alive: &Alive, before: Option<u32>) -> Option<&'static str> {
         Some("its name is longer than 512 bytes")
     } else if alive.meta.len() > MAX_META_BYTES {
         Some("it says more of itself than 512 bytes")
-    } else if alive.port == 0 || alive.addr.ip().is_none_or(nowhere) {
+    } else if alive.port == 0 || alive.addr.ip().is_none_or(is_not_unicast) {
         Some("it has no address")
     } else if !alive.vsn.is_empty() && versions(&alive.vsn).is_none() {
         Some("what it says of its versions cannot be")

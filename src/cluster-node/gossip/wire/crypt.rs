@@ -123,7 +123,8 @@ impl Cipher {
         tag.ok().map(Into::into)
     }
 
-    /// Checks the tag first: with the wrong key `buffer` stays unchanged.
+    /// Decrypts `buffer` in place, and returns whether that succeeded. The tag is checked first, so with the wrong key
+    /// `buffer` stays unchanged.
     fn decrypt(&self, nonce: [u8; NONCE_BYTES], aad: &[u8], buffer: &mut [u8], tag: [u8; TAG_BYTES]) -> bool {
         let nonce: Nonce<Aes256Gcm> = nonce.into();
         let tag: Tag<Aes256Gcm> = tag.into();
@@ -244,15 +245,18 @@ impl Keyring {
         if *version > Version::Plain as u8 {
             return None;
         }
+        // The first key that fits decrypts `body` in place.
         self.keys.iter().find(|(_, cipher)| cipher.decrypt(*nonce, aad, body, *tag))?;
         if *version == Version::Plain as u8 {
             return Some(body.len());
         }
+
+        // PKCS#7: each byte of the padding holds the length of the padding.
         let padding = usize::from(*body.last()?);
         let length = body.len().checked_sub(padding)?;
-        let whole = (1..=BLOCK_BYTES).contains(&padding) && body.len().is_multiple_of(BLOCK_BYTES);
-        let filled = body.get(length..)?.iter().all(|byte| usize::from(*byte) == padding);
-        (whole && filled).then_some(length)
+        let has_valid_length = (1..=BLOCK_BYTES).contains(&padding) && body.len().is_multiple_of(BLOCK_BYTES);
+        let has_valid_bytes = body.get(length..)?.iter().all(|byte| usize::from(*byte) == padding);
+        (has_valid_length && has_valid_bytes).then_some(length)
     }
 }
 

@@ -73,6 +73,7 @@ impl Check {
     fn packet(&mut self, vector: &Vector) -> Vec<Vec<u8>> {
         let mut bytes = vector.bytes.clone();
         if let Some(ring) = &vector.ring {
+            // A version byte, then a nonce of 12 bytes.
             let nonce = bytes[1..13].try_into().unwrap();
             assert!(ring.open(b"", &mut bytes));
             let version = if vector.bytes[0] == 0 { Version::Padded } else { Version::Plain };
@@ -80,6 +81,7 @@ impl Check {
         }
 
         if bytes[0] == kind::CRC {
+            // A type byte, then a checksum of 4 bytes.
             let inside = bytes.split_off(5);
             self.same("checksum", &crc32fast::hash(&inside).to_be_bytes(), &bytes[1..]);
             bytes = inside;
@@ -93,6 +95,7 @@ impl Check {
             return vec![bytes];
         }
 
+        // A compound has a type byte, the number of its parts, the length of each in 2 bytes, and then the parts.
         let count = usize::from(bytes[1]);
         let mut at = 2 + 2 * count;
         let parts: Vec<Vec<u8>> = bytes[2..at]
@@ -146,6 +149,7 @@ impl Check {
         assert_eq!(SerfMessage::decode(&message.encode()), Ok(message.clone()));
         self.same("serf", &message.encode(), bytes);
         match message {
+            // The first byte of a payload is its type: 6 is a vote on a name, 7 a key request, and 8 a key response.
             SerfMessage::Query(query)
                 if query.name.to_string().ends_with("-key") || query.payload.first() == Some(&7) =>
             {
@@ -171,6 +175,7 @@ impl Check {
     fn stream(&mut self, vector: &Vector) -> Vec<u8> {
         let mut bytes = vector.bytes.clone();
         if let Some(ring) = &vector.ring {
+            // The head is a type byte and a length of 4 bytes. A version byte and a nonce of 12 bytes follow.
             let head = bytes[..5].to_vec();
             let mut inside = bytes.split_off(5);
             let nonce = inside[1..13].try_into().unwrap();
@@ -222,5 +227,6 @@ fn captures_of_serf_survive_a_round_trip() {
         }
     }
 
+    // 179 parts are encoded to the bytes of the capture.
     assert_eq!((check.same, check.other), (179, KNOWN_DIFFERENCES.map(str::to_owned).to_vec()));
 }

@@ -159,7 +159,7 @@ pub struct IndirectPing {
     pub seq: u32,
     /// The address of the other node.
     pub target: Addr,
-    /// Its port. Old nodes send 0, which stands for the port of the receiver of the request.
+    /// The port of the other node. Old nodes send 0, which stands for the port of the receiver of the request.
     pub port: u16,
     /// Its name.
     pub node: Name,
@@ -226,7 +226,7 @@ record!(Nack { "SeqNo" => seq });
 pub struct Suspect {
     pub incarnation: u32,
     pub node: Name,
-    /// The node that suspects it.
+    /// The accuser.
     pub from: Name,
 }
 record!(Suspect { "Incarnation" => incarnation, "Node" => node, "From" => from });
@@ -236,7 +236,7 @@ record!(Suspect { "Incarnation" => incarnation, "Node" => node, "From" => from }
 pub struct Dead {
     pub incarnation: u32,
     pub node: Name,
-    /// The node that reports it.
+    /// The node that has declared `node` dead.
     pub from: Name,
 }
 record!(Dead { "Incarnation" => incarnation, "Node" => node, "From" => from });

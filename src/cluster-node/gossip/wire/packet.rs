@@ -11,7 +11,8 @@ pub const MAX_PACKET_BYTES: usize = 1400;
 pub const PART_OVERHEAD_BYTES: usize = 2;
 /// Bytes that a compound adds besides its parts.
 pub const COMPOUND_OVERHEAD_BYTES: usize = 2;
-/// Maximum number of parts in a compound: memberlist computes the length of its header, two bytes a part, in 8 bits.
+/// Maximum number of parts in a compound: the header has two bytes for each part, and memberlist computes its length in
+/// 8 bits, which would overflow with more parts.
 pub const MAX_PARTS: usize = 127;
 /// The first version of memberlist's protocol with checksums.
 pub const MIN_CHECKSUM_VERSION: u8 = 5;
@@ -92,6 +93,7 @@ pub fn decode(bytes: &[u8], layers: &Layers<'_>) -> Result<Packet, Refusal> {
         Some(ring) => {
             opened.extend_from_slice(bytes);
             if !ring.open(&[], &mut opened) {
+                // An encrypted packet starts with the version of the encryption, 0 or 1.
                 return Err(if first > crypt::Version::Plain as u8 { Refusal::Plain } else { Refusal::Key });
             }
             opened.as_slice()
@@ -122,7 +124,8 @@ struct Unpacking {
 }
 
 impl Unpacking {
-    /// Decodes one part. An error means that the rest of the datagram is to be ignored.
+    /// Decodes one part, which may be nested `depth` more levels. An error means that the rest of the datagram is to be
+    /// ignored.
     fn take(&mut self, bytes: &[u8], depth: usize) -> Result<(), Malformed> {
         if self.packet.messages.len() + self.packet.broken >= MAX_MESSAGES {
             return Err(Malformed("more messages than a datagram has"));

@@ -1,5 +1,5 @@
-//! Stores the intents (announced joins and leaves) of nodes that are not members yet: the newest of each node, for
-//! five minutes.
+//! Stores the intents (announced joins and leaves) of nodes that are not members yet: the newest intent of each node is
+//! kept for five minutes.
 
 use std::collections::BTreeMap;
 
@@ -36,9 +36,9 @@ impl Intents {
         Intents { of: BTreeMap::new(), capacity }
     }
 
-    /// Stores an intent if it is newer than the stored one of the node. Returns whether to rebroadcast it. An intent
-    /// that does not fit into the table is not forwarded: this node would not recognise it when it returns, and it
-    /// would circulate for ever.
+    /// Stores an intent if it is newer than the node's stored intent. Returns whether to rebroadcast it. An intent that
+    /// does not fit into the table is not forwarded: this node would not recognise it when it returns, and it would
+    /// circulate for ever.
     pub fn take(&mut self, now: Time, node: &Name, kind: IntentKind, ltime: u64) -> bool {
         let full = self.of.len() >= self.capacity;
         match self.of.get_mut(node) {

@@ -78,7 +78,8 @@ impl Serf {
             && (ticket.is_none_or(|ticket| self.queues.was_disseminated(ticket, self.members.len()))
                 || self.members.present() <= 1)
         {
-            // The caller does not know the current time, so the deadline of the intent stands in for it.
+            // `leave_memberlist` computes its deadline from the current time, which not every caller knows. The
+            // deadline of the intent is passed instead.
             self.leave_memberlist(until);
         }
     }

@@ -10,7 +10,7 @@ use crate::serf::{Member, Output, Serf, Status};
 use crate::{Level, Name};
 use base::{Rng, Time};
 
-/// The times of the periodic work. If there is nothing to do, it sets no deadline.
+/// The times of the periodic work. Work that has nothing to do sets no deadline.
 #[derive(Debug)]
 pub(in crate::serf) struct Maintenance {
     /// When members and intents were last reaped.
@@ -26,8 +26,9 @@ impl Maintenance {
         Maintenance { reaped: now, reconnect: now, queues_checked: now }
     }
 
-    /// Schedules a reconnect after `share` of the interval, if exactly one member has failed. In a partition all nodes
-    /// of one side notice at the same time. With jitter, their attempts find the other side sooner.
+    /// Schedules a reconnect when the first member has failed (`failed` is 1). The delay is `share` of the interval,
+    /// where `share` is a random fraction. In a partition, all nodes of one side notice the failure at the same time.
+    /// The jitter spreads their attempts over the interval, so they find the other side sooner.
     pub fn schedule_reconnect(&mut self, now: Time, failed: usize, interval: Duration, share: f64) {
         if failed == 1 {
             self.reconnect = now + interval.mul_f64(share);
@@ -38,8 +39,8 @@ impl Maintenance {
 impl Serf {
     /// Time of the next work; `None` if there is none.
     pub(in crate::serf) fn maintenance_deadline(&self) -> Option<Time> {
-        let gone = self.members.of(Status::Failed) + self.members.of(Status::Left) + self.intents.len();
-        let reap = (gone > 0).then(|| self.maintenance.reaped + REAP_INTERVAL);
+        let reapable = self.members.of(Status::Failed) + self.members.of(Status::Left) + self.intents.len();
+        let reap = (reapable > 0).then(|| self.maintenance.reaped + REAP_INTERVAL);
         let reconnect = (self.members.of(Status::Failed) > 0).then_some(self.maintenance.reconnect);
         let queue_check = (self.queues.len() > 0).then(|| self.maintenance.queues_checked + QUEUE_CHECK_INTERVAL);
         let prune = self.prunes.values().min().copied();
@@ -78,12 +79,12 @@ impl Serf {
             Status::Left => Some(self.config.tombstone_timeout),
             Status::None | Status::Alive | Status::Leaving => None,
         };
-        let over = self.members.iter().filter(|(_, entry)| {
+        let expired = self.members.iter().filter(|(_, entry)| {
             let span = entry.gone.zip(timeout(&entry.member));
             span.is_some_and(|(gone, timeout)| now.since(gone) > timeout)
         });
-        let over: Vec<Name> = over.map(|(name, _)| name.clone()).collect();
-        over.iter().for_each(|name| self.erase(now, name, false));
+        let expired: Vec<Name> = expired.map(|(name, _)| name.clone()).collect();
+        expired.iter().for_each(|name| self.erase(now, name, false));
     }
 
     /// Tries to reconnect to a random failed member. The probability grows with the number of failed members.

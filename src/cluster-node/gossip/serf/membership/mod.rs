@@ -101,6 +101,7 @@ impl Serf {
     /// Handles a join intent. Returns whether to rebroadcast it.
     pub(super) fn handle_join_intent(&mut self, now: Time, intent: &JoinIntent) -> bool {
         self.clock.witness(intent.ltime);
+        // The clock has not followed the intent's time, so that time is implausibly far ahead.
         if intent.ltime > self.clock.time() {
             return false;
         }
@@ -122,7 +123,8 @@ impl Serf {
         is_new.unwrap_or_else(|| self.intents.take(now, &intent.node, IntentKind::Join, intent.ltime))
     }
 
-    /// Handles a leave intent, of the node itself or by a force-leave. Returns whether to rebroadcast it.
+    /// Handles a leave intent, which comes from the leaving node or from a force-leave. Returns whether to rebroadcast
+    /// it.
     pub(super) fn handle_leave_intent(&mut self, now: Time, intent: &LeaveIntent) -> bool {
         self.clock.witness(intent.ltime);
         if intent.ltime > self.clock.time() {
@@ -188,8 +190,8 @@ impl Serf {
         }
     }
 
-    /// Announces this node to all members: after each join, and to refute a leave intent in its name. A join that ends
-    /// during the leave is not announced, because its intent would cancel that of the leave.
+    /// Announces this node to all members by a join intent. Called after each join. A join that ends while this node is
+    /// leaving is not announced, because the join intent would cancel the leave intent.
     pub fn join_intent(&mut self, now: Time) {
         if !self.is_staying() {
             return;
@@ -198,7 +200,7 @@ impl Serf {
         self.record_clock(now);
     }
 
-    /// Broadcasts a join intent of this node.
+    /// Broadcasts a join intent of this node: after a join, or to refute a leave intent in this node's name.
     fn broadcast_join(&mut self, now: Time) {
         let intent = JoinIntent { ltime: self.clock.time(), node: self.config.name.clone() };
         self.handle_join_intent(now, &intent);
@@ -218,8 +220,9 @@ impl Serf {
 
     /// Whether any other member is alive.
     pub(super) fn others_alive(&self) -> bool {
-        let me = self.members.get(&self.config.name).is_some_and(|entry| entry.member.status == Status::Alive);
-        self.members.of(Status::Alive) > usize::from(me)
+        let is_self_alive =
+            self.members.get(&self.config.name).is_some_and(|entry| entry.member.status == Status::Alive);
+        self.members.of(Status::Alive) > usize::from(is_self_alive)
     }
 }
 

@@ -38,8 +38,8 @@ impl Serf {
             self.out.extend(other.addr.socket(other.port).map(Output::NameConflict));
         }
 
-        let running = self.sent_queries.values().any(|sent| matches!(sent.purpose, Purpose::Conflict(_)));
-        if resolves && !running && self.is_staying() {
+        let is_vote_running = self.sent_queries.values().any(|sent| matches!(sent.purpose, Purpose::Conflict(_)));
+        if resolves && !is_vote_running && self.is_staying() {
             let name = self.config.name.bytes().to_vec();
             let request = QueryParams { name: "_serf_conflict".into(), payload: Some(name), ..QueryParams::default() };
             if let Err(refusal) = self.send_query(now, request, Purpose::Conflict(Votes::default())) {
@@ -54,12 +54,13 @@ impl Serf {
             return self.warn(now, WarningKind::Malformed, || "serf: Invalid conflict query response".to_owned());
         };
         // A member that does not know the name responds with nil.
-        let of = member.and_then(|member| Some((member.addr.ip()?, member.port)));
-        let mine = of.is_some() && of == self.config.addr.ip().map(|ip| (ip, self.config.port));
+        let voted_address = member.and_then(|member| Some((member.addr.ip()?, member.port)));
+        let is_for_this_node =
+            voted_address.is_some() && voted_address == self.config.addr.ip().map(|ip| (ip, self.config.port));
         if let Some(Purpose::Conflict(votes)) = self.sent_queries.get_mut(&ltime).map(|sent| &mut sent.purpose) {
             votes.responses += 1;
-            votes.matching += usize::from(mine);
-            votes.against += usize::from(of.is_some() && !mine);
+            votes.matching += usize::from(is_for_this_node);
+            votes.against += usize::from(voted_address.is_some() && !is_for_this_node);
         }
     }
 

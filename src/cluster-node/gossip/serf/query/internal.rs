@@ -14,11 +14,11 @@ const MAX_LISTED_KEYS: usize = MAX_RESPONSE_BYTES / 25;
 /// The result of a change of this node's keyring.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyOutcome {
-    /// It is done.
+    /// The change succeeded.
     Done,
     /// The keys in base64, the primary first.
     Keys(Vec<Name>),
-    /// It failed, for this reason.
+    /// The change failed, for this reason.
     Failed(String),
 }
 
@@ -123,22 +123,23 @@ impl Serf {
             (response, length)
         };
 
-        let mut packed = pack(self, &response);
+        // Drop keys from the end until the encoded response fits.
+        let (mut packed, mut length) = pack(self, &response);
         let mut shown = all.min(MAX_LISTED_KEYS + 1);
-        while packed.1 > self.config.response_size && shown > 0 {
+        while length > self.config.response_size && shown > 0 {
             shown -= 1;
             if let Some(keys) = &mut response.keys {
                 keys.truncate(shown);
             }
             let message = format!("truncated key list response, showing first {shown} of {all} keys");
             response.message = message.as_str().into();
-            packed = pack(self, &response);
+            (packed, length) = pack(self, &response);
         }
 
         if shown < all && received.lists_keys {
             self.log(Level::Warn, format!("serf: {}", response.message));
         }
-        self.send_response(now, received, packed.0);
+        self.send_response(now, received, packed);
     }
 
     /// Answers a conflict query with the member that this node knows as `name`. A node does not vote on its own name.

@@ -12,6 +12,8 @@ use base::Time;
 pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
     // The capacity must suffice: a reallocation would leave a copy that is not zeroized.
     let mut bytes = Zeroizing::new(Vec::with_capacity(text.len() / 4 * 3 + 3));
+    // The current group of four characters: its bits so far, the number of its data characters, and the number of its
+    // `=`.
     let mut word: u32 = 0;
     let mut held: usize = 0;
     let mut padding: usize = 0;
@@ -113,11 +115,11 @@ impl Serf {
             }
         }
 
-        let whole = report.responses == report.nodes;
+        let have_all_responded = report.responses == report.nodes;
         if let Some(text) = warning {
             self.log(Level::Warn, text);
         }
-        if whole {
+        if have_all_responded {
             self.finish_query(now, ltime);
         }
     }

@@ -56,8 +56,9 @@ pub(super) struct SentQuery {
 impl Serf {
     /// Sends a query to the members. Returns the key of its replies.
     pub fn query(&mut self, now: Time, request: QueryParams) -> Result<u64, Refusal> {
-        let ping = request.name.bytes() == b"_serf_ping" && request.payload.is_none();
-        if request.name.bytes().starts_with(INTERNAL_QUERY_PREFIX) && !ping {
+        // `_serf_ping` is the only internal query that a client may send.
+        let is_ping = request.name.bytes() == b"_serf_ping" && request.payload.is_none();
+        if request.name.bytes().starts_with(INTERNAL_QUERY_PREFIX) && !is_ping {
             return Err(Refusal::Internal);
         }
         let key = self.send_query(now, request, Purpose::Client)?;
@@ -150,7 +151,12 @@ impl Serf {
 
         let ack = flags & flag::ACK != 0;
         let senders = if ack { &mut sent.acks } else { &mut sent.responses };
-        if ack && !sent.wants_acks || senders.len() >= sent.max_replies || !senders.insert(from.clone()) {
+        let is_unrequested_ack = ack && !sent.wants_acks;
+        if is_unrequested_ack || senders.len() >= sent.max_replies {
+            return;
+        }
+        let is_first_from_sender = senders.insert(from.clone());
+        if !is_first_from_sender {
             return;
         }
 
@@ -167,9 +173,9 @@ impl Serf {
 
     /// Finishes the queries that have timed out.
     pub(super) fn expire_queries(&mut self, now: Time) {
-        let over: Vec<u64> =
-            self.sent_queries.iter().filter(|(_, i)| i.until <= now).map(|(ltime, _)| *ltime).collect();
-        over.into_iter().for_each(|ltime| self.finish_query(now, ltime));
+        let expired: Vec<u64> =
+            self.sent_queries.iter().filter(|(_, sent)| sent.until <= now).map(|(ltime, _)| *ltime).collect();
+        expired.into_iter().for_each(|ltime| self.finish_query(now, ltime));
     }
 
     /// Ends a query, and reports its result.

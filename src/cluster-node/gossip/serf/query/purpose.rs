@@ -1,4 +1,4 @@
-//! Why this node has sent a query, with the responses that it has collected for that.
+//! The purpose of a query that this node has sent, with the responses that it has collected so far.
 
 use crate::serf::output::KeyReport;
 
@@ -12,7 +12,7 @@ pub(in crate::serf) enum Purpose {
     Keys(KeyResponses),
 }
 
-/// The responses so far.
+/// The responses so far to the vote on this node's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::serf) struct Votes {
     pub responses: usize,
@@ -34,7 +34,7 @@ impl Votes {
     }
 }
 
-/// The responses so far.
+/// The responses so far to a cluster-wide key operation.
 #[derive(Debug)]
 pub(in crate::serf) struct KeyResponses(pub KeyReport);
 

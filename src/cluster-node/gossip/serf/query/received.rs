@@ -51,7 +51,7 @@ fn regex_matches(expression: &Name, value: &[u8]) -> bool {
 }
 
 impl Serf {
-    /// Handles a query, of this node or of another. Returns whether to rebroadcast it.
+    /// Handles a query; `own` is set if this node has sent it. Returns whether to rebroadcast it.
     pub(in crate::serf) fn handle_query(&mut self, now: Time, query: Query, own: bool) -> bool {
         let ltime = query.ltime;
         let id = query.id;
@@ -198,8 +198,8 @@ impl Serf {
             };
             let bytes = SerfMessage::Relay(relay).encode();
             if bytes.len() <= self.config.response_size {
-                let pick_relays = self.pick_relays(usize::from(received.relay));
-                let sends = pick_relays.into_iter().map(|to| Output::Send { to, bytes: bytes.clone() });
+                let relays = self.pick_relays(usize::from(received.relay));
+                let sends = relays.into_iter().map(|to| Output::Send { to, bytes: bytes.clone() });
                 self.out.push_back(Output::Send { to, bytes: message });
                 self.out.extend(sends);
                 return;
@@ -212,15 +212,15 @@ impl Serf {
     /// Picks up to `count` random members that can relay a response, by reservoir sampling.
     fn pick_relays(&mut self, count: usize) -> Vec<SocketAddr> {
         let mut chosen = Vec::new();
-        let able = self.members.iter().filter_map(|(name, entry)| {
-            let alive = entry.member.status == Status::Alive && entry.member.protocol_max() >= MIN_RELAY_VERSION;
-            if !alive || *name == self.config.name {
+        let candidates = self.members.iter().filter_map(|(name, entry)| {
+            let can_relay = entry.member.status == Status::Alive && entry.member.protocol_max() >= MIN_RELAY_VERSION;
+            if !can_relay || *name == self.config.name {
                 return None;
             }
             let address = entry.member.socket()?;
             Some(self.detours.route(name, address))
         });
-        for (seen, socket) in able.enumerate() {
+        for (seen, socket) in candidates.enumerate() {
             if chosen.len() < count {
                 chosen.push(socket);
             } else if let Some(slot) = chosen.get_mut(self.rng.below(seen + 1)) {

@@ -37,12 +37,13 @@ fn messages(name: &str) -> Vec<Message> {
 }
 
 /// Returns Serf's messages in a captured datagram, still encoded.
-fn users(name: &str) -> Vec<Vec<u8>> {
+fn serf_messages(name: &str) -> Vec<Vec<u8>> {
     let user = |message| if let Message::User(bytes) = message { Some(bytes) } else { None };
     messages(name).into_iter().filter_map(user).collect()
 }
 
-/// Creates a node with these other members. All nodes of the captures ran on one machine.
+/// Creates a node with the tag `role`, which knows the `others`, each given by its name and port. All nodes of the
+/// captures ran on one machine.
 fn node(name: &str, role: &str, others: &[(&str, u16)]) -> Serf {
     let config = Config {
         coalesce: false,
@@ -76,25 +77,27 @@ fn sent(serf: &mut Serf) -> Vec<Vec<u8>> {
 fn an_ack_and_its_relay() {
     // In the capture, the node that sent the query also received it and relayed its own ack.
     let mut serf = node("a1", "web", &[("a2", 17947)]);
-    users("udp-query-relayfactor").iter().for_each(|message| serf.user_message(at(0), message));
-    assert_eq!(sent(&mut serf), [users("udp-query-ack"), users("udp-query-relay")].concat());
+    serf_messages("udp-query-relayfactor").iter().for_each(|message| serf.user_message(at(0), message));
+    assert_eq!(sent(&mut serf), [serf_messages("udp-query-ack"), serf_messages("udp-query-relay")].concat());
 }
 
 #[test]
 fn a_relay_forwards_the_inner_message() {
     let mut serf = node("a2", "db", &[]);
-    users("udp-query-relay").iter().for_each(|message| serf.user_message(at(0), message));
+    serf_messages("udp-query-relay").iter().for_each(|message| serf.user_message(at(0), message));
     let to = "127.0.0.1:17946".parse().expect("an address");
-    assert_eq!(drain(&mut serf), [Output::Send { to, bytes: users("udp-query-ack").remove(0) }]);
+    assert_eq!(drain(&mut serf), [Output::Send { to, bytes: serf_messages("udp-query-ack").remove(0) }]);
 }
 
 #[test]
 fn filters_of_a_real_agent() {
     let outputs = |name: &str, role: &str| {
         let mut serf = node(name, role, &[]);
-        users("udp-query-filters").iter().for_each(|message| serf.user_message(at(0), message));
+        serf_messages("udp-query-filters").iter().for_each(|message| serf.user_message(at(0), message));
         (drain(&mut serf).len(), queued(&mut serf).len())
     };
+    // Each pair counts the node's outputs and its queued rebroadcasts. Only a2 with the role db passes the filters, but
+    // every node rebroadcasts the query.
     assert_eq!(outputs("a2", "db"), (2, 1));
     assert_eq!(outputs("a2", "web"), (0, 1));
     assert_eq!(outputs("a1", "db"), (0, 1));
@@ -103,7 +106,7 @@ fn filters_of_a_real_agent() {
 #[test]
 fn user_events_of_a_real_agent() {
     let mut serf = node("a1", "web", &[]);
-    users("udp-user-events").iter().for_each(|message| serf.user_message(at(0), message));
+    serf_messages("udp-user-events").iter().for_each(|message| serf.user_message(at(0), message));
     let user = |ltime, name: &str, payload: &[u8], coalesce| {
         Output::Event(Event::User { ltime, name: name.into(), payload: payload.to_vec(), coalesce })
     };
@@ -116,15 +119,15 @@ fn the_same_event_makes_the_same_bytes() {
     serf.user_event(at(0), "deploy".into(), b"v1.2.3".to_vec(), true).expect("an event");
     serf.user_event(at(0), "nopayload".into(), vec![], false).expect("an event");
     let ours: Vec<Vec<u8>> = queued(&mut serf).iter().map(SerfMessage::encode).collect();
-    let theirs = users("udp-user-events");
+    let theirs = serf_messages("udp-user-events");
     assert!(theirs[1..].iter().all(|bytes| ours.contains(bytes)), "{ours:?}");
 }
 
 #[test]
 fn a_conflict_response_of_serf_is_read() {
     let mut serf = node("k1", "", &[("k2", 17947), ("k3", 17948)]);
-    users("udp-conflict-query").iter().for_each(|message| serf.user_message(at(0), message));
-    assert_eq!(sent(&mut serf), users("udp-conflict-response"));
+    serf_messages("udp-conflict-query").iter().for_each(|message| serf.user_message(at(0), message));
+    assert_eq!(sent(&mut serf), serf_messages("udp-conflict-response"));
 }
 
 #[test]
@@ -134,7 +137,7 @@ fn a_leave_makes_the_same_bytes() {
     serf.leave(at(0));
 
     let ours: Vec<Vec<u8>> = queued(&mut serf).iter().map(SerfMessage::encode).collect();
-    assert_eq!(ours, users("udp-leave-intent"));
+    assert_eq!(ours, serf_messages("udp-leave-intent"));
 
     // Another node decodes it.
     let mut other = node("a1", "", &[("a3", 17948)]);
@@ -147,7 +150,7 @@ fn a_leave_makes_the_same_bytes() {
 #[test]
 fn keys_of_a_real_agent() {
     let mut serf = node("b1", "", &[("b2", 17947)]);
-    users("udp-enc-install-key").iter().for_each(|message| serf.user_message(at(0), message));
+    serf_messages("udp-enc-install-key").iter().for_each(|message| serf.user_message(at(0), message));
     let outputs = drain(&mut serf);
 
     let [
@@ -164,7 +167,7 @@ fn keys_of_a_real_agent() {
 
     let keys = vec!["Vk/hxhubMAAPFe+bEcR5FGmiRas2bpzCs5FfX1eQpTM=".into()];
     serf.key_changed(at(0), *list, KeyOutcome::Keys(keys));
-    assert_eq!(sent(&mut serf), users("udp-enc-key-response"));
+    assert_eq!(sent(&mut serf), serf_messages("udp-enc-key-response"));
 }
 
 #[test]
@@ -178,6 +181,7 @@ fn the_state_of_a_node_that_is_alone_makes_the_same_bytes() {
 #[test]
 fn the_state_of_three_nodes_makes_the_same_bytes() {
     let (stream, _) = vector("tcp-pushpull-periodic");
+    // Serf's state is the last 677 bytes of the captured stream.
     let state = &stream[stream.len() - 677..];
     let mut serf = node("a1", "web", &[("a2", 17947), ("a3", 17948)]);
     serf.merge_state(at(0), state, false);
@@ -190,7 +194,7 @@ fn the_state_of_three_nodes_makes_the_same_bytes() {
 fn the_state_of_a_real_agent_has_members_that_left() {
     let (stream, _) = vector("tcp-pushpull-dead");
     let mut serf = node("d1", "", &[("d3", 17948)]);
-    // memberlist's part of the stream is handled first.
+    // memberlist's part of the stream is handled first. Serf's state is the last 601 bytes.
     serf.notice(at(0), &Notice::Left(known("d3", 1)));
     serf.merge_state(at(0), &stream[stream.len() - 601..], false);
     let entry = serf.members.get(&"d3".into()).map(|entry| (entry.member.status, entry.status_ltime));
@@ -213,11 +217,15 @@ fn a_response_of_a_real_agent_reaches_the_client() {
     let mut serf = node("a1", "web", &[("a2", 17947)]);
     let request = crate::serf::QueryParams { name: "load".into(), ack: true, ..crate::serf::QueryParams::default() };
     let key = serf.query(at(0), request).expect("a query");
+
     let [SerfMessage::Query(query)] = &queued(&mut serf)[..] else { panic!("no query") };
     drain(&mut serf);
-    let Ok(SerfMessage::Response(ack)) = SerfMessage::decode(&users("udp-query-ack")[0]) else { panic!("no ack") };
+    let Ok(SerfMessage::Response(ack)) = SerfMessage::decode(&serf_messages("udp-query-ack")[0]) else {
+        panic!("no ack")
+    };
     let ack = QueryResponse { ltime: query.ltime, id: query.id, from: "a2".into(), ..ack };
     serf.user_message(at(0), &SerfMessage::Response(ack).encode());
+
     assert_eq!(drain(&mut serf), [Output::Reply { key, reply: crate::serf::Reply::Ack("a2".into()) }]);
 }
 

@@ -26,10 +26,12 @@ impl Any {
         self.0.below(count)
     }
 
+    /// Picks one of the values.
     fn one<T: Clone>(&mut self, of: &[T]) -> T {
         of[self.below(of.len())].clone()
     }
 
+    /// The node's own name, a random byte, a name with a newline, or one of a few names that recur.
     fn name(&mut self) -> Name {
         match self.below(4) {
             0 => "me".into(),
@@ -46,6 +48,7 @@ impl Any {
         bytes
     }
 
+    /// A Lamport time: mostly small, so that times collide, and sometimes huge.
     fn ltime(&mut self) -> u64 {
         match self.below(10) {
             0 => self.0.next(),
@@ -67,6 +70,7 @@ impl Any {
         }
     }
 
+    /// Up to `max` items.
     fn list<T>(&mut self, max: usize, mut item: impl FnMut(&mut Any) -> T) -> Vec<T> {
         (0..self.below(max + 1)).map(|_| item(self)).collect()
     }
@@ -295,6 +299,7 @@ fn assert_bounded(serf: &Serf) {
     assert!(serf.queries.weight() <= MAX_RECENT_QUERIES, "{} queries", serf.queries.weight());
     assert!(serf.sent_queries.len() <= MAX_PENDING_QUERIES, "{} sent queries", serf.sent_queries.len());
     assert!(serf.received_queries.len() <= MAX_PENDING_QUERIES, "{} received queries", serf.received_queries.len());
+    // There are three queues, each with the limit `HARD_QUEUE_LIMIT`.
     assert!(serf.queues.len() <= 3 * 8192, "{} broadcasts", serf.queues.len());
     let statuses = [Status::None, Status::Alive, Status::Leaving, Status::Left, Status::Failed];
     for status in statuses {
@@ -323,6 +328,7 @@ fn run_random_steps(seed: u64, steps: usize) {
     let mut now = at(0);
     for _ in 0..steps {
         let millis = any.one(&[0, 0, 0, 1, 200, 5000]);
+        // Now and then 25 hours pass, so that failed and left members are reaped.
         now += Duration::from_millis(if any.below(500) == 0 { 90_000_000 } else { millis });
         any.random_step(&mut serf, now);
 

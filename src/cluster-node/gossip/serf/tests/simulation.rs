@@ -19,7 +19,9 @@ struct Cluster {
     rng: SplitMix64,
     now: Time,
     loss: usize,
+    /// For each node: how often it has reported each event.
     events_seen: Vec<BTreeMap<String, usize>>,
+    /// The replies to each query, by the sending node and the query's key.
     replies: BTreeMap<(usize, u64), Vec<Reply>>,
     reports: Vec<crate::serf::KeyReport>,
     shut_down: Vec<usize>,
@@ -56,14 +58,15 @@ impl Cluster {
         self.loss > 0 && self.rng.below(self.loss) == 0
     }
 
-    /// Performs the outputs of all nodes until there are none left.
+    /// Performs the outputs of all nodes until there are none left. An output may give any node new outputs, so the
+    /// search starts again at the first node after each.
     fn perform(&mut self) {
         let mut index = 0;
         while index < self.nodes.len() {
             match self.nodes[index].next() {
                 None => index += 1,
                 Some(output) => {
-                    self.one(index, output);
+                    self.perform_output(index, output);
                     index = 0;
                 }
             }
@@ -71,7 +74,7 @@ impl Cluster {
     }
 
     /// Performs one output of a node.
-    fn one(&mut self, index: usize, output: Output) {
+    fn perform_output(&mut self, index: usize, output: Output) {
         match output {
             Output::Send { to: SocketAddr::V4(to), bytes } => {
                 let arrives = !self.lost();
@@ -114,6 +117,8 @@ impl Cluster {
 
                 let mut others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != index).collect();
                 shuffle(&mut self.rng, &mut others);
+                // As in memberlist: three receivers, packets with 1398 bytes of room, and 3 bytes of overhead a
+                // message.
                 for other in others.iter().take(3) {
                     for bytes in self.nodes[index].broadcasts(3, 1398) {
                         if !self.lost() {
@@ -167,21 +172,24 @@ fn every_member_answers_a_query_once() {
         cluster.rounds(20);
         let replies = &cluster.replies[&(3, key)];
         let acks = replies.iter().filter(|reply| matches!(reply, Reply::Ack(_))).count();
+        // 8 acks, 8 responses, and the end of the query.
         assert_eq!((acks, replies.len(), replies.last()), (8, 17, Some(&Reply::Done)));
     }
 }
 
 #[test]
 fn relays_raise_the_response_rate_under_loss() {
+    // The number of responses to 40 queries, if one packet in three is lost.
     let answers = |relay| {
-        let of = |seed| {
+        let responses_with_seed = |seed| {
             let mut cluster = Cluster::new(8, seed, 3);
             let request = QueryParams { name: "load".into(), relay, ..QueryParams::default() };
             let key = cluster.nodes[0].query(cluster.now, request).expect("a query");
             cluster.rounds(20);
+            // The last reply is `Reply::Done`.
             cluster.replies[&(0, key)].len() - 1
         };
-        (0..40).map(of).sum::<usize>()
+        (0..40).map(responses_with_seed).sum::<usize>()
     };
 
     let without = answers(0);
@@ -218,20 +226,20 @@ fn a_leave_reaches_every_member() {
 #[test]
 fn a_node_that_takes_a_used_name_quits() {
     let mut cluster = Cluster::new(6, 3, 0);
-    // Another node claims the name n1, too. The other members know this one, so it stays.
+    // Another node claims the name n1, too. The other members know n1 at its real address, so n1 stays.
     let conflict = Notice::Conflict { known: known("n1", 1), other: known("n1", 99) };
     cluster.nodes[1].notice(cluster.now, &conflict);
     cluster.rounds(20);
     assert_eq!(cluster.shut_down, [0; 0]);
 
-    // No response reaches the new address of this node. Without votes it stays.
-    let there = std::mem::replace(&mut cluster.nodes[1].config.addr, Addr(vec![10, 0, 0, 99]));
+    // n1 now asks from an address that no response reaches. Without votes it stays.
+    let real_addr = std::mem::replace(&mut cluster.nodes[1].config.addr, Addr(vec![10, 0, 0, 99]));
     cluster.nodes[1].notice(cluster.now, &conflict);
     cluster.rounds(20);
     assert_eq!(cluster.shut_down, [0; 0]);
 
-    // All other members know the name n1 at the address of the other node: this one quits.
-    cluster.nodes[1].config.addr = there;
+    // All other members know the name n1 at the address of the other node, so the real n1 quits.
+    cluster.nodes[1].config.addr = real_addr;
     let now = cluster.now;
     (0..6)
         .filter(|index| *index != 1)

@@ -40,7 +40,7 @@ enum Stage {
 }
 
 impl Probe {
-    /// Whether it has this sequence number.
+    /// Whether the probe has this sequence number.
     pub fn is(&self, seq: u32) -> bool {
         self.seq == seq
     }
@@ -77,7 +77,9 @@ impl Swim {
         let seq = self.unused_seq(cx.rng);
         self.congestion.request_sent(cx.now, seq);
 
-        // Indirect pings and the TCP ping would wait in the same queue as a slow ack, and make it longer.
+        // Under congestion the probe waits longer for the direct ack: 1.5 times the measured round trip. Indirect pings
+        // and the TCP ping would only wait in the same full queue, and make it longer. The whole probe gets 1.5 times
+        // that again, and is capped at `max`, the longest probe of an unhealthy node.
         let max = profile.probe_interval * profile.awareness_limit;
         let slow_ack = (self.congestion.round_trip(cx.now) * 3 / 2).min(max * 2 / 3);
         self.probe = Some(Probe {
@@ -98,7 +100,7 @@ impl Swim {
             return self.send(to, None, parts);
         }
 
-        // The suspect message goes with the ping, so that the target can refute it.
+        // The target is suspected. The suspect message goes with the ping, so that the target can refute it.
         let suspect = Suspect { incarnation: target.incarnation, node: target.name.clone(), from };
         let parts = vec![ping.encode(), Message::Suspect(suspect).encode()];
         self.send(to, Some(target.protocol_max()), parts);
@@ -158,6 +160,8 @@ impl Swim {
 
     /// Finishes a probe without an ack over UDP: the target is suspected, unless it acked over TCP.
     fn finish_probe(&mut self, cx: &mut Context, probe: Probe) {
+        // The numbers of expected and of received nacks. If none was requested, the failed probe counts as one missing
+        // nack.
         let (wanted, nacks) = match probe.stage {
             Stage::Indirect { stream: Outcome::Answered, .. } => {
                 self.awareness.improve();

@@ -79,18 +79,20 @@ impl Swim {
     pub(in crate::swim) fn handle_indirect_ping(&mut self, cx: &mut Context, from: SocketAddr, ping: IndirectPing) {
         let IndirectPing { seq, target, port, node, nack, source } = ping;
         let Some((my_port, my_source)) = self.me().map(|me| (me.port, source_of(me))) else { return };
-        let Some(there) = target.socket(if port == 0 { my_port } else { port }) else { return };
+        let Some(target_address) = target.socket(if port == 0 { my_port } else { port }) else { return };
         if self.relays.deadlines.len() >= MAX_PENDING_RELAYS {
             return self.warn(Warning::TooManyRelays);
         }
         self.note_origin(cx, from, source.as_ref());
         let (to, name) = ack_destination(from, source);
-        let mine = self.unused_seq(cx.rng);
-        self.relays.waiting.insert(mine, Relay { to, node: name, seq, nack });
-        self.relays.deadlines.push_back((cx.now + self.config.profile.probe_timeout, mine));
-        let ping = Ping { seq: mine, node: node.clone(), source: Some(my_source) };
-        self.send_message(cx, there, Some(&node), &Message::Ping(ping));
-        self.ping_origin(&node, mine);
+
+        let own_seq = self.unused_seq(cx.rng);
+        self.relays.waiting.insert(own_seq, Relay { to, node: name, seq, nack });
+        self.relays.deadlines.push_back((cx.now + self.config.profile.probe_timeout, own_seq));
+
+        let ping = Ping { seq: own_seq, node: node.clone(), source: Some(my_source) };
+        self.send_message(cx, target_address, Some(&node), &Message::Ping(ping));
+        self.ping_origin(&node, own_seq);
     }
 
     /// Forwards an ack to the member that requested the ping.

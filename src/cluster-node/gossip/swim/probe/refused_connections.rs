@@ -26,7 +26,7 @@ impl RefusedConnections {
         !self.alive.contains(&slot)
     }
 
-    /// Stores the last probe that ended with a refusal, for a late ack.
+    /// Stores the last probe that ended with a refusal, so that a late ack for it can be recognized.
     pub fn ended(&mut self, seq: u32, slot: Slot) {
         self.last = Some((seq, slot));
     }
@@ -38,8 +38,9 @@ impl RefusedConnections {
 
     /// Handles a late ack. Returns whether it belongs to the last probe that ended with a refusal.
     pub fn late_ack(&mut self, seq: u32) -> bool {
-        let late = self.last.take_if(|(last, _)| *last == seq);
-        late.inspect(|(_, slot)| self.distrust(*slot)).is_some()
+        let Some((_, slot)) = self.last.take_if(|(last, _)| *last == seq) else { return false };
+        self.distrust(slot);
+        true
     }
 
     /// Trusts refusals of this member again: it accepts TCP connections, or has returned.
@@ -57,8 +58,8 @@ impl Swim {
     /// Handles ICMP port unreachable for `to`. If that is the address of the probe's target, the indirect pings start
     /// at once.
     pub(in crate::swim) fn port_unreachable(&mut self, cx: &mut Context, to: SocketAddr) {
-        let asked = self.probe.as_ref().filter(|probe| probe.is_direct()).and_then(|probe| self.member(probe.node()));
-        if asked.is_some_and(|member| self.route(member) == Some(to)) {
+        let target = self.probe.as_ref().filter(|probe| probe.is_direct()).and_then(|probe| self.member(probe.node()));
+        if target.is_some_and(|member| self.route(member) == Some(to)) {
             self.probe_indirectly(cx);
         }
     }

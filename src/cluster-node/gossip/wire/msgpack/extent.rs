@@ -26,6 +26,7 @@ impl Extent {
         while self.due > 0 {
             let Some(rest) = bytes.get(self.at..) else { return Ok(None) };
             let Some((head, length)) = head(rest)? else { return Ok(None) };
+            // What follows the head: a number of nested values, or a number of raw bytes.
             let (values, body) = match head {
                 Head::Nil | Head::Bool(_) | Head::Uint(_) | Head::Int(_) | Head::Float(_) => (0, 0),
                 Head::Raw(length) | Head::Other(length) => (0, length),

@@ -32,6 +32,8 @@ pub(super) enum Head {
 /// Decodes the head at the start of `bytes`, and returns it with its length. `None` if it is incomplete.
 pub(super) fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Malformed> {
     let Some((first, rest)) = bytes.split_first() else { return Ok(None) };
+    // The marker bytes are those of the msgpack specification. `size` is the length of the big-endian number that
+    // follows the marker: the value itself, or the length of the value.
     let size = match first {
         0xc4 | 0xc7 | 0xcc | 0xd0 | 0xd9 => 1,
         0xc5 | 0xc8 | 0xcd | 0xd1 | 0xda | 0xdc | 0xde => 2,
@@ -58,6 +60,7 @@ pub(super) fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, Malformed> {
         0xd1 => Head::Int(i64::from(number as i16)),
         0xd2 => Head::Int(i64::from(number as i32)),
         0xd3 => Head::Int(number as i64),
+        // fixext 1 to 16: a power of two of data bytes, and the type byte.
         small @ 0xd4..=0xd8 => Head::Other((1 << (small - 0xd4)) + 1),
         0xdc | 0xdd => Head::Array(low),
         0xde | 0xdf => Head::Map(low),

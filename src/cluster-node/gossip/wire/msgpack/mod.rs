@@ -293,6 +293,7 @@ mod tests {
 
     #[test]
     fn lengths_take_their_smallest_form_and_each_flavour_its_own() {
+        // The expected heads in hex: for gossip, for a text in the RPC, and for bytes in the RPC.
         for (length, gossip, text, bytes) in [
             (1, "a1", "a1", "c401"),
             (31, "bf", "bf", "c41f"),

@@ -31,6 +31,7 @@ pub trait Unpack: Default {
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
+    /// Number of list and map items that may still be decoded.
     items: usize,
 }
 

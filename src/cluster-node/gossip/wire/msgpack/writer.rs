@@ -1,11 +1,12 @@
 //! Encodes values, each in its smallest form.
 
-/// The variant of msgpack, by the receiver.
+/// The variant of msgpack to write, which depends on the receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavour {
-    /// For other members: text and bytes alike in the old forms (`a0`, `da`, `db`).
+    /// For other members: the old specification, which has one type for text and bytes (markers `a0`, `da`, `db`).
     Gossip,
-    /// For clients of the RPC: text with `d9`, bytes as `c4`, `c5`, `c6`.
+    /// For clients of the RPC: the current specification, which adds `str 8` (marker `d9`) and the `bin` types (`c4`,
+    /// `c5`, `c6`).
     Rpc,
 }
 

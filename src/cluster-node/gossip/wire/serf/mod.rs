@@ -1,5 +1,5 @@
-//! Encodes and decodes Serf's messages. Memberlist carries them as user messages. Only Serf's state is a part of a
-//! push/pull.
+//! Encodes and decodes Serf's messages. Memberlist carries them as user messages. The exception is Serf's state, which
+//! travels in a push/pull.
 
 mod key;
 mod kind;

@@ -46,8 +46,8 @@ record!(UserState {
     "QueryLTime" => query_ltime,
 });
 
-/// The filled slots, in any order. On the wire they are an array of [`RING_SLOTS`] slots, each at its index. If two
-/// have the same index, the last one is sent.
+/// The ring of recent events: its filled slots, in any order. On the wire they are an array of [`RING_SLOTS`] slots,
+/// each at its index. If two have the same index, the last one is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ring(pub Vec<Slot>);
 

@@ -15,9 +15,9 @@ enum Expected {
     Kind,
     /// The value of a message of this type, or its header.
     Value(u8),
-    /// This many nodes, then this many bytes of the delegate.
+    /// The rest of a push/pull: the number of remaining nodes, and the length of the delegate's state after them.
     Nodes(u32, usize),
-    /// In a message of this type, this many bytes of the delegate.
+    /// The delegate's bytes: the type of the message, and the number of remaining bytes.
     User(u8, usize),
 }
 
@@ -29,6 +29,7 @@ pub(super) struct Body {
     expected: Expected,
     bytes: Objects,
     state: PushPull,
+    /// Number of bytes that have been fed so far.
     taken: usize,
 }
 

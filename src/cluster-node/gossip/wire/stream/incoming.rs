@@ -40,7 +40,8 @@ pub struct Incoming<T> {
     buffer: Vec<u8>,
     body: Body,
     seal: Option<AuthTag>,
-    of: fn(Content) -> Option<T>,
+    /// Converts the decoded content to a `T`; `None` if a `T` cannot have such content.
+    convert: fn(Content) -> Option<T>,
 }
 
 impl<T> fmt::Debug for Incoming<T> {
@@ -91,8 +92,8 @@ impl Incoming<Reply> {
 
 impl<T> Incoming<T> {
     /// Begins to receive a message of one of these kinds.
-    fn accepting(accepted_kinds: &'static [u8], of: fn(Content) -> Option<T>) -> Incoming<T> {
-        Incoming { expected: Expected::Kind, buffer: Vec::new(), body: Body::new(accepted_kinds), seal: None, of }
+    fn accepting(accepted_kinds: &'static [u8], convert: fn(Content) -> Option<T>) -> Incoming<T> {
+        Incoming { expected: Expected::Kind, buffer: Vec::new(), body: Body::new(accepted_kinds), seal: None, convert }
     }
 
     /// The tag of the encrypted message, once a key has decrypted it.
@@ -100,7 +101,7 @@ impl<T> Incoming<T> {
         self.seal.as_ref()
     }
 
-    /// An estimate of its memory in bytes: never much more than has arrived.
+    /// An estimate of the memory in use, in bytes: never much more than has arrived.
     pub fn buffered_bytes(&self) -> usize {
         self.buffer.len() + self.body.buffered_bytes()
     }
@@ -115,7 +116,7 @@ impl<T> Incoming<T> {
                 self.decode_buffered(layers)?
             }
         };
-        Ok(content.and_then(self.of))
+        Ok(content.and_then(self.convert))
     }
 
     /// Decodes the buffered bytes as far as possible.
@@ -125,7 +126,8 @@ impl<T> Incoming<T> {
                 Expected::Kind => {
                     let Some(kind) = self.buffer.first() else { return Ok(None) };
                     self.expected = match (*kind, layers.keyring) {
-                        (kind::LABEL, _) if (self.of)(Content::Direct(Vec::new())).is_some() => Expected::Direct,
+                        // A label starts a direct request, which is valid only where a request is expected.
+                        (kind::LABEL, _) if (self.convert)(Content::Direct(Vec::new())).is_some() => Expected::Direct,
                         (kind::LABEL, _) => return Err(Refusal::Label),
                         (kind::ENCRYPT, Some(_)) => Expected::Sealed,
                         (kind::ENCRYPT, None) => return Err(Refusal::Encrypted),
@@ -164,6 +166,7 @@ impl<T> Incoming<T> {
         self.expected = Expected::Body;
         let [kind::COMPRESS, frame @ ..] = bytes else {
             let mut pieces = bytes.chunks(CHUNK_BYTES).map(|piece| self.body.feed(piece));
+            // Feed the pieces until one completes the message or fails.
             let content = pieces.find_map(Result::transpose).transpose()?;
             return Ok(content.ok_or(TRUNCATED)?);
         };
@@ -180,6 +183,7 @@ impl<T> Incoming<T> {
 
 /// Decrypts a message, and returns it with its tag; `None` while it is incomplete.
 fn opened(buffer: &mut Vec<u8>, layers: &Layers<'_>) -> Result<Option<(Vec<u8>, AuthTag)>, Refusal> {
+    // The header has five bytes: the type, and the length of the encrypted message.
     let Some((front, rest)) = buffer.split_first_chunk::<5>() else { return Ok(None) };
     let [_, length @ ..] = *front;
     let length = u32::from_be_bytes(length) as usize;

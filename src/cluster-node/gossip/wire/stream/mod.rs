@@ -73,8 +73,8 @@ impl Reply {
     }
 }
 
-/// The start of a direct request and of its response: a memberlist label. Programs that do not know the label close the
-/// connection without an answer.
+/// The start of a direct request and of its response: a memberlist label, which is the type 244, a length and a text.
+/// Programs that do not know the label close the connection without an answer.
 const DIRECT_LABEL: &[u8] = b"\xf4\x10clusteros-direct";
 
 /// Frames a direct request or its response: the label, the length in four bytes, and the payload.
