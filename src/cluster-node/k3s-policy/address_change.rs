@@ -1,5 +1,5 @@
-//! What to do when a node's mesh address has changed. k3s keeps the address of its start until it is restarted, and
-//! etcd identifies a server by its first address for ever.
+//! What to do when a node's mesh address has changed. k3s keeps using the address that it was started with until it is
+//! restarted, and etcd identifies a server by its first address for ever.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -27,7 +27,8 @@ pub enum Relocation {
         /// The address that it was started with.
         from: Ipv4Addr,
     },
-    /// k3s cannot use the new address: etcd would not recognise this server. An operator has to move it.
+    /// k3s cannot use the new address: etcd would not recognise this server. An operator has to move the server to its
+    /// new address.
     Stranded {
         /// The address that etcd knows.
         from: Ipv4Addr,
@@ -62,7 +63,8 @@ pub struct LanWatch {
 }
 
 impl LanWatch {
-    /// The new address, if k3s has to restart now. It was `started` with one address, and the routes have `routed`.
+    /// Returns the new address if k3s has to restart now. `started` is the address that k3s was started with, and
+    /// `routed` is the address that the host's routes give now.
     pub fn moved(&mut self, started: Option<IpAddr>, routed: Option<IpAddr>, now: Time) -> Option<IpAddr> {
         let is_due = self.restarted.is_none_or(|at| now >= at + LAN_RESTART_INTERVAL);
         if !is_due || routed == started {

@@ -10,7 +10,7 @@ use base::text::printable;
 
 /// The name under which the API records the fields that a node has set.
 pub const FIELD_MANAGER: &str = "clusteros";
-/// The API builds each page of a list in memory, and so does the node.
+/// The API builds each page of a list in memory, and so does the node, so lists are read in pages of this many objects.
 const PAGE_OBJECTS: usize = 250;
 /// Length limit of the API's text in a message.
 const MAX_MESSAGE_CHARS: usize = 400;
@@ -36,9 +36,9 @@ pub enum Method {
 pub enum Patch {
     /// RFC 6902: a list of operations.
     Json,
-    /// RFC 7386: a list replaces the object's.
+    /// RFC 7386: a list in the patch replaces the whole list in the object.
     Merge,
-    /// A list is merged by the keys of its items. Custom resources lack this.
+    /// A list is merged by the keys of its items. Custom resources do not support this kind of patch.
     Strategic,
 }
 
@@ -75,7 +75,8 @@ impl Request {
         Request { method: Method::Patch(kind), path: format!("{path}?fieldManager={FIELD_MANAGER}"), body: Some(body) }
     }
 
-    /// One page of this list. `token` is the field `continue` of the page before, which is safe in a URL, or empty.
+    /// The request for one page of this list. `token` is the field `continue` of the previous page, or empty for the
+    /// first page. The token needs no escaping in a URL.
     #[must_use]
     pub fn page(&self, token: &str) -> Request {
         let separator = if self.path.contains('?') { '&' } else { '?' };
@@ -106,7 +107,7 @@ pub enum Error {
     NoConnection(String),
     /// This node does not accept the server's certificate, or the server does not accept the node's.
     Certificate(String),
-    /// The time was over. The API may still perform the request.
+    /// The request has timed out. The API may still perform the request.
     Timeout(String),
     /// The API has answered with this status.
     Status(Status, String),
@@ -131,7 +132,7 @@ pub enum Status {
     TooManyRequests,
     /// etcd has its alarm NOSPACE.
     NoSpace,
-    /// No caller decides by it.
+    /// Any other status. No caller needs to tell these apart.
     Other,
 }
 
@@ -170,7 +171,7 @@ impl Error {
         }
     }
 
-    /// Whether the API may only be busy.
+    /// Whether the error may mean just that the API is busy.
     pub fn is_slow(&self) -> bool {
         matches!(self, Error::Timeout(_) | Error::Status(Status::TooManyRequests, _))
     }
@@ -180,7 +181,7 @@ impl Error {
     }
 }
 
-/// `ErrGRPCNoSpace` of etcd, whose own clients also know it by this text.
+/// The text of etcd's `ErrGRPCNoSpace`. etcd's own clients also recognize the error by its text.
 const ETCD_NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 impl Display for Error {

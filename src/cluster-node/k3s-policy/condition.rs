@@ -18,7 +18,7 @@ const PRESSURES: [(&str, &str); 3] = [
 pub struct Condition {
     /// Whether the node's condition is `Ready`; `None` if k3s did not answer.
     pub ready: Option<bool>,
-    /// Why it is not ready, or why that is not known.
+    /// Why the node is not ready, or why its readiness is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// What the last drain has done, as long as the node is cordoned because of it.
@@ -33,10 +33,11 @@ pub struct Condition {
     /// Whether the node is cordoned, by a drain or by its owner.
     #[serde(default, skip_serializing_if = "is_false")]
     pub cordoned: bool,
-    /// What k3s waits for, while it has not had the time to start.
+    /// What k3s is waiting for. Set only while k3s is still within its time to start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starting: Option<String>,
-    /// Whether that is its first start on this node. The node has no pods yet, and passes its health check meanwhile.
+    /// Whether k3s is starting for the first time on this node. The node has no pods yet, and passes its health check
+    /// meanwhile.
     #[serde(skip)]
     pub is_first_start: bool,
     /// Whether the node will undo the cordon of its drain as soon as the API answers.
@@ -58,7 +59,7 @@ impl Condition {
         Condition { off: true, ..Condition::default() }
     }
 
-    /// The state of a node whose k3s has never been up, and still waits for this.
+    /// The state of a node whose k3s has never been up. `waits_for` is what k3s is waiting for.
     pub fn first_start(waits_for: String) -> Condition {
         Condition { starting: Some(waits_for), is_first_start: true, ..Condition::default() }
     }
@@ -68,7 +69,8 @@ impl Condition {
         Condition { ready: Some(false), why: Some(why), ..Condition::default() }
     }
 
-    /// The state of `node` after this error. `lacks_server`: whether gossip shows no living server.
+    /// The state of `node` if the request for its Node object has failed with `error`. `lacks_server`: whether gossip
+    /// shows no living server.
     pub fn unanswered(node: &str, error: &api::Error, lacks_server: bool) -> Condition {
         if error.status() == Some(api::Status::NodeNotFound) {
             // A new Node gets another range of addresses, so the pods have to restart with k3s.
@@ -80,7 +82,7 @@ impl Condition {
         Condition { why: Some(why), ..Condition::default() }
     }
 
-    /// The state that `node` shows; `None` if it has none yet.
+    /// The state that the Node object shows; `None` if it has no condition `Ready` yet.
     pub fn of(node: &Node) -> Option<Condition> {
         let conditions = &node.status.conditions;
         let holds = |kind: &str| conditions.iter().any(|it| it.kind == kind && it.status == "True");
@@ -100,7 +102,8 @@ impl Condition {
         (!runs_pods && !self.off && !self.is_first_start).then(|| self.text())
     }
 
-    /// The same as a finding. All agents share the one about their servers.
+    /// [`Condition::problem`] as a finding. If no server runs the API, the finding is cluster-wide, since all agents
+    /// have the same problem.
     pub fn finding(&self) -> Option<Finding> {
         let text = format!("in Kubernetes this node is {}", self.problem()?);
         let finding = |key| Finding::error(Kind::K3s, key, &text, "see 'initctl logs k3s'");

@@ -1,8 +1,8 @@
 //! Elects the server that initializes the cluster of k3s, if `NODE_EXPECT` is set and no server is named.
 //!
 //! Each server has one vote, for ever. It votes once the expected number of servers is present: for the server with the
-//! most votes so far, or else for the one with the smallest node id. A server initializes the cluster when it has as
-//! many votes as servers are expected. With fewer than twice the expected servers, only one of them can get that many
+//! most votes so far, or else for the one with the smallest node id. A server initializes the cluster when its votes
+//! reach the expected number of servers. With fewer than twice the expected servers, only one of them can get that many
 //! votes. So there is never a second cluster, even if the network is partitioned or servers lose power.
 
 use std::cmp::Reverse;
@@ -59,7 +59,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// The prefix of its id by which a vote names it.
+    /// The prefix of the server's id. A vote names the server by this prefix.
     pub fn id_prefix(&self) -> &str {
         self.id.get(..ID_PREFIX_CHARS).unwrap_or(&self.id)
     }
@@ -77,7 +77,7 @@ pub enum Step {
 }
 
 /// The next step of `own`. `others` are the other servers without a cluster that gossip shows. `is_stable`: the same
-/// servers have been present for a while, so all of them have seen the same.
+/// servers have been present for a while, so every server has seen the same set of servers.
 pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
     let Ballot { expect, vote } = &own.ballot;
     let all = || once(own).chain(others);
@@ -119,8 +119,10 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
     }
 
     let undecided = || all().filter(|server| server.ballot.vote.is_none());
+    // The expected servers that gossip does not show. They may still vote.
     let unseen = needed.saturating_sub(all().count());
-    if count + undecided().count() + unseen < needed {
+    let max_possible_votes = count + undecided().count() + unseen;
+    if max_possible_votes < needed {
         return Step::Wait(format!("the votes are split, and {first} has {count} of {needed}; {REMEDY}"));
     }
 

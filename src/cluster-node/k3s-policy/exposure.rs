@@ -1,4 +1,4 @@
-//! What an expelled node still holds of the cluster's Kubernetes, where it can use that, and the remedies.
+//! Reports which credentials of Kubernetes an expelled node still holds, where it can use them, and how to revoke them.
 //!
 //! An expulsion closes the mesh and changes the gossip key. It changes no credential of k3s, and k3s on a server
 //! listens on every interface.
@@ -22,7 +22,7 @@ pub struct Exposure {
     pub node: String,
     /// Whether it was a server, according to its gossip tag; `None` if gossip has forgotten the node.
     pub was_server: Option<bool>,
-    /// What it holds. If its role is not known, the list has what a server holds.
+    /// The credentials that the node holds. If its role is not known, it is assumed to hold those of a server.
     pub holds: Vec<Credential>,
     /// The state of the API's port on the outer interfaces of this node.
     pub api_port: ApiPort,
@@ -69,7 +69,7 @@ impl Credential {
         }
     }
 
-    /// What it is, and what it allows.
+    /// What the credential is, and what it allows its holder to do.
     const fn description(self) -> &'static str {
         match self {
             Credential::Token => "the token of k3s, with which it can join as a server",
@@ -80,7 +80,7 @@ impl Credential {
         }
     }
 
-    /// What the owner does about it.
+    /// What the owner has to do to make the credential useless.
     pub const fn remedy(self) -> &'static str {
         match self {
             Credential::Token => {

@@ -1,14 +1,17 @@
-//! Decides when a node with `bootstrap: true` and an empty disk may create Kubernetes. It may be the first server after
-//! a reinstall, which knows no other node, so it first gives its cluster the time to find it.
+//! Decides when a node with `bootstrap: true` and an empty disk may create Kubernetes. The node may be a reinstalled
+//! first server, which knows no other node although its cluster exists. So it first waits for an existing cluster to
+//! find it.
 
 use std::time::Duration;
 
 /// The name in `k3s.ignore` with which the node creates Kubernetes without a wait.
 pub const OVERRIDE: &str = "existing-cluster";
 
-/// The members try the address of a lost node at least every 50 s.
+/// The wait of a node that knows of no other node. The members of an existing cluster try the address of a lost node at
+/// least every 50 s.
 const SEARCH_TIME: Duration = Duration::from_secs(60);
-/// Silent nodes get the time for a boot. They prove nothing, since all nodes of a new cluster may list each other.
+/// The wait of a node that knows of other nodes, but gets no answer: long enough for them to boot. The wait has to end,
+/// since silent nodes do not prove that a cluster exists: all nodes of a new cluster may list each other.
 const BOOT_TIME: Duration = Duration::from_secs(300);
 /// After the first tunnel is up, the list of members arrives within this time.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -16,19 +19,20 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// What the node sees while gossip shows no server.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
-    /// How long it has waited.
+    /// How long this node has waited.
     pub waited: Duration,
     /// How long it has had a tunnel to another member.
     pub connected: Duration,
     /// Whether a member runs kubelet, which shows that Kubernetes exists.
     pub has_kubelet: bool,
-    /// The members that are away, without this node's predecessor. Each may be a server.
+    /// The members that are unreachable, except for an earlier node with this node's name. Each may be a server.
     pub missing: Vec<String>,
     /// Whether an earlier node with this name is a member, which shows a reinstall.
     pub has_predecessor: bool,
-    /// Whether a member has called its key superseded, which shows that the cluster exists.
+    /// Whether a member has reported that this node's key is superseded, which shows that the cluster exists.
     pub is_superseded: bool,
-    /// Whether it has a join key. The owner may also have kept that from a cluster that is gone.
+    /// Whether this node has a join key. That does not prove that a cluster exists: the owner may have kept the key of
+    /// a cluster that is gone.
     pub has_join_key: bool,
     /// Whether it has the address of another node.
     pub has_seeds: bool,
@@ -43,7 +47,8 @@ impl Surroundings {
     }
 
     fn cause(&self) -> Option<String> {
-        if (self.has_kubelet || self.has_predecessor) && !self.missing.is_empty() {
+        let may_have_kubernetes = self.has_kubelet || self.has_predecessor;
+        if may_have_kubernetes && !self.missing.is_empty() {
             return Some(format!(
                 "the server of this cluster's Kubernetes may be {}; start that node, or use 'node-agent remove' if it \
                  is gone for good",
@@ -57,8 +62,8 @@ impl Surroundings {
             return Some("this node's key is of an existing cluster, and it has reached no member yet".to_owned());
         }
 
-        let limit =
-            if self.has_join_key || self.has_seeds || !self.missing.is_empty() { BOOT_TIME } else { SEARCH_TIME };
+        let knows_of_other_nodes = self.has_join_key || self.has_seeds || !self.missing.is_empty();
+        let limit = if knows_of_other_nodes { BOOT_TIME } else { SEARCH_TIME };
         (self.waited < limit).then(|| format!("an existing cluster has {} s to find this node", limit.as_secs()))
     }
 }

@@ -21,9 +21,10 @@ pub struct Kubeconfig {
 }
 
 impl Kubeconfig {
-    /// `read` reads a file that the text names. k3s embeds them only for the admin.
+    /// Parses a kubeconfig. `read` reads a certificate or key that the kubeconfig names by its path: k3s embeds them
+    /// only in the admin's kubeconfig.
     pub fn parse(text: &str, read: impl Fn(&str) -> base::Result<Vec<u8>>) -> base::Result<Kubeconfig> {
-        // The parser's message would quote the text, which has a key.
+        // The parser's own message is dropped: it would quote the text, which contains a private key.
         let file: Value = serde_saphyr::from_str(text).map_err(|_| "it is not YAML")?;
         let context = entry(&file, "context", &file["current-context"])?;
         let cluster = entry(&file, "cluster", &context["cluster"])?;

@@ -1,4 +1,5 @@
-//! Which token of k3s each expelled node knew. Each server has its own list, since it accepts a token until it restarts.
+//! Records which k3s token each expelled node knew. Each server has its own list, because a server goes on accepting an
+//! old token until that server restarts.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use mesh::{Expelled, NodeId};
 
 const DIGEST_LABEL: &[u8] = b"clusteros-init leaked k3s token 1";
 
-/// The expelled identities that a server has seen. Those that the owner has removed in order have no leak.
+/// The expelled identities that a server has seen. A node that the owner has removed in the regular way, with a drain,
+/// maps to `None`: its token does not count as leaked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leaks(BTreeMap<NodeId, Option<Leak>>);
 
@@ -23,7 +25,8 @@ struct Leak {
 }
 
 impl Leaks {
-    /// The first list of a server. It cannot tell how the earlier nodes have left, or which token they had.
+    /// Creates the first list of a server. The nodes in `expelled` get no leak, because the server cannot tell how they
+    /// have left, or which token they had.
     pub fn beginning_after(expelled: &Expelled) -> Leaks {
         Leaks(expelled.iter().map(|it| (it.node_id.clone(), None)).collect())
     }

@@ -10,7 +10,8 @@ use super::drain::placement::thousandths;
 
 /// The probe's manifest, in the directory that k3s gives to kubelet.
 pub const MANIFEST_FILE: &str = "/var/lib/rancher/k3s/agent/pod-manifests/clusteros-probe.json";
-/// The same for a restart of k3s, which may come while an image still waits for its own probe.
+/// The manifest of the probe after a restart of k3s. It is a separate file, because k3s may restart while the probe for
+/// a new system image is still pending.
 pub const RESTART_MANIFEST_FILE: &str = "/var/lib/rancher/k3s/agent/pod-manifests/clusteros-restart-probe.json";
 /// The configuration that k3s writes for containerd.
 pub const CONTAINERD_FILE: &str = "/var/lib/rancher/k3s/agent/etc/containerd/config.toml";
@@ -23,7 +24,8 @@ pub fn sandbox_image(configuration: &str) -> Option<String> {
     Some(value.trim().trim_matches(['"', '\'']).to_owned()).filter(|image| !image.is_empty())
 }
 
-/// The manifest of the probe `id`. It meets the strictest Pod Security Standard, or the API might refuse to list it.
+/// The manifest of the probe `id`. The pod meets the strictest Pod Security Standard. Otherwise the API might refuse
+/// its mirror pod, and so not list it.
 pub fn manifest(id: u64, image: &str) -> String {
     let security = json!({
         "runAsNonRoot": true,
@@ -43,13 +45,14 @@ pub fn manifest(id: u64, image: &str) -> String {
     .to_string()
 }
 
-/// Whether the list has a node, and that is `Ready`.
+/// Whether the first node of the list is `Ready`; false for an empty list.
 pub fn is_ready(nodes: &[Node]) -> bool {
     nodes.first().is_some_and(Node::is_ready)
 }
 
-/// Whether the node has no room for the probe `id` beside its other `pods`. kubelet takes every static pod for critical,
-/// and would evict one of them. The probe requests no resource, so only their number counts.
+/// Whether the node has no room for the probe `id` beside its other `pods`. kubelet treats every static pod as
+/// critical, so on a full node it would evict another pod for the probe. The probe requests no resource, so only the
+/// number of pods counts.
 pub fn is_full(id: u64, nodes: &[Node], pods: &[Pod]) -> bool {
     let limit = nodes.first().and_then(|node| node.status.allocatable.get("pods"));
     // kubelet counts a terminating pod too.
@@ -61,7 +64,7 @@ fn is_probe(id: u64, pod: &Pod) -> bool {
     pod.metadata.name.starts_with(&format!("{PREFIX}{id:016x}"))
 }
 
-/// Whether the probe `id` runs. The API may still show a probe of an earlier boot as running.
+/// Whether the probe `id` runs. The id matters, because the API may still show the probe of an earlier boot as running.
 pub fn runs(id: u64, pods: &[Pod]) -> bool {
     pods.iter().any(|pod| is_probe(id, pod) && pod.is_serving())
 }
@@ -77,25 +80,28 @@ pub fn addresses(pods: &[Pod]) -> Vec<Ipv4Addr> {
 pub struct PodState {
     /// `NAMESPACE/NAME`.
     pub name: String,
-    /// The uid of its controller, or else its own. For a static pod it is the name.
+    /// Identifies the pod's workload: the uid of the pod's controller, or the pod's own uid if it has no controller.
+    /// For a static pod, the pod's name.
     pub workload: String,
-    /// The same with the revision of its template, which changes when the owner edits the workload.
+    /// `workload` and the revision of the pod's template, which changes when the owner edits the workload.
     pub revision: String,
-    /// Whether it is ready, and whether it has been so for a while.
+    /// Whether the pod is ready.
     pub is_serving: bool,
+    /// Whether the pod has been ready for a while.
     pub is_settled: bool,
 }
 
-/// The other pods that should serve. Those that have done so since before `time` are settled.
+/// The pods that should serve, without the probes. A pod that has been serving since before `time` is settled.
 pub fn workloads(pods: &[Pod], time: &str) -> Vec<PodState> {
-    let lasts = |pod: &&Pod| !(pod.is_finished() || pod.is_terminating() || pod.is_controlled_by("Job"));
-    let others = pods.iter().filter(lasts).filter(|pod| !pod.metadata.name.starts_with(PREFIX));
+    let should_serve = |pod: &&Pod| !(pod.is_finished() || pod.is_terminating() || pod.is_controlled_by("Job"));
+    let others = pods.iter().filter(should_serve).filter(|pod| !pod.metadata.name.starts_with(PREFIX));
     others.map(|pod| state(pod, time)).collect()
 }
 
 fn state(pod: &Pod, time: &str) -> PodState {
     let workload = match pod.controller() {
-        // The node controls all its static pods, and kubelet may register them again with new uids.
+        // No uid identifies a static pod: all of them have the Node as their controller, and kubelet may register them
+        // again with new uids.
         Some(owner) if owner.kind == "Node" => pod.name(),
         Some(owner) => owner.uid.clone(),
         None => pod.metadata.uid.clone(),

@@ -1,11 +1,12 @@
-//! Kubernetes cannot rename a Node. Under another name k3s would register a second one, and the pods with local volumes
-//! would wait for the first for ever.
+//! Refuses to start k3s under a new node name, because Kubernetes cannot rename a Node. k3s would register a second
+//! Node, and the pods with local volumes would wait for the first Node for ever.
 
 /// kubelet's client certificate, which has the name of its Node. k3s fetches it anew at each start.
 pub const KUBELET_CERTIFICATE: &str = "/var/lib/rancher/k3s/agent/client-kubelet.crt";
 /// The id that `with-node-id` appends to the name. k3s draws a new one if the file is missing.
 pub const NODE_ID_FILE: &str = "/etc/rancher/node/id";
-/// The same file in the data directory. After a boot, the link that leads there is missing until the host is prepared.
+/// Where [`NODE_ID_FILE`] is stored in the data directory. After a boot, the symbolic link to this place is missing
+/// until the host is prepared.
 pub const PERSISTENT_NODE_ID_FILE: &str = "/var/lib/rancher/k3s/node/id";
 
 /// Splits off the eight hexadecimal digits that `with-node-id` appends to a name.
@@ -36,7 +37,7 @@ pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Optio
     };
 
     // The deletion of a server's Node also removes its member of etcd.
-    let way = if has_etcd {
+    let how_to_give_up = if has_etcd {
         format!("run 'node-agent remove {old}' after that, and set this server up as a new node")
     } else {
         format!(
@@ -45,7 +46,7 @@ pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Optio
         )
     };
 
-    Some((cause, format!("{repair}; to give up that Node and its local volumes, {way}")))
+    Some((cause, format!("{repair}; to give up that Node and its local volumes, {how_to_give_up}")))
 }
 
 #[cfg(test)]

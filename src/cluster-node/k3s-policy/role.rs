@@ -63,9 +63,10 @@ pub enum Start {
 /// Decides how a node starts. `has_data`: whether it has been a server before. `server`: another server from gossip, or
 /// the one from the last start.
 ///
-/// A first server that has lost its disk joins the other servers, since a new cluster beside the old one would split
-/// it. One with data is given a server, too. k3s uses that only without a database: for example, it moves its database
-/// away when the cluster has removed this node (`pkg/cluster/bootstrap.go`).
+/// A first server that has lost its disk joins the other servers: otherwise it would create a second cluster beside the
+/// old one. A server that has data is also given a server to join. k3s uses that address only if it has no database,
+/// for example after it has moved the database away because the cluster has removed this node
+/// (`pkg/cluster/bootstrap.go`).
 pub fn start(role: Role, bootstrap: bool, has_data: bool, server: Option<Ipv4Addr>) -> Start {
     match (role, server) {
         (_, Some(server)) => Start::Join(server),
@@ -79,10 +80,10 @@ pub fn is_joinable(role: Role, bootstrap: bool, has_data: bool) -> bool {
     role == Role::Server && (bootstrap || has_data)
 }
 
-/// Picks the server to join. `shown` are the servers in gossip: mesh address, and whether they answer. The order is:
-/// the `kept` one if it answers, the smallest address that answers, the kept one, the smallest address that is not
-/// `gone`. An operator lists the servers that are gone, since gossip cannot tell one that is permanently gone from one
-/// that is cut off.
+/// Picks the server to join. `shown` are the servers in gossip, each with its mesh address and whether it answers.
+/// `kept` is the server of the last start. The order of preference is: `kept` if it answers, the smallest address that
+/// answers, `kept` even if it is silent, and the smallest silent address that is not in `gone`. An operator lists the
+/// servers in `gone`, since gossip cannot tell a server that is permanently gone from one that is cut off.
 pub fn choose(shown: &[(Ipv4Addr, bool)], kept: Option<Ipv4Addr>, gone: &[Ipv4Addr]) -> Option<Ipv4Addr> {
     if let Some(kept) = kept
         && shown.contains(&(kept, true))

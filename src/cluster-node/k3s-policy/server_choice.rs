@@ -7,17 +7,18 @@ use std::time::Duration;
 use super::role::{Role, Start, choose, start};
 use base::Time;
 
-/// k3s finds another server by itself within this time, if it knows one.
+/// After this long without the API, the node looks for another server. If k3s knows another server, it switches to it
+/// by itself within this time.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The file with the server of the last start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stored {
-    /// It names this server.
+    /// The file names this server.
     Server(Ipv4Addr),
-    /// It does not exist. An operator deletes it to declare that the silent servers are gone permanently.
+    /// The file does not exist. An operator deletes it to declare that the silent servers are gone permanently.
     Missing,
-    /// It cannot be read, or has no address.
+    /// The file cannot be read, or has no address.
     Unusable,
 }
 
@@ -44,6 +45,7 @@ pub struct Choice {
     pub silent: Vec<Ipv4Addr>,
 }
 
+/// What the node does before it starts k3s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// It stores and joins this server, which is alive, and clears the list of silent servers.
@@ -64,11 +66,12 @@ impl Choice {
         if self.role == Role::Server && !self.has_data { self.expect } else { None }
     }
 
-    /// Decides. `shown` are the servers in gossip, each with whether it is alive. `accepting` are those of
-    /// [`to_probe`] whose k3s has accepted a connection.
+    /// Decides how k3s starts. `shown` are the servers in gossip, each with whether it is alive. `accepting` are the
+    /// servers from [`to_probe`] whose k3s has accepted a connection.
     pub fn decide(&self, shown: &[(Ipv4Addr, bool)], accepting: &[Ipv4Addr]) -> Decision {
         let running: Vec<_> = accepting.iter().map(|server| (*server, true)).collect();
         let candidates = if running.is_empty() { shown } else { &running };
+        // By deleting the file, the operator has declared that the silent servers are gone.
         let gone: &[Ipv4Addr] = if self.stored == Stored::Missing { &self.silent } else { &[] };
         match start(self.role, self.bootstrap, self.has_data, choose(candidates, self.stored.server(), gone)) {
             Start::Join(server) if candidates.contains(&(server, true)) => Decision::Join(server),
@@ -87,8 +90,8 @@ pub fn to_probe(shown: &[(Ipv4Addr, bool)]) -> Vec<Ipv4Addr> {
     if alive.len() < 2 { Vec::new() } else { alive }
 }
 
-/// How long a node has not reached the API. k3s learns the other servers only from the one that it has joined, and
-/// gets a new one only at a start.
+/// How long a node has not reached the API. k3s learns of other servers only from the server that it has joined. If
+/// that server is gone, only a restart can give k3s another one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outage {
     since: Option<Time>,

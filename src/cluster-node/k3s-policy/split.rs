@@ -23,7 +23,8 @@ impl Authority {
         Some(Authority { created: Validity::parse(pem)?.not_before.secs(), certificates })
     }
 
-    /// Whether both are of one cluster. A rotated CA may share only its root with the former one.
+    /// Whether both CAs belong to one cluster: they share at least one certificate. After a rotation, a CA may share
+    /// only its root certificate with the former CA.
     pub fn is_same(&self, other: &Authority) -> bool {
         !self.certificates.is_disjoint(&other.certificates)
     }
@@ -31,8 +32,9 @@ impl Authority {
 
 /// The servers that a node must not join. `living` has each living server, with its CA if it has answered.
 ///
-/// A node stays with the cluster of its `own` CA. Without etcd's data it moves once no living server can be of that
-/// cluster, as after the loss of the only server. A new node takes the cluster with more servers, or else the older.
+/// A node stays with the cluster of its `own` CA. A node without etcd data (`has_data`) changes clusters if all living
+/// servers have another CA, as after the loss of the only server. Such a node, and a new one, picks the cluster with
+/// more servers, or in a tie the older cluster.
 pub fn foreign_servers(
     own: Option<&Authority>,
     has_data: bool,
@@ -58,7 +60,8 @@ fn servers_outside(home: &Authority, living: &[(Ipv4Addr, Option<Authority>)]) -
     others.map(|(server, _)| *server).collect()
 }
 
-/// The finding of the server `name` about the server `other`, if that is of another cluster. Both have the same text.
+/// The finding of the server `name` if the server `other` belongs to another cluster. The text is the same on both
+/// servers.
 pub fn finding((name, own): (&str, &Authority), (other, theirs): (&str, &Authority)) -> Option<Finding> {
     let (older, newer) = if (own.created, name) < (theirs.created, other) { (name, other) } else { (other, name) };
     let text = format!("this mesh has two Kubernetes clusters: that of {newer} is newer than that of {older}");
@@ -75,7 +78,7 @@ mod tests {
     const OLD: &str = include_str!("../../../tests/node/k3s/client-kubelet.crt");
     const NEW: &str = include_str!("../../../tests/node/k3s/client-kubelet-with-id.crt");
 
-    /// `r` is a rotation of `o`.
+    /// The CA for a letter: `o` is the old one, `n` a new one, and `r` a rotation of `o`. Any other letter has no CA.
     fn authority(letter: char) -> Option<Authority> {
         match letter {
             'o' => Authority::parse(OLD),
@@ -87,6 +90,7 @@ mod tests {
 
     #[test]
     fn a_node_keeps_its_cluster_and_a_new_one_takes_the_larger_or_older() {
+        // The columns: this node's CA, whether it has etcd data, the CAs of the servers, and the servers to avoid.
         for (own, has_data, servers, foreign) in [
             ('?', false, "no", "n"),
             ('?', false, "non", "o"),

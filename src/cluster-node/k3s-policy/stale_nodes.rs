@@ -1,8 +1,8 @@
-//! Corrects the address of a Node whose member has another one now, as after a restore.
+//! Corrects the address in a Kubernetes Node object if the node's mesh address has changed, as after a restore.
 //!
-//! kubelet keeps the addresses that a Node has, and leaves them to k3s's cloud controller. The controller of network
-//! policies runs earlier, finds no interface with that address, and shuts k3s down (`pkg/agent/netpol` of k3s). So the
-//! Node has to be right before the k3s of its member starts.
+//! kubelet does not update the addresses of a Node: it leaves that to k3s's cloud controller. But k3s's network policy
+//! controller runs earlier, finds no interface with the old address, and shuts k3s down (`pkg/agent/netpol` of k3s). So
+//! the Node has to be corrected before k3s starts on that node.
 
 use std::net::Ipv4Addr;
 
@@ -21,7 +21,7 @@ pub fn corrections(nodes: &[Node], census: &Census, own: &str) -> Vec<Chore> {
     nodes.iter().filter_map(|node| correction(node, census, own)).collect()
 }
 
-/// `None` if `node` has the right address, or is being deleted.
+/// The change that corrects `node`; `None` if `node` has the right address, or is being deleted.
 fn correction(node: &Node, census: &Census, own: &str) -> Option<Chore> {
     if node.metadata.deletion_timestamp.is_some() {
         return None;
@@ -33,8 +33,9 @@ fn correction(node: &Node, census: &Census, own: &str) -> Option<Chore> {
     Some(Chore { request: readdress(node, old, new), text })
 }
 
-/// The present address of the member that runs as `node`. A reinstalled machine has only the name of its predecessor.
-/// That one's removal finds the Node by its address, so the address stays.
+/// The present address of the member that runs as `node`. A reinstalled machine has the name of the machine that it
+/// replaces, but must not get its Node. The removal of the old machine finds the Node by the old address, so that
+/// address has to stay.
 fn member_address(node: &Node, census: &Census, own: &str) -> Option<Ipv4Addr> {
     let host = if node.name() == own {
         census.host(&census.own)
@@ -48,7 +49,8 @@ fn member_address(node: &Node, census: &Census, own: &str) -> Option<Ipv4Addr> {
     }
 }
 
-/// A patch of the status may also change annotations. It fails if the Node has changed since it was read.
+/// The request that replaces the address `old` in the status and the annotations of `node`. One patch suffices, since a
+/// patch of the status may also change annotations. The request fails if the Node has changed since it was read.
 fn readdress(node: &Node, old: &str, new: Ipv4Addr) -> Request {
     let new = new.to_string();
     let addresses = node.status.addresses.iter().map(|it| {
@@ -81,7 +83,8 @@ mod tests {
         address(&host(k, "", Presence::Up).id, Subnet::DEFAULT, 0).to_string()
     }
 
-    /// The new address of the Node `name`, which has that of the seed 9. The server `a` has the seed 1.
+    /// The corrected address of the Node `name`. Its old address is that of the identity with the seed 9. The
+    /// correcting server `a` has the seed 1.
     fn corrected(name: &str, others: &[Host]) -> Option<String> {
         let own = host(1, "a", Presence::Up);
         let hosts = [std::slice::from_ref(&own), others].concat();

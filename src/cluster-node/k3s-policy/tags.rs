@@ -1,7 +1,8 @@
 //! The gossip tags about k3s.
 
-/// The gossip tag with the node's role in k3s. It is not signed, but only a holder of the cluster key can set it, and
-/// by default the token is derived from that key anyway. The node's address is signed.
+/// The gossip tag with the node's role in k3s. The tag is not signed. That is acceptable: only a holder of the cluster
+/// key can set it, and by default such a holder can derive the k3s token anyway. The node's address, in contrast, is
+/// signed.
 pub const TAG: &str = "k3s";
 
 /// The values of a node's gossip tags about k3s.

@@ -58,8 +58,8 @@ impl Token {
 
     /// Parses a token in the short or the full form, with any white space around it.
     ///
-    /// Only the password of the full form counts. WireGuard already authenticates the server, and the hash would stop
-    /// every node after `k3s certificate rotate-ca`.
+    /// Only the password of the full form counts. WireGuard already authenticates the server, and a stale CA hash would
+    /// keep every node from starting after `k3s certificate rotate-ca`.
     pub fn parse(text: &str) -> Result<Token, Invalid> {
         let text = text.trim();
         if text.is_empty() {

@@ -1,5 +1,6 @@
-//! Judges a change of k3s against what the node's data last ran with. `node-agent config`, a machine's switch to
-//! another binary, and each start of k3s all ask [`judge`].
+//! Decides whether k3s may start with a new version or new options, by comparing them with those that it last ran with
+//! on this node's data. `node-agent config`, a machine's switch to another binary, and each start of k3s all ask
+//! [`judge`].
 
 use std::collections::BTreeSet;
 
@@ -10,17 +11,20 @@ use crate::role::Role;
 use crate::settings::configuration::ExtraConfig;
 use crate::version::Version;
 
-/// The option of k3s that moves the pods' traffic out of the mesh. It is also the name of its override.
+/// The option of k3s that moves the pods' traffic out of the mesh. The same name in `k3s.ignore` overrides the
+/// objection to the option.
 pub const FLANNEL_EXTERNAL_IP: &str = "flannel-external-ip";
 /// What [`FLANNEL_EXTERNAL_IP`] does.
 pub const FLANNEL_HARM: &str = "sends the pods' traffic outside the mesh, unencrypted";
 const SECRETS_ENCRYPTION: &str = "secrets-encryption";
-/// An override names one minor version, so a forgotten one does not cover the next upgrade.
+/// The prefix of the override for a version in `k3s.ignore`, as in `version-1.34`. An override names one minor version,
+/// so a forgotten override does not also allow the next upgrade.
 const VERSION_OVERRIDE: &str = "version-1.";
 
 /// The snapshot that a server saves before it first runs a new minor version.
 pub const MINOR_SNAPSHOT: &str = "/var/lib/rancher/k3s/server/db/before-minor-upgrade.db";
-/// The same for a patch release, which must not replace the way back from a minor version.
+/// The snapshot that a server saves before it first runs a new patch release. It is a separate file, so that it does
+/// not overwrite the snapshot that is needed to undo a minor upgrade.
 pub const PATCH_SNAPSHOT: &str = "/var/lib/rancher/k3s/server/db/before-patch-upgrade.db";
 
 /// A release that all servers must run before the next minor version, which has a new etcd.
@@ -69,8 +73,9 @@ impl Setup {
         }
     }
 
-    /// The record for data that ran with `last`, and now runs with this setup. `flannel-external-ip` stays allowed,
-    /// because the trial of its removal may be rolled back. A broken binary that names no version erases none.
+    /// The setup to record when k3s runs with this setup on data that last ran with `last`. `flannel-external-ip` stays
+    /// recorded once it was on, so that a change that removes it can still be rolled back. If the binary is broken and
+    /// reports no version, the last version stays recorded.
     #[must_use]
     pub fn after(self, last: Setup) -> Setup {
         Setup {
@@ -93,7 +98,8 @@ pub enum EncryptionKeys {
 }
 
 impl EncryptionKeys {
-    /// The state for this content of the file. Kubernetes writes with the first provider.
+    /// The state for this content of the file. Kubernetes encrypts with the first provider in the file, and the
+    /// provider `identity` does not encrypt.
     pub fn parse(content: &str) -> EncryptionKeys {
         let file: Value = serde_json::from_str(content).unwrap_or_default();
         match file.pointer("/resources/0/providers/0/identity") {
@@ -104,14 +110,15 @@ impl EncryptionKeys {
     }
 }
 
+/// A change of the version or the options of k3s on one node, with the facts that [`judge`] needs.
 #[derive(Clone, Debug)]
 pub struct Transition {
     pub role: Role,
-    /// What its data last ran with; `None` without data, or without a record.
+    /// The setup that the node's data last ran with; `None` without data, or without a record.
     pub last: Option<Setup>,
     /// What is to run.
     pub new: Setup,
-    /// The state of its keys for Secrets.
+    /// The state of the node's keys for the encryption of Secrets.
     pub keys: EncryptionKeys,
     /// The oldest version of the other servers that have answered.
     pub oldest_server: Option<Version>,
@@ -130,7 +137,7 @@ pub enum Objection {
     Refused(Refusal),
 }
 
-/// An objection that waiting does not end.
+/// An objection that does not go away by waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The key of its finding.
@@ -175,7 +182,8 @@ pub fn is_override(name: &str) -> bool {
     is_version || [SECRETS_ENCRYPTION, FLANNEL_EXTERNAL_IP].contains(&name)
 }
 
-/// Allows what runs already or has no record, patch releases, and the next minor version with the servers first.
+/// Checks a change. These are allowed: an unchanged setup, any setup on a node without a record, a patch release, and
+/// the next minor version if the servers are upgraded first.
 pub fn judge(change: &Transition) -> Result<(), Objection> {
     if let Some(last) = change.last
         && change.role == Role::Server
@@ -302,6 +310,7 @@ mod tests {
 
     #[test]
     fn versions_move_by_one_minor_with_the_servers_first() {
+        // The versions lack their leading `1.`. `server` is the oldest version among the other servers, or empty.
         for (role, old, new, server, expected) in [
             (Role::Server, "34.2", "34.9", "33.1", "allowed"),
             (Role::Server, "34.9", "34.2", "", "allowed"),

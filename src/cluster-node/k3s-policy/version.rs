@@ -34,7 +34,7 @@ impl Version {
         self.minor >= 35
     }
 
-    /// Whether it has containerd 2, whose configuration can be extended by further files.
+    /// Whether this k3s has containerd 2, whose configuration can be extended by further files.
     pub(super) fn has_containerd_2(self) -> bool {
         match self.minor {
             31 => self.patch >= 6,
@@ -43,7 +43,7 @@ impl Version {
         }
     }
 
-    /// Whether its configuration of containerd includes the files in `config-v3.toml.d`.
+    /// Whether this k3s's configuration of containerd includes the files in `config-v3.toml.d`.
     pub(super) fn includes_files(self) -> bool {
         match self.minor {
             33 => self.patch >= 10,

@@ -8,9 +8,10 @@ use crate::version::Version;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct VersionReport {
-    /// The version that has last started there.
+    /// The version of k3s that was last started on the node.
     pub version: Option<Version>,
-    /// The last release from the list of an image that has failed its trial there.
+    /// The last k3s release that has failed its trial (the health checks after an upgrade) on the node. This covers
+    /// only the releases in the system image's list of k3s releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed: Option<Version>,
 }

@@ -39,7 +39,7 @@ impl Members {
         self.names.contains(node.name()) || split_id(node.name()).is_some_and(|(stem, _)| self.names.contains(stem))
     }
 
-    /// Whether gossip shows the member of `node` as dead. Kubernetes needs another minute for that.
+    /// Whether gossip shows the member of `node` as dead. Kubernetes takes about a minute longer to notice.
     pub(crate) fn has_lost(&self, node: &Node) -> bool {
         self.has_name_of(node) && !node.has_address_in(&self.alive)
     }
@@ -80,7 +80,8 @@ pub fn of(objects: &Objects, members: &Members, ports: &[OwnPort]) -> Vec<Findin
     all
 }
 
-/// The pods of the dead nodes, and of the budgets that allow no eviction at present.
+/// The pods that the warnings need to read: those on dead nodes, and those covered by a PodDisruptionBudget that allows
+/// no eviction at present.
 pub fn suspects(objects: &Objects, members: &Members) -> Focus {
     let dead = objects.nodes.iter().filter(|node| members.has_lost(node));
     let closed = objects.budgets.iter().filter(|budget| budget.status.disruptions_allowed == 0);
@@ -96,7 +97,8 @@ pub fn port_users(objects: &Objects, ports: &[OwnPort]) -> Focus {
     users.map(|pod| Selection::Labelled(pod.metadata.namespace.clone(), pod.metadata.labels.clone())).collect()
 }
 
-/// The API fills in `hostPort` for the ports of a pod in the host's network.
+/// Whether `pod` occupies the port `own` on its node. This also covers a pod in the host's network, for which the API
+/// fills in `hostPort`. The pods of ServiceLB are skipped, since their Service is reported instead.
 fn uses(pod: &Pod, own: &OwnPort) -> bool {
     let mut ports = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|it| &it.ports);
     !pod.is_finished()
@@ -104,7 +106,8 @@ fn uses(pod: &Pod, own: &OwnPort) -> bool {
         && ports.any(|port| port.host_port == own.number && port.protocol == own.protocol)
 }
 
-/// A single server gets no warning: its owner expects no redundancy.
+/// Warns if the failure of one more server would cost etcd its quorum. A single server gets no warning: its owner
+/// expects no redundancy.
 fn etcd(nodes: &[Node], members: &Members) -> Option<Finding> {
     let servers: Vec<&Node> = nodes.iter().filter(|node| node.metadata.labels.contains_key(ETCD_LABEL)).collect();
     let is_up = |node: &Node| node.is_ready() && node.has_address_in(&members.alive);
@@ -122,7 +125,8 @@ fn etcd(nodes: &[Node], members: &Members) -> Option<Finding> {
     } else {
         format!("bring back or replace {}", names(&down))
     };
-    // In a rolling reboot some server is always down, but none for long.
+    // The key names the servers that are down, so it changes with them. In a rolling reboot some server is always down,
+    // but no single finding then lasts long enough for an alert.
     let key = down.iter().fold("spare".to_owned(), |key, name| format!("{key}/{name}"));
     Some(Finding::warning(Kind::Etcd, key, text, remedy))
 }
@@ -168,7 +172,8 @@ fn still_out_of_service(node: &Node) -> Option<String> {
 fn without_member(node: &Node, members: &Members) -> Option<String> {
     let name = node.name();
     let has_member = members.has_name_of(node) || (node.is_ready() && node.has_address_in(&members.alive));
-    // Another deletion would only hang. The removal says what holds the Node.
+    // A Node that is already being deleted gets no warning: deleting it again would only hang. The removal reports what
+    // blocks that deletion.
     if has_member || node.metadata.deletion_timestamp.is_some() {
         return None;
     }
@@ -184,7 +189,8 @@ fn takes_port(service: &Service, own: &OwnPort, nodes: &[Node], members: &Member
     let Service { spec, status, .. } = service;
     let addresses = || nodes.iter().flat_map(|node| &node.status.addresses).map(|it| &it.address).chain(&members.outer);
 
-    // MetalLB gives a Service an address of its own, on which any port is free.
+    // The Service's port matters only on an address of a node. MetalLB, for example, gives a Service an address of its
+    // own, on which any port is free.
     let ingress = &status.load_balancer.ingress;
     let mut given = ingress.iter().map(|it| &it.ip).chain(&spec.external_ips);
     let is_on_nodes =
@@ -205,8 +211,9 @@ fn claimed_port(objects: &Objects, members: &Members, own: &OwnPort) -> Option<S
         .then(|| format!("the nodes need {protocol} port {number} for {user}; choose another port for {}", names(&all)))
 }
 
-/// The PodDisruptionBudgets that allow no eviction even if all their pods are healthy. An operator such as Longhorn
-/// lifts the budget of its own pods when their node is cordoned, so those do not count. A single node is never drained.
+/// The PodDisruptionBudgets that allow no eviction even if all their pods are healthy. A budget that covers only the
+/// pods of an operator such as Longhorn does not count, because the operator lifts it when their node is cordoned. A
+/// single node is never drained.
 pub fn strict_budgets(Objects { nodes, pods, budgets, .. }: &Objects) -> Vec<String> {
     if nodes.len() <= 1 {
         return Vec::new();
@@ -217,11 +224,13 @@ pub fn strict_budgets(Objects { nodes, pods, budgets, .. }: &Objects) -> Vec<Str
 fn is_strict(budget: &Budget, pods: &[Pod]) -> bool {
     let (finished, live): (Vec<&Pod>, Vec<&Pod>) =
         pods.iter().filter(|pod| covers(budget, pod)).partition(|pod| pod.is_finished());
-    // With a number in `minAvailable`, Kubernetes expects every pod with the labels. Otherwise it counts replicas.
+    // If `minAvailable` is a number, Kubernetes's `expectedPods` counts every pod with the labels, including finished
+    // pods. Otherwise it counts the replicas of their controllers.
     let surplus = if budget.spec.min_available.is_number() { finished.len() } else { 0 };
     let expected = budget.status.expected_pods.saturating_sub(surplus);
 
-    (1..=budget.status.desired_healthy).contains(&expected) && live.into_iter().any(is_plain)
+    let needs_every_pod = (1..=budget.status.desired_healthy).contains(&expected);
+    needs_every_pod && live.into_iter().any(is_plain)
 }
 
 fn covers(budget: &Budget, pod: &Pod) -> bool {
@@ -362,6 +371,8 @@ mod tests {
 
     #[test]
     fn a_budget_is_strict_if_it_needs_all_its_pods() {
+        // The budget selects the label `web`, and expects two pods. The columns: the pod's controller and label, the
+        // budget's `desiredHealthy`, the number of nodes, and the number of strict budgets.
         for (owner, label, desired, nodes, expected) in [
             ("ReplicaSet", "web", 2, 2, 1),
             ("StatefulSet", "web", 3, 2, 1),

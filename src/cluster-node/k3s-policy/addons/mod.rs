@@ -1,9 +1,10 @@
 //! Gives k3s's CoreDNS and Traefik two replicas on different nodes, unless the owner has configured them. Several servers
 //! may do so at once.
 //!
-//! Each start of k3s applies its manifest of CoreDNS as a three-way merge, which keeps the fields that the manifest lacks.
-//! So a patch of the Deployment lasts. Helm would reset a patch of Traefik, or fail on the conflict and reinstall the
-//! chart. So Traefik gets a HelmChartConfig. The API's `managedFields` show which client has written each field.
+//! CoreDNS is changed by a patch of its Deployment. The patch lasts, because k3s applies its manifest at each start as
+//! a three-way merge, which keeps the fields that the manifest lacks. Traefik is changed by a HelmChartConfig instead:
+//! Helm would undo a patch, or fail on the conflict and reinstall the chart. The API's `managedFields` show which
+//! client has written each field, and so what the owner has configured.
 
 mod requests;
 #[cfg(test)]
@@ -24,12 +25,14 @@ pub use requests::{autoscalers, chart_configs, charts, deployments, pods};
 
 /// The annotation in which k3s names the manifest of an object.
 const MANIFEST_ANNOTATION: &str = "objectset.rio.cattle.io/owner-name";
-/// The first minor version of Kubernetes with `nodeTaintsPolicy`. Without it, a replica would be Pending during a drain.
+/// The first minor version of Kubernetes with `nodeTaintsPolicy`. Without that field, a replica would stay Pending
+/// during a drain.
 const TAINTS_POLICY_MINOR: u32 = 26;
 /// No replica is evicted sooner than this after a member came or went, or after another change.
 const EVICTION_DELAY: Duration = Duration::from_secs(30);
 
-/// When a server checks the add-ons. The intervals grow after each change, since a new node needs minutes to be Ready.
+/// When a server checks the add-ons. Checks are frequent after a change, and then become rarer only gradually, since a
+/// new node needs minutes to become Ready.
 #[derive(Debug, Default)]
 pub struct Schedule {
     /// The mesh addresses of the living members.
@@ -46,12 +49,13 @@ impl Schedule {
             self.record_change(now);
         }
 
-        let calm = now.saturating_sub(self.last_change);
-        if now < self.last_round + (calm / 4).clamp(BUSY_INTERVAL, REST_INTERVAL) {
+        let since_change = now.saturating_sub(self.last_change);
+        let interval = (since_change / 4).clamp(BUSY_INTERVAL, REST_INTERVAL);
+        if now < self.last_round + interval {
             return None;
         }
         self.last_round = now;
-        Some(calm)
+        Some(since_change)
     }
 
     /// Records that a chore has succeeded.
@@ -71,24 +75,31 @@ pub struct Addons {
 }
 
 impl Addons {
-    /// Whether the Deployments and the HelmChartConfigs leave nothing to decide, so that the rest need not be read.
+    /// Whether there is no add-on to manage: Traefik has no HelmChartConfig, and both Deployments are missing or
+    /// configured by the owner. The other objects then need not be read.
     pub fn are_absent(&self) -> bool {
         self.config().is_none() && [COREDNS, TRAEFIK].iter().all(|name| self.unconfigured(name).is_none())
     }
 
-    /// Decides on all nodes and the pods of `kube-system`. `alive` has the mesh addresses of the living members, and
-    /// `calm` is the answer of [`Schedule::due`].
-    pub fn chores(&self, nodes: Vec<Node>, pods: Vec<Pod>, alive: &BTreeSet<String>, calm: Duration) -> Vec<Chore> {
+    /// The changes to make. `nodes` are all nodes, and `pods` those of `kube-system`. `alive` has the mesh addresses of
+    /// the living members, and `since_change` is the answer of [`Schedule::due`].
+    pub fn chores(
+        &self,
+        nodes: Vec<Node>,
+        pods: Vec<Pod>,
+        alive: &BTreeSet<String>,
+        since_change: Duration,
+    ) -> Vec<Chore> {
         let away = nodes
             .iter()
             .filter(|node| !node.has_address_in(alive))
             .filter_map(|node| Some(node.mesh_address()?.to_owned()))
             .collect();
         let view = View { nodes, pods, away, ..View::default() };
-        [self.coredns(&view, calm), self.traefik(&view, calm)].into_iter().flatten().collect()
+        [self.coredns(&view, since_change), self.traefik(&view, since_change)].into_iter().flatten().collect()
     }
 
-    fn coredns(&self, view: &View, calm: Duration) -> Option<Chore> {
+    fn coredns(&self, view: &View, since_change: Duration) -> Option<Chore> {
         let deployment = self.unconfigured(COREDNS).filter(|it| is_from_manifest(&it.metadata))?;
         let is_doubled = deployment.spec.replicas == 2 && is_ours(&deployment.metadata, |it| it.replicas.is_some());
         if !is_doubled {
@@ -98,10 +109,10 @@ impl Addons {
         if has_one_host(deployment, view) {
             return Some(requests::halve_coredns(deployment));
         }
-        separate(deployment, view, calm)
+        separate(deployment, view, since_change)
     }
 
-    fn traefik(&self, view: &View, calm: Duration) -> Option<Chore> {
+    fn traefik(&self, view: &View, since_change: Duration) -> Option<Chore> {
         let chart = self.charts.iter().find(|it| it.metadata.name == TRAEFIK);
         let is_bundled = chart.is_some_and(|it| is_from_manifest(&it.metadata) && !is_owners(&it.metadata, has_values));
         let policy = chart.map_or("", |it| &it.spec.failure_policy);
@@ -116,13 +127,15 @@ impl Addons {
         if !is_ours(config, |it| it.values_content.is_some()) {
             return None;
         }
-        // Helm would merge the owner's values with these, and two replicas cannot share a volume or ACME's account.
-        // k3s has no HelmChartConfig of its own, so what it applies here is a manifest of the owner.
+        // If the owner has added values, ours are removed. Helm would merge both, and two replicas cannot share a
+        // volume or an ACME account that the owner may have configured. Here k3s counts as the owner, too: it ships no
+        // HelmChartConfig, so one that it applies comes from a manifest of the owner.
         if config.managed_fields.iter().any(|entry| entry.manager != FIELD_MANAGER && has_values(&entry.fields.spec)) {
             return Some(requests::yield_traefik(config));
         }
-        // The API fills a missing policy with `reinstall`, and that of a HelmChartConfig overrides the chart's. After a
-        // failed upgrade, Helm would then uninstall Traefik and its Service.
+        // The HelmChartConfig needs the chart's `failurePolicy`. The API defaults a missing policy to `reinstall`, and
+        // the policy of a HelmChartConfig overrides the chart's. After a failed upgrade, Helm would then uninstall
+        // Traefik and its Service.
         let has_other_policy = !policy.is_empty() && spec.failure_policy != policy;
         if is_bundled && has_other_policy && !is_owners(config, |it| it.failure_policy.is_some()) {
             return Some(requests::copy_failure_policy(config, policy));
@@ -130,7 +143,7 @@ impl Addons {
         if !is_bundled || has_one_host(deployment?, view) {
             return Some(requests::halve_traefik(config));
         }
-        separate(deployment?, view, calm)
+        separate(deployment?, view, since_change)
     }
 
     fn config(&self) -> Option<&HelmObject> {
@@ -148,7 +161,8 @@ impl Addons {
     }
 }
 
-/// k3s names the manifest like the object. An owner's replacement needs another file name, or `disable` would delete it.
+/// Whether the object comes from k3s's bundled manifest, which has the same name as the object. An owner's replacement
+/// always has another file name, because k3s's option `disable` would otherwise delete it.
 fn is_from_manifest(object: &Metadata) -> bool {
     object.annotations.get(MANIFEST_ANNOTATION) == Some(&object.name)
 }
@@ -172,6 +186,7 @@ fn template(deployment: &Deployment) -> Pod {
     Pod { spec: deployment.spec.template.spec.clone(), ..Pod::default() }
 }
 
+/// Whether the Deployment has one replica, all nodes support `nodeTaintsPolicy`, and at least two nodes can run it.
 fn can_double(deployment: &Deployment, view: &View) -> bool {
     let pod = template(deployment);
     let version = |node: &Node| Version::parse(&node.status.node_info.kubelet_version);
@@ -180,7 +195,8 @@ fn can_double(deployment: &Deployment, view: &View) -> bool {
         && view.nodes.iter().filter(|node| view.takes_pods(node) && placement::suits(&pod, node)).count() > 1
 }
 
-/// A node that is only down or cordoned still counts, so that a reboot causes no rollout.
+/// Whether exactly one node suits the Deployment's pods. A node that is only down or cordoned still counts, so that a
+/// reboot causes no rollout.
 fn has_one_host(deployment: &Deployment, view: &View) -> bool {
     let pod = template(deployment);
     view.nodes.iter().filter(|node| suits_when_up(&pod, node)).count() == 1
@@ -193,8 +209,9 @@ fn suits_when_up(pod: &Pod, node: &Node) -> bool {
     placement::suits(pod, &node)
 }
 
-/// Evicts one of two replicas that came to share a node while the others were away. All servers choose the same one.
-fn separate(deployment: &Deployment, view: &View, calm: Duration) -> Option<Chore> {
+/// Evicts one of two replicas that share a node, which happens while the other nodes are down. All servers choose the
+/// same replica.
+fn separate(deployment: &Deployment, view: &View, since_change: Duration) -> Option<Chore> {
     let running = || view.pods.iter().filter(|pod| !pod.is_finished());
     let replicas = running().filter(|pod| placement::matches(&deployment.spec.selector, &pod.metadata.labels));
     let [stays, moves] = Vec::from_iter(replicas)[..] else { return None };
@@ -202,7 +219,8 @@ fn separate(deployment: &Deployment, view: &View, calm: Duration) -> Option<Chor
 
     let placed: Vec<Placed<'_>> = running().filter_map(|pod| Some((pod, view.node_of(pod)?))).collect();
     let mut others = view.nodes.iter().filter(|other| other.name() != node.name() && view.takes_pods(other));
-    let is_steady = calm >= EVICTION_DELAY && stays.is_sibling(moves) && stays.is_serving() && moves.is_serving();
+    let is_steady =
+        since_change >= EVICTION_DELAY && stays.is_sibling(moves) && stays.is_serving() && moves.is_serving();
     if !is_steady || !others.any(|other| placement::fits(moves, other, &placed)) {
         return None;
     }

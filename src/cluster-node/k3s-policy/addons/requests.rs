@@ -56,7 +56,8 @@ pub fn pods() -> Request {
     Request::get("/api/v1/namespaces/kube-system/pods")
 }
 
-/// k3s's constraint also counts nodes that are cordoned or dead, and would keep a replica Pending for them.
+/// Gives CoreDNS two replicas. k3s's topology spread constraint also counts nodes that are cordoned or dead, and would
+/// keep a replica Pending for them. So the constraint is changed to honor taints.
 pub(super) fn double_coredns(deployment: &Deployment) -> Chore {
     let mut spec = json!({"replicas": 2});
     if deployment.spec.template.spec.topology_spread_constraints.iter().any(|it| it.topology_key == HOSTNAME_LABEL) {
@@ -73,7 +74,7 @@ pub(super) fn halve_coredns(deployment: &Deployment) -> Chore {
     Chore { request, text: "only one node can run CoreDNS: removing its second replica".to_owned() }
 }
 
-/// `policy` is the `failurePolicy` of the chart.
+/// Gives Traefik two replicas by creating a HelmChartConfig. `policy` is the `failurePolicy` of the chart.
 pub(super) fn double_traefik(policy: &str) -> Chore {
     let mut config = json!({
         "apiVersion": "helm.cattle.io/v1",
@@ -100,6 +101,7 @@ pub(super) fn halve_traefik(config: &Metadata) -> Chore {
     Chore { request, text: "k3s's Traefik needs no second replica: deleting its HelmChartConfig".to_owned() }
 }
 
+/// Removes the values that node-agent has written, so that only the owner's values apply.
 pub(super) fn yield_traefik(config: &Metadata) -> Chore {
     let request = patch(Patch::Merge, CONFIGS_PATH, config, &json!({"valuesContent": null}));
     Chore {

@@ -1,4 +1,4 @@
-//! Shows a server the add-ons as k3s deploys them, as owners change them, and after a drain.
+//! Tests a server's decisions about the add-ons: as k3s deploys them, as owners change them, and after a drain.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,10 +11,12 @@ const DOUBLE_COREDNS: &str = "several nodes can run CoreDNS: giving it two repli
 const DOUBLE_TRAEFIK: &str = "several nodes can run Traefik: giving it two replicas";
 const HALVE_TRAEFIK: &str = "k3s's Traefik needs no second replica: deleting its HelmChartConfig";
 
+/// One living member for each letter. The letter is also its address.
 fn members(names: &str) -> BTreeSet<String> {
     names.chars().map(String::from).collect()
 }
 
+/// One Ready node for each letter. The letter is its name and its address.
 fn nodes(names: &str) -> Vec<Node> {
     let node = |name| {
         let status = json!({
@@ -40,7 +42,7 @@ fn write(object: &mut Metadata, manager: &str, fields: &Value) {
     object.managed_fields.push(from_value(json!({"manager": manager, "fieldsV1": {"f:spec": fields}})).unwrap());
 }
 
-/// CoreDNS is the first Deployment, and Traefik the second.
+/// The add-ons as k3s deploys them. CoreDNS is the first Deployment, and Traefik the second.
 fn bundled() -> Addons {
     let metadata = |name: &str, manager: &str, fields: Value| {
         let fields = json!([{"manager": manager, "fieldsV1": {"f:spec": fields}}]);
@@ -63,6 +65,7 @@ fn configure_traefik(addons: &mut Addons, manager: &str) {
     write(&mut addons.configs[0].metadata, manager, &json!({"f:valuesContent": {}}));
 }
 
+/// The add-ons after a server has given each a second replica.
 fn doubled() -> Addons {
     let mut addons = bundled();
     for deployment in &mut addons.deployments {
@@ -84,6 +87,7 @@ fn replicas(addon: &str, nodes: &str) -> Vec<Pod> {
     nodes.chars().enumerate().map(pod).collect()
 }
 
+/// The log lines of the changes that a server makes. Only the members `a` and `b` are alive, so a node `z` is down.
 fn chores(addons: &Addons, nodes: Vec<Node>, pods: Vec<Pod>) -> Vec<String> {
     addons.chores(nodes, pods, &members("ab"), EVICTION_DELAY).into_iter().map(|chore| chore.text).collect()
 }
@@ -131,7 +135,7 @@ fn a_deployment_that_the_owner_has_changed_stays_as_it_is() {
 
 #[test]
 fn an_addon_that_the_owner_has_configured_or_replaced_stays_as_it_is() {
-    let left = |change: fn(&mut Addons)| {
+    let chores_after = |change: fn(&mut Addons)| {
         let mut addons = bundled();
         change(&mut addons);
         chores(&addons, nodes("ab"), Vec::new())
@@ -146,13 +150,16 @@ fn an_addon_that_the_owner_has_configured_or_replaced_stays_as_it_is() {
         addons.deployments[1].spec.template.spec = from_value(spec).unwrap();
     }
 
-    assert_eq!(left(autoscale), [DOUBLE_TRAEFIK]);
-    assert_eq!(left(|it| it.deployments[0].metadata.annotations.clear()), [DOUBLE_TRAEFIK]);
-    assert_eq!(left(|it| it.deployments[0].spec.replicas = 3), [DOUBLE_TRAEFIK]);
-    assert_eq!(left(persist), [DOUBLE_COREDNS]);
-    assert_eq!(left(|it| configure_traefik(it, "deploy@a")), [DOUBLE_COREDNS]);
-    assert_eq!(left(|it| write(&mut it.charts[0].metadata, "kubectl-edit", &json!({"f:set": {}}))), [DOUBLE_COREDNS]);
-    assert_eq!(left(|it| it.charts.clear()), [DOUBLE_COREDNS]);
+    assert_eq!(chores_after(autoscale), [DOUBLE_TRAEFIK]);
+    assert_eq!(chores_after(|it| it.deployments[0].metadata.annotations.clear()), [DOUBLE_TRAEFIK]);
+    assert_eq!(chores_after(|it| it.deployments[0].spec.replicas = 3), [DOUBLE_TRAEFIK]);
+    assert_eq!(chores_after(persist), [DOUBLE_COREDNS]);
+    assert_eq!(chores_after(|it| configure_traefik(it, "deploy@a")), [DOUBLE_COREDNS]);
+    assert_eq!(
+        chores_after(|it| write(&mut it.charts[0].metadata, "kubectl-edit", &json!({"f:set": {}}))),
+        [DOUBLE_COREDNS]
+    );
+    assert_eq!(chores_after(|it| it.charts.clear()), [DOUBLE_COREDNS]);
     assert!(Addons::default().are_absent());
     assert!(!bundled().are_absent());
 }
@@ -193,6 +200,7 @@ fn replicas_on_one_node_are_separated_while_both_serve() {
     assert_eq!(chores(&doubled(), nodes("ab"), pods.clone()), ["b runs both replicas of traefik: moving /traefik-1"]);
     assert!(doubled().chores(nodes("ab"), pods, &members("ab"), EVICTION_DELAY / 2).is_empty());
 
+    // Nothing is evicted if a replica is not ready, is terminating or is of another revision, or if there is a third.
     let changes: [fn(&mut Vec<Pod>); 4] = [
         |pods| pods[0].status.conditions.clear(),
         |pods| pods[0].metadata.deletion_timestamp = Some(String::new()),
@@ -209,6 +217,7 @@ fn replicas_on_one_node_are_separated_while_both_serve() {
 #[test]
 fn the_looks_become_rare_until_a_member_comes() {
     let mut schedule = Schedule::default();
+    // The seconds at which a check is due, if the schedule is asked every 5 s.
     let mut looks = |times: std::ops::Range<u64>, alive: &str| {
         let times = times.step_by(5).filter(|secs| schedule.due(Duration::from_secs(*secs), &members(alive)).is_some());
         Vec::from_iter(times)

@@ -1,5 +1,5 @@
-//! What a stopping node tells the API in kubelet's place: that its remaining pods take no more requests, and that its
-//! terminating pods have ended.
+//! The requests that a stopping node sends to the API on behalf of its kubelet. They say that its remaining pods take
+//! no more requests, and that its terminating pods have ended.
 
 use std::collections::BTreeSet;
 

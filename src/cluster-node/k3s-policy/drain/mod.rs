@@ -23,7 +23,8 @@ use placement::Placed;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the API may fail before the drain gives up.
 const API_TIMEOUT: Duration = Duration::from_secs(30);
-/// In a shutdown the drain gives up after this many failed rounds, or a third of its time: the pods need the rest.
+/// In a shutdown the drain gives up after this many failed rounds, or after a third of its time. The pods need the
+/// remaining time to stop.
 const MAX_SHUTDOWN_FAILURES: usize = 3;
 /// How long the drain waits for replacements after the last evicted pod has ended.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,13 +34,15 @@ const KILL_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why a node is drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It shuts down, whatever the outcome. A pod whose eviction is still refused in the last quarter of the time is
-    /// deleted: it ends anyway, and its controller would otherwise wait five minutes before replacing it.
+    /// The node shuts down, whatever the outcome. A pod whose eviction is still refused in the last quarter of the time
+    /// is deleted: the pod ends anyway, and its controller would otherwise wait five minutes before replacing it.
     Shutdown,
     Maintenance,
-    /// It reboots if the outcome allows that. So PodDisruptionBudgets must also allow the end of the pods that stay.
+    /// The node reboots if the outcome allows that. The reboot also ends the pods that stay on the node, so their
+    /// PodDisruptionBudgets are checked too.
     Upgrade,
-    /// It leaves the cluster. The pods that cannot move are evicted, too, or they would run beside their replacements.
+    /// The node leaves the cluster. The pods that cannot move are evicted, too. Otherwise they would keep running
+    /// beside their replacements.
     Removal,
 }
 
@@ -102,7 +105,7 @@ impl Removal {
     }
 }
 
-/// What the caller does next. It answers each action but the last with an [`Event`].
+/// What the caller does next. The caller reports the result of each action, except for `Finish`, as an [`Event`].
 #[derive(Debug)]
 pub enum Action {
     /// Waits for this time, and then reads a [`View`].
@@ -148,7 +151,8 @@ struct Tracked {
     /// The pod, as last seen before its removal.
     pod: Pod,
     verdict: Verdict,
-    /// The last request for it. The API may have performed a request whose answer was an error.
+    /// The method of the last request to remove the pod. The API may have performed a request whose answer was an
+    /// error.
     asked: Option<Method>,
     /// The error of that request.
     refusal: Option<String>,
@@ -169,7 +173,7 @@ pub struct Drain {
     purpose: Purpose,
     /// The time for moving the pods.
     within: Duration,
-    /// When the drain ends. Pods that use their grace period move it from `within` towards `limit`.
+    /// When the drain ends. This starts as `within`, and is postponed up to `limit` while pods use their grace period.
     deadline: Duration,
     limit: Duration,
     /// When each pod began to terminate, as far as this drain has seen, by uid.
@@ -183,7 +187,7 @@ pub struct Drain {
     /// The errors since the last view of the cordoned node, and the time of that view.
     failures: Vec<String>,
     last_success: Option<Duration>,
-    /// Since when only replacements are awaited.
+    /// Since when no pod has to leave the node any more, so that the drain waits only for replacements.
     empty_since: Option<Duration>,
 }
 
@@ -219,7 +223,8 @@ impl Drain {
         match event {
             Event::Observed(Err(cause)) | Event::Cordoned(Err(cause)) => self.failed(now, cause.to_string()),
             Event::Observed(Ok(view)) => self.observed(now, view),
-            // Of two nodes that stop at once, at least one sees the other's cordon in this second view.
+            // Read the cluster again after the cordon. If two nodes stop at once, at least one then sees the other's
+            // cordon.
             Event::Cordoned(Ok(())) => self.observe(now, Duration::ZERO),
             Event::VolumesRead(volumes) => {
                 self.volumes.extend(volumes);
@@ -229,7 +234,8 @@ impl Drain {
                 for (removal, result) in results {
                     let Some(tracked) = self.tracked.get_mut(&removal.uid) else { continue };
                     tracked.is_removed = result.is_ok() && removal.method != Method::DryRun;
-                    // The deadline cuts the last request short, and its error would hide a budget's refusal.
+                    // At the deadline, the earlier error is kept. The deadline cuts the last request short, and that
+                    // timeout would hide the refusal by a PodDisruptionBudget.
                     tracked.refusal = match (result, tracked.refusal.take()) {
                         (Ok(()), _) => None,
                         (Err(_), Some(earlier)) if now >= self.deadline => Some(earlier),
@@ -252,7 +258,7 @@ impl Drain {
             return Action::Observe(pause);
         }
 
-        // The deadline cuts the last request short, which says nothing about the API.
+        // One failure does not count as an error of the API: the deadline may have cut the last request short.
         let is_broken = self.last_success.is_none() || self.failures.len() > 1;
         if !is_broken {
             return Action::Finish(self.outcome(None));
@@ -263,10 +269,10 @@ impl Drain {
 
     fn failed(&mut self, now: Duration, cause: String) -> Action {
         self.failures.push(cause.clone());
-        let lasts = now.saturating_sub(self.last_success.unwrap_or_default());
+        let failing_for = now.saturating_sub(self.last_success.unwrap_or_default());
         let gives_up = match self.purpose {
-            Purpose::Shutdown => self.failures.len() >= MAX_SHUTDOWN_FAILURES || lasts >= self.within / 3,
-            Purpose::Maintenance | Purpose::Upgrade | Purpose::Removal => lasts >= API_TIMEOUT,
+            Purpose::Shutdown => self.failures.len() >= MAX_SHUTDOWN_FAILURES || failing_for >= self.within / 3,
+            Purpose::Maintenance | Purpose::Upgrade | Purpose::Removal => failing_for >= API_TIMEOUT,
         };
         if gives_up { Action::Finish(self.outcome(Some(cause))) } else { self.observe(now, POLL_INTERVAL) }
     }
@@ -306,7 +312,8 @@ impl Drain {
             Some(_) if self.view.nodes.len() == 1 => {
                 return Action::Finish(Outcome { is_alone: true, ..Outcome::default() });
             }
-            // Another server may have completed a cancellation, and nothing would undo a second cordon.
+            // The node was uncordoned during its removal: another server may have cancelled the removal. It is not
+            // cordoned again, because nothing would undo that second cordon.
             Some(own) if !own.spec.unschedulable && self.purpose == Purpose::Removal && self.last_success.is_some() => {
                 return Action::Finish(self.outcome(Some("the node was uncordoned".to_owned())));
             }
@@ -340,6 +347,7 @@ impl Drain {
             .filter(|pod| !pod.is_terminating())
             .map(|pod| (pod.metadata.uid.clone(), pod.clone()))
             .collect();
+        // A pod that no longer runs stays tracked only if this drain has tried to remove it.
         self.tracked.retain(|uid, tracked| {
             tracked.is_removed |= !running.contains_key(uid);
             running.contains_key(uid) || tracked.asked.is_some_and(|method| method != Method::DryRun)
@@ -375,6 +383,7 @@ impl Drain {
 
         let since = if is_empty { self.empty_since.unwrap_or(now) } else { now };
         let is_settled = is_empty && (!self.awaits_replacement() || now >= since + REPLACEMENT_TIMEOUT);
+        // Before a reboot, a dry run asks whether the budgets allow the end of the pods that stay.
         if is_settled && self.purpose == Purpose::Upgrade && self.targets().next().is_some() {
             let unchecked = present().filter(|tracked| !tracked.is_cleared_for_reboot());
             removals.extend(unchecked.map(|tracked| removal(&tracked.pod, Method::DryRun)));
@@ -397,8 +406,9 @@ impl Drain {
         Removal { grace_period: is_capped.then_some(MAX_GRACE_PERIOD), ..removal }
     }
 
-    /// Postpones the deadline while a pod uses its grace period. If k3s stopped now, the pod would get its hook and its
-    /// signal a second time. And a StatefulSet starts a replacement only after the API has seen the pod end.
+    /// Postpones the deadline while a pod uses its grace period. If k3s stopped during that time, the pod would get its
+    /// preStop hook and its signal a second time. A pod of a StatefulSet postpones the deadline from the start, because
+    /// its replacement is created only after the API has seen the pod end.
     fn extend(&mut self, now: Duration) {
         let is_late = now + POLL_INTERVAL >= self.within;
         let is_awaited = |pod: &&Pod| is_late || pod.is_controlled_by("StatefulSet");
@@ -452,6 +462,7 @@ impl Drain {
             return stay(Obstacle::NoOtherNode);
         }
 
+        // The pod replaces one that this drain has evicted, and was scheduled to this node again.
         let is_back = self.is_new(pod) && self.removed().any(|tracked| tracked.pod.is_sibling(pod));
         if pod.names_its_node() || is_back {
             return stay(Obstacle::Returns);
@@ -506,6 +517,7 @@ impl Drain {
             self.is_new(pod) && self.is_on_target(pod) && !pod.is_terminating() && pod.status.phase != "Failed"
         };
         let mut new: Vec<&Pod> = self.view.pods.iter().filter(is_candidate).collect();
+        // Running replacements are assigned first, and to the pods that were expected to move.
         new.sort_by_key(|pod| !runs(pod));
         let mut removed: Vec<&Tracked> = self.removed().collect();
         removed.sort_by_key(|tracked| tracked.verdict != Verdict::Move);
@@ -524,8 +536,8 @@ impl Drain {
         fates
     }
 
-    /// Whether a replacement is still expected. If this node is the only server, nothing schedules a pod or adds it to
-    /// a Service after its stop.
+    /// Whether a replacement is still expected. The drain waits for it, because this node may be the only server. After
+    /// the node has stopped, nothing would then schedule the replacement or add it to a Service.
     fn awaits_replacement(&self) -> bool {
         if self.targets().next().is_none() {
             return false;
@@ -540,10 +552,10 @@ impl Drain {
     fn outcome(&self, error: Option<String>) -> Outcome {
         let mut pods: Vec<_> = self.replacements().into_iter().map(|(it, fate)| (it.pod.name(), fate)).collect();
 
-        let is_checked = self.purpose == Purpose::Upgrade && self.targets().next().is_some();
+        let needs_dry_run = self.purpose == Purpose::Upgrade && self.targets().next().is_some();
         for tracked in self.tracked.values().filter(|tracked| !tracked.is_removed) {
             let fate = match (&tracked.verdict, &tracked.refusal) {
-                (Verdict::Stay(obstacle), _) if !is_checked || tracked.is_cleared_for_reboot() => {
+                (Verdict::Stay(obstacle), _) if !needs_dry_run || tracked.is_cleared_for_reboot() => {
                     Fate::Stays(obstacle.clone())
                 }
                 (Verdict::Wait(cause), _) | (_, Some(cause)) => Fate::Blocked(cause.clone()),
@@ -554,7 +566,8 @@ impl Drain {
         pods.sort();
 
         let is_removed = |pod: &Pod| self.tracked.get(&pod.metadata.uid).is_some_and(|tracked| tracked.is_removed);
-        let named = |is: fn(&Tracked) -> bool| self.removed().filter(|it| is(it)).map(|it| it.pod.name()).collect();
+        let removed_names =
+            |selects: fn(&Tracked) -> bool| self.removed().filter(|it| selects(it)).map(|it| it.pod.name()).collect();
         Outcome {
             is_alone: false,
             error,
@@ -564,8 +577,8 @@ impl Drain {
                 .filter(|pod| pod.is_terminating() || is_removed(pod))
                 .map(Pod::name)
                 .collect(),
-            deleted: named(|tracked| tracked.asked == Some(Method::Delete)),
-            scratch: named(|tracked| tracked.pod.has_scratch_volume()),
+            deleted: removed_names(|tracked| tracked.asked == Some(Method::Delete)),
+            scratch: removed_names(|tracked| tracked.pod.has_scratch_volume()),
         }
     }
 }

@@ -215,7 +215,7 @@ objects! {
     AutoscalerSpec { scale_target_ref: Target, }
     /// A HelmChart or a HelmChartConfig of k3s.
     HelmObject { metadata: Metadata, spec: HelmSpec, }
-    /// The `spec` of both.
+    /// The `spec` of a HelmChart or a HelmChartConfig.
     HelmSpec { failure_policy: String, }
     /// The Secret in which Helm stores a revision of a release.
     HelmRelease { metadata: Metadata, }
@@ -379,7 +379,7 @@ impl Node {
         self.status.addresses.iter().any(|it| addresses.contains(&it.address))
     }
 
-    /// Whether its owner keeps ordinary pods off it with a taint.
+    /// Whether the owner has tainted the node to keep ordinary pods off it.
     pub(crate) fn is_dedicated(&self) -> bool {
         self.spec.taints.iter().any(|it| it.effect != "PreferNoSchedule" && !it.key.starts_with("node.kubernetes.io/"))
     }
@@ -419,7 +419,8 @@ impl Pod {
         self.controller().is_some_and(|owner| owner.kind == kind)
     }
 
-    /// Whether it is a live pod of a Deployment that has no data, and no `nodeName` that ties it to its node.
+    /// Whether the pod can be replaced on any node: it is a live pod of a Deployment, has no data, and has no
+    /// `nodeName` that ties it to its node.
     pub(crate) fn is_replaceable(&self) -> bool {
         self.is_controlled_by("ReplicaSet")
             && !(self.is_finished() || self.is_terminating() || self.names_its_node())
@@ -446,7 +447,7 @@ impl Pod {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
 
-    /// The grace period of its deletion, or else the one that it asks for.
+    /// The grace period of the pod's deletion if it is being deleted, otherwise the one in its spec.
     pub(crate) fn grace_period(&self) -> Duration {
         let seconds = self.metadata.deletion_grace_period_seconds.or(self.spec.termination_grace_period_seconds);
         seconds.map_or(Duration::ZERO, Duration::from_secs)
@@ -472,7 +473,8 @@ impl Pod {
         self.is_serving() && ready.and_then(|it| it.last_transition_time.as_deref()).is_some_and(|since| since < time)
     }
 
-    /// Whether its template names the node. The scheduler's binding leaves no entry in `managedFields`.
+    /// Whether the pod's template has set `nodeName`. Only then does `managedFields` list that field: the scheduler's
+    /// binding leaves no entry there.
     pub(crate) fn names_its_node(&self) -> bool {
         self.metadata.managed_fields.iter().any(|entry| entry.fields.spec.node_name.is_some())
     }
@@ -482,7 +484,8 @@ impl Pod {
         sources.map(|source| Claim { namespace: self.metadata.namespace.clone(), name: source.claim_name.clone() })
     }
 
-    /// Whether it can write to a volume that outlives it. A type that is not known counts as such a volume.
+    /// Whether the pod can write to a volume that outlives the pod. A volume of an unknown type is assumed to outlive
+    /// it.
     pub(crate) fn has_data(&self) -> bool {
         self.writable_host_path().is_some() || self.spec.volumes.iter().any(|it| holds_data(it) && self.may_write(it))
     }
@@ -493,7 +496,7 @@ impl Pod {
         mounts.any(|mount| mount.name == volume.name && !mount.read_only)
     }
 
-    /// A path of the host in which it can store data.
+    /// A host path in which the pod can store data, if it mounts one.
     pub(crate) fn writable_host_path(&self) -> Option<&str> {
         let is_system = |path: &str| SYSTEM_PATHS.iter().any(|system| Path::new(path).starts_with(system));
         self.spec.volumes.iter().find_map(|volume| {
@@ -503,7 +506,7 @@ impl Pod {
         })
     }
 
-    /// Whether it has a volume on disk that is deleted with it.
+    /// Whether the pod has a volume on disk that is deleted together with the pod.
     pub(crate) fn has_scratch_volume(&self) -> bool {
         self.spec.volumes.iter().any(|volume| {
             volume.ephemeral.is_some() || volume.empty_dir.as_ref().is_some_and(|source| source.medium.is_empty())

@@ -14,7 +14,7 @@ pub enum Obstacle {
     NoController,
     /// Its replacement would run on this node again.
     Returns,
-    /// Other nodes take pods, but not this one.
+    /// Other nodes take pods, but none of them fits this pod.
     NoFit,
     /// No other node is up, Ready and schedulable.
     NoOtherNode,
@@ -27,7 +27,8 @@ pub enum Fate {
     Moved,
     /// Its replacement starts on another Ready node.
     Starting,
-    /// It was evicted, and this node may not see where its replacement runs.
+    /// The pod was evicted. This node cannot list the pods of other nodes, so it does not know where the replacement
+    /// runs.
     Evicted,
     /// It was evicted, and no other node has a replacement.
     Waiting,
@@ -60,7 +61,7 @@ impl Outcome {
         self.error.is_none() && !self.pods.iter().any(|(_, fate)| matches!(fate, Fate::Blocked(_)))
     }
 
-    /// Whether no pod depends on this node any more, as far as it can see.
+    /// Whether no pod depends on this node any more, as far as the node can tell.
     pub fn is_complete(&self) -> bool {
         let has_left = |fate: &Fate| matches!(fate, Fate::Moved | Fate::Starting | Fate::Evicted);
         self.error.is_none() && self.pods.iter().all(|(_, fate)| has_left(fate))

@@ -11,8 +11,9 @@ pub(crate) type Placed<'a> = (&'a Pod, &'a Node);
 /// Whether `node` can run a replacement of `pod` besides the pods `placed`. Volumes are not checked.
 pub(crate) fn fits(pod: &Pod, node: &Node, placed: &[Placed<'_>]) -> bool {
     let neighbours = || placed.iter().filter(|(_, other)| other.name() == node.name()).map(|(pod, _)| *pod);
+    let shares_host_port = |other: &Pod| host_ports(pod).any(|port| host_ports(other).any(|taken| taken == port));
     suits(pod, node)
-        && neighbours().all(|other| host_ports(pod).all(|port| host_ports(other).all(|taken| taken != port)))
+        && !neighbours().any(shares_host_port)
         && has_capacity(pod, node, neighbours())
         && meets_pod_affinity(pod, node, placed)
 }
@@ -48,7 +49,8 @@ pub(crate) fn admits(affinity: &NodeAffinity, node: &Node) -> bool {
     selector.node_selector_terms.iter().any(|term| term_matches(term, node))
 }
 
-/// A term without requirements matches no node. The only field that a term may name is the node's name.
+/// Whether `node` matches one term of a node affinity. A term without requirements matches no node. The only field that
+/// a term may name is the node's name.
 fn term_matches(term: &NodeTerm, node: &Node) -> bool {
     !(term.match_expressions.is_empty() && term.match_fields.is_empty())
         && term.match_expressions.iter().all(|it| holds(it, node.metadata.labels.get(&it.key)))
@@ -83,7 +85,8 @@ fn has_capacity<'a>(pod: &Pod, node: &Node, neighbours: impl Iterator<Item = &'a
     })
 }
 
-/// What the pod needs of each resource, in thousandths. An init container runs alone, unless it is a sidecar.
+/// What the pod needs of each resource, in thousandths. Containers and sidecars run together, so their requests add up.
+/// Any other init container runs alone, so its request counts only if it exceeds that sum.
 fn requests(pod: &Pod) -> BTreeMap<&str, u128> {
     let (sidecars, alone): (Vec<&Container>, Vec<&Container>) =
         pod.spec.init_containers.iter().partition(|container| container.restart_policy == "Always");
@@ -98,9 +101,11 @@ fn requests(pod: &Pod) -> BTreeMap<&str, u128> {
     all
 }
 
-/// Parses a quantity such as `250m`, `1536Mi` or `1e3`. The API writes it without a fraction.
+/// Parses a quantity such as `250m`, `1536Mi` or `1e3` into thousandths of its unit. The API writes quantities without
+/// a decimal point.
 pub(crate) fn thousandths(quantity: &str) -> u128 {
     let (digits, suffix) = quantity.split_at(quantity.find(|c: char| !c.is_ascii_digit()).unwrap_or(quantity.len()));
+    // The position of a suffix in its list is its power of 1024 or of 1000.
     let position = |suffixes: [&'static str; 7]| suffixes.into_iter().zip(0..).find(|(known, _)| *known == suffix);
     let factor = if let Some((_, power)) = position(["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {
         1000 * 1024_u128.pow(power)

@@ -45,7 +45,9 @@ impl Cordoner {
 /// Whether a drain has cordoned `node`, and not its owner. `has_marker`: whether the node has the file with which
 /// earlier versions recorded that.
 pub fn is_cordoned_by_drain(node: &Node, has_marker: bool) -> bool {
-    // The annotation outlasts a `kubectl uncordon`. After another `kubectl cordon` the field has another manager.
+    // The annotation alone proves nothing, because it outlasts a `kubectl uncordon`. If the owner then cordons the node
+    // again, the field `unschedulable` has another manager. `ancient-changes` is the manager under which the API merges
+    // old entries.
     let mut managers = node.metadata.managed_fields.iter().filter(|entry| entry.fields.spec.unschedulable.is_some());
     let is_taken_over = managers.any(|entry| ![FIELD_MANAGER, "ancient-changes"].contains(&entry.manager.as_str()));
     let by_itself = if Cordoner::Itself.has_marked(node) { !is_taken_over } else { has_marker };
@@ -107,7 +109,8 @@ pub fn jobs() -> Request {
     Request::get("/apis/batch/v1/jobs")
 }
 
-/// Removes the `NoExecute` taint `key` from `node`, unless that has changed since it was read.
+/// Removes the `NoExecute` taint `key` from `node`. The request fails if the taint's position has changed since the
+/// node was read.
 pub fn untaint(node: &Node, key: &str) -> Request {
     let indices = node.spec.taints.iter().enumerate().rev().filter(|(_, it)| it.key == key && it.effect == "NoExecute");
     let operations = indices.flat_map(|(index, _)| {
@@ -117,14 +120,15 @@ pub fn untaint(node: &Node, key: &str) -> Request {
     Request::patch(Patch::Json, &node_path(node.name()), operations.collect())
 }
 
-/// Marks a pod as not ready. A patch does not conflict with that of another server, and kubelet may send it too.
+/// Marks a pod as not ready. It is a patch, so it does not conflict with the same request of another server, and
+/// kubelet's credentials allow it too.
 pub fn mark_not_ready(namespace: &str, name: &str) -> Request {
     let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
     Request::patch(Patch::Strategic, &format!("{}/status", pod_path(namespace, name)), patch)
 }
 
-/// Marks endpoints of an EndpointSlice as not ready. Each has its index and the name of its pod, and the request fails if
-/// the controller has moved one meanwhile.
+/// Marks endpoints of an EndpointSlice as not ready. Each is given by its index and the name of its pod. The request
+/// fails if the controller has moved an endpoint to another index meanwhile.
 pub(crate) fn mark_endpoints(slice: &Metadata, endpoints: &[(usize, &str)]) -> Request {
     let operations = endpoints.iter().flat_map(|(index, pod)| {
         let path = |field: &str| format!("/endpoints/{index}/{field}");
@@ -191,13 +195,13 @@ pub fn remove(removal: &Removal, node: &Node) -> Request {
         return Request::delete(path, json!({"gracePeriodSeconds": seconds}));
     }
 
-    // The API is at least as new as kubelet.
+    // kubelet's version stands in for that of the API, which is at least as new.
     let is_old = Version::parse(&node.status.node_info.kubelet_version).is_some_and(|it| it.minor < POLICY_V1_MINOR);
     let eviction = json!({
         "apiVersion": if is_old { "policy/v1beta1" } else { "policy/v1" },
         "kind": "Eviction",
         "metadata": {"namespace": namespace, "name": name},
-        // A StatefulSet gives the replacement the same name.
+        // The uid protects the replacement, to which a StatefulSet gives the same name.
         "deleteOptions": {"preconditions": {"uid": uid}, "gracePeriodSeconds": seconds},
     });
 

@@ -18,7 +18,8 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The facts about `node` on which a removal decides.
 pub fn registration(node: &Node, now: UnixTime) -> Registration {
-    // The server that has recorded the deletion may have a clock that is ahead.
+    // The difference counts in both directions: the server that has recorded the deletion may have a clock that is
+    // ahead.
     let is_overdue = |time: UnixTime| now.since(time).max(time.since(now)) > DELETION_TIMEOUT;
     let deleted = node.metadata.deletion_timestamp.as_deref();
     Registration {
@@ -37,16 +38,16 @@ pub fn delete(node: &Node) -> Request {
     Request::delete(node_path(node.name()), json!({"preconditions": preconditions}))
 }
 
-/// Deletes the Node `name`; `None` if no Node can have that name. A member chooses its own name, which must not become
-/// another path.
+/// Deletes the Node `name`; `None` if no Node can have that name. A member chooses its own name, so the name is
+/// checked: otherwise it could point the request at another path of the API.
 pub fn delete_named(name: &str) -> Option<Request> {
     let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
     is_valid.then(|| Request::delete(node_path(name), json!({})))
 }
 
-/// What k3s has to do for a deleted Node that has left etcd, in this order: forget its password, which would refuse
-/// a new node with that name, and remove its finalizers.
+/// The requests that complete the deletion of a Node that has left etcd, in place of k3s. The first deletes the Node's
+/// password, which would make k3s refuse a new node with that name. The second removes k3s's finalizers.
 pub fn finalize(node: &Node) -> [Request; 2] {
     let secret = format!("/api/v1/namespaces/kube-system/secrets/{}.node-password.k3s", node.name());
     let others = Vec::from_iter(node.metadata.finalizers.iter().filter(|name| !is_of_k3s(name)));

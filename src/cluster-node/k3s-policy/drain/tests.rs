@@ -14,6 +14,7 @@ use base::rng::{Rng, SplitMix64};
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const BUDGET_REFUSAL: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
+/// The kind of a workload, which decides whether its pods can move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Plain,
@@ -28,6 +29,7 @@ enum Kind {
     Unplaceable,
 }
 
+/// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Up,
@@ -81,7 +83,7 @@ fn app(kind: Kind) -> App {
 }
 
 impl World {
-    /// `apps` has each workload with the nodes of its pods.
+    /// Creates the drained node and the `others`. `apps` has each workload with the node numbers of its pods.
     fn new(others: &[State], apps: &[(App, &[usize])]) -> World {
         let mut world =
             World { nodes: [&[State::Up], others].concat(), grace_secs: 3600, limit_secs: 718, ..World::default() };
@@ -198,6 +200,7 @@ impl World {
         Ok(())
     }
 
+    /// Performs a write through the API, which fails during the outage.
     fn write(&mut self, write: impl FnOnce(&mut World) -> Result<(), api::Error>) -> Result<(), api::Error> {
         let is_performed = !self.outage.contains(&self.now) || self.now == self.outage.start;
         let result = if is_performed { write(self) } else { Ok(()) };
@@ -251,6 +254,7 @@ impl World {
         None
     }
 
+    /// Runs a whole drain that has 43 s.
     fn drain(&mut self, purpose: Purpose) -> Outcome {
         self.drain_for(purpose, 43, 5000).expect("an end")
     }
@@ -287,6 +291,7 @@ fn each_pod_is_named_with_its_fate() {
 
 #[test]
 fn before_a_stop_the_drain_waits_for_a_pod_in_its_grace_period() {
+    // `stop_time` is how long the pod takes to stop, and `end` the second at which it is gone.
     for (purpose, kind, min_available, stop_time, end) in [
         (Purpose::Shutdown, Kind::Stateful, 0, 50, 51),
         (Purpose::Shutdown, Kind::Plain, 0, 500, 501),
@@ -307,6 +312,7 @@ fn before_a_stop_the_drain_waits_for_a_pod_in_its_grace_period() {
 
 #[test]
 fn nothing_else_prolongs_a_drain() {
+    // The second at which the drain ends. 42 is the last round within its 43 s.
     let end = |purpose, app: App, change: fn(&mut World)| {
         let mut world = World::new(&[State::Up], &[(app, &[0])]);
         change(&mut world);
@@ -438,6 +444,7 @@ fn random_world(rng: &mut SplitMix64) -> World {
             stop_time,
         });
         for _ in 0..=rng.below(3) {
+            // At least half of the pods are on node 0, which is drained.
             let node = Some(rng.below(2) * rng.below(others.len() + 1));
             world.pods.push(Pod { app: number, node, ready_at: 0, gone_at: None });
         }
@@ -470,6 +477,7 @@ fn random_drains_keep_their_promises() {
         for number in 0..world.apps.len() {
             let is_moved =
                 |(name, fate): &&(String, Fate)| name.starts_with(&format!("{number}/")) && *fate == Fate::Moved;
+            // No more pods are reported as moved than replacements have become ready.
             let runs = |pod: &&Pod| pod.app == number && pod.node.is_some() && (1..=world.now).contains(&pod.ready_at);
             assert!(
                 outcome.pods.iter().filter(is_moved).count() <= world.pods.iter().filter(runs).count(),
@@ -492,6 +500,7 @@ fn random_drains_keep_their_promises() {
         failed += usize::from(outcome.error.is_some());
     }
 
+    // The seeds cover both outcomes often enough.
     assert!(moved > 20, "{moved}");
     assert!(failed > 20, "{failed}");
 }

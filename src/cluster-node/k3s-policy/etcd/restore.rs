@@ -2,8 +2,8 @@
 //!
 //! The command only stores an [`Intent`] on one server. That server announces it in gossip, waits until etcd has
 //! stopped on the other servers, resets its own etcd, and announces the result as a [`Mark`]. Every other server then
-//! asks it for the members of etcd, and sets its data aside only if it is not among them. Agents restart k3s last,
-//! because their watches wait for revisions of the old etcd.
+//! asks the restoring server for the members of etcd. A server that is not among them sets its own data aside. Agents
+//! restart k3s last, because their watches wait for revisions of the old etcd.
 //!
 //! Each step can be repeated, so a node that is interrupted continues from its files.
 
@@ -22,7 +22,7 @@ pub const TAG: &str = "etcd";
 /// The number of resets that may fail before the old data is put back.
 const MAX_FAILURES: u8 = 2;
 
-/// Orders restores: the later one wins. It is the time in seconds, followed by 12 random bits.
+/// Orders restores: the later one wins. The upper bits are the Unix time in seconds, and the lowest 12 bits are random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Epoch(u64);
 
@@ -51,9 +51,10 @@ impl ClusterId {
     }
 }
 
+/// A restore, as a server announces it in the gossip tag [`TAG`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Mark {
-    /// Its position among all restores.
+    /// The position of this restore among all restores.
     pub epoch: Epoch,
     /// The cluster in which the restoring server was before.
     pub before: Option<ClusterId>,
@@ -69,15 +70,15 @@ impl Mark {
 
     pub fn parse(tag: &str) -> Option<Mark> {
         let mut parts = tag.split('.');
-        // The limit leaves space for later epochs.
+        // A huge epoch is refused, so that a later epoch can always be computed without overflow.
         let epoch = u64::from_str_radix(parts.next()?, 16).ok().filter(|epoch| *epoch < 1 << 56)?;
         let before = parse_id(parts.next()?).ok()?;
         let after = parse_id(parts.next()?).ok()?;
         Some(Mark { epoch: Epoch(epoch), before, after })
     }
 
-    /// Whether the restore replaces the data of this cluster. A server that returns from an earlier cluster of the same
-    /// mesh must not replace the present one.
+    /// Whether the restore replaces the data of this cluster. The check matters if a server of an earlier Kubernetes
+    /// cluster returns to the mesh: its mark must not make the present cluster drop its data.
     fn replaces(&self, cluster: ClusterId) -> bool {
         [self.before, self.after].contains(&Some(cluster))
     }
@@ -120,7 +121,7 @@ pub struct Intent {
 }
 
 impl Intent {
-    /// The intent after which no further reset is tried.
+    /// This intent with the maximum number of failures, so that no further reset is tried.
     pub fn given_up(&self, cause: &str) -> Intent {
         Intent { failures: vec![cause.to_owned(); usize::from(MAX_FAILURES)], ..self.clone() }
     }
@@ -165,7 +166,7 @@ pub enum Step {
     Start,
     /// Wait until etcd has stopped on these servers. Then set the data aside, and record that in the intent.
     SetAside(Vec<Ipv4Addr>),
-    /// Wait for these servers likewise. Then reset etcd, and record the mark or the failure.
+    /// Wait until etcd has stopped on these servers. Then reset etcd, and record the mark or the failure.
     Reset(Vec<Ipv4Addr>),
     /// Put back what was set aside, and record this cause.
     GiveUp(String),
@@ -173,7 +174,7 @@ pub enum Step {
     Finish,
     /// Keep k3s stopped, for this reason.
     Hold(String),
-    /// Record that this restore has replaced the own data.
+    /// Record that this restore supersedes this server's data, in [`History::awaited`].
     Await(Epoch),
     /// Ask this server for the members of etcd, and act on the [`Verdict`].
     Follow(Server, Mark),
@@ -212,6 +213,7 @@ impl View {
 
     /// Whether `mark` is a later restore of this node's cluster.
     fn must_follow(&self, mark: &Mark) -> bool {
+        // `None` is less than any epoch.
         let is_new = Some(mark.epoch) > self.current() && Some(mark.epoch) >= self.history.awaited;
         is_new && self.cluster.is_none_or(|cluster| mark.replaces(cluster))
     }
@@ -341,7 +343,8 @@ impl Members {
         serde_json::from_str(json).ok().map(|members| Members { members })
     }
 
-    /// The verdict for a server whose member has the name `own`. k3s draws a new name for each new member.
+    /// The verdict for a server whose etcd member has the name `own`. k3s draws a new name for each new member, so the
+    /// name shows whether the server's data belongs to the restored etcd.
     pub fn verdict(&self, own: Option<&str>) -> Verdict {
         let is_member = self.members.iter().any(|member| !member.name.is_empty() && Some(&*member.name) == own);
         if is_member { Verdict::Keep } else { Verdict::Rejoin }
@@ -474,7 +477,8 @@ mod tests {
         assert_eq!((foreign.step(), foreign.interruption()), (Step::Start, None));
         assert!(foreign.warning().is_some_and(|text| text.starts_with("node1 has restored another")));
 
-        // A rebuilt cluster gets an old snapshot; a server with a new disk gets ours; this server has no data.
+        // These restores are followed: our rebuilt cluster gets a snapshot of another one, a server with a new disk
+        // gets our cluster's snapshot, and this server has no data.
         for own in [step(OURS, OTHER, OURS), step(None, OURS, OURS), step(OTHER, OTHER, None)] {
             assert_eq!(own.step(), Step::Await(Epoch(5)));
         }

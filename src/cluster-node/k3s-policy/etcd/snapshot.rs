@@ -39,11 +39,12 @@ impl Display for Defect {
 
 /// Verifies a snapshot that is passed in pieces of any size.
 pub struct Verifier {
-    /// The key under which k3s stores the CA keys. It is derived from the token (`pkg/cluster/encrypt.go`).
+    /// The etcd key under which k3s stores the CA keys. It is derived from the token (`pkg/cluster/encrypt.go`).
     key: Vec<u8>,
     has_key: bool,
     head: Vec<u8>,
-    /// The last bytes, which are not hashed yet. They are more than a key, so a key is found across two pieces.
+    /// The last bytes, which are not hashed yet. At the end they are the checksum. They are longer than `key`, so `key`
+    /// is also found if it spans two pieces.
     tail: Vec<u8>,
     hash: Sha256,
 }

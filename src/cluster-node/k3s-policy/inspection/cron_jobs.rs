@@ -21,7 +21,8 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
 
     let template = &spec.job_template.spec;
     let Some((job, end)) = last else {
-        // Kubernetes may miss the success of a Job that is deleted at once.
+        // No finished Job is left. That is no failure if a Job is still running, or if Jobs are deleted as soon as they
+        // finish: Kubernetes may then miss their success.
         if !status.active.is_empty() || template.ttl_seconds_after_finished == Some(0) {
             return None;
         }
@@ -32,11 +33,13 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
     };
 
     let name = &job.metadata.name;
+    // The logs can be read only if Kubernetes has kept the failed pods, which it does in this case.
     let has_pods = end.reason == "BackoffLimitExceeded" && template.template.spec.restart_policy == "Never";
     let command = if has_pods { format!("logs -l job-name={name}") } else { format!("describe job {name}") };
     (end.kind == "Failed").then(|| Cause { text: end.reason.clone(), command })
 }
 
+/// The condition with which `job` has finished; `None` while it runs.
 pub(super) fn end(job: &Job) -> Option<&Condition> {
     job.status.conditions.iter().find(|it| matches!(it.kind.as_str(), "Complete" | "Failed") && it.status == "True")
 }

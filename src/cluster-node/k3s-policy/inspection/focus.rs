@@ -1,4 +1,4 @@
-//! Chooses the pods to inspect. The API cannot select those that are not ready, and the list of all is large.
+//! Chooses the pods to inspect. The API cannot select the pods that are not ready, and the list of all pods is large.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::drain::requests;
 const MAX_REQUESTS: usize = 6;
 const MAX_SELECTIONS: usize = 200;
 
-/// Some pods.
+/// A set of pods that the API can list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum Selection {
     /// Those of a namespace that have all these labels.
@@ -24,8 +24,8 @@ pub enum Selection {
 /// The pods that the next inspection reads.
 pub type Focus = BTreeSet<Selection>;
 
-/// A few requests whose answers contain the pods of `focus`. Each selection contributes the label that the fewest
-/// `workloads` share, and labels with one key share a request.
+/// A few requests whose answers contain the pods of `focus`. Each selection is narrowed to its rarest label: the one
+/// that the fewest `workloads` use. Labels with the same key are combined into one request.
 pub fn requests(focus: &Focus, workloads: &[Workload]) -> Vec<Request> {
     let mut all = Vec::new();
     let mut values = BTreeMap::<&str, Vec<&str>>::new();

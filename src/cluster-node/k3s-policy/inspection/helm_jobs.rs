@@ -1,4 +1,4 @@
-//! Judges the Jobs with which k3s installs and upgrades charts. It retries each without end, and reports nothing.
+//! Judges the Jobs with which k3s installs and upgrades charts. k3s retries a failed Job for ever, and reports nothing.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use findings::{Finding, Kind};
 
 /// k3s gives this label to such a Job, and to its pods. Its value is the name of the release.
 const CHART_LABEL: &str = "helmcharts.helm.cattle.io/chart";
-/// A chart fails once or twice while it waits for another one.
+/// A Job is reported from this many failures on. One or two are normal while a chart waits for another chart.
 const MIN_FAILURES: usize = 3;
-/// A Job needs less time, also with the pull of its image.
+/// A Job that runs for longer counts as failing. A healthy Job is faster, even if it has to pull its image.
 const JOB_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 pub fn jobs() -> Request {
@@ -29,14 +29,16 @@ pub struct HelmJobs {
 }
 
 impl HelmJobs {
-    /// Lists the pods, if a Job runs. Its status does not count the restarts of its container.
+    /// Lists the Jobs' pods if a Job is running. They are needed because a Job's status does not count the restarts of
+    /// its container.
     pub fn pods_request(&self) -> Option<Request> {
         let runs = self.jobs.iter().any(|job| end(job).is_none());
         runs.then(|| Request::get(format!("/api/v1/pods?labelSelector={CHART_LABEL}")))
     }
 
-    /// Lists the revisions of the charts that have a new Job. With the `failurePolicy` `retry`, a Job whose upgrade has
-    /// failed succeeds, and k3s replaces it by another one.
+    /// Lists the revisions of the charts that have a new Job. Only the revisions show the failures under the
+    /// `failurePolicy` `retry`: the Job then succeeds although its upgrade has failed, and k3s replaces it with a new
+    /// Job.
     pub fn releases_request(&self, moment: Moment) -> Option<Request> {
         let names = Vec::from_iter(self.jobs.iter().filter(|job| is_new(job, moment)).filter_map(chart));
         let selector = format!("owner%3Dhelm,name+in+({})", names.join(","));

@@ -13,7 +13,8 @@ use findings::{Finding, Kind};
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 const NAME: &str = "clusteros-inspection";
 
-/// What a server has seen of the Lease. It measures the age by itself, because clocks may differ.
+/// What a server has seen of the Lease. The server measures the Lease's age with its own clock instead of reading
+/// `renewTime`, because clocks may differ.
 #[derive(Debug, Default)]
 pub struct Candidate {
     version: String,
@@ -21,7 +22,8 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Whether the server with the mesh address `own` writes `lease` now. `alive` has those of the living members.
+    /// Whether the server with the mesh address `own` writes `lease` now. `alive` has the mesh addresses of the living
+    /// members.
     pub fn claims(&mut self, lease: &Lease, own: &str, alive: &BTreeSet<String>, now: Time) -> bool {
         if self.version != lease.metadata.resource_version {
             *self = Candidate { version: lease.metadata.resource_version.clone(), since: now };
@@ -41,6 +43,7 @@ pub fn read() -> Request {
 /// Takes or renews `lease`, unless it has changed. `stamp` is the present time, with milliseconds.
 pub fn write(lease: &Lease, own: &str, stamp: &str, duration: Duration) -> Request {
     let version = &lease.metadata.resource_version;
+    // The API requires microseconds.
     let time = stamp.replace('Z', "000Z");
     let object = json!({
         "apiVersion": "coordination.k8s.io/v1",

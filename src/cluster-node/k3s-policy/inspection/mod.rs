@@ -18,7 +18,8 @@ pub fn interval(after: Duration) -> Duration {
     (after / 5).min(MAX_INTERVAL)
 }
 
-/// How long a result is valid. It outlasts one failed inspection, and is at most half of `after`.
+/// How long the result of an inspection is valid: two and a half intervals. That outlasts one failed inspection, and is
+/// at most half of `after`.
 pub fn validity(after: Duration) -> Duration {
     interval(after) * 5 / 2
 }

@@ -6,7 +6,8 @@ use crate::certificates::parse_api_time;
 use crate::drain::objects::{ContainerStatus, Pod};
 use base::UnixTime;
 
-/// kubelet forgets its backoff after a run of this length. A start may take as long.
+/// kubelet resets a container's restart backoff after a run of this length. This is also the longest time that a pod is
+/// assumed to need for its start.
 const LONG_RUN: Duration = Duration::from_secs(600);
 /// A crash loop has ended when the container has run for twice its previous run, plus this time.
 const MARGIN: Duration = Duration::from_secs(30);
@@ -38,20 +39,22 @@ pub(super) struct Cause {
 
 /// The container that keeps exiting, even if it runs at this moment.
 pub(super) fn crash_loop(pod: &Pod, moment: Moment) -> Option<Cause> {
+    // An init container that has completed is skipped. A sidecar is an init container that is ready and still runs.
     let unfinished = pod.status.init_container_statuses.iter().filter(|it| !it.ready || it.state.running.is_some());
     unfinished.chain(&pod.status.container_statuses).find_map(|container| container_crash_loop(pod, container, moment))
 }
 
 /// `None` unless this container of `pod` keeps exiting.
 fn container_crash_loop(pod: &Pod, container: &ContainerStatus, moment: Moment) -> Option<Cause> {
-    // A reboot leaves the reason `Unknown`.
+    // An exit with the reason `Unknown` comes from a reboot of the node, and is no crash.
     let end = container.last_state.terminated.as_ref().filter(|end| end.reason != "Unknown")?;
     let run = match (moment.since(end.started_at.as_deref()), moment.since(end.finished_at.as_deref())) {
         (Some(started), Some(finished)) => started.saturating_sub(finished),
         _ => Duration::ZERO,
     };
 
-    // A container has recovered once it has run for `recovery_time`. The limit keeps that wait from causing an alert.
+    // A container has recovered once it has run for `recovery_time`. That time is limited to about half of
+    // `alerts.after`, so that waiting for the recovery does not itself cause an alert.
     let limit = Duration::from_secs(moment.after.as_secs() / 2).max(MARGIN.saturating_mul(2));
     let recovery_time = run.saturating_mul(2).saturating_add(MARGIN).min(limit);
     let may_crash_again = run < LONG_RUN && moment.uptime(container).is_none_or(|uptime| uptime < recovery_time);
@@ -61,7 +64,8 @@ fn container_crash_loop(pod: &Pod, container: &ContainerStatus, moment: Moment) 
         return None;
     }
 
-    // While a container is down, plain `logs` shows its last run, and the run before that may be deleted.
+    // The command has no `--previous`. While a container is down, plain `logs` shows its last run, and the logs of the
+    // run before may be deleted already.
     let name = &container.name;
     Some(Cause {
         text: format!("its container {name} keeps exiting ({}, exit status {})", end.reason, end.exit_code),
@@ -69,13 +73,14 @@ fn container_crash_loop(pod: &Pod, container: &ContainerStatus, moment: Moment) 
     })
 }
 
-/// Whether a ready pod has finished its start so recently that this may be the first inspection since.
+/// Whether a pod has only just started and become ready, so that this may be the first inspection that sees it ready.
 pub(super) fn has_just_started(pod: &Pod, moment: Moment) -> bool {
     let ready = pod.status.conditions.iter().find(|condition| condition.kind == "Ready");
     let ready_for = ready.and_then(|it| moment.since(it.last_transition_time.as_deref()));
     let mut uptimes = pod.status.container_statuses.iter().filter_map(|it| moment.uptime(it));
 
-    // An old pod whose probe fails now and then must not hide a missing one.
+    // The container must be young, too. Otherwise an old pod whose readiness probe fails now and then would look like a
+    // rollout in progress, and would suppress the alert about a missing pod.
     ready_for.is_some_and(|time| time.as_secs() < super::validity(moment.after).as_secs())
         && uptimes.any(|uptime| uptime.as_secs() < LONG_RUN.max(moment.after).as_secs())
 }

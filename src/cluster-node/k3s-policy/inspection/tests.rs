@@ -16,6 +16,7 @@ use base::{Time, UnixTime};
 use findings::Finding;
 use findings::Severity::{Note, Warning};
 
+/// The time of the inspection, in seconds since 1970. It is within the first hour, which keeps [`ago`] simple.
 const NOW: u64 = 3599;
 
 fn ago(secs: u64) -> String {
@@ -27,10 +28,12 @@ fn workload(kind: WorkloadKind, spec: &Value, status: &Value) -> Workload {
     from_value::<Workload>(object).unwrap().of_kind(kind)
 }
 
+/// A StatefulSet with `ready` of `wanted` replicas.
 fn set(ready: u32, wanted: u32) -> Workload {
     workload(StatefulSet, &json!({"replicas": wanted}), &json!({"readyReplicas": ready}))
 }
 
+/// A pod on `node` that started and became ready `secs` ago.
 fn ready_pod(node: &str, secs: u64) -> Value {
     json!({
         "metadata": {"namespace": "d", "name": "p", "ownerReferences": [{"uid": "u", "controller": true}]},
@@ -42,7 +45,8 @@ fn ready_pod(node: &str, secs: u64) -> Value {
     })
 }
 
-/// Kubernetes shows the nodes `up` and `dead` as Ready.
+/// The findings about these workloads. Kubernetes shows the nodes `up` and `dead` as Ready, but gossip shows only `up`
+/// as alive.
 fn judge(all: Vec<Workload>, pods: &[Value], jobs: &[Value]) -> Vec<Finding> {
     let node = |name: &str| {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"address": name}]});
@@ -59,6 +63,7 @@ fn judge(all: Vec<Workload>, pods: &[Value], jobs: &[Value]) -> Vec<Finding> {
 
 #[test]
 fn a_crash_loop_counts_while_the_pod_is_ready() {
+    // The previous run took 20 s, so the container has recovered after 70 s. `count` is the number of findings.
     for (restarts, reason, uptime, count) in
         [(2, "Error", 15, 1), (2, "Error", 80, 0), (1, "Error", 15, 0), (9, "Unknown", 15, 0)]
     {
@@ -99,6 +104,8 @@ fn a_failed_run_counts_until_the_next_success() {
         "status": {"conditions": [{"type": "Failed", "status": "True"}]},
     })];
 
+    // The columns: seconds since the last success, running Jobs, failed Jobs (created 70 s ago), and expected findings.
+    // Of the two CronJobs, the suspended one is never reported.
     for (success, active, jobs, count) in [(100, 1, 1, 1), (50, 1, 1, 0), (5, 0, 1, 0), (100, 1, 0, 0), (100, 0, 0, 1)]
     {
         let status =
@@ -125,6 +132,8 @@ fn suspects_share_a_request_by_their_rarest_label() {
 #[test]
 fn the_lease_passes_on_if_its_holder_is_dead_or_idle() {
     let mut candidate = Candidate::default();
+    // The server b watches a Lease that a holds for 150 s. The columns: the Lease's version, the living member, the
+    // time, and whether b claims the Lease.
     for (version, alive, secs, claims) in
         [("1", "a", 500, false), ("2", "a", 700, false), ("2", "c", 710, true), ("2", "a", 850, true)]
     {
@@ -137,7 +146,8 @@ fn the_lease_passes_on_if_its_holder_is_dead_or_idle() {
     assert_eq!(lease::refusal(&conflict), None);
 }
 
-/// The findings about a Helm Job with this age, whose release has revisions with these states.
+/// The findings about a Helm Job that is `age` seconds old, whose container has had `restarts`, and whose release has
+/// `revisions` with these states, the oldest first.
 fn judge_helm(status: &Value, age: u64, restarts: u32, revisions: &[&str]) -> Vec<Finding> {
     let labels = json!({"helmcharts.helm.cattle.io/chart": "web"});
     let metadata =

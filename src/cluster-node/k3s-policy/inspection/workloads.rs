@@ -27,7 +27,7 @@ pub struct Workloads {
 }
 
 impl Workloads {
-    /// Drops those that are being deleted, or have the annotation themselves or in `namespaces`.
+    /// Drops the workloads and Helm Jobs that are being deleted or have the annotation, and those in such a namespace.
     pub fn exclude(&mut self, namespaces: &[Namespace]) {
         let excluded: BTreeSet<&String> =
             namespaces.iter().filter(|it| is_excluded(&it.metadata)).map(|it| &it.metadata.name).collect();
@@ -64,6 +64,7 @@ impl Workloads {
 
         let mut findings: Vec<Finding> = found.into_iter().map(|(_, finding)| finding).collect();
         findings.extend(self.helm.findings(moment));
+        // Notes go last, so that they are cut off first.
         findings.sort_by_key(|finding| finding.severity == Severity::Note);
 
         let rest = findings.split_off(findings.len().min(MAX_FINDINGS));
@@ -101,7 +102,8 @@ fn selection(Workload { kind, metadata, spec, .. }: &Workload) -> Option<Selecti
         .then(|| Selection::Labelled(metadata.namespace.clone(), spec.selector.match_labels.clone()))
 }
 
-/// Selectors may overlap. The name of a ReplicaSet is that of its Deployment, and a hash.
+/// Whether `pod` belongs to the workload. The selector alone does not tell, since selectors may overlap. A Deployment's
+/// pod is recognized by its ReplicaSet, whose name is the Deployment's name followed by a hash.
 fn owns(Workload { kind, metadata, spec, .. }: &Workload, pod: &Pod) -> bool {
     if pod.metadata.namespace != metadata.namespace {
         return false;
@@ -118,6 +120,7 @@ fn owns(Workload { kind, metadata, spec, .. }: &Workload, pod: &Pod) -> bool {
     }
 }
 
+/// The finding if `workload` has fewer ready pods than it wants.
 fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Moment) -> Option<Finding> {
     let is_down = |pod: &Pod| down.contains(pod.spec.node_name.as_str());
     let own = all.iter().filter(|pod| owns(workload, pod) && !pod.is_finished());
@@ -141,12 +144,14 @@ fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Mom
 
     let crash = bad.iter().filter(|pod| !is_down(pod)).find_map(|pod| pods::crash_loop(pod, moment));
     let makes_progress = crash.is_none() && good.iter().any(|pod| pods::has_just_started(pod, moment));
+    // Prefer a pod that is not terminating, and among those one whose node is down.
     let most_relevant = bad.iter().min_by_key(|pod| (pod.is_terminating(), !is_down(pod)));
     let cause = crash.or_else(|| most_relevant.map(|pod| pods::obstacle(pod, is_down(pod))));
 
     let state = format!("has {ready} of {wanted} pods ready");
     let finding = finding(workload, &state, &cause.unwrap_or_else(|| uncreated(workload)));
-    // A note causes no alert, so each step of a rollout restarts the wait for an alert.
+    // While pods are starting, the finding is only a note, which causes no alert. So each step of a rollout restarts
+    // the wait for an alert.
     Some(if makes_progress { Finding { severity: Severity::Note, ..finding } } else { finding })
 }
 

@@ -1,4 +1,5 @@
-//! The identities that a node knows, and which of them a name or a Node of Kubernetes stands for.
+//! The identities (present and former members of the mesh) that a node knows. Finds the identity that a name or a
+//! Kubernetes Node stands for.
 
 use std::fmt::{self, Display, Formatter};
 use std::net::Ipv4Addr;
@@ -10,7 +11,8 @@ use mesh::{NodeId, Subnet};
 const SUFFIX_DIGITS: usize = 8;
 /// An id may be shortened to what `node-agent peers` prints of it.
 const MIN_ID_CHARS: usize = 8;
-/// How many of the addresses derived from an id count as its own. A node moves to the next only after a conflict.
+/// A sequence of mesh addresses is derived from each node id, and the first this many count as that node's. A node
+/// moves on to the next address only after a conflict.
 const MAX_ATTEMPTS: u32 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,11 +49,11 @@ impl Host {
 /// What one node knows of the members.
 #[derive(Clone, Debug)]
 pub struct Census {
-    /// That node.
+    /// The id of the node that has this census.
     pub own: NodeId,
     /// The subnet of the mesh.
     pub subnet: Subnet,
-    /// All identities, including that node.
+    /// All identities, including `own`.
     pub hosts: Vec<Host>,
     /// Whether the living members have the key that followed the last expulsion.
     pub is_key_spread: bool,
@@ -60,9 +62,9 @@ pub struct Census {
 /// Why a name stands for no identity to remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unresolved {
-    /// No identity has it.
+    /// No identity has the name.
     Unknown,
-    /// A living member has it, and so have these earlier ones.
+    /// This living member has the name, and so have these earlier members.
     Ambiguous(NodeId, Vec<NodeId>),
 }
 
@@ -88,9 +90,10 @@ impl Census {
         self.host(id).is_some_and(|host| host.presence != Presence::Expelled)
     }
 
-    /// The members with this name or node id. Without any, the expelled identities, so that a command can be repeated.
+    /// The members with this name or node id. If no member matches, returns the expelled identities that match, so that
+    /// a completed command can be repeated.
     pub fn resolve(&self, wanted: &str) -> Result<Vec<&Host>, Unresolved> {
-        // Another node may have chosen the id as its name.
+        // An id takes precedence over a name, because another node may have chosen that id as its name.
         if let Some(host) = self.hosts.iter().find(|host| host.id.as_str() == wanted) {
             return Ok(vec![host]);
         }
@@ -108,7 +111,7 @@ impl Census {
         [members, expelled, abbreviated].into_iter().find(|hosts| !hosts.is_empty()).ok_or(Unresolved::Unknown)
     }
 
-    /// The only identity whose id begins with `start`, unless that is a name.
+    /// The only identity whose id begins with `start`, unless `start` is the name of an identity.
     pub fn abbreviated(&self, start: &str) -> Option<&Host> {
         if start.len() < MIN_ID_CHARS || self.hosts.iter().any(|host| host.name == start) {
             return None;
@@ -117,7 +120,8 @@ impl Census {
     }
 
     /// The identity that has registered the Node `name` with `addresses`. A reinstalled machine has the name of its
-    /// predecessor, but derives other mesh addresses from its id. In a tie the Node is that of a member.
+    /// predecessor, but derives other mesh addresses from its id. If several identities match equally well, a living
+    /// member is preferred, and then an absent one over an expelled one.
     pub(crate) fn owner(&self, name: &str, addresses: &[Ipv4Addr]) -> Option<&Host> {
         let named = self.hosts.iter().filter(|host| host.has_node_name(name));
         let matching = named.filter_map(|host| Some((self.attempt(host, addresses)?, host)));
@@ -125,7 +129,8 @@ impl Census {
         best.map(|(_, host)| host)
     }
 
-    /// Which address derived from the id of `host` is among `addresses`. Its present address counts as the first.
+    /// The position, in the sequence of addresses derived from the id of `host`, of the first one that is among
+    /// `addresses`. The host's present address counts as position 0.
     fn attempt(&self, host: &Host, addresses: &[Ipv4Addr]) -> Option<u32> {
         match host.presence {
             Presence::Up(at) if addresses.contains(&at) => Some(0),

@@ -44,12 +44,14 @@ pub struct View {
 /// What a server watches in the record. The removals are stalled if it stays the same for a long time.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Activity {
-    /// The performer watches the stages. Its repeated drains of one node must not prolong the wait for a silent one.
+    /// The performer (the server that does the work) watches only the stages. It writes the record after each drain,
+    /// and repeated drains of one node must not prolong the wait for another, silent node.
     Stages(BTreeMap<NodeId, Stage>),
     /// Any other server watches the version, because each write shows that the performer works.
     Version(Option<String>),
 }
 
+/// The next step of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Store(Record),
@@ -71,7 +73,7 @@ pub enum Step {
 pub enum Wait {
     /// The pods have to move.
     Pods,
-    /// The node has to answer again, or to stay silent for a long time.
+    /// The node has to answer again. If it stays silent for a long time, the removal goes on without a drain.
     Return,
     /// Another server has to leave etcd first.
     Turn,
@@ -145,7 +147,8 @@ fn owner_of(census: &Census, node: &Registration) -> Option<NodeId> {
 impl View {
     /// `nodes` and `etcd` must have been read after `record`. `etcd` is empty with another datastore.
     pub fn new(mut census: Census, record: Record, nodes: Vec<Registration>, etcd: Vec<EtcdMember>) -> View {
-        // The cluster forgets an ephemeral node that shuts down during its removal.
+        // The cluster forgets an ephemeral node that shuts down during its removal. Such a node is added back as
+        // expelled, so that its removal can finish.
         for Removal { id, name, .. } in record.open().filter(|removal| removal.stage != Stage::Cancelled) {
             if census.host(id).is_none() {
                 census.hosts.push(Host { id: id.clone(), name: name.clone(), presence: Presence::Expelled });
@@ -207,6 +210,7 @@ impl View {
         }
 
         let leaving = record.removals.iter().map(|removal| &removal.id).filter(|id| record.removes(id));
+        // Only the new removal of a server in the present quorum can be refused for a shortfall.
         let is_critical = ids.iter().any(|id| self.is_in_quorum(id) && !self.record.removes(id));
         match self.shortfall_without(leaving) {
             Some(shortfall) if is_critical => Err(Refusal::Quorum(shortfall)),
@@ -216,7 +220,8 @@ impl View {
 
     /// The record in which the removals of `ids` are cancelled.
     pub fn cancel(&self, ids: &[NodeId]) -> Result<Record, Refusal> {
-        // The performer stays, because it may be about to cordon a node that another server would release now.
+        // The performer is not changed. It may be about to cordon the node, so another server that took over could
+        // uncordon the node too early.
         ids.iter().try_fold(self.record.clone(), |record, id| match record.of(id) {
             None => Err(Refusal::NotRecorded),
             Some(Removal { stage: Stage::Deleting | Stage::Done, .. }) => Err(Refusal::TooLate),
@@ -234,6 +239,7 @@ impl View {
 
     /// The next step of this server. `is_stalled`: whether [`View::activity`] has not changed for a long time.
     pub fn next(&self, is_stalled: bool) -> Option<Step> {
+        // A Node whose owner was expelled is deleted, even without a recorded removal.
         let is_orphan = |(owner, node): &&(NodeId, Registration)| !self.census.is_member(owner) && !node.is_terminating;
         if let Some((_, node)) = self.nodes.iter().find(is_orphan) {
             return Some(Step::Delete(node.name.clone()));
@@ -253,6 +259,7 @@ impl View {
         if record.removes(own) || record.open().next().is_none() {
             return None;
         }
+        // A node that has stayed silent for a long time is removed without a drain.
         if let Some(silent) = record.open().find(|removal| is_stalled && self.step(removal) == Err(Wait::Return)) {
             return Some(Step::Store(record.with(silent, Stage::Drained)));
         }
@@ -336,7 +343,8 @@ impl View {
                 advance(Stage::Deleting)
             }
             (_, Some(node)) => self.check_quorum(id).map(|()| Step::Delete(node.name.clone())),
-            // One of two servers has to vote for its own removal, so its tunnel stays open until it has left etcd.
+            // The node is expelled only after it has left etcd. With two servers, the leaving one has to vote for its
+            // own removal, so its tunnel must stay open.
             (_, None) if is_in_etcd => Err(Wait::Finalizer),
             (_, None) => Ok(Step::Expel(id.clone())),
         }

@@ -1,4 +1,4 @@
-//! What a command asks a server, and the answers.
+//! The requests that the commands for a removal send to a server, and the server's answers.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub enum Request {
     Check(Vec<NodeId>),
     /// Cancel their removal.
     Cancel(Vec<NodeId>),
-    /// Report how far these identities have left.
+    /// Report the progress of the removal of these identities.
     Progress(Vec<NodeId>),
     /// List the members of etcd, which needs no quorum.
     Etcd,
@@ -50,7 +50,7 @@ pub struct LocalVolume {
     pub path: Option<String>,
 }
 
-/// How far an identity has left.
+/// The progress of the removal of one identity.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Departure {
     /// Whether it is expelled, and has no Node.
@@ -59,13 +59,13 @@ pub struct Departure {
     pub removal: Option<Removal>,
     /// What the removal waits for.
     pub wait: Option<Wait>,
-    /// What holds its Node, with the remedy. Older versions send none.
+    /// What blocks the deletion of its Node, with the remedy. Older versions send none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<String>,
 }
 
 impl Departure {
-    /// What it waits for, for the owner.
+    /// What the removal waits for, as a text for the owner.
     pub fn obstacle(&self) -> Option<String> {
         let wait = self.wait.as_ref()?;
         Some(self.hold.as_ref().map_or_else(|| wait.to_string(), |hold| format!("{wait}: {}", printable(hold))))

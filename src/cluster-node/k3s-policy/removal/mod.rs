@@ -1,8 +1,8 @@
 //! How a node leaves Kubernetes and the mesh: it is drained, deleted from Kubernetes and etcd, and then expelled.
 //!
 //! All removals are recorded in one ConfigMap, which a server replaces only if it is unchanged. So etcd orders
-//! concurrent commands, and a server without a quorum can record nothing. The membership ledger could do neither: in a
-//! partition, two servers would each remove the other.
+//! concurrent commands, and a server without a quorum can record nothing. The mesh's own membership ledger guarantees
+//! neither: in a partition, two servers would each remove the other.
 //!
 //! A server decides each step on a fresh [`View`], so any server can continue the work of another. A server that is
 //! itself being removed accepts no removal, and so one server always stays.

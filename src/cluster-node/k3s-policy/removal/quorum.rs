@@ -23,7 +23,7 @@ pub struct Shortfall {
 }
 
 impl Shortfall {
-    /// `None` if `members` have a quorum.
+    /// The shortfall of `members`; `None` if they have a quorum.
     pub(super) fn of(members: impl Iterator<Item = EtcdMember>) -> Option<Shortfall> {
         let voters = members.filter(|member| member.votes);
         let (up, voters) = voters.fold((0, 0), |(up, all), member| (up + usize::from(member.is_up), all + 1));
@@ -40,7 +40,8 @@ impl Shortfall {
     }
 }
 
-/// Whether a reboot of the server at `address` would end a quorum. The only server has to reboot at some time.
+/// Whether a reboot of the server at `address` would end a quorum. False for a cluster's only server, which has to be
+/// able to reboot.
 pub fn is_needed(members: &[EtcdMember], address: Ipv4Addr) -> bool {
     Shortfall::of(members.iter().copied()).is_none()
         && Shortfall::after_expulsion(members, address).is_some_and(|shortfall| shortfall.voters > 1)

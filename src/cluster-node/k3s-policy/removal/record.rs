@@ -59,7 +59,7 @@ pub struct Record {
     /// Grows with each write, so that a server recognises a copy of an earlier record.
     #[serde(default)]
     pub serial: u64,
-    /// The server that does the work. A second one would do no harm, but might change the cluster key twice.
+    /// The server that does the work. Two performers would be safe, but might change the cluster key twice.
     pub performer: Option<NodeId>,
     /// The last restore of etcd before this record was written.
     pub restore: Option<Epoch>,
@@ -73,7 +73,7 @@ impl Record {
     }
 
     /// Parses the answer to [`Record::read_request`]. `latest` is the highest serial that this server knew before it
-    /// sent the request. The signature of an earlier record is not valid any more.
+    /// sent the request. A record with a lower serial is a replayed copy, and counts as unsigned.
     pub fn parse(list: &Value, latest: u64) -> base::Result<Record> {
         let Some(map) = list["items"].get(0) else { return Ok(Record::default()) };
         let field = |key: &str| map["data"][key].as_str().unwrap_or_default();
@@ -107,7 +107,8 @@ impl Record {
         }
     }
 
-    /// This record if a member has signed it. Otherwise its removals are cancelled, which uncordons their nodes.
+    /// Returns this record unchanged if a member has signed it. Otherwise returns it with its removals cancelled, which
+    /// uncordons their nodes.
     pub fn authenticated(self, census: &Census) -> Record {
         if self.signer.as_ref().is_some_and(|signer| census.is_member(signer)) {
             return self;
@@ -116,7 +117,8 @@ impl Record {
         Record { removals: self.open().map(cancelled).collect(), version: self.version, ..Record::default() }
     }
 
-    /// This record after the restore `last`. A snapshot may have removals that the owner has cancelled since.
+    /// Cancels the open removals if this record is older than `last`, the last restore of etcd. The record then comes
+    /// from a snapshot, and may have removals that the owner has cancelled since.
     pub fn after_restore(mut self, last: Option<Epoch>) -> Record {
         if self.restore < last {
             self.restore = last;
@@ -141,7 +143,8 @@ impl Record {
         self.removals.iter().filter(|removal| removal.stage != Stage::Done)
     }
 
-    /// This record after a drain for `removal`. A drain that has not succeeded is repeated after the other ones.
+    /// This record after a drain for `removal`. A drain that has not succeeded is repeated after the drains of the
+    /// other nodes.
     pub fn after_drain(&self, removal: &Removal, has_succeeded: bool, outcome: String) -> Record {
         let stage = if has_succeeded { Stage::Drained } else { Stage::Draining };
         self.with(&Removal { drain: Some(outcome), ..removal.clone() }, stage)

@@ -30,6 +30,7 @@ struct Machine {
     pending: Vec<(Step, Record)>,
 }
 
+/// The cluster. Machines are named by their index (`k`, `j`), and the first `servers` of them are servers.
 #[derive(Clone)]
 struct World {
     machines: Vec<Machine>,
@@ -106,6 +107,7 @@ impl World {
         View::new(self.census(k), self.record.clone(), self.nodes.iter().map(node).collect(), self.members(k))
     }
 
+    /// Asks the server `k` to accept the removal of the machine `target`.
     fn admit(&self, k: usize, target: usize) -> Result<Record, Refusal> {
         self.view(k).admit(&[self.machines[target].id.clone()])
     }
@@ -114,6 +116,7 @@ impl World {
         self.machines.iter().position(|machine| machine.name.eq_ignore_ascii_case(name)).unwrap()
     }
 
+    /// Writes the record as the API does: only if it has not changed since it was read.
     fn store(&mut self, record: Record) {
         if record.version != self.record.version {
             return;
@@ -130,6 +133,7 @@ impl World {
         self.record = Record { version: Some(self.writes.to_string()), ..record };
     }
 
+    /// Lets the server `k` decide its next step, which stays pending until [`World::perform`].
     fn decide(&mut self, k: usize, is_stalled: bool) {
         if !self.has_api(k) {
             return;
@@ -144,6 +148,7 @@ impl World {
         self.machines[k].pending.push((step, self.record.clone()));
     }
 
+    /// Performs the last pending step of the server `k`. `drains`: whether a drain succeeds.
     fn perform(&mut self, k: usize, drains: bool) {
         let Some((step, read)) = self.machines[k].pending.pop() else { return };
         match step {
@@ -169,11 +174,16 @@ impl World {
         }
     }
 
-    /// The server `k` finalizes the Node of `j`, and passes its expulsions on.
+    /// Models k3s and gossip. The server `k` advances the deletion of the Node of `j`: one call takes `j` out of etcd,
+    /// and the next removes the Node. `k` also tells `j` of the expulsions that it knows.
     fn serve(&mut self, k: usize, j: usize) {
         let is_held = self.finalizers.get(&j).is_some_and(|all| !all.is_empty());
-        if self.has_api(k) && self.nodes.get(&j) == Some(&true) && !self.etcd.remove(&j) && !is_held {
-            self.nodes.remove(&j);
+        let is_terminating = self.nodes.get(&j) == Some(&true);
+        if self.has_api(k) && is_terminating {
+            let was_in_etcd = self.etcd.remove(&j);
+            if !was_in_etcd && !is_held {
+                self.nodes.remove(&j);
+            }
         }
         if self.reaches(k, j) {
             let known = self.machines[k].expelled.clone();
@@ -181,6 +191,7 @@ impl World {
         }
     }
 
+    /// A crash, a partition, a recovery, a command of the owner, or a step of a server.
     fn random_event(&mut self, rng: &mut SplitMix64) {
         let k = rng.below(self.servers);
         let j = rng.below(self.machines.len());
@@ -282,7 +293,7 @@ fn a_drain_that_never_ends_deletes_nothing_and_delays_no_other_removal() {
     }
     assert_eq!((world.nodes[&1], &world.machines[0].expelled), (false, &[2].into()));
 
-    // Neither does a reboot of the node end the wait, but a long absence does.
+    // The node goes off. The first stall may be only a reboot, and does not end the wait. The second one does.
     world.machines[1].is_on = false;
     for is_gone in [false, true] {
         world.decide(0, true);
@@ -408,6 +419,7 @@ fn only_the_latest_record_of_a_member_removes_a_node() {
     let record = Record { serial: 7, ..world.admit(0, 2).unwrap() };
     let signed_by = |k| record.write_request(&Identity::from_seed(&[k; 32])).body.unwrap().to_string();
 
+    // `latest` is the highest serial that the reader knows, and `counts` whether the record takes effect.
     for (case, map, latest, counts) in [
         ("another server's", signed_by(1), 7, true),
         ("an earlier one", signed_by(1), 8, false),

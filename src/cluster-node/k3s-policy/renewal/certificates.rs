@@ -1,8 +1,9 @@
 //! The certificates of k3s on a node: where they are, how long they are valid, and when the node warns of their expiry
 //! and renews them.
 //!
-//! A server renews its own at a start in their last 120 days, or 90 before May 2025 (`pkg/daemons/control/deps` of
-//! k3s). Every node gets those of its agent from a server at each start. Nothing renews a CA.
+//! When k3s starts on a server, it renews the server's certificates that expire within 120 days, or within 90 days in
+//! releases before May 2025 (`pkg/daemons/control/deps` of k3s). Every node gets new agent certificates from a server
+//! at each start. Nothing renews a CA.
 
 use std::time::Duration;
 
@@ -71,15 +72,16 @@ pub enum Stage {
 }
 
 impl Validity {
-    /// Parses the first certificate of a PEM file, which k3s follows with those of its CAs.
+    /// Parses the first certificate of a PEM file, in which k3s puts the certificates of the CAs after it.
     pub fn parse(pem: &str) -> Option<Validity> {
         let validity = field(pem, VALIDITY_INDEX)?;
         let mut times = elements(&validity).map(parse_time);
         Some(Validity { not_before: times.next()??, not_after: times.next()?? })
     }
 
-    /// When the stage begins. A short-lived certificate gets a share of its life instead of the days, or it would be
-    /// due from the start.
+    /// When the stage begins. Each stage begins a fixed number of days before the expiry. For a short-lived certificate
+    /// it begins a fraction of the lifetime before the expiry instead: otherwise the certificate would be due as soon
+    /// as it is issued.
     fn start_of(self, stage: Stage) -> UnixTime {
         let life = self.not_after.since(self.not_before);
         let share =
@@ -104,6 +106,7 @@ impl Validity {
 pub fn node_name(pem: &str) -> Option<String> {
     let subject = field(pem, SUBJECT_INDEX)?;
     let mut attributes = elements(&subject).flat_map(|(_, set)| elements(set));
+    // The subject is a list of sets of attributes. Each attribute has a type, and then a value.
     let name = attributes.find_map(|(_, attribute)| elements(attribute).nth(1)?.1.strip_prefix(b"system:node:"))?;
     String::from_utf8(name.to_vec()).ok()
 }
@@ -124,6 +127,7 @@ fn field(pem: &str, index: usize) -> Option<Vec<u8>> {
 fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (&[tag, first], rest) = bytes.split_first_chunk()?;
+        // A short length is the byte itself. From 0x81 on, the byte says how many bytes of length follow.
         let (length, rest) = match first {
             0..=0x7f => (usize::from(first), rest),
             0x81..=0x83 => {
@@ -148,13 +152,15 @@ fn parse_time((tag, text): (u8, &[u8])) -> Option<UnixTime> {
     let digits =
         text.strip_suffix(b"Z").filter(|digits| digits.len() % 2 == 0 && digits.iter().all(u8::is_ascii_digit))?;
     let pairs: Vec<i64> = digits.chunks(2).map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0')).collect();
+    // 0x17 is the tag of `UTCTime`, whose year has two digits, and 0x18 that of `GeneralizedTime`.
     let (year, rest) = match (tag, pairs.as_slice()) {
         (0x17, [year, rest @ ..]) => (year + if *year < 50 { 2000 } else { 1900 }, rest),
         (0x18, [century, year, rest @ ..]) => (century * 100 + year, rest),
         _ => return None,
     };
     let &[month @ 1..=12, day @ 1..=31, hour, minute, second] = rest else { return None };
-    // Years begin in March here, so that the leap day is the last day of one.
+    // The usual days-from-civil formula. Years begin in March, so that the leap day is the last day of a year.
+    // `(153 * month + 2) / 5` counts the days before the month, and 719,468 is the day of 1970-01-01.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - 719_468;
     let secs = ((days * 24 + hour) * 60 + minute) * 60 + second;

@@ -1,5 +1,6 @@
-//! The requests of a renewal, and their answers. The servers' lock is a `ConfigMap`, which Kubernetes changes only if it
-//! still has the version that the writer has read.
+//! The lock with which servers take turns to restart k3s for a renewal of certificates. Older versions know only this
+//! lock, and not the maintenance lease. It is a `ConfigMap`, which Kubernetes changes only if it still has the version
+//! that the writer has read.
 
 use serde_json::json;
 
@@ -19,7 +20,7 @@ pub struct Lock {
     pub version: Option<String>,
 }
 
-/// What Kubernetes says. An agent learns only that it answers.
+/// What a renewal reads from Kubernetes. On an agent the fields stay empty: the agent learns only that the API answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
     pub lock: Lock,
@@ -46,7 +47,7 @@ impl Lock {
 }
 
 impl Cluster {
-    /// `lock` is the item of the answer to [`read`].
+    /// Builds the state from the API's answers. `lock` is the item of the answer to [`read`].
     pub fn of(lock: Option<&ConfigMap>, nodes: &[Node]) -> Cluster {
         let holder = lock.and_then(|map| map.data.get("holder")).filter(|name| !name.is_empty()).cloned();
         let version = lock.map(|map| map.metadata.resource_version.clone());

@@ -1,7 +1,7 @@
 //! Decides when this node restarts k3s to renew its certificates. A restart leaves the pods running.
 //!
-//! A node takes the maintenance lease first, and releases it after the restart's trial. A server also takes a lock in
-//! Kubernetes, which is all that servers of older versions know.
+//! A node takes the maintenance lease first, and releases it after k3s has passed its checks following the restart. A
+//! server also takes a lock in Kubernetes, because servers of older versions know only that lock.
 
 pub mod certificates;
 pub mod legacy_lock;
@@ -20,7 +20,7 @@ use certificates::{Certificates, DAY, Stage};
 pub use legacy_lock as lock;
 use legacy_lock::{Cluster, Lock};
 
-/// A lock that has not changed for this long is of a server that is off, or whose k3s does not start.
+/// A lock that has not changed for this long is ignored: its holder is off, or the holder's k3s does not start.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The last restart of k3s for certificates that are still due. It is stored, so that no reboot leads to a restart
@@ -69,7 +69,8 @@ pub enum Step {
     Idle,
     /// A restart is due, or the lock may have to be released, and that is not possible yet.
     Wait(Obstacle),
-    /// Take the lock, unless it has changed. Then store the attempt, then restart k3s. Each needs the one before.
+    /// Take the lock, unless it has changed. Then store the attempt, then restart k3s. Each step is performed only if
+    /// the one before has succeeded.
     Restart {
         /// The lock as it was read; `None` if none is needed.
         lock: Option<Lock>,
@@ -87,7 +88,7 @@ pub enum Step {
 pub enum Obstacle {
     /// A server with a wrong clock would issue certificates that the other nodes refuse.
     Clock,
-    /// An agent's k3s would not come up without a server, and a server cannot take the lock. With the cause.
+    /// An agent's k3s would not come up without a server, and a server cannot take the lock. The value is the cause.
     NoAnswer(base::Error),
     /// This server has taken the lock, and is not Ready after its restart.
     ServerDown(String),
@@ -111,10 +112,10 @@ impl Display for Obstacle {
     }
 }
 
-/// The state of the renewal that a restart of node-agent may lose.
+/// The state of the renewal in memory. A restart of node-agent loses it, which does no harm.
 #[derive(Debug, Default)]
 pub struct Renewal {
-    /// Whether the lock was seen not to be this node's, after the last restart.
+    /// Whether this node has seen, since the last restart of k3s, that it does not hold the lock.
     is_released: bool,
     /// The lock of another server, and since when it has been unchanged.
     foreign_lock: Option<(Lock, Time)>,
@@ -151,7 +152,8 @@ impl Renewal {
             return Step::Wait(Obstacle::Clock);
         }
         let lock = match cluster {
-            // With expired certificates this node cannot ask, and its k3s serves nothing that a restart would stop.
+            // With expired certificates this node cannot reach the API, so it restarts without the lock. That is safe:
+            // its k3s serves nothing that the restart could interrupt.
             Err(_) if stage == Stage::Expired => None,
             Err(cause) => return Step::Wait(Obstacle::NoAnswer(cause)),
             Ok(_) if !is_server => None,
@@ -193,8 +195,8 @@ impl Renewal {
     }
 }
 
-/// The attempt that is due now. Restarts are a day apart, and the delay doubles with each that renews nothing. A
-/// further certificate that becomes due resets it, so a file that k3s never renews does not delay the others.
+/// The attempt that is due now. Restarts are a day apart, and the delay doubles with each that renews nothing. The
+/// delay is reset when another certificate becomes due, so a file that k3s never renews does not delay the others.
 fn next_attempt(&Facts { certificates, attempt, now, .. }: &Facts<'_>) -> Option<Attempt> {
     let due = certificates.leaves.iter().map(|leaf| leaf.validity).filter(|leaf| leaf.stage(now) >= Stage::Due);
     let expiry = due.map(|leaf| leaf.not_after).max()?;

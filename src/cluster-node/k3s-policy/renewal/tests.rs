@@ -1,5 +1,6 @@
-//! Simulates three servers around the expiry of their certificates. All decide on the same answer of Kubernetes, before
-//! any of them acts.
+//! Simulates three servers around the expiry of their certificates. In each tick all three get the same answer from
+//! Kubernetes before any of them acts, so they race for the lock. A certificate is valid for 365 days: its renewal is
+//! due on day 305, and urgent on day 351.
 
 use super::certificates::{Certificate, Certificates, DAY, Validity};
 use super::legacy_lock::{Cluster, Lock};
@@ -61,6 +62,7 @@ impl World {
         World { servers, lock: Lock::default(), now: ISSUED + 300 * DAY_SECS, rng: SplitMix64(seed) }
     }
 
+    /// Writes the lock as the API does: only if it still is as it was `read`. Returns whether that succeeded.
     fn change_lock(&mut self, read: &Lock, holder: Option<&str>) -> bool {
         let is_unchanged = read.version == self.lock.version;
         if is_unchanged {
@@ -72,7 +74,8 @@ impl World {
     fn run_until(&mut self, day: u64) {
         while self.now < ISSUED + day * DAY_SECS {
             self.now += TICK_SECS;
-            // Kubernetes has not noticed yet that a restarting server is down, so only the lock protects it.
+            // A restarting server is not listed as down, as if Kubernetes had not noticed yet. So only the lock keeps
+            // another server from restarting at the same time.
             let off = NAMES.iter().zip(&self.servers).filter(|(_, server)| server.is_off);
             let cluster =
                 Cluster { lock: self.lock.clone(), servers_down: off.map(|(name, _)| (*name).to_owned()).collect() };
@@ -82,6 +85,7 @@ impl World {
         }
     }
 
+    /// Lets the server with the index `at` decide and perform one step.
     fn turn(&mut self, at: usize, cluster: &Cluster) {
         let server = &mut self.servers[at];
         let time = self.now;
@@ -113,11 +117,14 @@ impl World {
             Step::Finish => server.attempt = None,
             Step::Release(lock) => drop(self.change_lock(&lock, None)),
             Step::Restart { lock, attempt } => {
-                // node-agent may die after it has taken the lock.
-                if lock
-                    .is_some_and(|lock| !self.change_lock(&lock, Some(NAMES[at])) || self.rng.next().is_multiple_of(4))
-                {
-                    return;
+                if let Some(lock) = lock {
+                    if !self.change_lock(&lock, Some(NAMES[at])) {
+                        return;
+                    }
+                    // node-agent may die after it has taken the lock.
+                    if self.rng.next().is_multiple_of(4) {
+                        return;
+                    }
                 }
 
                 assert!(self.servers.iter().all(|other| other.up_at <= time), "two servers restart at once");

@@ -26,7 +26,8 @@ pub(super) enum Lack<'a> {
     Sysctls(&'a str),
     /// Kernel modules, separated by spaces.
     Modules(&'a str),
-    /// A feature of the kernel. The first text is the remedy for a container, the second that for its host.
+    /// A feature of the kernel. The first text is the remedy for a container. The second is the remedy for a host, or
+    /// for the lab's host.
     Kernel(&'a str, &'a str),
     /// A writable data directory from which programs run.
     DataDir,
@@ -107,7 +108,7 @@ impl NodeKind {
         text.to_owned()
     }
 
-    /// The words that tell the owner to override the finding `name`. They follow a verb.
+    /// The setting that overrides the finding `name`, as a phrase for a remedy such as "start again with ...".
     pub(super) fn override_of(self, name: &str) -> String {
         match self {
             NodeKind::Container => format!("NODE_K3S_IGNORE={name}"),

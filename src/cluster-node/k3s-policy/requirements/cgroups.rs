@@ -46,8 +46,8 @@ pub(super) fn all(checker: &Checker<'_>) -> Vec<Finding> {
     vec![controllers, evacuated, init_scope(checker), namespace(checker), environment(checker), unified]
 }
 
-/// The cgroup in which k3s will run. A command that a person starts through the container engine runs in PID 1's own
-/// cgroup, but PID 1 starts the unit in another one.
+/// The cgroup in which k3s will run. That is normally this process's cgroup. But a command that a person starts with
+/// `docker exec` runs in PID 1's cgroup, while k3s will run in the cgroup of its unit.
 pub fn unit_cgroup(cgroup: &Cgroup) -> &str {
     // A process that entered the cgroup namespace from outside sees its own cgroup as a path that begins with `/..`.
     let has_entered = cgroup.own == INIT_CGROUP || cgroup.own.starts_with("/..");
@@ -59,9 +59,9 @@ pub fn unit_cgroup(cgroup: &Cgroup) -> &str {
 /// node's.
 pub fn foreign_pods_reason(container: bool, cgroup: &Cgroup, mounts: &[Mount]) -> Option<String> {
     // PID 1 is outside the visible tree, so that tree is a subtree that was created for this container.
-    let is_part =
+    let is_own_subtree =
         cgroup.pid1.starts_with("/..") && covering(mounts, CGROUP_ROOT).is_some_and(|mount| mount.root == "/");
-    if is_part { None } else { host_tree_evidence_from(container, cgroup, mounts) }
+    if is_own_subtree { None } else { host_tree_evidence_from(container, cgroup, mounts) }
 }
 
 /// The evidence that the visible cgroups are the host's, not this container's; `None` if they are the container's.
@@ -80,9 +80,9 @@ fn host_tree_evidence_from(container: bool, cgroup: &Cgroup, mounts: &[Mount]) -
     }
 
     let root = covering(mounts, CGROUP_ROOT).map_or("", |mount| mount.root.as_str());
-    let strange = |path: &str| !matches!(path, "/" | INIT_CGROUP);
+    let is_host_cgroup = |path: &str| !matches!(path, "/" | INIT_CGROUP);
     match (root, cgroup.pid1.as_str()) {
-        ("/", pid1) if strange(pid1) => Some(format!("PID 1 is in {pid1}, so this is the host's tree")),
+        ("/", pid1) if is_host_cgroup(pid1) => Some(format!("PID 1 is in {pid1}, so this is the host's tree")),
         ("/", _) => None,
         (other, _) => Some(format!("{CGROUP_ROOT} is {other:?} of the host's tree")),
     }
@@ -158,7 +158,8 @@ fn evacuated(checker: &Checker<'_>) -> Finding {
     }
 }
 
-/// k3s checks its own cgroup and that of PID 1. With other names it moves itself to /k3s, out of the unit's cgroup.
+/// PID 1 has to be in `/` or `/init.scope`, and k3s must not be in a `.scope`. Otherwise k3s moves itself to `/k3s`,
+/// out of the unit's cgroup.
 fn init_scope(checker: &Checker<'_>) -> Finding {
     let check = Check(6, "init-scope", Need::Should);
     let cgroup = &checker.facts.cgroup;

@@ -14,7 +14,7 @@ pub struct Checker<'a> {
     pub failed: &'a Failures,
 }
 
-/// One check: the number in its [`Finding`], its name and its importance.
+/// One check: the value of [`Finding::item`], the name of the requirement, and its importance.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Check(pub(super) u8, pub(super) &'static str, pub(super) Need);
 
@@ -64,7 +64,8 @@ impl Checker<'_> {
         fixes.into_iter().find(|fix| !self.failed.contains_key(fix) && self.facts.permits(fix).is_ok())
     }
 
-    /// A finding that needs this setting for k3s; fine once k3s has it.
+    /// A finding whose requirement is met by starting k3s with this setting. Its state is `Fine` if k3s has the setting
+    /// already.
     pub(super) fn require_argument(&self, check: Check, seen: &str, key: &'static str, value: String) -> Finding {
         if self.facts.has_argument(key, &value) {
             return check.fine(format!("{seen}; k3s is told {key}: {value}"));

@@ -8,7 +8,7 @@ use super::finding::{Finding, Fix, Need, SYS_RESOURCE};
 
 /// The template for containerd 2, written by the operator or by `node-agent`. It can include k3s's own as `base`.
 pub const TEMPLATE: &str = "/var/lib/rancher/k3s/agent/etc/containerd/config-v3.toml.tmpl";
-/// The template for containerd 1. k3s also uses it for containerd 2 if the other one is missing.
+/// The template for containerd 1. k3s also uses it for containerd 2 if [`TEMPLATE`] is missing.
 pub const OLD_TEMPLATE: &str = "/var/lib/rancher/k3s/agent/etc/containerd/config.toml.tmpl";
 /// A file with our settings for containerd 2.
 pub const DROP_IN: &str = "/var/lib/rancher/k3s/agent/etc/containerd/config-v3.toml.d/50-clusteros.toml";
@@ -30,6 +30,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     let has_capability = (checker.facts.capabilities >> SYS_RESOURCE.0) & 1 == 1;
     if has_capability {
         let settings = containerd.settings.as_deref().unwrap_or_default();
+        // An earlier start without the capability has written the setting, which is no longer needed.
         if settings.starts_with(HEADER) && settings.contains(RESTRICT_OOM_SCORE) {
             let fixes = vec![Fix::File { path: DROP_IN, text: format!("{HEADER}version = 3\n") }];
             let seen = "containerd still leaves the OOM score of pods unchanged";
@@ -45,20 +46,22 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     let remedy =
         checker.remedy(Lack::Privilege("start the container with --cap-add SYS_RESOURCE, or with --privileged"));
 
-    let ours = |text: &&String| text.starts_with(HEADER);
+    let is_generated = |text: &&String| text.starts_with(HEADER);
     let templates = [(TEMPLATE, &containerd.template), (OLD_TEMPLATE, &containerd.old_template)];
-    let theirs = templates.into_iter().find_map(|(path, text)| Some((path, text.as_ref().filter(|text| !ours(text))?)));
-    if theirs.is_some_and(|(_, text)| text.lines().any(|line| normalized(line) == normalized(RESTRICT_OOM_SCORE))) {
+    let hand_written =
+        templates.into_iter().find_map(|(path, text)| Some((path, text.as_ref().filter(|text| !is_generated(text))?)));
+    if hand_written.is_some_and(|(_, text)| text.lines().any(|line| normalized(line) == normalized(RESTRICT_OOM_SCORE)))
+    {
         return check.fine("containerd's template leaves the OOM score of pods unchanged");
     }
 
-    let includes = version.is_none_or(|version| version.includes_files());
+    let includes_drop_ins = version.is_none_or(|version| version.includes_files());
     // The template that the operator has to edit, if a drop-in would have no effect.
-    let path = match theirs {
+    let path = match hand_written {
         None if version.is_none_or(|version| version.has_containerd_2()) => None,
         None => Some(OLD_TEMPLATE),
         Some((TEMPLATE, text))
-            if includes && text.lines().any(|line| normalized(line).contains("{{template\"base\".}}")) =>
+            if includes_drop_ins && text.lines().any(|line| normalized(line).contains("{{template\"base\".}}")) =>
         {
             None
         }
@@ -68,8 +71,9 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
         return check.cannot(seen, format!("{remedy}; or write {RESTRICT_OOM_SCORE} for the CRI plugin into {path}"));
     }
 
-    // Before k3s included further files by itself, only a template could make containerd include them.
-    let template = if includes {
+    // An older k3s does not make containerd read the drop-in directory. It then needs a template that imports that
+    // directory.
+    let template = if includes_drop_ins {
         format!("{HEADER}{{{{ template \"base\" . }}}}\n")
     } else {
         let directory = DROP_IN.rsplit_once('/').map_or("", |(directory, _)| directory);
@@ -78,8 +82,8 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     let settings = format!("{HEADER}version = 3\n\n[plugins.'io.containerd.cri.v1.runtime']\n  {RESTRICT_OOM_SCORE}\n");
 
     let mut fixes = Vec::new();
-    let needs_template = !includes || containerd.template.is_some();
-    if theirs.is_none() && needs_template && containerd.template.as_ref() != Some(&template) {
+    let needs_template = !includes_drop_ins || containerd.template.is_some();
+    if hand_written.is_none() && needs_template && containerd.template.as_ref() != Some(&template) {
         fixes.push(Fix::File { path: TEMPLATE, text: template });
     }
     if containerd.settings.as_ref() != Some(&settings) {

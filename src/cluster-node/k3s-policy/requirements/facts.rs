@@ -176,7 +176,8 @@ pub struct Password {
     pub is_empty: bool,
     /// Whether /etc/rancher/node exists.
     pub has_directory: bool,
-    /// Whether the password is in the data directory, to which a link pointed.
+    /// Whether the data directory has the password. That is so if /etc/rancher/node was a link into it at an earlier
+    /// start.
     pub in_data: bool,
     /// Whether this node has been in a cluster: its certificate is in the data directory.
     pub joined: bool,
@@ -185,10 +186,12 @@ pub struct Password {
 impl Facts {
     /// Whether the kernel allows the fix. The error says what is missing.
     pub(super) fn permits(&self, fix: &Fix) -> base::Result<()> {
-        let has = |number: u8| self.capabilities >> number & 1 == 1;
+        let has_capability = |number: u8| (self.capabilities >> number) & 1 == 1;
         match fix.privilege() {
             Privilege::Unprivileged => Ok(()),
-            Privilege::OwnNamespace(capability) | Privilege::InitialNamespace(capability) if !has(capability.0) => {
+            Privilege::OwnNamespace(capability) | Privilege::InitialNamespace(capability)
+                if !has_capability(capability.0) =>
+            {
                 Err(format!("needs {}", capability.1).into())
             }
             Privilege::InitialNamespace(_) | Privilege::Root if self.user_namespace => {

@@ -13,8 +13,8 @@ const MIN_PIDS: u64 = 4096;
 /// 1980-01-01: k3s does not start if the clock shows an earlier time.
 const MIN_CLOCK_SECS: i64 = 315_532_800;
 
-/// The directory of k3s's node password, and its replacement in the data directory. The first becomes a link to the
-/// second.
+/// The directory of k3s's node password. It becomes a link to [`PERSISTENT_PASSWORD_DIR`], so that the password is kept
+/// together with the data directory.
 const PASSWORD_DIR: &str = "/etc/rancher/node";
 const PERSISTENT_PASSWORD_DIR: &str = "/var/lib/rancher/k3s/node";
 
@@ -147,11 +147,11 @@ fn files(checker: &Checker<'_>) -> Finding {
         fixes.push(Fix::File { path: "/etc/hosts", text });
     }
 
-    let given: Vec<_> = ["/etc/ssl/certs", "/etc/passwd", "/etc/group", "/etc/os-release"]
+    let missing_from_image: Vec<_> = ["/etc/ssl/certs", "/etc/passwd", "/etc/group", "/etc/os-release"]
         .into_iter()
         .filter(|path| !facts.has(path))
         .collect();
-    missing.extend(&given);
+    missing.extend(&missing_from_image);
     if missing.is_empty() {
         return check.fine("the files that k3s reads are there");
     }

@@ -18,8 +18,8 @@ const SYSCTLS: &[(&str, &str)] = &[
     ("kernel.keys.root_maxbytes", "25000000"),
 ];
 
-/// The modules for the network of pods. overlay is missing here, since a mount is tried instead; iptables loads its own
-/// modules.
+/// The modules for the network of pods. `overlay` is not listed, because its check tries a mount instead. iptables
+/// loads its own modules.
 const MODULES: &[&str] = &["br_netfilter", "nf_conntrack", "vxlan", "veth", "bridge"];
 
 /// kubelet reads /dev/kmsg to learn of OOM kills. An empty file suffices, but then it learns of none.
@@ -32,8 +32,8 @@ pub(super) fn kmsg(checker: &Checker<'_>) -> Finding {
         .remedy(Lack::Privilege("start the container with --device /dev/kmsg --cap-add SYSLOG, or with --privileged"));
 
     let bind = Fix::Bind { from: "/dev/null", over: KMSG };
-    // A missing device is created; if that is refused, an empty file. Anything else that cannot be opened is covered by
-    // /dev/null.
+    // A missing device is created. If that is not permitted, an empty file is created instead. In all other cases
+    // /dev/null is bind-mounted over the path.
     let make = [Fix::Device { path: KMSG, major: 1, minor: 11 }, Fix::File { path: KMSG, text: String::new() }];
     let next = if number == libc::ENOENT { checker.first_of(make) } else { None };
     checker.todo(check, &seen, vec![next.unwrap_or(bind)], remedy)

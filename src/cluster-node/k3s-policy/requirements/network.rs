@@ -11,7 +11,8 @@ use crate::{Facts, Finding, Fix, Need};
 
 /// The file for the name servers that pods can reach.
 const RESOLV_CONF: &str = "/run/cluster-os/resolv.conf";
-/// What Docker writes on a network that a user or compose has made, whatever `--dns` says.
+/// Docker's embedded name server. On a user-defined network, as with Compose, Docker writes it into resolv.conf
+/// whatever `--dns` says.
 const DOCKER_RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// The findings of this file.
@@ -39,8 +40,9 @@ fn forwarding(checker: &Checker<'_>) -> Finding {
         }
     }
     wanted.push(("net.bridge.bridge-nf-call-iptables", "1"));
-    // Conntrack keeps the DNAT of a SYN to a dead pod, and applies it to each new connection from the same port.
-    // kube-proxy deletes such entries only for UDP. A timeout other than the kernel's default is the owner's.
+    // After an unanswered SYN to a dead pod, conntrack keeps the DNAT entry, and sends each new connection from the
+    // same source port to that pod too. kube-proxy deletes such entries only for UDP. So the timeout is shortened,
+    // unless the owner has changed the kernel's default of 120 s.
     if checker.facts.sysctl(SYN_SENT_TIMEOUT) == Ok("120") {
         wanted.push((SYN_SENT_TIMEOUT, "5"));
     }
@@ -109,8 +111,9 @@ fn dns(checker: &Checker<'_>) -> Finding {
     checker.todo(check, &seen, fixes, "make /run/cluster-os writable")
 }
 
-/// The name servers that only this host can reach, and those that pods can reach, too. Docker lists the servers behind
-/// its own in a comment. It writes `host(ADDRESS)` for one that it asks from the host's network.
+/// Parses resolv.conf. Returns the name servers that only this host can reach, and those that pods can reach, too.
+/// Docker lists the upstream servers of its embedded name server in the comment `ExtServers`. It writes `host(ADDRESS)`
+/// for a server that it queries from the host's network.
 fn servers(text: &str) -> (Vec<IpAddr>, Vec<IpAddr>) {
     let mut all: Vec<IpAddr> = Vec::new();
     for line in text.lines() {
@@ -150,7 +153,7 @@ fn iptables(checker: &Checker<'_>) -> Finding {
     check.fine(format!("iptables {version}"))
 }
 
-/// flannel reads the interface's address only once, at its start.
+/// The mesh's interface must be up with its address before k3s starts, because flannel reads the address only once.
 fn link(checker: &Checker<'_>) -> Finding {
     let check = Check(18, "wg0", Need::Must);
     let name = &checker.facts.interface;
@@ -168,7 +171,7 @@ fn link(checker: &Checker<'_>) -> Finding {
     }
 }
 
-/// etcd identifies a server by its first address for ever.
+/// A server's mesh address must not have changed, because etcd identifies the server by its first address for ever.
 fn node_ip(checker: &Checker<'_>) -> Finding {
     let check = Check(18, "node-ip", Need::Must);
     let facts = checker.facts;

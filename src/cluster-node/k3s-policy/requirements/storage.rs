@@ -11,7 +11,8 @@ const FUSE_MAGIC: i64 = 0x6573_5546;
 const ZFS_MAGIC: i64 = 0x2fc1_2fc1;
 const BTRFS_MAGIC: i64 = 0x9123_683e;
 
-/// With less free space in percent, kubelet deletes images that no pod uses. At 5 it evicts pods, until 15 are free.
+/// With less than this percentage of free space, kubelet deletes images that no pod uses. At 5 % it evicts pods, until
+/// 15 % are free.
 const MIN_FREE_PERCENT: u8 = 15;
 
 /// The findings of this file.
@@ -90,7 +91,7 @@ fn mounts(checker: &Checker<'_>) -> Finding {
     let check = Check(12, "mounts", Need::Should);
     let facts = checker.facts;
     let mut missing: Vec<_> = ["/dev/shm", "/dev/pts"].into_iter().filter(|path| !facts.has(path)).collect();
-    // An old /run/flannel from the last start misleads the next one.
+    // Without a tmpfs, /run/flannel survives a restart of the container, and its stale content misleads the next start.
     if facts.kind.is_contained() && covering(&facts.mounts, "/run").is_none_or(|mount| mount.fstype != "tmpfs") {
         missing.push("a tmpfs at /run");
     }
@@ -134,7 +135,8 @@ fn disk(checker: &Checker<'_>) -> Finding {
 fn block_devices(checker: &Checker<'_>) -> Finding {
     let check = Check(23, "block-devices", Need::May);
     let facts = checker.facts;
-    if !facts.kind.is_contained() || !matches!(facts.data.magic, BTRFS_MAGIC | ZFS_MAGIC) || facts.has("/dev/mapper") {
+    let needs_mapper = facts.kind.is_contained() && matches!(facts.data.magic, BTRFS_MAGIC | ZFS_MAGIC);
+    if !needs_mapper || facts.has("/dev/mapper") {
         return check.fine("kubelet finds the data directory's disk, or needs none");
     }
     check.cannot("kubelet does not find the disk of btrfs or zfs", checker.remedy(Lack::BlockDevices))

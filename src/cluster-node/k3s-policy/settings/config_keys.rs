@@ -174,10 +174,11 @@ pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
         bail!("not to be set: {why}");
     }
 
-    let [own, of_the_other] = match role {
+    let [own, other_role_keys] = match role {
         Role::Server => [SERVER_KEYS, AGENT_KEYS],
         Role::Agent => [AGENT_KEYS, SERVER_KEYS],
     };
+    // The name of the option in a line of the help, such as `--node-ip value, -i value`.
     let flag = |line: &str| line.trim_start().strip_prefix("--")?.split([' ', ',', '=']).next().map(str::to_owned);
     if [COMMON_KEYS, own].iter().any(|keys| keys.contains(&key))
         || help.lines().filter_map(flag).any(|flag| flag == key)
@@ -188,7 +189,7 @@ pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
     if let Some((_, now)) = REMOVED_KEYS.iter().find(|(removed, _)| *removed == key) {
         bail!("k3s has removed this key; its replacement is {now}");
     }
-    if of_the_other.contains(&key) {
+    if other_role_keys.contains(&key) {
         return Err(match role {
             Role::Server => "a server has no such key: it is an agent's; set it under k3s.agent".into(),
             Role::Agent => "an agent has no such key, and would not start: it is a server's".into(),

@@ -70,7 +70,8 @@ fn check(key: &str, value: &str, wireguard_port: u16, gossip_port: u16) -> base:
     Err(format!("{cause}; remove the key").into())
 }
 
-/// k3s joins the items of a list with commas, so one item may have several.
+/// Runs `check` on each comma-separated part of `list`. k3s joins the items of a YAML list with commas, so one item may
+/// itself hold several labels or taints.
 fn each(list: &str, check: fn(&str) -> base::Result<()>) -> base::Result<()> {
     list.split(',').filter(|item| !item.is_empty()).try_for_each(check)
 }
@@ -81,6 +82,7 @@ fn label(text: &str) -> base::Result<()> {
     let value = value.trim();
     pair(key, value)?;
 
+    // With a leading dot, one suffix matches both a domain and its subdomains.
     let domain = format!(".{}", key.split_once('/').map_or("", |(domain, _)| domain));
     let is_in = |domains: [&str; 2]| domains.iter().any(|suffix| domain.ends_with(suffix));
     let is_allowed = is_in([".node.kubernetes.io", ".kubelet.kubernetes.io"]) || KUBELET_LABELS.contains(&key);

@@ -46,7 +46,8 @@ pub const API_PORT: u16 = 6443;
 
 const EXTERNAL_IP_KEY: &str = "node-external-ip";
 
-/// Keys whose additions are appended to the list; others replace the value.
+/// For these keys, the operator's values are appended to the generated list. For all other keys they replace the
+/// generated value.
 const LIST_KEYS: &[&str] = &["kubelet-arg", "tls-san"];
 
 /// The errors in the operator's additions, each as `KEY: CAUSE`. `help` is the help of the k3s that is installed, or
@@ -93,8 +94,9 @@ pub fn text(inputs: &Inputs<'_>) -> String {
         set("write-kubeconfig-mode", "0600".into());
     }
 
-    // ServiceLB shows the external addresses. With `flannel-external-ip` they would also carry the traffic of pods,
-    // unencrypted. `node-ip` is IPv4 only, and so is every Service.
+    // The LAN address becomes the node's external address, which ServiceLB shows for its Services. That is skipped with
+    // `flannel-external-ip`, since the address would then also carry the pods' traffic, unencrypted. It is also skipped
+    // for IPv6: `node-ip` is IPv4 only, and so is every Service.
     let moves_flannel = inputs.server_extra.get("flannel-external-ip").is_some_and(|value| value != false);
     if let Some(lan) = inputs.lan.filter(|lan| lan.is_ipv4() && !moves_flannel) {
         set(EXTERNAL_IP_KEY, lan.to_string().into());

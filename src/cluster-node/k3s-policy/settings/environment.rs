@@ -1,7 +1,7 @@
 //! The environment variables that k3s must not get.
 
-/// `INVOCATION_ID` makes k3s look for systemd's cgroups. The others describe a journal, sockets and a watchdog that k3s
-/// did not get.
+/// `INVOCATION_ID` makes k3s look for systemd's cgroups. The other variables describe a journal, sockets and a watchdog
+/// that k3s did not get.
 const SUPERVISOR_VARIABLES: &[&str] = &[
     "INVOCATION_ID",
     "JOURNAL_STREAM",
@@ -13,7 +13,7 @@ const SUPERVISOR_VARIABLES: &[&str] = &[
     "WATCHDOG_USEC",
 ];
 
-/// Variables that would contradict its configuration.
+/// Variables that would contradict the generated config.yaml.
 const K3S_VARIABLES: &[&str] = &[
     "K3S_AGENT_TOKEN",
     "K3S_AGENT_TOKEN_FILE",

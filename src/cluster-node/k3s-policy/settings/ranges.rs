@@ -47,6 +47,7 @@ impl Range {
     pub fn overlaps_network(self, address: Ipv4Addr, length: u8) -> bool {
         let mask = u32::MAX.checked_shl(32 - u32::from(length.min(32))).unwrap_or(0);
         let own = self.0.network();
+        // Two networks overlap if one of them contains the other.
         self.0.contains(IpAddr::V4(address)) || (own.to_bits() ^ address.to_bits()) & mask == 0
     }
 }
@@ -105,7 +106,8 @@ impl Ranges {
         Some(Ranges { pods: pods?, services: services? })
     }
 
-    /// Adds these networks to `k3s.server`, where it has no choice and the mesh would lead to another network.
+    /// Pins these networks in `k3s.server`, so that the cluster keeps them with the subnet `mesh`. A network is added
+    /// only if the operator has not set it, and if the default for `mesh` would be a different one.
     pub fn keep(&self, mesh: Subnet, server: &mut BTreeMap<String, Value>) {
         let derived = Ranges::choose(mesh, None, None).map_or([None; 2], |ranges| ranges.both().map(Some));
         for ((key, range), derived) in KEYS.into_iter().zip(self.both()).zip(derived) {
@@ -115,7 +117,8 @@ impl Ranges {
         }
     }
 
-    /// The error for each of these networks that would lose addresses which a cluster has from the `old` ones.
+    /// An error for each of these networks that does not contain the corresponding `old` network. The cluster's pods
+    /// and Services would lose their addresses.
     pub fn moves_from(&self, old: &Ranges) -> Vec<String> {
         let all = KEYS.into_iter().zip(self.both().into_iter().zip(old.both()));
         let moved = all.filter(|(_, (new, old))| !new.overlaps(old.0) || new.0.length() > old.0.length());

@@ -1,6 +1,7 @@
-//! What a server does by itself so that pods run where they can: it takes the pods of a dead node out of their Services,
-//! replaces them early, takes a node back into service, and spreads the pods after one node was alone. Several servers may
-//! do so at once. A pod with data is never replaced or moved: its node may only be cut off, and still write.
+//! The steward is the part of a server that repairs the placement of pods by itself. It takes the pods of a dead node
+//! out of their Services, replaces those pods earlier than Kubernetes would, takes a returned node back into service,
+//! and spreads the pods after one node has run them all. Several servers may do so at once. A pod with data is never
+//! replaced or moved: its node may only be cut off, and still write.
 //!
 //! A short default toleration would also move pods early. But Kubernetes would then delete the pods without a controller
 //! in every slow reboot, and after a power cut give all pods to the node that boots first.
@@ -47,7 +48,8 @@ pub trait Lookup {
 pub struct Steward {
     /// The mesh addresses of the living members.
     alive: BTreeSet<String>,
-    /// When each member was lost that this server has seen alive. After a power cut the others may only be booting.
+    /// When each member was lost, by mesh address. Only members that this server has seen alive are listed: after a
+    /// power cut, a member that it has not seen yet may just be booting.
     lost: BTreeMap<String, Duration>,
     /// The lost members whose pods are still in their Services.
     unwithdrawn: BTreeSet<String>,
@@ -89,7 +91,8 @@ impl Steward {
         withdrawal::chores(&dead, &living, nodes, services, slices)
     }
 
-    /// Records that those chores have succeeded. They are not repeated, so the server does not fight a living kubelet.
+    /// Records that the chores of [`Steward::withdrawals`] have succeeded. They are not repeated: if the node is alive
+    /// after all, its kubelet marks the pods as ready again, and the server must not undo that.
     pub fn record_withdrawal(&mut self) {
         self.unwithdrawn.clear();
     }
@@ -99,8 +102,8 @@ impl Steward {
         self.next_round = self.next_round.min(now + URGENT_INTERVAL);
     }
 
-    /// Decides on a fresh view. `started` is the time zero as the API writes times. `server_arguments` are the owner's
-    /// arguments for the API server.
+    /// Performs a round: returns the changes to make for a fresh view. `started` is when this server's `node-agent`
+    /// started, in the API's time format. `server_arguments` are the owner's arguments for the API server.
     pub fn look(
         &mut self,
         now: Duration,
@@ -112,11 +115,12 @@ impl Steward {
         let away = view.nodes.iter().filter(|node| !node.has_address_in(&self.alive));
         view.away = away.filter_map(|node| Some(node.mesh_address()?.to_owned())).collect();
 
-        let calm = now.saturating_sub(self.last_change);
-        let mut chores = self.spread.advance(calm, &view, started);
-        let mut interval = if self.spread.is_pending(calm) { BUSY_INTERVAL } else { REST_INTERVAL };
+        let since_change = now.saturating_sub(self.last_change);
+        let mut chores = self.spread.advance(since_change, &view, started);
+        let mut interval = if self.spread.is_pending(since_change) { BUSY_INTERVAL } else { REST_INTERVAL };
 
-        let replaces = !server_arguments.contains("default-unreachable-toleration-seconds");
+        // If the owner has configured the API server's default toleration, pods are left to Kubernetes.
+        let may_replace_pods = !server_arguments.contains("default-unreachable-toleration-seconds");
         let is_first_back = is_first_back(&view, started);
         for node in &view.nodes {
             let name = node.name();
@@ -129,14 +133,15 @@ impl Steward {
             }
 
             let is_lost = node.mesh_address().is_some_and(|address| self.lost.contains_key(address));
-            let is_dead = is_lost || (node.has_address_in(&view.away) && calm < DEFAULT_TOLERATION);
-            if !is_dead || !replaces {
+            let is_dead = is_lost || (node.has_address_in(&view.away) && since_change < DEFAULT_TOLERATION);
+            if !is_dead || !may_replace_pods {
                 continue;
             }
 
             let is_stranded = |pod: &&Pod| pod.spec.node_name == name && pod.is_replaceable() && has_default_delay(pod);
             for pod in view.pods.iter().filter(is_stranded) {
-                // Kubernetes withholds the taint if most nodes are silent, because the fault is then likely the network's.
+                // A pod is replaced only once Kubernetes has tainted its node, too. Kubernetes withholds the taint if
+                // most nodes are silent, because the fault is then likely in the network.
                 let is_silent = node.taint(UNREACHABLE).is_some();
                 interval = interval.min(if is_silent { BUSY_INTERVAL } else { URGENT_INTERVAL });
 
@@ -153,15 +158,16 @@ impl Steward {
     }
 }
 
-/// Whether at most one node for ordinary pods is back after a power cut. An older pod shows that its node
-/// was not off.
+/// Whether at most one node for ordinary pods is back after a power cut. A pod that has been running since before
+/// `started` on a node that is up shows that there was no power cut.
 fn is_first_back(view: &View, started: &str) -> bool {
     let is_up = |node: &Node| node.is_ready() && !node.has_address_in(&view.away);
     view.nodes.iter().filter(|node| is_up(node) && !node.is_dedicated()).count() < 2
         && !view.pods.iter().any(|pod| pod.runs_since_before(started) && view.node_of(pod).is_some_and(is_up))
 }
 
-/// Whether a living node suits the pod. Room is not checked: a replacement may as well wait for it.
+/// Whether a living node suits the pod. Free capacity is not checked: a Pending replacement is no worse than a pod on a
+/// dead node.
 fn can_run_elsewhere(pod: &Pod, view: &View) -> bool {
     view.nodes.iter().any(|node| view.takes_pods(node) && placement::suits(pod, node))
 }
@@ -178,10 +184,12 @@ fn has_default_delay(pod: &Pod) -> bool {
     pod.spec.tolerations.iter().any(|it| it.key == UNREACHABLE && it.toleration_seconds == default)
 }
 
-/// Whether the owner has written the delay. In the pod, the owner's 300 s look exactly like the API's default.
+/// Whether the owner has set the toleration of an unreachable node explicitly. Only the ReplicaSet's template tells: in
+/// the pod, an explicit 300 s looks exactly like the API's default.
 fn has_own_delay(pod: &Pod, lookup: &impl Lookup) -> bool {
     let is_delay = |it: &Toleration| it.key == UNREACHABLE && ["", "NoExecute"].contains(&it.effect.as_str());
-    // `managedFields` records only what the template has, so most pods need no request.
+    // `managedFields` lists tolerations only if the template has some, so for most pods the ReplicaSet need not be
+    // read.
     pod.metadata.managed_fields.iter().any(|entry| entry.fields.spec.tolerations.is_some())
         && lookup.replica_set(pod).is_none_or(|set| set.spec.template.spec.tolerations.iter().any(is_delay))
 }

@@ -1,5 +1,6 @@
-//! Spreads the pods once, if one node has nearly all of them after the others were off. That node has outlived the others,
-//! or came back long before them. Kubernetes itself never moves a running pod.
+//! Spreads the pods once after an outage, if one node has ended up with nearly all of them. That happens to a node that
+//! has stayed up while the other nodes were off, or that came back long before them. Kubernetes itself never moves a
+//! running pod.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::drain::{Method, View, removal};
 const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
 /// The server moves no pod later than this after a member came or went.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(900);
-/// The share of the movable pods from which a node has to give some away.
+/// A node that runs at least this share of the movable pods has to give some away.
 const CROWDED_PERCENT: usize = 80;
 
 /// Kubernetes and the steward remove these taints some seconds after a node is Ready again.
@@ -27,7 +28,8 @@ pub(super) struct Spread {
     settled: BTreeSet<String>,
     /// The names of the nodes that took pods in the last round.
     serving: BTreeSet<String>,
-    /// The names of the nodes that have been off for long while the cluster worked. They are no part of an outage.
+    /// The names of the nodes that have been off for long while the cluster worked. Their absence does not count as an
+    /// outage.
     spares: BTreeSet<String>,
 }
 
@@ -48,14 +50,14 @@ enum Phase {
 
 impl Spread {
     /// Whether [`Spread::advance`] has to be called again soon.
-    pub(super) fn is_pending(&self, calm: Duration) -> bool {
-        !matches!(self.phase, Phase::Done) && calm < SPREAD_TIMEOUT
+    pub(super) fn is_pending(&self, since_change: Duration) -> bool {
+        !matches!(self.phase, Phase::Done) && since_change < SPREAD_TIMEOUT
     }
 
-    /// The next evictions. `calm` is the time since a member came or went.
-    pub(super) fn advance(&mut self, calm: Duration, view: &View, started: &str) -> Vec<Chore> {
+    /// The next evictions. `since_change` is the time since a member came or went.
+    pub(super) fn advance(&mut self, since_change: Duration, view: &View, started: &str) -> Vec<Chore> {
         let is_new_cluster = view.nodes.iter().all(|node| node.metadata.creation_timestamp.as_str() >= started);
-        let is_at_rest = matches!(self.phase, Phase::Done) && calm >= SPREAD_TIMEOUT;
+        let is_at_rest = matches!(self.phase, Phase::Done) && since_change >= SPREAD_TIMEOUT;
         let is_spare = |node: &Node| is_off(view, node) && (is_at_rest || self.spares.contains(node.name()));
         self.spares = names(view, is_spare);
         let in_use: Vec<&Node> = view.nodes.iter().filter(|node| !self.spares.contains(node.name())).collect();
@@ -67,28 +69,30 @@ impl Spread {
             Phase::Waiting if is_new_cluster => self.phase = Phase::Done,
             // A rolling restart has reached its next node.
             Phase::Waiting | Phase::Unconfirmed if has_new_drain => self.phase = Phase::Done,
-            Phase::Waiting | Phase::Unconfirmed | Phase::Deserted if are_back(calm, view) => {
-                self.phase = self.plan(calm, view, started);
+            Phase::Waiting | Phase::Unconfirmed | Phase::Deserted if are_back(since_change, view) => {
+                self.phase = self.plan(since_change, view, started);
             }
             _ => {}
         }
 
-        // Gossip loses a node long before Kubernetes does, so the server checks once more before any pod moves.
+        // While all nodes in use are Ready, remember the pods that exist, so that a later spread leaves them alone. The
+        // list is current at an outage: gossip loses a node long before Kubernetes does, which triggers one more round
+        // before any pod moves.
         if matches!(self.phase, Phase::Done) && in_use.iter().all(|node| node.is_ready() && !is_drained(node)) {
             self.settled = view.pods.iter().map(|pod| pod.metadata.uid.clone()).collect();
         }
 
         let Phase::Moving(uids) = &self.phase else { return Vec::new() };
-        let mut left = movable(view);
-        left.retain(|pod| uids.contains(&pod.metadata.uid) && calm < SPREAD_TIMEOUT);
-        if left.is_empty() {
+        let mut remaining = movable(view);
+        remaining.retain(|pod| uids.contains(&pod.metadata.uid) && since_change < SPREAD_TIMEOUT);
+        if remaining.is_empty() {
             self.phase = Phase::Done;
         }
 
         // A Deployment moves one replica at a time, and only while its other replicas serve.
         let mut controllers = BTreeSet::new();
         let mut chores = Vec::new();
-        for pod in left {
+        for pod in remaining {
             if may_move(pod, view)
                 && controllers.insert(pod.controller().map(|owner| owner.uid.clone()))
                 && let Some(node) = view.node_of(pod)
@@ -100,18 +104,20 @@ impl Spread {
     }
 
     /// Chooses the pods to move.
-    fn plan(&self, calm: Duration, view: &View, started: &str) -> Phase {
+    fn plan(&self, since_change: Duration, view: &View, started: &str) -> Phase {
         let all = movable(view);
         let targets = target_count(view).max(1);
         let pods_on =
             |node: &Node| all.iter().copied().filter(|pod| pod.spec.node_name == node.name()).collect::<Vec<_>>();
         let crowd = view.nodes.iter().map(pods_on).find(|pods| pods.len() * 100 >= all.len() * CROWDED_PERCENT);
         let Some(crowd) = crowd else { return Phase::Done };
+        // Pods from before this server's start suggest that there was no outage, unless this server has seen one.
         if !matches!(self.phase, Phase::Deserted) && crowd.iter().any(|pod| pod.runs_since_before(started)) {
-            return if calm < RETURN_TIMEOUT { Phase::Unconfirmed } else { Phase::Done };
+            return if since_change < RETURN_TIMEOUT { Phase::Unconfirmed } else { Phase::Done };
         }
 
-        // The API lists pods by name, so the node keeps its share of each Deployment.
+        // With `targets` nodes, the crowded node keeps one pod in every `targets`. Those pods are sorted last, and pods
+        // are moved from the front. The API lists pods by name, so the node keeps its share of each Deployment.
         let mut uids: Vec<_> = crowd.iter().map(|pod| pod.metadata.uid.clone()).enumerate().collect();
         uids.sort_by_key(|(index, _)| index % targets == 0);
         let newcomers = uids.into_iter().map(|(_, uid)| uid).filter(|uid| !self.settled.contains(uid));
@@ -119,7 +125,7 @@ impl Spread {
     }
 }
 
-/// A serving pod has to wait while a sibling is still starting.
+/// Whether `pod` may be evicted now. A serving pod has to wait while a sibling is still starting.
 fn may_move(pod: &Pod, view: &View) -> bool {
     let is_starting = |other: &Pod| other.is_replaceable() && !other.is_serving();
     !pod.is_serving() || !view.pods.iter().any(|other| other.is_sibling(pod) && is_starting(other))
@@ -159,12 +165,13 @@ fn is_off(view: &View, node: &Node) -> bool {
     !node.is_ready() && node.has_address_in(&view.away)
 }
 
-/// Whether all `nodes` but one are off. The reboot of one of two nodes is no outage.
+/// Whether all `nodes` but one are off. The planned reboot of one of two nodes, which follows a drain, does not count.
 fn is_deserted(view: &View, nodes: &[&Node]) -> bool {
     let off: Vec<_> = nodes.iter().filter(|node| is_off(view, node)).collect();
     off.len() + 1 == nodes.len() && (off.len() > 1 || off.iter().any(|node| !is_drained(node)))
 }
 
+/// Whether `node` can receive pods now.
 fn is_target(view: &View, node: &Node) -> bool {
     view.takes_pods(node) && !node.spec.taints.iter().any(|taint| ABSENCE_TAINTS.contains(&taint.key.as_str()))
 }
@@ -174,7 +181,8 @@ fn target_count(view: &View) -> usize {
 }
 
 /// Whether all nodes are back, or some are and the others are late.
-fn are_back(calm: Duration, view: &View) -> bool {
-    view.nodes.iter().all(|node| is_target(view, node) || (node.spec.unschedulable && !is_drained(node)))
-        || (calm >= RETURN_TIMEOUT && target_count(view) > 1)
+fn are_back(since_change: Duration, view: &View) -> bool {
+    let is_cordoned_by_owner = |node: &Node| node.spec.unschedulable && !is_drained(node);
+    view.nodes.iter().all(|node| is_target(view, node) || is_cordoned_by_owner(node))
+        || (since_change >= RETURN_TIMEOUT && target_count(view) > 1)
 }

@@ -1,4 +1,4 @@
-//! Shows a server the views of a node's death, of its return, and of a cluster that was off.
+//! Tests a server's decisions when a node dies, when it returns, and after the whole cluster was off.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use serde_json::{Value, from_value, json};
 use super::{EndpointSlice, Lookup, OUT_OF_SERVICE, Pod, ReplicaSet, Steward, UNREACHABLE, UNTIL_READY, View};
 use crate::drain::objects::ETCD_LABEL;
 
+/// Times before, at and after the start of the server.
 const BEFORE: &str = "2026-01-01T00:00:00Z";
 const STARTED: &str = "2026-01-02T00:00:00Z";
 const AFTER: &str = "2026-01-02T00:01:00Z";
@@ -47,7 +48,7 @@ fn drained(index: usize, mut view: View) -> View {
     view
 }
 
-/// The name of a ReplicaSet is the tolerations of its template.
+/// A fake API. The name of a ReplicaSet is a JSON text with the tolerations of its template.
 struct Names;
 
 impl Lookup for Names {
@@ -57,7 +58,8 @@ impl Lookup for Names {
     }
 }
 
-/// The last word of each chore; `None` if no round is due.
+/// Runs a round at `secs`, with one letter in `alive` for each living node. Returns the names of the pods or taints
+/// that the chores concern, separated by spaces; `None` if no round is due.
 fn tick(steward: &mut Steward, secs: u64, alive: &str, view: View) -> Option<String> {
     let now = Duration::from_secs(secs);
     let is_due = steward.is_due(now, alive.chars().map(String::from).collect());
@@ -70,6 +72,7 @@ fn tick(steward: &mut Steward, secs: u64, alive: &str, view: View) -> Option<Str
     Some(chores.iter().filter_map(|chore| chore.text.rsplit('/').next()).collect::<Vec<_>>().join(" "))
 }
 
+/// A server that has seen all three nodes alive.
 fn at_rest() -> Steward {
     let mut steward = Steward::default();
     tick(&mut steward, 0, "abc", view("", &[]));
@@ -97,6 +100,8 @@ fn a_pod_is_replaced_when_gossip_and_kubernetes_have_lost_its_node() {
 
 #[test]
 fn only_the_first_node_after_a_power_cut_waits_for_nodes_that_it_has_not_seen() {
+    // The columns: the nodes that gossip shows, those that Kubernetes has tainted, when the pod on `a` started, and the
+    // pod that is replaced.
     for (alive, silent, own_since, expected) in
         [("a", "bc", AFTER, ""), ("ac", "b", AFTER, "w1"), ("a", "bc", BEFORE, "w1")]
     {
@@ -186,8 +191,9 @@ fn a_writable_volume_of_any_type_keeps_a_pod() {
     }
 }
 
-/// The pods that the server `a` marks. A Service is a list of pods, and the last letter of a pod is its node. Those with a
-/// capital letter have DNS names. The Services `ia ib` and `ea eb` have a traffic policy.
+/// The pods that the server `a` marks as not ready. The first `servers` nodes are servers. Each Service is written as
+/// the list of its pods, and the last letter of a pod's name is its node. A pod whose name starts with a capital letter
+/// has a DNS name. The Services `ia ib` and `ea eb` have the traffic policy `Local`.
 fn withdrawn(steward: &mut Steward, secs: u64, alive: &str, servers: usize, services: &[&str]) -> String {
     let slice = |pods: &&str| -> EndpointSlice {
         let endpoints = Vec::from_iter(pods.split(' ').map(|pod| {

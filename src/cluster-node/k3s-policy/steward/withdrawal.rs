@@ -1,8 +1,10 @@
-//! Takes the pods of a lost node out of their Services, a minute before Kubernetes would. If the node lives, its kubelet
-//! undoes that within ten seconds. The Node is never marked, because its taint would start the deletion of its pods.
+//! Takes the pods of a lost node out of their Services, a minute before Kubernetes would. It does so by marking the
+//! pods as not ready. If the node is alive after all, its kubelet undoes the mark within ten seconds. The Node itself
+//! is never marked as not ready: it would get a taint, which would start the deletion of its pods.
 //!
-//! The controller manager copies the mark into the EndpointSlices. It may have died with a server, and its successor needs
-//! 20 s or more, so the slices of a server's pods are changed here too. The controller undoes that for a ready pod.
+//! The controller manager copies the mark into the EndpointSlices. But the controller manager may have died with a lost
+//! server, and its successor needs 20 s or more. So for the pods of a server, the slices are changed here too. The
+//! controller undoes that change if the pod is ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +17,8 @@ const MANAGED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "end
 /// The names of Nodes.
 type Names<'a> = BTreeSet<&'a str>;
 
-/// The nodes whose pods the server `own` may mark, and those on whose pods it may rely. `lost` and `alive` are mesh
-/// addresses.
+/// Returns the dead nodes, whose pods the server `own` may mark, and the living nodes, whose pods it may count on to
+/// serve instead. `lost` and `alive` are mesh addresses.
 pub(super) fn dead_and_living<'a>(
     own: &str,
     lost: &BTreeSet<String>,
@@ -29,8 +31,8 @@ pub(super) fn dead_and_living<'a>(
 
     let names = |addresses| Names::from_iter(nodes.iter().filter(|it| it.has_address_in(addresses)).map(Node::name));
     let mut living = names(alive);
-    // A server that is cut off from gossip loses the others one by one, while they already mark its pods. So it leaves
-    // the Services that rely on its own pods to another server.
+    // This server may itself be the one that is cut off from gossip. It then loses the other nodes one by one, while
+    // the other servers already mark its pods. So it does not count on its own pods as long as another server can act.
     if servers(nodes).any(|node| node.name() != own && node.is_ready() && node.has_address_in(alive)) {
         living.remove(own);
     }
@@ -49,7 +51,8 @@ pub(super) fn chores(
     let endpoints = || slices.iter().flat_map(EndpointSlice::serving);
     let mut served: BTreeSet<_> =
         endpoints().filter(|(_, it)| living.contains(&*it.node_name)).map(|(service, _)| service).collect();
-    // With this policy a node passes its requests to no other node.
+    // With the traffic policy `Local`, a node passes requests only to its own pods, so pods on other nodes are no
+    // substitute.
     for Service { metadata, spec, .. } in services {
         if spec.internal_traffic_policy == "Local" || spec.external_traffic_policy == "Local" {
             served.remove(&(&metadata.namespace, Some(&metadata.name)));
@@ -60,7 +63,7 @@ pub(super) fn chores(
     for (service, endpoint) in endpoints().filter(|(_, it)| dead.contains(&*it.node_name)) {
         let target = &endpoint.target_ref;
         let is_dispensable = pods.entry((&endpoint.node_name, &target.namespace, &target.name)).or_insert(true);
-        // No other pod answers for a name such as `db-0.db`.
+        // A pod with a hostname stays: no other pod answers for a name such as `db-0.db`.
         *is_dispensable &= target.kind == "Pod" && endpoint.hostname.is_empty() && served.contains(&service);
     }
 
@@ -74,7 +77,7 @@ pub(super) fn chores(
         .collect();
     let edits = slices.iter().filter(|it| follows_pods(it, services)).filter_map(|it| edit(it, &on_servers));
 
-    // Only a few requests run at once, and all apps depend on CoreDNS and Traefik.
+    // The pods of `kube-system` go first: only a few requests run at once, and all apps depend on CoreDNS and Traefik.
     pods.sort_by_key(|(_, namespace, _)| *namespace != "kube-system");
     let marks = pods.into_iter().map(|(node, namespace, name)| Chore {
         request: requests::mark_not_ready(namespace, name),
@@ -109,8 +112,9 @@ fn edit(slice: &EndpointSlice, pods: &BTreeSet<(&String, &String)>) -> Option<Ch
     })
 }
 
-/// The API answers, so most servers live. If gossip denies that, the fault is this server's, and the others withdraw its
-/// pods. Both together would leave a Service with none.
+/// Whether gossip shows half of the servers or more as dead. The API answers, so most servers are in fact alive, and
+/// the fault is on this server. It must then mark nothing: the other servers already mark its pods, and a Service would
+/// be left without any pod.
 fn is_in_minority(alive: &BTreeSet<String>, nodes: &[Node]) -> bool {
     let away = servers(nodes).filter(|node| !node.has_address_in(alive)).count();
     away > 0 && away * 2 >= servers(nodes).count()

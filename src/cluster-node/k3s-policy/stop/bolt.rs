@@ -24,6 +24,7 @@ fn bytes<const N: usize>(from: &[u8], at: usize) -> Option<[u8; N]> {
     from.get(at..)?.first_chunk().copied()
 }
 
+/// The 32-bit number at the offset `at`.
 fn size32(from: &[u8], at: usize) -> Option<usize> {
     u32::from_ne_bytes(bytes(from, at)?).try_into().ok()
 }
@@ -43,6 +44,8 @@ struct Meta {
 
 /// The meta page at `at`, if its checksum (FNV-1a) is right.
 fn meta(file: &[u8], at: usize) -> Option<Meta> {
+    // The offsets after the page header: the magic number at 0, the page size at 8, the root page at 16, the id of the
+    // transaction at 48, and the checksum at 56.
     let meta = file.get(at..)?.get(HEADER_BYTES..)?;
     let sum = base::text::hash(bytes::<META_BYTES>(meta, 0)?);
     let is_valid = bytes(meta, 0)? == MAGIC.to_ne_bytes() && bytes(meta, META_BYTES)? == sum.to_ne_bytes();
@@ -56,8 +59,8 @@ fn meta(file: &[u8], at: usize) -> Option<Meta> {
     })
 }
 
-/// The key of an element, and the bytes after it, where a leaf has its value. At `at` the element has the offset of the
-/// key from itself, and then the key's size.
+/// Returns the key of an element, and the bytes after the key, where a leaf has its value. At the offset `at`, the
+/// element has two 32-bit numbers: the distance from the element to its key, and the key's size.
 fn split(element: &[u8], at: usize) -> Option<(&[u8], &[u8])> {
     element.get(size32(element, at)?..)?.split_at_checked(size32(element, at + 4)?)
 }
@@ -65,11 +68,13 @@ fn split(element: &[u8], at: usize) -> Option<(&[u8], &[u8])> {
 impl<'a> Bucket<'a> {
     /// The root bucket of the last complete transaction.
     pub(super) fn open(file: &'a [u8]) -> Option<Bucket<'a>> {
+        // The file starts with two meta pages, so the page size is the offset of the second.
         let second = size32(file, HEADER_BYTES + 8)?;
         let Meta { page_size, root, .. } = meta(file, 0).max(meta(file, second))?;
         Bucket { file, page_size, root: file }.at(root)
     }
 
+    /// The tree whose root is the page with this number.
     fn at(self, page: usize) -> Option<Bucket<'a>> {
         Some(Bucket { root: self.file.get(page.checked_mul(self.page_size)?..)?, ..self })
     }
@@ -84,21 +89,25 @@ impl<'a> Bucket<'a> {
         }
     }
 
+    /// The value of `key` in this bucket.
     pub(super) fn get(mut self, key: &str) -> Option<&'a [u8]> {
         for _ in 0..MAX_DEPTH {
             let page = self.root;
+            // The page header has the kind of the page at 8, and the number of its elements at 10.
             let kind = u16::from_ne_bytes(bytes(page, 8)?);
             let count = u16::from_ne_bytes(bytes(page, 10)?);
             let mut elements = (1..=usize::from(count)).filter_map(|number| page.get(number * HEADER_BYTES..));
 
             match kind {
                 LEAF_PAGE => {
+                    // A leaf element has four 32-bit numbers: flags, the key's distance and size, and the value's size.
                     return elements.find_map(|element| {
                         let (_, rest) = split(element, 4).filter(|(found, _)| *found == key.as_bytes())?;
                         rest.get(..size32(element, 12)?)
                     });
                 }
                 BRANCH_PAGE => {
+                    // A branch element has the distance and size of the child's first key, and at 8 the child's page.
                     let child = elements.rfind(|it| split(it, 0).is_some_and(|(first, _)| first <= key.as_bytes()))?;
                     self = self.at(size64(child, 8)?)?;
                 }

@@ -1,6 +1,6 @@
 //! How a pod's container is stopped without kubelet. kubelet stores the preStop hook and the grace period in the
-//! annotations of each container, to stop it if its pod is unknown. They are read from containerd's database, which
-//! needs neither the API nor a running k3s.
+//! annotations of each container, so that it can stop a container whose pod it no longer knows. Here they are read from
+//! containerd's database, which needs neither the API nor a running k3s.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,8 @@ const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 const MIN_SIGNAL_TIME: Duration = Duration::from_secs(2);
 /// Upper limit of the time that is kept for the containers that stop last.
 const MAX_LAST_RESERVE: Duration = Duration::from_secs(5);
-/// How much earlier than a drain kubelet may learn that the API has accepted an eviction.
+/// kubelet may learn of an accepted eviction this much earlier than the drain does, and so start the grace period
+/// earlier.
 const MAX_KUBELET_LEAD: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,8 +171,8 @@ impl Container {
         })
     }
 
-    /// The timeout of the hook, if the node leaves the container the time `within`. A hook that hangs must not take the
-    /// time in which the main process saves its data.
+    /// The timeout of the preStop hook, if the container has to be gone after `within`. A hook that hangs must not take
+    /// the time in which the main process saves its data.
     pub fn hook_timeout(&self, within: Duration) -> Duration {
         let grace = self.granted();
         if grace + MIN_SIGNAL_TIME <= within { grace } else { grace.min(within * 2 / 3) }
@@ -187,14 +188,16 @@ impl Container {
         self.grace.min(MAX_GRACE_PERIOD)
     }
 
-    /// Whether an exit at this time after the pod's eviction is kubelet's SIGKILL. Only the shim gets the exit status,
-    /// and the API forgets it with the pod. A pod with a grace period of 0 asks to be killed, and does not count.
+    /// Whether a container that exits `after` this time since its pod's eviction was killed by kubelet. The time is the
+    /// only evidence: only the shim gets the exit status, and the API forgets it together with the pod. A pod with a
+    /// grace period of 0 asks to be killed, and does not count.
     pub fn is_killed_by_kubelet(&self, after: Duration) -> bool {
         !self.grace.is_zero() && after + MAX_KUBELET_LEAD >= self.granted().max(MIN_SIGNAL_TIME)
     }
 }
 
-/// The part of `within` for the containers that do not stop last, if there are others that do.
+/// The part of `within` that the ordinary containers get if some containers have to stop last. The rest is reserved for
+/// those.
 pub fn first_share(within: Duration) -> Duration {
     within - (within / 8).min(MAX_LAST_RESERVE)
 }
@@ -222,7 +225,8 @@ fn named_port(annotations: &BTreeMap<String, String>, name: &str) -> Option<u16>
     ports.into_iter().find(|port| port.name.as_deref() == Some(name)).map(|port| port.container_port)
 }
 
-/// Percent-encodes a byte that is not visible ASCII. No text of a pod may end a line of the request.
+/// Percent-encodes a byte that is not visible ASCII. This keeps a pod's path from injecting a line break into the HTTP
+/// request.
 fn escape(byte: u8) -> String {
     match byte {
         b'!'..=b'~' => char::from(byte).to_string(),

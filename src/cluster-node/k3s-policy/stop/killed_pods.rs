@@ -1,7 +1,8 @@
 //! The pods that a stop has killed, as `killed-pods.json` stores them.
 //!
-//! A shutdown may itself be killed, by a second request or by the container's runtime. So it first records every running
-//! pod as cut short, and then removes each one that exits. What the record still has at the next boot is the finding.
+//! A shutdown may itself be killed, by a second request or by the container's runtime. So it first records every
+//! running pod as cut short, and then removes each one that exits. The pods that are still recorded at the next boot
+//! are reported as killed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use base::UnixTime;
 use findings::boot::Boot;
 use findings::{Finding, Kind};
 
-/// How long a stop is listed.
+/// How long a stop is reported in the status.
 const LISTED_TIME: Duration = Duration::from_secs(86_400);
 const MAX_STOPS: usize = 5;
 
@@ -23,7 +24,7 @@ const MAX_STOPS: usize = 5;
 pub enum Cause {
     /// It has not exited in its grace period.
     GracePeriod,
-    /// The stop had less time than that, or was killed.
+    /// The node's stop had less time than the pod's grace period, or was itself killed.
     CutShort,
 }
 
@@ -40,7 +41,7 @@ struct Shutdown {
 /// A stop that is over.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct Stop {
-    /// The boot in which it is first listed, and the age of that boot by then.
+    /// The id of the boot in which the stop was added to the list. `age` is the uptime at that moment.
     boot: String,
     #[serde(rename = "age_secs", with = "base::time::seconds")]
     age: Duration,
@@ -59,7 +60,8 @@ pub struct KilledPods {
 }
 
 impl KilledPods {
-    /// Lists the shutdown of an earlier boot, from the start of this one.
+    /// If the recorded shutdown is that of an earlier boot, moves it to the list of finished stops. It is dated to the
+    /// start of this boot.
     pub fn enter(&mut self, boot: &Boot, now: UnixTime) {
         if let Some(Shutdown { pods, .. }) = self.shutdown.take_if(|shutdown| shutdown.boot != boot.id) {
             self.list(&Boot { age: Duration::ZERO, ..boot.clone() }, now - boot.age, pods);
@@ -75,7 +77,7 @@ impl KilledPods {
         self.shutdown = (!pods.is_empty()).then(|| Shutdown { boot: boot.id.clone(), pods });
     }
 
-    /// Lists the pods of a stop that is over, from now on.
+    /// Adds a finished stop that has killed `pods` to the list, dated `now`.
     pub fn list(&mut self, boot: &Boot, now: UnixTime, pods: Kills) {
         if !pods.is_empty() {
             self.stops.push(Stop { boot: boot.id.clone(), age: boot.age, at: now, pods });

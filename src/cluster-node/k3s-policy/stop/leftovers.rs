@@ -8,14 +8,14 @@ use base::mounts::Mount;
 
 /// The cgroup of the pods, in every cgroup tree.
 pub const PODS_CGROUP: &str = "kubepods";
-/// The cgroup to which k3s moves itself if PID 1 is not in the one that it expects.
+/// The cgroup to which k3s moves itself if PID 1 is in neither `/` nor `/init.scope`.
 pub const K3S_OWN_CGROUP: &str = "k3s";
 /// The interfaces of flannel and kube-proxy.
 pub const LINKS: &[&str] = &["cni0", "flannel.1", "flannel-v6.1", "flannel-wg", "flannel-wg-v6", "kube-ipvs0"];
 /// The cgroup of the pods where another distribution's kubelet uses systemd.
 pub const PODS_SLICE: &str = "kubepods.slice";
-/// Address leases of pods that no longer exist: directories, and the names in them that belong to k3s's network (named
-/// in k3s's pkg/agent/flannel). A name that ends with `-` is a prefix.
+/// Where the address leases of pods are stored. Each pair is a directory, and the name in it that belongs to k3s's
+/// network (named in k3s's pkg/agent/flannel). A name that ends with `-` is a prefix.
 pub const LEASES: &[(&str, &str)] =
     &[("/var/lib/cni/networks", "cbr0"), ("/var/lib/cni/results", "cbr0-"), ("/var/lib/cni", "flannel")];
 /// The directory of the pods' network namespaces, and the prefix of their names.
@@ -57,12 +57,14 @@ pub fn is_lease(name: &str, known: &str) -> bool {
     if known.ends_with('-') { name.starts_with(known) } else { name == known }
 }
 
-/// The mount points of pods and containers, in the order of unmounting. The paths are below `root`; empty for `/`.
+/// The mount points of pods and containers, in the order of unmounting. `root` is a prefix of all paths, and is empty
+/// for the real root directory.
 pub fn mounts(mounts: &[Mount], root: &str) -> Vec<String> {
     // A later mount may cover an earlier one.
     let mut points: Vec<String> =
         mounts.iter().rev().map(|mount| mount.point.clone()).filter(|point| is_pod_mount(point, root)).collect();
-    // The sort is stable: of several mounts on one mount point, the last is unmounted first.
+    // The deepest mount points go first. The sort is stable: of several mounts on one mount point, the last is
+    // unmounted first.
     points.sort_by_key(|point| std::cmp::Reverse(point.matches('/').count()));
     points
 }
@@ -98,15 +100,17 @@ pub fn rules(saved: &str) -> String {
 
         let of_cni: BTreeSet<String> =
             rules.iter().filter(|(_, rule)| rule.contains(CNI_NETWORK)).map(|(_, rule)| target(rule)).collect();
-        let ours = |chain: &str| is_k3s_chain(chain, &of_cni);
+        let is_ours = |chain: &str| is_k3s_chain(chain, &of_cni);
 
-        let foreign = rules.iter().filter(|(chain, _)| !ours(chain));
-        let to_us = foreign.filter(|(_, rule)| {
-            ours(&target(rule)) || rule.contains("--comment \"flanneld ") || rule.contains(CNI_NETWORK)
+        // In the chains of other programs, only the rules that k3s has added are deleted.
+        let foreign = rules.iter().filter(|(chain, _)| !is_ours(chain));
+        let added_by_k3s = foreign.filter(|(_, rule)| {
+            is_ours(&target(rule)) || rule.contains("--comment \"flanneld ") || rule.contains(CNI_NETWORK)
         });
-        let mut lines: Vec<String> = to_us.map(|(chain, rule)| format!("-D {chain} {rule}\n")).collect();
-        let ours: Vec<&str> = chains.filter(|chain| ours(chain)).collect();
-        // A chain can only be deleted when no rule leads to it.
+        let mut lines: Vec<String> = added_by_k3s.map(|(chain, rule)| format!("-D {chain} {rule}\n")).collect();
+        let ours: Vec<&str> = chains.filter(|chain| is_ours(chain)).collect();
+        // All of k3s's chains are flushed before any is deleted, because a chain can only be deleted when no rule leads
+        // to it.
         lines.extend(["-F", "-X"].iter().flat_map(|verb| ours.iter().map(move |chain| format!("{verb} {chain}\n"))));
 
         if !lines.is_empty() {
@@ -134,7 +138,7 @@ pub fn is_shim(exe: &str, root: &str) -> bool {
 
 /// The name of a program in k3s's data directory; `None` for any other program.
 fn bundled_program<'a>(exe: &'a str, root: &str) -> Option<&'a str> {
-    // The file was replaced by a newer one while the program runs.
+    // The kernel appends this suffix if the file was replaced while the program runs.
     let exe = exe.strip_suffix(" (deleted)").unwrap_or(exe);
     let within = exe.strip_prefix(root)?.strip_prefix(DATA_DIR)?.strip_prefix("/data/")?;
     within.split_once("/bin/").map(|(_, name)| name)

@@ -10,11 +10,13 @@ use findings::{Finding, Kind, Severity};
 
 /// The longest grace period that a planned stop gives a pod.
 pub const MAX_GRACE_PERIOD: Duration = Duration::from_secs(10 * 60);
-/// The `stop-timeout` of `k3s-node`. A pod that is evicted late still gets its grace period, and then a replacement.
+/// The `stop-timeout` of `k3s-node`. It is long enough for a pod that is evicted late to use its whole grace period,
+/// and for its replacement to start.
 pub const DRAIN_STOP_TIMEOUT: Duration = Duration::from_secs(12 * 60);
-/// The `stop-timeout` of `k3s-pods`. It has two grace periods, because some containers stop after the others.
+/// The `stop-timeout` of `k3s-pods`. It covers two grace periods, because some containers stop after the others.
 pub const PODS_STOP_TIMEOUT: Duration = Duration::from_secs(21 * 60);
-/// A `--budget` of PID 1 that grants both, although each unit gets at most half of what is left of it.
+/// A `--budget` for PID 1's shutdown that is long enough for both timeouts above. It exceeds their sum, because PID 1
+/// gives each unit at most half of the remaining budget.
 pub const FULL_BUDGET: Duration = Duration::from_secs(60 * 60);
 /// The variable with the time that the `stop` command of `k3s-node` has for moving pods.
 pub const DRAIN_TIMEOUT_VARIABLE: &str = "CLUSTEROS_DRAIN_TIMEOUT";
@@ -25,9 +27,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
 const MANUAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Upper limit of the time that a drain keeps for writing its outcome.
 const MAX_DRAIN_RESERVE: Duration = Duration::from_secs(2);
-/// Upper limit of the time that the end of pods keeps for SIGKILL, and for removing their mounts and interfaces.
+/// Upper limit of the time that the stop of the pods reserves for SIGKILL, and for removing their mounts and
+/// interfaces.
 const MAX_CLEANUP_RESERVE: Duration = Duration::from_secs(4);
-/// What a drain without a delay and the stop of k3s take of the budget.
+/// How much of the budget an undelayed drain and the stop of k3s usually take together.
 const USUAL_DRAIN_TIME: Duration = Duration::from_secs(10);
 /// PID 1's budget in a container, without `--budget`.
 const DEFAULT_CONTAINER_BUDGET: Duration = Duration::from_secs(9);
@@ -38,7 +41,7 @@ pub struct StopBudget {
     shutdown: bool,
     /// PID 1 kills the command after this time.
     within: Duration,
-    /// The part of it for everything but the grace periods of pods.
+    /// The part of `within` for everything but the grace periods of pods.
     timeout: Duration,
 }
 
@@ -84,13 +87,14 @@ impl StopBudget {
     }
 }
 
-/// The time for the pods that stay, in a container whose shutdown is too short for [`MAX_GRACE_PERIOD`].
+/// The time that a shutdown leaves to the pods that were not drained, in a container whose shutdown is too short for
+/// [`MAX_GRACE_PERIOD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ContainerLimit(Duration);
 
 impl ContainerLimit {
-    /// Derives it from `/proc/1/cmdline`. The runtime's own timeout is not visible in a container, and `--budget` stands
-    /// for it. `None` if the budget is long enough, or if PID 1 is another program.
+    /// Derives it from `/proc/1/cmdline`. The container runtime's own stop timeout is not visible in the container, so
+    /// PID 1's `--budget` is used instead. `None` if the budget is long enough, or if PID 1 is another program.
     pub fn of(command_line: &str) -> Option<ContainerLimit> {
         let words: Vec<&str> = command_line.split('\0').take_while(|word| *word != "--").collect();
         if !words.first()?.ends_with("clusteros-init") {
@@ -99,11 +103,12 @@ impl ContainerLimit {
 
         let budget = (0..words.len()).rev().find_map(|at| budget_at(&words, at)).unwrap_or(DEFAULT_CONTAINER_BUDGET);
 
+        // PID 1 gives the pods' unit half of what the drain leaves, and a part of that is reserved for the cleanup.
         let limit = (budget.saturating_sub(USUAL_DRAIN_TIME) / 2).saturating_sub(MAX_CLEANUP_RESERVE);
         (limit < MAX_GRACE_PERIOD).then_some(ContainerLimit(limit))
     }
 
-    /// Names those of the pods whose grace period is longer.
+    /// A note that names the pods whose grace period is longer than this limit.
     pub fn finding(self, grace_periods: &BTreeMap<String, Duration>) -> Option<Finding> {
         let longer = grace_periods.iter().filter(|(_, grace)| **grace > self.0);
         let pods: Vec<String> = longer.map(|(pod, grace)| format!("{pod} ({} s)", grace.as_secs())).collect();
@@ -134,7 +139,8 @@ mod tests {
 
     #[test]
     fn every_step_ends_before_pid_1_kills_it() {
-        // The shipped table, a container with the default budget, a second request, a call by hand.
+        // The rows: the shipped unit table, a container with the default budget, a second request to stop, and two
+        // calls by hand. `span` is in microseconds, and the expected times are in milliseconds.
         for (reason, span, expected) in [
             (Some("shutdown"), Some("1260000000"), [43_000, 11_250, 1_258_000, 1_256_000]),
             (Some("shutdown"), Some("4500000"), [3_000, 1_125, 3_000, 2_250]),

@@ -1,8 +1,8 @@
 //! Decides whether this node holds the virtual IP.
 //!
-//! The holder announces itself each second, and the other nodes are silent. When the announcements end, they bid. A node
-//! takes the address once its bids have met neither a better bid nor a host that still has the address. The holder stays
-//! until a fitter node bids, because a move breaks all connections.
+//! The holder announces itself each second, and the other nodes are silent. When the announcements end, the other nodes
+//! bid for the address. A node takes the address after several bids in a row that neither a better bidder nor a host
+//! with the address has opposed. The holder stays until a fitter node bids, because a move breaks all connections.
 //!
 //! The address has a lifetime in the kernel, so a holder that hangs loses it without doing anything.
 
@@ -22,7 +22,8 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(900);
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(2200);
 /// The number of unopposed bids after which a node takes the address.
 const BIDS: u8 = 3;
-/// A host that has had the address for this long without a claim is not a hung holder.
+/// A host that uses the address for this long without announcing it counts as foreign, which means outside of the
+/// election. A hung holder would have lost the address by then.
 const FOREIGN_AFTER: Duration = Duration::from_millis(5000);
 /// Another host is forgotten after this long without a frame from it.
 const MEMORY_TIME: Duration = Duration::from_millis(3000);
@@ -69,6 +70,7 @@ pub struct Election {
     usage: Option<Usage>,
     unopposed_bids: u8,
     last_bid: Option<Time>,
+    /// When a node with another cluster key last bid.
     last_strange_bid: Option<Time>,
 }
 
@@ -118,12 +120,13 @@ impl Election {
         let abstains = fitness == Fitness::Leaving || is_outsider;
 
         actions.extend(match self.assigned {
-            // A fitter node answers this announcement with a bid.
+            // The holder announces its new fitness at once. A node that is now fitter answers with a bid.
             Some(_) if has_changed => self.hold(now),
             Some(_) if abstains || self.foreign().is_some() => self.release(),
             Some(at) if now >= at + ANNOUNCE_INTERVAL => [self.hold(now), vec![Action::Send(Intent::Check)]].concat(),
             Some(_) => Vec::new(),
             None if abstains || self.holder.is_some() => Vec::new(),
+            // While a foreign host has the address, bids are rare, and only check whether it is still there.
             None if self.foreign().is_some() && self.last_bid.is_some() => Vec::new(),
             None if self.unopposed_bids >= BIDS => self.take(now),
             None => {
@@ -139,7 +142,7 @@ impl Election {
         let mut actions = self.expire(now);
         match frame {
             Frame::Claim(claim) => actions.extend(self.answer(now, claim)),
-            // Such a bidder may be the outsider itself.
+            // An unfit bidder with another key is ignored: that bidder, rather than this node, may be the expelled one.
             Frame::StrangeBid(fitness) if fitness <= Fitness::K3sDown => {}
             Frame::StrangeBid(_) => self.last_strange_bid = Some(now),
             Frame::InUse(mac) => {
@@ -154,7 +157,8 @@ impl Election {
         let holds = self.assigned.is_some();
         let is_better = (fitness, mac) > (self.fitness, self.mac);
         match intent {
-            // After a partition, the announcement ends the other holder and brings its clients here.
+            // There are two holders, as after a partition, and this node is the better one. Its announcement makes the
+            // other holder release the address, and updates the ARP caches of that holder's clients.
             Intent::Hold if holds && !is_better => self.hold(now),
             Intent::Hold => {
                 self.holder = Some((name, now));
@@ -180,7 +184,8 @@ impl Election {
         self.holder.take_if(|(_, at)| now >= *at + SILENCE_TIMEOUT);
         self.usage.take_if(|usage| now >= usage.last + MEMORY_TIME);
         self.last_strange_bid.take_if(|at| now >= *at + MEMORY_TIME);
-        if self.last_bid.take_if(|at| now >= *at + TICK.saturating_mul(BIDS.into())).is_some() {
+        let expired_bid = self.last_bid.take_if(|at| now >= *at + TICK.saturating_mul(BIDS.into()));
+        if expired_bid.is_some() {
             self.unopposed_bids = 0;
         }
         let has_lapsed = self.assigned.is_some_and(|at| now >= at + Duration::from_secs(LIFETIME_SECS.into()));

@@ -1,8 +1,9 @@
 //! The Ethernet frames of the virtual IP: ARP probes and announcements (RFC 5227) with a trailer.
 //!
-//! Other hosts ignore the trailer as padding. It has [`MAGIC`], the intent, the fitness, the MAC address of a successor,
-//! the length of the sender's name, that name, and a tag of the cluster key. The tag tells clusters apart. It does not
-//! prevent a replay, which gains nothing over a forged ARP reply.
+//! Other hosts ignore the trailer as padding. It has [`MAGIC`], the intent, the fitness, the MAC address of a
+//! successor, the length of the sender's name, that name, and an authentication tag made with the cluster key. The tag
+//! tells clusters apart. It does not prevent a replay. That is acceptable, because an attacker in the LAN could as well
+//! forge an ARP reply.
 
 use std::net::Ipv4Addr;
 
@@ -15,8 +16,9 @@ const MAGIC: &[u8] = b"clusteros vip 1";
 const ARP_HEADER: [u8; 8] = [8, 6, 0, 1, 8, 0, 6, 4];
 const ARP_REQUEST: [u8; 2] = [0, 1];
 
-/// How well a node can serve the address, from worst to best. An unfit node holds it if no better one does: pods
-/// outlive k3s, and so do the rules of their Services.
+/// How well a node can serve the address, from worst to best. An unfit node still holds the address if there is no
+/// better node. It may well serve requests: pods keep running without k3s, and the iptables rules of their Services
+/// stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fitness {
     /// The agent is about to exit, or the node was expelled. Such a node never takes the address.
@@ -81,6 +83,7 @@ pub enum Frame {
 impl Claim {
     /// The frame to broadcast.
     pub fn encode(&self, address: Ipv4Addr, keyring: &Keyring) -> Vec<u8> {
+        // A sender address of 0.0.0.0 makes the ARP request a probe, which changes no ARP cache.
         let (code, sender, successor) = match self.intent {
             Intent::Bid => (0, [0; 4], [0; 6]),
             Intent::Hold => (1, address.octets(), [0; 6]),
@@ -88,6 +91,7 @@ impl Claim {
             Intent::Pass(to) => (3, [0; 4], to),
         };
         let length = u8::try_from(self.name.len()).unwrap_or(u8::MAX);
+        // The Ethernet header, and then the ARP request: the sender's MAC and IP address, and the target's.
         let mut frame = [&[0xff; 6][..], &self.mac, &ARP_HEADER, &ARP_REQUEST].concat();
         frame.extend([&self.mac[..], &sender, &[0; 6], &address.octets()].concat());
 
@@ -112,6 +116,7 @@ impl Claim {
     }
 }
 
+/// The bytes that the tag authenticates.
 fn signed(trailer: &[u8], mac: Mac, address: Ipv4Addr) -> Vec<u8> {
     [trailer, &mac, &address.octets()].concat()
 }
@@ -120,6 +125,7 @@ impl Frame {
     /// Parses a frame; `None` if it does not concern `address`. Frames from the `own` MAC addresses are ignored, because
     /// Linux answers a probe on each interface that the host has in the LAN.
     pub fn decode(frame: &[u8], address: Ipv4Addr, keyring: &Keyring, own: &[Mac]) -> Option<Frame> {
+        // Skip the two MAC addresses of the Ethernet header, the fixed part of the ARP header, and the operation.
         let body = frame.get(2 * size_of::<Mac>()..)?.strip_prefix(&ARP_HEADER)?.get(ARP_REQUEST.len()..)?;
         let (&mac, rest) = body.split_first_chunk().filter(|(mac, _)| !own.contains(mac))?;
         let (&sender, rest) = rest.split_first_chunk()?;

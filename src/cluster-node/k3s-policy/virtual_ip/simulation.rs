@@ -21,6 +21,7 @@ struct Host {
     inbox: Vec<Frame>,
     /// When the kernel removes the address.
     expiry: u64,
+    /// The host's side of the partition.
     side: usize,
     key: u8,
 }
@@ -40,7 +41,8 @@ fn mac(at: usize) -> Mac {
 }
 
 impl Lan {
-    /// LANs whose nodes have started together, each with its holder.
+    /// One LAN for each seed, whose nodes have started together and have elected a holder. Each comes with the index of
+    /// that holder.
     fn all() -> impl Iterator<Item = (Lan, usize)> {
         (0..SEEDS).map(|seed| {
             let mut rng = SplitMix64(seed);
@@ -128,6 +130,7 @@ impl Lan {
                 Intent::Bid => Some(Frame::StrangeBid(fitness)),
                 _ => (intent == Intent::Hold).then_some(Frame::InUse(mac(from))),
             });
+            // The kernel of a host that has the address answers the probe, even if the agent there hangs.
             if intent != Intent::Hold && host.expiry > self.now {
                 self.hosts[from].inbox.push(Frame::InUse(mac(to)));
             }
@@ -147,6 +150,7 @@ impl Lan {
 fn a_holder_that_hangs_crashes_or_loses_power_is_replaced_and_does_not_take_the_address_back() {
     for (mut lan, old) in Lan::all() {
         let host = &mut lan.hosts[old];
+        // A hang, a crash of the agent, or a loss of power.
         match lan.seed % 3 {
             0 => host.is_hung = true,
             1 => host.election = None,
@@ -181,6 +185,7 @@ fn a_hang_of_any_length_never_makes_two_holders() {
 #[test]
 fn an_unfit_holder_hands_over_at_once_unless_no_node_is_fitter() {
     for (mut lan, old) in Lan::all() {
+        // Any fitness below `Healthy`.
         lan.hosts[old].fitness = Fitness::ALL[lan.rng.below(5)];
         let new = lan.settle(TICK_MS + 3 * STEP_MS);
         assert_ne!(new, old, "seed {}", lan.seed);
@@ -247,6 +252,8 @@ fn after_any_faults_each_side_has_one_holder_which_is_the_fittest_and_stays() {
                 let at = lan.rng.below(lan.hosts.len());
                 let pause = lan.rng.below(3000);
                 let host = &mut lan.hosts[at];
+                // A hang or its end, a crash, a change of sides, a new fitness, the end of all partitions and hangs, or
+                // a restart.
                 match lan.rng.below(7) {
                     0 => host.is_hung ^= true,
                     1 => host.election = None,
