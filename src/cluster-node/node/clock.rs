@@ -1,6 +1,6 @@
 //! Stores the time on disk, so that a host without a working RTC does not boot with a time in the past. Otherwise the
-//! WireGuard peers would reject its handshakes as replays, and certificates would not be valid yet. Also records
-//! where the clock has its time from, which decides its weight when it is compared with the peers' clocks.
+//! WireGuard peers would reject its handshakes as replays, and certificates would not be valid yet. Also records the
+//! source of the clock's time, which decides the weight of this clock in a comparison with the peers' clocks.
 
 use nix::time::clock_gettime;
 use std::env;
@@ -35,10 +35,10 @@ const MAX_AFTER_BUILD: Duration = Duration::from_secs(10 * 31_556_952);
 /// The largest difference between two local times, and so the largest error of an RTC that keeps local time.
 const MAX_ZONE_OFFSET: Duration = Duration::from_hours(26);
 
-/// No clock that was set shows an earlier time.
+/// The earliest plausible time. A clock that shows an earlier time was never set.
 const EARLIEST: UnixTime = UnixTime::from_secs(MIN_UNIX_SECONDS);
 
-/// A boot time that changes by this much shows that the clock was set.
+/// The boot time is the wall clock minus the uptime. If it changes by this much, the clock was set.
 const MIN_STEP: Duration = Duration::from_secs(CLOCK_STEP_SECS);
 
 /// The last step of the clock in this boot: the content of `/run/cluster-os/clock.json`.
@@ -75,9 +75,9 @@ impl LastStep {
         }
     }
 
-    /// The time to store when the clock shows `now`. If the hardware clock is right, the restored time was too late.
-    /// So the stored time does not advance until the hardware clock has caught up. Otherwise every later boot would
-    /// inherit the error.
+    /// The time to store when the clock shows `now`. If the hardware clock is right, [`restore`] has set the clock
+    /// ahead by `lead`. So the stored time stays at `to` until the hardware clock has caught up. Otherwise every later
+    /// boot would inherit the error.
     fn time_to_store(self, now: UnixTime) -> UnixTime {
         (now - self.lead).max(self.to.min(now))
     }
@@ -96,8 +96,8 @@ fn lead(from: UnixTime, to: UnixTime, built: Option<UnixTime>) -> Duration {
 
 /// The present state of this host's clock.
 pub fn reading(paths: &Paths) -> Reading {
-    let unset = if check_present(unix_time()).is_ok() { Source::Hardware } else { Source::Guess };
-    let recorded = LastStep::read(paths).map_or(unset, |step| step.source);
+    let source_without_step = if check_present(unix_time()).is_ok() { Source::Hardware } else { Source::Guess };
+    let recorded = LastStep::read(paths).map_or(source_without_step, |step| step.source);
     let source = if is_synchronized() { Source::Server } else { recorded };
     let now = clocks();
     Reading { unix_ms: now.unix().millis(), source, is_established: uptime() >= Time::from_secs(ESTABLISHED_SECS) }
@@ -117,8 +117,8 @@ pub fn step(to_ms: u64) -> io::Result<()> {
     set_clock(Duration::from_millis(to_ms))
 }
 
-/// Records that the clock has just been set from `source`. The stored time is replaced at once: if it is ahead, the
-/// next boot would return to it.
+/// Records that the clock has just been set from `source`. The stored time is replaced at once: if the old one is
+/// ahead, the next boot would set the clock forward to it.
 pub fn record_step(paths: &Paths, source: Source) {
     LastStep::write(paths, source, Duration::ZERO);
     TimeStore::new(paths).write();
@@ -131,8 +131,8 @@ pub fn lose_server(paths: &Paths) {
     }
 }
 
-/// Corrects handshake times after the clock was set forward. The kernel stores the time that the clock showed at the
-/// handshake, so live sessions would look expired.
+/// Corrects WireGuard's handshake times after the clock was set forward. The kernel stores the time that the clock
+/// showed at the handshake, so live sessions would otherwise look expired.
 #[derive(Default)]
 pub struct HandshakeTimeCorrection {
     /// The boot time according to the clock.
@@ -210,7 +210,8 @@ impl TimeStore {
 }
 
 /// Sets the host's clock forward to the stored time or to the build time of this program, whichever is later. Never
-/// sets it back. A failure is only logged: the other nodes recreate their peer when this node returns.
+/// sets it back. A failure is only logged: when this node returns, the other nodes recreate their WireGuard peer for
+/// it.
 pub fn restore(paths: &Paths) {
     // The unit `time` may have set the clock already, from a better source.
     if LastStep::read(paths).is_some_and(|step| step.source != Source::Guess) {
@@ -270,7 +271,8 @@ fn text(time: UnixTime) -> String {
     format!("{}\n", time.secs())
 }
 
-/// Rejects a time more than ten years after the build: a clock that was once wrong must not set this one forever.
+/// Rejects a time more than ten years after the build. Since [`restore`] only sets the clock forward, a wrong time that
+/// was stored once would otherwise stay for ever.
 fn check_plausible(time: UnixTime, built: Option<UnixTime>) -> base::Result<()> {
     let built = built.unwrap_or(EARLIEST).max(EARLIEST);
     if time > built + MAX_AFTER_BUILD {

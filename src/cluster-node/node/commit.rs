@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-/// The number of digits of a commit that a node announces. Its tags have little space.
+/// The number of digits of a commit that a node announces. Gossip's tags have little space.
 const DIGITS: usize = 7;
 
 static COMMIT: OnceLock<Option<&str>> = OnceLock::new();

@@ -47,18 +47,19 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Only a command has an exit code.
+/// Drops the exit code, which only a command needs.
 impl From<Failure> for base::Error {
     fn from(failure: Failure) -> base::Error {
         failure.text.into()
     }
 }
 
-/// The error for an unreadable file. If the file itself is wrong, advises `advice`. Otherwise the cause is the present
-/// state of the system, and the supervisor tries again.
+/// The error for an unreadable file. If the file itself is wrong, this is a configuration error that ends with
+/// `advice`. Otherwise the cause is the present state of the system, and the supervisor tries again.
 pub fn unreadable(path: &Path, error: &std::io::Error, advice: &str) -> Failure {
-    let is_no_file = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData | ErrorKind::FileTooLarge);
-    if is_no_file || error.raw_os_error() == Some(libc::ELOOP) {
+    let is_bad_file =
+        matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData | ErrorKind::FileTooLarge);
+    if is_bad_file || error.raw_os_error() == Some(libc::ELOOP) {
         return Failure::configuration(format!("unable to read {}: {error}; {advice}", path.display()));
     }
     let next = if error.kind() == ErrorKind::PermissionDenied { "run as root" } else { "trying again" };
@@ -78,6 +79,6 @@ pub fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
 /// Whether the error is a shortage of disk space, descriptors or memory, or an I/O error. These may disappear without
 /// intervention.
 pub fn is_temporary(error: &std::io::Error) -> bool {
-    let short = [libc::ENOSPC, libc::EDQUOT, libc::EIO, libc::EMFILE, libc::ENFILE, libc::ENOMEM];
-    error.raw_os_error().is_some_and(|number| short.contains(&number))
+    let temporary_errors = [libc::ENOSPC, libc::EDQUOT, libc::EIO, libc::EMFILE, libc::ENFILE, libc::ENOMEM];
+    error.raw_os_error().is_some_and(|number| temporary_errors.contains(&number))
 }

@@ -8,8 +8,9 @@ use config::{Config, Platform};
 
 /// The paths, the platform and the configuration of this node.
 ///
-/// The platform and the configuration are each read at their first use, and then stay the same. So a command that must
-/// work with a broken node.yaml has a `Host`, too. Code that must see a change, as after a long wait, makes a new one.
+/// The platform and the configuration are each read at their first use, and then cached. So a command that must work
+/// with a broken node.yaml can still create a `Host`. Code that must see a change, as after a long wait, creates a new
+/// `Host`.
 pub struct Host {
     pub paths: Paths,
     platform: OnceLock<Platform>,

@@ -4,7 +4,8 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::Failure;
 
-/// Fills `bytes` with random ones for a key. It returns no key, because a move would leave a copy in memory.
+/// Fills `bytes` with random bytes for a key. The key is not returned by value, because a move would leave a copy in
+/// memory.
 pub fn random(bytes: &mut [u8; 32]) -> Result<(), Failure> {
     getrandom::fill(bytes).map_err(|error| {
         Failure::internal(format!(

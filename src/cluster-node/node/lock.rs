@@ -59,7 +59,8 @@ pub fn take_within(file: &File, timeout: Duration) -> io::Result<bool> {
     }
 }
 
-/// Whether a process holds the lock; false if the file cannot be opened. The test holds a shared lock for a moment.
+/// Whether a process holds the lock; false if the file cannot be opened. To find out, this takes a shared lock for a
+/// moment.
 pub fn is_held(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }

@@ -65,7 +65,7 @@ impl Paths {
         self.root.join("var/lib/cluster-os/membership.json")
     }
 
-    /// The same for the cluster that this node was in before its configured key changed.
+    /// The membership of the cluster that this node was in before its configured key changed.
     pub fn previous_membership(&self) -> PathBuf {
         self.root.join("var/lib/cluster-os/membership.previous.json")
     }
@@ -140,8 +140,8 @@ impl Paths {
         self.root.join("run/cluster-os/firewall.json")
     }
 
-    /// The status document of a disk appliance. PID 1 empties `/run/cluster-os` when it starts, so nothing that the
-    /// boot writes can be there.
+    /// The status document of a disk appliance. The boot writes it before PID 1 starts, so it cannot be in
+    /// `/run/cluster-os`, which PID 1 empties.
     pub fn appliance_json(&self) -> PathBuf {
         self.root.join("run/appliance/status.json")
     }
@@ -156,7 +156,8 @@ impl Paths {
         self.platform() == Platform::Machine
     }
 
-    /// What runs this node's programs. Our init may also run them below systemd.
+    /// The supervisor of this node's programs. Our init may also run them on a host with systemd, and then counts as
+    /// the supervisor.
     pub fn supervisor(&self) -> Supervisor {
         let has_service =
             |directory: &str| self.root.join(format!("{directory}/systemd/system/{NODE_SERVICE}.service")).exists();
@@ -246,8 +247,8 @@ impl Paths {
         self.root.join("var/lib/cluster-os/k3s-server")
     }
 
-    /// The k3s servers that this node has joined although they did not answer, one per line. If [`Paths::k3s_server`]
-    /// is deleted, they count as permanently gone.
+    /// The k3s servers that this node has joined although they did not answer, one per line. If the owner deletes
+    /// [`Paths::k3s_server`], these servers count as permanently gone.
     pub fn k3s_silent(&self) -> PathBuf {
         self.root.join("run/cluster-os/k3s-silent")
     }
@@ -307,7 +308,8 @@ impl Paths {
         self.root.join("var/lib/cluster-os/k3s-removal-serial")
     }
 
-    /// An empty file. Writing it makes this server look for removals. A watch in `/run` would wake at each report.
+    /// An empty file. Writing it makes this server check for removals. It is not in `/run`, where every write of the
+    /// agent's report would wake the inotify watch.
     pub fn k3s_removal_trigger(&self) -> PathBuf {
         self.root.join("var/lib/cluster-os/k3s-removal-trigger")
     }

@@ -1,5 +1,5 @@
-//! The sockets of this network namespace, from `/proc/net/tcp` and its like. A configuration file says only where its
-//! program will listen after the next start.
+//! The sockets of this network namespace, from `/proc/net/tcp` and the similar tables. A configuration file cannot
+//! replace them: it says only where its program will listen after the next start.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -59,7 +59,7 @@ pub fn is_taken(protocol: Protocol, address: SocketAddr) -> bool {
     serving(protocol, address.port()).iter().any(|socket| overlaps(socket.local.ip()))
 }
 
-/// Whether a listener that is `bound` to this address takes connections to `address`.
+/// Whether a listener on the address `bound` accepts connections to `address`.
 pub fn accepts(bound: IpAddr, address: IpAddr) -> bool {
     // `::` covers both families, and `0.0.0.0` only IPv4.
     let covers_family = bound.is_ipv6() || address.is_ipv4();

@@ -58,7 +58,8 @@ pub fn gossip_obstacle(paths: &Paths) -> Option<String> {
         return Some(format!("gossip cannot start: this host does not have the address {address}; {remedy}"));
     }
 
-    // A running gossip binds both ports. If only one is bound, another program has it.
+    // A running gossip binds both its gossip port and its RPC port. If only one of them is bound, another program has
+    // that port.
     let is_port_taken = sockets::is_taken(Protocol::Tcp, bind) || sockets::is_taken(Protocol::Udp, bind);
     let is_rpc_taken = sockets::is_taken(Protocol::Tcp, rpc_addr.parse().ok()?);
 

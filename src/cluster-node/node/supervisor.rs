@@ -176,7 +176,7 @@ fn start(unit: &str) -> Result<(), Error> {
     run(&mut systemctl(INITCTL, &["start", "--no-block"], unit))
 }
 
-/// Makes PID 1 run a job, unless it is disabled, runs, or has failed within the last `pause`. Does not wait
+/// Makes PID 1 run a job, unless the job is disabled, is running, or has failed within the last `pause`. Does not wait
 /// for the job. Returns `None` if the table has no such unit.
 pub fn run_job(name: &str, pause: Duration) -> Option<Result<(), Error>> {
     let job = status()?.units.into_iter().find(|unit| unit.name == name)?;
@@ -203,7 +203,8 @@ pub fn is_shutting_down() -> bool {
     status().is_some_and(|status| status.goal.is_some())
 }
 
-/// Asks PID 1 to reboot the machine, unless it shuts down already: a second request would kill the pods that still stop.
+/// Asks PID 1 to reboot the machine, unless it is shutting down already: a second request would kill the pods that are
+/// still stopping.
 pub fn reboot() -> Result<(), Error> {
     if is_shutting_down() { Ok(()) } else { run(&mut initctl(INITCTL, &["reboot"])) }
 }

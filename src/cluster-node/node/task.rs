@@ -4,7 +4,8 @@ use tokio::task::spawn_blocking;
 
 use crate::{Host, Paths};
 
-/// A task that waits on the thread of the agent's loop, and works on another one. At rest it has no thread.
+/// A periodic task. It waits on the thread of the agent's loop, and does its work on a blocking thread. So it needs no
+/// thread of its own while it waits.
 pub trait Task: Send + 'static {
     /// Waits until the next run is due, and makes the [`Host`] for it. It must not block.
     fn wait(&mut self, paths: &Paths) -> impl Future<Output = Host> + Send;
@@ -17,11 +18,11 @@ pub trait Task: Send + 'static {
 pub async fn repeat(paths: Paths, mut task: impl Task) {
     loop {
         let host = task.wait(&paths).await;
-        let looked = spawn_blocking(move || {
+        let finished = spawn_blocking(move || {
             task.look(&host);
             task
         });
-        let Ok(looked) = looked.await else { return };
-        task = looked;
+        let Ok(finished) = finished.await else { return };
+        task = finished;
     }
 }

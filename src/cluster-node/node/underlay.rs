@@ -15,7 +15,8 @@ pub use sys::socket::address::{addresses, source};
 const DEFAULT_ROUTE_PROBE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 const DEFAULT_ROUTE_PROBE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1));
 
-/// The label of the virtual IP. [`addresses`] has it in place of the name of the interface, which cannot have a colon.
+/// The address label of the virtual IP. [`addresses`] returns the label in place of the interface's name. No interface
+/// has this name, since it contains a colon.
 pub const VIRTUAL_IP_LABEL: &str = "clusteros:vip";
 
 /// The virtual IP, while this host holds it.
@@ -41,9 +42,10 @@ pub fn announced(targets: &[SocketAddr], interface: &str, subnet: Subnet) -> Opt
     choose(routes(targets).chain(unrouted(true)).chain(any), &addresses, interface, subnet)
 }
 
-/// Like [`announced`], for a running host: instead of the address of any interface, uses the source address of a route
-/// to one of `others`. Its uplink may lack an address for a moment, and no other host can reach the address of a
-/// container bridge. A node that `searches` its LANs needs no route, since the others may have moved with it.
+/// Like [`announced`], for a running host. It falls back to the source address of a route to one of `others`, and never
+/// to the address of just any interface: while the uplink lacks an address for a moment, that could be a container
+/// bridge, which no other host reaches. If the node `searches` its LANs for peers, an address on a LAN needs no route,
+/// since the other nodes may have moved with this one.
 pub fn routed(
     targets: &[SocketAddr],
     others: impl Iterator<Item = SocketAddr>,
@@ -75,7 +77,7 @@ pub fn is_inner_interface(name: &str) -> bool {
     is_container_interface(name) || name.starts_with("virbr")
 }
 
-/// Whether this host has `address` on such an interface.
+/// Whether this host has `address` on an interface that leads to its containers or virtual machines.
 pub fn is_inner_address(address: IpAddr) -> bool {
     addresses().iter().any(|(name, own)| *own == address && is_inner_interface(name))
 }
@@ -95,8 +97,8 @@ fn routes(targets: &[SocketAddr]) -> impl Iterator<Item = IpAddr> {
     targets.iter().copied().chain([SocketAddr::new(DEFAULT_ROUTE_PROBE, 9)]).filter_map(source)
 }
 
-/// The candidates of a host without such routes: IPv4 on a LAN, the default route of IPv6, then IPv6 on a LAN. The LANs
-/// count only `with_lans`. The lookups happen when the first item is asked for.
+/// The candidates of a host for which [`routes`] finds nothing: IPv4 on a LAN, the default route of IPv6, then IPv6 on
+/// a LAN. The LANs are included only if `with_lans` is true. The lookups happen when the first item is asked for.
 fn unrouted(with_lans: bool) -> impl Iterator<Item = IpAddr> {
     std::iter::once_with(move || {
         let lans = if with_lans { stable_lan_addresses() } else { Vec::new() };

@@ -1,6 +1,7 @@
-//! A stored value in JSON. An absent file and a damaged one are different answers.
+//! A value that is stored as a JSON file. Reading distinguishes an absent file from a damaged one.
 //!
-//! No write replaces a damaged file: `NAME.json` is renamed to `NAME.damaged`, and is a finding until the owner removes it.
+//! A write never overwrites a damaged file. It first renames `NAME.json` to `NAME.damaged` ("sets it aside"), and the
+//! status reports that file until the owner removes it.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -17,7 +18,7 @@ use base::logging::reason;
 use base::text;
 use findings::{Finding, Kind};
 
-/// The file of a `T`.
+/// Describes the file that stores a `T`: its path, mode and format.
 pub struct JsonFile<T> {
     path: fn(&Paths) -> PathBuf,
     location: Location,
@@ -28,7 +29,7 @@ pub struct JsonFile<T> {
 }
 
 impl<T: DeserializeOwned + Serialize> JsonFile<T> {
-    /// A file below `/var`. `loss` tells the owner what follows from its damage.
+    /// A file below `/var`. `loss` is the text that tells the owner what follows if the file is damaged.
     pub const fn new(path: fn(&Paths) -> PathBuf, loss: &'static str) -> Self {
         JsonFile {
             path,
@@ -40,7 +41,7 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         }
     }
 
-    /// A file below `/run`. Its writer has the value in memory, so it is never set aside.
+    /// A file below `/run`. A damaged one is overwritten and not set aside, because its writer has the value in memory.
     pub const fn volatile(path: fn(&Paths) -> PathBuf) -> Self {
         JsonFile { location: Location::Run, ..Self::new(path, "") }
     }
@@ -57,7 +58,7 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         JsonFile { is_valid, ..self }
     }
 
-    /// Sets the layout of the text, for a file that is not one line with its line feed.
+    /// Sets the serializer. The default writes one line with a final line feed.
     #[must_use]
     pub const fn written_by(self, to_text: fn(&T) -> serde_json::Result<String>) -> Self {
         JsonFile { to_text, ..self }
@@ -67,6 +68,7 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         (self.path)(paths)
     }
 
+    /// The path to which a damaged file is renamed.
     fn copy(&self, paths: &Paths) -> PathBuf {
         self.path(paths).with_extension("damaged")
     }
@@ -87,7 +89,8 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         if (self.is_valid)(&value) { Ok(Some(value)) } else { Err(invalid("it is altered, or of a later format")) }
     }
 
-    /// The value, for a caller that can do without it. [`JsonFile::finding`] tells the owner of a damage.
+    /// The value; `None` if the file is absent or unreadable. [`JsonFile::finding`] reports a damaged file to the
+    /// owner.
     pub fn intact(&self, paths: &Paths) -> Option<T> {
         self.read(paths).ok().flatten()
     }
@@ -150,6 +153,7 @@ pub(crate) fn set_aside(path: &Path, loss: &str) -> Option<Finding> {
     damage(path, &copy, &format!("was damaged, and is set aside: {loss}"))
 }
 
+/// The finding that `path` is in the given `state`. The remedy is to remove the file `damaged`.
 fn damage(path: &Path, damaged: &Path, state: &str) -> Option<Finding> {
     let text = format!("{} {state}", path.display());
     let remedy = format!("check the disk, and then type: rm -r {}", damaged.display());

@@ -124,11 +124,11 @@ fn replace_by_rename(path: &Path, temp_path: &Path, exists: bool, new: &[u8]) ->
 /// Overwrites the file from the first byte that differs; restores `old` on an error.
 fn in_place(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
     let file = OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
-    let same = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let common_prefix = old.iter().zip(new).take_while(|(old, new)| old == new).count();
 
-    if let Err(error) = write_from(&file, new, same) {
+    if let Err(error) = write_from(&file, new, common_prefix) {
         // Reports the first error, not one of the restoration.
-        drop(write_from(&file, old, same));
+        drop(write_from(&file, old, common_prefix));
         return Err(error);
     }
     file.sync_all()
@@ -167,8 +167,8 @@ pub fn create_parent(path: &Path, location: Location) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(parent(path))
 }
 
-/// Gives a file a new ctime, and changes nothing else. During a trial of node.yaml, the new ctime shows that a
-/// restarted unit has applied the configuration.
+/// Gives a file a new ctime, and changes nothing else. A trial of node.yaml checks the ctime of the file that a unit
+/// writes, to see that the restarted unit has applied the configuration.
 pub fn touch(path: &Path) {
     // If this fails, the trial says that the unit has not applied the file.
     drop(fs::metadata(path).and_then(|file| fs::set_permissions(path, file.permissions())));
@@ -184,13 +184,13 @@ pub fn restrict_permissions(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Writes a temporary file next to `path`, then calls `name` to move it there.
+/// Writes a temporary file next to `path`, then calls `move_into_place` with the temporary path.
 fn write(
     path: &Path,
     bytes: &[u8],
     secret: bool,
     location: Location,
-    name: impl FnOnce(&Path) -> io::Result<()>,
+    move_into_place: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
     create_parent(path, location)?;
     let is_persistent = location != Location::Run;
@@ -203,7 +203,7 @@ fn write(
 
     let mode = if secret { 0o600 } else { 0o644 };
     let written = write_temp(&temp_path, bytes, mode, is_persistent)
-        .and_then(|()| name(&temp_path))
+        .and_then(|()| move_into_place(&temp_path))
         .and_then(|()| if is_persistent { File::open(parent(path))?.sync_all() } else { Ok(()) });
 
     if written.is_err() {
@@ -309,7 +309,7 @@ pub fn remove_or_warn(path: &Path, consequence: &str) {
 /// Creates a file on the file system of `path`, which the kernel deletes when it is closed, also after a crash.
 pub fn create_unnamed(path: &Path) -> io::Result<File> {
     create_parent(path, Location::State)?;
-    // An earlier version may have left its download there. One that stays only takes space.
+    // An earlier version may have left its download at `path`. If the removal fails, that file only takes space.
     drop(fs::remove_file(path));
     let path = path.with_extension(format!("{}.part", std::process::id()));
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;

@@ -46,6 +46,7 @@ impl FileWatch {
     pub async fn changed(&mut self) {
         let Some(events) = &mut self.events else { return pending().await };
         let mut buffer = [0; 4096];
+        // The events are not parsed: it is enough that one of the names occurs in their bytes.
         while let Ok(length @ 1..) = events.read(&mut buffer).await {
             let events = buffer.get(..length).unwrap_or_default();
             if self.names.iter().any(|name| events.windows(name.len()).any(|part| part == name)) {

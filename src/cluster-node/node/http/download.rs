@@ -33,7 +33,8 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const SYSTEM_CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The owner's CA certificates.
 const OWN_CERTIFICATES: &str = "/var/lib/cluster-os/upgrade-ca.pem";
-/// The download, whose name is removed at once. It is on the data partition, because it may not fit into memory.
+/// The path of the download, which is unlinked at once. It is on the data partition, because the file may not fit into
+/// memory.
 const DOWNLOAD: &str = "/var/lib/cluster-os/upgrade.part";
 
 /// Downloads `url` into a file without a name. The error has cause and remedy.
@@ -80,7 +81,8 @@ pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> base::Result
     )]
     let provider = rustls::crypto::ring::default_provider();
 
-    // A damaged file of certificates must not stop a download by http, which needs them only after a redirect.
+    // A damaged certificate file must not stop a download by http, which needs certificates only after a redirect to
+    // https.
     let roots = certificates(paths).or_else(|cause| if is_https { Err(cause) } else { Ok(Vec::new()) })?;
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&roots))

@@ -33,7 +33,8 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome
         request = request.header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
     }
 
-    // A redirect would turn a post into a GET, whose success proves nothing.
+    // Sends a request without following redirects: a redirect would turn a POST into a GET, whose success proves
+    // nothing. This is a macro because the bodies of the two requests have different types.
     macro_rules! run {
         ($request:expr) => {{
             let request = agent.configure_request($request.map_err(|error| explain(error.into()))?);
@@ -73,7 +74,8 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome
     }
 }
 
-/// Some services refuse with HTTP 200. The texts are those of healthchecks.io.
+/// Checks the body of a successful response, since some services refuse with HTTP 200. The two texts are those of
+/// healthchecks.io.
 fn judge_answer(answer: &[u8]) -> base::Result<Outcome> {
     match answer {
         b"OK (not found)" => Err("the service has no such check (\"not found\"); copy its URL again".into()),

@@ -43,7 +43,8 @@ impl From<ProxyError> for Error {
 
 pub(super) const PROXY_ADVICE: &str = "check https_proxy, http_proxy and no_proxy, or network.proxy in node.yaml";
 
-/// An agent that chooses the proxy for each connection. `configure` makes its configuration with a proxy for tunnels.
+/// An HTTP client that chooses the proxy for each connection. `configure` builds the client's configuration, and gets
+/// the proxy if the connection is tunnelled with CONNECT.
 pub(super) fn agent(proxies: Proxies, configure: impl Fn(Option<Proxy>) -> Config + Send + Sync + 'static) -> Agent {
     let config = configure(None);
     let router = Router { proxies, configure: Arc::new(configure) };
@@ -55,6 +56,7 @@ pub(super) fn choose(proxies: &Proxies, uri: &Uri) -> Option<Result<Url, Invalid
     proxies.choose(uri.scheme_str() == Some("https"), uri.host()?)
 }
 
+/// Resolves and connects either directly or through the proxy that `proxies` chooses for the URL.
 #[derive(Clone)]
 struct Router {
     proxies: Proxies,
@@ -68,7 +70,7 @@ impl Debug for Router {
 }
 
 impl Resolver for Router {
-    /// Leaves a name to the proxy, which may have the only name server that knows it.
+    /// Does not resolve a host that is reached through a proxy: only the proxy's name server may know the name.
     fn resolve(&self, uri: &Uri, config: &Config, timeout: NextTimeout) -> Result<ResolvedSocketAddrs, Error> {
         match choose(&self.proxies, uri) {
             Some(_) => Ok(self.empty()),
@@ -84,11 +86,13 @@ impl Connector for Router {
         let Some(proxy) = choose(&self.proxies, details.uri).transpose().map_err(ProxyError::Invalid)? else {
             return DefaultConnector::new().connect(details, None);
         };
+        // https: ureq opens a tunnel with CONNECT.
         if details.needs_tls() {
             let config = (self.configure)(Some(Proxy::new(&with_credentials(&proxy))?));
             return DefaultConnector::new().connect(&ConnectionDetails { config: &config, ..for_proxy(details) }, None);
         }
 
+        // Plain http: the request goes to the proxy, with the whole URL in its request line.
         let uri = proxy.location.parse().map_err(|_| Error::InvalidProxyUrl)?;
         let addrs = ProxyResolver.resolve(&uri, details.config, details.timeout)?;
         let inner = connect_to_proxy(&ConnectionDetails { uri: &uri, addrs, ..for_proxy(details) })?;
@@ -107,6 +111,7 @@ impl Connector for Router {
 /// The URL of a proxy as ureq takes it.
 fn with_credentials(proxy: &Url) -> String {
     let Some(credentials) = &proxy.credentials else { return proxy.location.clone() };
+    // Percent-encodes every byte, except the first colon, which separates user and password.
     let encoded: String = credentials.iter().map(|byte| format!("%{byte:02X}")).collect();
     proxy.location.replacen("://", &format!("://{}@", encoded.replacen("%3A", ":", 1)), 1)
 }
@@ -127,6 +132,7 @@ fn connect_to_proxy(details: &ConnectionDetails) -> Result<Box<dyn Transport>, E
     DefaultConnector::new().connect(details, None).map_err(ProxyError::Unreachable)?.ok_or(Error::ConnectionFailed)
 }
 
+/// Resolves the proxy's own name, and marks a failure as an error of the proxy.
 #[derive(Debug)]
 struct ProxyResolver;
 

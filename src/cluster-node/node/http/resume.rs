@@ -12,14 +12,14 @@ use ureq::{Agent, Body, BodyReader, Error, Timeout};
 use super::stream::Route;
 use base::url::Url;
 
-/// The size of the ESP, which no image can exceed.
+/// Size limit for a download: the size of the ESP, which no image can exceed.
 pub(super) const MAX_FILE_BYTES: u64 = 512 << 20;
 /// Timeout for a download from a peer, or in a rollout, whose coordinator waits a minute longer.
 pub(super) const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(14 * 60);
 /// How long a server may be unreachable in the middle of a download. A home router reboots within this time.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
-/// The number of answers in a row that may bring no new byte.
+/// How many times in a row a download is resumed without getting a new byte.
 const MAX_FRUITLESS_ANSWERS: u32 = 3;
 
 /// Why a download has failed.
@@ -45,13 +45,13 @@ struct Request {
 impl Request {
     /// Requests the file from the byte `offset` on. It starts at the first URL, because a redirect's target may expire.
     fn send(&self, offset: u64) -> Result<Response<Body>, Error> {
-        let left = if self.route == Route::Environment {
+        let time_left = if self.route == Route::Environment {
             None
         } else {
             Some(DOWNLOAD_TIMEOUT.checked_sub(self.began.elapsed()).ok_or(Error::Timeout(Timeout::Global))?)
         };
 
-        let mut request = self.agent.get(&self.url.location).config().timeout_global(left).build();
+        let mut request = self.agent.get(&self.url.location).config().timeout_global(time_left).build();
         if let Some(credentials) = &self.url.credentials {
             request = request.header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
         }
@@ -76,9 +76,10 @@ impl Request {
 
     fn is_transient(&self, error: &Error) -> bool {
         match error {
-            // Another peer has the file, too.
+            // There is no retry, because another peer has the file, too.
             _ if self.route == Route::Peer => false,
-            // The server of a rollout has ended with its coordinator, and the next one has another port.
+            // In a rollout, a refused connection is final: the server has exited with its coordinator, and the next
+            // coordinator uses another port.
             Error::Io(error) => self.route != Route::Direct || error.kind() != io::ErrorKind::ConnectionRefused,
             Error::Timeout(timeout) => *timeout != Timeout::Global,
             Error::StatusCode(code) => matches!(code, 408 | 429 | 500 | 502..=504),
@@ -128,7 +129,8 @@ impl Download {
         check_size(self.done).map(|()| count)
     }
 
-    /// Only the size is compared, because mirrors differ in their ETags. The caller verifies the content.
+    /// Requests the rest of the file. To detect a changed file it compares only the size, because mirrors differ in
+    /// their ETags. The caller verifies the content.
     fn resume(&mut self) -> Result<(), Broken> {
         info!("the download was interrupted after {} bytes; resuming it", self.done);
         let response = self.request.repeat(self.done)?;

@@ -7,7 +7,7 @@ pub enum Route {
     Environment,
     /// Without a proxy, which could not reach the mesh.
     Direct,
-    /// Likewise, for a peer that is one of many: it gets little time to accept the connection.
+    /// Without a proxy, to one of many peers that have the file. The timeout for the connection is short.
     Peer,
 }
 

@@ -21,7 +21,7 @@ use upkeep::settings::change::State;
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The error of a command that has changed nothing.
+/// The error of a command that refuses a change, and has changed nothing.
 pub fn refusal(text: String) -> Failure {
     Failure::failed(text)
 }

@@ -17,7 +17,7 @@ use upkeep::settings::change::State;
 /// The name of the state in its [`directory`].
 pub const STATE_FILE: &str = "state.json";
 
-/// The exclusive right to the state and to the versions of cluster.yaml, and to mount a partition `config`.
+/// The lock that protects the state, the versions of cluster.yaml, and the mounting of a partition `config`.
 pub struct Lock {
     directory: PathBuf,
     _file: File,

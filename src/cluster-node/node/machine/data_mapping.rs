@@ -1,8 +1,8 @@
-//! The device-mapper's devices below `/var` and below the further disks.
+//! The device-mapper devices on which `/var` and the further disks are mounted.
 //!
-//! Each maps every sector to itself, and so changes nothing on the disk. A backup replaces its table in order to take a
-//! snapshot. A mounted partition cannot be mapped, so a machine that makes backups maps each partition before
-//! it mounts it.
+//! Each device maps every sector to itself, and so changes nothing on the disk. A backup replaces the device's table in
+//! order to take a snapshot. A mounted partition cannot be mapped, so a machine that makes backups maps each partition
+//! before it mounts it.
 
 // This runs on a machine before PID 1, where a panic would end the boot.
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
@@ -13,7 +13,7 @@ use std::{fs, io};
 
 use crate::files;
 
-/// The name of the mapping of `/var`. Those of further disks begin with it.
+/// The name of the mapping of `/var`. The names of the further disks' mappings begin with this name.
 pub const NAME: &str = "clusteros-data";
 
 /// A device of the device-mapper, by its directory in sysfs.
@@ -93,7 +93,7 @@ pub fn dmsetup(arguments: &[&str]) -> io::Result<String> {
     tool("dmsetup", &[&["--noudevsync"], arguments].concat())
 }
 
-/// Runs a program of the image, and returns its output. The error is the first line of its errors.
+/// Runs a program of the image, and returns its stdout. If it fails, the error is the first line of its stderr.
 pub fn tool(name: &str, arguments: &[&str]) -> io::Result<String> {
     let output = Command::new(Path::new("/usr/bin").join(name)).args(arguments).stdin(Stdio::null()).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -30,7 +30,8 @@ fn read(paths: &Paths) -> Option<DataPartition> {
     let device = data.find_map(|line| line.source()?.strip_prefix("/dev/"));
     let errors = device.and_then(|name| text(&format!("/sys/fs/ext4/{name}/errors_count")).trim().parse().ok());
 
-    // The mapping of a machine that makes backups outlasts the disk below it.
+    // Finds the partition below the device. A machine that makes backups mounts a device-mapper device, which stays
+    // when its disk is gone. The name is then empty.
     let partition = device.map(|name| match files::entries(path(&format!("/sys/class/block/{name}/slaves"))).next() {
         Some(below) => below.file_name().to_string_lossy().into_owned(),
         None if name.starts_with("dm-") => String::new(),

@@ -9,7 +9,7 @@ use super::config_state;
 use crate::{Paths, files};
 use upkeep::own_units::OwnUnits;
 
-/// The directory of the table's further files.
+/// The drop-in directory of the unit table.
 pub const TABLE: &str = "/etc/cluster-os/units.d";
 /// The file that the boot adds to the table in a trial boot.
 pub const TRIAL_FILE: &str = "99-trial.toml";
@@ -28,7 +28,8 @@ pub fn in_directory(directory: &Path) -> OwnUnits {
     OwnUnits::parse(tables(directory).into_values())
 }
 
-/// What the owner has added to the table, also by an edit in memory. Only a machine knows that.
+/// The units that the owner has added to the table, including edits that exist only in memory. Empty unless this node
+/// is a machine.
 pub fn present(paths: &Paths) -> OwnUnits {
     let state = config_state::directory(paths);
     if !state.join(IMAGE_UNITS).exists() {
@@ -37,6 +38,7 @@ pub fn present(paths: &Paths) -> OwnUnits {
     let image = tables(&state.join(IMAGE_UNITS));
 
     let mut files = tables(&paths.resolve(Path::new(TABLE)));
+    // A file that is also on the partition `config` is the owner's, even if the image has the same one.
     files.retain(|name, content| {
         let is_of_image = name == TRIAL_FILE || image.get(name) == Some(content);
         !is_of_image || state.join(COPIED).join(name).exists()

@@ -30,10 +30,11 @@ pub fn empty(paths: &Paths) {
     }
 }
 
-/// The log of the last crash. A host that is not our image keeps old records, so those in [`MOUNT_POINT`] and
-/// [`ARCHIVE`] count only if they are newer than `since`.
+/// The log of the last crash. A host that does not run our image keeps old records, so the records in [`MOUNT_POINT`]
+/// and [`ARCHIVE`] are used only if they are newer than `since`.
 pub(crate) fn kernel_log(paths: &Paths, since: Option<SystemTime>) -> String {
     let below = |directory: &str| records(&paths.resolve(Path::new(directory)), 2);
+    // Without `since`, every record with a readable mtime is recent: `Some` is greater than `None`.
     let is_recent = |record: &DirEntry| record.metadata().and_then(|file| file.modified()).ok() > since;
     let all = [MOUNT_POINT, ARCHIVE].into_iter().flat_map(below).filter(is_recent).chain(below(MOVED));
 
@@ -44,6 +45,7 @@ pub(crate) fn kernel_log(paths: &Paths, since: Option<SystemTime>) -> String {
     parts.join("\n")
 }
 
+/// The `dmesg-*` files in `directory`, and in up to `depth` levels of subdirectories.
 fn records(directory: &Path, depth: u8) -> Vec<DirEntry> {
     let mut found = Vec::new();
     for entry in files::entries(directory) {
@@ -56,7 +58,8 @@ fn records(directory: &Path, depth: u8) -> Vec<DirEntry> {
     found
 }
 
-/// A record begins like `Panic#2 Part1`. Part 1 has the last lines of the dump, so the parts sort in reverse.
+/// The sort key of a record, from its first line, such as `Panic#2 Part1`. Part 1 has the last lines of the dump, so
+/// the parts sort in reverse.
 fn position(record: &str) -> Option<(u32, Reverse<u32>)> {
     let (_, numbers) = record.lines().next()?.split_once('#')?;
     let (dump, part) = numbers.split_once(" Part")?;

@@ -1,4 +1,5 @@
-//! Reads and writes the versions of cluster.yaml, and the agent's view of them. Only root can read either.
+//! Reads and writes the versions of cluster.yaml, and the agent's view of their progress. Only root can read these
+//! files.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -20,7 +21,8 @@ pub(crate) const HISTORY: JsonFile<History> =
         .secret()
         .valid_if(History::is_valid);
 
-/// The versions in memory, while the disk cannot be written. They replace the stored ones until the reboot.
+/// The versions in `/run`, while the disk cannot be written. They take precedence over the stored ones until the
+/// reboot.
 const UNSTORED: JsonFile<History> =
     JsonFile::volatile(|paths| config_state::directory(paths).join("unstored-versions.json")).secret();
 
@@ -44,8 +46,8 @@ pub fn is_damaged(paths: &Paths) -> bool {
     HISTORY.finding(paths).is_some()
 }
 
-/// The versions. A damaged file counts as none: node.yaml has the newest SSH keys and names their version, and the
-/// peers have the rest.
+/// The versions of cluster.yaml. A damaged file counts as empty, because its content can be recovered: node.yaml has
+/// the newest SSH keys and names their version, and the peers have the rest.
 pub fn try_history(paths: &Paths) -> io::Result<History> {
     if let Some(history) = UNSTORED.read(paths)? {
         return Ok(history);
@@ -56,7 +58,7 @@ pub fn try_history(paths: &Paths) -> io::Result<History> {
     }
 }
 
-/// Like [`try_history`], for a caller that goes on without them if the disk fails.
+/// Like [`try_history`], but returns an empty history if the file cannot be read.
 pub fn history(paths: &Paths) -> History {
     try_history(paths).unwrap_or_default()
 }
@@ -90,7 +92,7 @@ pub fn store_or_hold(paths: &Paths, lock: &Lock, history: &History) -> io::Resul
     Ok(())
 }
 
-/// Stores the versions that are only in memory, if the disk takes them now.
+/// Tries again to write the versions that are only in memory to the disk.
 pub fn store_held(paths: &Paths, lock: &Lock) {
     if let Some(history) = UNSTORED.intact(paths) {
         // The versions stay in memory, and the next call tries again.
@@ -144,7 +146,7 @@ pub fn publish_view(paths: &Paths, view: &View) -> io::Result<()> {
     files::replace(&view_path(paths), &serde_json::to_string(view)?, true, Location::Run)
 }
 
-/// Keeps the version that is on trial, which lets the other machines see it.
+/// Confirms the version that is on trial. Only then do the other machines see it.
 pub fn confirm(paths: &Paths, lock: &Lock, state: &mut State) -> Result<(), Failure> {
     let mut history = try_history(paths).map_err(|error| failure(paths, &error))?;
     authoring::confirm(&mut history, state, &cluster(paths)?)
@@ -153,7 +155,7 @@ pub fn confirm(paths: &Paths, lock: &Lock, state: &mut State) -> Result<(), Fail
     lock.publish(paths, state).map_err(config_state::failure)
 }
 
-/// What a command says of the version that it has just published.
+/// The text that a command prints after it has published a version, with a warning if the version is only in memory.
 pub fn outlook(paths: &Paths) -> String {
     let risk = "a reboot keeps its SSH keys, and needs another machine for the rest";
     let warning = unstored(paths).map(|finding| format!("warning: {}; {risk}\n", finding.text));
@@ -165,6 +167,6 @@ pub fn repair(paths: &Paths, lock: &Lock, content: &[u8]) -> io::Result<()> {
     let before = history(paths);
     let mut history = before.clone();
     history.repair(content);
-    // A full disk must not keep the owner out.
+    // A full disk must not block the repair, which may be the owner's only way to log in.
     if history == before { Ok(()) } else { store_or_hold(paths, lock, &history) }
 }

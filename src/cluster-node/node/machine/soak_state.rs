@@ -1,4 +1,4 @@
-//! Reads and writes the state of the last image that this machine has installed without its owner.
+//! Reads and writes the state of the soak: the time after an unattended upgrade in which a machine repeats its checks.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub const FILE: JsonFile<Record> =
 /// The content of [`FILE`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Record {
-    /// The image, and how it has done.
+    /// The image, and the results of its checks.
     pub soak: Soak,
     /// The pid of the process that has installed the image; `None` if version 0.2.0, which has no soak, installed it.
     pub installer: Option<u32>,
@@ -46,7 +46,8 @@ impl Record {
     }
 }
 
-/// The value of `upgrade.soak`. The default applies while the configuration does not load, which is a finding.
+/// The value of `upgrade.soak`. The default applies while the configuration does not load; the status reports that
+/// error.
 pub fn length(host: &Host) -> Duration {
     host.config_or_warn().map_or(DEFAULT_SOAK, |config| config.upgrade().soak)
 }

@@ -1,4 +1,5 @@
-//! Reads and writes what a node stores about upgrades: the baseline of a trial, harm, the ledger, and the schedule.
+//! Reads and writes what a node stores about upgrades: the baseline of a trial, the harm (what a failed release may
+//! have broken), the ledger (the cluster's record of releases), and the schedule.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -48,7 +49,7 @@ impl<T> Stored<T> {
 #[serde(default)]
 pub struct OwnLedger {
     pub ledger: Ledger,
-    /// Whether it has a rollback of this machine that no other node has stored yet.
+    /// Whether the ledger has a rollback of this machine that no other node has stored yet.
     pub has_news: bool,
     /// Identifies the last trial that was rolled back: the mtime of its baseline.
     pub failed_trial: u64,
@@ -59,7 +60,8 @@ pub fn ledger(paths: &Paths) -> OwnLedger {
     LEDGER.intact(paths).map(|stored| stored.state).unwrap_or_default()
 }
 
-/// Why the ledger may lack a blocked release. That lasts until the owner has removed the damaged file.
+/// The finding if the ledger's file is or was damaged, so that it may lack a blocked release. The finding lasts until
+/// the owner removes the damaged file.
 pub fn lost_ledger(paths: &Paths) -> Option<Finding> {
     LEDGER.finding(paths)
 }
@@ -79,6 +81,7 @@ pub fn update_ledger(paths: &Paths, change: impl FnOnce(&mut OwnLedger)) -> io::
 
 /// Records that this machine rolls back from `version`. The agent tells the other nodes.
 pub fn record_rollback(paths: &Paths, version: &Version) {
+    // The mtime of the baseline identifies the trial, if the baseline belongs to this version.
     let baseline = stored_baseline(paths).filter(|baseline| baseline.version == version.to_string());
     let trial_file = if baseline.is_some() { paths.trial().metadata().ok() } else { None };
     let trial = trial_file.map(|file| file.mtime().unsigned_abs());

@@ -53,8 +53,8 @@ pub enum Error {
     Rejected(String),
     /// No target of a join has answered.
     NotJoined(Vec<JoinFailure>),
-    /// The process at the other end runs as this user, which is neither root nor ours: it must not receive the
-    /// password.
+    /// The process at the other end runs with this uid, which is neither root's nor ours. That process must not receive
+    /// the password.
     ForeignUser(u32),
 }
 
@@ -108,7 +108,9 @@ type Answer = (Header, Zeroizing<Vec<u8>>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Subscription {
     None,
+    /// The request is sent, and its first answer has not arrived.
     Asked(u64),
+    /// Gossip has accepted the request. Each further answer with this number is an event.
     Open(u64),
 }
 
@@ -116,7 +118,7 @@ enum Subscription {
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
-    /// Wiped when dropped: it may contain keys.
+    /// The received bytes that are not parsed yet. They are wiped when dropped, since they may contain keys.
     unread: Zeroizing<Vec<u8>>,
     seq: u64,
     subscription: Subscription,
@@ -147,8 +149,8 @@ impl Client {
                 return Err(Error::ForeignUser(user));
             }
             match client.ask("auth", &mut [("AuthKey", &password)]).await {
-                // A gossip without a password refuses this request but accepts the following ones. One with another
-                // password refuses them all.
+                // A gossip without a password refuses this request, but accepts the following ones. A gossip with
+                // another password refuses all requests, so the caller's next request fails.
                 Ok(()) | Err(Error::Rejected(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -356,12 +358,12 @@ impl Client {
         done(self.exchange(command, fields, true, limit).await?)
     }
 
-    /// Sends a request and waits for its answer. `answered`: the answer has a body.
+    /// Sends a request and waits for its answer. `has_body`: the answer has a body.
     async fn exchange(
         &mut self,
         command: &str,
         fields: &mut [(&str, &dyn Pack)],
-        answered: bool,
+        has_body: bool,
         limit: Duration,
     ) -> Result<Answer, Error> {
         self.seq += 1;
@@ -370,7 +372,7 @@ impl Client {
         timeout(limit, async {
             self.stream.write_all(&request).await?;
             loop {
-                match self.take(answered)? {
+                match self.take(has_body)? {
                     Some(answer) if answer.0.seq == self.seq => return Ok(answer),
                     Some(_) => {}
                     None => self.fill().await?,
@@ -382,8 +384,8 @@ impl Client {
     }
 
     /// Parses one complete answer or event from the received bytes; `None` if more bytes are needed. Stores events.
-    /// `answered`: the answer to the last request has a body.
-    fn take(&mut self, answered: bool) -> Result<Option<Answer>, Error> {
+    /// `has_body`: the answer to the last request has a body.
+    fn take(&mut self, has_body: bool) -> Result<Option<Answer>, Error> {
         let Some(size) = codec::end(&self.unread)? else { return Ok(None) };
         let header: Header = read(&self.unread)?;
         if header.seq == 0 {
@@ -391,9 +393,9 @@ impl Client {
         }
 
         // The first answer to a subscription has no body. All later ones are events with a body.
-        let event = self.subscription == Subscription::Open(header.seq);
-        let is_awaited_body = answered && header.seq == self.seq && !has_no_body(&header.error);
-        let (body, size) = if event || is_awaited_body {
+        let is_event = self.subscription == Subscription::Open(header.seq);
+        let is_awaited_body = has_body && header.seq == self.seq && !has_no_body(&header.error);
+        let (body, size) = if is_event || is_awaited_body {
             let rest = self.unread.get(size..).unwrap_or_default();
             let Some(length) = codec::end(rest)? else { return Ok(None) };
             (rest.get(..length).unwrap_or_default(), size + length)
@@ -403,8 +405,8 @@ impl Client {
 
         let body = Zeroizing::new(body.to_vec());
         self.unread.drain(..size);
-        self.has_event |= event;
-        if event && let Some(events) = &mut self.events {
+        self.has_event |= is_event;
+        if is_event && let Some(events) = &mut self.events {
             events.push_back(body);
             return Ok(Some((header, Zeroizing::default())));
         }

@@ -8,9 +8,9 @@ use nix::unistd::geteuid;
 use crate::sockets::{self, Socket};
 use mesh::firewall::ports::Protocol;
 
-/// Returns the uid of the peer of the connection from `ours` to `theirs`, if that user must not get the password: while
-/// gossip is down, any user can listen on its port. Returns `None` for root and for our own uid. The check is skipped
-/// for IPv6, and if `/proc` has no TCP tables. Fails if the tables lack the connection.
+/// Checks who is at the other end of the connection from `ours` to `theirs`, since any user can listen on gossip's port
+/// while gossip is down. Returns the peer's uid if that user must not get the password, and `None` for root and for our
+/// own uid. The check is skipped for IPv6, and if `/proc` has no TCP tables. Fails if the tables lack the connection.
 pub fn foreign_user(ours: SocketAddr, theirs: SocketAddr) -> io::Result<Option<u32>> {
     let all = sockets::all(Protocol::Tcp);
     if ours.is_ipv6() || theirs.is_ipv6() || all.is_empty() {

@@ -38,7 +38,7 @@ pub(super) struct Stored {
 /// The address of the name, or why it has none.
 type Lookup = base::Result<IpAddr>;
 
-/// Gives the name in `config` its stored address.
+/// Sets the address of the advertised name in `config` to the stored one.
 pub(super) fn recall(paths: &Paths, config: &mut Config) {
     let Some(Advertise::Name { name, address }) = &mut config.discovery.advertise else { return };
     *address = FILE.intact(paths).filter(|stored| stored.name == *name).map(|stored| stored.address);
@@ -142,8 +142,8 @@ fn look_up(name: &str, known: Option<IpAddr>, subnet: Subnet) -> Lookup {
     choose(&found, known, underlay::has_lan_address(IpAddr::is_ipv4), subnet)
 }
 
-/// Chooses among the addresses of a name: IPv4 if this host `has_ipv4`, and within a family the `known` one, since a
-/// name server may rotate its answers.
+/// Chooses among the addresses of a name. Prefers IPv4 if this host has IPv4, and otherwise IPv6. Within a family it
+/// prefers the `known` address, since a name server may rotate its answers.
 fn choose(found: &[IpAddr], known: Option<IpAddr>, has_ipv4: bool, subnet: Subnet) -> Lookup {
     let usable = found.iter().copied().filter(|address| underlay::reachable(address) && !subnet.contains(*address));
     let best = usable.min_by_key(|address| (address.is_ipv4() != has_ipv4, Some(*address) != known, *address));

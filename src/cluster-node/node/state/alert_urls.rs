@@ -17,12 +17,14 @@ use findings::{Finding, Kind};
 pub(super) const FILE: JsonFile<UrlOwners> =
     JsonFile::new(|paths| paths.state("alert-urls.json"), "the URLs of a former cluster may get alerts").secret();
 
-/// The membership, if the node has a URL. `None` if the file is unreadable or damaged, so the alerts go on.
+/// The stored membership. `None` if no alert URL is set. Also `None` if the file is unreadable or damaged, so that no
+/// URL is withheld.
 fn membership(paths: &Paths, alerts: &Alerts) -> Option<Stored> {
     alerts.urls().next()?;
     membership_file::read(&paths.membership()).ok()?.filter(|stored| !stored.damaged)
 }
 
+/// Describes this node's cluster, by its keys and its permanent members, as the owner of a URL.
 fn owner(stored: &Stored) -> Owner {
     let ledger = stored.ledger();
     let members = ledger.members().filter(|join| !stored.is_ephemeral(&join.node));
@@ -39,6 +41,7 @@ pub fn usable(paths: &Paths, config: &Config) -> (Alerts, Option<Finding>) {
     (alerts, finding.or(placeholder))
 }
 
+/// Removes the URLs of a former cluster from `alerts`, and returns a finding if there was one.
 fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding>) {
     let Some(present) = membership(paths, &alerts).as_ref().map(owner) else { return (alerts, None) };
     let owners = FILE.intact(paths).unwrap_or_default();
@@ -70,11 +73,12 @@ fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding
     (alerts, remedy.map(|remedy| Finding::warning(Kind::Alerts, "former-cluster", text, remedy)))
 }
 
+/// Records that the configured URLs belong to this node's present cluster.
 fn record(paths: &Paths, config: &Config) {
     let alerts = config.alerts();
     let key = serf_config::gossip_key(config).ok().and_then(|key| Secret::new(&key));
     let (Some(stored), Some(key)) = (membership(paths, &alerts), key) else { return };
-    // A node.yaml with another key is already meant for the next cluster.
+    // If node.yaml has a key that this cluster never had, its URLs are already meant for the next cluster.
     if !stored.has_had(&key) {
         return;
     }
@@ -86,7 +90,8 @@ fn record(paths: &Paths, config: &Config) {
     }
 }
 
-/// [`usable`] for the agent. It also records the URLs, and reads the files only after a change.
+/// Caches [`usable`] for the agent, and reads the files again only after a change. Also records the cluster of each
+/// URL.
 pub struct Follower {
     paths: Paths,
     inputs: Option<(Alerts, [Option<FileStamp>; 3])>,

@@ -59,7 +59,7 @@ impl Settings {
         Ok(Some(Settings { backup, node: local_node::name(config)? }))
     }
 
-    /// The same for making a backup, which has more conditions than reading one.
+    /// Like [`Settings::of`], with the further conditions for making a backup.
     pub fn for_writing(paths: &Paths, config: &Config) -> base::Result<Option<Settings>> {
         let Some(settings) = Settings::of(paths, config)? else { return Ok(None) };
         if placeholders::is_in("backup.password", &settings.backup.password) {
@@ -89,7 +89,8 @@ impl Settings {
     }
 }
 
-/// A machine that has moved keeps its cluster.yaml, and must not send the new owner's files to the former one.
+/// Whether `backup.to` comes from the cluster.yaml of a former cluster. A machine that has moved keeps that file, and
+/// must not send the new owner's files to the former owner's repository.
 fn is_of_former_cluster(paths: &Paths, backup: &Backup) -> bool {
     let history = shared_config::history(paths);
     let shared = history.layer().and_then(|layer| NodeYaml::parse(layer.file.as_bytes()).config.backup().ok()?);
@@ -107,7 +108,8 @@ pub fn directory(paths: &Paths) -> PathBuf {
     paths.state("backup")
 }
 
-/// Where restic's packs wait for their upload. On the disk, they would fill the store of its snapshot.
+/// Where restic's packs wait for their upload. It is in memory, since writes to the disk would fill the copy-on-write
+/// store of the disk's snapshot.
 pub fn temporary_directory(paths: &Paths) -> PathBuf {
     paths.runtime("backup-tmp")
 }
@@ -148,7 +150,8 @@ fn is_volume(entry: &std::fs::DirEntry) -> bool {
     !name.as_encoded_bytes().starts_with(b".") && name != "lost+found" && entry.path().is_dir()
 }
 
-/// What is ignored in the section `backup`. A misspelt `keep_daily` must not cost any backup.
+/// The ignored settings of the section `backup`. While there are any, no backup is removed: a misspelt `keep_daily`
+/// must not delete backups.
 pub fn ignored_settings(paths: &Paths) -> Vec<Mistake> {
     let file = config_file::read_or_warn(paths).unwrap_or_default();
     let is_ours = |it: &Mistake| it.key.trim_start_matches("roles.capabilities.").starts_with("backup.");

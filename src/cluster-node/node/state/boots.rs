@@ -1,4 +1,5 @@
-//! Performs [`findings::boot`]: identifies the boot, and keeps its mark in `boots.json`.
+//! Detects crashes with [`findings::boot`]. Each start stores a mark of this boot in `boots.json`, and a clean stop
+//! removes the mark.
 
 use std::fs;
 
@@ -31,6 +32,7 @@ pub fn present_boot() -> Option<Boot> {
     Some(Boot { id: format!("{}-{ticks}", kernel.trim()), age })
 }
 
+/// Adds this boot to `boots`. If the previous boot has crashed, passes on the kernel's log of the crash.
 fn enter(paths: &Paths, boots: &mut Boots, boot: &Boot) {
     let log = if boots.has_crashed_before(boot) {
         let marked_at = FILE.path(paths).metadata().and_then(|file| file.modified()).ok();
@@ -57,13 +59,14 @@ pub fn stop(paths: &Paths) {
         boots.stop(&boot);
     });
 
-    // A full disk must not turn a shutdown into a crash.
+    // If the mark stayed because the disk is full, the next boot would report this shutdown as a crash. So the file is
+    // removed.
     if stored.is_err() && FILE.read(paths).is_ok() {
         crate::files::remove_or_warn(&FILE.path(paths), "the next boot may report a crash");
     }
 }
 
-/// The recent crashes, with one that the agent has been unable to store.
+/// The findings about recent crashes, including a crash that the agent has been unable to store.
 pub fn findings(paths: &Paths) -> Vec<Finding> {
     let Some((mut boots, boot)) = FILE.intact(paths).zip(present_boot()) else { return Vec::new() };
     enter(paths, &mut boots, &boot);

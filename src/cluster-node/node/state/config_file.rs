@@ -36,7 +36,7 @@ pub fn log_target() -> Target {
     let paths = Paths::new("/".into());
     let reword: fn(&str) -> String = match (paths.platform(), paths.supervisor()) {
         (Platform::Machine, _) => |line| Platform::Machine.advice(line),
-        // Variables keep their names: the owner types `node-agent init` with them.
+        // The names of variables are not reworded, because the owner sets them when typing `node-agent init`.
         (Platform::Container, Supervisor::Systemd) => |line| Supervisor::Systemd.advice(line),
         (Platform::Container, Supervisor::Init) => return Target::Stderr,
     };

@@ -49,6 +49,8 @@ pub fn write(paths: &Paths, all: &Expelled) -> io::Result<()> {
     let old = files::read(&path)?.unwrap_or_default();
     let (listed, _) = Expelled::parse(&old);
 
+    // Keeps the old lines that are still wanted or cannot be parsed, then adds a line for each identity that is
+    // missing.
     let stays = |line: &&str| line.parse().ok().is_none_or(|one: Expulsion| all.of(&one.node_id).is_some());
     let new = all.iter().filter(|one| listed.of(&one.node_id).is_none()).map(ToString::to_string);
     let text: String = old.lines().filter(stays).map(str::to_owned).chain(new).map(|line| line + "\n").collect();

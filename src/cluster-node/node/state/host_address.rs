@@ -32,15 +32,17 @@ pub fn routed(config: &Config, subnet: Subnet, members: &[Member]) -> Option<IpA
     underlay::routed(&peers(config), others, searches, &config.networking.interface, subnet)
 }
 
-/// An address that suits the `members` better than the one at which gossip shows the node `own`. A static address on a
-/// second interface is often there before the lease on the first. `lans` are the host's addresses on LANs.
+/// An address that suits the `members` better than the one that gossip shows for this node, whose name is `own`. A node
+/// may have announced a worse one because a static address on a second interface often exists before the DHCP lease on
+/// the first. `lans` are the host's addresses on LANs.
 pub fn better(config: &Config, subnet: Subnet, own: &str, members: &[Member], lans: &[IpAddr]) -> Option<IpAddr> {
     let shown = members.iter().find(|member| member.name == own)?.addr.to_canonical();
     let others = members.iter().filter(|member| member.name != own).take(MAX_COMPARED_ROUTES);
     let source = |host: IpAddr| underlay::source((host.to_canonical(), config.discovery.bind_port).into());
     let sources = others.clone().filter_map(|member| source(member.addr));
 
-    // A node that starts before its uplink finds only the bridge of its containers.
+    // A node that starts before its uplink is up announces the address of its container bridge. Replaces that address,
+    // unless a route to a member uses it.
     if underlay::is_inner_address(shown) && sources.clone().all(|source| source != shown) {
         let found = underlay::announced(&peers(config), &config.networking.interface, subnet);
         return found.filter(|address| !underlay::is_inner_address(*address));
@@ -50,8 +52,9 @@ pub fn better(config: &Config, subnet: Subnet, own: &str, members: &[Member], la
         Some(preferred) => preferred,
         None => {
             let candidate = sources.clone().find(|source| lans.contains(source) && !subnet.contains(*source))?;
-            // Without a router, a node leaves only a network on which no member has any address. Two nodes that share
-            // two networks would otherwise swap them for ever.
+            // There is no default route and no route to a join target. The node then keeps its address if any address
+            // of any member is reached from it. Otherwise two nodes that share two networks would switch between them
+            // for ever.
             let mut hosts =
                 others.flat_map(|member| [member.addr].into_iter().chain(other_addresses::read(&member.tags, subnet)));
             if hosts.any(|host| source(host) == Some(shown)) {
@@ -68,7 +71,8 @@ pub fn peers(config: &Config) -> Vec<SocketAddr> {
     let port = config.discovery.bind_port;
     let targets = config.discovery.bootstrap_peers.iter().filter_map(|target| socket(target, port));
     let mut targets: Vec<_> = targets.filter(|at| can_send_to(config, at.ip())).collect();
-    // Nodes of older versions reach only an IPv4 address, unless they are bound to IPv6.
+    // Puts IPv4 first if gossip is bound to IPv4: nodes of older versions reach only an IPv4 address, unless they are
+    // bound to IPv6.
     targets.sort_by_key(|at| at.is_ipv6() && config.discovery.bind_addr.is_ipv4());
     targets
 }

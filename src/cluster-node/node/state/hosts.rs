@@ -19,7 +19,8 @@ pub struct HostsFile {
 
 impl HostsFile {
     /// Writes the names of this node and of the verified peers, if they have changed. While gossip shows no other
-    /// member, it has only just started: existing names stay. If this node leaves, removes all names.
+    /// member, the existing names stay, because gossip may have only just started. If this node leaves, removes all
+    /// names.
     pub fn update(&mut self, paths: &Paths, local: &LocalNode, roster: &Roster, members: &[Member]) {
         let own = members.iter().find(|member| member.name == local.record.name);
         if own.is_some_and(|own| matches!(own.status, Status::Leaving | Status::Left)) {
@@ -65,12 +66,12 @@ fn claims<'a>(local: &'a LocalNode, roster: &'a Roster) -> impl Iterator<Item = 
     std::iter::once(own).chain(peers).map(|record| (record.name.as_str(), record.address))
 }
 
-/// Replaces the lines of the mesh in `/etc/hosts`, unless `enough` accepts the present content.
-fn change(paths: &Paths, lines: &str, enough: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+/// Replaces the lines of the mesh in `/etc/hosts`, unless `is_good_already` accepts the present content.
+fn change(paths: &Paths, lines: &str, is_good_already: impl Fn(&[u8]) -> bool) -> io::Result<()> {
     let path = paths.hosts();
     let file = files::read_shared(&path)?;
     let old = file.as_deref().unwrap_or_default();
-    if enough(old) {
+    if is_good_already(old) {
         return Ok(());
     }
 

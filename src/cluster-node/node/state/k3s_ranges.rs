@@ -26,7 +26,7 @@ fn read(paths: &Paths, file: &str) -> Option<Ranges> {
     Ranges::from_lines(&files::read(&paths.resolve(Path::new(file))).ok()??)
 }
 
-/// Adds the stored networks to `config`. The firewall, invitations and k3s itself all take them from there.
+/// Adds the stored networks to `config`. The firewall, invitations and k3s itself all read them from `config`.
 pub(super) fn recall(paths: &Paths, config: &mut Config) {
     if let Some(ranges) = stored(paths)
         && config.roles.k3s != Some(false)

@@ -42,7 +42,7 @@ fn keys(path: &Path) -> Result<Option<Vec<Zeroizing<Vec<u8>>>>, Failure> {
         .map_err(|cause| Failure::configuration(format!("unable to read {}: {cause}; {DAMAGE_ADVICE}", path.display())))
 }
 
-/// Reads the file, and again while it has just been truncated.
+/// Reads the file. Retries while the file is incomplete because gossip is rewriting it.
 fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
     let began = Instant::now();
     let is_recent = |time: SystemTime| !time.elapsed().is_ok_and(|age| age > REWRITE_TIMEOUT);
@@ -81,9 +81,9 @@ fn describe_damage(text: &str, error: &serde_json::Error) -> String {
     }
 }
 
-/// Creates the file if it does not exist. Replaces it if the configured key has changed since the file was made, and is
-/// neither in it nor an older key of the cluster. `made_of` is the fingerprint of the key from which it was made.
-/// Returns what a changed configured key was taken for.
+/// Creates the keyring if it does not exist. Replaces it if the configured key has changed since the keyring was made,
+/// and is neither in the keyring nor an older key of the cluster. `made_of` is the fingerprint of the key from which
+/// the keyring was made. Returns how a changed configured key was classified.
 pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result<Option<Configured>, Failure> {
     let path = paths.keyring();
     let key = serf_config::gossip_key(config)
@@ -106,9 +106,11 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     };
 
     let shown = path.display();
+    // From here on, `made_of` is set only if the configured key has changed.
     let mut made_of = made_of.filter(|made_of| *made_of != configured);
-    // An older agent may have recorded the configured key before `init` applied it. That record is undone, except on a
-    // first node, which waits for no invitation, and on a node whose seeds show that it has met others.
+    // An older agent may have recorded the configured key in the membership before `init` applied the key. That entry
+    // is removed, so that the key counts as changed. The entry stays on a first node, which waits for no invitation,
+    // and on a node whose seeds show that it has met other nodes.
     if let (Some(stored), Some(key)) = (&mut stored, Secret::new(&key))
         && config.discovery.bootstrap != Some(true)
         && seeds::read(paths).is_empty()

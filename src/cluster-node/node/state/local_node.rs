@@ -125,9 +125,9 @@ impl Node {
         let keyring = keyring::read(&paths.keyring())?.unwrap_or_else(|| serf_config::keyring(&config));
         // The stored fingerprint may be older than a keyring that already has the configured key.
         let configured = serf_config::configured(&config);
-        let holds = keyring.fingerprints().iter().any(|key| key.to_string() == configured);
+        let has_configured_key = keyring.fingerprints().iter().any(|key| key.to_string() == configured);
         let keyring_origin = match keyring_source(paths) {
-            Some(source) if !holds => source,
+            Some(source) if !has_configured_key => source,
             _ => configured,
         };
         let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
@@ -353,7 +353,8 @@ pub(super) struct StoredState {
     /// Fingerprint of the configured key from which the keyring was made.
     #[serde(default)]
     configured: String,
-    /// See [`Node::legacy_key`]. An earlier version drops this field, which shows that it has written the file.
+    /// See [`Node::legacy_key`]. Earlier versions do not write this field, so `None` shows that one of them wrote the
+    /// file.
     #[serde(default)]
     legacy_key: Option<String>,
 }
@@ -379,9 +380,10 @@ impl StoredState {
     }
 
     /// How often the clock was set back since boot; 0 if the host was rebooted.
-    fn set_back_in(&self, run: Option<u32>) -> u32 {
-        let same = self.run.map(|stored| stored.wrapping_sub(self.set_back)) == run;
-        if same { self.set_back } else { 0 }
+    fn set_back_in(&self, boot_id: Option<u32>) -> u32 {
+        // The stored `run` is the boot id plus `set_back`.
+        let is_same_boot = self.run.map(|stored| stored.wrapping_sub(self.set_back)) == boot_id;
+        if is_same_boot { self.set_back } else { 0 }
     }
 }
 

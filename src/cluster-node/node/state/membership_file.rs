@@ -42,13 +42,15 @@ pub fn write(paths: &Paths, stored: &Stored) -> base::Result<()> {
         .with_context(|| format!("unable to write {}", path.display()))
 }
 
-/// Moves the state of this node's cluster aside. It is preserved in case the new key was a mistake, unless it is itself
-/// the result of such a mistake.
+/// Moves the membership of this node's cluster aside, in case the new key was a mistake. If this node has no peers in
+/// that cluster and an earlier membership is set aside already, the present one is itself the result of such a mistake,
+/// and is removed instead.
 pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     let path = paths.membership();
     let previous = paths.previous_membership();
     if stored.contested {
-        // The list may name nodes that the cluster has not expelled. The cluster tells this node the right one.
+        // The file `expelled` may name nodes that the cluster has not expelled. This node gets the right list from the
+        // cluster.
         remove(&paths.expelled()).map_err(|error| failure::unwritable(&paths.expelled(), &error))?;
     }
     remove(&paths.joined()).map_err(|error| failure::unwritable(&paths.joined(), &error))?;
@@ -56,7 +58,8 @@ pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     moved.map_err(|error| failure::unwritable(&path, &error))
 }
 
-/// Records that the file `expelled` may belong to a former cluster, if the owner has removed its other files.
+/// Starts a new membership if the owner has removed the cluster's files except `expelled`. The new membership records
+/// that `expelled` may belong to a former cluster.
 pub fn start_over(paths: &Paths, key: &[u8]) -> Result<(), Failure> {
     let is_left_over = paths.expelled().exists() && !paths.previous_membership().exists();
     if !is_left_over {

@@ -1,4 +1,4 @@
-//! The files of JSON that a node can run without. The identity, the keyring and the membership have their own rules.
+//! The JSON files that a node can run without. The identity, the keyring and the membership have their own rules.
 
 use super::{advertised_name, alert_urls, backup, boots, local_node, node_restore};
 use crate::Paths;
@@ -14,7 +14,7 @@ use k3s_policy::{leaks, renewal, restore, transition};
 use upkeep::disk_takeover::Takeovers;
 use upkeep::k3s_binary;
 
-/// What the owner was told.
+/// The alerts that were sent to the owner.
 pub const ALERTS: JsonFile<journal::Stored> =
     JsonFile::new(|paths| paths.state("alerts.json"), "alerts may be repeated, also muted ones");
 /// The state of alerts on this node.
@@ -22,7 +22,7 @@ pub const ALERT_STATUS: JsonFile<status::Status> = JsonFile::volatile(|paths| pa
 /// The disks that fail their SMART check.
 pub const SMART: JsonFile<FailingDisks> =
     JsonFile::new(|paths| paths.state("smart.json"), "a failing disk is not reported while it sleeps");
-/// The whole result of the last SMART check, which must not depend on the disk that it is about.
+/// The whole result of the last SMART check. It is in `/run`, since the disk that it is about may fail.
 pub const SMART_STATUS: JsonFile<FailingDisks> = JsonFile::volatile(|paths| paths.runtime("smart.json"));
 /// The jobs whose last run has failed.
 pub const FAILED_JOBS: JsonFile<FailedJobs> =
@@ -41,7 +41,8 @@ pub const K3S_LEAKS: JsonFile<leaks::Leaks> =
 /// The restores of etcd that this server knows of.
 pub const K3S_ETCD: JsonFile<restore::History> =
     JsonFile::new(Paths::k3s_etcd, "this server asks again whether it is a member of etcd").secret();
-/// What the data of k3s last ran with. The file is beside that data, so that both are kept or removed together.
+/// The settings with which k3s last ran on its data. The file is beside that data, so that both are kept or removed
+/// together.
 pub const K3S_SETUP: JsonFile<transition::Setup> = JsonFile::new(
     |paths| paths.resolve("/var/lib/rancher/k3s/clusteros-setup.json".as_ref()),
     "one start of k3s is not checked against its data",
@@ -49,13 +50,13 @@ pub const K3S_SETUP: JsonFile<transition::Setup> = JsonFile::new(
 /// The trial of a new k3s on a machine.
 pub const K3S_TRIAL: JsonFile<Option<k3s_binary::trial::Trial>> =
     JsonFile::new(|paths| paths.state("k3s-trial.json"), "a k3s that fails may stay, or be tried again");
-/// The last release from the list of an image that has failed its trial on this machine.
+/// The last k3s release, among those that an image lists, that has failed its trial on this machine.
 pub const K3S_FAILED: JsonFile<Option<k3s_policy::version::Version>> =
     JsonFile::new(|paths| paths.state("k3s-failed.json"), "another machine may try a k3s that has failed here");
 /// The pods that the last stops have killed.
 pub const KILLED_PODS: JsonFile<KilledPods> =
     JsonFile::new(|paths| paths.state("killed-pods.json"), "a pod that a stop has killed is not reported");
-/// Which disks have taken their mount points over.
+/// Which disks have taken over their mount points.
 pub const DISK_TAKEOVERS: JsonFile<Takeovers> = JsonFile::new(
     |paths| paths.state("disks.json"),
     "a new disk that is not empty may hide the files in its mount point",

@@ -39,11 +39,12 @@ pub fn link(paths: &Paths, config: &Config) -> io::Result<()> {
     }
 
     let new = link.with_extension("new");
-    // If a leftover stays, the link fails.
+    // Removes the leftover of an earlier attempt. If that fails, `symlink` reports the error.
     drop(fs::remove_file(&new));
     symlink(file, &new).and_then(|()| fs::rename(new, link))
 }
 
+/// The message, with a remedy, if `config` names a zone that the image lacks.
 fn unknown(paths: &Paths, config: &Config) -> Option<String> {
     let name = config.time_zone().filter(|name| file_of(paths, name).is_none())?;
     Some(format!("{KEY}: this image has no zone {name}; write the name of a file in {DIRECTORY}, such as Asia/Tokyo"))
@@ -60,7 +61,7 @@ pub fn judge(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()> {
     }
 }
 
-/// The warning of a machine that runs by UTC against its settings.
+/// The warning of a machine that uses UTC because the image lacks the configured zone.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some(config) = config else { return Vec::new() };
     if !paths.is_machine() {
