@@ -1,5 +1,6 @@
-//! Lets `roles.k3s: true` start k3s in a container. The units of k3s depend on a variable there, and PID 1 reads no
-//! node.yaml. Released versions did nothing for the key alone, so it only warns where k3s cannot run.
+//! Lets `roles.k3s: true` start k3s in a container. There the units of k3s depend on an environment variable, because
+//! PID 1 does not read node.yaml. Released versions ignored the key without the variable, so a node that cannot run k3s
+//! only gets a warning.
 
 use std::path::Path;
 
@@ -19,7 +20,7 @@ use units::control::status::SWITCH_DIR;
 /// The variable in the `when` of the units.
 const VARIABLE: &str = "NODE_K3S_ENABLED";
 
-/// Has PID 1 start the units of k3s, if node.yaml enables it and the variable is not set.
+/// Makes PID 1 start the units of k3s, if node.yaml enables k3s and the variable is not set.
 pub fn enable(host: &Host, config: &Config) {
     let paths = &host.paths;
     let has_variable = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty());

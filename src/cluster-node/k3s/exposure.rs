@@ -9,7 +9,7 @@ use mesh::record::Tags;
 use network::report::Document;
 use node::Paths;
 
-/// What the expelled node `name` still holds of Kubernetes; `None` if the cluster does not run k3s.
+/// The access to Kubernetes that the expelled node `name` still has; `None` if the cluster does not run k3s.
 ///
 /// `tags` are those of its member in gossip, or `None` if gossip has forgotten it. `is_api_closed` is whether the
 /// firewall of this node closes port 6443 on the external interfaces.

@@ -63,8 +63,8 @@ pub fn is_missing(config: &Config) -> bool {
     config.is_k3s_enabled() && program().is_none()
 }
 
-/// The configuration and the k3s of this server, for a command that is to `verb`. On another node the error says where
-/// to run the command.
+/// The configuration and the path of k3s on this server. On another node the error says where to run the command.
+/// `verb` is the command's action, for that error.
 pub(crate) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Failure> {
     let failed = |cause: String| Failure::failed(format!("unable to {verb}: {cause}"));
     if !nix::unistd::geteuid().is_root() {
@@ -94,9 +94,9 @@ pub(crate) fn extra(config: &Config, role: Role) -> &ExtraConfig {
     }
 }
 
-/// The k3s tag of this node in gossip: either that other servers can join it, or its state in the election of the first
-/// server. The caller must read `config` again before each call: k3s may be enabled after `node-agent start` has
-/// started.
+/// The k3s tag of this node in gossip. It says either that other servers can join this node, or how this node votes in
+/// the election of the first server. The caller must read `config` again before each call: k3s may be enabled after
+/// `node-agent start` has started.
 pub fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
     let role = enabled_role(config)?;
     program()?;

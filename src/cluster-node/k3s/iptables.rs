@@ -17,8 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs `TOOL-NAME`, and returns its output, which is empty if there is no such program. k3s's bundled tools are on the
 /// PATH too, because k3s uses them on a host that has none.
 pub(crate) fn run(paths: &Paths, tool: &str, name: &str, arguments: &[&str], input: &str) -> base::Result<String> {
-    let own = paths.resolve(Path::new(DATA_DIR)).join("data/current/bin/aux");
-    let path = format!("{}:{}", environment::path(&std::env::var("PATH").unwrap_or_default()), own.display());
+    let bundled_tools = paths.resolve(Path::new(DATA_DIR)).join("data/current/bin/aux");
+    let path = format!("{}:{}", environment::path(&std::env::var("PATH").unwrap_or_default()), bundled_tools.display());
     let failed = |cause: &str| base::Error::from(format!("the rules of {tool}: {name}: {cause}"));
     let mut command = Command::new(format!("{tool}-{name}"));
     match run::output(command.args(arguments).env("PATH", &path), input, Instant::now() + TIMEOUT) {

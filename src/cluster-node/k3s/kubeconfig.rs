@@ -22,8 +22,8 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
         return Err(failed(format!("k3s has not written {ADMIN_KUBECONFIG} yet; see 'initctl status k3s'")));
     }
 
-    let shared = if mesh { None } else { config.roles.virtual_ip() };
-    let address = match shared.map(IpAddr::V4).or_else(|| lan_address::present(&config, node.subnet)) {
+    let virtual_address = if mesh { None } else { config.roles.virtual_ip() };
+    let address = match virtual_address.map(IpAddr::V4).or_else(|| lan_address::present(&config, node.subnet)) {
         _ if mesh => IpAddr::V4(node.address),
         Some(address) => address,
         None => return Err(failed("this host has no address outside of the mesh; add --mesh".to_owned())),
@@ -38,11 +38,11 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
              --mesh for a computer in the mesh"
         );
     }
-    if shared.is_some() && !virtual_ip::report::read(paths).is_some_and(|status| status.has_holder()) {
+    if virtual_address.is_some() && !virtual_ip::report::read(paths).is_some_and(|status| status.has_holder()) {
         warn!("this node knows of no holder of the virtual IP {address}; see 'node-agent status'");
     }
 
-    let is_certified = match shared {
+    let is_certified = match virtual_address {
         Some(address) => settings::lists(paths, address),
         None => mesh || lan_address::started_with(paths) == Some(Some(address)),
     };

@@ -46,7 +46,7 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
     let address = if host_address::has_fixed_address(config, subnet) {
         config.discovery.advertised_name().and(config.discovery.advertised_address())
     } else {
-        // A host that has lost its lease is left with IPv6 until the next one.
+        // A host that has lost its DHCP lease has only IPv6 until the next lease. That is no reason to restart k3s.
         let had_ipv4 = started.is_some_and(|old| old.is_ipv4());
         host_address::routed(config, subnet, &[]).filter(|now| now.is_ipv4() || !had_ipv4)
     };
@@ -63,7 +63,8 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
     }));
 }
 
-/// Right after a move the answers go to the old address, so no member could refuse the lease.
+/// Waits until the members answer again. Right after a move their answers go to the old address, so no member could
+/// refuse the maintenance lease.
 async fn await_members(paths: &Paths) {
     let until = Instant::now() + REUNION_TIMEOUT;
     while Instant::now() < until {
@@ -75,7 +76,8 @@ async fn await_members(paths: &Paths) {
     }
 }
 
-/// The trial releases the lease. Without the lease the watch tries again in some minutes.
+/// Restarts k3s under the maintenance lease, which the trial of the restart releases. If the lease is refused, the
+/// watch tries again in some minutes.
 fn restart(paths: &Paths, config: &Config, now: IpAddr, checks: RunChecks) {
     if let Err(obstacle) = lease::take(paths, config, Reason::Address, Urgency::Owner) {
         return warn!("unable to restart k3s for the address {now} yet: {obstacle}; trying again");

@@ -1,4 +1,4 @@
-//! Stores the [`Leaks`] of a server.
+//! Stores a server's [`Leaks`]: the record of which expelled nodes know the token of k3s.
 
 use std::path::Path;
 

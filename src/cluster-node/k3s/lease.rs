@@ -65,7 +65,8 @@ pub fn await_turn(paths: &Paths, config: &Config, reason: Reason) -> Result<Gran
     }
 }
 
-/// Whether each living member answers. A node that has lost all its peers may be cut off itself.
+/// Whether each living member answers. False if this node has peers and none is alive, since it may then be cut off
+/// itself.
 pub(crate) fn do_members_answer(paths: &Paths) -> bool {
     let mut cluster = Cluster::open(paths, config_file::or_warn(Node::load(paths)));
     let living = cluster.living();
@@ -100,7 +101,8 @@ pub fn answer(paths: &Paths, request: &Request, is_upgrading: bool) -> Option<An
     })
 }
 
-/// If the register cannot be stored, the grants of the other members still exclude a rival.
+/// Changes the register of the lease under its lock. A failed write is only logged: the other members' grants still
+/// keep a second node from getting the lease.
 fn with_register<T>(paths: &Paths, change: impl FnOnce(&mut Register, Time) -> T) -> T {
     let path = register_path(paths);
     let lock = lock::take(&path.with_extension("lock"));
@@ -116,7 +118,7 @@ fn with_register<T>(paths: &Paths, change: impl FnOnce(&mut Register, Time) -> T
     result
 }
 
-/// A node without an identity, or without gossip, has no members to ask.
+/// The members, as the lease sees them. A node without an identity, or without gossip, has no members to ask.
 struct Cluster<'a> {
     paths: &'a Paths,
     own: Option<Node>,

@@ -1,5 +1,5 @@
-//! Finds out whether an older node-agent has started k3s, as after a rollback. It does not update the record of what
-//! the data last ran with.
+//! Finds out whether an older node-agent has started k3s, as after a rollback. An older version does not update the
+//! record of the k3s version and options that the data last ran with.
 //!
 //! k3s gets a new certificate for kubelet at each start. The *seal* is a copy of the one from the last start by this
 //! version, so any other certificate shows a start that the record has missed.
@@ -13,7 +13,7 @@ use node::files::{self, Location};
 use node::supervisor::{self, ActiveState};
 
 const SEAL: &str = "/var/lib/rancher/k3s/clusteros-setup.seal";
-/// It exists if this version has started k3s in this boot.
+/// A flag file, which exists if this version has started k3s in this boot.
 const OWN_START: &str = "/run/cluster-os/k3s-recorded";
 
 fn read(paths: &Paths, file: &str) -> Option<String> {
@@ -26,7 +26,7 @@ pub(crate) fn is_record_stale(paths: &Paths) -> bool {
         && read(paths, SEAL).zip(read(paths, KUBELET_CERTIFICATE)).is_some_and(|(seal, present)| seal != present)
 }
 
-/// Records a start by this version. Its certificate is not known yet.
+/// Records a start by this version, and removes the seal, since the new certificate is not known yet.
 pub(crate) fn record_own_start(paths: &Paths) {
     // A failure can only make the record look stale. k3s then starts unchecked, and a finding says so.
     drop(fs::remove_file(paths.resolve(Path::new(SEAL))));

@@ -50,7 +50,8 @@ impl Plan {
 
         let values = config_values::mistakes(extra, config.networking.listen_port, config.discovery.bind_port);
         let values = values.iter().map(|(key, cause)| format!("k3s.{}.{key}: {cause}", role.word()));
-        // Some of these values work on a server that has always been alone, and an upgrade must not stop it.
+        // These mistakes are only warnings on a server that has always been alone: some of the values work there, and
+        // an upgrade must not stop that server.
         if !check && has_data(paths) && seeds::read(paths).is_empty() {
             for text in values {
                 log::warn!("{text}");

@@ -41,13 +41,15 @@ pub(crate) fn is_password_empty(paths: &Paths) -> bool {
 
 /// Writes a new password as k3s would, but durably. The file is written in place, because it may be a mount point.
 ///
-/// A successor takes the password and the id of its predecessor, which a restored etcd still knows.
+/// A node that is restored from a backup takes the password and the id of its predecessor, because a restored etcd
+/// still has them.
 pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
     let path = paths.resolve(Path::new(PASSWORD_PATH));
     let mut bytes = [0; 32];
     node::random(&mut bytes).map_err(|failure| io::Error::other(failure.text))?;
 
     let is_successor = node_restore::FILE.intact(paths).is_some();
+    // The content of a file in the predecessor's backup, if this node was restored from one.
     let saved = |name| fs::read(node_restore::saved(paths, name)).ok().filter(|it| is_successor && !it.is_empty());
     let id = paths.resolve(Path::new(rename::NODE_ID_FILE));
     if let Some(content) = saved(SAVED_ID)

@@ -60,7 +60,7 @@ impl<'a> Server<'a> {
         Some(Server { paths: &host.paths, api: Api::of_admin(&host.paths, config).ok()??, config })
     }
 
-    /// Reads the removals. [`Server::observe`] checks whether they count.
+    /// Reads the record of removals from its ConfigMap. [`Server::observe`] checks its signature.
     pub fn record(&self) -> base::Result<Record> {
         let latest = self.latest_serial();
         Record::parse(&self.api.read(&Record::read_request(), deadline())?, latest)
@@ -70,7 +70,7 @@ impl<'a> Server<'a> {
         files::read(&self.paths.k3s_removal_serial()).ok().flatten().and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// Stores the highest serial. A failed write must not hold a removal up, and the next call tries again.
+    /// Stores the highest serial. A failed write must not delay a removal, and the next call tries again.
     fn remember(&self, serial: u64) {
         if serial > self.latest_serial() {
             drop(files::replace(&self.paths.k3s_removal_serial(), &serial.to_string(), false, Location::State));
@@ -79,14 +79,15 @@ impl<'a> Server<'a> {
 
     fn store(&self, record: Record) -> base::Result<()> {
         let identity = Node::with_config(self.paths, self.config)?.identity;
-        // The time keeps the order after the ConfigMap was deleted or restored.
+        // The serial is at least the present time, so that it still grows after the ConfigMap was deleted or restored.
         let serial = record.serial.max(self.latest_serial()).saturating_add(1).max(clock::unix_time().secs());
         self.send(&Record { serial, ..record }.write_request(&identity))?;
         self.remember(serial);
         Ok(())
     }
 
-    /// Reads what belongs to `record`. The census comes last, so that it knows each member that has a Node.
+    /// Reads the Nodes, the members of etcd and the census, and combines them with `record`. The census is read last,
+    /// so that it includes each member that has a Node.
     pub fn observe(&self, record: Record, census: impl Fn() -> base::Result<Census>) -> base::Result<Observation> {
         let nodes = self.list(&requests::nodes())?;
         let etcd = self.etcd()?;
@@ -127,8 +128,9 @@ impl<'a> Server<'a> {
         etcd::probe_members(self.paths, self.config, own).ok_or_else(|| "etcd does not answer".into())
     }
 
-    /// The kernel accepts connections for an etcd that hangs. etcd notices that in a removal, but it has no part in an
-    /// expulsion or a reset.
+    /// Like [`Server::etcd`], but a member is up only if it answers a request, since the kernel accepts connections
+    /// even for an etcd that hangs. For a removal etcd checks that itself, but etcd is not involved in an expulsion or
+    /// a reset.
     fn answering_etcd(&self) -> base::Result<Vec<EtcdMember>> {
         let answers = |address| etcd::peer_members(self.paths, address).is_some();
         Ok(self.etcd()?.into_iter().map(|it| EtcdMember { is_up: it.is_up && answers(it.address), ..it }).collect())
@@ -139,13 +141,14 @@ impl<'a> Server<'a> {
         retirement::delete_named(name).map_or(Ok(()), |request| self.send_unless_gone(&request))
     }
 
-    /// How far each of `ids` has left.
+    /// The progress of the removal of each of `ids`.
     fn progress(&self, census: impl Fn() -> base::Result<Census>, ids: &[NodeId]) -> base::Result<Answer> {
         let view = self.observe(self.record()?, census)?.view;
         Ok(Answer::Progress(ids.iter().map(|id| departure(&view, id)).collect()))
     }
 
-    /// Stores the record that `decide` makes. The answer has the volumes of the identities `leaving`.
+    /// Stores the record that `decide` makes, and starts over if the write fails. The answer lists the local volumes
+    /// that are lost with the nodes `leaving`.
     fn change(
         &self,
         census: impl Fn() -> base::Result<Census>,
@@ -196,7 +199,8 @@ impl<'a> Server<'a> {
                 let client = Client::new(self.paths, &api, Cordoner::Coordinator);
                 let (outcome, _) = client.drain(Purpose::Removal, DRAIN_TIMEOUT, DRAIN_TIMEOUT, |_| ());
 
-                // Without the Node, a StatefulSet would replace a pod that is still terminating.
+                // No pod may be left terminating: once the Node is deleted, a StatefulSet would replace such a pod
+                // while it still runs.
                 let has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
                 let text = outcome.text(&api.node);
                 self.store(seen.view.record.after_drain(&removal, has_succeeded, text.clone()))?;
@@ -242,7 +246,7 @@ impl<'a> Server<'a> {
     }
 }
 
-/// How far the node `id` has left.
+/// The progress of the removal of the node `id`.
 fn departure(view: &View, id: &NodeId) -> Departure {
     let removal = view.record.of(id).cloned();
     let wait = removal.as_ref().and_then(|it| view.wait(it));
@@ -289,8 +293,8 @@ fn etcd_members(paths: &Paths) -> base::Result<Option<(Vec<EtcdMember>, Ipv4Addr
     }
 
     let own = Node::load(paths)?.address;
-    let asked = Server::find(&Host::new(paths)).and_then(|server| server.answering_etcd().ok());
-    if let Some(members) = asked
+    let probed = Server::find(&Host::new(paths)).and_then(|server| server.answering_etcd().ok());
+    if let Some(members) = probed
         && members.iter().any(|member| member.address == own)
     {
         return Ok(Some((members, own)));
@@ -308,8 +312,9 @@ fn has_tombstone(paths: &Paths) -> bool {
     paths.resolve(Path::new(DATABASE_DIR)).join("etcd/tombstone").exists()
 }
 
-/// Fails unless this node may start as `start` says. The k3s of a removed server finds a tombstone at its next
-/// start, and joins again. Its expulsion would then take a vote from the quorum.
+/// Fails if this server was removed from the cluster, or if that cannot be found out. The k3s of a removed server would
+/// otherwise find its tombstone at the next start, and join etcd again. Its expulsion would then take a vote from the
+/// quorum.
 pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<(), Failure> {
     let Some(api) = Api::of_admin(paths, &plan.config)? else { return Ok(()) };
     if !has_tombstone(paths) {

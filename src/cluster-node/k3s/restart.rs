@@ -30,14 +30,14 @@ struct Restart {
     trial: Trial,
     /// The checks that have passed before the restart, and not since.
     awaited: BTreeSet<Check>,
-    /// The finding of the first of them, from the latest run.
+    /// The finding of the first check in `awaited` that fails, from the latest run.
     fault: Option<String>,
 }
 
 const RESTART: JsonFile<Restart> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/cluster-os/k3s-restart.json")));
 
-/// `is_ready` is called only if the unit is up.
+/// The state of the unit k3s. `is_ready` is called only if the unit is up.
 fn state(is_ready: impl FnOnce() -> bool) -> State {
     let units = supervisor::units();
     let Some(unit) = units.iter().find(|unit| unit.name == "k3s") else { return State::Starting };
@@ -100,7 +100,8 @@ pub(crate) fn advance(paths: &Paths, config: &Config, checks: RunChecks) -> Opti
     Some((before.reason, trial))
 }
 
-/// The reason of the restart since which something does not work. After a reboot only an unfinished renewal is known.
+/// The reason of the last restart, if k3s or a check has failed since that restart. After a reboot the trial is gone,
+/// and only an unfinished renewal of the certificates is known.
 pub(crate) fn failed(paths: &Paths, config: &Config) -> Option<Reason> {
     enabled_role(config)?;
     match RESTART.intact(paths) {

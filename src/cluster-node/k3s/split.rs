@@ -39,7 +39,8 @@ fn own(paths: &Paths) -> Option<Authority> {
     Authority::parse(&fs::read_to_string(paths.resolve(Path::new(DATA_DIR)).join(file)).ok()?)
 }
 
-/// Those of the `living` servers that this node must not join. It asks only those whose k3s `is_up`.
+/// The servers among `living` that belong to another Kubernetes cluster, which this node must not join. Only a server
+/// whose k3s `is_up` is asked.
 pub(crate) fn foreign_servers(paths: &Paths, living: &[Ipv4Addr], is_up: impl Fn(Ipv4Addr) -> bool) -> Vec<Ipv4Addr> {
     let own = own(paths);
     let is_bound = has_data(paths) && own.is_some();

@@ -10,8 +10,8 @@ use network::report::Document;
 use node::state::membership_file;
 use node::{Node, Paths};
 
-/// The chores that give `nodes` the addresses of their members. `own` is the name of this server's Node. It needs no
-/// running agent: without a report it corrects only this server's Node.
+/// The requests that give `nodes` the mesh addresses of their members. `own` is the name of this server's Node. No
+/// running agent is needed: without the agent's report, only this server's Node is corrected.
 pub(crate) fn corrections(
     paths: &Paths,
     config: &Config,
@@ -36,6 +36,7 @@ pub(crate) fn corrections(
     let joined = ledger.iter().flat_map(Ledger::identities).map(|it| (it.node.as_str(), &it.name, Presence::Away));
 
     let mut hosts = vec![Host { id: own_id.clone(), name: node.name.clone(), presence: Presence::Up(node.address) }];
+    // The first entry of an id wins.
     for (id, name, presence) in expelled.chain(peers).chain(missing).chain(joined) {
         if let Ok(id) = id.parse()
             && hosts.iter().all(|host| host.id != id)

@@ -1,4 +1,5 @@
-//! Gathers the facts for [`judge`], and keeps the record of what this node's data last ran with.
+//! Gathers the facts for [`judge`], which decides whether k3s may start with a new version or new options. Keeps the
+//! *record*: the version and options that this node's data last ran with.
 
 use std::fs;
 use std::path::Path;
@@ -41,7 +42,8 @@ pub fn has_joined(paths: &Paths) -> bool {
     has_data(paths) || paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists()
 }
 
-/// Whether the node has what a record could be about. A restore takes the data of a server away.
+/// Whether the node has data of k3s that the record can describe. For a server that is its database, which a restore
+/// takes away.
 fn has_history(paths: &Paths, role: Role) -> bool {
     if role == Role::Server { has_data(paths) } else { has_joined(paths) }
 }
@@ -111,8 +113,8 @@ pub(crate) fn check(paths: &Paths, plan: &Plan) -> Result<Transition, Failure> {
     }
 }
 
-/// Saves the snapshot that is due, and records the new setup. Only a new minor version depends on these writes,
-/// because k3s has to start on a full disk, too.
+/// Saves the snapshot that is due, and records the new setup. A failed write stops only a server that moves to a new
+/// minor version, because k3s has to start on a full disk, too.
 pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
     if let Some(file) = change.snapshot().map(|file| paths.resolve(Path::new(file))) {
         match etcd::save_stopped(paths, &file) {
@@ -122,7 +124,8 @@ pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
         }
     }
 
-    // On a full disk the stale record would otherwise count again.
+    // Removes a stale record first. If the disk is too full for the new record, the stale one would otherwise be valid
+    // again.
     if legacy_starts::is_record_stale(paths) {
         remove_record(paths);
     }
@@ -159,7 +162,8 @@ fn skew(paths: &Paths) -> Option<(Version, Version)> {
     (own.minor > server.minor).then_some((own, server))
 }
 
-/// Compares a running agent with the servers until they are new enough. Before it has joined, it cannot ask them.
+/// Stores the oldest version of the servers, and asks again while this agent is too new for them. This is done while
+/// k3s runs, because an agent cannot ask the servers before it has joined.
 pub(crate) fn watch_servers(paths: &Paths, config: &Config) {
     if (OLDEST_SERVER.intact(paths).is_none() || skew(paths).is_some())
         && let Some(version) = oldest_server(paths, config)
@@ -169,7 +173,8 @@ pub(crate) fn watch_servers(paths: &Paths, config: &Config) {
     }
 }
 
-/// The findings about a k3s that has started only because it ran already, or had no record.
+/// The findings about a running k3s: it has started without a record, it is too new for a server, or it has a harmful
+/// option.
 pub fn setup_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some((role, config)) = config.and_then(enabled_role).zip(config) else { return Vec::new() };
     let mut found = Vec::new();

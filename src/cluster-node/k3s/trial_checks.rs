@@ -27,7 +27,8 @@ pub fn before_restart(paths: &Paths, run: RunChecks) -> Results {
 
     let deadline = Instant::now() + PROBE_TIMEOUT;
     loop {
-        // The node may have filled up since the last failure.
+        // Drops the last result. If the node has filled up since, the check gives no new result, and the old failure
+        // must not stay.
         results.0.remove(&Check::NewPod);
         results.0.extend(run(paths, Some(&[Check::NewPod].into())).0);
         match results.0.get(&Check::NewPod) {

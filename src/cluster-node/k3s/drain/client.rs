@@ -34,17 +34,19 @@ pub(crate) enum Step {
 /// The access of one drain to the API.
 pub(crate) struct Client<'a> {
     paths: &'a Paths,
-    /// Writes, and reads volumes. Its node is the one to drain.
+    /// The credentials for writes and for reading volumes. `api.node` is the node to drain.
     api: &'a Api,
     by: Cordoner,
-    /// The credentials that the API has not refused yet, for the list of nodes and for that of all pods.
+    /// The credentials that the API has not refused yet: `node_readers` for listing the nodes, `pod_readers` for
+    /// listing all pods.
     node_readers: Vec<Api>,
     pod_readers: Vec<Api>,
 }
 
 impl<'a> Client<'a> {
     pub(crate) fn new(paths: &'a Paths, api: &'a Api, by: Cordoner) -> Client<'a> {
-        // The last reader is tried first. That is the admin for a coordinator, and never kubelet if another exists.
+        // Readers are tried from the end of the list. A coordinator's `api` is the admin, and is tried first. A node's
+        // own `api` is kubelet, and is tried last.
         let mut readers: Vec<_> =
             READER_KUBECONFIGS.iter().rev().filter_map(|file| api.with_credentials(file)).collect();
         let position = if by == Cordoner::Itself { 0 } else { readers.len() };
@@ -62,18 +64,19 @@ impl<'a> Client<'a> {
     ) -> (Outcome, Option<Node>) {
         let started = Instant::now();
         let api = self.api;
-        let mut own = None;
+        let mut last_seen_node = None;
         let (mut drain, mut action) = Drain::start(&api.node, purpose, within, limit);
 
         loop {
             let deadline = started + drain.deadline();
+            // A request gets at most two thirds of `within`, and never outlasts the deadline of the drain.
             let until = || (Instant::now() + REQUEST_TIMEOUT.min(within * 2 / 3)).min(deadline);
             let event = match action {
                 Action::Observe(pause) => {
                     sleep(pause);
                     let view = self.observe(until());
                     let mut nodes = view.iter().flat_map(|view| &view.nodes);
-                    own = nodes.find(|node| node.name() == api.node).cloned().or(own);
+                    last_seen_node = nodes.find(|node| node.name() == api.node).cloned().or(last_seen_node);
                     Event::Observed(view)
                 }
                 Action::Cordon(node) => {
@@ -81,7 +84,7 @@ impl<'a> Client<'a> {
                     let result = api.read(&requests::cordon(&node, self.by), until());
                     match result {
                         Ok(node) => {
-                            own = Some(node);
+                            last_seen_node = Some(node);
                             record(Step::Cordoned);
                             Event::Cordoned(Ok(()))
                         }
@@ -98,7 +101,7 @@ impl<'a> Client<'a> {
                     }
                     Ok(())
                 })),
-                Action::Finish(outcome) => return (outcome, own),
+                Action::Finish(outcome) => return (outcome, last_seen_node),
             };
             action = drain.handle(started.elapsed(), event);
         }
@@ -149,9 +152,9 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(
     request: impl Fn(&T) -> Result<R, api::Error> + Sync,
 ) -> Vec<(T, Result<R, api::Error>)> {
     let mut results = Vec::new();
-    for some in items.chunks(MAX_PARALLEL_REQUESTS) {
+    for batch in items.chunks(MAX_PARALLEL_REQUESTS) {
         thread::scope(|scope| {
-            let threads: Vec<_> = some.iter().map(|item| scope.spawn(|| request(item))).collect();
+            let threads: Vec<_> = batch.iter().map(|item| scope.spawn(|| request(item))).collect();
             results.extend(threads.into_iter().map(answer_of));
         });
     }

@@ -1,5 +1,6 @@
-//! Sends the requests of [`farewell`]. kubelet would undo them, so a node sends them after its k3s has stopped, to
-//! another server. A server also withdraws its pods before that, because the API may end with its k3s.
+//! Sends the requests of [`farewell`], which take a stopping node's pods out of their Services. kubelet would undo
+//! these requests, so a node sends them after its k3s has stopped, to another server. A server also sends them before
+//! its k3s stops, because its k3s may be the last one that serves the API.
 
 use std::net::Ipv4Addr;
 use std::thread::sleep;
@@ -27,7 +28,7 @@ pub(crate) struct Farewell {
     kubelet: Api,
     /// Only kube-proxy may read the endpoints of Services.
     proxy: Api,
-    /// The other server that both ask.
+    /// The other server to which `kubelet` and `proxy` send their requests.
     server: Option<Ipv4Addr>,
 }
 
@@ -39,17 +40,17 @@ impl Farewell {
         Some(Farewell { kubelet, proxy, server: None })
     }
 
-    /// Takes the pods out of their Services while k3s runs. The change holds until kubelet's next round, so it is
-    /// repeated right after that round: k3s then has almost 10 s to stop.
+    /// Takes the pods out of their Services while k3s still runs. kubelet puts them back at its next status update. So
+    /// this waits for that update and withdraws the pods again, which leaves k3s almost 10 s to stop.
     pub(super) fn withdraw_before_stop(&self, until: Instant) {
         let started = Instant::now();
         if !self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
             return;
         }
 
-        let needed = started.elapsed() + PROXY_DELAY;
-        let end = Instant::now() + RESTORE_TIMEOUT;
-        while Instant::now() < end && Instant::now() + needed < until {
+        let withdrawal_time = started.elapsed() + PROXY_DELAY;
+        let restored_by = Instant::now() + RESTORE_TIMEOUT;
+        while Instant::now() < restored_by && Instant::now() + withdrawal_time < until {
             sleep(POLL_INTERVAL);
             if self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
                 break;
@@ -67,8 +68,8 @@ impl Farewell {
         }
     }
 
-    /// Asks the other servers in turn, and keeps the first that answers. Each gets half of the remaining time, so that a
-    /// silent one does not use it up. `None` if there is no other server.
+    /// Asks the other servers in turn, and keeps using the first that answers. Each gets half of the remaining time, so
+    /// that a silent server does not use up all of it. `None` if there is no other server.
     fn ask_servers<T>(
         &mut self,
         paths: &Paths,

@@ -41,6 +41,7 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
         Some(farewell) if is_server && budget.is_shutdown() => Some(farewell),
         _ => None,
     };
+    // Leaves time for taking the pods out of their Services after the drain.
     let reserve = if farewell.is_some() { budget.withdrawal() / 2 } else { Duration::ZERO };
 
     let [within, limit] = [budget.drain(), budget.api()].map(|time| time.saturating_sub(reserve));
@@ -66,7 +67,8 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The budget of the `stop` command, with the owner's timeout for the drain. A mistake in that must not prevent a drain.
+/// The budget of the `stop` command, with the owner's timeout for the drain. An invalid timeout is ignored, so that it
+/// does not prevent the drain.
 fn stop_budget() -> StopBudget {
     let budget = cleanup::stop_budget();
     let Ok(text) = std::env::var(DRAIN_TIMEOUT_VARIABLE) else { return budget };
@@ -81,7 +83,8 @@ fn stop_budget() -> StopBudget {
 /// node must not reboot, it is uncordoned again, and the error says why.
 pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> base::Result<Option<String>> {
     let Some(api) = Api::of_kubelet(paths, config)? else { return Ok(None) };
-    // If k3s-node is stopped, it has drained the node. If it is disabled, nothing would uncordon the node.
+    // If the unit k3s-node is stopped, it has drained the node already. If it is disabled, nothing would uncordon the
+    // node after a drain.
     if supervisor::is_inactive("k3s") || supervisor::is_inactive("k3s-node") {
         return Ok(None);
     }
@@ -138,7 +141,7 @@ fn is_marked(paths: &Paths) -> bool {
 
 /// Uncordons this node if a drain has cordoned it. Then compares the disabled components of the servers.
 pub fn uncordon(paths: &Paths, config: &Config) -> Result<(), Failure> {
-    // The API is also asked without a file: the disk may have been full at the drain.
+    // The API is asked even if no file records a drain: the disk may have been full during the drain.
     if let Some(api) = Api::of_kubelet(paths, config)?
         && let Err(cause) = release(paths, &api)
         && is_marked(paths)

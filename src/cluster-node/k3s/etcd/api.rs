@@ -29,12 +29,12 @@ pub(crate) fn listens(server: Ipv4Addr) -> bool {
     TcpStream::connect_timeout(&(server, ETCD_PEER_PORT).into(), CONNECT_TIMEOUT).is_ok()
 }
 
-/// The members of etcd according to this server, which is asked as a joining k3s asks it.
+/// The members of etcd according to `server`, by the request that a joining k3s sends.
 pub(super) fn members(server: Ipv4Addr, token: &Token) -> Option<Members> {
     Members::parse(&get(server, API_PORT, "/db/info", None, Credentials::Token(token))?)
 }
 
-/// The members of etcd according to this server, which is asked as a peer asks it. Unlike [`members`], that needs no
+/// The members of etcd according to `server`, by the request that an etcd peer sends. Unlike [`members`], this needs no
 /// quorum, and the answer may be out of date.
 pub(crate) fn peer_members(paths: &Paths, server: Ipv4Addr) -> Option<Members> {
     let read = |name: &str| fs::read(paths.resolve(Path::new(ETCD_TLS_DIR)).join(name)).ok().map(Zeroizing::new);
@@ -67,7 +67,8 @@ pub(super) fn has_quorum(paths: &Paths, server: Ipv4Addr) -> bool {
     })
 }
 
-/// Without an `authority`, WireGuard alone authenticates the server, whose CA may be new.
+/// Sends a GET request, and returns the body. Without an `authority` the certificate is not verified, since the
+/// server's CA may be new. WireGuard alone then authenticates the server.
 fn get(server: Ipv4Addr, port: u16, path: &str, authority: Option<&[u8]>, credentials: Credentials) -> Option<String> {
     let connection = Connection::new((server, port).into(), authority, credentials).ok()?;
     String::from_utf8(connection.send(&Request::get(path), Instant::now() + REQUEST_TIMEOUT).ok()?).ok()

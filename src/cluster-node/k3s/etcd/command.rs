@@ -1,4 +1,5 @@
-//! `node-agent etcd restore`: checks the request, stores it as an intent, and then only watches.
+//! `node-agent etcd restore`: checks the request and stores it as an [`Intent`]. The unit k3s performs the restore, and
+//! the command only watches the progress.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -83,8 +84,9 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
     await_servers(paths, own, &token, &view.servers)
 }
 
-/// Orders the restore of what [`super::save_with_token`] has written into `directory`, unless that is under way.
-/// Returns whether etcd is restored. After a failure it orders another attempt, and returns the cause.
+/// Requests the restore of the snapshot that [`super::save_with_token`] has written into `directory`, unless a restore
+/// is under way. Returns whether etcd is restored. If the last attempt has failed, requests another attempt, and
+/// returns the cause of the failure.
 pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
     let view = present_view(paths)?;
     if view.history.current.is_some() || view.intent.is_some() {
@@ -112,7 +114,7 @@ pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
 /// Stores the intent, and returns its epoch.
 fn order(paths: &Paths, view: &View, source: Source, version: Option<Version>) -> Result<Epoch, Failure> {
     let mut random = [0; 2];
-    // Without random bits only two restores within one second would be confused.
+    // A failure is harmless: the random bits only tell apart two restores within the same second.
     let _: Result<(), _> = getrandom::fill(&mut random);
     let epoch = Epoch::new(clock::unix_time().secs(), u16::from_le_bytes(random), view.epochs());
 

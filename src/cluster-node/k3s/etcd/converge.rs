@@ -1,5 +1,5 @@
-//! Performs the steps of a restore in the unit k3s, before k3s starts. So no step depends on the owner's command, and
-//! k3s never runs beside one.
+//! Performs the steps of a restore of etcd in the unit k3s, before k3s starts. So no step depends on the owner's
+//! command, and k3s never runs during a step.
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
@@ -31,14 +31,15 @@ use node::{Failure, Paths, lock, notify};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the other servers may take to stop their k3s. The owner has to stop those of older versions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long an etcd without a quorum has to list this server before that counts. While etcd replays its log at a start,
-/// it also lists members that a reset has removed.
+/// How long an etcd without a quorum must list this server as a member before the list is believed. While etcd replays
+/// its log at a start, it also lists members that a reset has removed.
 const LISTED_TIME: Duration = Duration::from_secs(60);
 
 /// Performs this server's part in all restores. Returns how k3s has to start after one; `None` if there was none.
 pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Result<Option<Start>, Failure> {
     if !runs_etcd(&plan.config, plan.role) {
-        // This start of k3s is the one that an agent needs after a restore.
+        // A node without etcd only needs a restart of k3s after a restore. This start is that restart, so the restore
+        // is recorded as done.
         let view = present_view(paths)?;
         if let Some(mark) = view.completed()
             && let Err(failure) = store_history(paths, &History { current: Some(mark), ..view.history })
@@ -101,17 +102,18 @@ pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Res
     }
 }
 
-/// The name of one of these servers whose etcd runs. Its messages would corrupt the log of the new etcd.
+/// The name of a server among `others` whose etcd still runs. The reset must wait for it, because its messages would
+/// corrupt the log of the new etcd.
 fn running_server(view: &View, others: &[Ipv4Addr]) -> Option<String> {
     let address = others.iter().copied().find(|address| api::listens(*address))?;
     let server = view.servers.iter().find(|server| server.address == address);
     Some(server.map_or_else(|| address.to_string(), |server| server.name.clone()))
 }
 
-/// Takes the lock that tells others that this unit is converging.
+/// Takes the lock that tells other processes that this unit is in [`converge`].
 ///
-/// A reset inherits it, and the file has its pid. PID 1 kills only the unit's main process, so an interrupted reset may
-/// still be running, and is killed here.
+/// The `k3s` process of a reset inherits the lock, and the file contains its pid. PID 1 kills only the unit's main
+/// process, so an interrupted reset may still be running, and is killed here.
 fn take_lock(paths: &Paths) -> Result<File, Failure> {
     let path = paths.k3s_etcd_lock();
     let file = open_lock(&path)?;
@@ -181,7 +183,7 @@ impl Unit<'_> {
             Err(cause) => {
                 warn!("unable to reset etcd: {cause}");
                 intent.failures.push(cause.to_string());
-                // If the disk is full, the intent can be written only after the copies are gone.
+                // Removes the copies of the data first: on a full disk the intent could otherwise not be written.
                 drop(data.prepare_reset(Source::Snapshot));
                 store(&self.paths.k3s_restore(), &intent)
             }
@@ -211,7 +213,8 @@ impl Unit<'_> {
         Ok(after)
     }
 
-    /// The API writes to the data, so its start needs the same check and snapshot as that of the whole k3s.
+    /// Checks that the API may start on the restored data. The API writes to the data, so it needs the same check and
+    /// snapshot as a normal start of k3s.
     fn allow_start(&self) -> base::Result<()> {
         let change = transition::to(self.paths, &self.plan.config, self.plan.role, self.plan.version);
         judge(&change).map_err(|objection| objection.text().to_owned())?;
@@ -221,7 +224,8 @@ impl Unit<'_> {
         Ok(())
     }
 
-    /// Records which k3s has written the restored data. The old record is about the data that a snapshot has replaced.
+    /// Records which version of k3s has written the restored data. The old record describes the data that the snapshot
+    /// has replaced.
     fn record_version(&self, version: Option<Version>) {
         transition::remove_record(self.paths);
         if version.is_some() {
@@ -242,8 +246,9 @@ impl Unit<'_> {
         store_history(self.paths, &History { failed: Some((intent.mark.epoch, cause)), ..view.history })
     }
 
-    /// [`Verdict::Keep`] if this server is a member of the restored etcd already, as after a join with an older version.
-    /// That etcd may then need this server for its quorum, without which k3s lists no members.
+    /// Returns [`Verdict::Keep`] if this server is a member of the restored etcd already, as after a join with an older
+    /// version. That etcd may then lack its quorum until this server starts, and k3s lists no members without a quorum.
+    /// So this asks etcd's peer port instead.
     fn verdict_without_quorum(&mut self, server: Ipv4Addr, own: Option<&str>) -> Option<Verdict> {
         let is_listed = own.is_some()
             && api::peer_members(self.paths, server).is_some_and(|members| members.verdict(own) == Verdict::Keep);
@@ -269,7 +274,8 @@ impl Unit<'_> {
             return Ok(());
         };
 
-        // Without this file a bootstrap node that has no data would begin a new cluster after a power cut.
+        // Stores the server to join. Without this file, a bootstrap node that has no data would begin a new cluster
+        // after a power cut.
         let path = self.paths.k3s_server();
         files::replace(&path, &format!("{}\n", server.address), false, Location::State)
             .map_err(|error| unwritable(&path, &error))?;

@@ -47,13 +47,14 @@ impl Data {
         self.server.join("db/reset-flag")
     }
 
-    /// Renames the directories. A missing one leaves an empty one aside, which records that it was handled.
+    /// Renames each directory to `NAME.before-EPOCH`. A missing directory is first created empty, so that the new name
+    /// shows that it was handled.
     pub(super) fn set_aside(&self) -> io::Result<()> {
         for directory in DIRECTORIES.into_iter().filter(|directory| !self.aside(directory).exists()) {
             fs::create_dir_all(self.server.join(directory))?;
             fs::rename(self.server.join(directory), self.aside(directory))?;
         }
-        // With such a stamp k3s 1.21 would join without fetching the cluster's keys.
+        // Removes k3s's `joined-*` files. With one of them, k3s 1.21 would join without fetching the cluster's keys.
         for entry in fs::read_dir(self.server.join("db"))? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().starts_with("joined-") {
@@ -99,7 +100,8 @@ impl Data {
     }
 }
 
-/// Copies a directory with its modes and the times of its files. k3s refuses keys that are newer than those in etcd.
+/// Copies a directory with its modes and the mtimes of its files. The mtimes matter because k3s refuses key files that
+/// are newer than the keys in etcd.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     fs::set_permissions(to, fs::metadata(from)?.permissions())?;

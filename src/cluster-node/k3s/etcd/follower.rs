@@ -19,7 +19,7 @@ impl Follower {
     /// Acts on the servers in `document`, and returns the warning for the status.
     pub fn follow(&mut self, host: &Host, document: &Document) -> Option<String> {
         let paths = &host.paths;
-        // Nearly every cluster was never restored, and then no further file is read.
+        // The usual case: the cluster was never restored, so no further file needs to be read.
         let is_concerned = paths.k3s_restore().exists() || paths.k3s_etcd().exists();
         if !is_concerned && document.peers.iter().all(|peer| peer.etcd.is_none()) {
             self.interrupted = None;
@@ -31,7 +31,8 @@ impl Follower {
         let view = view(paths, Some(document)).ok()?;
 
         if !runs_etcd(config, role) {
-            // If the history cannot be stored, each report would otherwise restart k3s again.
+            // Restarts k3s once for each restore. Without the filter, each report would restart it again if the history
+            // cannot be stored.
             let mark = view.completed().filter(|mark| self.interrupted != Some(mark.epoch))?;
             if restart("etcd was restored") {
                 self.interrupted = Some(mark.epoch);
@@ -42,11 +43,11 @@ impl Follower {
             return None;
         }
 
-        let due = view.interruption();
-        if due.is_none() {
+        let pending_restore = view.interruption();
+        if pending_restore.is_none() {
             self.interrupted = None;
-        } else if due != self.interrupted && !is_converging(paths) && restart("etcd is being restored") {
-            self.interrupted = due;
+        } else if pending_restore != self.interrupted && !is_converging(paths) && restart("etcd is being restored") {
+            self.interrupted = pending_restore;
         }
         view.warning()
     }

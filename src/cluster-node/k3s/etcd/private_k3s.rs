@@ -36,7 +36,7 @@ pub(super) struct PrivateK3s<'a> {
     pub paths: &'a Paths,
     pub plan: &'a Plan,
     pub binary: &'a Path,
-    /// The lock of the restore. k3s inherits it, and the file has its pid meanwhile.
+    /// The lock of the restore. k3s inherits it, and the file contains the pid of k3s while that runs.
     pub lock: &'a File,
 }
 
@@ -63,7 +63,8 @@ impl PrivateK3s<'_> {
         }
     }
 
-    /// Runs the restored API until its Nodes have the present addresses. A whole k3s would shut down at a stale one.
+    /// Runs only the restored API, until its Nodes have the present addresses. A k3s with its agent would shut down if
+    /// its Node had a stale address.
     pub fn correct_nodes(&self) -> base::Result<()> {
         info!("starting the restored API alone, to check the addresses of its Nodes");
         let mut running = self.start(self.command(&[])?)?;
@@ -77,7 +78,7 @@ impl PrivateK3s<'_> {
             is_alive = matches!(running.child.try_wait(), Ok(None));
         }
 
-        // A child that was not reaped still has its pid.
+        // The child has not been reaped, so its pid cannot have been reused.
         if is_alive && let Ok(pid) = i32::try_from(running.child.id()) {
             let _: nix::Result<()> = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
@@ -116,7 +117,8 @@ impl PrivateK3s<'_> {
         Ok(Running { child, last_line: spawn(move || log.map(copy_log).unwrap_or_default()) })
     }
 
-    /// Waits for the end, and returns the status and the last line of the log. The status is `None` if it took a kill.
+    /// Waits for k3s to exit, and returns its exit status and the last line of its log. The status is `None` if k3s had
+    /// to be killed.
     fn finish(&self, running: Running, timeout: Duration) -> base::Result<(Option<ExitStatus>, String)> {
         let Running { mut child, last_line } = running;
         let status = self.wait_or_kill(&mut child, timeout).map_err(|error| self.unable(&error))?;
@@ -126,7 +128,7 @@ impl PrivateK3s<'_> {
     /// Reaps `child`. Returns `None` if it was still running after `timeout`, and was killed.
     fn wait_or_kill(&self, child: &mut Child, timeout: Duration) -> io::Result<Option<ExitStatus>> {
         run::wait(child, Instant::now() + timeout)?;
-        // The next holder of the lock empties the file, too.
+        // Removes the pid from the lock file. If that fails, the next holder of the lock empties the file.
         drop(self.lock.set_len(0));
 
         let status = child.try_wait()?;
@@ -140,8 +142,8 @@ impl PrivateK3s<'_> {
     }
 }
 
-/// Copies the log of k3s to that of the unit, and returns its last line, or the first of a panic, which a stack trace
-/// follows.
+/// Copies the log of k3s to the log of the unit, and returns its last line. After a panic it returns the line
+/// `panic: …` instead, since the lines after that are a stack trace.
 fn copy_log(log: impl io::Read) -> String {
     let mut last = Vec::<u8>::new();
     for line in BufReader::new(log).split(b'\n').map_while(Result::ok).filter(|line| !line.is_empty()) {

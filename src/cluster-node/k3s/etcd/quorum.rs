@@ -13,8 +13,8 @@ use node::supervisor;
 use node::{Host, Paths};
 use upkeep::lease::Quorum;
 
-/// What a stop of this node's k3s means for etcd. The members in `down` do not count as up. If etcd names no members,
-/// gossip does.
+/// What a stop of this node's k3s means for etcd's quorum. The members in `down` do not count as up. If etcd does not
+/// report its members, they are derived from gossip.
 pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
     let has_etcd = enabled_role(config) == Some(Role::Server) && !config.k3s.server.contains_key("datastore-endpoint");
     let report = match Document::read(paths) {
@@ -26,9 +26,9 @@ pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
         return Quorum::default();
     }
 
-    let asked = probe_members(paths, config, own).filter(|it| !it.is_empty());
+    let probed = probe_members(paths, config, own).filter(|it| !it.is_empty());
     let missing = report.missing.iter().map(|it| it.node_id.as_str());
-    let mut members = asked.unwrap_or_else(|| presumed_members(own, &report.peers, missing));
+    let mut members = probed.unwrap_or_else(|| presumed_members(own, &report.peers, missing));
     let is_needed_now = is_needed(&members, own);
 
     for member in &mut members {
@@ -51,7 +51,8 @@ pub fn count_servers(paths: &Paths) -> usize {
         + peers.iter().filter(|it| it.verified && it.k3s.as_deref() == Some(Role::Server.word())).count()
 }
 
-/// The members of etcd according to gossip. Each of the `missing` ids that gossip has forgotten may be a server.
+/// The members of etcd according to gossip. A `missing` node that gossip has forgotten may be a server, so it counts as
+/// a member that is down.
 pub(crate) fn presumed_members<'a>(
     own: Ipv4Addr,
     peers: &[Peer],

@@ -85,15 +85,16 @@ fn copy_file(path: &Path, to: &mut dyn Write, token: &Token) -> io::Result<Resul
     copy_verified(&mut File::open(path)?, to, token)
 }
 
-/// Removes a snapshot that k3s has saved on request. k3s never prunes those, so a daily backup would fill the disk.
+/// Removes a snapshot that k3s has saved on request. k3s never prunes such snapshots, so a daily backup would otherwise
+/// fill the disk.
 fn remove_snapshot(path: &Path) {
     if let Err(error) = files::ignore_missing(fs::remove_file(path)) {
         log::warn!("unable to remove {}: {}; remove it by hand", path.display(), reason(&error));
     }
 }
 
-/// Saves a snapshot while k3s does not run: etcd's format is its database, followed by the SHA-256 of that. Returns
-/// whether there is a database.
+/// Saves a snapshot while k3s does not run. A snapshot in etcd's format is the database, followed by its SHA-256.
+/// Returns false if there is no database.
 pub(crate) fn save_stopped(paths: &Paths, file: &Path) -> base::Result<bool> {
     let mut database = match File::open(paths.resolve(Path::new(DATABASE))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -136,7 +137,8 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> base::Result<PathBu
     if config.k3s.server.contains_key("etcd-snapshot-compress") {
         command.arg("--etcd-snapshot-compress=false");
     }
-    // k3s prunes its bucket by name, and this name is unique.
+    // No upload to S3: k3s prunes its bucket by the name of the snapshot, so one with this unique name would stay for
+    // ever.
     if config.k3s.server.contains_key("etcd-s3") {
         command.arg("--etcd-s3=false");
     }

@@ -19,7 +19,7 @@ use node::{Failure, Paths, lock};
 
 const CA_CERTIFICATE: &str = "/var/lib/rancher/k3s/server/tls/server-ca.crt";
 
-/// Reads what this node knows. `document` has the other servers.
+/// Reads this node's state of restores. The other servers come from `document`, the agent's report.
 pub(super) fn view(paths: &Paths, document: Option<&Document>) -> Result<View, Failure> {
     let path = paths.k3s_restore();
     let intent: io::Result<Option<Intent>> =
@@ -81,7 +81,7 @@ pub(super) fn open_lock(path: &Path) -> Result<File, Failure> {
     lock::open_with_content(path).map_err(|error| unwritable(path, &error))
 }
 
-/// Whether the unit k3s is in [`super::converge()`], where it sees each change by itself.
+/// Whether the unit k3s is in [`super::converge()`]. It then notices each change by itself, and needs no restart.
 pub(super) fn is_converging(paths: &Paths) -> bool {
     lock::is_held(&paths.k3s_etcd_lock())
 }
@@ -94,7 +94,8 @@ pub(super) fn runs_etcd(config: &Config, role: Role) -> bool {
         && server.get("disable-etcd").is_none_or(|value| value == false)
 }
 
-/// The configuration and the k3s of this server, for a command that is to `verb`.
+/// The configuration and the path of k3s on this server. `verb` is the command's action, for the error on a node that
+/// runs no etcd.
 pub(super) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Failure> {
     let (config, binary) = crate::installation::server(paths, verb)?;
     if !runs_etcd(&config, Role::Server) {

@@ -14,7 +14,8 @@ use node::state::config_file;
 use node::{Paths, supervisor};
 use upkeep::k3s_binary::{ARCHITECTURE, Fault};
 
-/// The change to `version` and `new`. Without a record, it starts from the running k3s and the `active` options.
+/// The transition to `version` with the options of `new`. If no record says what k3s last ran with, the transition
+/// starts from the running k3s and the `active` options.
 fn change(paths: &Paths, active: &Config, new: &Config, role: Role, version: Option<Version>) -> Transition {
     let mut change = transition::to(paths, new, role, version);
     let has_run = enabled_role(active) == Some(role) && transition::has_joined(paths);
@@ -25,7 +26,9 @@ fn change(paths: &Paths, active: &Config, new: &Config, role: Role, version: Opt
     change
 }
 
-/// A restore needs the old binary in place. The record keeps that from starting on the new data.
+/// Whether an older binary may be installed for a restore, which needs that binary in place first. That is safe while
+/// k3s is stopped and the record of the last version exists: the record keeps the old binary from starting on the new
+/// data.
 fn may_prepare_restore(paths: &Paths) -> bool {
     transition::record(paths).is_some() && supervisor::is_inactive("k3s")
 }
@@ -45,7 +48,8 @@ pub(super) fn judge_binary(paths: &Paths, config: &Config, version: Version) -> 
     })
 }
 
-/// Why the k3s that is built into the image must not start on this node's data. A trial boot can still go back from it.
+/// Why the k3s that is built into the image must not start on this node's data. During a trial boot, the machine can
+/// still roll back to the previous image.
 pub fn built_in_refusal(paths: &Paths) -> Option<Finding> {
     let store = Store::new(paths);
     if transition::record(paths).is_none() || store.selected().is_some() {
@@ -70,7 +74,7 @@ fn expected_version(store: &Store, binary: &Binary) -> Option<Version> {
     })
 }
 
-/// The listed version for a `k3s_version` that is new. Fails if this image cannot follow that key.
+/// The version that the image's list has for a changed `k3s_version`. Fails if this image cannot apply that setting.
 fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> base::Result<Option<Version>> {
     let is_new = active.config.k3s_minor() != new.config.k3s_minor() || active.k3s_binary != new.k3s_binary;
     let running = transition::record(paths).and_then(|setup| setup.version).map(|version| version.minor);
@@ -90,14 +94,16 @@ fn parse(paths: &Paths, content: &[u8]) -> Option<NodeYaml> {
     Some(config_file::effective(paths, NodeYaml::parse(content)).ok()?.0)
 }
 
-/// Fails with the cause and the remedy if this node must not take the k3s or the options of this node.yaml. It asks
-/// no other node, so an agent's wait for the servers is left to the switch.
+/// Fails with the cause and the remedy if this node must not take the k3s or the options of this node.yaml. No other
+/// node is asked, so an agent that must wait for the servers' upgrade passes here, and waits when it switches the
+/// binary.
 pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()> {
     let Some(new) = parse(paths, merged_node_yaml) else { return Ok(()) };
     let Some(role) = enabled_role(&new.config) else { return Ok(()) };
     let active = config_file::read_or_warn(paths).unwrap_or_default();
 
-    // A refused binary that is named already must not block the change of another setting.
+    // Only a newly named binary is checked. Otherwise a refused binary in the active node.yaml would block the change
+    // of any other setting.
     let named = new.k3s_binary.of(ARCHITECTURE).filter(|binary| active.k3s_binary.of(ARCHITECTURE) != Some(binary));
     let version = match paths.platform() {
         Platform::Machine => match named {

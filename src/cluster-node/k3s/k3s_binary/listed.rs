@@ -28,7 +28,8 @@ use upkeep::k3s_binary::trial::{Phase, Trial};
 use upkeep::lease::Reason;
 use upkeep::upgrade::soak::Stage;
 
-/// A machine without a peer looks for a cluster for this long after its boot, before it takes the default.
+/// A machine without a peer looks for a cluster for this long after its boot, before it takes the list's default
+/// release.
 const SEARCH_PERIOD: Duration = Duration::from_secs(60);
 
 /// Asks all nodes, and returns the answers by name.
@@ -62,12 +63,13 @@ pub(super) fn applicable(paths: &Paths, file: &NodeYaml) -> Option<Releases> {
     if has_own { None } else { Some(releases) }
 }
 
-/// What this node tells the others; `None` without k3s.
+/// The running and the failed version of k3s, as this node reports them to the others; `None` without k3s.
 pub fn version_report(paths: &Paths, config: &Config) -> Option<VersionReport> {
     enabled_role(config)?;
     let version = transition::record(paths).and_then(|setup| setup.version);
 
-    // The trial is forgotten with its list, while other machines may still have that list.
+    // A failed trial is forgotten when this machine gets a new list, while other machines may still have the old list.
+    // So the failed release is also stored by itself.
     let earlier = K3S_FAILED.intact(paths).flatten().filter(|failed| Some(*failed) > version);
     Some(VersionReport { version, failed: failed_trial(paths).or(earlier) })
 }
@@ -77,7 +79,7 @@ fn failed_trial(paths: &Paths) -> Option<Version> {
     read(paths)?.version_of(trial.binary)
 }
 
-/// Records the stored trial for good, if it is of a listed release and has failed.
+/// Stores the release of the last trial permanently, if that release is in the list and has failed.
 pub(super) fn record_failure(paths: &Paths) -> std::io::Result<()> {
     failed_trial(paths).map_or(Ok(()), |failed| K3S_FAILED.write(paths, &Some(failed)))
 }
@@ -94,7 +96,7 @@ fn end_of_patches(paths: &Paths, config: &Config) -> Option<Finding> {
     releases.end_of_patches(running, applicable(paths, &file).is_some())
 }
 
-/// A k3s that is down would be replaced without a trial.
+/// Whether k3s is up. A patch release waits for that, because a k3s that is down would be replaced without a trial.
 fn is_k3s_up() -> bool {
     supervisor::is_active("k3s")
 }
@@ -103,11 +105,12 @@ fn is_k3s_up() -> bool {
 pub(super) struct Chooser<'a> {
     paths: &'a Paths,
     releases: Releases,
-    /// A change of `k3s_version` restarts the unit. A change of the role does not.
+    /// The configuration at the start of the unit. A change of `k3s_version` restarts the unit. A change of the role
+    /// does not, so [`Chooser::update`] reloads the role.
     config: Config,
     ask: AskMembers,
     began: Instant,
-    /// The versions of stored binaries. Reading one starts that binary.
+    /// A cache of the versions of stored binaries, since finding a version executes the binary.
     versions: BTreeMap<Checksum, Version>,
     /// The last choice.
     pub choice: Choice,
@@ -128,7 +131,7 @@ impl<'a> Chooser<'a> {
         })
     }
 
-    /// Chooses again.
+    /// Gathers the facts again, and sets `choice`.
     pub fn update(&mut self, store: &Store, trial: Option<&Trial>) {
         if let Some(Config { discovery, roles, .. }) = config_file::or_warn(config_file::load(self.paths)) {
             self.config.discovery = discovery;
@@ -137,10 +140,11 @@ impl<'a> Chooser<'a> {
         }
 
         let selected = store.selected();
-        let before = trial.filter(|trial| selected == Some(trial.binary)).and_then(|trial| trial.previous);
-        let own = before.or(selected).and_then(|binary| self.version(store, binary));
-        // A busy machine may fail to start the binary, and must not count as one that has none.
-        if own.is_none() && selected.is_some() && before.is_none() {
+        let binary_before_trial = trial.filter(|trial| selected == Some(trial.binary)).and_then(|trial| trial.previous);
+        let own = binary_before_trial.or(selected).and_then(|binary| self.version(store, binary));
+        // A busy machine may fail to execute the selected binary for its version. It keeps its last choice, and must
+        // not count as a machine without k3s.
+        if own.is_none() && selected.is_some() && binary_before_trial.is_none() {
             return;
         }
 
@@ -184,13 +188,14 @@ impl<'a> Chooser<'a> {
         enabled_role(&self.config) == Some(Role::Server)
     }
 
+    /// Whether k3s is up, and no other change is on trial or holds the maintenance lease.
     fn is_calm(&self) -> bool {
         (self.paths.platform() == Platform::Container || self.has_no_trial())
             && is_k3s_up()
             && lease::reasons(self.paths).iter().all(|reason| *reason == Reason::K3sBinary)
     }
 
-    /// Whether the image and the settings of this machine have proven themselves.
+    /// Whether the image has passed its trial boot and its soak, and no change of the settings is on trial.
     fn has_no_trial(&self) -> bool {
         let running = RunningImage::read(self.paths).map(|image| image.version);
         let soak = soak_state::FILE.intact(self.paths).map(|record| record.soak);

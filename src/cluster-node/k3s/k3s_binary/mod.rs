@@ -52,14 +52,14 @@ use upkeep::upgrade::coordinator::DRAIN_TIMEOUT;
 /// Flag files for [`Facts`]. They are volatile, because a reboot restarts k3s and uncordons the node anyway.
 const MUST_RESTART: &str = "/run/appliance/k3s-must-restart";
 const MUST_UNCORDON: &str = "/run/appliance/k3s-must-uncordon";
-/// How often the server looks for a mesh that comes up after this unit.
+/// How often the unit checks whether the mesh has come up, so that it can start its HTTP server.
 const MESH_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A program that only an image with the tools for k3s has.
 const TOOL: &str = "/usr/bin/conntrack";
 /// The interval between two choices from the list.
 const CHOICE_INTERVAL: Duration = Duration::from_secs(55);
 const CHOICE_INTERVAL_WITHOUT_K3S: Duration = Duration::from_secs(5);
-/// What the unit works on, and how far it is.
+/// The request that the unit works on, and its progress.
 const REPORT: JsonFile<(Request, Switch)> =
     JsonFile::volatile(|paths| paths.resolve(Path::new("/run/appliance/k3s-switch.json")));
 
@@ -79,12 +79,14 @@ impl Request {
     }
 }
 
-/// Before PID 1 looks for the program `k3s`: links the stored binary that is to run. The unit reports what is missing.
+/// Links the stored binary that is to run, before PID 1 looks for the program `k3s`. If the binary is missing, the unit
+/// `k3s-binary` reports that later.
 pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
     let store = Store::new(paths);
     let stored = store.list();
     let last = store.last_selected();
-    // Only the unit ends a trial, because the image's k3s may be too old for the data by now.
+    // A binary that is on trial stays selected. Only the unit may end a trial, because the image's k3s may be too old
+    // for the data by now.
     let on_trial = K3S_TRIAL
         .intact(paths)
         .flatten()
@@ -110,7 +112,8 @@ pub fn demand(paths: &Paths) -> Demand {
     }
 }
 
-/// What the running image has of k3s. A selected binary counts as the image's, since its link has replaced that.
+/// What the running image has of k3s. A selected binary counts as part of the image, since its link has replaced the
+/// image's program.
 pub fn supply(paths: &Paths) -> Supply {
     match (paths.resolve(Path::new(TOOL)).exists(), Store::new(paths).has_program()) {
         (false, _) => Supply::Nothing,
@@ -131,7 +134,7 @@ fn is_confirmed(paths: &Paths, request: Request) -> bool {
     Request::of(&confirmed) == request
 }
 
-/// How far the unit is with the binary that the active node.yaml names.
+/// The progress of the switch to the binary that the active node.yaml names.
 pub fn switch(paths: &Paths) -> Switch {
     let runs_k3s = appliance_status::read(paths).is_some_and(|status| status.runs_k3s);
     if !runs_k3s || supply(paths) == Supply::Nothing {
@@ -164,7 +167,7 @@ pub fn has_minor_of_data(paths: &Paths) -> bool {
     last.is_some_and(|last| Store::new(paths).running_version().is_some_and(|own| own.minor == last.minor))
 }
 
-/// Runs the unit. A change of the key restarts it.
+/// Runs the unit `k3s-binary`. A change of the k3s that node.yaml names restarts the unit.
 pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<(), Failure> {
     let is_machine = paths.is_machine();
     let file = config_file::read(paths)?.unwrap_or_default();
@@ -218,7 +221,8 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
     }
 }
 
-/// Does for a container what the boot does for a machine. Returns false if the owner has given it a k3s.
+/// Selects the stored binary in a container, as the boot does on a machine. Returns false if the owner has installed a
+/// k3s in the container.
 fn prepare_container(paths: &Paths, file: &NodeYaml) -> Result<bool, Failure> {
     if !has_list(paths) {
         let text = "unable to fetch k3s: this node did not boot from clusteros.img, and has no list of k3s's releases; \
@@ -259,9 +263,11 @@ impl Host<'_> {
         Duration::from_secs(self.began.elapsed().as_secs())
     }
 
-    /// Chooses from the list if that is due, and gives another binary a new state machine.
+    /// Chooses a release from the list if that is due. If the wanted binary has changed, replaces `keeper` by a state
+    /// machine for the new binary.
     fn follow_list(&mut self, keeper: &mut Keeper, facts: &Facts) {
         let interval = if facts.has_program { CHOICE_INTERVAL } else { CHOICE_INTERVAL_WITHOUT_K3S };
+        // A new choice must not interrupt a switch that is under way.
         let is_due = self.chosen_at.is_none_or(|at| at.elapsed() >= interval && keeper.is_at_rest(facts));
         if !is_due {
             return;
@@ -316,7 +322,8 @@ impl Host<'_> {
         }
     }
 
-    /// Starts the server once the mesh is up, and returns whether it runs. Fails if its socket has become useless.
+    /// Starts the HTTP server once the mesh is up, and returns whether it runs. Fails if the mesh's address or
+    /// interface has changed since the server was bound.
     fn serve(&mut self, document: Option<&Document>) -> Result<bool, Failure> {
         let Some(own) = document.map(|document| &document.own) else { return Ok(self.listening.is_some()) };
         let Ok(index) = nix::net::if_::if_nametoindex(own.interface.as_str()) else { return Ok(false) };
@@ -382,13 +389,14 @@ impl Host<'_> {
             }
             Action::GoBack(previous) => {
                 self.judge(previous)?;
-                // A full disk must not keep the failed k3s running. After a reboot the stored trial leads here again.
+                // A failed write is ignored, so that a full disk does not keep the failed k3s running. After a reboot
+                // the stored trial leads here again.
                 drop(self.store.record(previous));
                 mark(MUST_RESTART)?;
                 self.store.link(previous).map_err(unwritable)
             }
             Action::Drain => {
-                // A node that the owner has drained stays so.
+                // A node that the owner has drained is not uncordoned afterwards.
                 if !self.paths.k3s_drained().exists() {
                     mark(MUST_UNCORDON)?;
                 }
@@ -407,7 +415,7 @@ impl Host<'_> {
                 restart().map_err(|cause| Fault::Unavailable(format!("{cause}; run 'initctl reload', or reboot")))?;
                 unmark(MUST_RESTART)
             }
-            // The owner drains a node by stopping that unit.
+            // The owner has drained the node by stopping the unit k3s-node, so the node stays cordoned.
             Action::Uncordon if supervisor::is_inactive("k3s-node") => unmark(MUST_UNCORDON),
             Action::Uncordon => {
                 uncordon(self.paths, &self.config()?).map_err(|failure| Fault::Unavailable(failure.text))?;

@@ -17,7 +17,8 @@ use node::http::{self, Route, Stream, server};
 use node::state::keyring;
 use node::{Node, Paths};
 
-/// The TCP port on the mesh address. It has the number of the agent's first UDP port, and is closed to guests, too.
+/// The TCP port on the mesh address. It has the same number as the agent's first UDP port, and is likewise closed to
+/// guests.
 const PORT: u16 = clocks::PORT;
 
 fn message(binary: Checksum, client: IpAddr, server: Ipv4Addr) -> Vec<u8> {

@@ -142,13 +142,15 @@ impl Store {
         }
     }
 
-    /// Removes the directories of the versions of k3s before the last two, which k3s never does. No pod may run, since
-    /// the shim of a pod executes runc from the directory of the version that has started it.
+    /// Removes the unpacked directories of all but the last two versions of k3s; k3s itself never removes them. Call
+    /// this only while no pod runs, since the shim of a pod executes runc from the directory of the version that has
+    /// started the pod.
     pub fn remove_unpacked(&self) {
         let Some(current) = linked(&self.unpacked.join("current")) else { return };
         let previous = linked(&self.unpacked.join("previous"));
         for old in checksums_in(&self.unpacked).filter(|found| *found != current && Some(*found) != previous) {
-            // k3s takes a directory with its name for complete, so it must lose that name first.
+            // The directory is renamed first: k3s would take a half-removed directory with the checksum as its name for
+            // complete.
             let from = self.unpacked.join(old.to_string());
             let to = self.unpacked.join("removed");
             // A failure only wastes space until a later call.

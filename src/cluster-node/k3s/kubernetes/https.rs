@@ -92,7 +92,8 @@ impl Connection {
         loop {
             let result = self.attempt(request, until);
 
-            // The API refuses reads like this while it is overloaded, or fills its caches after a start.
+            // The API answers with HTTP 429 while it is overloaded, or fills its caches after a start. Reads are then
+            // retried.
             let is_busy = result.as_ref().is_err_and(|error| error.status() == Some(Status::TooManyRequests));
             if !is_busy || request.method != Method::Get || Instant::now() + RETRY_PAUSE >= until {
                 return result;
@@ -152,7 +153,8 @@ fn certificates(pem: &[u8]) -> Vec<Certificate<'static>> {
     CertificateDer::pem_slice_iter(pem).flatten().map(|der| Certificate::from_der(&der).to_owned()).collect()
 }
 
-/// `None` unless the key fits the certificate. k3s renews the two files one after the other, and ureq would panic.
+/// `None` unless the key fits the certificate. They may not fit while k3s renews the two files one after the other, and
+/// ureq would then panic.
 fn client_certificate(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Option<ClientCert> {
     let parsed = CertificateDer::pem_slice_iter(chain).flatten().collect();
     CertifiedKey::from_der(parsed, PrivateKeyDer::from_pem_slice(key).ok()?, provider).ok()?;

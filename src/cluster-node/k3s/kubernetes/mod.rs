@@ -88,17 +88,17 @@ impl Api {
         Ok(Some(Api { paths: paths.clone(), kubeconfig, server: None, node: name(paths, config, role)? }))
     }
 
-    /// The same with other credentials; `None` if k3s has not written them.
+    /// A copy of this client with other credentials; `None` if k3s has not written them.
     pub(crate) fn with_credentials(&self, kubeconfig: &'static str) -> Option<Api> {
         self.paths.resolve(Path::new(kubeconfig)).exists().then(|| Api { kubeconfig, ..self.clone() })
     }
 
-    /// The same at the server with this mesh address.
+    /// A copy of this client that asks the server with this mesh address.
     pub(crate) fn at(&self, server: Ipv4Addr) -> Api {
         Api { server: Some(server), ..self.clone() }
     }
 
-    /// The same for the Node with this name.
+    /// A copy of this client whose requests are about the Node with this name.
     pub(crate) fn about(&self, node: String) -> Api {
         Api { node, ..self.clone() }
     }
@@ -119,8 +119,8 @@ impl Api {
         self.connect()?.read(request, until)
     }
 
-    /// Reads all pages of a list. They are consistent, which a list from the API's cache is not: a server without a
-    /// quorum would answer with old objects.
+    /// Reads all pages of a list. A paged list is read from etcd, and not from the API's cache, from which a server
+    /// without a quorum would answer with old objects.
     pub(crate) fn list<T: DeserializeOwned>(&self, request: &Request, until: Instant) -> Result<Vec<T>, Error> {
         let connection = self.connect()?;
         let mut items = Vec::new();

@@ -127,7 +127,8 @@ fn writable(path: &str) -> base::Result<Option<String>> {
     let found = covering(&mounts, path).ok_or("it is not mounted")?;
 
     let mut flags = MsFlags::MS_REMOUNT;
-    // A bind remount leaves a read-only superblock as it is. That of sysfs belongs to this network namespace.
+    // A bind remount cannot make a read-only superblock writable. So a read-only sysfs gets a full remount, which is
+    // safe because its superblock belongs to this network namespace.
     flags.set(MsFlags::MS_BIND, found.fstype != "sysfs" || !found.super_options.iter().any(|option| option == "ro"));
     for (option, flag) in [("nosuid", MsFlags::MS_NOSUID), ("nodev", MsFlags::MS_NODEV), ("noexec", MsFlags::MS_NOEXEC)]
     {

@@ -100,7 +100,8 @@ fn last_address(paths: &Paths) -> Option<Ipv4Addr> {
     if crate::etcd::is_replaced(paths) { None } else { Some(address) }
 }
 
-/// The kind of this node. A command that enters a lab's node lacks PID 1's environment, so that is read too.
+/// The kind of this node. A lab is recognized by PID 1's environment, because a command that enters a lab's node does
+/// not inherit that environment.
 fn kind(paths: &Paths) -> NodeKind {
     let of_pid_1 = fs::read("/proc/1/environ").unwrap_or_default();
     if paths.is_machine() {
@@ -154,16 +155,18 @@ pub(crate) fn cgroup() -> Cgroup {
 
 /// The file system of the data directory, or of the nearest existing ancestor.
 fn data(path: &Path, overlay: Option<base::Result<()>>) -> DataDir {
-    let of = path.ancestors().find_map(|directory| statfs(directory).ok());
-    let percent = |of: &nix::sys::statfs::Statfs| of.blocks_available().saturating_mul(100) / of.blocks().max(1);
+    let stats = path.ancestors().find_map(|directory| statfs(directory).ok());
+    let percent =
+        |stats: &nix::sys::statfs::Statfs| stats.blocks_available().saturating_mul(100) / stats.blocks().max(1);
     DataDir {
-        magic: of.as_ref().map_or(0, |of| of.filesystem_type().0 as _),
-        free: of.as_ref().map_or(100, |of| u8::try_from(percent(of)).unwrap_or(100)),
+        magic: stats.as_ref().map_or(0, |stats| stats.filesystem_type().0 as _),
+        free: stats.as_ref().map_or(100, |stats| u8::try_from(percent(stats)).unwrap_or(100)),
         overlay,
     }
 }
 
-/// The modules that are loaded or built in. /sys/module lacks built-in ones without parameters; other files have them.
+/// The modules that are loaded or built in. /sys/module lacks the built-in modules without parameters, so other files
+/// are read, too.
 fn modules() -> BTreeSet<String> {
     let mut found: BTreeSet<String> = BTreeSet::new();
     let loaded = fs::read_to_string("/proc/modules").unwrap_or_default();
@@ -175,6 +178,7 @@ fn modules() -> BTreeSet<String> {
     let name = |line: &str| Some(line.rsplit('/').next()?.split('.').next()?.replace('-', "_"));
     found.extend(builtin.lines().filter_map(name));
 
+    // Paths that exist only if their module is present.
     let signs =
         [("/proc/sys/net/bridge", "br_netfilter"), ("/proc/sys/net/netfilter/nf_conntrack_max", "nf_conntrack")];
     found.extend(signs.iter().filter(|(sign, _)| Path::new(sign).exists()).map(|(_, name)| (*name).to_owned()));
@@ -220,8 +224,8 @@ fn links(interface: &str) -> (Option<Link>, Vec<Network>) {
         let mask = v4(entry.netmask.as_ref()).unwrap_or(Ipv4Addr::BROADCAST);
         let prefix_length = u8::try_from(mask.to_bits().leading_ones()).unwrap_or(32);
         // Links of k3s itself, left from an earlier start.
-        let own = ["cni0", "flannel.1", "kube-ipvs0"].contains(&entry.interface_name.as_str());
-        if entry.interface_name != interface && !address.is_loopback() && !own {
+        let is_of_k3s = ["cni0", "flannel.1", "kube-ipvs0"].contains(&entry.interface_name.as_str());
+        if entry.interface_name != interface && !address.is_loopback() && !is_of_k3s {
             networks.push(Network { interface: entry.interface_name, address, prefix_length });
         }
     }

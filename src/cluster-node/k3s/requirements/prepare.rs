@@ -40,17 +40,17 @@ impl Plan {
     /// repairs.
     pub(crate) fn prepare(&self, paths: &Paths) -> Result<Facts, Failure> {
         notify::status("preparing this host for k3s");
-        let mut failed = Failures::new();
+        let mut failed_fixes = Failures::new();
         let mut done = BTreeSet::new();
         let mut arguments = Vec::new();
 
         // If there is an obstacle that cannot be repaired, nothing is changed.
-        self.judge(&plan(&self.inspect(paths, None, Vec::new()), &failed), false)?;
+        self.judge(&plan(&self.inspect(paths, None, Vec::new()), &failed_fixes), false)?;
         let mut overlay = overlayfs_probe::probe(paths)?;
         let mut facts = self.inspect(paths, Some(overlay.clone()), Vec::new());
 
         for _ in 0..MAX_REPAIR_ROUNDS {
-            let findings = plan(&facts, &failed).into_iter();
+            let findings = plan(&facts, &failed_fixes).into_iter();
             let wanted = findings.filter(|finding| !self.ignored.contains(finding.name));
             let acts: Vec<Fix> = wanted.flat_map(|finding| finding.fixes).collect();
             if acts.is_empty() {
@@ -58,6 +58,7 @@ impl Plan {
             }
 
             for act in acts {
+                // A repair that is wanted a second time has not worked.
                 let result = if done.contains(&act) {
                     Err("it had no effect".into())
                 } else if let Fix::Argument { key, value } = &act {
@@ -73,7 +74,7 @@ impl Plan {
                         }
                         done.insert(act);
                     }
-                    Err(cause) => drop(failed.insert(act, cause)),
+                    Err(cause) => drop(failed_fixes.insert(act, cause)),
                 }
             }
 
@@ -83,7 +84,7 @@ impl Plan {
             facts = self.inspect(paths, Some(overlay.clone()), arguments.clone());
         }
 
-        self.judge(&plan(&facts, &failed), true)?;
+        self.judge(&plan(&facts, &failed_fixes), true)?;
         if let Some(act) = accept_v1(&facts)
             && self.ignored.contains("cgroup-v2")
         {
@@ -116,15 +117,16 @@ impl Plan {
         finding.is_obstacle() && !self.ignored.contains(finding.name)
     }
 
-    /// Fails if a finding prevents k3s from starting. With `last`, also logs the other needs that could not be met.
-    fn judge(&self, findings: &[Finding], last: bool) -> Result<(), Failure> {
+    /// Fails if a finding prevents k3s from starting. If this `is_final` check follows the repairs, also logs the other
+    /// needs that could not be met.
+    fn judge(&self, findings: &[Finding], is_final: bool) -> Result<(), Failure> {
         let mut obstacles = Vec::new();
         for finding in findings.iter().filter(|finding| finding.state == State::Cannot) {
             let remedy = finding.remedy.as_deref().unwrap_or_default();
             let line = format!("{}: {}; {remedy}", finding.name, finding.seen);
             match finding.need {
                 Need::Must if self.stops(finding) => obstacles.push(table::obstacle(finding)),
-                _ if !last => {}
+                _ if !is_final => {}
                 _ if self.ignored.contains(finding.name) => warn!("overridden by {IGNORE_VARIABLE}: {line}"),
                 Need::Must | Need::Should => warn!("{line}"),
                 Need::May => info!("{line}"),

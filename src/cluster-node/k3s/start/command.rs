@@ -39,7 +39,7 @@ pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result
     exec::start(paths, &plan, &binary, &facts)
 }
 
-/// Waits until a restore of this node has put the volumes in place, and has made room in the cluster.
+/// Waits until a restore of this node has put the volumes in place, and has removed the predecessor from the cluster.
 fn await_restore(paths: &Paths) {
     if node_restore::holds_k3s(paths) {
         let status = "waiting for the restore of this node; see 'node-agent backup status'";

@@ -63,12 +63,12 @@ impl Election<'_> {
             self.present = (present, Instant::now());
         }
 
-        let left = QUIET_PERIOD.checked_sub(self.present.1.elapsed()).filter(|left| !left.is_zero());
+        let quiet_time_left = QUIET_PERIOD.checked_sub(self.present.1.elapsed()).filter(|left| !left.is_zero());
         loop {
-            match step(&self.own, &others, left.is_none()) {
+            match step(&self.own, &others, quiet_time_left.is_none()) {
                 Step::Wait(why) => {
                     self.report_waiting(&why);
-                    return Ok(Err(left));
+                    return Ok(Err(quiet_time_left));
                 }
                 Step::Vote(mark) => {
                     let path = self.paths.k3s_vote();

@@ -23,7 +23,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
         Some(begin) => begin,
         None => {
             let begin = server_choice::choose_start(paths, plan, has_data(paths))?;
-            // The server that gossip has shown meanwhile may announce a restore.
+            // During the wait, gossip may have shown a server that announces a restore.
             etcd::converge(paths, plan, binary, facts)?.unwrap_or(begin)
         }
     };
@@ -66,7 +66,8 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
         );
     }
     if !facts.password.exists {
-        // k3s would send its own password before that is on the disk. It still makes one if this write fails.
+        // k3s would make a password itself, but sends it before it is on the disk. If this write fails, k3s still does
+        // so.
         drop(registration::write_password(paths));
     }
 

@@ -1,4 +1,5 @@
-//! Reads the [`Surroundings`] of a node that is about to create Kubernetes.
+//! Reads the [`Surroundings`] of a node that is about to create a Kubernetes cluster. They show whether it must first
+//! wait for an existing cluster.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -30,8 +31,8 @@ pub(super) struct Founding {
 }
 
 impl Founding {
-    /// `None` if k3s has run on this disk, or if the owner wants no wait. Likewise if no cluster could find the node:
-    /// it has no agent, or neither a network nor a join key.
+    /// `None` if there is no need to wait: k3s has run on this disk, the owner has turned the wait off, or no cluster
+    /// could find the node. No cluster finds a node without a running agent, or with neither a network nor a join key.
     pub fn new(paths: &Paths, Plan { config, ignored, .. }: &Plan) -> Option<Founding> {
         let is_fresh = !has_data(paths) && !paths.k3s_address().exists();
         let has_join_key = matches!(config.cluster.auth_key, Some(AuthKey::Join { .. }));
@@ -62,7 +63,8 @@ impl Founding {
             seen.missing = others.map(|member| printable(&member.name)).collect();
             seen.has_predecessor = document.findings.iter().any(missing::is_predecessor);
             seen.is_superseded = matches!(document.membership.standing, Standing::Superseded { .. });
-            // All nodes may have the same list of seeds, with only the first node's name.
+            // A seed with this node's own name does not count: all nodes may have the same list of seeds, with only the
+            // first node's name.
             let is_own = |seed: &String| seed.split([':', '.']).next() == Some(document.own.name.as_str());
             seen.has_seeds = !document.asking.iter().all(is_own);
 

@@ -40,7 +40,8 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
         Ok(None) => Stored::Missing,
         Err(_) => Stored::Unusable,
     };
-    // The last server of a cluster that has shrunk has no other one to join.
+    // An expelled server is not joined. The last server of a cluster that has shrunk has no other one to join, and goes
+    // on with its own data.
     let is_obsolete = has_data && stored.server().is_some_and(|server| is_expelled(paths, plan, server));
     let stored = if is_obsolete { Stored::Unusable } else { stored };
 
@@ -58,6 +59,7 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
         let mut accepting: Vec<_> = to_probe(&shown).into_iter().filter(|server| accepts(*server)).collect();
 
         let living = Vec::from_iter(shown.iter().filter(|(_, is_alive)| *is_alive).map(|(server, _)| *server));
+        // `to_probe` leaves out a single living server, so that one is probed here.
         let is_up = |server| accepting.contains(&server) || (living.len() == 1 && accepts(server));
         let foreign = split::foreign_servers(paths, &living, is_up);
         for other in foreign {
@@ -122,7 +124,7 @@ fn is_expelled(paths: &Paths, plan: &Plan, server: Ipv4Addr) -> bool {
 }
 
 /// Waits until k3s on `server` serves the cluster's CA certificates. A new server that joins earlier exits at once. An
-/// agent retries by itself.
+/// agent needs no wait, since it retries by itself.
 pub(super) fn wait_for(server: Ipv4Addr) {
     let until = Instant::now() + SERVER_START_TIMEOUT;
     let mut logged = false;
@@ -198,7 +200,8 @@ fn store_silent(paths: &Paths, server: Ipv4Addr, stored: Option<Ipv4Addr>) {
     );
     let path = paths.k3s_silent();
     let mut known = silent_servers(paths);
-    // A file that could not be written would look as if the operator had deleted it.
+    // If the server could not be stored, it is not listed: the missing file would look as if the operator had deleted
+    // it, which declares the listed servers gone.
     if !is_stored || known.contains(&server) {
         return;
     }

@@ -42,7 +42,7 @@ pub fn down(host: &Host) -> Result<(), Failure> {
         return Err(Failure::failed(format!("unable to end the pods of k3s: {cause}")));
     }
 
-    let mut left = Vec::new();
+    let mut not_removed = Vec::new();
     let started = Instant::now();
     let budget = stop_budget();
     let running = Running::all(paths);
@@ -60,11 +60,11 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     exit_if_cleanup_hangs();
     // After the containers, only sandboxes are left, which have no data. Pods of another runtime get TERM first.
     let grace = if running.is_some() { Duration::ZERO } else { time_left().min(MAX_UNKNOWN_GRACE) };
-    pods.terminate(grace, &mut left);
-    remove_leftovers(paths, &mut left);
+    pods.terminate(grace, &mut not_removed);
+    remove_leftovers(paths, &mut not_removed);
     // A StatefulSet must not start a replacement while a process or a mount of the old pod is left.
     if let Some(mut farewell) = farewell
-        && left.is_empty()
+        && not_removed.is_empty()
     {
         farewell.confirm_ends(paths, (started + budget.api()).min(Instant::now() + budget.withdrawal()));
     }
@@ -73,21 +73,22 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     match runtime.and_then(|runtime| runtime.block_on(delete_links())) {
         Ok(gone) if gone.is_empty() => {}
         Ok(gone) => info!("deleted the links {}", gone.join(", ")),
-        Err(error) => left.push(format!("the links of pods: {error}")),
+        Err(error) => not_removed.push(format!("the links of pods: {error}")),
     }
     // Skip the iptables cleanup at shutdown: the rules go with the network namespace, and the pods need the time.
     if !budget.is_shutdown() {
-        left.extend(iptables::TOOLS.iter().filter_map(|tool| remove_rules(paths, tool).err()).map(String::from));
+        not_removed.extend(iptables::TOOLS.iter().filter_map(|tool| remove_rules(paths, tool).err()).map(String::from));
     }
 
-    let Some(last) = left.pop() else { return Ok(()) };
-    for what in left {
+    let Some(last) = not_removed.pop() else { return Ok(()) };
+    for what in not_removed {
         warn!("unable to remove {what}; remove it by hand");
     }
     Err(Failure::failed(format!("unable to remove {last}; remove it by hand")))
 }
 
-/// PID 1's timeout is made for the grace periods. An unmount that waits for a dead server must not get that much.
+/// Ends this process after [`CLEANUP_TIMEOUT`]. PID 1's timeout is long enough for the pods' grace periods, and an
+/// unmount that waits for a dead server must not take that long.
 fn exit_if_cleanup_hangs() {
     std::thread::spawn(|| {
         std::thread::sleep(CLEANUP_TIMEOUT);
@@ -150,9 +151,9 @@ pub fn clear(paths: &Paths) -> Result<(), Failure> {
         info!("pods run here: nothing of theirs is removed");
         return Ok(());
     }
-    let mut left = Vec::new();
-    remove_leftovers(paths, &mut left);
-    for what in left {
+    let mut not_removed = Vec::new();
+    remove_leftovers(paths, &mut not_removed);
+    for what in not_removed {
         warn!("unable to remove {what}, which pods left; k3s starts nevertheless");
     }
     Ok(())

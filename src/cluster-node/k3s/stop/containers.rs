@@ -28,7 +28,7 @@ use units::boot::proc_stat::ProcStat;
 /// The state directory that the shims give to runc.
 const RUNC_ROOT: &str = "/run/containerd/runc/k8s.io";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After this time the log says which container holds the stop up.
+/// After this time the log says which container delays the stop.
 const SLOW_STOP: Duration = Duration::from_secs(10);
 
 /// Stops these containers within this time.
@@ -41,6 +41,7 @@ pub(super) fn stop_all(paths: &Paths, all: &[Running], within: Duration, reports
 
     // Only the hook of a pod in the host's network needs the address, so the pods also stop without a configuration.
     let node = config_file::or_warn(Node::load(paths)).map(|node| node.address);
+    // The containers stop in two groups. The first group gets only a share of the time if there is a second one.
     let (last, first): (Vec<_>, Vec<_>) = all.iter().partition(|running| running.container.is_last);
     let share = if last.is_empty() { within } else { first_share(within) };
     for (group, until) in [(first, started + share), (last, started + within)] {
@@ -140,7 +141,8 @@ impl Running {
         let named = fs::read_to_string(self.bundle.join("runtime")).unwrap_or_default();
         let runtime = if named.is_empty() { "runc" } else { &named };
 
-        // The parent is the shim, and k3s has unpacked runc beside it.
+        // The parent of the main process is the shim. k3s has unpacked runc into the shim's directory, which is put
+        // first in PATH.
         let stat = fs::read(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
         let shim = ProcStat::parse(&stat).and_then(|stat| fs::read_link(format!("/proc/{}/exe", stat.parent)).ok());
         let beside = shim.as_deref().and_then(Path::parent).map(|it| format!("{}:", it.display())).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Sends the request of a pod's `httpGet` hook. As for kubelet, any answer ends the hook.
+//! Sends the request of a pod's `httpGet` hook. Any answer completes the hook, as it does for kubelet.
 
 use std::io;
 use std::time::Duration;

@@ -44,7 +44,7 @@ pub(crate) fn record<T>(
     })
 }
 
-/// Returns when the sender of `reports` is gone.
+/// Tracks which containers are killed, and stores that. Returns when the sender of `reports` is dropped.
 fn watch(paths: &Paths, containers: &[Running], is_shutdown: bool, reports: &Receiver<Report>) {
     let mut alive: Vec<&Running> = containers.iter().collect();
     let mut removed = BTreeMap::new();
@@ -64,6 +64,8 @@ fn watch(paths: &Paths, containers: &[Running], is_shutdown: bool, reports: &Rec
             }
         }
 
+        // In a shutdown this process may be killed at any time. So the pods that still run are stored as cut short,
+        // until they exit.
         let at_risk = alive.iter().map(|running| (running.container.pod.clone(), Cause::CutShort));
         let pods: Kills = at_risk.chain(killed.clone()).collect();
         if is_shutdown && stored.as_ref() != Some(&pods) {
@@ -104,7 +106,8 @@ fn update(paths: &Paths, change: impl FnOnce(&mut KilledPods, &Boot, UnixTime)) 
     }
 }
 
-/// Stores since when the last shutdown is listed.
+/// Records that this boot has begun, which starts the time for which the pods that the last shutdown has killed are
+/// listed.
 pub(super) fn enter_boot(paths: &Paths) {
     update(paths, KilledPods::enter);
 }

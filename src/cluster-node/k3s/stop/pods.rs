@@ -121,8 +121,9 @@ impl Pods {
         self.trees.iter().map(|tree| tree.join(name)).filter(|cgroup| cgroup.exists()).collect()
     }
 
-    /// Like [`Pods::cgroups`], without those that have processes from outside this pid namespace. With cgroup v1
-    /// several containers may have the same tree. With v2 each has its own, so such a cgroup is reported in `left`.
+    /// Like [`Pods::cgroups`], without the cgroups that have processes from outside this pid namespace. With cgroup v1
+    /// that is normal, since several containers may share a tree. With v2 each container has its own tree, so the
+    /// cgroup is reported in `left`.
     fn own_cgroups(&self, name: &str, left: &mut Vec<String>) -> Vec<PathBuf> {
         let mut own = Vec::new();
         for cgroup in self.cgroups(name) {
@@ -145,12 +146,13 @@ pub(super) fn root(paths: &Paths) -> String {
     root.to_str().map_or("", |root| root.trim_end_matches('/')).to_owned()
 }
 
-/// The pids of the processes whose executable path `is` accepts. Processes in containers may have the same path, so
-/// other pid namespaces are skipped.
-pub(super) fn processes(is: impl Fn(&str) -> bool) -> Vec<i32> {
+/// The pids of the processes whose executable's path `matches_path` accepts. Processes in containers may have the same
+/// path, so other pid namespaces are skipped.
+pub(super) fn processes(matches_path: impl Fn(&str) -> bool) -> Vec<i32> {
     let space = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let own = space("self");
-    let runs = |pid: &i32| fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.to_str().is_some_and(&is));
+    let runs =
+        |pid: &i32| fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.to_str().is_some_and(&matches_path));
     pids().filter(|pid| runs(pid) && space(&pid.to_string()) == own).collect()
 }
 
@@ -169,12 +171,12 @@ fn parent_of(pid: i32) -> Option<i32> {
     ProcStat::parse(&stat).filter(|stat| !stat.has_exited).map(|stat| stat.parent)
 }
 
-/// Kills the processes that `rest` returns, in these cgroups and elsewhere, until there are none. Returns the
+/// Kills the processes that `find_processes` returns, in these cgroups and elsewhere, until there are none. Returns the
 /// survivors.
-fn kill_all(cgroups: &[PathBuf], rest: impl Fn() -> BTreeSet<i32>) -> BTreeSet<i32> {
+fn kill_all(cgroups: &[PathBuf], find_processes: impl Fn() -> BTreeSet<i32>) -> BTreeSet<i32> {
     let until = Instant::now() + KILL_TIMEOUT;
     loop {
-        let now = rest();
+        let now = find_processes();
         if now.is_empty() || Instant::now() >= until {
             return now;
         }

@@ -1,5 +1,6 @@
-//! Takes the node's own ports back from pods. A pod in the host's network can bind one while its program restarts, and
-//! would then keep that program from ever starting again. kubelet restarts the killed container after a delay.
+//! Takes the node's own ports back from pods. A pod in the host's network can bind such a port while the node's program
+//! restarts, and would then keep that program from ever starting again. kubelet restarts the killed container after a
+//! delay.
 
 use std::fs;
 use std::io::ErrorKind;

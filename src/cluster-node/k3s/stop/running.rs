@@ -29,7 +29,7 @@ pub(crate) struct Running {
     pub(super) id: String,
     pub(super) bundle: PathBuf,
     pub(super) pid: i32,
-    /// The default if the database does not have it.
+    /// The container's entry in containerd's database; the default if there is none.
     pub(super) container: Container,
 }
 
@@ -62,7 +62,7 @@ impl Running {
         spec.annotations.get("io.kubernetes.cri.container-type").is_some_and(|it| it == "sandbox")
     }
 
-    /// Whether the database has it.
+    /// Whether containerd's database has an entry for the container.
     pub(super) fn is_known(&self) -> bool {
         self.container != Container::default()
     }

@@ -15,7 +15,8 @@ use k3s_policy::configuration::API_PORT;
 use network::report::Document;
 use node::Paths;
 
-/// Clients must not use up the 1,024 file descriptors of the agent, nor one client all connections.
+/// Limits on connections. Clients must not use up the agent's 1,024 file descriptors, and one client must not use up
+/// all connections.
 const MAX_CONNECTIONS: usize = 128;
 const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 const MAX_TRIED_SERVERS: usize = 5;
@@ -64,6 +65,7 @@ async fn forward(paths: Paths, mut client: TcpStream) -> io::Result<()> {
     for stream in [&client, &server] {
         stream.set_nodelay(true)?;
         setsockopt(stream, sockopt::KeepAlive, &true)?;
+        // The first probe comes after a third of `DEAD_PEER_SECS`, and four probes take a sixth each.
         setsockopt(stream, sockopt::TcpKeepIdle, &(DEAD_PEER_SECS / 3))?;
         setsockopt(stream, sockopt::TcpKeepInterval, &(DEAD_PEER_SECS / 6))?;
         setsockopt(stream, sockopt::TcpKeepCount, &4)?;

@@ -22,25 +22,26 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Publishes the fitness of this node for ever. A drain is not considered.
 pub(super) async fn follow(paths: Paths, sender: watch::Sender<Fitness>) {
     loop {
-        let runs = matches!(timeout(KUBELET_TIMEOUT, kubelet_is_healthy()).await, Ok(Ok(true)));
+        let is_kubelet_up = matches!(timeout(KUBELET_TIMEOUT, kubelet_is_healthy()).await, Ok(Ok(true)));
         sender.send_replace(match Document::read(&paths).ok().flatten() {
             Some(report) if report.expelled_by.is_some() => Fitness::Leaving,
             report if report.as_ref().is_none_or(is_isolated) => Fitness::Isolated,
-            _ if runs && has_service_lb(&paths) => Fitness::Healthy,
-            _ if runs => Fitness::NoServiceLb,
+            _ if is_kubelet_up && has_service_lb(&paths) => Fitness::Healthy,
+            _ if is_kubelet_up => Fitness::NoServiceLb,
             _ => Fitness::K3sDown,
         });
         sleep(INTERVAL).await;
     }
 }
 
-/// kubelet keeps a directory `NAMESPACE_NAME_UID` for each pod of the node.
+/// Whether a pod of ServiceLB is on this node. kubelet keeps a directory `NAMESPACE_NAME_UID` for each pod.
 fn has_service_lb(paths: &Paths) -> bool {
     let mut pods = files::entries(paths.resolve(Path::new("/var/log/pods")));
     pods.any(|pod| pod.file_name().to_string_lossy().contains("_svclb-"))
 }
 
-/// A stale report proves no tunnel: the agent's loop may hang.
+/// Whether this node has other members, but no tunnel to any. A stale report counts as isolated, since the agent's loop
+/// may hang.
 fn is_isolated(report: &Document) -> bool {
     let has_others = report.peers.iter().any(|peer| peer.verified) || !report.missing.is_empty();
     let has_tunnel = report.peers.iter().any(|peer| peer.connected);

@@ -21,8 +21,8 @@ pub(crate) fn begin(paths: &Paths) {
     offer(paths, &paths.virtual_ip_handover(), "");
 }
 
-/// Offers the address before a server drains this node. The offer expires, because no message may arrive when the
-/// removal is cancelled.
+/// Offers the address before a server drains this node for its removal. The offer expires, because this node may never
+/// learn that the removal was cancelled.
 pub fn begin_for_removal(paths: &Paths) {
     offer(paths, &paths.virtual_ip_offer(), &(clock::uptime() + OFFER_TIME).secs().to_string());
 }
@@ -53,10 +53,10 @@ pub(crate) fn end(paths: &Paths) {
     }
 }
 
-/// Whether this node should not hold the address. A cordon outlasts a reboot, which the file of [`begin`] does not.
+/// Whether a handover is wanted, so that this node should not hold the address. The drain's file is checked, too,
+/// because a cordon outlasts a reboot, and the file of [`begin`] does not.
 pub(super) fn is_wanted(paths: &Paths) -> bool {
     let offered_until = std::fs::read_to_string(paths.virtual_ip_offer()).ok().and_then(|text| text.parse().ok());
-    offered_until.map(Time::from_secs) > Some(clock::uptime())
-        || paths.virtual_ip_handover().exists()
-        || paths.k3s_drained().exists()
+    let is_offered = offered_until.map(Time::from_secs) > Some(clock::uptime());
+    is_offered || paths.virtual_ip_handover().exists() || paths.k3s_drained().exists()
 }

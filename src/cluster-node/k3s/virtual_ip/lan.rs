@@ -68,7 +68,7 @@ impl ArpSocket {
         let protocol = i32::from((libc::ETH_P_ARP as u16).to_be());
         let socket = Socket::new(libc::AF_PACKET.into(), Type::from(libc::SOCK_RAW), Some(protocol.into()))?;
         socket.set_nonblocking(true)?;
-        // The address has the protocol 0, which keeps that of the socket.
+        // `lan.link` has the protocol 0, so the socket keeps its own protocol.
         bind(socket.as_raw_fd(), &lan.link)?;
         // tokio has no type for a packet socket, and this one only calls `recv` on it.
         UdpSocket::from_std(socket.into()).map(ArpSocket)

@@ -12,7 +12,8 @@ const FILE: JsonFile<Status> = JsonFile::volatile(Paths::virtual_ip_json).writte
 /// The last state; `None` if the node has no virtual IP.
 pub fn read(paths: &Paths) -> Option<Status> {
     let status = FILE.intact(paths)?;
-    // An agent that hangs has lost the address without a report.
+    // The address has a short lifetime. If the agent hangs, the address expires, and the file still says that it is
+    // held.
     let has_lapsed = status.is_held() && underlay::virtual_ip().is_none();
     Some(if has_lapsed { Status { state: State::Vacant, ..status } } else { status })
 }

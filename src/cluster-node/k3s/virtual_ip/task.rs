@@ -1,5 +1,5 @@
-//! The thread of `node-agent start` that performs the election. The agent's loop waits for the disk at times, and the
-//! address must not lapse meanwhile.
+//! The thread of `node-agent start` that performs the election for the virtual IP. It is a thread of its own because
+//! the agent's loop sometimes waits for the disk, and the address must not expire meanwhile.
 
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
@@ -131,6 +131,7 @@ impl Candidate {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
+        // A holder that must stop stays in the election until it has given the address up.
         while !self.must_stop.load(Ordering::Relaxed) || election.owner() == Some(Owner::Own) {
             let actions = tokio::select! {
                 length = socket.receive(&mut buffer) => {

@@ -1,5 +1,5 @@
-//! The task of `node-agent start` that keeps two replicas of CoreDNS and Traefik. It is apart from the steward, which
-//! must not wait for these requests when a node dies.
+//! The task of `node-agent start` that keeps two replicas of CoreDNS and Traefik. It is separate from the steward,
+//! which must react to a dead node without waiting for these requests.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -35,28 +35,28 @@ impl Task for Replicator {
         loop {
             sleep(URGENT_INTERVAL).await;
             let Some(alive) = inspection::members(paths).map(|members| members.alive) else { continue };
-            let Some(calm) = self.schedule.due(self.started.elapsed(), &alive) else { continue };
+            let Some(stable_for) = self.schedule.due(self.started.elapsed(), &alive) else { continue };
 
             if let Some(host) = server_or_rest(paths).await {
-                self.due = Some((alive, calm));
+                self.due = Some((alive, stable_for));
                 return host;
             }
         }
     }
 
     fn look(&mut self, host: &Host) {
-        let Some((alive, calm)) = self.due.take() else { return };
+        let Some((alive, stable_for)) = self.due.take() else { return };
         let Some(config) = host.config_or_warn() else { return };
 
-        if admin(&host.paths, config).is_some_and(|api| reconcile(&api, &alive, calm)) {
+        if admin(&host.paths, config).is_some_and(|api| reconcile(&api, &alive, stable_for)) {
             self.schedule.record_change(self.started.elapsed());
         }
     }
 }
 
 /// Returns whether it has changed the cluster.
-fn reconcile(api: &Api, alive: &BTreeSet<String>, calm: Duration) -> bool {
-    match chores(api, alive, calm) {
+fn reconcile(api: &Api, alive: &BTreeSet<String>, stable_for: Duration) -> bool {
+    match chores(api, alive, stable_for) {
         Ok(chores) => !chores.is_empty() && perform(api, chores),
         Err(cause) => {
             debug!("unable to check the replicas of CoreDNS and Traefik: {cause}");
@@ -65,7 +65,7 @@ fn reconcile(api: &Api, alive: &BTreeSet<String>, calm: Duration) -> bool {
     }
 }
 
-fn chores(api: &Api, alive: &BTreeSet<String>, calm: Duration) -> Result<Vec<Chore>, api::Error> {
+fn chores(api: &Api, alive: &BTreeSet<String>, stable_for: Duration) -> Result<Vec<Chore>, api::Error> {
     let mut addons = Addons {
         deployments: api.list(&addons::deployments(), deadline())?,
         configs: helm_objects(api, &addons::chart_configs())?,
@@ -79,7 +79,7 @@ fn chores(api: &Api, alive: &BTreeSet<String>, calm: Duration) -> Result<Vec<Cho
     addons.autoscalers = api.list(&addons::autoscalers(), deadline())?;
     let nodes = api.list(&requests::nodes(), deadline())?;
     let pods = api.list(&addons::pods(), deadline())?;
-    Ok(addons.chores(nodes, pods, alive, calm))
+    Ok(addons.chores(nodes, pods, alive, stable_for))
 }
 
 /// The API lacks these kinds if k3s's Helm controller is disabled.

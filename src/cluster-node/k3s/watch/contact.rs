@@ -1,5 +1,5 @@
-//! The task of `node-agent start` that asks the API for this node's state. Health checks fall back on its answer while
-//! the API is slow. If k3s stays with a server that is gone, the task restarts it.
+//! The task of `node-agent start` that asks the API for this node's state. Health checks use the stored answer while
+//! the API is slow. If k3s keeps trying a server that is gone, the task restarts k3s.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -52,7 +52,8 @@ impl Task for Contact {
         let api = Api::of_kubelet(paths, config).ok().flatten();
         let has_reached = api.as_ref().is_some_and(|api| is_answer(&readiness::refresh(paths, api, deadline())));
 
-        // A member of etcd is its own server, and its restart could cost the quorum.
+        // No outage counts if the API answers or k3s is stopped. Nor does one count on a member of etcd: it is its own
+        // server, and its restart could cost the quorum.
         let is_excused = has_reached
             || has_data(paths)
             || !matches!(supervisor::state("k3s"), Some(ActiveState::Active | ActiveState::Activating));
@@ -68,6 +69,7 @@ impl Task for Contact {
     }
 }
 
+/// Whether the API has answered. "Not found" is an answer, too.
 fn is_answer<T>(result: &Result<T, api::Error>) -> bool {
     result.as_ref().err().is_none_or(api::Error::is_not_found)
 }

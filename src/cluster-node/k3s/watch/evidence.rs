@@ -78,8 +78,8 @@ impl Observer {
             Err(cause) => return Some(Observation::Rejected(cause)),
         };
 
-        let own = usize::from(enabled_role(&config)? == Role::Server);
-        let servers = own + living_servers(&self.paths).unwrap_or_default().len();
+        let own_servers = usize::from(enabled_role(&config)? == Role::Server);
+        let servers = own_servers + living_servers(&self.paths).unwrap_or_default().len();
         Some(Observation::Enabled { servers, pods: self.pods(&config) })
     }
 
@@ -164,7 +164,8 @@ fn sandbox_image(paths: &Paths) -> Option<String> {
     probe::sandbox_image(&fs::read_to_string(paths.resolve(Path::new(probe::CONTAINERD_FILE))).ok()?)
 }
 
-/// What should work by the configuration; `None` if k3s is off, or has never run.
+/// What the configuration implies should work in Kubernetes, without an observation; `None` if k3s is off, or has never
+/// run.
 pub fn implied(paths: &Paths) -> Option<Expectation> {
     let demand = k3s_binary::demand(paths);
     if !demand.is_in_use {
@@ -172,7 +173,8 @@ pub fn implied(paths: &Paths) -> Option<Expectation> {
     }
     let role = Host::new(paths).config_or_warn().and_then(enabled_role);
 
-    // A k3s that is part of the image may have changed.
+    // A server whose k3s is part of the image may have got another k3s. "unknown" matches no fingerprint, so it counts
+    // as changed.
     let server_program = (role != Some(Role::Agent) && !demand.has_own_program).then(|| "unknown".to_owned());
     Some(Expectation { server_program, probe_image: sandbox_image(paths), ..Expectation::default() })
 }
@@ -190,6 +192,7 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     let observer = Observer::new(paths, sandbox_image(paths));
     let began = Instant::now();
     let server_program = (role == Role::Server).then(|| k3s_binary::fingerprint(paths));
+    // The last expectation that an observation has yielded. The loop waits until the probe has started.
     let mut best = None;
 
     loop {

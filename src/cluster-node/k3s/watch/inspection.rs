@@ -30,7 +30,7 @@ const FRESH_AGE: Duration = Duration::from_secs(15);
 /// The result of an inspection of the cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Inspection {
-    /// The kinds that were looked for. A fault of such a kind has ended unless `findings` has it.
+    /// The kinds of findings that were checked. A fault of one of these kinds has ended unless `findings` has it.
     pub kinds: Vec<Kind>,
     pub findings: Vec<Finding>,
 }
@@ -39,9 +39,10 @@ pub struct Inspection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) enum Scope {
     Everything,
-    /// The nodes and the workloads, and of the rest only what is suspect or had a finding.
+    /// The nodes and the workloads. Of the other objects, only those that are suspect or had a finding.
     Suspects,
-    /// What a server without the Lease shows on its screen.
+    /// Everything but the workloads. A server that does not hold the inspector's Lease reads this for its own status
+    /// screen.
     NoWorkloads,
 }
 
@@ -54,9 +55,10 @@ struct Stored {
     validity: Duration,
     scope: Scope,
     inspection: Inspection,
-    /// The pods on which its findings rest.
+    /// The pods that the findings are about.
     focus: Focus,
-    /// The finding about the last write, which only the periodic inspection attempts.
+    /// The finding if the API has refused the last write of the Lease. Only the periodic inspection attempts that
+    /// write.
     refusal: Option<Finding>,
 }
 
@@ -69,7 +71,8 @@ impl Stored {
     }
 }
 
-/// The last inspection. An old one has only notes, so that it causes neither an alert nor a recovery.
+/// The last inspection. The findings of an expired one are lowered to notes, so that they cause neither an alert nor a
+/// recovery.
 pub fn stored(paths: &Paths) -> Inspection {
     match STORED.intact(paths) {
         Some(last) if last.is_younger_than(last.validity) => last.inspection,
@@ -82,12 +85,13 @@ pub fn stored(paths: &Paths) -> Inspection {
     }
 }
 
-/// A whole inspection of the last seconds, or else a new one.
+/// The stored inspection, if it has read everything and is younger than `FRESH_AGE`; otherwise a new one.
 pub fn recent(paths: &Paths, config: &Config) -> Inspection {
     let last = STORED.intact(paths).filter(|last| last.scope == Scope::Everything && last.is_younger_than(FRESH_AGE));
     last.map_or_else(|| fresh(paths, config), |last| last.inspection)
 }
 
+/// Inspects the whole cluster now.
 pub fn fresh(paths: &Paths, config: &Config) -> Inspection {
     let Some(reader) = Reader::find(paths, config, INSPECTION_TIMEOUT) else { return Inspection::default() };
     let refusal = STORED.intact(paths).filter(|last| last.is_younger_than(last.validity)).and_then(|last| last.refusal);
@@ -179,7 +183,7 @@ impl Reading {
         Ok(Reading { objects, workloads })
     }
 
-    /// The findings, beginning with `refusal`, and the pods on which they rest.
+    /// The findings, beginning with `refusal`, and the pods that they are about.
     fn judge(
         self,
         config: &Config,

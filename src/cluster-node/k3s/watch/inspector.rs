@@ -80,13 +80,14 @@ impl Task for Rounds {
 
 impl Inspector {
     fn run_round(&mut self, paths: &Paths, config: &Config, alive: &BTreeSet<String>) -> Result<(), api::Error> {
+        // Skips the round if PID 1 has a unit k3s that is not up.
         if supervisor::state("k3s").is_some_and(|state| ![ActiveState::Active, ActiveState::NotFound].contains(&state))
         {
             return Ok(());
         }
         let Some(reader) = Reader::find(paths, config, REQUEST_TIMEOUT) else { return Ok(()) };
         let (Some(admin), Ok(Some(report))) = (&reader.admin, Document::read(paths)) else { return Ok(()) };
-        // A server that was upgraded without a restart of k3s has no list yet.
+        // Creates the record of leaked tokens, which a server lacks if it was upgraded without a restart of k3s.
         leaks::begin(paths);
 
         let own = report.own.address.to_string();
@@ -96,7 +97,8 @@ impl Inspector {
             lease::write(&lease, &own, &stamp(clock::clocks().unix().millis()), validity(config.alerts().after));
         let written = if claims { Some(admin.send(&renewal, deadline())) } else { None };
 
-        // While no server can write, each one inspects the cluster.
+        // If the API refuses all writes, no server can get the Lease. Each server then acts as its holder, and inspects
+        // the cluster.
         let refusal = written.as_ref().and_then(|result| lease::refusal(result.as_ref().err()?));
         let is_holder = matches!(written, Some(Ok(()))) || refusal.is_some();
         if is_holder != self.is_holder {

@@ -26,6 +26,7 @@ struct Ports {
     host: Host,
     /// The first check comes at once.
     pause: Duration,
+    /// The outcome of the last check, which has been logged.
     logged: base::Result<bool>,
 }
 

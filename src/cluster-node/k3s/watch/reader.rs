@@ -32,7 +32,7 @@ impl Reader {
         Some(Reader { proxy: with(PROXY_KUBECONFIG)?, controller: with(CONTROLLER_KUBECONFIG)?, admin, timeout })
     }
 
-    /// The nodes, and on request all pods, and the Services and budgets.
+    /// The nodes. Also all pods if `with_pods`, and the Services and disruption budgets if `with_rest`.
     pub(super) fn objects(&self, with_pods: bool, with_rest: bool) -> Result<Objects, api::Error> {
         let until = Instant::now() + self.timeout;
         thread::scope(|scope| {

@@ -51,7 +51,8 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
         }
         Condition::off()
     } else if is_down && let Some(why) = failures(paths) {
-        // Kubernetes shows the node as Ready for another minute, and for ever if kubelet runs between the failures.
+        // The API is not asked: Kubernetes would show the node as Ready for another minute, and for ever if kubelet
+        // runs between the failures.
         Condition::not_ready(why)
     } else if !credentials.exists() {
         return Some(Startup::read(paths)?.first_condition(&supervisor::last_log_lines("k3s")));
@@ -128,7 +129,8 @@ fn ask(paths: &Paths, role: Role, api: &Api) -> Option<Condition> {
     }
 }
 
-/// Reads the state of the Node, and stores it if the node is ready. Only a slow API leaves the stored state as it is.
+/// Reads the state of the Node. Stores it if the node is ready, and otherwise deletes the stored state, unless the API
+/// was merely slow.
 pub(super) fn refresh(paths: &Paths, api: &Api, until: Instant) -> Result<Option<Condition>, api::Error> {
     let result = api.read(&requests::read_node(&api.node), until).map(|node| Condition::of(&node));
     match &result {

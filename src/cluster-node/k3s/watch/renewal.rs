@@ -54,7 +54,8 @@ pub(super) fn advance(
     let attempt = K3S_RENEWAL.intact(paths);
     let facts =
         Facts { name: &api.node, role, certificates: &certificates, attempt, now, since_boot: node::clock::uptime() };
-    // No trial runs, so an earlier restart is over, or has never begun.
+    // The caller has found no trial of a restart. So a lease that this node still holds for the certificates is no
+    // longer needed.
     lease::release(paths, Reason::Certificates);
 
     let mut node = Performer { paths, config, role, api: &api, checks };
@@ -113,7 +114,7 @@ impl Surroundings for Performer<'_> {
     }
 
     fn take_lease(&mut self, is_overdue: bool) -> base::Result<()> {
-        // One or two servers never have a spare, so they gain nothing by waiting for one.
+        // With `Urgency::Owner`, a cluster of one or two servers does not wait for a spare server, which it never has.
         let urgency = if is_overdue { Urgency::Overdue } else { Urgency::Owner };
         lease::take(self.paths, self.config, Reason::Certificates, urgency).map(drop).map_err(base::Error::new)
     }

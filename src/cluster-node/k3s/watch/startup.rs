@@ -64,7 +64,8 @@ impl Startup {
     }
 }
 
-/// The last error of the present k3s, or else its last line: an agent logs the refusal of its token at the level `info`.
+/// The last error that k3s has logged since its start. Without one, its last line, since an agent logs the refusal of
+/// its token at the level `info`.
 fn last_error(log: &[String]) -> Option<&String> {
     let of_k3s = log.rsplit(|line| line.starts_with("node-agent: ")).next()?;
     let is_error = |line: &&String| line.contains("level=error") || line.contains("level=fatal");

@@ -1,4 +1,5 @@
-//! The task of `node-agent start` that performs the chores of a [`Steward`] on a server.
+//! The task of `node-agent start` that performs the chores of a [`Steward`] on a server: it takes a dead node's pods
+//! out of their Services, and replaces them early.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -53,7 +54,8 @@ impl Task for Stewardship {
             if inspection::members(paths).is_some_and(|members| self.steward.is_due(self.due_at, members.alive))
                 && let Some(host) = server_or_rest(paths).await
             {
-                // Requests are lost until a server has acted on a failure, so it wakes when the report changes.
+                // Watches the agent's report from now on, to react at once: requests to a dead node's pods are lost
+                // until a server has acted.
                 self.report.get_or_insert_with(|| FileWatch::new(&[paths.peers_json()]));
                 return host;
             }
@@ -67,7 +69,8 @@ impl Task for Stewardship {
     }
 }
 
-/// The host, if it is a server. An agent, or a node without k3s, first sleeps for a long interval.
+/// Returns the host if it is a server. An agent, or a node without k3s, sleeps for a long interval, and then gets
+/// `None`.
 pub(super) async fn server_or_rest(paths: &Paths) -> Option<Host> {
     let host = Host::new(paths);
     if enabled_role(host.config_or_warn()?) == Some(Role::Server) {

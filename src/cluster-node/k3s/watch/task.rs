@@ -80,12 +80,14 @@ fn check(
         return (TRIAL_INTERVAL, None);
     }
 
-    // A repair may need the lease. Other nodes still postpone the same restart, because this node reports its failure.
+    // The trial is over or has failed. The lease is released, since a repair may need it. Other nodes still postpone
+    // the same restart, because this node reports its failure.
     lease::release(paths, reason);
     let (interval, warning) = tend(paths, config, role, renewal, checks);
     (if trial.is_some() { SHORT_INTERVAL } else { interval }, warning)
 }
 
+/// Does what the state of the unit k3s calls for. Returns the time until the next check, and a warning.
 fn tend(
     paths: &Paths,
     config: &Config,
