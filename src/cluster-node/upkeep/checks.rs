@@ -1,5 +1,5 @@
-//! What every trial compares: a change has failed if the node has an error that it did not have before, or if something
-//! that worked has failed. Only a check that has passed before counts, so an old fault fails no trial.
+//! The checks that every trial compares. A change has failed if the node has an error that it did not have before, or
+//! if something that worked has failed. Only a check that has passed before counts, so an old fault fails no trial.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use findings::{Finding, Findings, Kind};
 
-/// Something that the owner would miss. Causes stand before their effects.
+/// Something that must keep working after a change. The variants are ordered so that a cause comes before its effects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Check {
@@ -49,12 +49,13 @@ impl Check {
         self.depends_on_others() || self.needs_kubernetes() || matches!(self, Check::NoErrorBut(_))
     }
 
-    /// Whether it is not repeated once it has passed: it fills logs, asks a foreign server, or mounts a partition.
+    /// Whether the check is too costly to repeat once it has passed: it fills logs, asks a foreign server, or mounts a
+    /// partition.
     pub fn is_costly(&self) -> bool {
         matches!(self, Check::Login | Check::Channel | Check::Signature)
     }
 
-    /// Whether 0.3.0 can read it.
+    /// Whether 0.3.0 knows this check, and so can read a file that contains it.
     pub(crate) fn is_in_all_releases(&self) -> bool {
         !matches!(self, Check::NewPod | Check::Workload(_) | Check::Signature | Check::NoErrorBut(_))
     }
@@ -68,7 +69,7 @@ impl Check {
     }
 }
 
-/// Reads a check. One of a later version is `None`.
+/// Deserializes a check. A check that only a later version knows becomes `None`.
 pub(crate) fn known_check<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Check>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -85,13 +86,15 @@ pub(crate) fn known_checks<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeS
     Ok(Vec::<Stored>::deserialize(input)?.into_iter().filter_map(|stored| stored.0).collect())
 }
 
-/// The checks that were run, each with its finding if it has failed. A check that cannot be made has failed. It lacks
-/// an entry only if the owner has turned its subject off, or if that is a part of the image which nothing needs.
+/// The checks that were run, each with its finding if it has failed. A check that cannot be made counts as failed. A
+/// check has no entry only if the owner has turned its subject off, or if its subject is an unused part of the image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Results(pub BTreeMap<Check, Result<(), Finding>>);
 
 impl Results {
-    /// Adds the checks of the node's errors: those that are among `only`, or else one that passes by allowing them.
+    /// Adds the [`Check::NoErrorBut`] checks. Without `only`, this records a baseline: one passing check that lists the
+    /// node's present errors. With `only`, each such check in it fails if the node has an error that the check does not
+    /// list.
     pub fn add_errors(&mut self, only: Option<&BTreeSet<Check>>, findings: impl Fn() -> Findings) {
         let id = |error: &Finding| format!("{}/{}", error.kind.word(), error.key);
         let Some(only) = only else {
@@ -99,20 +102,22 @@ impl Results {
             return;
         };
 
-        // The change is not to blame for a peer's fault. k3s has its own checks, which know when it is held back.
+        // Errors about a peer are ignored, since the change is not their cause. Errors of k3s are ignored, since k3s
+        // has its own checks, which know when it is held back.
         let counts = |error: &&Finding| error.peers.is_empty() && !matches!(error.kind, Kind::K3s | Kind::K3sBinary);
         for check in only {
             let Check::NoErrorBut(known) = check else { continue };
             let findings = findings();
             let new = findings.errors().filter(counts).filter(|error| !known.contains(&id(error)));
-            // An error that may be excused must not hide another one.
+            // Reports an error of the system first, so that one which [`Results::excuse_mistakes`] removes does not
+            // hide it.
             let first = new.min_by_key(|error| Origin::of(error));
             self.0.insert(check.clone(), first.cloned().map_or(Ok(()), Err));
         }
     }
 
-    /// Takes out the failures that a mistake in the owner's files explains. A wrong setting explains one only if the
-    /// machine `has_new_settings`.
+    /// Removes the failures that a mistake in the owner's files explains. A setting that does not fit the machine
+    /// explains a failure only if the machine `has_new_settings`.
     pub fn excuse_mistakes(&mut self, has_new_settings: bool) {
         self.0.retain(|_, result| match result.as_ref().map_err(Origin::of) {
             Ok(()) | Err(Origin::System) => true,

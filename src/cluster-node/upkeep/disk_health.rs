@@ -42,8 +42,8 @@ impl DataPartition {
         None
     }
 
-    /// Why a missing identity must not be generated again, with a remedy; `None` if the disk is new. A new identity under
-    /// the old name would keep the old one out of the cluster.
+    /// Why a missing identity must not be generated again, with a remedy; `None` if the disk is new. A new identity
+    /// under the old name would keep the old identity out of the cluster.
     pub fn lost_identity(&self) -> Option<String> {
         let used = "this disk has been used before; put the file back from a backup or from /var/lost+found, or make a new \
                     node: 'rm -rf /var/lost+found/* /var/lib/cluster-os/address.json', or write clusteros.img anew";

@@ -1,5 +1,5 @@
-//! Decides what becomes of the files in a mount point that gets a new disk. The disk never hides them: they stay in use
-//! until a boot moves them.
+//! Decides what becomes of the files in a mount point that gets a new disk. The disk is never mounted over them: they
+//! stay in use until a boot moves them to the disk.
 //!
 //! ```text
 //! new --boot, copy, sync--> copied --rename, delete the originals, mount--> established
@@ -8,8 +8,8 @@
 //! The originals are the current files until the record says that they are copied, so a power cut before that only
 //! repeats the copy.
 //!
-//! An entry that a boot finds without a record is *unknown*. An older image may have used its disk, so that the files
-//! below it are outdated. Such a disk is taken for new only if it is empty.
+//! An entry of `disks` in node.yaml that a boot finds without a record is *unknown*. An older image may have used that
+//! disk, and the files under the mount point are then outdated. So such a disk counts as new only if it is empty.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,8 @@ impl Stage {
 pub struct Takeovers(BTreeMap<String, (String, Stage)>);
 
 impl Takeovers {
-    /// Forgets the copies whose entries a boot does not find. Their originals get no guard, and may change.
+    /// Forgets the finished copies whose disks node.yaml no longer names at this boot. Their originals are not
+    /// protected from writes, so the copies may become outdated.
     pub fn boot(&mut self, wanted: &WantedDisks) {
         self.0.retain(|point, (known, stage)| {
             *stage != Stage::Copied || wanted.get(point).is_some_and(|disk| name(disk) == *known)

@@ -52,12 +52,13 @@ impl Judge {
         Judge { deadline, good_since: None, restarting_since: None }
     }
 
-    /// Begins the steady time anew, as for another process of k3s.
+    /// Restarts the time for which the node must work without a break, as when k3s has a new process.
     pub fn interrupt(&mut self) {
         self.good_since = None;
     }
 
-    /// Takes an observation. The node must work for `steady`, which may last beyond the deadline.
+    /// Records an observation, and returns the verdict. The node must work for `steady`, which may last beyond the
+    /// deadline.
     pub fn look(&mut self, now: Time, sight: Sight, steady: Duration) -> Verdict {
         self.restarting_since = if sight == Sight::Crashing { self.restarting_since.or(Some(now)) } else { None };
         self.good_since = match sight {

@@ -1,5 +1,5 @@
-//! Judges a restart of k3s for new certificates or a new address of the host. It has no way back, so a failed trial
-//! lasts until k3s works again.
+//! Judges a restart of k3s for new certificates or a new address of the host. Such a restart cannot be undone, so a
+//! failed trial lasts until k3s works again.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +44,8 @@ impl Trial {
         Some(Trial { judge, former_pid: pid, was_ready: is_ready, pid, has_failed: false })
     }
 
-    /// The trial after this observation; `None` if it is over. `is_intact` says whether all else works that did
-    /// before the restart. It is called only while k3s works.
+    /// The trial after this observation; `None` if it is over. `is_intact` says whether everything else that worked
+    /// before the restart still works. It is called only while k3s works.
     pub fn after(mut self, state: State, now: Time, is_intact: impl FnOnce() -> bool) -> Option<Trial> {
         if let State::Up { pid, .. } = state
             && pid != self.pid

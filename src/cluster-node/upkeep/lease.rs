@@ -2,7 +2,8 @@
 //! change at a time, and etcd keeps its quorum. It works without Kubernetes, a writable disk or a common clock.
 //!
 //! Every member has a [`Register`], which grants the lease to one node. A node holds the lease when all members that
-//! answer have granted it. All ask in the order of the names, so one of two rivals wins at the first member.
+//! answer have granted it. Every node asks the members in the order of their names, so the first member decides between
+//! two rivals.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -12,9 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use base::Time;
 
-/// How long a grant outlasts a holder that does not answer. Its change may have cut it off, or it reboots.
+/// How long a grant lasts if its holder does not answer. The holder may be rebooting, or its change may have cut it
+/// off.
 pub const GRANT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
+/// Why a node holds the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
@@ -48,12 +51,14 @@ impl Reason {
         }
     }
 
-    /// Whether the holder's own k3s stops. An upgrade and a removal apply the rule to the server that they concern.
+    /// Whether the holder's own k3s stops, so that etcd's quorum must be checked. An upgrade and a removal check the
+    /// quorum themselves, for the server that they concern.
     const fn stops_own_k3s(self) -> bool {
         matches!(self, Reason::K3sBinary | Reason::K3sSettings | Reason::Certificates | Reason::Address)
     }
 
-    /// Whether one node may hold the lease for both. One edit can bring settings, and a binary or an address.
+    /// Whether one node may hold the lease for both reasons at once. One edit of node.yaml can change the settings
+    /// together with the binary or the address.
     fn goes_with(self, other: Reason) -> bool {
         let is_edit = |reason| matches!(reason, Reason::K3sBinary | Reason::K3sSettings | Reason::Settings);
         let is_move = [Reason::K3sSettings, Reason::Address].iter().all(|it| [self, other].contains(it));
@@ -61,7 +66,7 @@ impl Reason {
     }
 }
 
-/// What a change may cost.
+/// Whether a change waits until etcd can spare the server that it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     /// It waits for a spare server.
@@ -72,12 +77,12 @@ pub enum Urgency {
     Overdue,
 }
 
-/// What etcd has to say about a stop of one server.
+/// What a stop of one server means for etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quorum {
     /// The number of its voting members.
     pub servers: usize,
-    /// Whether it has a quorum of several servers, and would lose that.
+    /// Whether etcd has a quorum of several servers now, and would lose it.
     pub is_needed: bool,
 }
 
@@ -125,11 +130,11 @@ pub struct Answer {
     pub holder: Option<Holder>,
     /// Whether it has the lease itself, or is asking for it.
     pub is_wanted: bool,
-    /// Whether it is in a change whose lease may have ended, such as a trial boot, or one of an older version.
+    /// Whether it is in a change that may have no lease, such as a trial boot, or a change by an older version.
     pub is_busy: bool,
-    /// Whether its k3s is not up. The etcd of a k3s that keeps failing is up at times, and must not be counted on.
+    /// Whether its k3s is not up. Its etcd is then not counted on, although the etcd of a failing k3s is up at times.
     pub is_k3s_down: bool,
-    /// The reason of the restart since which its k3s does not work.
+    /// The reason of its last restart of k3s, if k3s has not worked since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed: Option<Reason>,
 }
@@ -156,6 +161,8 @@ impl Register {
     /// Handles a request to the member `own`. The caller adds what it knows of the node.
     pub fn handle(&mut self, own: &str, now: Time, request: &Request) -> Answer {
         let is_wanted = self.reasons(now).next().is_some();
+        // A grant to this member itself ends when it no longer wants the lease. Any other ends by a release, or
+        // expires.
         self.grant.take_if(|Granted(holder, end)| match request {
             _ if holder.node == own => !is_wanted,
             Request::Release(node) if *node == holder.node => true,
@@ -252,7 +259,8 @@ pub fn take(members: &mut impl Members, reason: Reason, urgency: Urgency) -> Res
     result
 }
 
-/// Asks every member for its grant, and then etcd. `granted` gets those that may have given one.
+/// Asks every member for its grant, and then checks etcd's quorum. Adds the members that may have granted the lease to
+/// `granted`.
 fn collect(
     members: &mut impl Members,
     claim: &Holder,
@@ -287,8 +295,8 @@ fn collect(
     Ok(Grant { stops_api: quorum.stops_api() })
 }
 
-/// Asks one member for its grant. A release may have been lost, so the holder is asked whether it needs the lease.
-/// A holder that was removed from the cluster loses it.
+/// Asks one member for its grant. If the member has granted the lease to a rival, asks the rival whether it still needs
+/// the lease, since its release may have been lost. A rival that was removed from the cluster loses the lease.
 fn claim_at(members: &mut impl Members, member: &str, claim: &Holder) -> Option<Answer> {
     let request = Request::Claim(claim.clone());
     let answer = ask(members, member, &request)?;
@@ -308,6 +316,7 @@ pub fn release<M: Members>(members: &mut M, reason: Reason) {
     give_back(members, reason, in_order);
 }
 
+/// Drops `reason`. If that was this node's last reason, sends a release to the members that `granted` returns.
 fn give_back<M: Members>(members: &mut M, reason: Reason, granted: impl FnOnce(&mut M) -> Vec<String>) {
     let was_last = members.with_register(|register, now| {
         register.wanted.remove(&reason).is_some() && register.reasons(now).next().is_none()
@@ -321,6 +330,7 @@ fn give_back<M: Members>(members: &mut M, reason: Reason, granted: impl FnOnce(&
     }
 }
 
+/// All living members, including this node, in the order in which they are asked.
 fn in_order<M: Members>(members: &mut M) -> Vec<String> {
     let mut names = members.living();
     names.push(members.own());

@@ -1,7 +1,7 @@
 //! Changes a node safely, and keeps its data. A change that restarts something takes the cluster's [`lease`], is tried,
 //! and stays if the [`judge`] finds that the [`checks`] which passed before it pass again. There are four kinds of
 //! change: the image ([`upgrade`]), node.yaml and cluster.yaml ([`settings`]), another k3s ([`k3s_binary`]), and a
-//! restart of the same ([`k3s_restart`]). [`backup`] decides what is saved and restored.
+//! restart of the same k3s ([`k3s_restart`]). [`backup`] decides what is saved and restored.
 //!
 //! The crate is pure. `node-agent` and `applianced` perform its decisions, and both read [`machine_status`] and the
 //! state of the [`network`].

@@ -81,8 +81,8 @@ pub enum InstallStep {
 }
 
 impl ApplianceStatus {
-    /// Whether the previous image may return by itself. Until that ends, no node.yaml is stored: this image cannot know
-    /// which keys, values and syntax the previous one accepts.
+    /// Whether the machine may still roll back to the previous image by itself. Until that ends, no node.yaml is
+    /// stored: this image cannot know which keys, values and syntax the previous one accepts.
     pub fn may_roll_back(&self) -> bool {
         self.is_trial_boot && !self.is_marked_good
     }

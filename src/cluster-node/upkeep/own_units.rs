@@ -1,4 +1,5 @@
-//! What the owner's files say about units. PID 1 merges them with those of the image, and its status names no file.
+//! What the owner's unit files say about units. The status of PID 1 cannot tell this: PID 1 merges the files with those
+//! of the image, and does not report where a unit comes from.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,8 @@ impl Keys {
 }
 
 impl OwnUnits {
-    /// Parses the files in the order of the table. PID 1 has refused a file that does not parse, so that sets nothing.
+    /// Parses the files in the order of the table. A file that does not parse is skipped, since PID 1 has refused it,
+    /// too.
     pub fn parse(files: impl IntoIterator<Item = impl AsRef<[u8]>>) -> OwnUnits {
         let mut merged = BTreeMap::<String, Map<String, Value>>::new();
         for content in files {

@@ -12,7 +12,7 @@ use units::unit::UnitState::{self, Backoff, Done, Off, Skipped, Up, Waiting};
 
 /// The unit that runs the trial of an image.
 const TRIAL_UNIT: &str = "upgrade";
-/// No rollout gets past a machine without this unit, so an image must keep it.
+/// The unit that runs the soak. A rollout would wait for ever at a machine without it, so an image must keep it.
 pub(crate) const SOAK_UNIT: &str = "upgrade-soak";
 
 /// The checks of the `units`, given the node's findings. A job is checked only if it is the owner's: it must be able
@@ -20,7 +20,8 @@ pub(crate) const SOAK_UNIT: &str = "upgrade-soak";
 pub fn results(units: &[UnitStatus], findings: &Findings, own: &OwnUnits) -> Results {
     let stopped = stopped_by_owner(units, own);
     let unused = with_dependents(units, |unit| unit.off() || unit.state == Skipped);
-    // The soak judges what has waited for the end of the trial, and k3s has its own check.
+    // Two kinds of unit are not checked now. Those that wait for the end of the trial are judged by the soak. Those
+    // that wait for k3s depend on a unit that has its own check.
     let after_trial = with_dependents(units, |unit| unit.name == TRIAL_UNIT);
     let after_k3s = with_dependents(units, |unit| unit.name == "k3s" && !matches!(unit.state, Off | Skipped));
 
@@ -29,10 +30,12 @@ pub fn results(units: &[UnitStatus], findings: &Findings, own: &OwnUnits) -> Res
         let name = unit.name.as_str();
         let is_postponed = after_trial.contains(name) || (after_k3s.contains(name) && name != "k3s");
         let is_needed = own.has(name) || name == SOAK_UNIT;
-        let is_spare = if is_needed { unit.state == Skipped && may_skip(name, own) } else { unused.contains(name) };
+        let may_be_absent =
+            if is_needed { unit.state == Skipped && may_skip(name, own) } else { unused.contains(name) };
 
         let result = match unit.schedule {
-            _ if stopped.contains(name) || is_postponed || is_spare => continue,
+            _ if stopped.contains(name) || is_postponed || may_be_absent => continue,
+            // A unit without a schedule must run. A job must only have all its requirements.
             None => result(unit, findings),
             Some(_) if !own.has(name) || requirements(unit).any(|other| stopped.contains(other)) => continue,
             Some(_) => match requirements(unit).find(|other| unused.contains(other)) {
@@ -76,7 +79,8 @@ pub fn describe(state: UnitState) -> &'static str {
     if state == Backoff { "waiting for its restart" } else { state.word() }
 }
 
-/// A oneshot may have done its work for good. The settings turn SSH and k3s on and off, which have checks of their own.
+/// Whether a needed unit may be skipped. A oneshot may have done its work for good. SSH and k3s are turned on and off
+/// by the settings, and have checks of their own.
 fn may_skip(name: &str, own: &OwnUnits) -> bool {
     own.is_oneshot(name) || name == "ssh" || name.starts_with("k3s")
 }
@@ -90,9 +94,10 @@ fn result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
 
     let (severity, text) = match unit.state {
         Up | Done => return Ok(()),
-        // Another unit has the fault.
+        // Only a note: the fault is in the unit that this one waits for.
         Waiting => (Severity::Note, format!("the unit {name} is {}", unit.why.as_deref().unwrap_or("waiting"))),
-        // The unit's own text has a countdown, and a trial would store each new text.
+        // The cause comes from the history: the unit's present text has a countdown, and a trial would store each new
+        // text.
         Backoff => (Severity::Warning, state_text(unit, unit.history.last().and_then(|entry| entry.why.as_deref()))),
         _ => (Severity::Warning, state_text(unit, unit.why.as_deref())),
     };
@@ -106,13 +111,13 @@ fn state_text(unit: &UnitStatus, why: Option<&str>) -> String {
 
 /// The units for which `is_cause` holds, and those that wait for them, directly or not.
 fn with_dependents(units: &[UnitStatus], is_cause: impl Fn(&UnitStatus) -> bool) -> BTreeSet<&str> {
-    let mut holders = Vec::from_iter(units.iter().filter(|unit| is_cause(unit)));
-    let mut found = BTreeSet::from_iter(holders.iter().map(|unit| unit.name.as_str()));
+    let mut pending = Vec::from_iter(units.iter().filter(|unit| is_cause(unit)));
+    let mut found = BTreeSet::from_iter(pending.iter().map(|unit| unit.name.as_str()));
 
-    while let Some(holder) = holders.pop() {
-        for unit in units.iter().filter(|unit| waits_for(unit, holder)) {
+    while let Some(blocker) = pending.pop() {
+        for unit in units.iter().filter(|unit| waits_for(unit, blocker)) {
             if found.insert(&unit.name) {
-                holders.push(unit);
+                pending.push(unit);
             }
         }
     }
@@ -124,13 +129,15 @@ fn requirements(unit: &UnitStatus) -> impl Iterator<Item = &str> {
     unit.needs.iter().chain(&unit.binds).map(String::as_str)
 }
 
-fn waits_for(unit: &UnitStatus, holder: &UnitStatus) -> bool {
+/// Whether `unit` is waiting because of `blocker`. A blocker that is off or skipped holds back only the units that
+/// require it.
+fn waits_for(unit: &UnitStatus, blocker: &UnitStatus) -> bool {
     let mut all = requirements(unit).chain(unit.wants.iter().map(String::as_str));
-    match holder.state {
+    match blocker.state {
         _ if unit.state != Waiting => false,
         Up | Done => false,
-        Off | Skipped => requirements(unit).any(|name| name == holder.name),
-        _ => all.any(|name| name.trim_end_matches('?') == holder.name),
+        Off | Skipped => requirements(unit).any(|name| name == blocker.name),
+        _ => all.any(|name| name.trim_end_matches('?') == blocker.name),
     }
 }
 

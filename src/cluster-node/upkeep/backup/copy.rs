@@ -12,7 +12,7 @@ use base::UnixTime;
 pub const SETTINGS: &str = "/var/lib/cluster-os/backup/settings";
 pub const ETCD: &str = "/var/lib/cluster-os/backup/etcd";
 
-/// A snapshot of ours. The fields that are skipped are neither stored nor printed.
+/// A snapshot that `node-agent backup` has made. The fields with `serde(skip)` are neither stored nor printed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Snapshot {
     /// Its id in the repository.
@@ -40,10 +40,10 @@ pub struct Snapshot {
     /// The kind that its tag shows to plain restic.
     #[serde(skip)]
     pub tagged: Kind,
-    /// Whether 0.3.0 has made it, which wrote no records.
+    /// Whether 0.3.0 has made it. That version wrote no records.
     #[serde(skip)]
     pub is_legacy: bool,
-    /// The record of the run, which the snapshot of the settings has.
+    /// The record of the run. Only the snapshot of the settings has one.
     #[serde(skip)]
     pub record: Option<Record>,
     /// Its place among the snapshots of its node; `None` if no record names it.
@@ -71,6 +71,7 @@ impl Snapshot {
 /// Gives each snapshot the kind and the position that follow from the records of its node.
 pub fn apply_records(all: &mut [Snapshot]) {
     let records = Vec::from_iter(all.iter().filter_map(|it| Some((it.node_id.clone(), it.record.clone()?))));
+    // For each snapshot that a record names, by node id and short id: the serial of the run, and the record's entry.
     let mut named = BTreeMap::new();
     for (node_id, record) in &records {
         named.extend(record.saved.iter().map(|saved| ((node_id.as_str(), short(&saved.id)), (record.serial, saved))));
@@ -87,6 +88,7 @@ pub fn apply_records(all: &mut [Snapshot]) {
             snapshot.kind = saved.kind;
             snapshot.disk_bytes = Some(saved.disk_bytes);
         } else if snapshot.is_legacy {
+            // A snapshot of 0.3.0 comes after the last record that was written before it.
             let earlier = records.iter().filter(|(id, it)| *id == snapshot.node_id && it.legacy_until < snapshot.time);
             let serial = earlier.map(|(_, record)| record.serial).max().unwrap_or(0);
             snapshot.position = Some(Position { serial, time: snapshot.time });

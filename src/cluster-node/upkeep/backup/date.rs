@@ -25,6 +25,7 @@ pub fn format(time: UnixTime) -> String {
 /// Parses a day, a minute or a second, and returns its last second. The text is a prefix of what [`format()`] writes.
 pub fn parse_end(text: &str) -> Option<UnixTime> {
     let text = text.strip_suffix('Z').unwrap_or(text);
+    // The lengths of a date, of a date with minutes, and of one with seconds.
     if ![10, 16, 19].contains(&text.len()) {
         return None;
     }
@@ -52,11 +53,13 @@ fn parse(text: &str) -> Option<UnixTime> {
     let month = field(5, 2)?;
     let day = field(8, 2)?;
 
-    // The year begins in March here, so that a leap day is its last.
+    // Howard Hinnant's `days_from_civil`. The year begins in March here, so that a leap day is its last day.
+    // `(153 * month + 2) / 5` is the number of days before the month, and 719,469 is the number of 1970-01-01.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year.checked_sub(1)?, month + 9) };
     let days = (year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day).checked_sub(719_469)?;
     let time = UnixTime::from_secs(days * DAY_SECS + field(11, 2)? * 3600 + field(14, 2)? * 60 + field(17, 2)?);
 
+    // Formatting it again rejects invalid dates and wrong separators.
     (format(time) == text).then_some(time)
 }
 

@@ -17,7 +17,8 @@ pub enum Kind {
     Complete,
     /// It has all files, but some changed while they were read. A database in it may be corrupt.
     Live,
-    /// Files are missing, the run ended before it could tell, or it has read the source again for a better copy.
+    /// Files are missing, or the run ended before it could classify the snapshot, or the run has read the source again
+    /// and kept a better copy.
     #[default]
     Partial,
     /// The source had no file, as after the loss of a disk.
@@ -58,7 +59,7 @@ impl Kind {
     }
 }
 
-/// A summary of a directory tree, which each write changes.
+/// A summary of a directory tree. Any write to the tree changes the summary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     /// The number of entries that are no directories.

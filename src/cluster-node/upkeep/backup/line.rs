@@ -13,10 +13,11 @@ use super::record::{Position, Predecessor, Record, Saved};
 use base::UnixTime;
 use base::render::size;
 
-/// For this long, a source without files is reported, and a node that was reinstalled may want its former backups.
+/// For this long, a source without files is still reported, and the backups from before a reinstallation are still a
+/// candidate for a restore.
 const WEEK: Duration = DAY.saturating_mul(7);
 
-/// The warning about a line that [`Line::is_joined`].
+/// The warning for a line for which [`Line::is_joined`] is true.
 pub const JOINED: &str = "0.4.0 has split these backups, and they count as one line again; if the cause was a restore \
                           with --at, check the dates, and choose by --at ID";
 
@@ -42,18 +43,18 @@ pub struct Line<'a> {
     pub predecessor: Option<Predecessor>,
     /// The snapshots, in the order in which they were made.
     pub snapshots: Vec<&'a Snapshot>,
-    /// Those that no record names, as a killed run leaves them.
+    /// The snapshots that no record names, as a killed run leaves them.
     pub unrecorded: Vec<&'a Snapshot>,
-    /// The other snapshots of the repository. A restore only names them.
+    /// The snapshots of the repository that are not in this line. A restore only mentions them to the owner.
     pub foreign: Vec<&'a Snapshot>,
-    /// Whether it has runs that a record of 0.4.0 has left out.
+    /// Whether the line includes runs that a record of 0.4.0 has wrongly left out; see `is_false_split`.
     pub is_joined: bool,
 }
 
 /// The part of a line that one node has written.
 struct Segment {
     node_id: String,
-    /// Where a successor has left it.
+    /// The last position that the successor has restored; `None` if all snapshots of the node belong to the line.
     end: Option<Position>,
     predecessor: Option<Predecessor>,
 }
@@ -96,17 +97,20 @@ pub(super) fn records<'a>(all: &'a [Snapshot], node_id: &str) -> impl Iterator<I
     all.iter().filter(move |it| it.node_id == node_id).filter_map(|it| it.record.as_ref())
 }
 
-/// Whether 0.4.0 has taken the earlier runs of the node `node_id` for those of a copy of its disk, and so has named a
-/// `predecessor` that is the node itself. That happened when a destination came back after a night in which it was away.
+/// Whether `predecessor` is really the node `node_id` itself, under a former id. 0.4.0 could mistake a node's own
+/// earlier runs for those of a copy of its disk, and then named them as a predecessor. That happened when a destination
+/// came back after it had been unreachable for a night.
 ///
-/// Such a predecessor has written its last snapshot before the first record of its successor. So has one whose last runs
-/// the owner has passed over with `--at`, and the repository does not tell the two apart.
+/// The sign is that the snapshots which the record leaves out all predate the successor's first record. The same holds
+/// for a real predecessor whose last runs the owner has skipped with `--at`, and the repository does not tell the two
+/// cases apart.
 fn is_false_split(all: &[Snapshot], node_id: &str, predecessor: &Predecessor) -> bool {
     let names_it = |it: &&Snapshot| it.record.as_ref().is_some_and(|it| it.predecessor.as_ref() == Some(predecessor));
     let first_record = all.iter().filter(|it| it.node_id == node_id).filter(names_it).map(|it| it.time).min();
     let Some(first_record) = first_record else { return false };
 
     let is_left_out = |it: &&Snapshot| it.node_id == predecessor.node_id && it.position > Some(predecessor.position);
+    // A position without a time is that of a run with a record, and not of a snapshot of 0.3.0.
     predecessor.position.time == UnixTime::EPOCH
         && all.iter().any(|it| is_left_out(&it))
         && !records(all, node_id).any(|record| record.is_branch)
@@ -121,7 +125,8 @@ pub fn recorded_predecessor(all: &[Snapshot], node_id: &str) -> Option<Predecess
 /// The one line among `candidates`, each of which comes with the snapshot that a restore would take from it.
 ///
 /// # Errors
-/// These snapshots differ. `shown` keeps the part of each line that the question is about.
+/// The candidates would restore different snapshots. The error describes each line, after `shown` has narrowed it to
+/// the part that matters.
 pub fn only<'a>(
     mut candidates: Vec<(&'a Snapshot, Line<'a>)>,
     own_id: &str,
@@ -134,7 +139,7 @@ pub fn only<'a>(
     Err(Doubt(candidates.iter().map(|(_, line)| shown(line).described(own_id)).collect()))
 }
 
-/// The lines that a restore could mean, each as the id of its node with its dates and its size.
+/// The error if several lines fit a restore. It describes each line by the id of its node, its dates and its size.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Doubt(Vec<String>);
 
@@ -152,7 +157,8 @@ impl<'a> Line<'a> {
         Line::of_writer(all, node_id, predecessor, false)
     }
 
-    /// The same for a node that knows whether its predecessor is another computer.
+    /// Like [`Line::of`], for the node that writes the line. `is_branch` is true if it knows that its predecessor is
+    /// another computer.
     pub fn of_writer(
         all: &'a [Snapshot],
         node_id: &'a str,
@@ -162,7 +168,8 @@ impl<'a> Line<'a> {
         let predecessor = predecessor.or_else(|| recorded_predecessor(all, node_id));
         let mut line = Line { node_id, predecessor: predecessor.clone(), ..Line::default() };
 
-        // Two nodes may have succeeded each other.
+        // Follows the chain of predecessors. Stops at a node that is in the chain already, since two nodes may have
+        // succeeded each other.
         let mut segments = vec![Segment { node_id: node_id.to_owned(), end: None, predecessor }];
         while let Some(successor) = segments.last()
             && let Some(former) = &successor.predecessor
@@ -185,6 +192,7 @@ impl<'a> Line<'a> {
         line
     }
 
+    /// Adds the snapshots of one node, up to the `end` of its segment, to those of its predecessors.
     fn append(&mut self, all: &'a [Snapshot], Segment { node_id, end, predecessor }: &Segment) {
         let of_node = all.iter().filter(|it| it.node_id == *node_id);
         let (mut recorded, unrecorded): (Vec<_>, Vec<_>) = of_node.partition(|it| it.position.is_some());
@@ -196,7 +204,8 @@ impl<'a> Line<'a> {
         }
         recorded.truncate(taken);
 
-        // What a node has saved before its restore goes first, so that it does not win over the restored files.
+        // The snapshots that the node made before its restore go before those of its predecessors, so that they do not
+        // win over the restored files.
         let earlier = records(all, node_id).filter(|record| record.predecessor != *predecessor);
         let last_serial = earlier.map(|record| record.serial).max().unwrap_or(0);
         let restored_at = recorded.partition_point(|it| it.position.is_some_and(|at| at.serial <= last_serial));
@@ -231,10 +240,11 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// This line as it was at `moment`: up to the snapshot whose time is nearest before it. A later one that a wrong clock
-    /// has given an earlier time is cut off with the rest.
+    /// This line as it was at `moment`: up to the last snapshot, by its time, that is not after `moment`. The snapshots
+    /// that follow it in the line are cut off, even if a wrong clock has given them an earlier time.
     #[must_use]
     pub fn until(&self, Moment { until, now }: Moment) -> Line<'a> {
+        // A time that is neither in the past nor before any snapshot cuts nothing off.
         let is_a_limit = |until: &UnixTime| *until < now || self.snapshots.iter().any(|it| it.time > *until);
         let Some(until) = until.filter(is_a_limit) else { return self.clone() };
 
@@ -284,7 +294,7 @@ impl<'a> Line<'a> {
         (all.first().map_or(UnixTime::EPOCH, |it| it.time), all.last().map_or(UnixTime::EPOCH, |it| it.time))
     }
 
-    /// Whether it had ended before `other` began, and well before the time `until`.
+    /// Whether this line had ended before `other` began, and more than a week before the time `until`.
     pub fn is_superseded(&self, other: &Line, until: UnixTime) -> bool {
         let last = self.snapshots.iter().map(|it| it.time).max();
         let first = other.snapshots.iter().map(|it| it.time).min();
@@ -302,7 +312,7 @@ impl<'a> Line<'a> {
             None => later.extend(self.snapshots.iter().filter(is_later)),
         }
 
-        // A run may have made further attempts, and has kept the best.
+        // Leaves out the other attempts of the run that has made `chosen`: the run has kept the best one.
         let is_rejected =
             |it: &Snapshot| chosen.kind.has_data() && it.node_id == chosen.node_id && it.position == chosen.position;
         later.retain(|it| it.has_files() && !is_rejected(it));

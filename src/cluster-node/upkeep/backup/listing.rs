@@ -24,8 +24,8 @@ struct Summary {
     total_bytes_processed: u64,
 }
 
-/// The snapshots, by their times. The owner's own snapshots are left out, and so never forgotten. `own_root` is the
-/// value of `--root`, without a slash at its end.
+/// The snapshots, sorted by time. Snapshots that the owner has made with plain restic are left out, so retention never
+/// removes them. `own_root` is the value of `--root`, without a slash at its end.
 ///
 /// # Errors
 /// The text is no such list.
@@ -33,10 +33,11 @@ pub fn parse(json: &str, own_root: &str) -> Result<Vec<Snapshot>, serde_json::Er
     let mut listed: Vec<Listed> = serde_json::from_str(json)?;
     listed.sort_by(|one, other| one.time.trim_end_matches('Z').cmp(other.time.trim_end_matches('Z')));
 
-    // After a change of tags, a server that only appends keeps the former snapshot too.
+    // A change of tags writes a new snapshot. An append-only server keeps the original too, which is left out here.
     let replaced = BTreeSet::from_iter(listed.iter().filter_map(|it| it.original.clone()));
     let mut all = Vec::from_iter(listed.into_iter().filter(|it| !replaced.contains(&it.id)).filter_map(snapshot));
 
+    // The path of a node's settings shows the `--root` with which that node has run.
     let root_of = |it: &Snapshot| Some((it.node_id.clone(), it.path.strip_suffix(SETTINGS)?.to_owned()));
     let roots = BTreeMap::from_iter(all.iter().filter_map(root_of));
     for snapshot in &mut all {

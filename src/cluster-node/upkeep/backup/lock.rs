@@ -1,6 +1,6 @@
-//! Which locks of a repository a killed run has left.
+//! Decides which locks of a repository were left by a killed run.
 //!
-//! `restic unlock` would decide that by a signal to the lock's pid, which after a reboot is that of another program.
+//! `restic unlock` is not used. It sends a signal to the lock's pid, which after a reboot belongs to another program.
 //! It also trusts the host name, which a node of another cluster may have too.
 
 use std::time::Duration;
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::date;
 use base::UnixTime;
 
-/// restic renews a lock every five minutes, and gives up before it is this old.
+/// A lock of this age is stale: restic renews its lock every five minutes, and aborts before the lock gets this old.
 const STALE_AFTER: Duration = Duration::from_secs(30 * 60);
 
 /// The output of `restic cat lock`.

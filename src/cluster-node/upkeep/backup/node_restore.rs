@@ -22,7 +22,7 @@ pub const MANIFEST: &str = "node.json";
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Manifest {
-    /// The key of an invitation. That of node.yaml is outdated after the first removal of a node.
+    /// The key of an invitation. The key in node.yaml is outdated after the first removal of a node.
     pub auth_key: Option<String>,
     /// The gossip address of the node.
     pub address: Option<String>,
@@ -89,8 +89,8 @@ impl<'a> Backups<'a> {
         Ok(Backups { settings, latest, line: early, all_settings, named: None })
     }
 
-    /// Takes the settings before the `damaged` ones in their place, and returns whether there are any. The files are
-    /// still the latest.
+    /// Replaces the `damaged` settings by the previous snapshot of the settings, and returns whether there is one. The
+    /// files are still restored from their latest snapshots.
     pub fn pass_over(&mut self, damaged: &Snapshot) -> bool {
         let earlier = self.all_settings.iter().copied().take_while(|it| it.id != damaged.id).last();
         let Some(earlier) = earlier else { return false };
@@ -110,8 +110,8 @@ impl<'a> Backups<'a> {
 
     /// The backups of the only line that the owner can mean.
     ///
-    /// A line that has nothing but settings does not count beside another. If a node was reinstalled, a time chooses the
-    /// installation of that time, unless the former one was in use until shortly before.
+    /// A line that has nothing but settings is ignored if another line has files. If a node was reinstalled, `--at`
+    /// chooses the installation of that time, unless the former installation was in use until shortly before.
     ///
     /// # Errors
     /// There is no such line, or there are several.
@@ -140,7 +140,7 @@ impl<'a> Backups<'a> {
         self.line.is_joined
     }
 
-    /// The end of these backups, from which the successor goes on.
+    /// The node id and the position of the last snapshot that is restored. The successor's line continues from there.
     pub fn end(&self) -> (String, Option<Position>) {
         let last = self.line.snapshots.last().unwrap_or(&self.settings);
         (last.node_id.clone(), last.position)
@@ -184,7 +184,7 @@ impl<'a> Backups<'a> {
                 _ => notes.push(format!("{} has no backup", volume::name(source))),
             }
         }
-        // A saved disk may have volumes on it. Their own copies are the better ones, so they come first.
+        // Volumes come first. A saved disk may contain them too, but their own snapshots are the better copies.
         items.sort_by_key(|item| volume::claim(&item.target).is_none());
 
         let gone = saved.difference(&wanted).map(|source| volume::name(source));
@@ -199,22 +199,23 @@ fn later_note(later: &Snapshot) -> String {
     format!("{name}: {} is later, and has files; '{command}' brings it afterwards", later.described())
 }
 
-/// A directory of the owner's files.
+/// A directory of the owner's files that is to be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Item {
     /// The copy that is taken.
     pub snapshot: Snapshot,
-    /// Where it belongs.
+    /// The path to which it is restored.
     pub target: String,
     /// How far it has come.
     pub state: ItemState,
-    /// Why it is not fetched, and not tried again. 0.3.0 would refuse a further [`ItemState`].
+    /// Why the download has failed for good. This is no variant of [`ItemState`], because 0.3.0 would refuse an unknown
+    /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// Whether its place has the files of a restore that this one has replaced. They are set aside.
+    /// Whether `target` has files from an earlier restore, which this one has replaced. Those files are set aside.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces: bool,
-    /// Which attributes its place has refused.
+    /// A warning about the file attributes that the file system of `target` has refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -225,11 +226,11 @@ pub struct Item {
 pub enum ItemState {
     /// It is not fetched yet.
     Wanted,
-    /// It is on the disk, and some of it may be in its place.
+    /// It is downloaded, and a part of it may have been moved to its target.
     Fetched,
-    /// It is in its place.
+    /// It has been moved to its target.
     Restored,
-    /// Its place had files, as on a data disk that has survived, or the owner has given it up.
+    /// Its target had files already, as on a data disk that has survived, or the owner has cancelled it.
     Skipped,
 }
 
@@ -256,7 +257,7 @@ impl Item {
         self.state == ItemState::Fetched
     }
 
-    /// Takes over what a replaced restore has done in the same place.
+    /// Takes over the progress that an earlier, replaced restore has made on the same target.
     pub fn follow(&mut self, earlier: &[Item]) {
         let Some(earlier) = earlier.iter().find(|it| it.target == self.target) else { return };
         if earlier.state == ItemState::Restored && earlier.snapshot.id == self.snapshot.id {
@@ -309,8 +310,8 @@ pub enum Stage {
 pub struct Intent {
     /// The name of the predecessor.
     pub name: String,
-    /// The id with which it has tagged its snapshots. 0.3.0 writes under that id, so the successor puts its own here once
-    /// a record names the predecessor.
+    /// The node id with which the predecessor has tagged its snapshots. 0.3.0 writes new snapshots under this id. So
+    /// the successor stores its own id here once one of its records names the predecessor.
     pub series: String,
     /// The last snapshot that the restore has taken; `None` if 0.3.0 has made the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -343,7 +344,7 @@ pub struct Living {
 }
 
 impl Intent {
-    /// Where the line of the successor `own_id` begins among these snapshots; `None` once its records name that place.
+    /// The predecessor to name in the records of the successor `own_id`; `None` once its records name it.
     pub fn predecessor(&self, all: &[Snapshot], own_id: &str) -> Option<Predecessor> {
         // A successor of 0.3.0 has written under the id of its predecessor, until its first record.
         let position = self.position.or_else(|| line::ends(all).remove(&self.series))?;
@@ -382,9 +383,9 @@ impl Intent {
         ))
     }
 
-    /// Why the node cannot take its place yet. `connected` are the nodes to which it has a tunnel.
+    /// Why the successor cannot take its predecessor's place yet. `connected` are the nodes to which it has a tunnel.
     ///
-    /// A dead server and an unreachable one look alike, so this waits without a limit.
+    /// The wait has no time limit, because a dead server cannot be told from an unreachable one.
     pub fn wait(&self, connected: &[Living], runs_k3s: bool) -> Option<String> {
         let has_server = connected.iter().any(|node| node.is_server);
         let lack = match connected {

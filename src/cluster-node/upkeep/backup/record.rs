@@ -1,5 +1,5 @@
-//! The record of a run. It stands in the tags of the run's last snapshot, which has the settings. So one
-//! `restic snapshots` reads all records.
+//! The record of a backup run. It is stored in the tags of the run's last snapshot, which is that of the settings. So
+//! one `restic snapshots` reads all records.
 //!
 //! | tag | meaning |
 //! |---|---|
@@ -27,7 +27,7 @@ const ID_DIGITS: usize = 16;
 /// A place among the snapshots of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Position {
-    /// The serial number of the run. For a snapshot of 0.3.0, that of the last record before it, or 0.
+    /// The serial number of the run. For a snapshot of 0.3.0, the serial number of the last record before it, or 0.
     pub serial: u64,
     /// The time of a snapshot of 0.3.0, which has no other order; otherwise 1970.
     #[serde(with = "base::time::seconds")]
@@ -58,7 +58,8 @@ pub struct Record {
     pub predecessor: Option<Predecessor>,
     /// Whether the predecessor is certainly another computer. 0.4.0 has also named the node itself, under a former id.
     pub is_branch: bool,
-    /// The node's snapshots of 0.3.0 until this time are older. Later ones were made after a rollback.
+    /// The node's snapshots of 0.3.0 up to this time precede this run. Those with a later time were made after a
+    /// rollback.
     pub legacy_until: UnixTime,
     /// Its snapshots.
     pub saved: Vec<Saved>,

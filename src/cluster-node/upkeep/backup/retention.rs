@@ -1,7 +1,8 @@
-//! Which snapshots are forgotten.
+//! Decides which snapshots are removed (`restic forget`).
 //!
-//! Only age ends a snapshot. It competes only with those of its [`Series`], so no live, partial or empty copy displaces a
-//! complete one. A node forgets only its own snapshots, so a rehearsed restore never touches those of the real node.
+//! A snapshot is removed only because of its age. It competes only with the snapshots of its [`Series`], so no live,
+//! partial or empty copy displaces a complete one. A node removes only its own snapshots, so a rehearsed restore never
+//! touches those of the real node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +14,8 @@ use base::UnixTime;
 use config::backup::Retention;
 use units::logs::line::date;
 
-/// All snapshots stay for this long, so that a backup right after a deletion does not replace the one before.
+/// All snapshots stay for this long, so that a backup right after files were deleted does not replace the backup that
+/// still has them.
 const RECENT: Duration = DAY.saturating_mul(2);
 
 /// Maps a day to the number of its day, week or month.
@@ -24,7 +26,8 @@ type Period = fn(u64) -> u64;
 enum Series<'a> {
     /// Those of one source and one kind.
     Recorded(&'a str, Kind),
-    /// The same, but restic has written them anew. That may have been `restic repair`, which cuts files short.
+    /// Like `Recorded`, for snapshots that restic has rewritten. That may have been `restic repair`, which truncates
+    /// damaged files.
     Rewritten(&'a str, Kind),
     /// Those of one source and one tag that no record names. A killed run leaves them, but the owner's `restic forget` or
     /// `restic repair` can also turn a whole history into them.
@@ -51,21 +54,23 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<
 
     let mut kept = Vec::from_iter(all_series.values().flat_map(|newest_first| retained(newest_first, retention, now)));
     let is_intact = |it: &Snapshot| matches!(Series::of(it), Series::Recorded(_, kind) if kind.has_data());
+    // A snapshot that may lack files is dropped even if its series retains it, once it is old and outlived.
     kept.retain(|it| is_intact(it) || is_recent(it, now) || !is_outlived(it, line, retention));
 
     let kept_ids = BTreeSet::from_iter(kept.iter().map(|it| &it.id));
     let kept_runs = BTreeSet::from_iter(kept.iter().map(|it| it.position));
+    // The snapshot with a run's record stays as long as any snapshot of that run.
     let is_kept =
         |it: &Snapshot| kept_ids.contains(&it.id) || (it.record.is_some() && kept_runs.contains(&it.position));
 
     own().filter(|it| !is_kept(it)).collect()
 }
 
-/// Whether a snapshot that may lack files is outlived: better ones have followed it, and fill each period of the
-/// retention. Its own series may get no further snapshot, and would then keep it for ever.
+/// Whether a snapshot that may lack files is obsolete: later snapshots of the same or a better kind fill each period of
+/// the retention. Without this rule it could stay for ever, since its own series may get no further snapshot.
 fn is_outlived(snapshot: &Snapshot, line: &Line, retention: Retention) -> bool {
-    let worth = if snapshot.position.is_some() { snapshot.kind } else { snapshot.tagged };
-    let is_better = |it: &&Snapshot| it.kind.has_data() && it.kind <= worth;
+    let own_kind = if snapshot.position.is_some() { snapshot.kind } else { snapshot.tagged };
+    let is_better = |it: &&Snapshot| it.kind.has_data() && it.kind <= own_kind;
     let is_later = |it: &&Snapshot| it.position > snapshot.position && it.time > snapshot.time;
 
     let of_source =
@@ -96,7 +101,9 @@ fn periods(retention: Retention) -> [(usize, Period); 3] {
     ]
 }
 
-/// The order decides which snapshot is the last of a period, so one under a wrong clock takes at most one place.
+/// The snapshots of a series that stay: the recent ones, the newest, and the last one of each retained day, week and
+/// month. "Last" goes by the order in `newest_first` and not by time, so a snapshot with a wrong time takes at most one
+/// place.
 fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: UnixTime) -> Vec<&'a Snapshot> {
     let mut kept = Vec::from_iter(newest_first.iter().copied().filter(|it| is_recent(it, now)));
     kept.extend(newest_first.first());

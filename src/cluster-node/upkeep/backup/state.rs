@@ -21,11 +21,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
 const MAX_DOUBLINGS: u32 = 5;
 /// A backup is old after two days, or a day after the next one was due if that is later.
 const MAX_AGE: Duration = DAY.saturating_mul(2);
-/// Half a day short of a week, so that the length of a run does not move the check to the next night.
+/// The interval between checks of the repository: 6.5 days. With a whole week, the duration of a run could move the
+/// check to the next night.
 const CHECK_INTERVAL: Duration = Duration::from_secs(13 * DAY.as_secs() / 2);
 /// Each check reads back one of this many parts of the data.
 pub const CHECKED_PARTS: u32 = 12;
-/// The owner's own restic may be in the way of the retention for a night. A failure that lasts this long is a finding.
+/// A failure of the retention is a finding once it lasts for 1.5 days. A shorter one may come from the owner's own
+/// restic, which can lock the repository for a night.
 const LASTING_FAILURE: Duration = Duration::from_secs(3 * DAY.as_secs() / 2);
 /// The number of sources that a finding names.
 const MAX_NAMES: usize = 5;
@@ -34,7 +36,7 @@ const MAX_NAMES: usize = 5;
 pub struct Timetable {
     /// `backup.schedule`
     pub schedule: Schedule,
-    /// The zone in which it counts.
+    /// The time zone of the schedule.
     pub zone: Zone,
 }
 
@@ -46,8 +48,9 @@ impl Timetable {
 
 /// The content of `backup.json`.
 ///
-/// An address may show different repositories, as while its share is not mounted, and a repository may move. So the
-/// identity of the node's line outlasts both: `highest_serial`, `predecessor` and `fork`.
+/// The same address may lead to different repositories, as while its share is not mounted, and a repository may move to
+/// another address. So the fields that identify the node's [line](super::line) survive a change of the repository:
+/// `highest_serial`, `predecessor` and `fork`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct State {
@@ -60,9 +63,9 @@ pub struct State {
     pub is_unfinished: bool,
     /// The number of runs since the last success.
     pub attempts: u32,
-    /// Why the last run that has ended has failed.
+    /// The error of the last finished run, if that has failed.
     pub failure: Option<String>,
-    /// When the last run ended that saved every source.
+    /// The end of the last run that has saved every source.
     #[serde(with = "base::time::seconds")]
     pub succeeded: Option<UnixTime>,
     /// The sources that changed while that run read them.
@@ -89,7 +92,7 @@ pub struct State {
     pub highest_serial: u64,
     /// The predecessor that its last record names.
     pub predecessor: Option<Predecessor>,
-    /// The line that this node has begun because a copy of its disk has continued its own.
+    /// The new line that this node has begun because a copy of its disk has continued its old line.
     pub fork: Option<Fork>,
     /// Where the snapshots of each other node ended at the last run; `None` before the first run that wrote a record.
     pub others: Option<BTreeMap<String, Position>>,
@@ -99,13 +102,14 @@ pub struct State {
     pub omissions: Omissions,
 }
 
-/// A line whose snapshots have another id than their node.
+/// A line whose snapshots are tagged with another id than that of their node, so that they differ from those of a copy
+/// of its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Fork {
-    /// That id.
+    /// The id in the tags.
     pub node_id: String,
     pub predecessor: Predecessor,
-    /// Whether there was certainly such a copy. What 0.4.0 has stored does not show that.
+    /// Whether a copy of the disk has certainly existed. A fork that 0.4.0 has stored may be a false alarm.
     #[serde(default)]
     pub is_certain: bool,
 }
@@ -132,7 +136,7 @@ impl Setback {
     }
 }
 
-/// A second writer.
+/// Another computer that writes to the same repository.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Rival {
     pub node_id: String,
@@ -156,7 +160,7 @@ pub struct Omissions {
 }
 
 impl Omissions {
-    /// An omission that the owner may intend is an event, so it alerts only once.
+    /// The findings about these omissions. One that the owner may intend is an event, so that it alerts only once.
     fn findings(&self) -> Vec<Finding> {
         let event = |key: &str, names: &[String], text: String, remedy: &str| {
             Finding::event(Kind::Backup, format!("{key} {}", names.join(" ")), text, remedy)
@@ -226,7 +230,8 @@ impl LiveCause {
 }
 
 impl State {
-    /// This state if it is that of `repository`, otherwise only the identity of the line.
+    /// This state, if it belongs to `repository`. Otherwise a new state that keeps only the fields which identify the
+    /// line.
     #[must_use]
     pub fn of(self, repository: &str) -> State {
         if self.repository == repository {
@@ -243,7 +248,7 @@ impl State {
 
     /// When the next run is due; `None` if the schedule has no further time.
     pub fn due(&self, timetable: &Timetable, now: UnixTime) -> Option<UnixTime> {
-        // A run that lies in the future was made under a wrong clock, and must not hold up the next ones.
+        // A run that lies in the future was made under a wrong clock, and must not delay the next ones.
         let Some(began) = self.began.filter(|began| *began <= now) else { return Some(now) };
         let retry = match self.attempts {
             0 => None,
@@ -278,12 +283,14 @@ impl State {
         }
     }
 
-    /// The last run of this node, if a copy of its disk has written a record after that. A node whose disk is full cannot
-    /// store its serial number, and saves no settings either.
+    /// The serial number of this node's last run, if a copy of its disk has written a later record under the same id.
+    /// Only records in complete snapshots count. A node whose disk is full cannot store its serial number, but it saves
+    /// no settings either, so it does not mistake its own run for that of a copy.
     pub fn overtaken_at(&self, own_id: &str, all: &[Snapshot]) -> Option<u64> {
         let serial = self.serial?;
 
-        // 0.4.0 has counted from 1 in the repository that it made while the real one was away.
+        // Ignores the records from before the repository was found missing: 0.4.0 restarted at serial 1 in the
+        // repository that it made while the real one was unreachable.
         let is_since_the_loss = |it: &&Snapshot| self.lost.is_none_or(|lost| it.time > lost);
         let complete = all.iter().filter(|it| it.node_id == own_id && it.kind == copy::Kind::Complete);
         let mut records = complete.filter(is_since_the_loss).filter_map(|it| it.record.as_ref());
@@ -292,8 +299,8 @@ impl State {
 
     /// Detects a second writer among the snapshots of the repository.
     ///
-    /// The last run may have seen another repository, or an older copy of this one. What is new since then may thus be
-    /// old, and counts only if it is dated after this node's last record here.
+    /// The last run may have seen another repository, or an older copy of this one. A snapshot that was not there at
+    /// the last run may thus be old. In that case it counts only if it is dated after this node's last record here.
     pub fn observe(&mut self, own_id: &str, all: &[Snapshot], now: UnixTime) {
         let mut ends = line::ends(all);
         ends.remove(own_id);
@@ -329,7 +336,8 @@ impl State {
         self.check_failure = result.err().map(|cause| cause.to_string());
     }
 
-    /// The findings of a node that has the settings. None is an error: the node does its job without backups.
+    /// The findings of a node on which backups are configured. They are never errors: the node does its job without
+    /// backups.
     pub fn findings(&self, timetable: &Timetable, now: UnixTime, is_running: bool) -> Vec<Finding> {
         let warning = |key: &str, text: String, remedy: &str| Finding::warning(Kind::Backup, key, text, remedy);
         let mut all = Vec::new();
@@ -384,7 +392,7 @@ impl State {
     }
 }
 
-/// The remedy for a damaged repository. Without the option, restic reads no data.
+/// The remedy for a damaged repository. Without `--read-data`, restic checks only the metadata.
 pub const REPAIR: &str = "run 'restic check --read-data' on the repository, and see 'A damaged backup' in the manual";
 const INTERRUPTION: &str = "it was interrupted";
 
@@ -395,8 +403,8 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-/// The finding of a node without the settings, given the names of its volumes in `directory`. It alerts only once,
-/// because the owner may save them in another way.
+/// The finding of a node on which backups are not configured, given the names of its volumes in `directory`. It alerts
+/// only once, because the owner may save the volumes in another way.
 pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Option<Finding> {
     if volumes.is_empty() {
         return None;

@@ -1,4 +1,4 @@
-//! A repository for unit tests, which their runs fill.
+//! A fake repository for unit tests, with methods that add the snapshots of backup runs.
 
 use std::collections::BTreeMap;
 

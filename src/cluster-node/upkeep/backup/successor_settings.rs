@@ -1,4 +1,5 @@
-//! The node.yaml of a successor: that of its predecessor, except for what would keep the owner out.
+//! Makes the node.yaml of a node that is restored from a backup. It is that of its predecessor, except for the settings
+//! that would lock the owner out.
 
 use serde_json::{Map, Value, json};
 
@@ -7,10 +8,11 @@ use crate::rejoin;
 use config::inherited::{self, get, remove, set};
 use config::{NodeYaml, joined, tree};
 
-/// These belong to the computer and its place. The predecessor's could leave the successor without a network.
+/// The keys that are not restored, because they belong to the computer and its location. The predecessor's values could
+/// leave the successor without a network.
 const OF_THE_COMPUTER: [&str; 7] =
     ["network", "kernel_arguments", "gpu", "install", "identity", "discovery.advertise", "discovery.bind_addr"];
-/// The present values of these win. The saved ones apply where the present file has none.
+/// For these keys, the values of the new node's present node.yaml win. The saved values apply only where it has none.
 const PRESENT_FIRST: [&str; 5] = [
     "discovery.lan",
     "login.password_hash",
@@ -37,7 +39,7 @@ pub struct Files<'a> {
 /// The new node.yaml.
 pub struct Successor {
     pub content: Vec<u8>,
-    /// The keys whose saved value it does not have.
+    /// The keys whose saved value was not restored.
     pub left_out: Vec<&'static str>,
 }
 
@@ -51,39 +53,43 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
     let saved = stored_form(files.saved);
     let present = sections(&stored_form(files.present))?;
     let shared = files.shared.map(|shared| sections(&stored_form(shared))).transpose()?;
-    let own = NodeYaml::parse(files.present);
-    let old = NodeYaml::parse(&saved);
+    let present_file = NodeYaml::parse(files.present);
+    let saved_file = NodeYaml::parse(&saved);
 
-    // An attacker with write access to the repository can add a key, and the owner may have removed one. So the saved
-    // keys stay out if a living cluster.yaml is to bring the right ones.
-    let mut keys = own.login.keys.clone();
+    // Someone with write access to the repository could have added an SSH key, and the owner may have removed one since
+    // the backup. So the saved keys are left out if the running cluster's cluster.yaml will bring the right ones.
+    let mut keys = present_file.login.keys.clone();
     if keys.is_empty() || shared.is_none() || is_new_cluster {
-        keys.extend(old.login.keys.iter().filter(|key| !own.login.keys.contains(key)).cloned());
+        keys.extend(saved_file.login.keys.iter().filter(|key| !present_file.login.keys.contains(key)).cloned());
     }
-    let mut seeds = old.config.discovery.bootstrap_peers.clone();
-    let present_seeds = &own.config.discovery.bootstrap_peers;
-    seeds.extend(present_seeds.iter().filter(|seed| !old.config.discovery.bootstrap_peers.contains(seed)).cloned());
+    let mut seeds = saved_file.config.discovery.bootstrap_peers.clone();
+    let present_seeds = &present_file.config.discovery.bootstrap_peers;
+    seeds.extend(
+        present_seeds.iter().filter(|seed| !saved_file.config.discovery.bootstrap_peers.contains(seed)).cloned(),
+    );
 
     let mut unrestored = OF_THE_COMPUTER.to_vec();
-    if old.firewall.closes_ssh() {
+    if saved_file.firewall.closes_ssh() {
         unrestored.push("firewall");
     }
 
     let edited = tree::edit(&saved, |file| {
-        let chosen = file.clone();
+        let own_values = file.clone();
+        // The values of the saved cluster.yaml apply until the cluster's own file arrives.
         if let Some(shared) = &shared {
             inherited::stand_in(file, shared);
         }
         for key in PRESENT_FIRST {
             let Some(value) = get(&present, key) else { continue };
-            if key.starts_with("roles.") && shared.is_some() && get(&chosen, key).is_none() {
+            if key.starts_with("roles.") && shared.is_some() && get(&own_values, key).is_none() {
                 inherited::set_stand_in(file, key, value);
             } else {
                 set(file, key, value.clone());
             }
         }
 
-        let disks = [&chosen, &present].into_iter().filter_map(|file| get(file, "disks")?.as_object()).flatten();
+        // The disks of both files. For the same mount point, the present file wins.
+        let disks = [&own_values, &present].into_iter().filter_map(|file| get(file, "disks")?.as_object()).flatten();
         let disks = Map::from_iter(disks.map(|(point, disk)| (point.clone(), disk.clone())));
         if !disks.is_empty() {
             set(file, "disks", disks.into());
@@ -107,14 +113,15 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
     let rejoining = rejoin::rejoining(&edited, &invitation)?;
 
     // Without `bootstrap`, a node that is alone gets a warning.
-    let stays_alone = files.manifest.members.is_empty() && old.config.discovery.bootstrap == Some(true);
+    let stays_alone = files.manifest.members.is_empty() && saved_file.config.discovery.bootstrap == Some(true);
     let content = tree::edit(rejoining.as_bytes(), |file| {
         if stays_alone {
             set(file, "discovery.bootstrap", json!(true));
         }
     })?;
 
-    let [before, after] = [&old, &own].map(|file| serde_json::to_value(&file.config).unwrap_or_default());
+    let [before, after] =
+        [&saved_file, &present_file].map(|file| serde_json::to_value(&file.config).unwrap_or_default());
     let left_out = unrestored.into_iter().filter(|key| loses_value(key, &before, &after)).collect();
     Ok(Successor { content, left_out })
 }

@@ -48,10 +48,11 @@ impl Wanted<'_> {
         present.filter(|it| it.kind.has_data()).or_else(|| line.best_copy())
     }
 
-    /// The line from which the node of `own` restores without being told; `None` if no line has the source.
+    /// The line from which this node restores if the owner names none; `None` if no line has the source. `own` is this
+    /// node's line.
     ///
-    /// A node that was reinstalled has a line of its own, and its fresh files are seldom the wanted ones. A successor
-    /// has had its line chosen.
+    /// A node that was reinstalled has a line of its own, and its fresh files are seldom the wanted ones, so the other
+    /// lines are candidates too. For a successor, the line was already chosen at its restore.
     ///
     /// # Errors
     /// Several lines have the source.
@@ -60,7 +61,8 @@ impl Wanted<'_> {
         let mut lines = line::all(all);
         match self.in_line(&own) {
             None => {}
-            // At that time this node was its predecessor, whose backups may go on beyond the restored one.
+            // The wanted time is before this node's restore. The predecessor's whole line is used, since it may go on
+            // beyond the restored backup.
             Some(inherited) if inherited.node_id != own_id && self.moment.until.is_some() => {
                 return Ok(Some(Line::of(all, &inherited.node_id, None)));
             }
@@ -75,7 +77,8 @@ impl Wanted<'_> {
         line::only(candidates.collect(), own_id, |line| line.of_sources(|it| self.matches(it)))
     }
 
-    /// Another directory of the claim that the run of `chosen` has saved too, unless `chosen` is the present one.
+    /// The snapshot of another directory of the same claim, from the run that has made `chosen`. `None` if `chosen` is
+    /// of the claim's present directory.
     pub fn rival<'a>(&self, line: &Line<'a>, chosen: &Snapshot) -> Option<&'a Snapshot> {
         if chosen.path.rsplit('/').next() == self.present {
             return None;

@@ -1,7 +1,8 @@
 //! Chooses the k3s of a machine whose node.yaml names no binary, from the [list](super::releases) of its image.
 //!
-//! The minor version changes only by `k3s_version`, and cluster.yaml orders those turns. A patch release comes by
-//! itself once its image is proven: on the servers first, one at a time under the lease, until it fails on one machine.
+//! The minor version changes only with `k3s_version`, and the machines then take turns as for any change of
+//! cluster.yaml. A patch release is installed automatically once the image that lists it has passed its trial. The
+//! servers take it first, one at a time under the lease. The rollout stops when it fails on one machine.
 #![expect(clippy::result_large_err, reason = "the error is a finding, and rare")]
 
 use std::fmt::{self, Display, Formatter};
@@ -22,7 +23,7 @@ pub struct Member {
     pub is_server: bool,
     /// Whether gossip shows it as alive.
     pub is_alive: bool,
-    /// Its answer; `None` if it has given none. An older version tells nothing.
+    /// Its answer about its k3s; `None` if it has given none. An older node-agent gives none.
     pub report: Option<VersionReport>,
 }
 
@@ -78,7 +79,7 @@ impl Choice {
     }
 }
 
-/// Chooses. `members` asks the other nodes, which a machine at rest does not do.
+/// Chooses the k3s. `members` asks the other nodes, and is called only if the machine may have to change its k3s.
 pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() -> Vec<Member>) -> Choice {
     let Situation { pinned, own, former, tried, chosen, is_server, may_found, is_calm } = situation;
     let own = match (own, pinned) {
@@ -90,7 +91,7 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
         }
     };
 
-    // A rollback of the image brings an older list, and must not lower k3s.
+    // Only a newer release is taken: a rollback of the image brings an older list, which must not downgrade k3s.
     let Some(patch) = releases.of_minor(own.minor).ok().filter(|it| it.version > own) else { return Choice::Stay };
     if tried == Some(patch.binary.sha256) {
         return Choice::Patch(patch.clone());
@@ -99,7 +100,8 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
         return Choice::Stay;
     }
 
-    // A new choice would forget the delays after failed downloads and drains, so only a failure ends this one.
+    // A release that is chosen already stays chosen unless it has failed on a member. Choosing it anew would reset the
+    // delays after failed downloads and drains.
     let members = members();
     let cause = if chosen == Some(patch.binary.sha256) {
         failure(patch.version, &members).map(|failure| failure.to_string())
@@ -109,7 +111,7 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
     cause.map_or_else(|| Choice::Patch(patch.clone()), Choice::Held)
 }
 
-/// The release of a machine without a k3s. It gets no trial, and there is none to go back to.
+/// The release for a machine without a k3s. It gets no trial, since there is no earlier k3s to go back to.
 fn first_release<'a>(
     releases: &'a Releases,
     minor: Option<u32>,
@@ -158,7 +160,8 @@ impl Display for Failure {
     }
 }
 
-/// A member tells only its last failure, so that also stands for the earlier releases of the same minor version.
+/// A member on which `patch` has failed. A member reports only its last failure, so a failed release also stands for
+/// the earlier releases of the same minor version.
 fn failure(patch: Version, members: &[Member]) -> Option<Failure> {
     members.iter().find_map(|member| {
         let failed = member.report?.failed.filter(|failed| failed.minor == patch.minor && *failed >= patch)?;

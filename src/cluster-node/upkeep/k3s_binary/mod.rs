@@ -1,10 +1,10 @@
 //! Decides how a machine gets the k3s that node.yaml names: where it fetches it, when it switches to it, and which
 //! stored binaries it removes. `node-agent k3s --fetch` performs the actions.
 //!
-//! A binary is stored under its checksum, and only once it is whole and verified. A switch judges it, takes the lease,
-//! records the checks that pass, drains, stores the [`trial::Trial`], selects, restarts and uncordons. It then expects
-//! the same checks, or goes back. From the stored trial on, each step outlives the process, so a successor completes
-//! the switch.
+//! A binary is stored under its checksum, and only once it is whole and verified. A switch checks the binary against
+//! the node's data, takes the lease, records the checks that pass, drains, stores the [`trial::Trial`], selects,
+//! restarts and uncordons. It then expects the same checks to pass, or goes back. Once the trial is stored, each step
+//! is recorded outside of the process, so the next run of the unit completes an interrupted switch.
 
 pub mod choice;
 mod keeper;
@@ -26,6 +26,7 @@ pub use keeper::Keeper;
 /// The architecture of this program, as node.yaml names it.
 pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
+/// The state of the unit `k3s`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Service {
     /// It is skipped, stopped or failed.
@@ -37,6 +38,7 @@ pub enum Service {
     Up,
 }
 
+/// The state of the machine at one step of the [`Keeper`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     /// How long the unit has run. All times of the [`Keeper`] count from that start.
@@ -52,9 +54,9 @@ pub struct Facts {
     /// Whether k3s has ever run on this machine.
     pub has_run: bool,
     pub service: Service,
-    /// A number that grows with each start of that unit.
+    /// A number that grows with each start of the unit `k3s`.
     pub starts: u32,
-    /// Whether the node has a finding about that unit.
+    /// Whether the node has a finding that the unit `k3s` keeps restarting.
     pub keeps_restarting: bool,
     /// Whether the owner has confirmed the change that names the wanted binary.
     pub is_confirmed: bool,
@@ -93,7 +95,7 @@ pub enum Action {
     RepeatChecks,
     /// Write [`Keeper::trial`] to the disk.
     StoreTrial,
-    /// Judge the binary before the trial, and select it. `None` is that of the image.
+    /// Check that the binary from before the trial may run on the data, and select it. `None` is the image's binary.
     GoBack(Option<Checksum>),
     Drain,
     /// Set [`Facts::must_restart`], and make this binary the program `k3s`.
@@ -137,8 +139,9 @@ pub enum Switch {
     Failed(String),
 }
 
-/// The stored binary that a boot selects; `None` leaves the k3s of the image, if any. `last` was selected before. The
-/// wanted binary replaces no other here, because it would skip the judge and its trial.
+/// The stored binary that a boot selects; `None` leaves the k3s of the image, if any. `last` is the binary that was
+/// selected before. The wanted binary is selected only if there is no other k3s, because a boot can neither check it
+/// against the data nor try it.
 pub fn select_at_boot(
     named: &K3sBinary,
     stored: &BTreeSet<Checksum>,

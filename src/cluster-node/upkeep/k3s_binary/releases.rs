@@ -88,7 +88,8 @@ impl Releases {
         self.all.iter().find(|release| release.binary.sha256 == binary).map(|release| release.version)
     }
 
-    /// The warning about a k3s that is older than every listed minor version. `is_listed`: the list chooses it.
+    /// The warning about a k3s that is older than every listed minor version. `is_listed` is true if this machine takes
+    /// its k3s from the list.
     pub fn end_of_patches(&self, running: Version, is_listed: bool) -> Option<Finding> {
         if running.minor >= self.all.first()?.version.minor {
             return None;

@@ -1,5 +1,5 @@
 //! What an image supplies for Kubernetes, and whether that is enough for this machine. An image that lacks something is
-//! refused as an upgrade. If an older image has installed it, its trial boot fails.
+//! refused as an upgrade. If an older image without this check has installed it, its trial boot fails.
 
 use super::ARCHITECTURE;
 use config::k3s_binary::KEY;

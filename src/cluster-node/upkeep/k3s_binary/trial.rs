@@ -15,7 +15,7 @@ pub struct Trial {
     pub binary: Checksum,
     /// The binary before it; `None` for that of the image.
     pub previous: Option<Checksum>,
-    /// The checks that have passed with that one; none if it was not up.
+    /// The checks that have passed with the previous binary; empty if that was not up.
     pub before: BTreeSet<Check>,
     /// How far the trial is.
     pub phase: Phase,
@@ -31,11 +31,12 @@ pub enum Phase {
     Failed(String),
     /// It has failed, and the previous binary cannot use the data any more.
     Stuck(String),
-    /// The same, and node.yaml has named another binary since.
+    /// Like `Stuck`, but node.yaml has named another binary since.
     Withdrawn(String),
 }
 
-/// After a rollback of the image, 0.3.0 reads this file. It would refuse a later check in `before`.
+/// The stored form of a [`Trial`]. After a rollback of the image, 0.3.0 reads this file, and would refuse an unknown
+/// check in `before`. So newer checks are in `later_checks`.
 #[derive(Deserialize, Serialize)]
 struct Stored {
     binary: Checksum,

@@ -44,8 +44,10 @@ impl DnsOption {
     /// Parses the payload of `RTM_NEWNDUSEROPT`; `None` if it is another option, or malformed.
     pub fn parse(payload: &[u8]) -> Option<DnsOption> {
         let (header, rest) = payload.split_first_chunk::<HEADER_BYTES>()?;
+        // `struct nduseroptmsg`: family, padding, the length of the options, the interface index, and the ICMPv6 type.
         let [_, _, l0, l1, i0, i1, i2, i3, ROUTER_ADVERTISEMENT, ..] = *header else { return None };
         let option = rest.get(..usize::from(u16::from_ne_bytes([l0, l1])))?;
+        // The option: type, length, two reserved bytes, and the lifetime.
         let (&[kind, _, _, _, t0, t1, t2, t3], body) = option.split_first_chunk::<8>()?;
 
         let values = match kind {

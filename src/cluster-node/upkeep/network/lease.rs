@@ -43,8 +43,8 @@ impl Lease {
         if routes.is_empty() {
             routes = classless_routes(&text("msstaticroutes"), address);
         }
-        // RFC 3442 has a client with classless routes ignore the option Router. Many servers leave the default route
-        // out of them, so the router stays in that case, as with NetworkManager.
+        // By RFC 3442, a client with classless routes ignores the option Router. Many servers leave the default route
+        // out of the classless routes, so the router is still used in that case, as NetworkManager does.
         let has_default_route = routes.iter().any(|route| route.to.1 == 0);
         if !has_default_route && let Some(router) = hosts("router").first().copied() {
             let via = if router == address { None } else { Some(router) };

@@ -109,7 +109,7 @@ impl LinkPlan {
         self.addresses.is_empty() && !self.is_unnumbered
     }
 
-    /// The interface that has the carrier.
+    /// The physical interface, which has the carrier.
     pub fn interface(&self) -> &str {
         self.vlan.as_ref().map_or(&self.name, |vlan| &vlan.parent)
     }

@@ -60,7 +60,7 @@ impl NetworkState {
     pub fn problems(&self) -> Vec<Finding> {
         let warning = |key, message| Finding::from_message(Severity::Warning, Kind::Network, key, message);
 
-        // The stored plan has only the messages.
+        // The stored plan has only the texts of these messages, so their keys are derived from the texts.
         let missing = self.plan.missing.iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Network, text));
         let mut problems: Vec<Finding> = self.failures.iter().cloned().chain(missing).collect();
 

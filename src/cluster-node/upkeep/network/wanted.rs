@@ -79,19 +79,20 @@ pub fn steps(owned: &KernelState, wanted: &KernelState) -> Vec<(String, Step)> {
     let stale: Vec<_> =
         owned.iter().rev().filter(|entry| !wanted.contains(entry) && !is_replaced_mtu(entry, wanted)).collect();
 
-    // With an interface's last address the kernel removes all its routes, also those of other programs. So the new
-    // addresses come first, unless the interface is about to be created anew.
-    let loses =
+    // When an interface loses its last address, the kernel removes all its routes, including those of other programs.
+    // So new addresses are set before the stale ones are removed, unless the interface is a VLAN that is about to be
+    // created anew.
+    let has_stale =
         |link: &String, is_kind: fn(&Item) -> bool| stale.iter().any(|(name, item)| name == link && is_kind(item));
-    let early = wanted.iter().filter(|(link, item)| {
+    let early_addresses = wanted.iter().filter(|(link, item)| {
         matches!(item, Item::Address(_))
-            && loses(link, |item| matches!(item, Item::Address(_)))
-            && !loses(link, |item| matches!(item, Item::Vlan(_)))
+            && has_stale(link, |item| matches!(item, Item::Address(_)))
+            && !has_stale(link, |item| matches!(item, Item::Vlan(_)))
     });
 
     let set = |(link, item): &(String, Item)| (link.clone(), Step::Set(item.clone()));
     let removals = stale.iter().map(|(link, item)| (link.clone(), Step::Remove(item.clone())));
-    early.map(set).chain(removals).chain(wanted.iter().map(set)).collect()
+    early_addresses.map(set).chain(removals).chain(wanted.iter().map(set)).collect()
 }
 
 /// Whether an item is an MTU, and `wanted` has an MTU for the same interface. Setting an MTU can reset the NIC, so a

@@ -2,7 +2,7 @@
 //!
 //! A command only states which file is wanted, and the unit `node-yaml` converges on it. A change that can cut the
 //! owner off is a *trial*: it is in effect, but is stored only when it is confirmed. So a reboot or a power cut rolls
-//! it back as the timeout does, without any write.
+//! it back without any write, just as the timeout does.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub struct State {
     confirmed: Vec<u8>,
     /// The cluster.yaml to which a trial rolls back.
     shared: Option<Layer>,
-    /// The SSH keys of the newest version of cluster.yaml. No rollback concerns them.
+    /// The SSH keys of the newest version of cluster.yaml. A rollback never changes them.
     keys: Option<SharedKeys>,
     trial: Option<UnconfirmedTrial>,
     /// The wanted node.yaml, merged with the wanted cluster.yaml.
@@ -48,11 +48,12 @@ pub struct State {
     /// Whether the partition has yet to get the confirmed file back, after a change that has failed.
     #[serde(default)]
     pub must_restore: bool,
-    /// The file that the units have, once `due` is done.
+    /// The merged file that the units have, once the effects in `due` are performed.
     active: Vec<u8>,
     /// The effects of an activation that has not finished.
     due: Option<BTreeSet<Effect>>,
-    /// When the last activation has reached the kernel, in clock ticks since boot; `None` if it has not yet.
+    /// When the units have applied the last activation to the kernel, in clock ticks since boot; `None` if they have
+    /// not yet.
     activated_ticks: Option<u64>,
     /// Whether the last trial has timed out.
     is_rolled_back: bool,
@@ -62,7 +63,8 @@ pub struct State {
     /// The checks that have passed before the owner's last trial, if that changes the network or the firewall.
     #[serde(default)]
     pub worked_before: BTreeSet<Check>,
-    /// Whether the trial of cluster.yaml leaves out all but the SSH keys, because the rest is stopped.
+    /// Whether the trial of cluster.yaml applies only the SSH keys, because the other settings have failed on a
+    /// machine.
     #[serde(default)]
     tries_only_keys: bool,
     /// Whether the first cluster.yaml has come in this boot, and the owner has not changed node.yaml since.
@@ -92,7 +94,8 @@ struct Postponement {
     #[serde(with = "base::time::seconds")]
     until: Time,
     cause: String,
-    /// The checks that must pass again first. Else the next trial would take the last one's damage for an old fault.
+    /// The checks that must pass again before the next trial. Otherwise that trial would take the damage from the last
+    /// one for an old fault.
     #[serde(default)]
     awaited: BTreeSet<Check>,
 }
@@ -156,8 +159,9 @@ pub enum Step {
     Wait(Option<Time>),
 }
 
-/// Whether `former` may replace `content` again after a failure.
-/// A removed login or address must not come back, and a role or a binary may have changed the data of k3s.
+/// Whether `former` may automatically replace `content` again after a failure. It may not if the change can cut the
+/// owner off, since a removed login or address must not come back. Nor may it if a key below `roles` has changed, since
+/// a role or a binary may have changed the data of k3s.
 fn is_reversible(former: &[u8], content: &[u8]) -> bool {
     !Difference::between(former, content).can_cut_off
         && changed_keys(former, content).iter().map(|key| as_written(key)).all(|key| !key.starts_with("roles."))
@@ -169,13 +173,13 @@ impl State {
         State::booted_with(content, None)
     }
 
-    /// The same, with the cluster.yaml that is in effect.
+    /// Like [`State::booted`], with the cluster.yaml that is in effect.
     pub fn booted_with(content: &[u8], shared: Option<Layer>) -> State {
         let merged = shared_config::effective(content, shared.as_ref());
         State { confirmed: content.to_vec(), shared, active: merged.clone(), merged, ..State::default() }
     }
 
-    /// The same, with the stored versions of cluster.yaml.
+    /// Like [`State::booted`], with the stored versions of cluster.yaml.
     pub fn booted_from(content: &[u8], history: &History) -> State {
         let mut state = State::booted_with(content, history.layer().cloned());
         state.follow_keys(history);
@@ -260,20 +264,20 @@ impl State {
         self.merge();
     }
 
-    /// The confirmed node.yaml with its copies of the shared values; `None` if it has exactly those.
+    /// The confirmed node.yaml with up-to-date copies of the values of cluster.yaml; `None` if it has them already.
     pub fn mirrored(&self) -> Option<Vec<u8>> {
         self.with_copies(&self.confirmed)
     }
 
-    /// A node.yaml with its copies of the shared values; `None` if it has exactly those.
+    /// The node.yaml `own` with up-to-date copies of the values of cluster.yaml; `None` if it has them already.
     pub fn with_copies(&self, own: &[u8]) -> Option<Vec<u8>> {
         let Some(keys) = &self.keys else { return self.shared.as_ref()?.mirrored(own) };
         let settings = self.shared.clone().and_then(|layer| Layer { replaces_keys: false, ..layer }.mirrored(own));
         keys.mirrored(settings.as_deref().unwrap_or(own)).or(settings)
     }
 
-    /// Like [`State::with_copies`]. A file that is older than cluster.yaml also loses the values that the two have in
-    /// common, so that those follow later versions.
+    /// Like [`State::with_copies`]. If the machine has just got its first cluster.yaml, node.yaml also loses the values
+    /// that the two files have in common, so that those values follow later versions of cluster.yaml.
     pub fn following(&self, own: &[u8]) -> Option<Vec<u8>> {
         let reduced = match &self.shared {
             Some(layer) if self.is_newly_shared => common_values::without(own, layer.file.as_bytes()),
@@ -329,7 +333,7 @@ impl State {
         }
     }
 
-    /// Has the agent judge the wanted node.yaml, which has replaced `former` and restarts k3s.
+    /// Begins a trial by the agent's checks for the wanted node.yaml, which has replaced `former` and restarts k3s.
     pub fn begin_checked_trial(&mut self, now: Time, former: &[u8], before: &Examination) {
         let is_safe = self.trial.is_none() && is_reversible(former, &self.confirmed);
         let subject = Subject::Own(is_safe.then(|| former.to_vec()));
@@ -341,8 +345,8 @@ impl State {
         });
     }
 
-    /// The [`CheckedTrial`] of the stored node.yaml, if that has a way back. The result has no times, so that its
-    /// file is written only once.
+    /// The [`CheckedTrial`] of the stored node.yaml, to be stored for the next boot; `None` unless the former file can
+    /// come back. The times in the result are reset, so that it stays the same, and its file is written only once.
     pub fn unproven(&self) -> Option<Unproven> {
         let checked_trial = self.checked_trial.clone().filter(|it| matches!(it.subject, Subject::Own(Some(_))))?;
         Some(Unproven { content: self.confirmed.clone(), checked_trial: checked_trial.rebooted(Time::ZERO) })
@@ -386,8 +390,10 @@ impl State {
         self.is_converged() && self.activated_ticks.is_some()
     }
 
+    /// Computes `merged` from the wanted node.yaml, the wanted cluster.yaml and the shared SSH keys.
     fn merge(&mut self) {
-        // The owner's login proves nothing about k3s, whose settings need the lease and a trial by the checks.
+        // A trial that the owner confirms keeps the old settings of k3s. The owner's login proves nothing about k3s,
+        // whose settings need the lease and a trial by the checks.
         let by_owner = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
         let tried = by_owner.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
         let only_keys = match by_owner {
@@ -400,7 +406,8 @@ impl State {
         let merged = only_keys
             .unwrap_or_else(|| shared_config::effective(self.wanted(), tried.as_ref().or(self.wanted_shared())));
 
-        // The owner tries the keys of the next version, unless another version has arrived meanwhile.
+        // The trial's own SSH keys apply if its version is the child of the newest one. If another version has arrived
+        // meanwhile, the keys of that version apply.
         let newest = self.keys.as_ref().map(|keys| keys.origin.digest);
         let tries_next = self.shared_trial().is_some_and(|trial| trial.link.statement.parent == newest);
         self.merged = if tries_next { merged } else { self.with_keys(merged) };
@@ -431,7 +438,8 @@ impl State {
         self.due.is_none() && self.active == self.merged
     }
 
-    /// Decides on a new file. It is compared with the confirmed one, so that a harmless change cannot confirm a trial.
+    /// Decides whether a new file is stored at once, or tried. It is compared with the confirmed file and not with the
+    /// one on trial, so that a harmless further change cannot confirm a trial.
     pub fn propose(&self, content: &[u8]) -> Result<Procedure, Vec<Mistake>> {
         let mistakes = NodeYaml::parse(content).mistakes_alone();
         if !mistakes.is_empty() {

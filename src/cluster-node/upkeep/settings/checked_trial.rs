@@ -31,14 +31,15 @@ pub struct Examination {
     pub switch: Switch,
 }
 
+/// What a [`CheckedTrial`] judges.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Subject {
     /// A version of cluster.yaml. Its failure leads to this stop.
     Shared(Stop),
-    /// A node.yaml, with the one before it if that is a safe way back.
+    /// A node.yaml, with the previous file if the machine may safely go back to that.
     Own(Option<Vec<u8>>),
-    /// The former settings, after a trial. If they work, the trial has not failed by another computer's fault, and this
-    /// stop applies.
+    /// The former settings, after a trial has failed. If they work, the failure was not caused by another computer, and
+    /// this stop is recorded.
     Rollback(Option<Stop>),
 }
 
@@ -75,7 +76,7 @@ pub enum Verdict {
 /// What the next boot needs to resume the trial of a node.yaml.
 #[derive(PartialEq, Eq, Deserialize, Serialize)]
 pub struct Unproven {
-    /// That file.
+    /// The node.yaml that is on trial.
     pub(super) content: Vec<u8>,
     #[serde(rename = "probation")]
     pub(super) checked_trial: CheckedTrial,
@@ -119,7 +120,7 @@ impl CheckedTrial {
         CheckedTrial { subject, judge: Judge::until(deadline), began: now, ..self }
     }
 
-    /// When it has failed, unless it is good by then.
+    /// The time at which the trial fails, unless it has passed by then.
     pub fn deadline(&self) -> Time {
         self.judge.deadline
     }
@@ -136,7 +137,7 @@ impl CheckedTrial {
         self.effects.contains(&Effect::K3s)
     }
 
-    /// The verdict, if there is one. An `examination` must be of the time after the units have got the change.
+    /// The verdict, if there is one. An `examination` must have been made after the units have got the change.
     pub fn judge(&mut self, now: Time, examination: Option<&Examination>) -> Option<Verdict> {
         // The unit `node-yaml` rolls back at this time, whatever the checks say.
         if now >= self.deadline() {
@@ -148,7 +149,8 @@ impl CheckedTrial {
             _ if !self.effects.contains(&Effect::K3sBinary) => {}
             Switch::Done => {}
             Switch::Failed(cause) => return Some(Verdict::Bad(Problem::own(cause))),
-            // k3s has restarted with the other settings, and no second machine may get those without a verdict.
+            // The trial goes on: k3s has restarted with the other new settings, and they need a verdict before a second
+            // machine gets them.
             Switch::Postponed(_) if self.has_k3s_settings() => {}
             Switch::Postponed(cause) => return Some(Verdict::Postponed(cause.clone())),
             Switch::Running => {

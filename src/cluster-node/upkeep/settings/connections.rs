@@ -16,11 +16,12 @@ pub fn allowed_keys(state: &State) -> BTreeSet<String> {
     lines.filter_map(|line| fingerprint_of_line(&line)).collect()
 }
 
-/// The fingerprint with which the process `pid` of dropbear has last let root in.
+/// The fingerprint of the key with which root has last logged in through the dropbear process `pid`.
 pub fn logged_key(log: &str, pid: i32) -> Option<&str> {
     let process = format!("[{pid}] ");
     let is_login = |line: &&str| line.contains("Pubkey auth succeeded for 'root'");
     let begins = |line: &&str| line.contains("Child connection from");
+    // Reads the log backwards to the start of the connection, since an earlier process may have had the same pid.
     let mut own = log.lines().rev().filter(|line| line.contains(&process)).take_while(|line| !begins(line));
     own.find(is_login)?.split(' ').find(|word| word.starts_with("SHA256:"))
 }

@@ -114,7 +114,8 @@ impl Difference {
         difference.add(difference.changes_firewall, &[Effect::Agent], true);
         difference.add(old.k3s_binary != new.k3s_binary || old.proxies != new.proxies, &[Effect::K3sBinary], false);
 
-        // The units report the mistakes of the file with which they have started, or have failed by them.
+        // A unit restarts if the mistakes in its part have changed: it reports the mistakes of the file with which it
+        // has started, or has failed because of them.
         let differ = |part| old.mistakes_in(part) != new.mistakes_in(part);
         difference.add(differ(Part::Network), &[Effect::Network], false);
         difference.add(differ(Part::Firewall), &[Effect::Agent], false);
@@ -139,6 +140,7 @@ impl Difference {
         self.changes_network() || self.changes_firewall
     }
 
+    /// If `applies`, adds the `effects`, and records whether the change can cut the owner off.
     fn add(&mut self, applies: bool, effects: &[Effect], can_cut_off: bool) {
         if applies {
             self.effects.extend(effects);
@@ -163,7 +165,8 @@ fn needs_trial(key: &str) -> bool {
     !effects.is_empty() || ["firewall", "login", "network", k3s_binary::KEY].iter().any(|it| key.starts_with(it))
 }
 
-/// The owner writes some sections at the top level, and the node stores them below `roles.capabilities`.
+/// The key as the owner writes it. The owner writes some sections at the top level, which the node stores below
+/// `roles.capabilities`.
 pub fn as_written(key: &str) -> &str {
     let is_moved = |inner: &&str| inner.split('.').next().is_some_and(|name| MOVED_KEYS.contains(&name));
     key.strip_prefix("roles.capabilities.").filter(is_moved).unwrap_or(key)
@@ -194,7 +197,8 @@ fn consequences(key: &str) -> (&'static [Effect], bool) {
 pub(super) fn values(file: &NodeYaml) -> BTreeMap<String, Value> {
     let mut values = BTreeMap::new();
     let mut config = file.config.clone();
-    // The section as it is written may have a password below a wrong key.
+    // Keeps only the password's hash of `login`. The section as it is written may have a password below a misspelt key,
+    // which would be shown.
     config.login = file.login.password_hash.as_ref().map(|hash| serde_json::json!({"password_hash": hash.as_str()}));
     flatten("", serde_json::to_value(config).unwrap_or_default(), &mut values);
     values.retain(|key, _| !key.starts_with(inherited::KEY));

@@ -1,7 +1,7 @@
-//! The last good node.yaml for an image of 0.1.0c, which the boot menu starts without any check.
+//! Makes the last good node.yaml readable for an image of 0.1.0c, which the boot menu starts without any check.
 //!
-//! That image refuses a file with a later key, and would lose its addresses or its cluster. So the file that it reads
-//! lacks those keys, and a second file has the whole text.
+//! That image refuses a file with a key that it does not know, and would lose its addresses or its cluster. So the file
+//! that it reads lacks those keys, and a second file has the whole text.
 
 use serde_json::Value;
 

@@ -13,7 +13,7 @@ use findings::{Finding, Kind, Severity, key_of};
 /// A row for each setting: its key, its source, and its value unless that is a secret. `variable` reads the environment.
 pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option<String>) -> Vec<[String; 3]> {
     let mut file = NodeYaml::parse(&shared_config::effective(own, layer));
-    let written = values(&file);
+    let without_environment = values(&file);
     // The rows show what the valid variables set. An invalid one is no error of this listing.
     drop(file.apply_environment(variable));
 
@@ -27,7 +27,7 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
     let mut rows = Vec::new();
     for (key, value) in values(&file) {
         let source = match sources.iter().find(|(_, keys)| keys.contains_key(plain(&key))) {
-            _ if written.get(&key) != Some(&value) => "environment",
+            _ if without_environment.get(&key) != Some(&value) => "environment",
             Some((name, _)) => *name,
             None => "default",
         };

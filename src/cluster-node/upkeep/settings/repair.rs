@@ -1,7 +1,7 @@
 //! Decides whether a file on a stick may replace the node.yaml of a machine.
 //!
-//! The file must be named for this machine, so neither an install stick nor another node's disk changes anything. It
-//! must have the machine's cluster key, so a stranger's stick does not either.
+//! The file must be named for this machine, so that neither an install stick nor another node's disk changes anything.
+//! It must also have the machine's cluster key, so that a stranger's stick changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ impl Machine {
         if !mistakes.is_empty() {
             return Err(joined(&mistakes).into());
         }
-        // A machine that has never had a key is in no cluster, and nothing could be proved to it.
+        // A machine that has never had a key is in no cluster, and accepts any file, since it has no key to compare.
         if self.keys.is_empty() || keys_of(&file.config).any(|key| self.keys.contains(&key)) {
             return Ok(());
         }
@@ -65,8 +65,9 @@ fn keys_of(config: &Config) -> impl Iterator<Item = Zeroizing<Vec<u8>>> {
     config.cluster.auth_key.iter().map(AuthKey::gossip_key).chain(config.discovery.encrypt_key.clone())
 }
 
-/// The finding about a key of `config` that an expelled node may know. Until the cluster has a new key, there is none.
-/// It is a note, because an ordinary `remove` leaves the same statements as the expulsion of a stolen machine.
+/// The finding if `config` has a former key of the cluster that an expelled node may know. There is none until the
+/// cluster has a new key. It is only a note, because an ordinary `remove` leaves the same statements as the expulsion
+/// of a stolen machine.
 pub fn leaked_key(config: &Config, membership: &Stored) -> Option<Finding> {
     let ledger = membership.ledger();
     let keys = keys_of(config).filter_map(|key| Secret::new(&key));

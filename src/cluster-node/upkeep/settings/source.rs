@@ -57,7 +57,8 @@ pub fn select(files: &[Listed]) -> (Option<&str>, Option<Misnamed>) {
     let exact = files.iter().find(|file| file.name.eq_ignore_ascii_case(FILE));
     let similar = || files.iter().filter(|file| is_similar(&file.name));
     let newest = similar().max_by_key(|file| file.modified);
-    // An editor's backup looks newer once a machine with an earlier clock has rewritten node.yaml.
+    // An editor's backup file is not reported. It may look newer if a machine whose clock is behind has rewritten
+    // node.yaml.
     let is_backup = |file: &&Listed| [".bak", "~"].iter().any(|end| file.name.to_ascii_lowercase().ends_with(end));
     let rival = similar().filter(|file| !is_backup(file)).max_by_key(|file| file.modified);
 
@@ -84,9 +85,9 @@ pub struct Choice<'a> {
     pub problem: Option<Finding>,
 }
 
-/// Chooses between the file of the partition, or the reason why it cannot be read, and the last good one. Without a
-/// last good one, the valid sections of a bad file apply. With `CLUSTER_AUTH_KEY` on the kernel's command line, the file
-/// needs no key.
+/// Chooses between `own`, the file of the partition or the reason why it cannot be read, and the last good file.
+/// Without a last good file, the valid sections of a bad file apply. With `CLUSTER_AUTH_KEY` on the kernel's command
+/// line, the file needs no key.
 pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_key_variable: bool) -> Choice<'a> {
     // Another image may have stored the file, with values that this one refuses.
     let last_good = last_good.filter(|content| NodeYaml::parse(content).is_bootable());
@@ -95,7 +96,8 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
         Err(cause) => (legacy_key::of(cause), cause.to_owned()),
         Ok(content) => {
             let file = NodeYaml::parse(content);
-            // An unknown key may be the wrong name of the section that is gone.
+            // If the file has a mistake and lacks a section that the last good file has, an unknown key may be that
+            // section misspelt.
             let is_misnamed = !file.mistakes.is_empty() && last_good.is_some_and(|last| lacks_section(content, last));
             let is_valid = !is_misnamed && !file.mistakes.iter().any(Mistake::invalidates);
             let lacks_key = !has_key_variable && file.missing_key().is_some();

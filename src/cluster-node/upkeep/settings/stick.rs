@@ -1,5 +1,5 @@
-//! The node.yaml of a stick that has installed a machine. It no longer erases, and a correction of it applies to that
-//! machine.
+//! The node.yaml of a stick that has installed a machine. Its permission to erase a disk is withdrawn, and a later
+//! correction of the file applies to that machine.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -60,7 +60,7 @@ pub fn accepts_correction(machine: &Machine, content: &[u8]) -> base::Result<()>
 }
 
 /// The file with `install: if-empty` in place of `erase`; `None` if it does not erase. All other bytes stay, unless the
-/// word is an alias or has an escape.
+/// word is written as a YAML alias or with an escape. The file is then written anew.
 ///
 /// # Errors
 /// Such a file also has a syntax error.
@@ -73,7 +73,7 @@ pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
     let (encoding, _) = text::encoding(content);
     let [old, new] = [Permission::Erase, Permission::IfEmpty].map(|it| encoded(it.word(), encoding));
 
-    // The word may also stand in a comment, or in another value.
+    // Tries each occurrence of the word, since it may also be in a comment, or in another value.
     let is_right =
         |edited: &Vec<u8>| permission(edited) == Some(Permission::IfEmpty) && settings(edited) == settings(content);
     match (0..content.len()).filter_map(|offset| replaced_at(content, offset, &old, &new)).find(is_right) {

@@ -1,6 +1,7 @@
 //! Finds the changes after which the owner could not log in. They need `--force`.
 //!
-//! A confirmation does not rule them out: it may come through the mesh, from a machine that closes its own port next.
+//! A confirmation of the trial does not rule out a lockout: it may come through the mesh, from a machine that closes
+//! its own SSH port next.
 
 use super::change::State;
 use super::shared_config::history::History;

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use base::text::printable;
 
-/// An architecture by the kernel's name, such as `aarch64`. It is shown by Debian's name, which the release files have.
+/// An architecture, by the kernel's name, such as `aarch64`. `Display` shows Debian's name, such as `arm64`, which the
+/// release files have.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(transparent)]
 pub struct Architecture(String);
@@ -19,7 +20,7 @@ impl Architecture {
 }
 
 impl Default for Architecture {
-    /// The versions that report no architecture had disk images only for this one.
+    /// x86-64: the versions that report no architecture had disk images only for that one.
     fn default() -> Architecture {
         Architecture::from("x86_64")
     }

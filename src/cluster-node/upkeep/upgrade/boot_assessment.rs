@@ -52,12 +52,13 @@ pub struct Baseline {
     #[serde(default, deserialize_with = "known_check", skip_serializing_if = "Option::is_none")]
     pub failed: Option<Check>,
     /// Whether a trial boot has lasted until its timeout, and `failed` is its verdict. Otherwise each boot was
-    /// interrupted, as by a power cut or a panic. 0.3.0 would bar the release at once if it found `has_verdict`.
+    /// interrupted, as by a power cut or a panic. It is stored as `is_verdict`, because 0.3.0 would bar the release at
+    /// once if it found a field `has_verdict`.
     #[serde(rename = "is_verdict", default, skip_serializing_if = "std::ops::Not::not")]
     pub has_verdict: bool,
 }
 
-/// What vouches for an upgrade file.
+/// The signatures with which an upgrade file was accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Signatures {
     /// Its manifest, which may be signed.
@@ -120,7 +121,8 @@ impl Baseline {
         !self.is_rollback && !self.checks.is_empty()
     }
 
-    /// The units that the image must have. Only the check of errors shows whether a node works without a basic unit.
+    /// The units that the image must have. The basic units are required only if the baseline has no
+    /// [`Check::NoErrorBut`], which would show whether the node works without one of them.
     pub(crate) fn required_units(&self) -> BTreeSet<String> {
         let has_errors_check = self.checks.iter().any(|check| matches!(check, Check::NoErrorBut(_)));
         let mut required: BTreeSet<String> = self.own_units.iter().flat_map(OwnUnits::names).cloned().collect();
@@ -151,8 +153,8 @@ impl Baseline {
         self.version.parse::<Version>().is_ok_and(|version| version > *running)
     }
 
-    /// The baseline for a trial of `running`. An install during that trial has replaced the stored one, but has kept
-    /// what is expected.
+    /// The baseline for a trial of `running`. If a newer image was installed during that trial, its baseline has
+    /// replaced the stored one. It has the same expectations, which are then taken from it.
     pub fn for_trial(stored: Option<Baseline>, running: &Version) -> Baseline {
         let unknown = Baseline::unknown(running.to_string());
         match stored {

@@ -70,7 +70,7 @@ impl BootLoader {
         }
 
         let version = &entry.version;
-        // The good entry of an image comes before its trial entry, which a power cut may have left.
+        // `rank` makes GRUB prefer the good entry of an image to its trial entry, which a power cut may have left.
         let (suffix, rank, tries) = match entry.tries_left {
             Some(tries_left) => ("+trial", 0, tries_left.to_string()),
             None => ("", 1, "good".to_owned()),
@@ -129,6 +129,7 @@ impl BootLoader {
         };
 
         let version = version_of_block(name).filter(|version| value("version") == Some(&version.to_string()))?;
+        // GRUB skips an entry without an order.
         value("order")?;
         let tries_left = match value("tries")? {
             "good" => None,
@@ -148,8 +149,9 @@ fn version_of_block(name: &str) -> Option<Version> {
     name.strip_suffix("+trial").unwrap_or(name).parse().ok()
 }
 
-/// The script that makes `grub.cfg` start a kernel with this command line. The kernel splits that at spaces outside of
-/// double quotes, and GRUB quotes each argument that has a space.
+/// The script that makes `grub.cfg` start a kernel with this command line. The line is split as the kernel splits it:
+/// at spaces outside of double quotes. The double quotes are dropped, since GRUB itself quotes each argument that has a
+/// space.
 pub fn grub_script(command_line: &str) -> String {
     let mut is_quoted = false;
     let words = command_line.split(|letter: char| {

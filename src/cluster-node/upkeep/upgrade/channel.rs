@@ -46,7 +46,8 @@ pub fn parse_index(bytes: &[u8]) -> base::Result<Vec<Listing>> {
         };
         let claim = Claim { architecture, version: version.parse().map_err(|_| invalid(number))? };
 
-        // The request has the channel's password, so it must not leave the directory.
+        // Only a plain file name is accepted: the request carries the channel's password, so it must not leave the
+        // directory.
         let is_plain = file.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         if !is_plain || file.starts_with('.') || listings.iter().any(|it| it.claim.architecture == claim.architecture) {
             return Err(invalid(number));

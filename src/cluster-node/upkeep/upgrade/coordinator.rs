@@ -17,7 +17,7 @@ pub const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 pub const MAX_STOP_TIME: Duration = Duration::from_secs(60 * 60);
 /// Timeout for a node to download, verify and install the image.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// The answer to a request to install may be lost. The request is idempotent.
+/// How often the request to install is sent, since its answer may be lost. The request is idempotent.
 const MAX_INSTALL_REQUESTS: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,13 +63,14 @@ pub struct Coordinator {
     versions: Vec<String>,
     /// The URL of each file; empty if no other node needs one.
     urls: Vec<String>,
+    /// The nodes that `--without` names.
     without: Vec<String>,
     /// The index of the present node in `plan.others`.
     at: usize,
     step: Step,
     /// When the install, the drain or the reboot of that node began.
     since: Duration,
-    /// For how long after that the node has answered that it is still stopping.
+    /// For how long after `since` the node has answered that it is still stopping.
     stop_time: Duration,
     has_shown_drain: bool,
     lines: Vec<String>,
@@ -238,7 +239,7 @@ impl Coordinator {
         }
 
         let mut report = report.excused(&self.without);
-        // The node was not healthy before the upgrade.
+        // A node that `--without` names was not healthy before the upgrade, so its problem is ignored.
         if self.without.contains(&target.name) && !report.is_unproven {
             report.problem = None;
         }

@@ -88,8 +88,9 @@ impl EspFacts {
 
     /// Plans the install of the image `new` for a trial boot. Only the running image and the newest good one stay.
     ///
-    /// The newest image may be reinstalled only if it is damaged. The running image is damaged if its files or its
-    /// entry are missing. A good image that is newer than the running one is damaged: the boot loader has skipped it.
+    /// An image that is not newer than all good ones is accepted only to repair the newest one. The running image needs
+    /// a repair if its files or its entry are missing. A good image that is newer than the running one needs it, too,
+    /// since the boot loader has skipped that image.
     pub fn install(&self, running: &Version, new: &Version) -> Result<Vec<EspAction>, NotNewer> {
         let mut entries = self.entries();
         let good = entries.iter().filter(|entry| entry.tries_left.is_none());
@@ -158,7 +159,8 @@ impl EspFacts {
             self.write_entry(&BootEntry { version: tried.clone(), tries_left: Some(BOOT_ATTEMPTS) }, arguments),
         );
 
-        // The entry of the running image goes last, or a power cut could boot the other image without a trial.
+        // The good entry of the running image is removed last. Otherwise a power cut could boot the other image without
+        // a trial.
         let versions = if tried == running { vec![running] } else { vec![tried, running] };
         for version in versions {
             plan.extend(self.remove_entries(|entry| entry.version == *version && entry.tries_left.is_none()));
@@ -195,12 +197,13 @@ impl EspFacts {
     }
 
     /// Plans to remove what an interrupted plan has left; empty if there is nothing. GRUB boots an image even if its
-    /// entry is damaged. If no other good image loads, that image gets one, so that the next trial can roll back to it.
+    /// entry is damaged. If no other good image loads, the running image gets a new good entry, so that the next trial
+    /// can roll back to it.
     pub fn remove_leftovers(&self, running: &Version) -> Vec<EspAction> {
         let was_skipped = |entry: &BootEntry| entry.version > *running && self.has_files(running);
         let is_useless = |entry: &BootEntry| entry.tries_left.is_some() || was_skipped(entry);
-        let is_lost = self.entries().iter().all(|entry| entry.version != *running && is_useless(entry));
-        if is_lost && self.loader() == BootLoader::Grub {
+        let lacks_good_entry = self.entries().iter().all(|entry| entry.version != *running && is_useless(entry));
+        if lacks_good_entry && self.loader() == BootLoader::Grub {
             return self.mark_good(running);
         }
         self.clean(running, |_| true)
@@ -257,7 +260,8 @@ impl EspFacts {
         self.entry_files.iter().find(|(own, _)| own == name).map(|(_, content)| content.as_slice())
     }
 
-    /// The image of the fallback entry, until the running image has a good entry.
+    /// The image that the fallback entry boots; `None` if there is no such entry, or if the running image has a good
+    /// entry again.
     fn needed_fallback(&self, running: &Version) -> Option<Version> {
         let version = self.loader().parse_fallback(self.entry_content(self.loader().fallback_name())?)?;
         (!self.is_good(running)).then_some(version)
@@ -281,9 +285,11 @@ impl EspFacts {
         write(ENTRY_DIRECTORY, &name, text)
     }
 
-    fn remove_entries(&self, goes: impl Fn(BootEntry) -> bool) -> Vec<EspAction> {
-        let files =
-            self.entry_files.iter().filter(|(name, text)| self.loader().parse_entry(name, text).is_some_and(&goes));
+    fn remove_entries(&self, is_unwanted: impl Fn(BootEntry) -> bool) -> Vec<EspAction> {
+        let files = self
+            .entry_files
+            .iter()
+            .filter(|(name, text)| self.loader().parse_entry(name, text).is_some_and(&is_unwanted));
         remove(ENTRY_DIRECTORY, files.map(|(name, _)| name))
     }
 }

@@ -1,8 +1,10 @@
-//! What a failed release may have broken for good, such as the data of a service. The next install would find that
-//! broken, and not expect it. The same fault would then pass its trial, and reach the other machines.
+//! The *harm*: what a failed release may have broken for good, such as the data of a service. Without this record, the
+//! next install would find it broken already, and its trial would not expect it to work. A release with the same fault
+//! would then pass, and reach the other machines.
 //!
-//! An image records what it is expected to keep working before it runs, since it may end in a crash. If it passes, the
-//! record goes. Otherwise the machine watches each check after the rollback, and forgets those that work.
+//! Before its trial, an image records the checks that it is expected to keep passing, since it may end in a crash. If
+//! the image passes, the record is removed. Otherwise the machine watches each check after the rollback, and forgets
+//! those that pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,10 +16,10 @@ use crate::upgrade::pod_evidence::Expectation;
 use crate::upgrade::{Baseline, Version};
 use findings::{Finding, Kind};
 
-/// The command by which the owner gives the harm up.
+/// The command by which the owner accepts the harm, so that trials no longer expect those checks.
 pub const GIVE_UP: &str = "rm /var/lib/cluster-os/upgrade-harm.json";
 
-/// How long a check must pass to be forgotten. A service with spoilt data may run for a while.
+/// How long a check must pass to be forgotten. A service with corrupt data may run for a while.
 const RECOVERY_TIME: Duration = Duration::from_secs(600);
 /// How long a check must fail to be reported. Most fail for a moment after a boot.
 const REPORT_DELAY: Duration = Duration::from_secs(30);
@@ -25,7 +27,7 @@ const REPORT_DELAY: Duration = Duration::from_secs(30);
 const MAX_NAMED_FAULTS: usize = 4;
 const FINDING_KEY: &str = "harm";
 
-/// What later trials expect, whether or not it works at their install.
+/// The checks that later trials expect to pass, whether or not they pass at the install.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Harm {
     /// The release before which the checks have last passed.
@@ -39,7 +41,7 @@ pub struct Harm {
     fault: String,
     /// The release that was tried last.
     version: Version,
-    /// The checks that it has failed. Its second try must pass them, even if they have worked meanwhile.
+    /// The checks that `version` has failed. Its second try must pass them, even if they have passed meanwhile.
     #[serde(deserialize_with = "known_checks")]
     causes: BTreeSet<Check>,
     /// The container image of the probe, if that ran before the release.
@@ -74,7 +76,8 @@ impl Harm {
             causes: BTreeSet::new(),
             probe_image: None,
         });
-        // An image up to 0.4.0 has watched nothing, and these may have ended long ago for causes of their own.
+        // Drops the volatile suspects that are not known to be broken. An image up to 0.4.0 has not watched the
+        // suspects, and these may have begun to fail since for unrelated causes.
         let is_volatile = |check: &Check| check.depends_on_others() || matches!(check, Check::NoErrorBut(_));
         harm.suspects.retain(|check| !is_volatile(check) || harm.broken.contains(check));
         if harm.suspects.is_empty() {
@@ -85,7 +88,8 @@ impl Harm {
             harm.causes.clear();
         }
 
-        // Each install records the signature of its own file, and the channel's server may be off for long.
+        // Two checks never become suspects: each install records the signature of its own file, and the channel's
+        // server may be off for a long time.
         let lasting = baseline.checks.iter().filter(|check| !matches!(check, Check::Channel | Check::Signature));
         harm.suspects.extend(lasting.cloned());
         if let Some(expectation) = &baseline.kubernetes {
@@ -131,20 +135,22 @@ impl Harm {
         for check in self.suspects.clone() {
             let fault = results.0.get(&check).and_then(|result| result.as_ref().err());
             let time = streaks.add(&check, fault.is_none(), elapsed);
-            // A later outage of another computer is no harm of the release.
-            let is_instant = check.is_costly() || check.depends_on_others();
+            // Such a check is cleared by its first pass: it is costly to repeat, or a later outage of another computer
+            // would be blamed on the release.
+            let needs_one_pass = check.is_costly() || check.depends_on_others();
             match fault {
                 Some(fault) if time >= REPORT_DELAY || self.broken.contains(&check) => {
                     faults.insert(check, fault.text.as_str());
                 }
-                None if time >= RECOVERY_TIME || is_instant => {
+                None if time >= RECOVERY_TIME || needs_one_pass => {
                     self.suspects.remove(&check);
                 }
                 _ => {}
             }
         }
 
-        // A text may change at each poll, and each change is written to the disk.
+        // The texts are replaced only when the set of broken checks changes: a text may change at each poll, and each
+        // change is written to the disk.
         if faults.keys().ne(&self.broken) {
             self.fault = Vec::from_iter(faults.values().copied().take(MAX_NAMED_FAULTS)).join(", and ");
             self.broken = faults.into_keys().collect();
@@ -163,18 +169,19 @@ impl Harm {
         !self.broken.is_empty()
     }
 
-    /// The release that is barred if the owner gives the harm up now. Its second try could not show that harm, and the
-    /// next machine would get it.
+    /// The release to bar if the owner accepts the harm now. The second try of that release could no longer show the
+    /// harm, and the next machine would get the release.
     pub fn culprit(&self) -> Option<&Version> {
         self.is_lasting().then_some(&self.since)
     }
 
-    /// The same if the owner has taken away what fails: a unit that `is_turned_off`, or a workload without `results`.
+    /// Like [`Harm::culprit`], if the owner has removed what fails: a unit that `is_turned_off`, or a workload without
+    /// `results`.
     pub fn culprit_by(&self, results: &Results, is_turned_off: impl Fn(&str) -> bool) -> Option<&Version> {
         let is_cause = |check: &Check| self.version == self.since && self.causes.contains(check);
         let is_given_up = |check: &Check| match check {
             Check::Unit(name) => (self.broken.contains(check) || is_cause(check)) && is_turned_off(name),
-            // The drain of the rollback takes pods away too, before they can be broken.
+            // Only a workload that was seen broken counts, since the drain before the rollback also takes pods away.
             Check::Workload(_) => self.broken.contains(check) && !results.0.contains_key(check),
             _ => false,
         };

@@ -10,10 +10,13 @@ const NAME_SIZE: usize = 94;
 /// The compressed archive; `None` if the one before it is damaged.
 pub fn compressed_part(mut rest: &[u8]) -> Option<&[u8]> {
     while rest.starts_with(MAGIC) {
+        // Skips one entry of the uncompressed archive: its header, name and content. Name and content are padded to
+        // four bytes.
         let size = |at: usize| usize::from_str_radix(std::str::from_utf8(rest.get(at..at + 8)?).ok()?, 16).ok();
         let content = (HEADER_BYTES + size(NAME_SIZE)?).next_multiple_of(4);
         rest = rest.get((content + size(FILE_SIZE)?).next_multiple_of(4)..)?;
     }
+    // Zeros pad the end of the archive.
     rest.get(rest.iter().position(|byte| *byte != 0)?..)
 }
 

@@ -1,5 +1,6 @@
-//! What the whole cluster must remember of upgrades: the versions that were rolled back, and the last machine that has
-//! begun one. Every node stores a copy, so that neither is lost with the machine that it is about. Copies are merged.
+//! What the whole cluster must remember of upgrades: the versions that were rolled back (they are *barred*), and the
+//! last machine that has begun an upgrade. Every node stores a copy, so that neither is lost with the machine that it
+//! is about. Copies are merged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -79,8 +80,8 @@ impl Ledger {
         self.open_attempt().filter(|attempt| now.abs_diff(attempt.began) < MAX_TURN)
     }
 
-    /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the survey.
-    /// `lacks_baseline`: whether the machine runs k3s, and its trial would not test that.
+    /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the coordinator
+    /// chose that machine. `lacks_baseline` is true if the machine runs k3s, and its trial would not test k3s.
     pub fn objection(&self, lacks_baseline: bool, is_needed_by_etcd: bool) -> Option<&'static str> {
         if lacks_baseline && self.attempt().is_none_or(|attempt| attempt.was_healthy) {
             return Some("it was not Ready during the install, so its trial could not test the pods");
@@ -106,8 +107,8 @@ impl Ledger {
         self.attempt.insert(attempt)
     }
 
-    /// Adds what `other` knows. Of two attempts with one serial the first stays, so that at most one of two
-    /// coordinators finds its own on all nodes.
+    /// Adds what `other` knows. Of two attempts with the same serial, the one that arrived first stays. So at most one
+    /// of two rival coordinators finds its own attempt on all nodes.
     pub fn merge(&mut self, other: &Ledger) {
         for version in &other.barred {
             self.bar(version.clone());

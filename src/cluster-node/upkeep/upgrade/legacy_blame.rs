@@ -1,5 +1,5 @@
-//! Stores whether a failure bars its release, in the words of 0.3.0. That image reads the record after a rollback, and
-//! also tries a release once more after a day if the blame is `unknown`.
+//! Serializes whether a failure bars its release, as the field `blame` of 0.3.0. That image reads the record after a
+//! rollback. Like this one, it tries a release once more after a day if the blame is `unknown`.
 
 use serde::{Deserialize, Deserializer, Serializer};
 

@@ -12,7 +12,8 @@ pub(crate) const SCRIPT_NAME: &str = "loader.grub";
 /// The name of its entry.
 pub(crate) const ENTRY_NAME: &str = "clusteros-loader.env";
 
-/// The content of the entry. The old script reads the orders below `z`, and the present one those below `y`.
+/// The content of the entry. The old script reads the orders below `z`, and the present script those below `y`. So only
+/// the old script sees this entry.
 pub(crate) fn entry_text() -> String {
     block("version=loader\norder=y\ntries=good\n")
 }

@@ -49,7 +49,7 @@ pub use version::Version;
 /// The command that installs the release of the channel, in spite of `wait`, the window and a bar.
 pub const INSTALL_NOW: &str = "node-agent upgrade --channel --now";
 
-/// The same for one machine, which then soaks the release.
+/// The command that installs the release on one machine only, which then soaks it.
 pub fn install_only(node: &str) -> String {
     format!("{INSTALL_NOW} --only {node}")
 }

@@ -42,7 +42,8 @@ pub struct Participant {
     /// The rollout in which this process takes part.
     run: String,
     phase: Phase,
-    /// The last rollout that has come outside of its window. That leaves the current one as it is.
+    /// The last rollout that was refused because it came outside of this node's window. That refusal does not change
+    /// `run` and `phase`.
     untimely_run: Option<String>,
     /// The rollouts for which this node has begun an install, the latest last.
     runs: Vec<String>,
@@ -74,8 +75,8 @@ impl Participant {
         matches!(self.phase, Phase::Installing | Phase::Restarting)
     }
 
-    /// Ends the rollout `run`, whose coordinator has not had the image booted. Returns whether that image is to be
-    /// removed, since the next power cut would otherwise boot it.
+    /// Ends the rollout `run`, whose coordinator has not asked for the reboot in time. Returns whether the installed
+    /// image is to be removed, since the next power cut would otherwise boot it.
     pub fn abandon(&mut self, run: &str) -> bool {
         let is_abandoned = self.run == run && !self.is_busy();
         if is_abandoned {
@@ -105,7 +106,8 @@ impl Participant {
             _ if self.is_busy() => {
                 Phase::Refused(format!("it is busy with the upgrade that {} has begun", coordinator(&self.run)))
             }
-            // The previous image has installed this one, and earlier versions store no id.
+            // This version runs already. The previous image has installed it, and an older one has not stored the id of
+            // the rollout.
             RemoteAction::Install { version, .. } if image.running.as_ref() == Some(&version) => Phase::Idle,
             RemoteAction::Install { .. } if is_untimely => {
                 self.untimely_run = Some(run);

@@ -105,6 +105,7 @@ impl Expectation {
             }
         };
         match observation {
+            // With half of the former servers or fewer, etcd has no quorum, whatever the image.
             Observation::Enabled { servers, .. } if self.servers > 0 && servers * 2 <= self.servers => Verdict::Unknown,
             Observation::Enabled { .. } | Observation::Rejected(_) => Verdict::Broken(problem),
         }

@@ -19,7 +19,7 @@ const FIRST_VERSION: u8 = 1;
 const LAST_VERSION: u8 = 6;
 const PANICKING: [u8; 2] = [2, 6];
 const UNHEALTHY: u8 = 3;
-/// During the trial boot of this version the owner already installs the next one, twice.
+/// During the trial boot of this version, the owner already installs the next one, and does so twice.
 const HURRIED: u8 = 4;
 /// Without a cut, the story ends within this number of boots.
 const MAX_BOOTS: usize = 30;
@@ -203,6 +203,7 @@ impl Machine {
     /// Syncs, after recording the result of each subset of the writes. That covers a cut after each of them.
     fn sync(&mut self) -> Result<(), String> {
         if let Some(after_cuts) = &mut self.after_cuts {
+            // The bits of `subset` select the writes that survive.
             for subset in 0..1_u32 << self.unsynced.len() {
                 let mut disk = self.synced.clone();
                 let survivors = self.unsynced.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
@@ -220,7 +221,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Creates a file in the lowest free clusters, which are the likeliest to have another name.
+    /// Creates a file in the lowest free clusters, to which a stale directory entry is most likely to point.
     fn create(&mut self, path: &str, data: &[String]) -> Result<(), String> {
         if self.cached.directory.contains_key(path) {
             return Err(format!("{path} exists"));
@@ -288,12 +289,14 @@ impl Machine {
         let MenuEntry { version, left, name } = menu.last().unwrap();
         if let (Some(left), BootLoader::Grub) = (left, self.cached.loader()) {
             let (cluster, _) = self.cached.directory[&format!("{ENTRY_DIRECTORY}/{name}")];
+            // GRUB overwrites the entry in place, and a cut may tear that write.
             let counted = self.cached.data[&cluster].replace(&format!("tries={left}"), &format!("tries={}", left - 1));
             for data in ["torn".to_owned(), counted] {
                 self.write(Write::Data(cluster, data));
                 self.sync()?;
             }
         } else if let Some(left) = left {
+            // systemd-boot renames the entry to `+LEFT-DONE`. Of three attempts, `4 - left` are then done.
             let old = format!("{ENTRY_DIRECTORY}/{name}");
             let new = format!("{ENTRY_DIRECTORY}/clusteros-{version}+{}-{}.conf", left - 1, 4 - left);
             let file = self.cached.directory[&old];
@@ -370,7 +373,8 @@ impl Machine {
         self.synced.reported_good = running;
 
         if next > LAST_VERSION {
-            // The good image and the failed one are left, each with its entry.
+            // Version 5 is the good image, and version 6 the failed one. Each has its entry. GRUB has three files for
+            // an image, and `grub.cfg`.
             let files = self.cached.directory.len();
             let expected = if self.cached.loader() == BootLoader::Grub { 9 } else { 4 };
             return if running == 5 && files == expected {
@@ -411,6 +415,7 @@ fn simulate(loader: BootLoader, max_cuts: usize, bug: Bug) -> Result<usize, Stri
     let mut remaining: HashMap<Disk, usize> = HashMap::new();
     let mut starts = HashSet::from([new.cached]);
 
+    // Each round boots the disks that the cuts of the previous round have left, until the story is over.
     for cuts in 0..=max_cuts {
         for mut disk in std::mem::take(&mut starts) {
             let mut booted = Vec::new();
@@ -465,7 +470,8 @@ impl Machine {
         self.perform(plan(&facts, &version(booted.0)), 0).unwrap();
     }
 
-    /// Boots until something other than `broken` runs, and ends that boot as the unit `upgrade` does.
+    /// Boots until something other than `broken` runs, and ends that boot as the unit `upgrade` does. Returns what
+    /// runs.
     fn settle(&mut self, broken: Option<&Booted>) -> Booted {
         loop {
             let MenuEntry { left, name, .. } = self.cached.menu().pop().unwrap();
@@ -487,6 +493,7 @@ impl Machine {
 #[test]
 fn after_any_power_cut_a_rollback_or_new_arguments_are_kept_only_if_they_work() {
     let before: Booted = (2, vec!["old".into()]);
+    // A rollback to version 1, and new arguments for version 2. Each is tried once working, and once broken.
     let trials: [Booted; 2] = [(1, vec![]), (2, vec!["new".into()])];
     for loader in [BootLoader::SystemdBoot, BootLoader::Grub] {
         let mut upgraded = new_machine(loader, |_| {}).unwrap();
@@ -552,6 +559,7 @@ fn planted_bugs_are_found() {
         assert!(simulate(BootLoader::SystemdBoot, 0, bug).is_ok(), "it shows without a cut: {name}");
         assert!(simulate(BootLoader::SystemdBoot, 2, bug).is_err(), "it is not found: {name}");
     }
+    // These three bugs also show under GRUB with one cut.
     for (name, bug) in [bugs[2], bugs[4], bugs[5]] {
         assert!(simulate(BootLoader::Grub, 1, bug).is_err(), "it is not found under GRUB: {name}");
     }

@@ -13,7 +13,7 @@ use base::UnixTime;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Release {
     pub files: Vec<Claim>,
-    /// When this machine first had them all, and a clock to trust.
+    /// When this machine first had all the files, and a clock that it could trust.
     #[serde(default, with = "base::time::seconds")]
     pub seen: Option<UnixTime>,
 }
@@ -43,7 +43,7 @@ impl Release {
         self.files.iter().map(|file| &file.version).max().map(Version::to_string).unwrap_or_default()
     }
 
-    /// When it has waited for `wait`.
+    /// The time at which it has been known for `wait`.
     pub fn due(&self, wait: Duration) -> UnixTime {
         self.seen.map_or(UnixTime::MAX, |seen| seen + wait)
     }

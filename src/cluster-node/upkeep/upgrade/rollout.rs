@@ -23,10 +23,11 @@ pub struct Request {
     /// The id of the rollout. A node takes part in one rollout at a time.
     pub run: String,
     pub act: RemoteAction,
-    /// Whether no owner watches the result. The node then soaks the image, or removes it if the rollout does not boot it.
+    /// Whether no owner watches the result. The node then soaks the image, and removes it if the rollout does not boot
+    /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unattended: bool,
-    /// Whether the owner has asked for that install all the same, so that the node's window does not count.
+    /// Whether the owner has asked for this unattended install, so that the node's window does not apply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignores_window: bool,
 }
@@ -72,11 +73,13 @@ pub enum Phase {
     Restarting,
 }
 
-/// How well a machine would show the harm of a release. The best comes first.
+/// How well a machine is suited to try a release first, because it would show a fault of the release. The best comes
+/// first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fitness {
-    /// It still expects what a failed release has broken there, so the same fault would cost no further machine.
+    /// Its trials still expect what a failed release has broken there. If the new release has the same fault, no
+    /// further machine is harmed.
     Harmed,
     #[default]
     Sound,
@@ -106,7 +109,7 @@ pub struct Report {
     /// The version that it has rolled back from, and why.
     #[serde(rename = "given_up")]
     pub rolled_back: Option<(String, String)>,
-    /// What keeps its last unattended upgrade from being over.
+    /// The state of its last unattended upgrade, until that is over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub soak: Option<Standing>,
     /// Why it is not healthy.
@@ -123,7 +126,7 @@ pub struct Report {
     /// Whether Kubernetes does not work on it.
     #[serde(rename = "down", skip_serializing_if = "std::ops::Not::not")]
     pub is_kubernetes_down: bool,
-    /// Whether its image is marked good, although its pods have not run with it yet. That is a problem.
+    /// Whether its image is marked good, although its pods have not run with it yet. `problem` is then set, too.
     #[serde(rename = "unproven", skip_serializing_if = "std::ops::Not::not")]
     pub is_unproven: bool,
     /// Whether it installs an image or drains itself for another rollout, or tries a cluster.yaml.
@@ -177,7 +180,8 @@ pub enum Progress {
     Stop(String),
 }
 
-/// A missing tunnel may be the peer's fault, and so leaves a node healthy. But it may also be that of the new image.
+/// Raises a missing tunnel to an error. Normally it leaves a node healthy, since it may be the peer's fault. In a
+/// rollout it may be the fault of the new image.
 fn as_in_a_rollout(finding: Finding) -> Finding {
     if finding.kind == Kind::Tunnel { finding.with_severity(Severity::Error) } else { finding }
 }
@@ -193,7 +197,7 @@ impl Report {
         let is_only_unproven = self.is_unproven && findings.errors().next().is_none();
         self.is_kubernetes_down = has_k3s_error || is_only_unproven;
 
-        // The harm may be an error.
+        // The harm is checked first, since it may also be an error.
         self.fitness = if findings.iter().any(harm::is_finding) {
             Fitness::Harmed
         } else if self.problem.is_some() {
@@ -205,8 +209,8 @@ impl Report {
         };
     }
 
-    /// Adds the owner's units that the `baseline` of the running image expects, after [`Report::add_soak`]. If one of
-    /// them does not run after the soak, the machine vouches for none.
+    /// Adds the digest of the owner's units that the `baseline` of the running image expects. Call it after
+    /// [`Report::add_soak`]. If one of the units does not run after the soak, no digest is added.
     pub fn add_tested_units(&mut self, baseline: &Baseline, units: &[UnitStatus], findings: &Findings) {
         let names = baseline.tested_units();
         let runs = |name: &&str| {
@@ -237,11 +241,13 @@ impl Report {
     /// Adds the last unattended upgrade, after [`Report::running`]. `length` is `upgrade.soak`.
     pub fn add_soak(&mut self, soak: &Soak, running: &Version, length: Duration, now: UnixTime) {
         self.soak = if self.on_trial { None } else { soak.standing(running, length, now) };
-        // A keeper bars every version that it finds there.
+        // Hides a rollback after which the machine tries once more, since a keeper bars every version that it finds in
+        // `rolled_back`.
         self.rolled_back.take_if(|(version, _)| soak.is_excused() && *version == soak.version.to_string());
     }
 
-    /// The report as it is sent to a keeper. One of 0.2.0 knows no soak, but waits for a trial.
+    /// The report as it is sent to a keeper. A soak is reported as a trial, because a keeper of 0.2.0 knows no soak,
+    /// but waits for a trial.
     #[must_use]
     pub fn with_soak_as_trial(self) -> Report {
         let soak_counts_as_trial = self.soak.as_ref().is_some_and(|it| !matches!(it, Standing::Retry(_)));
@@ -301,7 +307,8 @@ impl Report {
         }
     }
 
-    /// Takes the errors away, since a release may be their fix. Such a machine still tests no release for the others.
+    /// Removes the problem from the report, so that the machine may take a release, which may be its fix. Its fitness
+    /// still keeps it from testing a release for the others.
     pub(crate) fn overlook_errors(&mut self) {
         if self.problem.take().is_some() {
             self.is_kubernetes_down = true;
@@ -342,7 +349,8 @@ impl MemberState {
     /// A member that is off, and that gossip no longer lists.
     pub const FORGOTTEN: MemberState = MemberState::Away("missing");
 
-    /// Whether it runs the image of `file`, and shows that it works. A unit that fails anyway would hide the harm.
+    /// Whether it runs the image of `file`, and shows that the image works. A machine with a failing unit does not
+    /// count, since that unit could hide a fault of the image.
     fn has_soaked(&self, file: &Claim) -> bool {
         let MemberState::Report(report) = self else { return false };
         let is_alike = report.architecture == file.architecture && report.version == Some(file.version.to_string());
@@ -381,7 +389,8 @@ pub struct Plan {
     pub others: Vec<Target>,
     /// The coordinator, if it gets one, too, after them.
     pub own: Option<Target>,
-    /// Both together, in the order for a channel. Its rollout outlives the reboot of its coordinator.
+    /// `others` and `own` together, in the order for an unattended rollout from a channel. Such a rollout continues
+    /// after the reboot of its coordinator.
     pub order: Vec<Target>,
     /// The nodes that have theirs already.
     pub done: Vec<Target>,
@@ -407,19 +416,22 @@ fn other_coordinator<'a>(own: &str, members: &'a [(String, MemberState)]) -> Opt
     members.iter().find(|(name, state)| name != own && coordinates(state)).map(|(name, _)| name)
 }
 
-/// The order for a channel. Pods have run with the `tested` files, and the machines that are `done` have theirs.
+/// The order for an unattended rollout from a channel. `tested` has the indices of the files with which pods have run,
+/// and the machines that are `done` have their file already.
 ///
-/// No owner watches, so the machine that can best show a fault first tests each file. An agent is preferred, because
-/// a failure costs least there.
+/// No owner watches, so each untested file goes first to the machine that can best show a fault. An agent is preferred,
+/// because a failure costs least there.
 fn channel_order(mut waiting: Vec<Candidate>, mut tested: BTreeSet<usize>, done: &[Target]) -> Vec<Target> {
+    // A harmed machine does not test a file that another machine has already.
     let is_last = |it: &Candidate| it.fitness == Fitness::Harmed && done.iter().any(|done| done.file == it.target.file);
 
     let mut by_fitness = Vec::from_iter(waiting.iter().filter(|it| it.fitness != Fitness::Broken && !is_last(it)));
     by_fitness.sort_by_key(|it| (it.fitness, it.is_idle, !it.is_agent));
+    // Keeps the first machine for each file that is not tested yet.
     by_fitness.retain(|it| tested.insert(it.target.file));
     let mut order = Vec::from_iter(by_fitness.into_iter().map(|it| it.target.clone()));
 
-    // A harmed machine fails any release, and would keep a tested one from the others.
+    // Harmed machines go last: they fail any release, and would keep a tested one from the others.
     waiting.retain(|it| !order.contains(&it.target));
     waiting.sort_by_key(|it| (it.fitness == Fitness::Harmed, it.is_agent, it.fitness));
     order.extend(waiting.into_iter().map(|it| it.target));
@@ -440,8 +452,10 @@ impl Plan {
         without: &[String],
     ) -> Result<Plan, Obstacle> {
         let permanent = |text: String| Obstacle { text, is_transient: false };
+        // The first file for an architecture, with its index.
         let file_for =
             |architecture: &Architecture| files.iter().zip(0..).find(|(it, _)| it.architecture == *architecture);
+        // Whether an earlier file has the same architecture.
         let is_second = |(file, at): &(&Claim, usize)| file_for(&file.architecture).is_some_and(|first| first.1 != *at);
         if let Some((Claim { architecture, .. }, _)) = files.iter().zip(0..).find(is_second) {
             return Err(permanent(format!("two files are for {architecture}; name one for each architecture")));
@@ -458,10 +472,10 @@ impl Plan {
 
         let mut plan = Plan::default();
         let mut waiting = Vec::new();
-        let mut has_pods = None;
+        let mut needs_remote_drain = None;
         let mut tested = BTreeSet::new();
-        let mut unserved = None;
-        let mut drains = false;
+        let mut lacks_file = None;
+        let mut drains_any = false;
 
         for (name, state) in members {
             let advice = format!("; correct that, or leave it out by '--without {name}'");
@@ -502,7 +516,7 @@ impl Plan {
                         "{name}, a k3s server: {why}, or leave it out by '--without {name}'"
                     )));
                 }
-                unserved.get_or_insert_with(|| format!("{name}: {why}"));
+                lacks_file.get_or_insert_with(|| format!("{name}: {why}"));
                 plan.left_out.push((name.clone(), why));
                 continue;
             };
@@ -518,8 +532,8 @@ impl Plan {
                 continue;
             }
 
-            drains |= report.kubernetes.is_some();
-            has_pods = has_pods.or_else(|| target.kubernetes_name.clone());
+            drains_any |= report.kubernetes.is_some();
+            needs_remote_drain = needs_remote_drain.or_else(|| target.kubernetes_name.clone());
             waiting.push(Candidate {
                 target,
                 is_agent: !report.is_server,
@@ -528,18 +542,18 @@ impl Plan {
             });
         }
 
-        if !moves_pods && let Some(name) = has_pods {
+        if !moves_pods && let Some(name) = needs_remote_drain {
             let is_server = |state: &MemberState| matches!(state, MemberState::Report(report) if report.is_server);
             let server = members.iter().find(|(_, state)| is_server(state)).map_or("one", |(name, _)| name);
             return Err(permanent(format!(
                 "{name} is too old to drain itself, and only a server of k3s can drain it; run this command on {server}"
             )));
         }
-        if !drains {
+        if !drains_any {
             plan.strict_budgets = Some(Vec::new());
         }
 
-        // Kubernetes does not support a kubelet that is newer than the servers.
+        // Servers go first, because Kubernetes does not support a kubelet that is newer than the servers.
         waiting.sort_by_cached_key(|it| (it.is_agent, it.is_idle, it.target.name == own, it.target.name.clone()));
         let targets = || waiting.iter().map(|it| &it.target);
         plan.others = targets().filter(|target| target.name != own).cloned().collect();
@@ -548,7 +562,7 @@ impl Plan {
 
         if plan.others.is_empty() && plan.done.is_empty() && plan.own.is_none() {
             return Err(permanent(
-                unserved.unwrap_or("no node boots from a disk of images/appliance/build".to_owned()),
+                lacks_file.unwrap_or("no node boots from a disk of images/appliance/build".to_owned()),
             ));
         }
         Ok(plan)
@@ -557,7 +571,8 @@ impl Plan {
     /// Like [`Plan::new`], for an owner who wants the channel's release now. It leaves out the members that gossip does
     /// not show as alive, and takes the others whatever errors they have. Also returns the names of both kinds.
     ///
-    /// Any `without` may cost etcd its quorum, so it has to name each member that may be a server which is down.
+    /// A rollout with any `without` may cost etcd its quorum. So `without` must then name each member that may be a
+    /// server which is down: such a member is not excused automatically.
     ///
     /// # Errors
     /// The first reason not to reboot any node now.
@@ -581,7 +596,7 @@ impl Plan {
             match &mut state {
                 _ if without.contains(name) => {}
                 state if !without.is_empty() && (state.is_down_server() || matches!(state, MemberState::Away(_))) => {}
-                // This very release may be its error.
+                // Its error is not excused, since this very release may be the cause.
                 MemberState::Report(report) if report.is_unproven && has_release(report) => {}
                 MemberState::Away(word) => {
                     away.push((name.clone(), format!("gossip shows it as {word}")));
@@ -597,13 +612,14 @@ impl Plan {
             present.push((name.clone(), state));
         }
 
-        // A keeper is a coordinator for the seconds of each survey.
+        // A rival coordinator is a transient obstacle here: a keeper counts as a coordinator for the few seconds of
+        // each survey.
         let has_rival = other_coordinator(own, &present).is_some();
         let mut plan = Plan::new(own, &present, files, moves_pods, without)
             .map_err(|obstacle| Obstacle { is_transient: obstacle.is_transient || has_rival, ..obstacle })?;
         plan.left_out.extend(away);
 
-        // etcd can spare a server that is down, and the release may be its fix.
+        // A server that is down goes first: etcd can spare it, and the release may be its fix.
         let is_down = |target: &Target| members.iter().any(|(name, it)| *name == target.name && it.is_down_server());
         plan.others.sort_by_key(|target| !is_down(target));
         Ok((plan, excused))

@@ -54,8 +54,8 @@ impl TrustedKeys {
         self
     }
 
-    /// These keys of the image, or else those of root's `authorized_keys`. Those keys gain no
-    /// right, because root can write `upgrade.pub`.
+    /// These keys of the image, or else those of root's `authorized_keys`. That gives the login keys no new right,
+    /// because root can write `upgrade.pub` anyway.
     pub fn or_logins(mut self, logins: &[String]) -> TrustedKeys {
         if self.keys.is_empty() {
             self.keys.extend(logins.iter().filter_map(|line| key(line)));

@@ -1,14 +1,14 @@
-//! What a machine makes of an image that it has got without its owner. The first machine runs it for `upgrade.soak`,
-//! while the [checks](crate::checks) of its trial go on. A failure may have another cause, such as a NAS that
-//! is off, so the same machine tries once more after a day. The second failure bars the release.
+//! The *soak* of an image that a machine has installed without its owner. The first machine runs the image for
+//! `upgrade.soak`, while the [checks](crate::checks) of its trial go on. A failure may have another cause, such as a
+//! NAS that is off, so the same machine tries once more after a day. The second failure bars the release.
 //!
 //! ```text
 //! Installed --trial--> Running --> Passed
 //!     '--------------------'-----> Failed
 //! ```
 //!
-//! The keepers see the [`Standing`], and leave the machine's attempt open while there is one. So a machine that falls
-//! silent holds the release too.
+//! The keepers of the channel see the [`Standing`], and leave the machine's attempt open while there is one. So a
+//! machine that falls silent also holds the release back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,8 @@ use crate::upgrade::{Version, legacy_blame};
 use base::UnixTime;
 use findings::{Finding, Kind};
 
-/// A check may fail for a quarter of the soak, but at least for this long, and at most for the timeout of a trial.
+/// The lower limit of the time for which a check may fail. That time is a quarter of the soak, and at most the timeout
+/// of a trial.
 const MIN_FAULT: Duration = Duration::from_secs(10);
 /// Failures are forgotten this many times slower than they add up, so a check that keeps flapping fails too.
 const RECOVERY_FACTOR: u32 = 4;
@@ -53,7 +54,7 @@ pub enum Stage {
     /// It is marked good, and is being watched.
     Running {
         ran: Duration,
-        /// The crashes before that, by the keys of their findings.
+        /// The crashes before the soak began, by the keys of their findings.
         earlier_crashes: BTreeSet<String>,
     },
     /// It has run for long enough, here or on another machine.
@@ -63,7 +64,7 @@ pub enum Stage {
         /// When.
         #[serde(with = "base::time::seconds")]
         at: UnixTime,
-        /// The fault, if it came after the trial. The status of the image has that of a trial.
+        /// The fault, if it came after the trial. The fault of a trial is in the status of the image instead.
         late_fault: Option<String>,
         /// Whether the release is barred.
         #[serde(rename = "blame", with = "legacy_blame")]
@@ -71,7 +72,7 @@ pub enum Stage {
     },
 }
 
-/// What a machine tells the keepers.
+/// The state of a soak, as a machine reports it to the keepers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
@@ -81,7 +82,7 @@ pub enum Standing {
     Failed,
     /// It has gone back from this version once.
     Suspended(Version),
-    /// The same, and a day has passed, so it can try that version again.
+    /// Like `Suspended`, but a day has passed, so the machine can try that version again.
     Retry(Version),
 }
 
@@ -127,7 +128,7 @@ impl Faults {
             let time = self.0.entry(check.clone()).or_default();
             *time = match result {
                 Ok(()) => time.saturating_sub(look.elapsed / RECOVERY_FACTOR),
-                // One slow run is no lasting fault.
+                // One run adds at most half of the limit, so that a single slow run cannot fail the soak.
                 Err(_) => *time + look.elapsed.min(limit / 2),
             };
         }
@@ -177,13 +178,13 @@ impl Soak {
                 self.fail(look.now, Some(format!("the machine crashed or lost power {crashes} times")));
             }
             Some(finding) => self.fail(look.now, Some(finding.text.clone())),
-            // After one crash the image gets the time to crash again.
+            // After one crash the soak lasts twice as long, to see whether the image crashes again.
             None if is_well && *ran >= length * (1 + u32::from(crashes > 0)) => self.stage = Stage::Passed,
             _ => {}
         }
     }
 
-    /// The previous image finds that the trial boots are used up.
+    /// Records a failed trial. The previous image calls this when it finds that the trial boots are used up.
     pub fn rolled_back(&mut self, now: UnixTime) {
         if self.is_open() {
             self.fail(now, None);

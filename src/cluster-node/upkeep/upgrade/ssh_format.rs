@@ -1,4 +1,4 @@
-//! Names SSH keys of every kind by 32 bytes, which is the room that older machines have for one.
+//! Identifies SSH keys of every kind by 32 bytes, because older machines have only the space of an Ed25519 key for one.
 
 use ssh_key::public::{Ed25519PublicKey, KeyData};
 use ssh_key::{HashAlg, PublicKey};

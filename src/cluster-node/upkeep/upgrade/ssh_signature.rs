@@ -11,7 +11,7 @@ use ssh_key::{Algorithm, HashAlg, PublicKey, Signature, SshSig};
 use crate::upgrade::TrustedKeys;
 use crate::upgrade::ssh_format::{KeyId, id_of, is_ed25519};
 
-/// The end of a file in which a signature is searched. That of the largest RSA key fits.
+/// How many bytes at the end of a file are searched for a signature. The signature of the largest RSA key fits.
 pub const MAX_SIGNATURE_BYTES: u64 = 8192;
 
 /// The namespace makes a signature for another purpose, such as that of a commit, invalid here.
@@ -69,7 +69,8 @@ impl SshSignature {
     }
 
     fn verify(&self, namespace: &str, sha512: &[u8]) -> Option<()> {
-        // Older machines verify the same signature with `verify_strict`. The check of `ssh_key` is less strict.
+        // Ed25519 is verified with `verify_strict`, as older machines do for the same signature. The check of `ssh_key`
+        // is less strict.
         if is_ed25519(&self.key) {
             let signature = ed25519_dalek::Signature::from_slice(&self.signature).ok()?;
             let signed = SshSig::signed_data_for_prehash(namespace, HASH, sha512).ok()?;

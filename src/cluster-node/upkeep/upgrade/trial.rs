@@ -72,7 +72,7 @@ pub enum TrialAction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trial {
     baseline: Baseline,
-    /// The checks that only a failed release has left, and what the owner is told of that.
+    /// The checks that are expected only because a failed release has broken them. `explanation` tells the owner so.
     inherited: BTreeSet<Check>,
     explanation: String,
     /// The units that the image must have, and that no poll has shown.
@@ -84,7 +84,7 @@ pub struct Trial {
     runs_k3s: bool,
     has_units_up: bool,
     lacks_servers: bool,
-    /// When so many servers were last off that etcd had none to spare.
+    /// When enough servers were last off that etcd had none to spare.
     lacked_spare: Option<Duration>,
 }
 
@@ -105,7 +105,7 @@ impl BootFacts {
 
         let baseline = Baseline::for_trial(self.baseline, &self.running);
         Boot::Trial(Box::new(Trial {
-            // The previous image may well lack some.
+            // No units are required in a rollback, since the previous image may lack some.
             unseen_units: if baseline.is_of_upgrade() { baseline.required_units() } else { BTreeSet::new() },
             baseline,
             inherited: BTreeSet::new(),
@@ -122,7 +122,7 @@ impl BootFacts {
 }
 
 impl Trial {
-    /// Makes Kubernetes count. The caller has seen that [`Expectation::allows_trial`].
+    /// Makes the trial check Kubernetes, too. The caller has checked [`Expectation::allows_trial`].
     pub fn include_kubernetes(&mut self) {
         self.runs_k3s = true;
     }
@@ -132,7 +132,7 @@ impl Trial {
         if self.runs_k3s { self.baseline.kubernetes.as_ref() } else { None }
     }
 
-    /// Also expects what a failed release has broken. Returns the record of what this one, `running`, may break.
+    /// Also expects what a failed release has broken. Returns the record of what the image `running` may break.
     pub fn inherit(&mut self, running: &Version, harm: Option<Harm>) -> Option<Harm> {
         if !self.baseline.is_of_upgrade() {
             return None;
@@ -143,8 +143,8 @@ impl Trial {
         Some(harm)
     }
 
-    /// Adds a failure for each unit that has worked before, and that the image must not lack. One that this boot has
-    /// had is gone by the owner's act.
+    /// Adds a failure for each required unit that this boot has never had. A unit that it has had, and lacks now, was
+    /// removed by the owner.
     pub fn add_vanished(&mut self, results: &mut Results, units: &[UnitStatus]) {
         self.unseen_units.retain(|name| units.iter().all(|unit| unit.name != *name));
         for name in &self.unseen_units {
@@ -208,7 +208,8 @@ impl Trial {
             self.lacked_spare = Some(elapsed);
         }
 
-        // Gossip shows a server before its etcd is up.
+        // The wait lasts for half a timeout after the server is back, because gossip shows a server before its etcd is
+        // up.
         let lacks_spare = self.lacked_spare.is_some_and(|last| elapsed < last + self.timeout / 2);
         let is_cluster_working = *servers >= quorum && pods.is_ok();
         lacks_spare && is_cluster_working && elapsed < self.timeout * TIMEOUTS_WITHOUT_SERVERS
@@ -230,7 +231,8 @@ impl Trial {
         }
     }
 
-    /// What does not work in Kubernetes. Its time begins when the other checks pass, and enough servers are on.
+    /// What does not work in Kubernetes. The timeout for Kubernetes begins when the other checks pass, and enough
+    /// servers are on.
     fn assess_kubernetes(
         &mut self,
         now: Time,
@@ -300,7 +302,7 @@ fn describe(mut failures: Vec<(&Check, &Finding)>) -> Option<(Check, String)> {
 
     let (first, finding) = *failures.first()?;
     let text = match first {
-        // Only these remedies still apply after the rollback.
+        // Only these findings keep their remedy, since only their remedies still apply after the rollback.
         Check::K3sSupply | Check::Address | Check::Signature => finding.to_string(),
         _ => Vec::from_iter(failures.iter().take(MAX_NAMED_FAILURES).map(|(_, it)| &*it.text)).join("; "),
     };

@@ -80,8 +80,8 @@ impl Turn {
         Turn { attempt, plan, files, excused, witnesses }
     }
 
-    /// Whether the turn may begin, by the `answers` of the members that have merged the coordinator's ledger. A machine
-    /// begins no trial of cluster.yaml after that, and is busy if it has begun one before.
+    /// Whether the turn may begin, by the `answers` of the members that have merged the coordinator's ledger. After
+    /// that merge a machine begins no trial of cluster.yaml, and it answers as busy if it has begun one before.
     pub fn is_granted(&self, answers: &BTreeMap<String, Report>) -> bool {
         let agrees = |ledger: &Ledger| {
             ledger.open_attempt() == Some(&self.attempt) && !self.files.iter().any(|file| ledger.bars(&file.version))
@@ -124,7 +124,7 @@ pub(crate) struct Troubles {
     pub failures: BTreeMap<String, Vec<String>>,
 }
 
-/// When no working server could last be spared, and for how long by then.
+/// The wait for a spare server: when it was last updated, and how long it had lasted by then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct SpareWait(#[serde(with = "base::time::seconds")] UnixTime, #[serde(with = "base::time::seconds")] Duration);
 
@@ -201,20 +201,22 @@ impl<'a> Survey<'a> {
         self.reports().filter(move |(_, report)| report.version.is_some() && !has(report, release))
     }
 
-    /// Whether no pod has run with `release`, while members are away. They may be all that Kubernetes lacks.
+    /// Whether no pod has run with `release` yet, while members are away. Kubernetes may be down only because they are
+    /// away.
     fn awaits_test(self, release: &Release) -> bool {
         self.away().next().is_some()
             && !self.reports().any(|(_, it)| has(it, release) && it.kubernetes.is_some() && !it.is_kubernetes_down)
     }
 
-    /// Whether the members that are not away are a majority. Of two halves, that with the first name counts.
+    /// Whether the members that are not away are a majority. If they are exactly half, they need the member with the
+    /// first name.
     fn has_majority(self) -> bool {
         let voters = || self.members.iter().filter(|(_, state)| *state != MemberState::Stranger);
         let is_present = |(_, state): &&(String, MemberState)| !matches!(state, MemberState::Away(_));
         let has_first = voters().min_by_key(|(name, _)| name).is_some_and(|first| is_present(&first));
-        let twice = 2 * voters().filter(is_present).count();
+        let twice_present = 2 * voters().filter(is_present).count();
         let all = voters().count();
-        twice > all || (twice == all && has_first)
+        twice_present > all || (twice_present == all && has_first)
     }
 }
 
@@ -300,7 +302,8 @@ impl Troubles {
             return Choice::Closed;
         }
 
-        // That try would fail, and bar a release that may be good. The machine's own finding has the remedy.
+        // A second try on a harmed machine would fail, and bar a release that may be good. The machine's own finding
+        // has the remedy.
         let retry = open.filter(|attempt| release.has(&attempt.version)).and_then(|it| survey.report(&it.node));
         if retry.is_some_and(|report| report.fitness == Fitness::Harmed) {
             return Choice::Closed;
@@ -336,6 +339,7 @@ impl Troubles {
                 } else if report.kubernetes.is_some() && !report.drains_itself && !survey.can_drain {
                     cause = Some(format!("it is too old to drain itself; type '{INSTALL_NOW}' on a server"));
                 } else {
+                    // Only a machine with `MAX_FAILED_TURNS` failures has a cause at this index.
                     cause = self.failures.get(name).and_then(|causes| causes.get(MAX_FAILED_TURNS - 1)).cloned();
                 }
             }
@@ -403,6 +407,8 @@ impl Troubles {
         let has_failing = survey.reports().any(|(_, other)| other.is_server && other.is_kubernetes_down);
         match server.is_needed_by_etcd {
             Some(is_needed) => !is_needed && (server.is_kubernetes_down || !has_failing),
+            // Without an answer from etcd: no member may be in trouble, and one of exactly two servers cannot be
+            // spared.
             None => self.since.is_empty() && survey.reports().filter(|(_, other)| other.is_server).count() != 2,
         }
     }

@@ -54,13 +54,16 @@ pub fn initrd(uki: &[u8]) -> Option<&[u8]> {
 
 /// The position of a section's content in a PE file.
 fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
+    // The DOS header has the offset of the PE signature at 0x3c. The COFF header after that has 20 bytes, with the
+    // number of sections at 2, and the size of the optional header at 16.
     let header = file.get(little_endian(file, 0x3c, 4)?..)?.strip_prefix(b"PE\0\0")?;
     let count = little_endian(header, 2, 2)?;
     let optional_header_bytes = little_endian(header, 16, 2)?;
     let mut sections = header.get(20 + optional_header_bytes..)?.chunks(SECTION_HEADER_BYTES).take(count);
     let found = sections.find(|section| section.starts_with(format!("{name:\0<8}").as_bytes()))?;
 
-    // The size in memory is that of the content. The size in the file includes padding, which would break a signature.
+    // A section header has the size in memory at 8, the size in the file at 16, and the offset in the file at 20. The
+    // smaller size is that of the content. The size in the file includes padding, which would break a signature.
     let start = little_endian(found, 20, 4)?;
     let length = little_endian(found, 8, 4)?.min(little_endian(found, 16, 4)?);
     Some(start..start.checked_add(length)?).filter(|range| range.end <= file.len())

@@ -57,12 +57,14 @@ impl Version {
         let year = date / 10_000;
         let month = date / 100 % 100;
         let day = date % 100;
-        // The year is counted from March, so that the leap day is its last.
+        // Howard Hinnant's `days_from_civil`. The year is counted from March, so that the leap day is its last day.
+        // `(153 * month + 2) / 5` is the number of days before the month, and 719,469 is the number of 1970-01-01.
         let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
         (year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day).checked_sub(719_469)
     }
 
-    /// A text whose alphabetical order is that of the versions: each number follows a letter for its length.
+    /// A text whose alphabetical order is that of the versions: each number is preceded by a letter for its count of
+    /// digits, as in `a9` and `b10`.
     pub(crate) fn sort_key(&self) -> String {
         self.numbers.iter().copied().map(sortable).collect()
     }

@@ -13,7 +13,7 @@ use units::jobs::Schedule;
 pub struct Window {
     /// When it opens.
     pub schedule: Schedule,
-    /// The zone in which that counts.
+    /// The time zone of the schedule.
     pub zone: Zone,
     pub length: Duration,
 }
@@ -29,7 +29,7 @@ impl Window {
     }
 }
 
-/// A machine's own window, as it tells the keepers. One that has none to tell follows that of the keeper.
+/// A machine's own window, as it reports it to the keepers. A machine that reports none has the window of the keeper.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OwnWindow {
@@ -45,7 +45,8 @@ pub enum OwnWindow {
 }
 
 impl OwnWindow {
-    /// The window. The `keeper` lends its zone if that seems to be the same, since it knows of daylight saving time.
+    /// The window. If the `keeper`'s zone has the same offset now, that zone is used, since it also knows of daylight
+    /// saving time.
     pub fn resolve(&self, keeper: Option<&Window>, now: UnixTime) -> Option<Window> {
         let OwnWindow::At { schedule, length, utc_offset } = self else { return None };
         let zone = match keeper {

@@ -45,7 +45,7 @@ impl Fetcher {
         }
     }
 
-    /// The origin to ask now. Peers precede a web server, and follow a local file.
+    /// The origin to ask now. The order is: a local file, then the peers, then a web server.
     pub fn next_origin(&mut self, source: &Source, facts: &Facts) -> Option<Origin> {
         if matches!(self.round, Round::Paused { until } if facts.elapsed >= until) {
             self.asked.clear();

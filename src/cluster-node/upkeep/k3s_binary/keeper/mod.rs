@@ -20,9 +20,10 @@ use findings::Finding;
 use observation::Observation;
 use timers::{Timer, Timers};
 
-/// How long a binary that is not wanted stays. A postponed version of cluster.yaml will want it again.
+/// How long a binary that is not wanted stays on the disk. A postponed version of cluster.yaml will want it again.
 const SPARE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// How long a switch waits for a starting k3s. One that never comes up cannot drain, and may be why it is replaced.
+/// How long a switch waits for the old k3s to start. A k3s that never comes up cannot be drained, and may be the reason
+/// for the switch.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between two polls of the facts while work remains, and at rest.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -38,7 +39,7 @@ enum Stage {
     /// The checks that pass with the old k3s are recorded.
     Baselined,
     Drained,
-    /// Nothing but the write of the trial precedes the selection.
+    /// All preparations are done. Only the write of the trial remains before the selection.
     Cleared,
 }
 
@@ -46,7 +47,7 @@ enum Stage {
 #[derive(Default)]
 struct Preparation {
     stage: Stage,
-    /// The checks that have passed before this switch; `None` if k3s did not run. They outlast a failed step.
+    /// The checks that have passed before this switch; `None` if k3s did not run. They are kept if a step fails.
     before: Option<BTreeSet<Check>>,
     /// Since when the switch has waited for the old k3s to start.
     waiting_since: Option<Duration>,
@@ -55,9 +56,9 @@ struct Preparation {
 /// An action that has failed.
 struct Failure {
     action: Action,
-    /// What that means for the switch.
+    /// What the failure means for the switch.
     verdict: Switch,
-    /// The same for the status, as an error.
+    /// The failure as an error for the status.
     finding: Finding,
 }
 
@@ -71,7 +72,8 @@ pub struct Keeper {
     /// The trial as the disk has it.
     stored_trial: Option<Trial>,
     observation: Option<Observation>,
-    /// Whether the node may hold the lease. A predecessor may have left it.
+    /// Whether the node may be holding the lease. It starts as true, because an earlier run of the unit may have left
+    /// the lease.
     holds_lease: bool,
     /// The action that has last failed.
     failure: Option<Failure>,
@@ -83,7 +85,7 @@ impl Keeper {
         Keeper::resume(named, None)
     }
 
-    /// The same, with the trial that the disk has.
+    /// Like [`Keeper::new`], with the trial that is stored on the disk.
     pub fn resume(named: K3sBinary, trial: Option<Trial>) -> Keeper {
         let mut timers = Timers::default();
         timers.set(Timer::Remove, SPARE_LIFETIME);
@@ -124,12 +126,12 @@ impl Keeper {
         self.wanted().map(|binary| binary.sha256).filter(|wanted| facts.has_tools && facts.selected != Some(*wanted))
     }
 
-    /// The trial, if it is about the program `k3s`.
+    /// The trial, if it is that of the selected binary.
     fn selected_trial(&self, facts: &Facts) -> Option<&Trial> {
         self.trial().filter(|trial| facts.selected == Some(trial.binary))
     }
 
-    /// Whether the program `k3s` is on trial, or is about to give way to its predecessor.
+    /// Whether the selected binary is on trial, or has failed and is about to be replaced by the previous one.
     fn is_trying(&self, facts: &Facts) -> bool {
         self.selected_trial(facts).is_some_and(|trial| matches!(trial.phase, Phase::Running | Phase::Failed(_)))
     }
@@ -183,7 +185,8 @@ impl Keeper {
         let observation = self.observation.get_or_insert_with(|| Observation::new(facts));
         let failure = observation.failure(facts);
         let phase = match trial.phase {
-            // Its predecessor was not ready either. A server may need the other servers to switch, too.
+            // No check has passed with the previous k3s, so nothing can have got worse, and the trial ends without a
+            // failure. A server may stay unready until the other servers have switched, too.
             Phase::Running if trial.before.is_empty() && observation.is_over(facts.elapsed) => return None,
             Phase::Running => failure.map_or(Phase::Running, Phase::Failed),
             Phase::Stuck(cause) if !is_wanted => Phase::Withdrawn(cause),
@@ -198,12 +201,13 @@ impl Keeper {
         let is_due = self.timers.has_expired(Timer::Check, facts.elapsed);
         match trial.phase {
             Phase::Failed(_) => Some(Action::GoBack(trial.previous)),
-            // A k3s that is stuck still passes once the owner has removed the cause.
+            // A stuck trial can still pass, once the owner has removed the cause of its failure.
             Phase::Running | Phase::Stuck(_) => {
                 let runs = facts.service == Service::Up && !facts.keeps_restarting;
                 (is_due && runs && !facts.must_uncordon).then_some(Action::RepeatChecks)
             }
-            // The owner has stopped k3s for a restore, and no switch would bring back a binary that is not named.
+            // The owner has stopped k3s for a restore. node.yaml names no binary, so no switch would bring back the
+            // previous one.
             Phase::Withdrawn(_) if is_due && facts.service == Service::Down && self.wanted().is_none() => {
                 Some(Action::GoBack(trial.previous))
             }
@@ -228,7 +232,7 @@ impl Keeper {
             Stage::Idle => Some(Action::Judge(binary)),
             Stage::Cleared => Some(self.select(binary, facts)),
             _ if is_waiting => None,
-            // A k3s that is down costs no quorum, and cannot drain.
+            // A k3s that is down needs no lease, since it is no part of the quorum, and cannot be drained.
             _ if !facts.has_program || facts.service != Service::Up => Some(self.select(binary, facts)),
             // Another server may have failed during the drain, so the lease checks the quorum again.
             Stage::Judged | Stage::Drained => Some(Action::TakeLease),
@@ -237,7 +241,8 @@ impl Keeper {
         }
     }
 
-    /// Stores the trial, and then selects. The successor of a stuck k3s must do what worked before that one.
+    /// Stores the trial, and then selects the binary. If it replaces a stuck k3s, it must pass the checks that passed
+    /// before that k3s was installed.
     fn select(&mut self, binary: Checksum, facts: &Facts) -> Action {
         let Preparation { stage, before, waiting_since } = &mut self.preparation;
         let was_starting = *stage != Stage::Cleared && facts.has_run && waiting_since.is_some();
@@ -264,7 +269,7 @@ impl Keeper {
         let pending = self.pending(facts);
         let must_fetch = pending.is_some_and(|binary| !facts.stored.contains(&binary));
 
-        // A spare binary gives way to a third one, which needs the space.
+        // A spare binary is removed at once if a third one must be fetched, which needs the space.
         let needed = [pending, facts.selected, self.selected_trial(facts).and_then(|trial| trial.previous)];
         let spare = facts.stored.iter().find(|binary| !needed.contains(&Some(**binary)));
         let is_removal_due = facts.service == Service::Up && self.timers.has_expired(Timer::Remove, facts.elapsed);

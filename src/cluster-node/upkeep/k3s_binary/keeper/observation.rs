@@ -1,4 +1,4 @@
-//! What this process has seen of the new k3s. After a power cut it begins anew.
+//! What this process has seen of the new k3s during its trial. This is not stored, so it begins anew after a power cut.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use crate::judge::{Judge, K3S_STEADY_TIME, K3S_TIMEOUT, Sight, Verdict};
 use crate::k3s_binary::{Facts, Service};
 use base::Time;
 
-/// Its times count from the start of the unit.
+/// The observations of one trial. Its times count from the start of the unit.
 pub(super) struct Observation {
     judge: Judge,
     /// The unit's count of starts at the last poll.
     starts: u32,
-    /// What the last checks have missed.
+    /// The text of the last failed check.
     regression: Option<String>,
 }
 

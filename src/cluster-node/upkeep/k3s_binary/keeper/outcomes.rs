@@ -12,7 +12,7 @@ use findings::{Finding, Kind, Severity, key_of};
 
 /// The delay after a failed drain, which may have evicted some pods.
 const DRAIN_RETRY_DELAY: Duration = Duration::from_secs(600);
-/// The delay after an objection of the judge, or a refused lease.
+/// The delay after [`Action::Judge`] has objected, or the lease was refused.
 const OBSTACLE_RETRY_DELAY: Duration = Duration::from_secs(20);
 /// The interval between two runs of the checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -60,8 +60,8 @@ impl Keeper {
     }
 
     fn succeeded(&mut self, action: Action, elapsed: Duration) {
-        let ends_all = matches!(action, Action::Fetch(_) | Action::Select(_));
-        self.failure.take_if(|failure| ends_all || failure.action == action);
+        let clears_any_failure = matches!(action, Action::Fetch(_) | Action::Select(_));
+        self.failure.take_if(|failure| clears_any_failure || failure.action == action);
 
         let stage = &mut self.preparation.stage;
         match action {
@@ -87,7 +87,7 @@ impl Keeper {
         }
     }
 
-    /// Records that a failed k3s cannot give way to its predecessor.
+    /// Records that a failed k3s stays, because the machine cannot go back to the previous one.
     fn stay(&mut self, obstacle: &str, elapsed: Duration) {
         self.timers.set(Timer::Check, elapsed + CHECK_INTERVAL);
         if let Some(trial) = &mut self.trial

@@ -8,7 +8,8 @@ use config::k3s_binary::{K3sBinary, KEY};
 use findings::{Finding, Kind, Severity, key_of};
 
 impl Failure {
-    /// Whether the judge or the lease is in the way, and not a fault of this machine or of the binary.
+    /// Whether [`Action::Judge`] has objected or the lease was refused, as opposed to a fault of this machine or of the
+    /// binary.
     fn is_objection(&self) -> bool {
         matches!(self.action, Action::Judge(_) | Action::TakeLease)
     }
@@ -43,7 +44,8 @@ impl Keeper {
         }
     }
 
-    /// Like [`Keeper::switch`], for a binary from the list. A patch release is no part of a change of the settings.
+    /// Like [`Keeper::switch`], for a binary from the image's list. A patch release counts as done, since no change of
+    /// the settings waits for it.
     pub fn listed_switch(&self, facts: &Facts, choice: &Choice) -> Switch {
         match choice {
             Choice::Stay | Choice::Patch(_) | Choice::Held(_) => Switch::Done,
@@ -76,10 +78,12 @@ impl Keeper {
 
     /// The problem that the status shows. Without a program `k3s` a machine is unhealthy, which stops a rollout.
     pub fn problem(&self, facts: &Facts) -> Option<Finding> {
-        let progress = if facts.has_program { Severity::Note } else { Severity::Error };
-        let step = |key: &str, text: &str| Some(Finding::new(progress, Kind::K3sBinary, key, text, "").waiting());
+        let progress_severity = if facts.has_program { Severity::Note } else { Severity::Error };
+        let step =
+            |key: &str, text: &str| Some(Finding::new(progress_severity, Kind::K3sBinary, key, text, "").waiting());
 
-        // A machine that still runs its previous k3s does its job.
+        // A failed trial is an error only if the failed binary is still selected. A machine that runs its previous k3s
+        // again does its job.
         let is_stuck = self.selected_trial(facts).is_some();
         match (&self.failure, self.trial_failure(facts)) {
             (Some(failure), None) if failure.is_objection() && facts.has_program => {
@@ -110,7 +114,7 @@ impl Keeper {
             (Some(wanted), _) if !facts.stored.contains(&wanted.sha256) => {
                 let key = key_of(format!("k3s-is-being-fetched-from-a-peer-or-from {}", wanted.source));
                 let message = format!("k3s is being fetched from a peer, or from {}", wanted.source);
-                Some(Finding::from_message(progress, Kind::K3sBinary, key, message).waiting())
+                Some(Finding::from_message(progress_severity, Kind::K3sBinary, key, message).waiting())
             }
             (Some(_), _) if !facts.is_confirmed => step(
                 "the-new-k3s-waits-for-node-agent-config-confirm",

@@ -14,9 +14,10 @@ const NEW: Checksum = Checksum([2; 32]);
 const PEER: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 2);
 const FROM_PEER: Action = Action::Fetch(Origin::Peer(PEER));
 const FROM_SOURCE: Action = Action::Fetch(Origin::Source);
-/// A k3s that exits at its start, and one whose pods get no traffic.
+/// `CRASHING` is a k3s that exits at its start. `DEAF` is one whose pods get no traffic.
 const CRASHING: Checksum = Checksum([3; 32]);
 const DEAF: Checksum = Checksum([4; 32]);
+/// The actions of a successful switch from `OLD` to `NEW`.
 const SWITCH: [Action; 11] = [
     Action::Judge(NEW),
     Action::TakeLease,
@@ -35,10 +36,12 @@ fn named(sha256: Checksum) -> K3sBinary {
     K3sBinary::Any(Binary { source: Source::Url("https://me:secret@host/k3s".into()), sha256 })
 }
 
+/// A machine that has never had a k3s.
 fn fresh() -> Facts {
     Facts { has_tools: true, is_confirmed: true, ..Facts::default() }
 }
 
+/// A machine on which `OLD` is up.
 fn running() -> Facts {
     Facts {
         stored: [OLD].into(),
@@ -54,7 +57,7 @@ fn unavailable() -> Fault {
     Fault::Unavailable("no route".into())
 }
 
-/// The channel has never worked.
+/// The results of the checks. The check of the channel always fails, as an old fault that must not fail a trial.
 fn checks(facts: &Facts) -> Results {
     let failed = |text: &str| Finding::error(Kind::K3s, text.replace(' ', "-"), text, "");
     let traffic = if facts.selected == Some(DEAF) { Err(failed("no pod answers")) } else { Ok(()) };
@@ -65,7 +68,7 @@ fn service(facts: &Facts) -> Service {
     if facts.selected == Some(CRASHING) { Service::Starting } else { Service::Up }
 }
 
-/// The next process of the unit.
+/// The state machine after a restart of the unit, with a node.yaml that names `binary`.
 fn successor(keeper: &Keeper, binary: Checksum) -> Keeper {
     Keeper::resume(named(binary), keeper.stored_trial.clone())
 }
@@ -120,7 +123,8 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
     true
 }
 
-/// Runs for `seconds`, and returns the actions but those that only wait, check or release.
+/// Runs for `seconds`, and returns the actions, except those that only wait, check or release. `fault` makes an action
+/// fail.
 fn run(keeper: &mut Keeper, facts: &mut Facts, seconds: u64, fault: impl Fn(Action) -> Option<Fault>) -> Vec<Action> {
     let end = facts.elapsed + Duration::from_secs(seconds);
     let mut actions = Vec::new();
@@ -140,6 +144,7 @@ fn run(keeper: &mut Keeper, facts: &mut Facts, seconds: u64, fault: impl Fn(Acti
     actions
 }
 
+/// The text of the keeper's problem, which must be an error, and must not show the password of the URL.
 fn error_of(keeper: &Keeper, facts: &Facts) -> String {
     let problem = keeper.problem(facts).unwrap();
     assert_eq!(problem.severity, Severity::Error, "{problem:?}");
@@ -175,13 +180,15 @@ fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
     for (new, steps) in [NEW, CRASHING, DEAF].into_iter().flat_map(|new| (0..250).map(move |steps| (new, steps))) {
         let mut keeper = Keeper::new(named(new));
         let mut facts = Facts { peers: vec![PEER], ..running() };
+        // The cut comes after this many steps.
         for _ in 0..steps {
             let action = keeper.next(&facts);
             assert!(new == NEW || keeper.switch(&facts) != Switch::Done);
             perform(&mut keeper, &mut facts, action, None);
         }
 
-        // node.yaml keeps the new line, or returns to the old one. Either only the unit restarts, or the machine.
+        // After the cut, node.yaml names the new binary or the old one again. Either only the unit restarts, or the
+        // machine boots.
         for (binary, is_boot) in [(new, false), (new, true), (OLD, false), (OLD, true)] {
             let mut keeper = successor(&keeper, binary);
             let mut facts = Facts { elapsed: Duration::ZERO, ..facts.clone() };
@@ -208,6 +215,7 @@ fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
 
 #[test]
 fn a_failed_binary_is_tried_again_only_after_another_was_wanted() {
+    // The binary, the seconds until its trial has failed, and the cause.
     for (bad, seconds, cause) in [(CRASHING, 100, "keeps restarting"), (DEAF, 520, "no pod answers")] {
         let mut keeper = Keeper::new(named(bad));
         let mut facts = running();
@@ -275,6 +283,7 @@ fn the_servers_and_the_lease_postpone_a_switch() {
 
 #[test]
 fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
+    // The fault, the text of the finding, and the number of attempts in 3500 s.
     for (fault, text, attempts) in [
         (unavailable(), "unable to fetch k3s from https://me@host/k3s: no route", 10..=30),
         (Fault::WrongContent(OLD), "its SHA-256 is 0101", 1..=1),
@@ -305,6 +314,7 @@ fn a_switch_waits_for_the_confirmation_and_the_drain() {
 
     facts.is_confirmed = true;
     let refused = run(&mut keeper, &mut facts, 500, |action| (action == Action::Drain).then(unavailable));
+    // The steps up to the drain, which is then undone.
     assert_eq!(refused, [&SWITCH[..4], &[Action::Uncordon]].concat());
     assert!(error_of(&keeper, &facts).starts_with("unable to drain"));
 
@@ -318,9 +328,10 @@ fn a_k3s_that_never_starts_is_replaced_without_a_drain() {
     assert_eq!(run(&mut Keeper::new(named(OLD)), &mut facts, 999, |_| None), []);
     let mut keeper = Keeper::new(named(NEW));
     assert_eq!(run(&mut keeper, &mut facts, 100, |_| None).last(), Some(&Action::Judge(NEW)));
+    // The trial is stored, the binary is selected, and k3s restarts.
     assert_eq!(run(&mut keeper, &mut facts, 100, |_| None)[..3], SWITCH[5..8]);
 
-    // It may only be slow, so a successor that crashes still gives way to it.
+    // The old k3s may only be slow to start, so the machine still goes back to it if the new one crashes.
     let mut facts = Facts { service: Service::Starting, ..running() };
     assert!(run(&mut Keeper::new(named(CRASHING)), &mut facts, 300, |_| None).contains(&Action::GoBack(Some(OLD))));
 }
@@ -333,6 +344,7 @@ fn without_the_key_the_image_has_precedence_and_a_lost_k3s_is_an_error() {
     assert_eq!(select_at_boot(&named(NEW), &[OLD].into(), Some(OLD), true), Some(OLD));
 
     let mut of_image = Facts { selected: None, ..running() };
+    // The spare binary is removed after a day.
     assert_eq!(run(&mut unnamed(), &mut of_image, 80_000, |_| None), []);
     assert_eq!(run(&mut unnamed(), &mut of_image, 9999, |_| None), [Action::Remove(OLD), Action::Exit]);
     assert_eq!(unnamed().problem(&of_image), None);
@@ -347,6 +359,7 @@ fn without_the_key_the_image_has_precedence_and_a_lost_k3s_is_an_error() {
 
 #[test]
 fn a_program_of_another_architecture_is_named() {
+    // ELF headers with `EM_X86_64` and `EM_AARCH64` as `e_machine`.
     let [amd64, arm64] = [62, 183].map(|machine| [&b"\x7fELF"[..], &[0; 14], &[machine, 0]].concat());
     assert_eq!([program::obstacle(&amd64, "amd64"), program::obstacle(b"#!/bin/sh", "arm64")], [None, None]);
     assert_eq!(program::obstacle(&arm64, "amd64").unwrap(), "it is for arm64, and this machine is amd64");

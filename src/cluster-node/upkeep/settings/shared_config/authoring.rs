@@ -1,4 +1,4 @@
-//! Makes a new version of cluster.yaml on the machine on which the owner types.
+//! Makes a new version of cluster.yaml, on the machine on which the owner runs the command.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ fn overridden_keys(old: &[u8], new: &[u8], merged: &[u8]) -> Vec<String> {
     changed_keys(old, new).iter().filter(is_overridden).map(|key| as_written(key).to_owned()).collect()
 }
 
-/// What becomes of the version that this machine has just published.
+/// The text that tells the owner what happens next with the version that this machine has just published.
 pub fn outlook(history: &History) -> String {
     match history.stop() {
         Some(stop) => format!("the machines take its SSH keys, and the rest stays stopped: {}", stop.text()),
@@ -60,7 +60,7 @@ pub fn outlook(history: &History) -> String {
 }
 
 impl Draft {
-    /// Checks a file, and makes its statement, which ends the concurrent versions of `view`.
+    /// Checks a file, and makes its statement. The statement supersedes the concurrent versions in `view`.
     ///
     /// # Errors
     /// The cause and the remedy.
@@ -90,7 +90,8 @@ impl Draft {
             .below(state.confirmed())
             .map_err(|mistakes| format!("with this machine's node.yaml: {}", joined(&mistakes)))?;
 
-        // The other machines keep a version if they keep their peers, so only this trial can show a lockout.
+        // Only the owner's trial on this machine can show a lockout: the other machines keep a version as long as they
+        // still reach their peers.
         let closes_ssh = |content: &[u8]| NodeYaml::parse(content).firewall.closes_ssh();
         if closes_ssh(content) && !closes_ssh(&merged) && !closes_ssh(&current_file(history, state)) {
             base::bail!(
@@ -124,6 +125,7 @@ impl Draft {
             );
         }
 
+        // The versions that this one supersedes, each with its distance from the newest version of its branch.
         let mut ends = Vec::new();
         let mut untrusted = Vec::new();
         for rival in &view.rivals {
@@ -141,13 +143,15 @@ impl Draft {
             }
         }
 
-        // If not all fit, the versions that the peers have now come first.
+        // If not all fit into the statement, the newest versions of the branches come first: they are the ones that the
+        // peers have now.
         ends.sort();
         untrusted.sort();
         let room = MAX_ENDED - (listed.len() - ed25519);
         let file_digest = digest_of(&file);
         let mut ended = BTreeSet::new();
         for (_, digest) in ends.into_iter().chain(untrusted) {
+            // A digest that begins with the key tag is left out, because it would be read as a key.
             if ended.len() < room && !digest.0.starts_with(key_tag(&file_digest)) {
                 ended.insert(*digest);
             }
@@ -194,7 +198,7 @@ impl Draft {
         Some(format!("version {serial} has no result from {machines} yet; if it fails, {consequence}"))
     }
 
-    /// The statement that an older machine makes of the same file.
+    /// The statement that a machine with an older image makes of the same file. It lists only the Ed25519 keys.
     fn older_statement(&self) -> Statement {
         Statement { signers: only_ed25519(&self.statement.signers), ..self.statement.clone() }
     }
@@ -238,7 +242,8 @@ impl Draft {
                 let trial = SharedTrial { link, layer: Layer::new(&self.file), proof: Proof::Owner };
                 state.begin_shared_trial(trial, deadline);
 
-                // An older machine knows no stop, so the owner has to try a new firewall or password all the same.
+                // If the version is stopped, the trial has only its SSH keys. But a machine with an older image ignores
+                // the stop and takes everything, so the owner still has to try a new firewall or password.
                 let changed = changed_keys(history.chain().file.as_bytes(), self.file.as_bytes());
                 let needs_trial = changed.iter().any(|key| key.starts_with("firewall") || key.starts_with("login"));
                 if accepted.stop().is_some() && !needs_trial {
@@ -259,7 +264,8 @@ pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> b
     let SharedTrial { link, layer, .. } = state.shared_trial().cloned().ok_or("no cluster.yaml is on trial")?;
     *history = with_own(history, &link, &layer.file, state, cluster)?;
 
-    // The trial has left k3s alone. A version that concerns k3s stays pending, and this machine takes its turn.
+    // The owner's trial has not changed k3s. A version that concerns k3s stays pending, and this machine tries that
+    // part in its turn.
     let whole = shared_config::effective(state.confirmed(), Some(&layer));
     if history.stop().is_some() {
         state.stored_shared(state.shared().cloned());
@@ -274,7 +280,7 @@ pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> b
     Ok(())
 }
 
-/// The history with a version of this machine, which is judged like that of a peer.
+/// The history with a version that this machine has made. The version is validated like one from a peer.
 fn with_own(history: &History, link: &Link, file: &str, state: &State, cluster: &Cluster) -> base::Result<History> {
     let mut changed = history.clone();
     match changed.accept_since(None, history.extended(link, file), cluster, state.confirmed()) {

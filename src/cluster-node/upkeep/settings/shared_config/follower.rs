@@ -1,8 +1,8 @@
 //! The state machine with which a machine learns the versions of cluster.yaml, and tries each in its turn.
 //!
 //! The caller calls [`Follower::step`], stores the history and then the state, publishes [`Follower::report`], performs
-//! the returned [`Step`], and passes on its result. The unit `node-yaml` rolls a trial back, so a trial needs this
-//! machine only to be kept.
+//! the returned [`Step`], and passes on its result. The unit `node-yaml` rolls a trial back at its deadline, so this
+//! state machine is needed only to keep a version.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ pub enum Step {
     Fetch(String),
     /// Take the maintenance lease, and call [`Follower::leased`].
     TakeLease(Reason),
-    /// Release the lease, for both reasons that settings have.
+    /// Release the lease, for both `Reason::Settings` and `Reason::K3sSettings`.
     ReleaseLease,
     /// Run all checks or these, and call [`Follower::examined`].
     Examine(Option<BTreeSet<Check>>),
@@ -47,7 +47,7 @@ pub enum Step {
     Wait(Time),
 }
 
-/// The state of this machine against which the chains of the peers were judged.
+/// The state of this machine against which the peers' chains were validated.
 struct Basis {
     head: Option<Link>,
     cluster: Cluster,
@@ -64,7 +64,7 @@ pub struct Follower {
     polled: Option<Time>,
     /// Whether the results of a poll have yet to be used.
     has_reports: bool,
-    /// The peers whose chains are to be fetched, the first one last.
+    /// The peers whose chains are to be fetched. The next one is at the end.
     to_fetch: Vec<String>,
     fetched: Option<(String, Chain)>,
     turn: Turn,
@@ -78,11 +78,13 @@ impl Follower {
 
     /// Records the answer to a poll; `None` if there was none.
     pub fn polled(&mut self, now: Time, peer: &str, report: Option<Report>) {
+        // Each peer gets this interval, so that the machine polls about one peer in each `REST_INTERVAL`.
         let rest = REST_INTERVAL.saturating_mul(self.contacts.len().try_into().unwrap_or(u32::MAX));
         let Some(contact) = self.contacts.get_mut(peer) else { return };
         let Some(report) = report.filter(|report| report.head.as_ref().is_none_or(Link::is_well_formed)) else {
             contact.silent_since.get_or_insert(now);
             let since = *contact.unanswered_since.get_or_insert(now);
+            // The delay grows with the time for which the peer has not answered.
             contact.due = now + now.since(since).clamp(RETRY_DELAY, rest);
             return;
         };
@@ -94,6 +96,7 @@ impl Follower {
 
         contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL };
         let was_busy = contact.report.as_ref().is_some_and(|old| old.phase == Phase::Busy);
+        // The time starts again when the peer enters or leaves the phase `Busy`.
         contact.busy_since = match report.phase {
             Phase::Idle => None,
             phase if was_busy == (phase == Phase::Busy) => contact.busy_since.or(Some(now)),
@@ -159,7 +162,8 @@ impl Follower {
         let step = match self.next_fetch(history) {
             Some(peer) => Step::Fetch(peer),
             None => match self.turn.advance(facts, &self.contacts, history, state) {
-                // A poll of an older node ends only by a timeout, so one that has never answered waits until it is due.
+                // A peer that has never answered is polled only when it is due. It may be an older node, whose poll
+                // ends only by a timeout.
                 Need::Poll => self.poll(facts, |contact| contact.due <= facts.now || contact.report.is_some()),
                 Need::Lease(reason) => Step::TakeLease(reason),
                 Need::Examination(only) => Step::Examine(only),
@@ -192,7 +196,8 @@ impl Follower {
         }
     }
 
-    /// Judges the peers anew when the [`Basis`] has changed, and tells them of a new version.
+    /// If the [`Basis`] has changed, validates the peers' chains again, and polls all peers, which tells them of a new
+    /// version.
     fn follow_basis(&mut self, facts: &Facts, history: &History, state: &State) {
         let head = history.head();
         let trusted = history.trusted(state.confirmed());
@@ -214,7 +219,8 @@ impl Follower {
         }
     }
 
-    /// The next peer whose chain may be new. Each is asked once after a poll, so none can hold up the others.
+    /// The next peer whose chain may be new. Each is asked only once after a poll, so that no peer can block the
+    /// others.
     fn next_fetch(&mut self, history: &History) -> Option<String> {
         let is_new = |contact: &Contact| has_unjudged_version(contact, history);
         if self.has_reports {
@@ -243,7 +249,7 @@ impl Follower {
     }
 
     fn poll_or_wait(&mut self, facts: &Facts, until: Option<Time>) -> Step {
-        // A peer that names a new version in each request causes one poll in a second.
+        // At most one poll in a second, even if a peer names a new version in each request.
         let earliest = self.polled.map_or(Time::ZERO, |at| at + Duration::from_secs(1));
         match self.living(facts).map(|(_, contact)| contact.due.max(earliest)).min() {
             Some(due) if due <= facts.now => self.poll(facts, |contact| contact.due <= facts.now),

@@ -16,9 +16,9 @@ use config::{NodeYaml, inherited};
 const FORMAT: u32 = 1;
 /// A chain has this many links at most: the newest ones.
 pub const MAX_LINKS: usize = 128;
-/// The limit of the versions that a machine may miss. It keeps a signer from using up the serials.
+/// The most versions that a machine may miss. The limit keeps a signer from using up the serials.
 const MAX_SERIAL_GAP: u64 = 1 << 32;
-/// The highest serial that a machine without versions takes. Gaps cannot add up to it.
+/// The highest serial that a machine without versions takes. It leaves more room above it than later gaps can use up.
 const MAX_FIRST_SERIAL: u64 = u64::MAX / 2;
 
 /// The cluster in which a machine is.
@@ -30,7 +30,7 @@ pub struct Cluster {
     pub lineage: BTreeSet<String>,
 }
 
-/// The versions up to the newest one, and the file of that.
+/// The versions up to the newest one, and the newest file.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Chain {
     /// The versions, the oldest first.
@@ -49,12 +49,12 @@ pub enum Refusal {
     OtherCluster,
     /// Its signer may not log in on this machine. `branch` has its versions that the machine lacks, the newest first.
     Untrusted {
-        /// The versions that the next one has to end.
+        /// The versions that the next version has to supersede.
         branch: Vec<Digest>,
     },
     /// A valid key has signed it without knowing this machine's version.
     Concurrent {
-        /// The versions that the next one has to end.
+        /// The versions that the next version has to supersede.
         branch: Vec<Digest>,
         /// The keys that it has removed.
         removed: BTreeSet<Key>,
@@ -74,7 +74,8 @@ pub struct History {
     format: u32,
     chain: Chain,
     in_force: Option<InForce>,
-    /// What the owner or a trial has confirmed here of a later version, whose k3s or its settings still wait.
+    /// The part of a later version that the owner or a trial has confirmed here. Its k3s binary or k3s settings are not
+    /// applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     confirmed_part: Option<InForce>,
     /// How often a trial of the newest version has begun. A trial that ends in a crash counts, too.
@@ -84,7 +85,8 @@ pub struct History {
     /// The failure that stops the newest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stop: Option<Stop>,
-    /// What node.yaml recorded when the newest version arrived, if that had a higher serial: a fork may be shorter.
+    /// The version that node.yaml recorded when the newest version arrived, if it had a higher serial than the newest
+    /// one. That happens when a shorter fork wins, and is then no sign of an outdated chain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     outvoted: Option<Origin>,
 }
@@ -165,7 +167,8 @@ impl History {
         Some(SharedKeys { origin, lines: NodeYaml::parse(self.chain.file.as_bytes()).login.keys })
     }
 
-    /// Forgets the chain if the node.yaml `own` has the keys of a later version, which the disk did not take.
+    /// Forgets the chain if the node.yaml `own` has the SSH keys of a later version, which could not be written to the
+    /// data partition.
     pub fn forget_if_outdated(&mut self, own: &[u8]) {
         if !self.is_repaired && self.later_origin(own).is_some_and(|origin| Some(origin) != self.outvoted) {
             self.chain = Chain::default();
@@ -173,12 +176,14 @@ impl History {
         }
     }
 
+    /// The version whose keys the node.yaml `own` has, if it is later than the newest stored version.
     fn later_origin(&self, own: &[u8]) -> Option<Origin> {
         let head = &self.head()?.statement;
         Origin::recorded(own).filter(|origin| origin.cluster == head.cluster && origin.serial > head.serial)
     }
 
-    /// The version of this cluster that the machine has had, if it has none now.
+    /// The version of this cluster that node.yaml records, if the machine has no stored version of this cluster any
+    /// more.
     pub fn lost(&self, cluster: &Cluster, own: &[u8]) -> Option<Origin> {
         if self.head().is_some() && !self.has_moved(cluster) {
             return None;
@@ -186,7 +191,8 @@ impl History {
         Origin::recorded(own).filter(|origin| cluster.lineage.contains(&origin.cluster))
     }
 
-    /// An older image takes the keys of the applied file. If they are outdated, it has to take those of node.yaml.
+    /// Keeps an older image from using outdated SSH keys after a rollback. It takes the keys of the applied file, so if
+    /// those are not the newest ones, this makes it take the keys of node.yaml.
     fn withdraw_old_keys(&mut self) {
         let keys = |file: &str| NodeYaml::parse(file.as_bytes()).login.keys;
         if let Some(InForce { layer, .. }) = self.in_force.as_mut().filter(|it| it.layer.file != self.chain.file) {
@@ -217,7 +223,8 @@ impl History {
             _ => return signers_of(own),
         };
 
-        // A statement by an older machine lacks the keys of other kinds. Each step asks, so most files are not parsed.
+        // A statement by an older machine lists only the Ed25519 keys, so the other keys come from the file. This is
+        // called at each step, so the file is parsed only if it seems to have such keys.
         let file = &self.chain.file;
         let may_lack =
             head.statement.other_signers() == 0 && ["ssh-rsa", "ecdsa-", "sk-ssh-"].iter().any(|it| file.contains(it));
@@ -232,7 +239,7 @@ impl History {
         self.chain.links.iter().rev().any(|link| link.is_same(other) || ends(link))
     }
 
-    /// Takes a chain whose newest version then is pending.
+    /// Replaces the machine's chain by `chain`, whose newest version is then pending.
     ///
     /// # Errors
     /// Why the machine keeps its own chain.
@@ -250,7 +257,8 @@ impl History {
     ) -> Result<(), Refusal> {
         self.judge(&chain, cluster, own, lost)?;
 
-        // A trial without a verdict stays with this machine if the new version has the same settings.
+        // If a trial here has ended without a verdict, and the new version has the same settings, one attempt stays on
+        // record. This machine then repeats the trial before the others.
         let is_open = self.attempts > 0 && self.stop.is_none() && chain.file != self.chain.file;
         let must_repeat = is_open && tried_keys(self.chain.file.as_bytes(), chain.file.as_bytes()).is_empty();
 
@@ -304,8 +312,8 @@ impl History {
         self.confirmed_part = Some(InForce { link, layer: Layer { replaces_keys: false, ..layer } });
     }
 
-    /// Lets the SSH keys of a repair file count, until one of them signs a later version. A file that has no keys, or
-    /// those of the newest version, changes nothing.
+    /// Makes the SSH keys of a repair file replace the shared ones, until one of them signs a later version. A file
+    /// that has no keys, or those of the newest version, changes nothing.
     pub fn repair(&mut self, content: &[u8]) {
         let keys = |content: &[u8]| BTreeSet::from_iter(NodeYaml::parse(content).login.keys);
         let wanted = keys(content);
@@ -345,7 +353,8 @@ impl History {
         }
     }
 
-    /// Whether a chain is complete, within the limits, and authentic. A sender can leave out only its newest versions.
+    /// Whether a chain is complete, within the limits, and authentic. So a sender can leave out nothing but the newest
+    /// versions.
     fn is_intact(&self, Chain { links, file }: &Chain) -> bool {
         let is_complete = links.len() == MAX_LINKS || links.first().is_some_and(|first| first.statement.serial == 1);
         let is_within_limits = links.len() <= MAX_LINKS && file.len() <= MAX_FILE_BYTES;
@@ -360,8 +369,9 @@ impl History {
     }
 }
 
-/// An intact chain of this cluster whose newest version, the *tip*, the machine has not passed. The *head* is the
-/// machine's own newest version.
+/// An intact chain of this cluster whose newest version, the *tip*, is neither in the machine's chain nor superseded by
+/// it. The *head* is the machine's own newest version. An *entry* is a new link that a trusted key has signed; see
+/// `entries`.
 ///
 /// ```text
 /// ... -- ancestor -- own branch ... head
@@ -385,6 +395,7 @@ impl<'a> Offer<'a> {
     fn new(history: &'a History, links: &'a [Link], tip: &'a Link, trusted: BTreeSet<Key>) -> Offer<'a> {
         let common = links.iter().rposition(|link| history.chain.links.iter().any(|own| own.is_same(link)));
         let new = links.get(common.map_or(0, |at| at + 1)..).unwrap_or_default();
+        // The last place where a link's signer is not a key of the link before it. Trust cannot pass that place.
         let last_break =
             new.windows(2).rposition(|pair| !matches!(pair, [a, b] if a.statement.signers.contains(&b.signer)));
         let is_entry = |link: &&Link| trusted.contains(&link.signer) && link.statement.cluster == tip.statement.cluster;
@@ -392,8 +403,8 @@ impl<'a> Offer<'a> {
         Offer { history, trusted, links, tip, ancestor: common.and_then(|at| links.get(at)), new, entries }
     }
 
-    /// A machine without versions needs an entry. An old one may list a key that was removed since, so the chain must
-    /// also have the version that the machine's invitation names, or a later entry.
+    /// Validates the offer for a machine without versions. It needs an entry. An old entry may list a key that was
+    /// removed since, so the chain must also contain the `invited` version, or have an entry after it.
     fn as_first_chain(&self, invited: Option<&str>) -> Result<(), Refusal> {
         let entry = self.entries.last().ok_or_else(|| self.untrusted())?;
         let is_recent = invited.is_none_or(|name| {
@@ -404,15 +415,16 @@ impl<'a> Offer<'a> {
         if is_recent { Ok(()) } else { Err(self.untrusted()) }
     }
 
-    /// The child of the head must be an entry: a later one would let a key sign past its own removal. After a repair
-    /// any entry will do, because the earlier keys are lost.
+    /// Validates an offer that continues the head. The child of the head must be an entry: if a later entry were
+    /// enough, a key could sign after its own removal. After a repair any entry will do, because the earlier keys are
+    /// lost.
     fn as_continuation(&self, head: &Link) -> Result<(), Refusal> {
         let is_valid = |entry: &&Link| self.history.is_repaired || entry.statement.parent == Some(head.digest());
         if self.entries.first().is_some_and(is_valid) { Ok(()) } else { Err(self.untrusted()) }
     }
 
-    /// A chain without the head wins if it ends the head, is far ahead of it, or has removed the keys that signed the
-    /// own branch. It never wins with a key that this machine has removed.
+    /// Validates an offer that lacks the head. It wins if it supersedes the head by name, is far ahead of it, or has
+    /// removed the keys that signed this machine's branch. It never wins with a key that this machine has removed.
     fn as_fork(&self, head: &Link) -> Result<(), Refusal> {
         if self.ends(head) {
             return Ok(());
@@ -427,7 +439,8 @@ impl<'a> Offer<'a> {
             return Ok(());
         }
 
-        // The next version replaces this branch, so it has to repeat what the branch has ended.
+        // The next version will supersede this branch, so it must also name the versions that the branch has
+        // superseded.
         let ended = self.new_until(last).flat_map(|link| &link.statement.ends).copied();
         Err(Refusal::Concurrent { branch: self.branch().chain(ended).take(MAX_ENDED).collect(), removed })
     }
@@ -445,9 +458,10 @@ impl<'a> Offer<'a> {
         self.entries.iter().copied().rfind(|link| link.statement.serial >= oldest && !self.history.has_passed(link))
     }
 
-    /// The last link that is trusted. The keys that `entry` lists may sign later links, until a `retired` key signs.
-    /// They are not trusted if the own chain has ended the entry. Nor are they if a retired key has signed before the
-    /// entry, because it may have added them.
+    /// The last link of the offer that can be trusted. The keys that `entry` lists may sign later links, up to the
+    /// first link that a `retired` key has signed. The later links are not trusted if this machine's chain has
+    /// superseded the entry. Nor are they if a retired key has signed before the entry, because that key may have added
+    /// their signers.
     fn last_credible(&self, entry: &'a Link, retired: &BTreeSet<Key>) -> &'a Link {
         let digest = entry.digest();
         let is_ended = self.history.chain.links.iter().any(|link| link.statement.ends.contains(&digest));
@@ -455,13 +469,14 @@ impl<'a> Offer<'a> {
         last.filter(|last| !is_ended && last.statement.serial > entry.statement.serial).unwrap_or(entry)
     }
 
-    /// Whether the chain has lost the links that would show whether it continues the head.
+    /// Whether the offered chain begins after the head's serial. It has then dropped the links that would show whether
+    /// it continues the head.
     fn is_far_ahead(&self, head: &Link) -> bool {
         self.links.first().is_some_and(|first| first.statement.serial > head.statement.serial)
     }
 
-    /// Whether the tip lists no signer of the own branch, and the first of them is among the `removed` keys. A chain
-    /// that has never listed a key has not removed it.
+    /// Whether the tip lists no signer of this machine's branch, and the signer of that branch's first link is among
+    /// the `removed` keys. The second condition matters because a chain that has never listed a key has not removed it.
     fn removes_own_signers(&self, removed: &BTreeSet<Key>) -> bool {
         self.own_branch().all(|link| !self.tip.statement.signers.contains(&link.signer))
             && self.own_branch().last().is_some_and(|first| removed.contains(&first.signer))

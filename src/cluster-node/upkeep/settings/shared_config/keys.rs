@@ -1,7 +1,8 @@
 //! The SSH keys of the newest verified version. They are applied at once, whatever becomes of its other settings.
 //!
-//! node.yaml gets a copy of them, and their [`Origin`]. It is on another partition than the versions, so a machine that
-//! has lost those, or could not store them, returns neither to a removed key nor to an older version.
+//! node.yaml gets a copy of the keys, and their [`Origin`]. node.yaml is on another partition than the versions. So a
+//! machine that has lost the versions, or could not store them, returns neither to a removed key nor to an older
+//! version.
 
 use serde::{Deserialize, Serialize};
 

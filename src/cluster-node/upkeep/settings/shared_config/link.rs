@@ -11,13 +11,13 @@ use crate::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES, SshSignature};
 use base::text;
 use config::NodeYaml;
 
-/// The namespace of the signature, which makes that of an upgrade or a commit invalid here.
+/// The namespace of the SSH signature. It keeps the signature of an upgrade or of a Git commit from being valid here.
 pub const NAMESPACE: &str = "clusteros-config";
 /// The limit of the Ed25519 keys of a version.
 pub const MAX_SIGNERS: usize = 32;
 /// The limit of its signers of other kinds.
 pub const MAX_OTHER_SIGNERS: usize = 24;
-/// The limit of those signers and of the concurrent versions that one version ends, together.
+/// The limit of the signers of other kinds plus the superseded concurrent versions, which share the field `ends`.
 pub const MAX_ENDED: usize = 32;
 const MAX_CLUSTER_ID_BYTES: usize = 64;
 
@@ -32,7 +32,7 @@ pub type Key = Hex<32>;
 
 impl<const N: usize> Display for Hex<N> {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        // Each poll takes the digest of a statement, and `write!` for each byte would be most of its cost.
+        // No `write!` for each byte: every poll computes the digest of a statement, and that would be most of its cost.
         let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
         let digits = self.0.map(|byte| [digit(byte >> 4), digit(byte & 15)]);
         out.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
@@ -98,7 +98,7 @@ pub struct Statement {
     pub serial: u64,
     /// The version that it changes.
     pub parent: Option<Digest>,
-    /// The concurrent versions that it replaces, too.
+    /// The concurrent versions that it supersedes, besides its parent.
     pub ends: BTreeSet<Digest>,
     /// The keys of the file that can sign the next version.
     pub signers: BTreeSet<Key>,
@@ -108,9 +108,10 @@ pub struct Statement {
 
 /// A statement as it is signed, stored and sent.
 ///
-/// Older machines demand that `signers` has exactly the Ed25519 keys of the file, and they drop unknown fields. So a key
-/// of another kind stands in `ends`, where it names no version. Its entry begins like the digest of the file, so it
-/// means nothing if an older machine repeats it for another file.
+/// Older machines demand that `signers` has exactly the Ed25519 keys of the file, and they drop unknown fields. So a
+/// key of another kind is written into `ends`, where older machines take it for a version that does not exist. Such an
+/// entry begins with the first bytes of the file's digest. So it is no key any more if an older machine copies it into
+/// the statement of another file.
 #[derive(Deserialize, Serialize)]
 struct Written {
     cluster: String,
@@ -121,7 +122,7 @@ struct Written {
     file: Digest,
 }
 
-/// The start of the entries of `ends` that are keys of this file.
+/// The prefix that marks an entry of `ends` as a key: the first bytes of the file's digest.
 pub(super) fn key_tag(file: &Digest) -> &[u8] {
     file.0.get(..OTHER_KIND.len()).unwrap_or(&file.0)
 }
@@ -187,7 +188,8 @@ impl Link {
         Link { statement, signer: Hex(signature.key), signature: Signature(signature.signature) }
     }
 
-    /// The identity of the version. It covers the signer, so no other key can take the place of that one.
+    /// The identity of the version. It covers the signer, so the same statement signed by another key is another
+    /// version.
     pub fn digest(&self) -> Digest {
         digest_of(&format!("{}by {}\n", self.statement.text(), self.signer))
     }
@@ -207,8 +209,8 @@ impl Link {
         format!("{}-{}", self.statement.serial, self.digest())
     }
 
-    /// Whether it is within the limits, and keeps its signer. So the owner cannot lose the last key that works, and the
-    /// newest version is always signed by a present key.
+    /// Whether the link is within the limits, and lists its own signer. Because of the latter, the owner cannot remove
+    /// the last key that works, and the newest version is always signed by a present key.
     pub fn is_well_formed(&self) -> bool {
         let Statement { cluster, serial, parent, ends, signers, .. } = &self.statement;
         let other_signers = self.statement.other_signers();

@@ -11,9 +11,10 @@ use super::stop::Stop;
 use base::Time;
 use k3s_policy::Role;
 
-/// A busy peer is awaited for this long. After that only its lease counts.
+/// How long this machine waits for a busy peer. After that, only the peer's lease keeps it from taking its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1200);
-/// A machine of 0.2.0 takes no lease. If it has wanted a turn and is silent, it is awaited for this long.
+/// How long this machine waits for a peer that has wanted a turn and then fallen silent. A machine of 0.2.0 takes no
+/// lease, so nothing else excludes it.
 const SILENT_TURN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What the machine and its peers are like now.
@@ -127,7 +128,7 @@ pub(super) struct Contact {
     pub due: Time,
     /// Why the chain of its report was refused.
     pub refusal: Option<Refusal>,
-    /// Whether that refusal is about the present state of this machine.
+    /// Whether its chain was validated against the present state of this machine.
     pub is_judged: bool,
 }
 
@@ -143,7 +144,8 @@ impl Contact {
     /// Whether it has its turn, as far as its reports show.
     pub fn is_in_turn(&self, now: Time) -> bool {
         let Some((report, since)) = self.report.as_ref().zip(self.busy_since) else { return false };
-        // The lease of a living peer may be free although its answer, with the failure of its trial, has got lost.
+        // A living peer that was busy is awaited even if its lease is free: its lost answer may report that its trial
+        // has failed.
         let owes_verdict = report.phase == Phase::Busy && self.unanswered_since.is_some();
         match self.silent_since {
             Some(silent) => (report.rank.is_none() || owes_verdict) && now < silent + SILENT_TURN_TIMEOUT,

@@ -31,7 +31,8 @@ const EXAMINATION_INTERVAL: Duration = Duration::from_secs(5);
 const BOOT_PERIOD: Duration = Duration::from_secs(180);
 /// A version is stopped when this many of its trials have ended without a verdict.
 const MAX_ATTEMPTS: u32 = 3;
-/// A machine whose next try is this far off no longer goes first. It may be an agent whose k3s waits for the servers.
+/// A machine whose next trial is this far off no longer makes the others wait. It may be an agent whose k3s waits for
+/// the servers.
 const MAX_PRECEDENCE: Duration = Duration::from_secs(3600);
 
 /// What a [`Plan`] was made for.
@@ -61,14 +62,15 @@ enum Assessment {
     Risky(BTreeSet<Effect>),
 }
 
-/// What a restart of the agent may lose.
+/// The state of this machine's turn. It is only in memory, and a restart of the agent may lose it.
 #[derive(Default)]
 pub(super) struct Turn {
     plan: Option<Plan>,
     wait: Option<Wait>,
     /// Why the pending version cannot be tried here.
     mistakes: Option<String>,
-    /// A new agent does not know whether its predecessor has had the lease.
+    /// Whether the lease is known to be released. It starts as false, since an earlier run of the agent may have held
+    /// the lease.
     is_released: bool,
     next_examination: Time,
     /// The serial of the newest version at the first step, or 0.
@@ -92,7 +94,7 @@ impl Turn {
             return self.follow(checked_trial, facts.now, history, state);
         }
 
-        // The command may have taken the lease for this trial.
+        // The owner's command may have taken the lease for this trial, so it must be released afterwards.
         if state.tries_node_yaml() {
             self.wait = None;
             self.is_released = false;
@@ -141,7 +143,7 @@ impl Turn {
         }
     }
 
-    /// Keeps a pending version that restarts nothing, and moves any other towards its trial.
+    /// Applies a pending version at once if it is harmless, and otherwise takes the next step towards its trial.
     fn approach(
         &mut self,
         facts: &Facts,
@@ -224,12 +226,13 @@ impl Turn {
             self.next_examination = now + EXAMINATION_INTERVAL;
         }
         if !is_active {
-            // The examination shows the machine before the change.
+            // The change is not in effect yet, so the examination says nothing about it.
             examination = None;
         }
 
         if is_shared && !state.is_following() && now < trial.deadline() {
-            // A change of the owner has replaced the trial. One attempt stays, so that this machine repeats it.
+            // A change by the owner has replaced the trial. One attempt stays on record, so that this machine repeats
+            // the trial before the others.
             if history.attempts() > 1 {
                 history.forget_attempt();
             }
@@ -255,7 +258,8 @@ impl Turn {
     }
 }
 
-/// Acts on a verdict. Returns the rollback, if there is one: the machine keeps the lease until that has worked.
+/// Acts on a verdict. Returns the rollback that is to be checked next, if there is one: the machine keeps the lease
+/// until the rollback has worked.
 fn conclude(
     trial: &CheckedTrial,
     verdict: Verdict,
@@ -280,7 +284,8 @@ fn conclude(
         }
         (Subject::Shared(_), Verdict::Postponed(cause)) => {
             let SharedTrial { link, layer, .. } = state.end_following()?;
-            // These settings have passed. Their rollback would restart k3s, perhaps while etcd has no spare server.
+            // The settings of k3s have passed, and stay; only the binary is postponed. A rollback of the settings would
+            // restart k3s, perhaps while etcd has no spare server.
             if trial.has_k3s_settings() {
                 history.keep_part(link.clone(), layer.with_binary_of(state.shared()));
                 state.stored_shared(history.layer().cloned());

@@ -125,7 +125,8 @@ impl Wait {
         }
 
         self.lacks_kubernetes = queue.restarts_k3s && !before.results.passed().contains(&Check::Kubernetes);
-        // A machine that was off gets the version before its k3s is ready. A new one may need the version for that.
+        // Waits for a k3s that may still be starting: a machine that was off gets the version before its k3s is ready.
+        // A machine without any version does not wait, since its k3s may need the version to start.
         let is_starting = now < Time::ZERO + K3S_TIMEOUT && queue.history.in_force().is_some();
         if self.lacks_kubernetes && (is_starting || self.must_yield(queue)) {
             return self.start_over(now + KUBERNETES_PAUSE, None);
@@ -134,6 +135,7 @@ impl Wait {
         self.enter(Stage::Renewing(before), queue.lease())
     }
 
+    /// Whether a peer has its turn, or goes first by its rank.
     fn must_yield(&self, queue: &Queue) -> bool {
         let working_k3s = if self.lacks_kubernetes { None } else { queue.facts.k3s };
         let own = Rank::of(working_k3s, queue.history.attempts());
@@ -151,7 +153,8 @@ impl Wait {
     }
 
     fn start_over(&mut self, at: Time, refusal: Option<Obstacle>) -> Progress {
-        // Another change does not bring a server back, and the finding about that must not come and go.
+        // A refusal because of the quorum is kept when a later attempt has another outcome: another change does not
+        // bring a server back, and the finding must not come and go.
         if self.refusal != Some(Obstacle::Quorum) {
             self.refusal = refusal;
         }
@@ -185,7 +188,7 @@ impl Queue<'_> {
         Need::Lease(if self.restarts_k3s { Reason::K3sSettings } else { Reason::Settings })
     }
 
-    /// Whether a peer has the turn, or a claim to it that never times out.
+    /// Whether a peer has its turn, or waits to repeat its trial. That wait never times out.
     fn is_taken(&self) -> bool {
         self.has_busy_peer() || self.has_repeating_peer()
     }
@@ -207,6 +210,8 @@ impl Queue<'_> {
         let is_older = |head: &Link| Some(head) != self.history.head() && self.history.has_passed(head);
 
         reports
+            // A peer has yet to try the version if it wants a turn, or has not got the version. Unless k3s restarts,
+            // only a peer with an interrupted trial goes first.
             .filter(|report| report.phase != Phase::Idle || report.head.as_ref().is_none_or(is_older))
             .filter_map(|report| report.rank)
             .any(|rank| rank < own && (self.restarts_k3s || rank == Rank::Interrupted))

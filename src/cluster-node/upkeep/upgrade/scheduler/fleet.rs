@@ -1,4 +1,5 @@
-//! The image of each machine, as this machine has last seen it, and how far a rollout is by that.
+//! The image of each machine, as this machine has last seen it, and the progress of a rollout that follows from those
+//! images.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::upgrade::window::{OwnWindow, Window};
 use crate::upgrade::{Architecture, Version};
 use base::UnixTime;
 
-/// A machine that lags for this long is reported. It may follow in the next of weekly windows, so a week is too short.
+/// A machine that lags for this long (7.5 days) is reported. A week would be too short for a machine with a weekly
+/// window.
 const MAX_LAG: Duration = Duration::from_secs(7 * 86_400 + 12 * 3600);
 
 /// The machines by their names, also those that are off.
@@ -36,7 +38,7 @@ pub(super) enum Rollout<'a> {
     Done(usize),
     /// No further machine takes it by itself.
     Barred,
-    /// The result of this attempt comes first.
+    /// The rollout waits for the result of this attempt.
     Trying(&'a Attempt),
     /// The machine of this attempt has gone back, and tries once more.
     Suspended(&'a Attempt),
@@ -70,7 +72,7 @@ impl Fleet {
         }
     }
 
-    /// The window of the machine `name`. One that has told none follows the `keeper`.
+    /// The window of the machine `name`. A machine that has reported none has the window of the `keeper`.
     pub fn window_of(&self, name: &str, keeper: Option<&Window>, now: UnixTime) -> Option<Window> {
         match self.0.get(name).and_then(|machine| machine.window.as_ref()) {
             Some(own) => own.resolve(keeper, now),
@@ -80,12 +82,12 @@ impl Fleet {
 
     /// The windows of the `keeper` and of all machines.
     pub fn windows(&self, keeper: Option<&Window>, now: UnixTime) -> Vec<Window> {
-        let told = BTreeSet::from_iter(self.0.values().filter_map(|machine| machine.window.as_ref()));
-        let others = told.into_iter().filter_map(|own| own.resolve(keeper, now)).filter(|it| Some(it) != keeper);
+        let reported = BTreeSet::from_iter(self.0.values().filter_map(|machine| machine.window.as_ref()));
+        let others = reported.into_iter().filter_map(|own| own.resolve(keeper, now)).filter(|it| Some(it) != keeper);
         keeper.cloned().into_iter().chain(others).collect()
     }
 
-    /// Whether a machine has told a window.
+    /// Whether any machine has reported a window.
     pub fn has_window(&self) -> bool {
         self.0.values().any(|machine| matches!(machine.window, Some(OwnWindow::At { .. })))
     }
@@ -112,7 +114,8 @@ impl Fleet {
         ledger.open_attempt().is_none() && self.0.values().any(|machine| machine.has(release))
     }
 
-    /// All that the status says of the rollout. Keepers that have seen the same ledger and versions say the same.
+    /// The state of the rollout, as the status shows it. Keepers that have seen the same ledger and versions get the
+    /// same result.
     pub fn rollout<'a>(&'a self, release: &Release, ledger: &'a Ledger) -> Rollout<'a> {
         match ledger.open_attempt().filter(|attempt| self.0.contains_key(&attempt.node)) {
             _ if release.is_barred(ledger) && self.lacks(release) => Rollout::Barred,
@@ -121,7 +124,7 @@ impl Fleet {
         }
     }
 
-    /// The same, whatever the ledger has.
+    /// Like [`Fleet::rollout`], but only by the machines' versions, without the ledger.
     pub fn progress(&self, release: &Release) -> Rollout<'_> {
         let lacking = self.0.iter().filter(|(_, machine)| !machine.has(release)).map(|(name, _)| name.as_str());
         if self.lacks(release) { Rollout::Waiting(lacking.collect()) } else { Rollout::Done(self.0.len()) }

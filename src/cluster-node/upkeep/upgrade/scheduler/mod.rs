@@ -1,8 +1,9 @@
-//! Upgrades by themselves: when a machine reads its channel, and when it coordinates the turn of the next machine.
+//! Automatic upgrades: when a machine reads its channel, and when it coordinates the upgrade of the next machine.
 //!
 //! The first [`KEEPERS`] living machines that have a channel are its *keepers*. Each downloads and verifies the
-//! release, and counts its wait. In the window of any machine, a keeper takes the rollout lock, surveys the members, and performs
-//! one [`Turn`] after another. It stores nothing that the rollout needs: if it dies, the other keeper goes on.
+//! release, and waits for `upgrade.wait`. While the window of any machine is open, a keeper takes the rollout lock,
+//! asks all members for their state (a *survey*), and performs one [`Turn`] after another. A keeper stores nothing that
+//! the rollout needs: if it dies, the other keeper goes on.
 //!
 //! ```text
 //! Step::Poll     ask the machines with smaller names  -> ranked
@@ -14,7 +15,8 @@
 //!                run a Coordinator                    -> turn_ended
 //! ```
 //!
-//! A survey that finds a turn due first has the channel read again, since the owner may have withdrawn the release.
+//! When a survey finds that a turn is due, the channel is read again first, since the owner may have withdrawn the
+//! release.
 
 mod fleet;
 mod notices;
@@ -60,7 +62,8 @@ const MAX_STANDBY_POLLS: u32 = 24;
 pub struct Settings {
     /// The URL of the channel, without its secrets.
     pub channel: String,
-    /// When this machine may begin, and those that tell no window of their own; `None` if a release is only reported.
+    /// When this machine may begin an upgrade. It also applies to the machines that report no window of their own.
+    /// `None` if a release is only reported.
     pub window: Option<Window>,
     /// How long a release must have been known.
     pub wait: Duration,
@@ -120,17 +123,20 @@ pub struct Scheduler {
     channel: String,
     /// The number of keepers before this machine.
     rank: usize,
+    /// The number of polls in a row in which this machine was no keeper.
     standby_polls: u32,
+    /// The number of polls in a row in which the clock was not set.
     doubtful_polls: u32,
     #[serde(with = "base::time::seconds")]
     polled_at: Option<UnixTime>,
     failure: Option<ChannelFailure>,
+    /// When the channel first offered `newest`.
     #[serde(with = "base::time::seconds")]
     news_at: Option<UnixTime>,
-    /// The newest version that the channel has offered. Its server may offer older ones in turn.
+    /// The newest version that the channel has ever offered. It may offer an older one now.
     newest: Option<Version>,
     fleet: Fleet,
-    /// The last one is what the channel offers. Only 0.2.0 has stored more than that.
+    /// The last element is the release that the channel offers. Only 0.2.0 has stored further ones.
     releases: Vec<Release>,
     /// What the channel offers, if that is barred. Its files are neither stored nor verified.
     barred: Option<Release>,
@@ -143,9 +149,10 @@ pub struct Scheduler {
     soak_left: Option<Duration>,
     #[serde(with = "base::time::seconds")]
     surveyed_at: Option<UnixTime>,
-    /// Since when the surveys have had no long break, and no soak has advanced.
+    /// Since when this keeper has surveyed without a long break, and without seeing a soak advance.
     #[serde(with = "base::time::seconds")]
     watched_since: UnixTime,
+    /// Whether the last survey has found nothing to do, so that the next one comes after the long interval.
     is_idle: bool,
     /// The end of the window in which `troubles` began.
     #[serde(with = "base::time::seconds")]
@@ -157,12 +164,12 @@ pub struct Scheduler {
     blocked: Option<String>,
 }
 
-/// The time `pause` after `last`. A `last` in the future is that of a wrong clock.
+/// The time `pause` after `last`. It is `now` if there is no `last`, or if a wrong clock has put `last` in the future.
 fn after(last: Option<UnixTime>, pause: Duration, now: UnixTime) -> UnixTime {
     last.filter(|last| *last <= now).map_or(now, |last| last + pause)
 }
 
-/// The blockage by an attempt that takes too long.
+/// The message for an attempt that takes too long, and so blocks the rollout.
 fn overdue(Attempt { node, version, .. }: &Attempt) -> String {
     format!("{node} has not come back healthy from its upgrade to {version}; {}", way_out(node))
 }
@@ -170,7 +177,8 @@ fn overdue(Attempt { node, version, .. }: &Attempt) -> String {
 impl Scheduler {
     /// What is due at the time `now`.
     pub fn step(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Step {
-        // The machine that has barred a release may not have booted its former image yet.
+        // Polls more often while a rollback is expected: the machine that has barred a release may not have booted its
+        // former image yet.
         let offered = self.barred.as_ref().or(self.releases.last());
         let expects_rollback =
             self.is_keeper() && offered.is_some_and(|it| it.is_barred(ledger) && !self.fleet.lacks(it));
@@ -201,7 +209,7 @@ impl Scheduler {
         if ledger.open_attempt().is_some() {
             return Some(earliest);
         }
-        // The other keeper has seen the result first.
+        // The other keeper has settled the attempt, and this one has yet to see its result.
         if self.followed != ledger.serial() {
             return Some(after(self.surveyed_at, BUSY_SURVEY_INTERVAL + stagger, now));
         }
@@ -213,7 +221,8 @@ impl Scheduler {
         let window = due.and_then(|due| self.next_window(settings, now, due));
         let in_window = due.zip(window).map(|(due, (start, _))| due.max(start + stagger));
 
-        // A spare server may come and go between two windows. The pause after a survey for it must not delay a window.
+        // While the rollout waits for a spare server, there are also surveys between the windows, since a spare server
+        // may come and go then. They stop early enough that the pause after one does not delay the next window.
         let between = after(self.surveyed_at, POLL_INTERVAL + stagger, now).max(now);
         let has_time = in_window.is_none_or(|start| between + 2 * IDLE_SURVEY_INTERVAL <= start);
         if self.troubles.lacks_spare() && has_time { Some(between) } else { in_window }
@@ -243,8 +252,8 @@ impl Scheduler {
         self.rank < KEEPERS
     }
 
-    /// Begins a poll. `rank` living machines with smaller names have a channel; counting may stop at [`KEEPERS`].
-    /// Returns whether this machine is a keeper. Otherwise the poll ends with [`Scheduler::learn`].
+    /// Begins a poll. `rank` is the number of living machines that have a channel and a smaller name; counting may stop
+    /// at [`KEEPERS`]. Returns whether this machine is a keeper. Otherwise the poll ends with [`Scheduler::learn`].
     pub fn ranked(&mut self, now: UnixTime, settings: &Settings, rank: usize) -> bool {
         self.standby_polls = if rank < KEEPERS { 0 } else { self.standby_polls.saturating_add(1) };
         if self.channel != settings.channel || self.standby_polls == MAX_STANDBY_POLLS {
@@ -277,7 +286,8 @@ impl Scheduler {
                 self.fleet.see_window(name, report.window.as_ref());
             }
 
-            // An older image keeps no ledger.
+            // Bars a version from which the machine has rolled back, since an older image has no ledger in which to
+            // record that.
             let failed = report.rolled_back.as_ref().and_then(|(failed, _)| failed.parse::<Version>().ok());
             if let Some(failed) = failed
                 && version.is_some_and(|running| failed > running)
@@ -287,7 +297,8 @@ impl Scheduler {
         }
     }
 
-    /// The files of `index` that this cluster needs. Any other release is forgotten, whether or not they can be had.
+    /// The files of `index` that this cluster needs. A stored release that the index no longer lists is forgotten, even
+    /// if the new files cannot be downloaded.
     ///
     /// # Errors
     /// The index has a file for none of the machines.
@@ -300,7 +311,7 @@ impl Scheduler {
         let runs_older = |it: &Attempt| self.fleet.version_of(&it.node).is_some_and(|own| *own < it.version);
         let is_held_up = self.blocked.is_some() || ledger.open_attempt().is_some_and(runs_older);
         self.replaced = match self.release(ledger) {
-            // A machine that misses its turns has its own finding.
+            // A release that is proven does not count as replaced. A machine that misses its turns has its own finding.
             Some(release) if !self.fleet.lacks(release) || self.fleet.has_proven(release, ledger) => 0,
             Some(release) if !is_listed(release) && !is_held_up => self.replaced.saturating_add(1),
             _ => self.replaced,
@@ -349,7 +360,7 @@ impl Scheduler {
 
         self.doubtful_polls = if now.is_set { 0 } else { self.doubtful_polls.saturating_add(1) };
         if now.is_trusted() {
-            // A wrong clock may have dated them ahead.
+            // Sets the times that are missing, and corrects those that a wrong clock has put in the future.
             for time in self.releases.iter_mut().map(|release| &mut release.seen).chain([&mut self.news_at]) {
                 *time = Some(time.map_or(now.unix, |at| at.min(now.unix)));
             }
@@ -374,7 +385,7 @@ impl Scheduler {
         self.releases.iter().flat_map(|release| &release.files)
     }
 
-    /// Has the channel read again, because a stored file is lost or damaged.
+    /// Makes the next step read the channel again, because a stored file is lost or damaged.
     pub fn reread(&mut self) {
         self.polled_at = None;
     }
@@ -409,7 +420,7 @@ impl Scheduler {
         };
         if now.unix >= self.window_end || self.window_end.since(now.unix) > length {
             self.troubles.end_window();
-            // Windows may overlap, and then a period without a break counts as one.
+            // Windows may overlap, so the end is counted from now: a period without a break counts as one window.
             self.window_end = now.unix + length;
         }
 
@@ -457,7 +468,8 @@ impl Scheduler {
                 None
             }
             Choice::Next { target, was_healthy, may_stop_etcd, excused } => {
-                // The new attempt replaces the record of one from which the machine has not recovered.
+                // The new attempt replaces an open one, from which the machine has not recovered. That version is
+                // barred now, since the record of it is lost.
                 if let Some(failed) = open
                     && survey.standing(&failed).and_then(Standing::excused).is_none()
                 {
@@ -473,7 +485,8 @@ impl Scheduler {
         }
     }
 
-    /// Has the channel read again before a turn. A refused file is large, and waits for its usual poll.
+    /// Requests that the channel is read again before a turn. After a refused file this waits for the usual poll, since
+    /// that file is large.
     fn want_recheck(&mut self) {
         if self.failure.as_ref().is_some_and(|failure| failure.is_refusal) {
             self.is_idle = true;
@@ -523,7 +536,7 @@ impl Scheduler {
             return false;
         }
 
-        // After a power cut of all machines, the trial has only just begun.
+        // `watched_since` must be old, too: after a power cut of all machines, the trial has only just begun.
         if now.abs_diff(*began) >= OVERDUE_AFTER && now.abs_diff(self.watched_since) >= OVERDUE_AFTER {
             self.blocked = Some(overdue(attempt));
             self.is_idle = true;
@@ -542,7 +555,8 @@ impl Scheduler {
             // Another release takes the place of the second try, and need not wait for that machine.
             let is_superseded = has_gone_back && self.releases.last().is_some_and(|it| !it.has(&attempt.version));
 
-            // The image may be why the owner had to remove the machine.
+            // The version is also barred if its machine was removed, since the image may be why the owner had to remove
+            // it.
             if is_superseded || survey.has_lost(&attempt) {
                 ledger.bar(attempt.version.clone());
             }

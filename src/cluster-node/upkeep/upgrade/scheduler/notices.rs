@@ -1,4 +1,4 @@
-//! What the owner hears of upgrades by themselves: in alerts, and in `node-agent status`.
+//! What the owner is told about automatic upgrades: in alerts, and in `node-agent status`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,13 +14,14 @@ use base::UnixTime;
 use findings::{Finding, Kind, Severity};
 use units::logs::line::date;
 
-/// A channel that has failed for this long is reported. A release that is being copied fails for a while, too.
+/// A channel that has failed for this long is reported. A shorter failure may be a release that is being copied to the
+/// server.
 const MAX_FAILING: Duration = Duration::from_secs(3 * 3600);
 /// A channel without a new release for this many days is reported.
 const STALE_DAYS: u64 = 60;
 /// A clock that is not set is reported after this many polls in a row. It is unset for some minutes after a boot.
 const MAX_UNSET_CLOCK_POLLS: u32 = 6;
-/// This many releases in a row that were replaced before a machine had proven them are reported.
+/// The owner is warned when this many releases in a row were replaced before a machine had proven them.
 const MAX_REPLACED: u32 = 3;
 
 /// The polls that have failed in a row.
@@ -100,7 +101,7 @@ impl Scheduler {
             Some(failure) if failure.last.since(failure.since) >= MAX_FAILING => {
                 Some(failure.finding(Severity::Warning))
             }
-            // The address is new, and may have a typo.
+            // The channel has never worked, so its URL is new and may have a typo. That is reported at once.
             Some(failure) if self.newest.is_none() && self.barred.is_none() => Some(failure.finding(Severity::Note)),
             _ if self.is_keeper() && days >= STALE_DAYS => {
                 let text = format!("the upgrade channel has had nothing new for {days} days");
@@ -140,7 +141,7 @@ impl Scheduler {
             Rollout::Trying(_) => "wait for the upgrade that is under way, and ",
             Rollout::Waiting(_) | Rollout::Done(_) => "",
         };
-        // The laggard's own image may lack that option.
+        // The command is for another machine, since the laggard's own image may lack the option `--only`.
         self.fleet.laggards(self.polled_at.unwrap_or_default()).map(move |(name, version)| {
             let text = format!("{name} lacks a release that other machines have had for a week: it runs {version}");
             let remedy = format!("{first}type '{}' on another machine while {name} is on", install_only(name));

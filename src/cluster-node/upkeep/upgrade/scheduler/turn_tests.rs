@@ -17,7 +17,7 @@ use units::jobs::Schedule;
 const HOUR: Duration = Duration::from_secs(3600);
 const AWAY: MemberState = MemberState::Away("failed");
 
-/// The member `a` of `a`, `b` and `c`. Its window is the hour from 03:00 of each day.
+/// The scheduler of the machine `a`, in a cluster of `a`, `b` and `c`. Its window is the hour from 03:00 of each day.
 #[derive(Default)]
 struct Keeper {
     scheduler: Scheduler,
@@ -34,6 +34,7 @@ fn report(version: &str, soak: Option<Standing>) -> Report {
     Report { version: Some(version.to_owned()), soak, ledger: Some(Ledger::default()), ..Report::default() }
 }
 
+/// A healthy machine that runs this version.
 fn runs(version: &str) -> MemberState {
     member(Some(version), None)
 }
@@ -58,7 +59,8 @@ impl Keeper {
         self.scheduler.findings(&settings(), &self.ledger).into_iter().map(|finding| finding.key).collect()
     }
 
-    /// The machine whose turn comes within `hours`, while the channel offers `version`.
+    /// Runs the scheduler for up to `hours`, while the channel offers `version`, and `a`, `b` and `c` are in these
+    /// `states`. Returns the machine whose turn comes in that time.
     fn next(&mut self, hours: u32, version: &str, states: [MemberState; 3]) -> Option<String> {
         let settings = settings();
         let members = Vec::from_iter(["a", "b", "c"].map(str::to_owned).into_iter().zip(states));
@@ -134,6 +136,7 @@ fn a_first_failure_holds_the_release_until_that_machine_tries_again() {
 
 #[test]
 fn two_stopped_containers_do_not_block_the_only_machine_but_two_machines_do() {
+    // The image of `b` and `c`, which is `None` for a container, and the machine that goes next.
     for (image, next) in [(None, Some("a")), (Some("1"), None)] {
         let mut keeper = Keeper::default();
         assert_eq!(keeper.next(1, "1", [runs("1"), member(image, None), member(image, None)]), None);
@@ -150,6 +153,7 @@ fn a_spare_server_between_two_windows_ends_the_wait_for_one() {
     let without_spare = || [server(true), server(true), AWAY];
 
     let mut keeper = Keeper::default();
+    // The wait has run for 20 days when a spare server appears. After that it takes its whole 30 days again.
     assert_eq!(keeper.next(20 * 24 + 12, "2", without_spare()), None);
     assert_eq!(keeper.next(2, "2", [false; 3].map(server)), None);
     assert_eq!(keeper.next(30 * 24, "2", without_spare()), None);
