@@ -93,7 +93,7 @@ pub fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
 
 /// The address of `id` in `subnet`. Attempt 0 is ClusterOS's formula: the first four bytes of the id's SHA-256,
 /// big-endian, modulo the number of hosts, plus 1. Attempt n hashes the id followed by `/n`; it is used when the
-/// address before it belongs to another node.
+/// address of attempt n - 1 belongs to another node.
 pub fn address(id: &NodeId, subnet: Subnet, attempt: u32) -> Ipv4Addr {
     let mut hash = Sha256::new();
     hash.update(id.as_str());
@@ -102,6 +102,7 @@ pub fn address(id: &NodeId, subnet: Subnet, attempt: u32) -> Ipv4Addr {
     }
     let digest: [u8; 32] = hash.finalize().into();
     let first = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
+    // The number of host addresses: all but the network's own address and the broadcast address.
     let hosts = !subnet.mask() - 1;
     Ipv4Addr::from_bits(subnet.network + first % hosts + 1)
 }
@@ -120,8 +121,9 @@ pub fn next(id: &NodeId, subnet: Subnet, attempt: u32, taken: &BTreeSet<Ipv4Addr
 const NETWORK_LABEL: &str = "clusteros-init mesh ula network 1\0";
 
 /// The mesh's IPv6 network, a /64: `fd`, 40 bits of the SHA-256 of the subnet's text, and 16 zeros. It does not depend
-/// on the cluster's key, so it stays when that changes.
+/// on the cluster's key, so a change of the key leaves the network as it is.
 pub fn ula_network(subnet: Subnet) -> Ipv6Addr {
+    // The upper 40 of the 64 bits are the global id of RFC 4193.
     let bits = hash64(NETWORK_LABEL, &subnet.to_string()) >> 24;
     Ipv6Addr::from_bits(u128::from(0xfd << 40 | bits) << 80)
 }

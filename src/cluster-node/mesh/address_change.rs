@@ -9,14 +9,23 @@ use base::Time;
 /// first, and an interface that comes back up may get the same one again.
 pub const STABLE_TIME: Duration = Duration::from_secs(2);
 
-/// Whether a host that has both addresses moves from `shown` to `preferred`, which it would choose at a start.
-/// `sources` are the source addresses of its routes to the other members. A new default route, such as that of a VPN,
-/// thus does not take a node from the network of its cluster. On a tie, the host moves, unless that takes it from one
-/// of its `lans` to an address that is on no LAN, such as that of a tunnel.
+/// Whether a host that has two addresses should announce `preferred` in place of `shown`. `shown` is the address that
+/// gossip shows now, and `preferred` is the one that the host would choose at a start.
+///
+/// `sources` are the source addresses of the host's routes to the other members, and the address that more of these
+/// routes use wins. So a new default route, such as that of a VPN, does not take a node from the network of its
+/// cluster. On a tie `preferred` wins, unless `shown` is among `lans`, the host's addresses on LANs, and `preferred` is
+/// not, as with the address of a tunnel.
 pub fn is_better(preferred: IpAddr, shown: IpAddr, lans: &[IpAddr], sources: impl Iterator<Item = IpAddr>) -> bool {
-    let vote = |source| i32::from(source == preferred) - i32::from(source == shown);
-    let min_votes = i32::from(lans.contains(&shown) && !lans.contains(&preferred));
-    preferred != shown && preferred.is_ipv4() == shown.is_ipv4() && sources.map(vote).sum::<i32>() >= min_votes
+    if preferred == shown || preferred.is_ipv4() != shown.is_ipv4() {
+        return false;
+    }
+
+    // A route votes 1 for `preferred`, and -1 for `shown`.
+    let vote = |source: IpAddr| i32::from(source == preferred) - i32::from(source == shown);
+    let votes: i32 = sources.map(vote).sum();
+    let would_leave_lan = lans.contains(&shown) && !lans.contains(&preferred);
+    if would_leave_lan { votes > 0 } else { votes >= 0 }
 }
 
 /// Debounces changes of the host's address.
@@ -24,14 +33,14 @@ pub fn is_better(preferred: IpAddr, shown: IpAddr, lans: &[IpAddr], sources: imp
 pub struct AddressTracker {
     /// The new address that was found, and since when.
     candidate: Option<(IpAddr, Time)>,
-    /// The last address that was returned.
+    /// The last address that [`AddressTracker::update`] has returned.
     announced: Option<IpAddr>,
 }
 
 impl AddressTracker {
     /// Checks whether this node has to announce another address. `seen_at` is the address that other members use, `own`
-    /// are the host's addresses, and `found` is the one at which they could reach it now. Returns a new address
-    /// once; never while the host still has `seen_at`.
+    /// are the host's addresses, and `found` is the address at which the members could reach the host now. Returns each
+    /// new address only once, and none while the host still has `seen_at`.
     pub fn update(&mut self, seen_at: IpAddr, own: &[IpAddr], found: Option<IpAddr>, now: Time) -> Option<IpAddr> {
         let found = match found {
             Some(found) if !own.contains(&seen_at) => found,

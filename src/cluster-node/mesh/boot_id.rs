@@ -16,6 +16,7 @@ pub const HANDSHAKE_LEAD: Duration = Duration::from_secs(2);
 /// What is known of the boots of a peer's host.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BootTracker {
+    /// The last boot id that the peer has announced.
     last: Option<u32>,
     /// A new boot id. It is pending until the peer has a session of that boot or has been replaced.
     new_boot: Option<NewBoot>,
@@ -51,8 +52,9 @@ impl BootTracker {
     /// If no earlier boot id is known, a live session counts as one of the current boot.
     pub(super) fn needs_replacing(&mut self, peer: &ObservedPeer, now: UnixTime) -> bool {
         let Some(new_boot) = self.new_boot else { return false };
-        let since = new_boot.at - HANDSHAKE_LEAD..=now + HANDSHAKE_LEAD;
-        if peer.handshake.is_some_and(|at| since.contains(&at)) {
+        // A handshake in this period was made after the boot, so its session works.
+        let new_boot_period = new_boot.at - HANDSHAKE_LEAD..=now + HANDSHAKE_LEAD;
+        if peer.handshake.is_some_and(|at| new_boot_period.contains(&at)) {
             self.new_boot = None;
             return false;
         }

@@ -13,14 +13,14 @@ use base::UnixTime;
 
 /// Applies `operations` to the state of a device.
 pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
-    let mut moved: BTreeMap<(IpAddr, u8), WgKey> = BTreeMap::new();
-    let mut gone = BTreeSet::new();
+    let mut new_owners: BTreeMap<(IpAddr, u8), WgKey> = BTreeMap::new();
+    let mut removed = BTreeSet::new();
     let mut new: BTreeMap<WgKey, &PeerSpec> = BTreeMap::new();
     let mut updates: BTreeMap<WgKey, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
         let allowed = match operation {
             Operation::Remove(key) => {
-                gone.insert(*key);
+                removed.insert(*key);
                 continue;
             }
             Operation::Add(spec) => {
@@ -32,13 +32,13 @@ pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
                 allowed.as_ref()
             }
         };
-        moved.extend(allowed.into_iter().flatten().map(|network| (*network, *operation.key())));
+        new_owners.extend(allowed.into_iter().flatten().map(|network| (*network, *operation.key())));
     }
 
-    observed.peers.retain(|peer| !gone.contains(&peer.key));
+    observed.peers.retain(|peer| !removed.contains(&peer.key));
     for peer in &mut observed.peers {
         // An allowed IP belongs to one peer only: assigning it to a peer removes it from the previous one.
-        peer.allowed.retain(|network| moved.get(network).is_none_or(|key| *key == peer.key));
+        peer.allowed.retain(|network| new_owners.get(network).is_none_or(|key| *key == peer.key));
         for operation in updates.get(&peer.key).into_iter().flatten() {
             let Operation::Update { endpoint, allowed, keepalive, psk, .. } = operation else { continue };
             peer.endpoint = endpoint.or(peer.endpoint);
@@ -62,17 +62,19 @@ fn new_peer(spec: &PeerSpec) -> ObservedPeer {
 }
 
 /// Whether the device must be re-read before `operations` are applied: they change the endpoint of a peer with no live
-/// session in the cache, or remove and re-add a peer. The peer may have completed a handshake since the last read.
+/// session in the cache, or remove and re-add a peer. The peer may have completed a handshake since the last read, and
+/// these operations would disturb its new session.
 pub fn needs_fresh_read(observed: &Observed, operations: &[Operation], now: UnixTime) -> bool {
-    let moved: BTreeSet<&WgKey> = operations
+    let with_new_endpoint: BTreeSet<&WgKey> = operations
         .iter()
         .filter_map(|operation| match operation {
             Operation::Update { key, endpoint: Some(_), .. } => Some(key),
             _ => None,
         })
         .collect();
-    let silent = |peer: &ObservedPeer| moved.contains(&peer.key) && !has_live_session(peer, now);
-    if !moved.is_empty() && observed.peers.iter().any(silent) {
+    let is_moved_while_silent =
+        |peer: &ObservedPeer| with_new_endpoint.contains(&peer.key) && !has_live_session(peer, now);
+    if !with_new_endpoint.is_empty() && observed.peers.iter().any(is_moved_while_silent) {
         return true;
     }
 
@@ -102,7 +104,8 @@ fn set_keepalive(key: WgKey, keepalive: u16) -> Operation {
     Operation::Update { key, endpoint: None, allowed: None, keepalive: Some(keepalive), psk: None }
 }
 
-/// Keeps the last handshake of peers whose session has ended: a device in user space forgets it with the session.
+/// Copies the time of the last handshake from `before` to each peer of `observed` that has none. A device in user space
+/// forgets that time when the session ends.
 pub fn carry_over_handshakes(before: &Observed, observed: &mut Observed) {
     let known: BTreeMap<WgKey, UnixTime> =
         before.peers.iter().filter_map(|peer| Some((peer.key, peer.handshake?))).collect();
@@ -162,6 +165,7 @@ mod tests {
         Observed { public_key: Some(WgKey([99; 32])), port: 51820, peers }
     }
 
+    /// The operation that sets the endpoint of peer `n`.
     fn to(n: u8, endpoint: &str) -> Operation {
         let endpoint = Some(endpoint.parse().expect("an endpoint"));
         Operation::Update { key: WgKey([n; 32]), endpoint, allowed: None, keepalive: None, psk: None }
@@ -236,6 +240,7 @@ mod tests {
     fn an_endpoint_that_moved_by_itself_stays_and_one_that_was_moved_goes_back() {
         let here = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
         let there = spec(1, "198.51.100.7:40000", &["10.42.0.1"]);
+        // The operations after the endpoint has changed between two reads. Each read is (handshake, received bytes).
         let back = |before: (Option<UnixTime>, u64), after: (Option<UnixTime>, u64)| {
             restore_endpoints(
                 &device(vec![seen(&here, before.0, before.1)]),

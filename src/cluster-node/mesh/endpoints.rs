@@ -1,6 +1,6 @@
 //! Selects the endpoint that WireGuard uses for a peer, among those at which the peer may be reached.
 //!
-//! A WireGuard device has one endpoint for each peer. During a live session that is the source of the last
+//! A WireGuard device has one endpoint for each peer. During a live session the endpoint is the source of the last
 //! authenticated packet, and no announcement changes it. If the peer no longer announces that address, this node probes
 //! the new ones, because no packet arrives in either direction if both hosts have moved. Without a live session, this
 //! node probes all endpoints at once from a socket of its own, and moves the peer to the one that answers. It also sets
@@ -28,6 +28,7 @@ const MAX_FAST_ATTEMPTS: u32 = 30;
 /// Duration of a slow attempt. It equals the interval at which an idle agent reads the device.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(60);
 
+/// The endpoints that a peer has announced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Announced {
     /// Endpoints from the peer's signed record.
@@ -72,13 +73,14 @@ struct PeerState {
     probe_due: bool,
     /// The endpoint that answered a probe.
     answered: Option<SocketAddr>,
-    /// Whether even a live session moves to that endpoint.
+    /// Whether the peer moves to the endpoint `answered` even if it has a live session.
     must_follow: bool,
     /// The endpoint of the live session, if the peer has announced it before but no longer does.
     abandoned: Option<SocketAddr>,
     /// Detects reboots of the peer's host.
     boots: BootTracker,
-    /// `Some` if the caller chooses the endpoint: whether the peer is to be removed and added again.
+    /// `Some` if the caller chooses the peer's endpoint, see [`EndpointSelector::steer`]. The value says whether the
+    /// peer is to be removed from the device and added again.
     steered: Option<bool>,
 }
 
@@ -92,7 +94,8 @@ impl EndpointSelector {
             .collect();
     }
 
-    /// Replaces the announced endpoints of the peers with these keys. Those of them that are missing are forgotten.
+    /// Replaces the announced endpoints of the peers with these keys. A peer that is in `keys` but not in `announced`
+    /// is forgotten.
     pub fn announce_subset(&mut self, keys: &BTreeSet<WgKey>, announced: impl IntoIterator<Item = (WgKey, Announced)>) {
         let mut part = self.subset(keys);
         part.announce(announced);
@@ -134,7 +137,8 @@ impl EndpointSelector {
         due
     }
 
-    /// Leaves the endpoints of these peers to the caller. Those with `true` are removed and added again.
+    /// Stops choosing endpoints for `peers`, because the caller chooses them. A peer whose value is `true` is removed
+    /// from the device and added again.
     pub fn steer(&mut self, peers: BTreeMap<WgKey, bool>) {
         for (key, state) in &mut self.0 {
             state.steered = peers.get(key).copied();
@@ -159,7 +163,8 @@ impl EndpointSelector {
         }
     }
 
-    /// Makes the answer that was just recorded move even a live session, because that has stopped working.
+    /// Makes the peer move to the endpoint of the answer that was just recorded, even if it has a live session. This is
+    /// for a session that has stopped working.
     pub fn follow_answer(&mut self, key: &WgKey) {
         if let Some(state) = self.0.get_mut(key) {
             state.must_follow = true;
@@ -180,7 +185,8 @@ impl EndpointSelector {
     pub(super) fn should_follow(&mut self, peer: &ObservedPeer, answered: SocketAddr) -> bool {
         let Some(state) = self.0.get_mut(&peer.key) else { return false };
         let has_left = state.abandoned.take().is_some_and(|old| Some(old) == peer.endpoint && old != answered);
-        // An endpoint that seems unchanged is set, too: a probe of the peer may have replaced it in the device.
+        // An endpoint that seems unchanged is set, too: a probe that the peer sent may have replaced the endpoint in
+        // the device.
         std::mem::take(&mut state.must_follow) || has_left
     }
 
@@ -205,8 +211,8 @@ impl EndpointSelector {
 
     /// Whether another endpoint of any peer is to be tried within [`ATTEMPT`].
     pub fn pending(&self) -> bool {
-        let waits = |state: &PeerState| state.since.is_some() && state.attempts < MAX_FAST_ATTEMPTS;
-        self.0.values().any(|state| waits(state) && state.announced.endpoints(state.last_source).len() > 1)
+        let is_in_fast_attempt = |state: &PeerState| state.since.is_some() && state.attempts < MAX_FAST_ATTEMPTS;
+        self.0.values().any(|state| is_in_fast_attempt(state) && state.announced.endpoints(state.last_source).len() > 1)
     }
 
     /// Whether `peer` has a live session, but from an address that it does not announce: the peer is behind NAT.
@@ -225,7 +231,9 @@ impl EndpointSelector {
         now: UnixTime,
     ) -> Option<SocketAddr> {
         let state = self.0.entry(peer.key).or_default();
-        if has_live_session(peer, now) && state.abandoned.is_some() && state.abandoned == peer.endpoint {
+        // The peer no longer announces the endpoint of its session. That endpoint stays until a probe is answered.
+        let is_at_abandoned_endpoint = state.abandoned.is_some() && state.abandoned == peer.endpoint;
+        if has_live_session(peer, now) && is_at_abandoned_endpoint {
             if state.since.is_none_or(|since| now.abs_diff(since) >= ATTEMPT) {
                 state.since = Some(now);
                 state.probe_due = true;
@@ -263,6 +271,7 @@ impl EndpointSelector {
 
         state.since = Some(now);
         state.probe_due = endpoints.len() > 1;
+        // After the last endpoint the attempts start over. An endpoint that the device has already is not set again.
         next.or(endpoints.first()).copied().filter(|endpoint| Some(*endpoint) != peer.endpoint)
     }
 }
@@ -270,11 +279,12 @@ impl EndpointSelector {
 impl PeerState {
     /// Replaces the announced endpoints, and records whether the endpoint of the session is no longer among them.
     fn announce(self, announced: Announced) -> PeerState {
-        let before = self.announced.endpoints(None);
-        let now = announced.endpoints(None);
-        let abandoned = self.abandoned.or(self.last_source.filter(|last_source| before.contains(last_source)));
+        let old_endpoints = self.announced.endpoints(None);
+        let new_endpoints = announced.endpoints(None);
+        // Only an endpoint that was announced can be abandoned. The source address of a peer behind NAT never was.
+        let abandoned = self.abandoned.or(self.last_source.filter(|last_source| old_endpoints.contains(last_source)));
         PeerState {
-            abandoned: abandoned.filter(|abandoned| !now.is_empty() && !now.contains(abandoned)),
+            abandoned: abandoned.filter(|abandoned| !new_endpoints.is_empty() && !new_endpoints.contains(abandoned)),
             announced,
             ..self
         }

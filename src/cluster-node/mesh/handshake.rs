@@ -42,8 +42,8 @@ pub struct Handshake {
 
 impl Handshake {
     /// Creates the first message for `peer`, and the state to verify the response. `own` is the private key.
-    /// `ephemeral` and `sender_index` must be random. `time` is the current second by the device's own clock: the
-    /// device's next handshake must have a later one.
+    /// `ephemeral` and `sender_index` must be random. `time` is the current second in TAI64, with the offset that the
+    /// device uses: the peer accepts the device's next handshake only if that has a later timestamp.
     pub fn begin(
         own: &[u8; 32],
         peer: &WgKey,
@@ -54,7 +54,7 @@ impl Handshake {
     ) -> (Vec<u8>, Handshake) {
         let own = StaticSecret::from(*own);
         let ephemeral = StaticSecret::from(*ephemeral);
-        let there = PublicKey::from(peer.0);
+        let peer_key = PublicKey::from(peer.0);
         let mut chain = digest(&[CONSTRUCTION]);
         let mut hash = digest(&[&*digest(&[&*chain, IDENTIFIER]), &peer.0]);
         let mut message = [&[INITIATION_TYPE, 0, 0, 0], &sender_index[..]].concat();
@@ -64,10 +64,11 @@ impl Handshake {
         [chain] = kdf(&chain, &public);
         hash = digest(&[&*hash, &public]);
 
+        // The encrypted fields: this node's public key, and then the TAI64N timestamp, with 0 nanoseconds.
         let stamp = [&time.to_be_bytes()[..], &[0; 4]].concat();
         for (secret, text) in [(&ephemeral, &PublicKey::from(&own).to_bytes()[..]), (&own, &stamp)] {
             let key;
-            [chain, key] = kdf(&chain, secret.diffie_hellman(&there).as_bytes());
+            [chain, key] = kdf(&chain, secret.diffie_hellman(&peer_key).as_bytes());
             let sealed = encrypt(&key, &*hash, text);
             hash = digest(&[&*hash, &sealed]);
             message.extend(sealed);
@@ -88,6 +89,8 @@ impl Handshake {
 
     /// Verifies the response; `None` if any part of it is wrong.
     fn verify_response(&self, response: &[u8]) -> Option<()> {
+        // The bytes of a response: 0..4 type, 4..8 the peer's index, 8..12 this node's index, 12..44 the peer's
+        // ephemeral key, 44..60 the tag of an empty text, and then two MACs.
         let response: &[u8; RESPONSE_BYTES] = response.try_into().ok()?;
         if response.first_chunk()? != &[RESPONSE_TYPE, 0, 0, 0] || response.get(8..12)? != self.sender_index {
             return None;
@@ -115,7 +118,7 @@ fn digest(parts: &[&[u8]]) -> Hash {
     Zeroizing::new(hash.finalize().into())
 }
 
-/// HMAC-BLAKE2s. Its blocks have 64 bytes.
+/// HMAC-BLAKE2s. Its blocks have 64 bytes. 0x5c and 0x36 are the outer and the inner pad of RFC 2104.
 fn hmac(key: &[u8; 32], parts: [&[u8]; 2]) -> Hash {
     let [first, second] = parts;
     digest(&[&*padded(key, 0x5c), &*digest(&[&*padded(key, 0x36), first, second])])

@@ -15,7 +15,7 @@ const END_MARKER: &str = "# end of the mesh\n";
 const LOCALHOST_LINES: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost\n";
 
 /// Builds the lines of the block. A name that is not a valid host name is left out, since it could damage the file. If
-/// two names differ only in case, the first one is used.
+/// two of the names differ only in case, the first one is used.
 pub fn lines<'a>(names: impl IntoIterator<Item = (&'a str, Ipv4Addr)>) -> String {
     host_names(names).iter().map(|(name, address)| format!("{address}\t{name}\n")).collect()
 }
@@ -50,6 +50,7 @@ pub fn with_block(file: &[u8], lines: &str) -> Option<Vec<u8>> {
     };
 
     let mut new = Vec::with_capacity(file.len() + lines.len() + BEGIN_MARKER.len() + END_MARKER.len());
+    // The file has nothing but the block.
     if before.iter().chain(after).all(u8::is_ascii_whitespace) && !lines.is_empty() {
         new.extend_from_slice(LOCALHOST_LINES.as_bytes());
     }
@@ -73,7 +74,7 @@ pub fn block_contains(file: &[u8], line: &str) -> bool {
     lines.split_inclusive(|byte| *byte == b'\n').any(|one| one == line.as_bytes())
 }
 
-/// The start and end of the block: of the last start marker that an end marker follows.
+/// The byte offsets at which the block starts and ends. Of several complete blocks, the last one is used.
 fn block(file: &[u8]) -> Option<(usize, usize)> {
     let mut at = 0;
     let mut begin = None;

@@ -91,7 +91,8 @@ impl std::error::Error for NotANodeId {}
 pub struct Identity {
     signing: SigningKey,
     node_id: NodeId,
-    /// It is cached, because deriving it takes as long as a key exchange, and every sealed message needs it.
+    /// The WireGuard public key. It is cached, because deriving it takes as long as a key exchange, and every sealed
+    /// message needs it.
     wireguard_key: OnceLock<WgKey>,
 }
 
@@ -121,18 +122,18 @@ impl Identity {
 
         let private = Zeroizing::new(decode("private_key", &fields.private_key, 64)?);
         let public = decode("public_key", &fields.public_key, 32)?;
-        let (Some(seed), Some(half)) = (private.first_chunk::<32>(), private.last_chunk::<32>()) else {
+        let (Some(seed), Some(public_half)) = (private.first_chunk::<32>(), private.last_chunk::<32>()) else {
             return Err(IdentityError::Length { field: "private_key", bytes: private.len(), expected: 64 });
         };
 
         let identity = Identity::from_seed(seed);
-        if half != identity.signing.verifying_key().as_bytes() {
+        if public_half != identity.signing.verifying_key().as_bytes() {
             return Err(IdentityError::Mismatch {
                 field: "private_key",
                 why: "its second half is not the public key of its first half",
             });
         }
-        if public != half {
+        if public != public_half {
             return Err(IdentityError::Mismatch {
                 field: "public_key",
                 why: "it is not the public half of private_key",
@@ -171,6 +172,8 @@ impl Identity {
         hash.update(WIREGUARD_LABEL);
         hash.update(self.signing.as_bytes());
         let mut key: Zeroizing<[u8; 32]> = Zeroizing::new(hash.finalize().into());
+        // The clamping of X25519 (RFC 7748): clears the three lowest bits and the highest bit, and sets the second
+        // highest.
         key[0] &= 248;
         key[31] = (key[31] & 127) | 64;
         key
@@ -240,12 +243,12 @@ fn decode(field: &'static str, text: &str, expected: usize) -> Result<Vec<u8>, I
     Ok(bytes)
 }
 
-/// The cause without the position, which serde_json appends and [`IdentityError::Json`] has separately. A value of the
-/// wrong type is not shown, since it may be the key.
+/// The cause of a JSON error, without the position that serde_json appends: [`IdentityError::Json`] has separate fields
+/// for the position. A value of the wrong type is not shown, since it may be the private key.
 fn reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
-    let named = text.starts_with("missing field") || text.starts_with("duplicate field");
-    if error.is_data() && !named {
+    let only_names_a_field = text.starts_with("missing field") || text.starts_with("duplicate field");
+    if error.is_data() && !only_names_a_field {
         return "not an object with the texts private_key, public_key and node_id".to_owned();
     }
     match text.rfind(" at line ") {
@@ -329,6 +332,7 @@ mod tests {
             "node_id: it is not the base58 text of public_key"
         );
 
+        // A private key with the public half of another identity. Its 64 bytes are 88 characters in base64.
         let mut pair = [1u8; 64];
         pair[32..].copy_from_slice(other.signing.verifying_key().as_bytes());
         let start = good.find(": \"").unwrap() + 3;

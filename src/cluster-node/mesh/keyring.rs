@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use crate::wg_key::WgKey;
 
-/// Maximum number of keys of a node: the current one, the next one, the last one, and a spare.
+/// Maximum number of keys of a node: the current one, the next one, the previous one, and a spare.
 pub const MAX_KEYS: usize = 4;
 
 /// Length in bytes of the MAC that binds a record to the cluster.
@@ -25,7 +25,7 @@ const TAG_LABEL: &[u8] = b"clusteros-init member record mac 1";
 const PAIR_LABEL: &[u8] = b"clusteros-init wireguard psk 1";
 
 /// The gossip keys of a node, the primary first. They are wiped when dropped, and never shown. A node without keys
-/// accepts no record, and no other node accepts its own.
+/// accepts no record, and no other node accepts its record.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Keyring(Vec<Key>);
 
@@ -291,7 +291,8 @@ mod tests {
         let after = psk(&new, &new).unwrap();
         assert_ne!(before, after);
 
-        // Whichever node changes first, both always use the same key, and never one that only one of them holds.
+        // Whichever node changes first, both always use the same key, and never one that only one of them holds. Each
+        // row has the keyring of the node with the smaller id, that of the other node, and their preshared key.
         for (first, second, expected) in [
             (&old, &brought, &before),
             (&brought, &old, &before),

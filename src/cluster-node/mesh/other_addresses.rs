@@ -1,8 +1,8 @@
 //! The tag with the addresses that a host has besides the advertised one: those of further interfaces, floating ones,
 //! and those of the other IP version.
 //!
-//! The tag is not signed, so it can give way to all other tags, and older nodes ignore it. A peer uses such an address
-//! only after the node has answered a WireGuard handshake there.
+//! The tag is not signed, so it can be shortened or left out when the other tags need the space, and older nodes ignore
+//! it. A peer uses such an address only after the node has answered a WireGuard handshake there.
 
 use std::net::IpAddr;
 
@@ -17,6 +17,7 @@ const MAX_ADDRESSES: usize = 8;
 /// Adds as many of `addresses` to `tags` as fit. The first of each IP version has precedence over the others.
 pub fn add(tags: &mut Tags, addresses: &[IpAddr]) {
     let mut ordered = addresses.to_vec();
+    // `false` sorts first, and the sort is stable: the first address of each IP version moves to the front.
     ordered.sort_by_key(|address| {
         let first_of_version = addresses.iter().find(|first| first.is_ipv4() == address.is_ipv4());
         first_of_version != Some(address)
@@ -54,6 +55,7 @@ mod tests {
     #[test]
     fn both_ip_versions_are_announced_as_far_as_there_is_space() {
         let addresses = ["10.1.0.1", "10.2.0.1", "2001:db8::1"].map(|text| text.parse().unwrap());
+        // Each row has the bytes that another tag uses, and the list that still fits.
         for (used, list) in
             [(0, Some("10.1.0.1,2001:db8::1,10.2.0.1")), (475, Some("10.1.0.1,2001:db8::1")), (495, None)]
         {

@@ -18,12 +18,12 @@ pub enum HostNetwork {
 }
 
 impl HostNetwork {
-    /// Whether it conflicts with the mesh.
+    /// Whether this address or route conflicts with the mesh.
     ///
-    /// An address inside the mesh does, however large its network: packets to the mesh node with that address would
-    /// never leave this host. A route conflicts if its destination is the mesh or a part of it: it is at least as
+    /// An address inside the mesh conflicts, however large its network: packets to the mesh node with that address
+    /// would never leave this host. A route conflicts if its destination is the mesh or a part of it: it is at least as
     /// specific as the mesh's own route, and takes packets away from the tunnels. A route with a shorter prefix, above
-    /// all the default route, does not: the mesh's own route is more specific and wins.
+    /// all the default route, does not conflict: the mesh's own route is more specific and wins.
     pub fn overlaps(&self, mesh: Subnet) -> bool {
         match self {
             HostNetwork::Address(address, ..) => mesh.contains(IpAddr::V4(*address)),
@@ -40,8 +40,8 @@ impl HostNetwork {
         *length <= mesh.length()
     }
 
-    /// Whether the host sends packets for the mesh address `address` here, and not into the mesh: this is the host's
-    /// own address, or a route that is more specific than that of the mesh.
+    /// Whether this address or route keeps packets for the mesh address `address` out of the mesh. That is so if
+    /// `address` is the host's own, or if it lies in a network whose route is more specific than that of the mesh.
     fn captures(&self, mesh: Subnet, address: Ipv4Addr) -> bool {
         let (HostNetwork::Address(own, length, _) | HostNetwork::Route(own, length, _)) = self;
         let common_bits = (own.to_bits() ^ address.to_bits()).leading_zeros();

@@ -18,8 +18,8 @@ use base::UnixTime;
 pub const NAT_KEEPALIVE_SECS: u16 = 25;
 
 /// Seconds between keepalives without NAT. The third one comes between 165 and 180 seconds after a handshake, when the
-/// kernel renews a session that has only carried keepalives. So a connected peer always has a live session, whose age
-/// shows that it is connected, and WireGuard learns the new address of a node that has moved.
+/// kernel renews a session that has only carried keepalives. So a connected peer always has a live session, the age of
+/// the last handshake shows whether a peer is connected, and WireGuard learns the new address of a node that has moved.
 pub const IDLE_KEEPALIVE_SECS: u16 = 58;
 
 /// The wanted state of a peer.
@@ -75,8 +75,8 @@ impl Operation {
 /// WireGuard try it at once.
 ///
 /// A peer whose host has rebooted since the last handshake is removed and added again: its session is dead, and the
-/// device may refuse the host's packets. So is a silent peer that has answered a probe: WireGuard then sends a
-/// handshake at once, and not only after the rest of five seconds.
+/// device may refuse the host's packets. A silent peer that has answered a probe is removed and added again, too.
+/// WireGuard then sends a handshake at once, instead of waiting up to five seconds for its next retry.
 ///
 /// This node's own key, the zero key, duplicate keys and invalid prefixes are left out. If two peers claim an address,
 /// the first one gets it, so the result does not depend on the device's history.
@@ -101,6 +101,7 @@ pub fn diff(
             continue;
         };
 
+        // `Some` if the caller chooses the endpoint, and `Some(true)` if the caller also wants the peer replaced.
         let steered = selector.steered(&spec.key);
         if steered == Some(true) {
             selector.peer_added(&spec.key);
@@ -121,18 +122,20 @@ pub fn diff(
             continue;
         }
 
-        let followed = answered.filter(|answered| selector.should_follow(peer, *answered));
+        let followed_endpoint = answered.filter(|answered| selector.should_follow(peer, *answered));
         let endpoint = match steered {
             Some(_) => None,
-            None => followed.or_else(|| selector.choose(peer, spec.endpoint, now)),
+            None => followed_endpoint.or_else(|| selector.choose(peer, spec.endpoint, now)),
         };
         let behind_nat = spec.keepalive != 0 && selector.is_behind_nat(peer, now);
         let interval = if behind_nat { spec.keepalive.min(NAT_KEEPALIVE_SECS) } else { spec.keepalive };
 
-        let has: BTreeSet<(IpAddr, u8)> =
+        let current_allowed: BTreeSet<(IpAddr, u8)> =
             peer.allowed.iter().filter_map(|(address, prefix)| network(*address, *prefix)).collect();
-        let allowed = (!spec.allowed.iter().copied().eq(has)).then_some(spec.allowed);
-        // A peer that answered a probe has learnt the probe's source address, until the device sends it a packet.
+        let has_wanted_allowed = spec.allowed.iter().copied().eq(current_allowed);
+        let allowed = if has_wanted_allowed { None } else { Some(spec.allowed) };
+        // A peer that has answered a probe sends to the probe's socket until the device sends it a packet. Turning the
+        // keepalive off here, and on again below, makes the device send one.
         let force_keepalive = (endpoint.is_some() || answered.is_some()) && interval != 0;
         let keepalive = if force_keepalive { Some(0) } else { (interval != peer.keepalive).then_some(interval) };
         let psk = (spec.psk != peer.psk).then_some(spec.psk);
@@ -153,17 +156,17 @@ pub fn diff(
 
 /// The wanted peers without invalid ones. Each network belongs to one peer, and the networks of a peer are sorted.
 fn normalized(own: Option<WgKey>, desired: &[PeerSpec]) -> Vec<PeerSpec> {
-    let mut keys = BTreeSet::new();
-    let mut owned = BTreeSet::new();
+    let mut seen_keys = BTreeSet::new();
+    let mut claimed_networks = BTreeSet::new();
     desired
         .iter()
-        .filter(|spec| spec.key != WgKey([0; 32]) && Some(spec.key) != own && keys.insert(spec.key))
+        .filter(|spec| spec.key != WgKey([0; 32]) && Some(spec.key) != own && seen_keys.insert(spec.key))
         .map(|spec| {
             let networks: BTreeSet<(IpAddr, u8)> = spec
                 .allowed
                 .iter()
                 .filter_map(|(address, prefix)| network(*address, *prefix))
-                .filter(|network| owned.insert(*network))
+                .filter(|network| claimed_networks.insert(*network))
                 .collect();
             PeerSpec { allowed: networks.into_iter().collect(), ..spec.clone() }
         })
@@ -240,6 +243,7 @@ mod tests {
         Observed { public_key: Some(key(99)), port: 51820, peers }
     }
 
+    /// The result of `diff` at `NOW`, with an endpoint selector that knows no peer yet.
     fn steady(observed: &Observed, desired: &[PeerSpec]) -> Vec<Operation> {
         diff(observed, desired, &mut EndpointSelector::default(), NOW)
     }
@@ -635,6 +639,7 @@ mod tests {
         }
     }
 
+    /// Gives `networks` to the peer `owner`, and takes them from all other peers.
     fn own(observed: &mut Observed, owner: WgKey, networks: &[(IpAddr, u8)]) {
         for peer in &mut observed.peers {
             if peer.key == owner {

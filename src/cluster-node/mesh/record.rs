@@ -53,7 +53,7 @@ pub struct Record {
     pub generation: u64,
     /// The fingerprints of its cluster keys, the primary first; 1 to [`keyring::MAX_KEYS`].
     pub keys: Vec<Fingerprint>,
-    /// Whether it has had its address for a while with other members, and none has disputed it.
+    /// Whether it has had its address for a while with other members, and no member has disputed the address.
     pub settled: bool,
     /// The boot id of its host, if the node announces it. It changes at each reboot.
     pub boot_id: Option<u32>,
@@ -68,7 +68,7 @@ pub struct Record {
 /// Tags as gossip carries them.
 pub type Tags = BTreeMap<String, String>;
 
-/// Whether Serf accepts `tags` together with this further one.
+/// Whether Serf accepts `tags` together with the further tag `key`, within its limit of 512 bytes.
 pub fn fits(tags: &Tags, key: &str, value: &str) -> bool {
     // The header of a msgpack map has two bytes more from 16 pairs on.
     let header = if tags.len() < 15 { 0 } else { 2 };
@@ -94,11 +94,13 @@ fn string_size(text: &str) -> usize {
 impl Record {
     /// The sort key that distinguishes the original node from a copy of its disk: the node with the smaller value had
     /// the identity first. A copy has another name, and its first record under that name is newer than all records on
-    /// the disk. `all` says whether every node with this identity announces its first generation. Otherwise all nodes
-    /// compare the current generations, as version 0.1.0a does.
-    pub fn origin(&self, all: bool) -> u64 {
+    /// the disk.
+    ///
+    /// `all_announce_first` says whether every node with this identity announces its first generation. If one does not,
+    /// all nodes compare the current generations, as version 0.1.0a does.
+    pub fn origin(&self, all_announce_first: bool) -> u64 {
         match self.first {
-            Some(first) if all => first,
+            Some(first) if all_announce_first => first,
             _ => self.generation,
         }
     }
@@ -295,7 +297,7 @@ pub enum RecordError {
     Malformed(&'static str),
     /// The signature is not from the node with this id for this name.
     Forged(NodeId),
-    /// The record was made with none of this node's cluster keys. These are the ones that it names.
+    /// The record was made with none of this node's cluster keys. The value lists the keys that the record names.
     Foreign(Vec<Fingerprint>),
 }
 
@@ -337,9 +339,9 @@ impl Keyring {
     }
 }
 
-/// The cluster key that two nodes use between them: the primary key of the node with the smaller id if the other holds
-/// it, otherwise the other's primary key if the first holds that. Both nodes reach the same result, since it depends
-/// only on the two records.
+/// The cluster key that two nodes use between them. It is the primary key of the node with the smaller id, if both hold
+/// that key. Otherwise it is the primary key of the node with the larger id, if both hold that one. Both nodes reach
+/// the same result, since it depends only on the two records.
 pub(super) fn common_key(one: &Record, other: &Record) -> Option<Fingerprint> {
     let (first, second) = if one.node_id <= other.node_id { (one, other) } else { (other, one) };
     let primary_of = |of: &Record, held_by: &Record| of.keys.first().copied().filter(|key| held_by.keys.contains(key));

@@ -59,7 +59,7 @@ impl PairKey {
         self.mac(message).finalize().into_bytes().into()
     }
 
-    /// Whether `tag` is that of the message. The comparison takes constant time.
+    /// Whether `tag` is the MAC of `message`. The comparison takes constant time.
     pub fn verify(&self, message: &[u8], tag: &[u8; TAG_BYTES]) -> bool {
         self.mac(message).verify_slice(tag).is_ok()
     }

@@ -4,7 +4,8 @@ use super::{Expelled, Expulsion};
 
 impl Expelled {
     /// Whether this node has to fetch the list of a node with the digest `theirs`. If two sets differ, the node with
-    /// the smaller digest, and so with no more identities than the other, fetches.
+    /// the smaller digest fetches. A digest begins with the number of identities, so that node has no more of them than
+    /// the other.
     pub fn should_fetch(&self, theirs: &str) -> bool {
         let is_digest = theirs.len() == 9 && theirs.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_digest && self.digest().is_none_or(|own| *own < *theirs)
@@ -45,6 +46,7 @@ mod tests {
         assert_eq!(of(&[3, 4]).digest(), of(&[4, 3]).digest());
 
         let mut asked = 0;
+        // The two nodes take turns. Each fetches the other's list page by page, if its digest is the smaller one.
         for _ in 0..3 {
             for turned in [false, true] {
                 let (asking, other) = if turned { (&mut many, &few) } else { (&mut few, &many) };

@@ -1,8 +1,8 @@
 //! The list of identities that were expelled from the cluster. None of them becomes a peer again.
 //!
 //! This file owns the format of `/var/lib/cluster-os/expelled`. Each line has the id of a node, its WireGuard key, the
-//! time in seconds since 1970, the name of the node that expelled it, and its own name. Further fields are from a later
-//! version, and are ignored.
+//! time in seconds since 1970, the name of the node that expelled it, and the name of the expelled node. Further fields
+//! are from a later version, and are ignored.
 
 mod legacy_sync;
 
@@ -31,7 +31,7 @@ pub struct Expulsion {
     pub at: u64,
     /// The name of the node that expelled it.
     pub by: String,
-    /// Its own name.
+    /// The name of the expelled node.
     pub name: String,
 }
 
@@ -86,8 +86,8 @@ impl Expelled {
         new
     }
 
-    /// The list of `all`, in that order. Beyond [`MAX_ENTRIES`] it drops entries, the earliest first. Entries that are
-    /// not needed are dropped before all others.
+    /// Creates the list from `all`, in that order and without duplicates. Entries beyond [`MAX_ENTRIES`] are dropped,
+    /// the earliest first. Those for which `is_needed` is false are dropped before all others.
     pub fn latest(mut all: Vec<Expulsion>, is_needed: impl Fn(&Expulsion) -> bool) -> Expelled {
         let mut seen = BTreeSet::new();
         all.retain(|one| seen.insert(one.node_id.clone()));
@@ -116,8 +116,8 @@ impl Expelled {
         self.0
     }
 
-    /// Whether a node with this id or this key was expelled. The holder of a stolen node has both, and can create
-    /// another id for the key.
+    /// Whether a node with this id or this key was expelled. The key is compared too, because the thief of a node can
+    /// announce its WireGuard key under a new id.
     pub fn has(&self, node_id: &NodeId, key: WgKey) -> bool {
         self.0.iter().any(|one| one.node_id == *node_id || one.key == key)
     }
@@ -132,6 +132,7 @@ impl Expelled {
         let mut ids: Vec<&str> = self.0.iter().map(|one| one.node_id.as_str()).collect();
         ids.sort_unstable();
         let hash = Sha256::digest(ids.join(" "));
+        // The first 24 bits of the hash.
         let part = hash.first_chunk().map_or(0, |part| u32::from_be_bytes(*part) >> 8);
         (!ids.is_empty()).then(|| format!("{:03x}{part:06x}", ids.len()))
     }
@@ -142,6 +143,7 @@ mod tests {
     use super::{Expelled, Expulsion, MAX_ENTRIES};
     use crate::Identity;
 
+    /// The expulsion of the node with the identity that follows from `seed`.
     pub(super) fn one(seed: u16) -> Expulsion {
         let [high, low] = seed.to_be_bytes();
         let mut bytes = [high; 32];
@@ -181,6 +183,8 @@ mod tests {
             assert!(all.add(Expulsion { node_id: id, ..other.clone() }));
         }
         assert!(!all.add(other.clone()));
+
+        // One entry is too many. Only the first one is needed, so the second one is dropped.
         let latest = Expelled::latest([all.0.clone(), vec![other.clone(); 2]].concat(), |one| *one == all.0[0]);
         assert_eq!(latest.0, [&all.0[..1], &all.0[2..], &[other]].concat());
     }

@@ -1,7 +1,8 @@
 //! The rules that confine guests, and that give their packets this node's address.
 //!
-//! With that address a guest's packets take this node's own paths, and other nodes need no route to the guest. But
-//! those nodes then cannot tell a guest from a member, so everything that is only for members is dropped here.
+//! With this node's address as their source, a guest's packets take this node's own paths, and other nodes need no
+//! route to the guest. But those nodes then cannot tell a guest from a member, so everything that is only for members
+//! is dropped here.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -12,7 +13,8 @@ use super::rule::{Chain, ChainName, Interface, Match, Verdict};
 use super::{VXLAN_PORT, rule};
 use crate::Subnet;
 
-/// The UDP ports of flannel's VXLAN, of standard VXLAN and of Geneve. They would carry any packet to the pods.
+/// The UDP ports of flannel's VXLAN, of standard VXLAN and of Geneve. If they were open, a guest could send any packet
+/// to the pods inside an encapsulation.
 const OVERLAY_PORTS: [u16; 3] = [VXLAN_PORT, 4789, 6081];
 
 /// The facts from which the rules follow.
@@ -30,7 +32,7 @@ pub struct GuestFilter {
 impl GuestFilter {
     /// The chains for the WireGuard interface with this name. A chain comes before those that refer to it.
     pub fn chains(&self, interface: &str) -> Vec<Chain> {
-        let closed = |protocol, ports| rule([Match::Protocol(protocol), Match::Port(ports)], Verdict::Drop);
+        let drop_ports = |protocol, ports| rule([Match::Protocol(protocol), Match::Port(ports)], Verdict::Drop);
         let mut guest = Vec::new();
         let mut prerouting = Vec::new();
         let mut postrouting = Vec::new();
@@ -50,14 +52,16 @@ impl GuestFilter {
         }
 
         for port in &self.gossip_ports {
-            guest.extend([Protocol::Tcp, Protocol::Udp].map(|protocol| closed(protocol, *port..=*port)));
+            guest.extend([Protocol::Tcp, Protocol::Udp].map(|protocol| drop_ports(protocol, *port..=*port)));
         }
-        guest.extend(OVERLAY_PORTS.map(|port| closed(Protocol::Udp, port..=port)));
-        guest.extend([Protocol::Tcp, Protocol::Udp].map(|protocol| closed(protocol, self.agent_ports.clone())));
+        guest.extend(OVERLAY_PORTS.map(|port| drop_ports(Protocol::Udp, port..=port)));
+        guest.extend([Protocol::Tcp, Protocol::Udp].map(|protocol| drop_ports(protocol, self.agent_ports.clone())));
 
         // Any other protocol may be an encapsulation, too.
-        let open = [Match::Protocol(Protocol::Tcp), Match::Protocol(Protocol::Udp), Match::Icmp];
-        guest.extend(open.map(|protocol| rule([Match::Destination(self.mesh.into()), protocol], Verdict::Accept)));
+        let open_protocols = [Match::Protocol(Protocol::Tcp), Match::Protocol(Protocol::Udp), Match::Icmp];
+        guest.extend(
+            open_protocols.map(|protocol| rule([Match::Destination(self.mesh.into()), protocol], Verdict::Accept)),
+        );
         guest.push(rule([], Verdict::Drop));
 
         vec![

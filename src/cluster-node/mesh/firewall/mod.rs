@@ -47,6 +47,7 @@ pub struct Host {
     /// The node's address in the mesh.
     pub address: Ipv4Addr,
     pub mesh: Subnet,
+    /// The networks of pods and services.
     pub ranges: Vec<Subnet>,
     /// Whether k3s is enabled on this node.
     pub k3s: bool,
@@ -61,53 +62,65 @@ pub struct Host {
 /// Without a list of allowed ports no rule uses conntrack, so the default does not make a host track its connections.
 pub fn chains(policy: &Policy, host: &Host) -> Vec<Chain> {
     let inner = inner_interfaces(policy, host);
-    let hooked = |name, rules| Chain { name, rules: [accept_from(&inner), rules].concat() };
-    let prerouting = hooked(ChainName::Prerouting, address_rules(host, &inner));
-    let cluster = [Ports::one(host.wireguard_port, Some(Protocol::Udp)), Ports::one(host.gossip_port, None)];
+    // Every chain that has a hook first accepts the packets from inner interfaces.
+    let hooked_chain = |name, rules| Chain { name, rules: [accept_from(&inner), rules].concat() };
+    let prerouting = hooked_chain(ChainName::Prerouting, address_rules(host, &inner));
+    let cluster_ports = [Ports::one(host.wireguard_port, Some(Protocol::Udp)), Ports::one(host.gossip_port, None)];
     let vxlan = rule([Match::Protocol(Protocol::Udp), Match::Port(VXLAN_PORT..=VXLAN_PORT)], Verdict::Drop);
-    let mut input = [accept_ports(&cluster, Match::Port), vec![vxlan]].concat();
-    let Some(allow) = &policy.allow else { return vec![prerouting, hooked(ChainName::Input, input)] };
+    let mut input = [accept_ports(&cluster_ports, Match::Port), vec![vxlan]].concat();
+    let Some(allow) = &policy.allow else { return vec![prerouting, hooked_chain(ChainName::Input, input)] };
 
     // A NodePort, a hostPort or a port of Docker is allowed by the number that the client used, not by its target.
-    let tracked =
+    let conntrack_rules =
         vec![rule([Match::Established], Verdict::Accept), rule([Match::Dnat], Verdict::Goto(ChainName::Published))];
-    let closed = Protocol::ALL.map(|protocol| rule([Match::Protocol(protocol)], Verdict::Drop)).to_vec();
+    let drop_all_ports = Protocol::ALL.map(|protocol| rule([Match::Protocol(protocol)], Verdict::Drop)).to_vec();
     let dhcp = DHCP_PORTS.map(|port| Ports::one(port, Some(Protocol::Udp)));
     input.extend(
-        [&tracked, &accept_ports(&dhcp, Match::Port), &accept_ports(allow, Match::Port), &closed]
+        [&conntrack_rules, &accept_ports(&dhcp, Match::Port), &accept_ports(allow, Match::Port), &drop_all_ports]
             .into_iter()
             .flatten()
             .cloned(),
     );
-    let published =
-        Chain { name: ChainName::Published, rules: [accept_ports(allow, Match::OriginalPort), closed].concat() };
-    vec![published, prerouting, hooked(ChainName::Input, input), hooked(ChainName::Forward, tracked)]
+    let published = Chain {
+        name: ChainName::Published,
+        rules: [accept_ports(allow, Match::OriginalPort), drop_all_ports].concat(),
+    };
+    vec![
+        published,
+        prerouting,
+        hooked_chain(ChainName::Input, input),
+        hooked_chain(ChainName::Forward, conntrack_rules),
+    ]
 }
 
-/// The chain of the family `arp`. Linux answers a request for any address of the host on every interface, and
-/// `arp_ignore` cannot be set where `/proc/sys` is read-only.
+/// The chain of the family `arp`, which drops requests from outer interfaces for the host's addresses in the mesh and
+/// among the pods. Without it, Linux answers a request for any address of the host on every interface, and `arp_ignore`
+/// cannot be set where `/proc/sys` is read-only.
 pub fn arp_chain(policy: &Policy, host: &Host) -> Chain {
     let inner = inner_interfaces(policy, host);
     let hidden = hidden_addresses(host).into_iter().map(|address| rule([Match::ArpRequest(address)], Verdict::Drop));
     Chain { name: ChainName::Arp, rules: accept_from(&inner).into_iter().chain(hidden).collect() }
 }
 
-/// The rules on the addresses of a packet from an outer interface. They apply before DNAT, so a NodePort on the address
-/// of that interface passes, and the address of a service does not.
+/// The rules on the addresses of a packet from an outer interface. The rules apply before DNAT. So a packet to a
+/// NodePort on the address of that interface passes, and a packet to the address of a service is dropped.
 fn address_rules(host: &Host, inner: &[Interface]) -> Vec<Rule> {
     let ula = Network { address: ula::network(host.mesh).into(), length: ula::PREFIX_LENGTH };
-    let closed: Vec<Network> = [&host.mesh].into_iter().chain(&host.ranges).map(|subnet| (*subnet).into()).collect();
+    let closed_networks: Vec<Network> =
+        [&host.mesh].into_iter().chain(&host.ranges).map(|subnet| (*subnet).into()).collect();
     let mut rules = vec![rule([Match::Source(ula)], Verdict::Drop), rule([Match::Destination(ula)], Verdict::Drop)];
     // A LAN may overlap these networks. Packets of its hosts pass the reverse-path check; those with the spoofed
     // address of a member or a pod do not.
-    rules.extend(closed.iter().map(|network| rule([Match::Source(*network), Match::NoReversePath], Verdict::Drop)));
+    rules.extend(
+        closed_networks.iter().map(|network| rule([Match::Source(*network), Match::NoReversePath], Verdict::Drop)),
+    );
     let hidden = hidden_addresses(host).into_iter();
     rules.extend(hidden.map(|address| rule([Match::Destination(address.into())], Verdict::Drop)));
     rules.extend([Match::ToInterfaceAddress, Match::ToInterfaceBroadcast].map(|own| rule([own], Verdict::Accept)));
     // An agent of k3s may not know the network of the pods, but it has routes to them.
     rules.extend(POD_INTERFACES.map(|name| rule([Match::RoutedTo(Interface::pattern(name))], Verdict::Drop)));
     rules.extend(routed_lans(host, inner).into_iter().map(|lan| rule([Match::Destination(lan)], Verdict::Accept)));
-    rules.extend(closed.iter().map(|network| rule([Match::Destination(*network)], Verdict::Drop)));
+    rules.extend(closed_networks.iter().map(|network| rule([Match::Destination(*network)], Verdict::Drop)));
     rules
 }
 
@@ -141,11 +154,12 @@ fn routed_lans(host: &Host, inner: &[Interface]) -> Vec<Network> {
 /// The host's own addresses in the mesh and among the pods. An address that another interface has too is left out,
 /// because the owner may reach the host by it.
 fn hidden_addresses(host: &Host) -> Vec<Ipv4Addr> {
-    let of_pods = |name: &str| POD_INTERFACES.iter().any(|pattern| Interface::pattern(pattern).matches(name));
+    let is_pod_interface = |name: &str| POD_INTERFACES.iter().any(|pattern| Interface::pattern(pattern).matches(name));
     let addresses = host.host_networks.iter().filter_map(|host_network| match host_network {
-        HostNetwork::Address(address, _, name) => Some((*address, of_pods(name))),
+        HostNetwork::Address(address, _, name) => Some((*address, is_pod_interface(name))),
         HostNetwork::Route(..) => None,
     });
+    // Each address, with whether its interface leads to pods.
     let all: Vec<(Ipv4Addr, bool)> = addresses.collect();
     let only_of_pods = all.iter().map(|(address, _)| *address).filter(|address| !all.contains(&(*address, false)));
     [host.address].into_iter().chain(only_of_pods).collect()
@@ -184,6 +198,7 @@ fn accept_from(interfaces: &[Interface]) -> Vec<Rule> {
     interfaces.iter().map(|interface| rule([Match::From(interface.clone())], Verdict::Accept)).collect()
 }
 
+/// One rule for each protocol of each range in `all`. `port` makes the condition: on the port after DNAT, or before it.
 fn accept_ports(all: &[Ports], port: fn(std::ops::RangeInclusive<u16>) -> Match) -> Vec<Rule> {
     let pairs = all.iter().flat_map(|ports| ports.protocols().into_iter().map(|one| (one, ports.range.clone())));
     pairs.map(|(protocol, range)| rule([Match::Protocol(protocol), port(range)], Verdict::Accept)).collect()
@@ -224,6 +239,7 @@ mod tests {
     #[test]
     fn only_what_kube_proxy_blocks_is_untracked() {
         let host = host(&[]);
+        // The last column has the expected numbers of inbound and outbound rules.
         for (chain, address, protocol, port, expected) in [
             ("KUBE-EXTERNAL-SERVICES", "-d 192.0.2.1/32", "udp", host.wireguard_port, Some([1, 0])),
             ("KUBE-EXTERNAL-SERVICES", "-d 2001:db8::1/128", "tcp", host.gossip_port, Some([1, 1])),
@@ -283,6 +299,7 @@ mod tests {
 
     #[test]
     fn no_list_opens_vxlan_or_closes_the_ports_of_the_cluster() {
+        // The verdict on a UDP packet to `port`, if the list has only the entry `allow`.
         let verdict = |allow: &str, port: u16| {
             let policy = Policy { allow: Some(vec![allow.parse().unwrap()]), trust: Vec::new() };
             let input = chains(&policy, &host(&[])).into_iter().find(|chain| chain.name == ChainName::Input).unwrap();

@@ -61,7 +61,7 @@ impl Ports {
     }
 }
 
-/// The ports that a list leaves open, as a clause.
+/// The part of the status line that names the ports which `allow` leaves open.
 pub fn open_ports(allow: &[Ports]) -> String {
     let listed: String = allow.iter().map(|ports| format!("{ports}, ")).collect();
     format!("open ports: {listed}gossip, WireGuard")
@@ -108,11 +108,12 @@ impl FromStr for Ports {
             return Err(NotPorts::Colon);
         }
 
-        let named = |word: &str| Protocol::ALL.into_iter().find(|protocol| protocol.word() == word);
+        let protocol_named = |word: &str| Protocol::ALL.into_iter().find(|protocol| protocol.word() == word);
+        // Both `udp/53` and `53/udp` are accepted. An unknown protocol is reported last, after errors in the numbers.
         let (numbers, protocol) = match text.split_once('/') {
             None => (text.as_str(), Ok(None)),
-            Some((word, numbers)) if named(word).is_some() => (numbers, Ok(named(word))),
-            Some((numbers, word)) => (numbers, named(word).map(Some).ok_or(NotPorts::Protocol)),
+            Some((word, numbers)) if protocol_named(word).is_some() => (numbers, Ok(protocol_named(word))),
+            Some((numbers, word)) => (numbers, protocol_named(word).map(Some).ok_or(NotPorts::Protocol)),
         };
 
         let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));

@@ -3,9 +3,10 @@
 //! kube-proxy and the CNI plugin `portmap` redirect a port by DNAT. kube-proxy also rejects new connections to a
 //! Service that has no pod. Both need conntrack, so neither affects a packet that is not tracked.
 //!
-//! A stateful firewall such as ufw drops untracked packets, and the owner of a host can start one at any time. So only a
-//! machine stops tracking. Other hosts forestall the DNAT with one that changes nothing.
-//! [`super::unblocking`] deals with the rejection there.
+//! A stateful firewall such as ufw drops untracked packets, and the owner of a host can start one at any time. So only
+//! a machine (a node that boots from the disk image) stops tracking its ports. Other hosts apply a DNAT of their own
+//! first, which changes nothing and prevents any later DNAT. On those hosts [`super::unblocking`] deals with
+//! kube-proxy's rejection.
 
 use super::ports::Protocol;
 use super::rule::{Chain, ChainName, Match, Network, Rule, Verdict};
@@ -16,7 +17,7 @@ pub const SSH_PORT: u16 = 22;
 /// The chains that exempt a machine's ports from conntrack, in both directions. Only the host's own addresses count, so
 /// a Service with another address may use every port. The ports include that of SSH.
 pub fn untracked(host: &Host) -> [Chain; 2] {
-    // With IPVS the addresses of Services are local, too.
+    // With IPVS the addresses of Services are local, too. Their packets are accepted first, so that they stay tracked.
     let mut inbound = accept_ranges(host, Match::Destination);
     let mut outbound = accept_ranges(host, Match::Source);
     for (protocol, port) in cluster_ports(host).into_iter().chain([(Protocol::Tcp, SSH_PORT)]) {
@@ -42,13 +43,15 @@ fn accept_ranges(host: &Host, side: fn(Network) -> Match) -> Vec<Rule> {
     host.ranges.iter().map(|range| rule([side((*range).into())], Verdict::Accept)).collect()
 }
 
+/// A NAT chain that maps each port of the cluster to itself, so that no later DNAT redirects it. The networks of pods
+/// and services are left out. `conditions` are added to the rule of each port.
 fn unredirected(host: &Host, name: ChainName, conditions: &[Match]) -> Chain {
     let services = host.ranges.iter().map(|range| rule([Match::Destination((*range).into())], Verdict::Accept));
-    let kept = cluster_ports(host).map(|(protocol, port)| Rule {
+    let identity_dnats = cluster_ports(host).map(|(protocol, port)| Rule {
         matches: [&[Match::Protocol(protocol), Match::Port(port..=port)], conditions].concat(),
         verdict: Verdict::DnatToPort(port),
     });
-    Chain { name, rules: services.chain(kept).collect() }
+    Chain { name, rules: services.chain(identity_dnats).collect() }
 }
 
 pub(super) fn cluster_ports(host: &Host) -> [(Protocol, u16); 3] {

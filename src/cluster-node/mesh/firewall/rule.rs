@@ -23,7 +23,7 @@ impl Interface {
         }
     }
 
-    /// Whether the interface `name` is meant.
+    /// Whether this name or prefix matches the interface `name`.
     pub fn matches(&self, name: &str) -> bool {
         match self {
             Interface::Named(own) => name == own,
@@ -52,7 +52,8 @@ impl From<Ipv4Addr> for Network {
     }
 }
 
-/// A condition on a packet. The kernel evaluates those on routes for each packet, so they follow a new lease at once.
+/// A condition on a packet. The kernel evaluates a condition on routes for each packet, so a new DHCP lease takes
+/// effect without a new rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Match {
     /// It arrived on this interface.
@@ -102,7 +103,7 @@ pub enum Verdict {
     Accept,
     /// It is dropped, whatever other tables say.
     Drop,
-    /// It continues in this chain, and does not return.
+    /// It continues in the given chain, and does not return.
     Goto(ChainName),
     /// Its connection gets the source address of the interface by which it leaves. Only for [`ChainName::Postrouting`].
     Masquerade,
@@ -147,11 +148,11 @@ pub enum ChainName {
     Arp,
     /// Sees the packets for this host before the filters of all tables.
     BeforeInput,
-    /// Sees those that the filters have accepted.
+    /// Sees the packets for this host that the filters have accepted.
     AfterInput,
     /// Sees the forwarded packets before the filters of all tables.
     BeforeForward,
-    /// Sees those that the filters have accepted.
+    /// Sees the forwarded packets that the filters have accepted.
     AfterForward,
 }
 

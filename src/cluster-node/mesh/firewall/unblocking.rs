@@ -1,8 +1,8 @@
 //! The rules that get the node's own traffic past kube-proxy's filters.
 //!
 //! kube-proxy rejects new connections to a Service that has no pod, and drops those that `loadBalancerSourceRanges`
-//! excludes. Untracked packets pass both. A stateful firewall may drop such packets, so these rules exist only for what
-//! kube-proxy blocks at present.
+//! excludes. Packets that conntrack ignores pass both filters. But a stateful firewall may drop untracked packets, so
+//! only the ports that kube-proxy blocks at present are exempted from conntrack.
 
 use super::Host;
 use super::ports::Protocol;
@@ -22,6 +22,7 @@ struct Block {
 }
 
 impl Block {
+    /// Parses a line of `iptables-save`; `None` if it is no such rule.
     fn parse(line: &str) -> Option<Block> {
         let value = |option: &str| line.split(' ').skip_while(|word| *word != option).nth(1);
         let is_outbound = match value("-A")? {
@@ -50,6 +51,7 @@ pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
         saved.lines().filter_map(Block::parse).filter(|it| cluster_ports(host).contains(&(it.protocol, it.port)));
 
     for Block { address, protocol, port, is_outbound } in blocks {
+        // A rule for this block. `side` selects whether the blocked address is the source or the destination.
         let untrack = |side: fn(Network) -> Match, more: &[Match]| Rule {
             matches: [address.map(side).as_slice(), &[Match::Protocol(protocol)], more].concat(),
             verdict: Verdict::Untrack,
@@ -59,8 +61,9 @@ pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
             inbound.push(untrack(Source, &[SourcePort(port), ToHost]));
         }
 
-        // Other datagrams stay tracked, because a firewall may admit them only as replies. They pass kube-proxy once
-        // this node has answered the handshake, or has pinged the member that has joined by TCP.
+        // If only inbound UDP is blocked, all datagrams but WireGuard's handshake stay tracked, because a firewall may
+        // admit them only as replies. They pass kube-proxy once this node has answered the handshake, or has pinged the
+        // member that has joined by TCP.
         if is_outbound || protocol == Protocol::Tcp {
             inbound.push(untrack(Destination, &[Port(port..=port), ToHost]));
             outbound.push(untrack(Source, &[SourcePort(port)]));
