@@ -5,7 +5,7 @@
 //! | modules | contents |
 //! |---|---|
 //! | [`wg`], [`firewall`], [`netconf`] | `wg0`, nftables, and the addresses and routes of a machine, all by netlink |
-//! | [`report`], [`removed`] | what the main loop publishes about the peers; the former members that it lacks |
+//! | [`report`], [`removed`] | what the main loop publishes about the peers; the names of former members |
 //! | [`probe`] | measurements through the tunnels |
 //! | [`connection`] | the findings about this node's connection to the mesh |
 #![forbid(unsafe_code)]

@@ -30,7 +30,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure> {
     let mut document = read(paths)?;
     document.news.is_agent_stopped = lock::is_free(&paths.agent_lock());
-    // The WireGuard interface of another program can be read below, but the agent does not take it.
+    // `observe` overwrites the mode, and can also read the WireGuard interface of another program. The agent does not
+    // use such an interface, so the mode that it has reported is saved here.
     let agent_lacks_interface = document.own.mode == Mode::word(None);
     let drops = &mut document.host_firewall_drops;
     *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
@@ -71,7 +72,7 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
     Ok(document)
 }
 
-/// Withdraws the outages of the peers whose kernel answers a ping. Only their agent is silent, and packets pass.
+/// Clears the outage of each peer whose kernel answers a ping. Packets reach such a peer, and only its agent is silent.
 async fn verify_outages(document: &mut Document) {
     let own = document.own.address;
     let cut_off = document.peers.iter_mut().filter(|peer| peer.outage.is_some());
@@ -92,7 +93,8 @@ async fn verify_outage(own: Ipv4Addr, peer: &mut Peer) {
     peer.connected = true;
 }
 
-/// Asks the kernel for the route to each silent peer. Only that shows a rule which leads to another routing table.
+/// Finds the silent peers whose packets do not leave by the mesh's interface. It asks the kernel for the route to each
+/// of them, because only such a query reveals a policy rule that leads to another routing table.
 async fn diversion(document: &Document) -> Option<Overlap> {
     let mut found: Option<Overlap> = None;
     let silent = document.peers.iter().filter(|peer| !peer.connected && peer.status == Status::Alive.word());
@@ -105,7 +107,8 @@ async fn diversion(document: &Document) -> Option<Overlap> {
 }
 
 /// Adds the round-trip times from gossip. Gossip answers only root, and not during a restart, so most errors are
-/// ignored. Only an obstacle to its start is reported, and a gossip that accepts the connection but does not answer.
+/// ignored. Two cases become findings: something prevents gossip from starting, or gossip accepts the connection but
+/// does not answer.
 async fn ask_gossip(paths: &Paths, document: &mut Document) {
     let Ok(gossip) = Gossip::read(paths) else { return };
     let is_silent = match timeout(QUERY_TIMEOUT, Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).await {

@@ -31,12 +31,13 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
         all.push(error("overlap", clash.to_string()));
     }
 
-    // A node that is shut out cannot see healthy members.
+    // The other nodes refuse a node that is no member, so its findings about them would be false.
     if document.membership.standing == Standing::Member && document.expelled_by.is_none() {
         let hidden = document.overlap.as_ref().map(|clash| clash.hides.as_slice()).unwrap_or_default();
-        let is_explained = |it: &Finding| it.kind == Kind::Tunnel && it.peers.iter().all(|peer| hidden.contains(peer));
+        let is_caused_by_overlap =
+            |it: &Finding| it.kind == Kind::Tunnel && it.peers.iter().all(|peer| hidden.contains(peer));
         let findings = connection(document, is_bootstrap).findings();
-        all.extend(findings.into_iter().filter(|it| has_interface && !is_explained(it)));
+        all.extend(findings.into_iter().filter(|it| has_interface && !is_caused_by_overlap(it)));
         all.extend(missing::findings(&document.missing));
     }
 
@@ -46,6 +47,8 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
     all
 }
 
+/// The findings about the firewall: ports or a mesh that are open although they should be closed, and mistakes in
+/// node.yaml.
 fn of_firewall(status: &firewall::Status) -> Vec<Finding> {
     let open = if status.is_unhealthy() {
         Some(Finding::from_message(Severity::Error, Kind::Firewall, "ports", status.text()))
@@ -63,7 +66,8 @@ fn of_firewall(status: &firewall::Status) -> Vec<Finding> {
 fn connection(document: &Document, is_bootstrap: bool) -> Connection {
     let alive = document.peers.iter().filter(|peer| peer.verified && peer.status == Status::Alive.word());
     let mut cut_off: Vec<&Peer> = document.peers.iter().filter(|peer| peer.is_cut_off()).collect();
-    // A forwarded path fails with the tunnel to its relay, so a direct tunnel has the cause.
+    // A forwarded path fails with the tunnel to its relay, so the direct tunnels come first: their reason is the root
+    // cause.
     cut_off.sort_by_key(|peer| peer.via.is_some());
 
     Connection {
@@ -91,15 +95,17 @@ pub fn summary(document: &Document, uptime: Time) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// The explanations in `document`, by their label.
+/// The explanatory lines of the status, each with its label.
 pub fn notes(document: &Document, uptime: Time) -> Vec<(&'static str, String)> {
     let mut notes: Vec<_> = document.membership.notes().into_iter().map(|note| ("note", note)).collect();
-    let is_unsaid = |reason: &&String| !document.findings.iter().any(|it| it.to_string().contains(reason.as_str()));
-    notes.extend(document.reasons.iter().filter(is_unsaid).map(|reason| ("because", reason.clone())));
+    let is_in_no_finding =
+        |reason: &&String| !document.findings.iter().any(|it| it.to_string().contains(reason.as_str()));
+    notes.extend(document.reasons.iter().filter(is_in_no_finding).map(|reason| ("because", reason.clone())));
     notes.extend(document.peers.iter().filter_map(crate::probe::path_mtu::note).map(|note| ("mtu", note)));
     notes.extend(document.overlap.iter().map(|clash| ("overlap", clash.to_string())));
 
     let is_member = document.membership.standing == Standing::Member && document.expelled_by.is_none();
+    // The count includes this node.
     let is_alone = document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2);
     if is_member && is_alone {
         notes.push(("alone", search(document, uptime)));

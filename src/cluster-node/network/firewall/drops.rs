@@ -76,7 +76,7 @@ impl Count {
         Count { dropped: arrived.saturating_sub(passed), passed }
     }
 
-    /// Whether the hook drops packets. One that `was_dropping` does so until a packet passes.
+    /// Whether the hook drops packets. A hook that `was_dropping` counts as dropping until a packet passes.
     fn is_dropping(self, was_dropping: bool, min_dropped: u64) -> bool {
         self.dropped >= min_dropped || (was_dropping && self.passed == 0)
     }
@@ -117,7 +117,7 @@ impl Drops {
         !self.input && !self.forward
     }
 
-    /// The state after these further packets.
+    /// The new state, given the packets that were counted since the last [`reset`].
     pub fn after(self, Counts { input, forward }: Counts) -> Drops {
         Drops { input: input.is_dropping(self.input, 1), forward: forward.is_dropping(self.forward, MIN_FORWARD_DROPS) }
     }

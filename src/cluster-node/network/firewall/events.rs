@@ -25,8 +25,9 @@ impl Events {
         Ok(Events(socket))
     }
 
-    /// Waits for an event that `counts`, and discards those that have arrived with it. Cancel-safe.
-    pub(super) async fn next(&self, counts: impl Fn(&Message<'_>) -> bool) -> io::Result<Wake> {
+    /// Waits for an event for which `is_relevant` returns true, and discards all events that have arrived with it.
+    /// Cancel-safe.
+    pub(super) async fn next(&self, is_relevant: impl Fn(&Message<'_>) -> bool) -> io::Result<Wake> {
         let mut datagram = Vec::with_capacity(DATAGRAM_BYTES);
         let mut wake = None;
         loop {
@@ -37,7 +38,9 @@ impl Events {
                 Some(_) => self.0.socket_ref().recv(&mut datagram, 0).map(drop),
             };
             match (received, wake) {
-                (Ok(()), _) if nftables::messages(&datagram).any(|event| counts(&event)) => wake = Some(Wake::Event),
+                (Ok(()), _) if nftables::messages(&datagram).any(|event| is_relevant(&event)) => {
+                    wake = Some(Wake::Event);
+                }
                 (Ok(()), _) => {}
                 (Err(error), Some(wake)) if error.kind() == ErrorKind::WouldBlock => return Ok(wake),
                 (Err(error), _) if error.raw_os_error() == Some(libc::ENOBUFS) => wake = wake.or(Some(Wake::Overflow)),

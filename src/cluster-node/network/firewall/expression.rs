@@ -37,7 +37,7 @@ const NFTA_NAT_TYPE: u16 = 1;
 const NFTA_NAT_FAMILY: u16 = 2;
 const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
 
-/// Offsets in the headers of IPv4 and IPv6.
+/// The offsets of the source and the destination address, each as (in the IPv4 header, in the IPv6 header).
 const SOURCE_OFFSETS: (u32, u32) = (12, 8);
 const DESTINATION_OFFSETS: (u32, u32) = (16, 24);
 /// TCP, UDP and SCTP have their destination port at the same offset.
@@ -76,9 +76,12 @@ pub fn of(rule: &Rule) -> Vec<Expressions> {
 }
 
 fn condition(condition: &Match) -> Vec<Expressions> {
-    let ipv4 = |more: [Expressions; 2]| [family(libc::NFPROTO_IPV4), more].concat();
+    let if_ipv4 = |more: [Expressions; 2]| [family(libc::NFPROTO_IPV4), more].concat();
     let address_type = |kind: u8| {
-        ipv4([fib(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_ADDRTYPE), equals(&u32::from(kind).to_ne_bytes())])
+        if_ipv4([
+            fib(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_ADDRTYPE),
+            equals(&u32::from(kind).to_ne_bytes()),
+        ])
     };
 
     match condition {
@@ -99,7 +102,7 @@ fn condition(condition: &Match) -> Vec<Expressions> {
             vec![fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_ADDRTYPE), equals(&u32::from(libc::RTN_LOCAL).to_ne_bytes())]
         }
         Match::SourcePort(port) => vec![payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, 0, 2), equals(&port.to_be_bytes())],
-        Match::RoutedTo(interface) => ipv4([fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_OIFNAME), is_interface(interface)]),
+        Match::RoutedTo(interface) => if_ipv4([fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_OIFNAME), is_interface(interface)]),
         Match::Protocol(protocol) => vec![meta(MetaKey::L4Proto), equals(&[protocol_number(*protocol)])],
         Match::Icmp => vec![meta(MetaKey::L4Proto), equals(&[libc::IPPROTO_ICMP as u8])],
         Match::Port(range) => in_range(payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, PORT_OFFSET, 2), range),
@@ -123,8 +126,8 @@ const fn protocol_number(protocol: Protocol) -> u8 {
     }) as u8
 }
 
-/// Compares the register with the name of an interface. The kernel pads a name with zeros, so a comparison without them
-/// tests a prefix.
+/// Compares the register with the name of an interface. The kernel pads a name with zeros, so a comparison with the
+/// zeros tests the whole name, and one without them tests a prefix.
 fn is_interface(interface: &Interface) -> Expressions {
     match interface {
         Interface::Named(name) => {
@@ -139,6 +142,7 @@ fn in_network(network: Network, (ipv4_offset, ipv6_offset): (u32, u32)) -> Vec<E
         IpAddr::V4(address) => (libc::NFPROTO_IPV4, ipv4_offset, address.octets().to_vec()),
         IpAddr::V6(address) => (libc::NFPROTO_IPV6, ipv6_offset, address.octets().to_vec()),
     };
+    // The netmask: `length` ones from the left, cut to the size of the address.
     let bits = !u128::MAX.checked_shr(network.length.into()).unwrap_or(0);
     let mask: Vec<u8> = bits.to_be_bytes().into_iter().take(octets.len()).collect();
     let prefix: Vec<u8> = octets.iter().zip(&mask).map(|(octet, mask)| octet & mask).collect();
@@ -156,6 +160,7 @@ fn in_range(load: Expressions, range: &RangeInclusive<u16>) -> Vec<Expressions> 
     vec![load, compare(Operator::GreatherThanEqual, &first), compare(Operator::LessThanEqual, &last)]
 }
 
+/// Tests whether the value that `load` reads has any of the bits of `flags`.
 fn has_flag(load: Expressions, flags: u32) -> Vec<Expressions> {
     vec![load, and(&flags.to_ne_bytes()), compare(Operator::NotEqual, &[0; 4])]
 }
@@ -189,10 +194,12 @@ fn conntrack(key: i32, direction: Option<u8>) -> Expressions {
     Expressions::Other { expression_type: "ct".to_owned(), attributes }
 }
 
+/// A netlink attribute with a big-endian number.
 fn number(kind: u16, value: u32) -> DefaultNla {
     DefaultNla::new(kind, value.to_be_bytes().into())
 }
 
+/// Masks the register with `mask`.
 fn and(mask: &[u8]) -> Expressions {
     Expressions::Bitwise(vec![
         Bitwise::SourceRegister(REGISTER),

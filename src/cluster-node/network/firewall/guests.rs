@@ -1,4 +1,4 @@
-//! Keeps the rules for guests in a table of their own, which is there also with `firewall: false`.
+//! Keeps the rules for guests in a table of their own, which exists even with `firewall: false`.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ impl GuestTable {
     /// deleted. The error has the cause and the remedy.
     pub async fn load(&mut self, link: &Settings, filter: GuestFilter) -> base::Result<()> {
         let interface = &link.interface;
-        // A recreated interface has lost the setting, although the table has stayed.
+        // Forwarding is turned on at every call: a recreated interface has lost that setting, although the table has
+        // stayed.
         if !filter.guests.is_empty()
             && let Err(error) = forwarding::enable(link).await
             && !self.has_warned
@@ -84,7 +85,7 @@ impl GuestTable {
     }
 }
 
-/// Deletes the table. A kernel that refuses this has none.
+/// Deletes the table. A failure is ignored, because a kernel that refuses the deletion has no such table.
 pub(super) fn delete() {
     drop(Nftables::open_for(TABLE).and_then(|nftables| nftables.delete(Family::Inet)));
 }

@@ -27,7 +27,7 @@ fn ranges(config: &Config, mesh: Subnet) -> Vec<Subnet> {
     ranges.iter().flat_map(Ranges::both).filter_map(|range| range.to_string().parse().ok()).collect()
 }
 
-/// The network of Kubernetes's Services.
+/// The network of Kubernetes's Services. It is the last one of `ranges`.
 pub fn service_network(config: &Config, mesh: Subnet) -> Option<Subnet> {
     ranges(config, mesh).pop()
 }

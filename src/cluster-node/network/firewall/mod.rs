@@ -1,7 +1,7 @@
 //! Loads the rules of [`mesh::firewall`] into nftables, keeps them there, and removes them.
 //!
 //! `node-agent wg0` loads the tables before it creates the interface, and `node-agent wg0 --down` deletes them after
-//! the interface. In between they belong to no process, so a crash or a restart of the agent opens nothing.
+//! the interface. In between the tables belong to no process, so they stay loaded when the agent crashes or restarts.
 
 pub mod drops;
 mod events;

@@ -25,7 +25,8 @@ pub const TABLE: &str = "clusteros";
 
 /// Size of the receive buffer. The kernel sends no larger datagram to a reader with such a buffer.
 pub const DATAGRAM_BYTES: usize = 32 * 1024;
-/// The header of nfnetlink and that of an attribute have four bytes each.
+/// The offset of the first attribute's value in a message. The header of nfnetlink and that of an attribute have four
+/// bytes each.
 const FIRST_VALUE_OFFSET: usize = 8;
 const NFNETLINK_HEADER_BYTES: usize = 4;
 /// The distance of the counting chains from the filters. iptables filters at the priority 0, and firewalld at 10.
@@ -67,7 +68,8 @@ impl Message<'_> {
         self.payload.windows(text.len()).any(|bytes| bytes == text.as_bytes())
     }
 
-    /// The value of a nested attribute. Of several with one kind, the last counts.
+    /// The value of a nested attribute. `path` has the kind of the attribute at each level. If a level has several
+    /// attributes of that kind, the last one is used.
     fn attribute(&self, path: &[u16]) -> Option<Vec<u8>> {
         let mut value = self.payload.get(NFNETLINK_HEADER_BYTES..)?.to_vec();
         for kind in path {
@@ -117,7 +119,7 @@ impl Nftables {
         Nftables::open_for(TABLE)
     }
 
-    /// The same for another table of ours.
+    /// Like [`Nftables::open`], for another table of ours.
     pub fn open_for(table: &'static str) -> io::Result<Nftables> {
         let mut socket = Socket::new(NETLINK_NETFILTER)?;
         let port = socket.bind_auto()?.port_number();
@@ -130,20 +132,23 @@ impl Nftables {
     /// Replaces the chains and rules of our table of this family in one transaction. After an error the old ones are
     /// still loaded.
     ///
-    /// A chain that exists is kept. The kernel would hook a new one in front of it before the commit, still empty, and
-    /// each chain looks up the current generation by itself. So a packet could pass the new chain before the commit,
-    /// and the old one after it.
+    /// A chain that exists is kept, and only its rules are replaced. If the chain were recreated, the kernel would hook
+    /// the new chain in front of the old one before the commit, still empty. Each chain looks up the current generation
+    /// of the rules by itself. So a packet could pass the new chain before the commit and the old chain after it, and
+    /// meet no rule in either.
     pub fn replace(&self, family: Family, chains: &[Chain]) -> io::Result<()> {
         self.replace_named(self.table, family, chains)
     }
 
-    /// The same for another table of ours. Its events then have this socket as their sender, too.
+    /// Like [`Nftables::replace`], for our table `name`. The events of that table then have this socket as their
+    /// sender, too.
     pub fn replace_named(&self, name: &str, family: Family, chains: &[Chain]) -> io::Result<()> {
         let flush = RuleMessage { attributes: vec![RuleAttribute::Table(name.to_owned())] };
         let mut requests = vec![active_table(name), NfTablesMessage::DeleteRule(flush)];
         for old in self.chain_names(name, family)? {
             if chains.iter().all(|chain| chain_name(chain.name) != old) {
-                // Another process may have deleted the chain since the dump, which would fail the batch.
+                // Another process may have deleted the chain since the dump, and deleting a missing chain fails the
+                // batch. So the chain is created first.
                 requests.extend([
                     NfTablesMessage::NewChain(chain(name, &old)),
                     NfTablesMessage::DeleteChain(chain(name, &old)),
@@ -152,7 +157,8 @@ impl Nftables {
         }
 
         match self.commit(family, [requests, contents(name, chains)].concat()) {
-            // Another program may have changed what cannot be changed back, such as the hook of a chain.
+            // Another program may have changed what cannot be changed back, such as the hook of a chain. Then the whole
+            // table is recreated.
             Err(error) if !is_transient(&error) => self.commit(family, recreation(name, chains)),
             outcome => outcome,
         }

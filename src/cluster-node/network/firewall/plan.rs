@@ -43,7 +43,7 @@ impl Plan {
     /// Loads as much of the plan as the kernel supports.
     pub(crate) fn apply(&self, nftables: &Nftables) -> Outcome {
         let Some(Tables { inet, mesh_only, arp }) = &self.tables else {
-            // A kernel that refuses this has none of our tables.
+            // A failure is ignored: a kernel that refuses the deletion has none of our tables.
             drop(delete(nftables));
             return Outcome { status: self.status(Mesh::Off), retry: false };
         };
@@ -89,7 +89,7 @@ impl Plan {
 #[derive(Clone, PartialEq, Eq)]
 struct Tables {
     inet: Vec<Chain>,
-    /// The same without the list of ports, for a kernel that has no conntrack.
+    /// The chains of `inet` without the list of ports, for a kernel that has no conntrack.
     mesh_only: Vec<Chain>,
     arp: Chain,
 }

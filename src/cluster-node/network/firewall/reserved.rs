@@ -1,4 +1,4 @@
-//! Keeps the rules of [`mesh::firewall::reserved`] in a table of their own, which is there also with `firewall: false`.
+//! Keeps the rules of [`mesh::firewall::reserved`] in a table of their own, which exists even with `firewall: false`.
 
 use log::warn;
 use netlink_packet_netfilter::NetfilterProtoFamily as Family;
@@ -19,20 +19,21 @@ pub(super) fn load(paths: &Paths, nftables: &Nftables, host: &Host) -> bool {
     }
 
     let is_machine = paths.is_machine();
-    let own = if is_machine { reserved::untracked(host).to_vec() } else { vec![reserved::inbound(host)] };
-    let all = [own.as_slice(), &[reserved::outbound(host)]].concat();
-    let Err(error) = nftables.replace_named(TABLE, Family::Inet, &all) else { return false };
+    let base_chains = if is_machine { reserved::untracked(host).to_vec() } else { vec![reserved::inbound(host)] };
+    let all_chains = [base_chains.as_slice(), &[reserved::outbound(host)]].concat();
+    let Err(error) = nftables.replace_named(TABLE, Family::Inet, &all_chains) else { return false };
     if is_transient(&error) {
         return true;
     }
 
-    // A machine's tunnels and SSH are safe without the chain for NAT.
-    let lacking = match nftables.replace_named(TABLE, Family::Inet, &own) {
+    // Tries again without the outbound chain. A machine's other chains need no NAT, and still protect its tunnels and
+    // SSH. The result also shows which modules the kernel lacks.
+    let missing_modules = match nftables.replace_named(TABLE, Family::Inet, &base_chains) {
         Ok(()) => "nft_chain_nat or nft_nat",
         Err(_) if is_machine => "nft_ct or nft_fib_inet",
         Err(_) => "nft_chain_nat, nft_nat or nft_fib_inet",
     };
-    warn!("unable to keep Kubernetes off this node's own ports: {}", cause(&error, lacking));
+    warn!("unable to keep Kubernetes off this node's own ports: {}", cause(&error, missing_modules));
     false
 }
 
@@ -53,7 +54,7 @@ pub(super) fn delete() {
     delete_table(UNBLOCKING_TABLE);
 }
 
-/// A kernel that refuses the deletion has no such table.
+/// Deletes a table. A failure is ignored, because a kernel that refuses the deletion has no such table.
 fn delete_table(name: &'static str) {
     drop(Nftables::open_for(name).and_then(|nftables| nftables.delete(Family::Inet)));
 }

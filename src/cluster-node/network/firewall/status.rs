@@ -119,6 +119,8 @@ mod tests {
             Status { mesh, allow, ports_closed, cause: None, mistakes: Vec::new(), rules: 0 }
         };
 
+        // The arguments of `status`: the mesh, whether node.yaml has a list of ports, and whether the others are
+        // closed.
         for (status, unhealthy, text) in [
             (status(Mesh::Closed, false, false), false, "the mesh is closed; other ports are not filtered"),
             (status(Mesh::Closed, true, true), false, "the mesh is closed; open ports: 22/tcp, gossip, WireGuard"),

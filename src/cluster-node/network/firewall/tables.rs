@@ -30,8 +30,8 @@ pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
     outcome.status.record(paths);
 }
 
-/// Takes the lock that orders the agent's loads and [`remove`]. If that fails, the caller goes on without it: at worst
-/// the tables then outlive the interface.
+/// Takes the lock that keeps the agent from loading the tables during [`remove`]. If locking fails, the caller goes on
+/// without the lock: at worst the tables then outlive the interface.
 pub(super) fn lock(paths: &Paths) -> Option<File> {
     let file = lock::open_private(&paths.firewall_json().with_extension("lock")).ok()?;
     lock::wait_for(&file).is_ok().then_some(file)

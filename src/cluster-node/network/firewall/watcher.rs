@@ -99,10 +99,11 @@ impl Task {
         }
     }
 
-    /// Loads the plan and records the status. Returns the plan, unless it has to be loaded again.
+    /// Loads the plan and records the status. Returns the plan if it is loaded; `None` if the caller has to try again.
     async fn load(&self, plan: Plan, nftables: &Arc<Nftables>) -> io::Result<Option<Plan>> {
-        // `node-agent wg0 --down` deletes the interface first. So it either prevents this load, or waits for it. Only that
-        // command knows whether the tables are to stay, as in a restart.
+        // `node-agent wg0 --down` deletes the interface first. So either the check below finds no interface, or that
+        // command waits for the lock until this load has ended. This task never deletes the tables: only that command
+        // knows whether they are to stay, as in a restart.
         let paths = self.paths.clone();
         let lock = spawn_blocking(move || tables::lock(&paths)).await?;
         if wg::presence(&self.link).await? != Presence::Ours {

@@ -57,8 +57,9 @@ pub fn log_problem(problem: &Finding) {
 }
 
 /// Reads `network:` of node.yaml. Returns the defaults if the section is missing or invalid. Also returns the networks
-/// of the cluster, which are the default ones if the rest of the file is invalid. Errors are logged only if `logged`.
-pub fn read_settings(paths: &Paths, logged: bool) -> (Settings, Vec<(std::net::IpAddr, u8)>) {
+/// of the cluster, which are the default ones if the rest of the file is invalid. Errors are logged only if
+/// `should_log`.
+pub fn read_settings(paths: &Paths, should_log: bool) -> (Settings, Vec<(std::net::IpAddr, u8)>) {
     let file = config_file::read(paths).map(Option::unwrap_or_default);
     let found = match &file {
         Ok(file) => {
@@ -68,7 +69,7 @@ pub fn read_settings(paths: &Paths, logged: bool) -> (Settings, Vec<(std::net::I
         Err(failure) => Err(failure.clone()),
     };
     let settings = found.unwrap_or_else(|failure| {
-        if logged {
+        if should_log {
             error!("{failure}");
             warn!("the links get their addresses by DHCP until then");
         }
@@ -76,7 +77,7 @@ pub fn read_settings(paths: &Paths, logged: bool) -> (Settings, Vec<(std::net::I
     });
 
     let config = file.and_then(|file| config_file::effective(paths, file)).map(|(file, _)| file.config);
-    let config = if logged && settings != Settings::default() { config_file::or_warn(config) } else { config.ok() };
+    let config = if should_log && settings != Settings::default() { config_file::or_warn(config) } else { config.ok() };
     (settings, firewall::cluster_networks(&config.unwrap_or_default()))
 }
 
@@ -91,15 +92,16 @@ pub async fn interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<In
         }
     }
 
-    let first = read_interfaces(links, settings).await?;
-    let nics = || first.iter().filter(|interface| interface.is_nic);
+    let first_reading = read_interfaces(links, settings).await?;
+    let nics = || first_reading.iter().filter(|interface| interface.is_nic);
+    // A fixed address for "the NIC with carrier" must not go to a NIC only because that one has negotiated faster.
     let needs_choice =
         settings.links.iter().any(|setting| setting.of == Selector::WithCarrier && !setting.addresses.is_empty());
     let is_chosen = nics().any(|interface| interface.has_address);
     let may_be_negotiating = nics().any(|interface| interface.carrier) && nics().any(|interface| !interface.carrier);
     let should_wait = needs_choice && !is_chosen && may_be_negotiating;
     if !should_wait {
-        return Ok(first);
+        return Ok(first_reading);
     }
 
     tokio::time::sleep(CARRIER_SETTLE_TIME).await;
@@ -123,7 +125,8 @@ pub async fn read_interfaces(links: &Links, settings: &Settings) -> io::Result<V
     Ok(interfaces.collect())
 }
 
-/// Whether `link`, or its VLAN, has an address of the settings for the interface with carrier.
+/// Whether `link`, or its VLAN, already has one of the addresses that the settings assign to the interface with carrier
+/// ([`Selector::WithCarrier`]).
 fn has_wanted_address(link: &Link, settings: &Settings, all: &[Link], held: &[AssignedAddress]) -> bool {
     let Some(setting) = settings.links.iter().find(|setting| setting.of == Selector::WithCarrier) else { return false };
     let name = setting.vlan.map_or_else(|| link.name.clone(), |id| vlan_name(&link.name, id));
@@ -159,12 +162,12 @@ pub async fn converge(links: &Links, store: &mut Store) -> io::Result<bool> {
     }
     store.save();
 
-    let mut kept = Vec::new();
+    let mut not_removed = Vec::new();
     let mut failures = Vec::new();
-    let mut gained = Vec::new();
+    let mut with_new_address = Vec::new();
     for (name, step) in steps {
         match perform(links, &mut store.state, &name, &step).await {
-            Ok(true) if !gained.contains(&name) => gained.push(name),
+            Ok(true) if !with_new_address.contains(&name) => with_new_address.push(name),
             Ok(_) => {}
             Err(cause) => {
                 let problem = failure(&name, &step, cause);
@@ -172,19 +175,19 @@ pub async fn converge(links: &Links, store: &mut Store) -> io::Result<bool> {
                     failures.push(problem);
                 }
                 if let Step::Remove(item) = step {
-                    kept.push((name, item));
+                    not_removed.push((name, item));
                 }
             }
         }
     }
 
-    store.state.owned = [kept, wanted].concat();
+    store.state.owned = [not_removed, wanted].concat();
     store.state.failures = failures;
     store.save();
-    for name in &gained {
+    for name in &with_new_address {
         log_address(&store.state, name);
     }
-    Ok(!gained.is_empty())
+    Ok(!with_new_address.is_empty())
 }
 
 /// Performs one step on the interface `name`. Returns whether it has added an address.
@@ -227,8 +230,8 @@ async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Ste
             }
         }
         Step::Remove(Item::Address((address, prefix))) => {
-            // Otherwise the kernel also removes the later addresses of that network, such as one that the servers of
-            // k3s share. The write fails in a container whose /proc/sys is read-only.
+            // Without `promote_secondaries` the kernel also removes the later addresses of that network, such as one
+            // that the servers of k3s share. The write fails in a container whose /proc/sys is read-only.
             drop(fs::write(format!("/proc/sys/net/ipv4/conf/{name}/promote_secondaries"), "1"));
             links.remove_prefix(link.index, *address, *prefix).await?;
         }
@@ -266,6 +269,7 @@ fn log_address(state: &NetworkState, name: &str) {
         info!("{name} has the address {}/{} from {server}", lease.address, lease.prefix);
     } else if let Some(link) = state.plan.link(name) {
         let addresses: Vec<_> = link.addresses.iter().map(|(address, prefix)| format!("{address}/{prefix}")).collect();
+        // A destination with the prefix length 0 is the default route.
         let gateways = link.routes.iter().filter(|route| route.to.1 == 0).filter_map(|route| route.via);
         let over: String = gateways.map(|gateway| format!(", default route over {gateway}")).collect();
         info!("{name} is up: {}{over}", addresses.join(", "));

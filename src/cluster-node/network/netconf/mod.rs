@@ -25,7 +25,7 @@ const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Brings up `lo`, and if NODE_ADDRESS is set, an interface with that address. Exit code 78 if the environment is
 /// invalid, 1 if the interface did not appear. Without NODE_ADDRESS the interfaces get what `network:` in node.yaml
-/// says. `dhcp`: also prints the interfaces that need an address by DHCP.
+/// says. With `dhcp` the command also prints the interfaces that need an address by DHCP.
 pub fn network(paths: &Paths, dhcp: bool) -> Result<(), Failure> {
     let env_settings = EnvSettings::read(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
         .map_err(|cause| Failure::configuration(format!("unable to use the environment: {cause}; correct it")))?;
@@ -79,6 +79,7 @@ async fn bring_up(paths: &Paths, env_settings: EnvSettings, dhcp: bool) -> Resul
         links.set_up(lo.index).await.map_err(|cause| failed("bring lo up", refused(cause)))?;
     }
     match env_settings.address {
+        // With a fixed address no interface needs DHCP, so there is nothing to print.
         Some(_) if dhcp => Ok(()),
         Some(address) => set(&links, &env_settings, address).await,
         None => apply::bring_up(paths, &links, dhcp).await,

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::path_mtu;
 
-/// A connection has this long to be answered, in addition to twice the time of a ping.
+/// The timeout of a TCP connection is this time, plus twice the time that the ping took.
 const MIN_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// What the kernel of a peer answers.

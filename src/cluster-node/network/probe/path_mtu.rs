@@ -1,5 +1,6 @@
-//! Measures the MTU of the path to each peer, and gives a peer with a smaller one a route of that MTU. The kernel then
-//! sends it smaller TCP segments, and fragments other packets before they are encrypted.
+//! Measures the MTU of the path to each peer, and gives each peer whose path has a smaller MTU than the interface a
+//! route with that MTU. The kernel then sends that peer smaller TCP segments, and fragments other packets before they
+//! are encrypted.
 //!
 //! The probes are pings through the tunnel, which the peer's kernel answers whatever version the node runs.
 
@@ -35,12 +36,12 @@ const IP_HEADER_BYTES: usize = 20;
 const ICMP_HEADER_BYTES: usize = 8;
 const ECHO_REQUEST: u8 = 8;
 
-/// The random end of a ping, by which its answer is recognised.
+/// The random last bytes of a ping, by which its answer is recognised.
 type Token = [u8; 8];
 /// The MTUs that are smaller than that of the interface, by the peer's mesh address.
 type Limits = BTreeMap<Ipv4Addr, u32>;
 
-/// Keeps the routes up to date until it is dropped. The routes outlive it, as the tunnels do.
+/// Keeps the routes up to date until this value is dropped. The routes then stay, as the tunnels do.
 pub struct Prober {
     reports: watch::Sender<Option<Document>>,
     limits: watch::Receiver<Limits>,
@@ -186,7 +187,7 @@ fn routes(document: &Document, limits: &Limits) -> BTreeMap<IpAddr, u32> {
     routes
 }
 
-/// Whether `peer` answers one of a few small pings. It does not if this process may not send any.
+/// Whether `peer` answers one of a few small pings. False also if this process may not send pings.
 pub(crate) async fn answers(own: Ipv4Addr, peer: Ipv4Addr) -> bool {
     answers_from(Some(own), peer).await
 }
@@ -238,7 +239,8 @@ async fn measure(own: Ipv4Addr, peer: Ipv4Addr, link_mtu: u32) -> io::Result<Opt
     }
 }
 
-/// Sends a ping of `size` bytes, and then a small one unless it is answered at once.
+/// Sends a ping of `size` bytes. Unless it is answered at once, a small ping follows. An answer to only the small one
+/// shows that the peer is there, and that the large one was too large.
 async fn probe(socket: &UdpSocket, size: usize) -> io::Result<Outcome> {
     let mut tokens = [Token::default(); 2];
     getrandom::fill(tokens.as_flattened_mut()).map_err(|error| io::Error::other(error.to_string()))?;
@@ -246,13 +248,15 @@ async fn probe(socket: &UdpSocket, size: usize) -> io::Result<Outcome> {
 
     // A ping that the kernel refuses counts as lost.
     drop(socket.send(&echo_request(size, large)).await);
-    // Two pings in a row may leave as one GSO packet, which a virtual link passes whatever its MTU is.
+    // Two pings in a row may leave as one GSO packet, which a virtual link passes whatever its MTU is. So the small
+    // ping waits.
     if answer(socket, size, &[large], PAUSE).await.is_some() {
         return Ok(Outcome::Passed);
     }
 
     drop(socket.send(&echo_request(0, small)).await);
     Ok(match answer(socket, size, &tokens, PING_TIMEOUT).await {
+        // The answer to the large ping may also arrive shortly after that to the small one.
         Some(token) if token == large || answer(socket, size, &[large], PAUSE).await.is_some() => Outcome::Passed,
         Some(_) => Outcome::Lost,
         None => Outcome::Silent,
@@ -264,7 +268,7 @@ async fn answer(socket: &UdpSocket, size: usize, tokens: &[Token], limit: Durati
     let deadline = Instant::now() + limit;
     let mut buffer = vec![0; size];
     loop {
-        // The error is that of an ICMP message, and is reported once.
+        // `recv` fails once for each ICMP error that has arrived. That counts as an empty packet, and the wait goes on.
         let length = timeout_at(deadline, socket.recv(&mut buffer)).await.ok()?.unwrap_or(0);
         let token = buffer.get(..length).and_then(<[u8]>::last_chunk).filter(|token| tokens.contains(token));
         if token.is_some() || Instant::now() > deadline {
@@ -299,6 +303,7 @@ mod tests {
         let via = Some(relay.name.clone());
         let mut peers = [Peer { name: "far".to_owned(), address: Some(address), via, ..relay.clone() }, relay];
         let before = paths(&peers, 1420);
+        // First the forwarded peer gets another endpoint, and then its relay.
         for (index, stays) in [(0, true), (1, false)] {
             peers[index].endpoint = Some(([203, 0, 113, 2], 4711).into());
             assert_eq!(paths(&peers, 1420)[&address] == before[&address], stays);

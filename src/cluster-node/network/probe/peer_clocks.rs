@@ -37,7 +37,7 @@ async fn respond(paths: Paths, socket: UdpSocket, subnet: Subnet) {
     }
 }
 
-/// The names and mesh addresses of the verified peers with a tunnel, as many as are asked.
+/// The names and mesh addresses of the verified peers with a tunnel, up to `MAX_PEERS`.
 pub fn reachable(document: &Document) -> Vec<(String, Ipv4Addr)> {
     let connected = document.peers.iter().filter(|peer| peer.verified && peer.connected);
     connected.filter_map(|peer| Some((peer.name.clone(), peer.address?))).take(MAX_PEERS).collect()
@@ -95,6 +95,7 @@ async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> 
         if let Some(at) = at
             && Instant::now() <= deadline
         {
+            // The peer is assumed to have read its clock halfway between the request and the reply.
             let read_at = Time::from_millis(sent_at.millis().midpoint(clock::clocks().boot().millis()));
             answers.push(Answer { name: pending.swap_remove(at).0, reading, read_at });
         }

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use base::logging::reason;
 
-/// Answers until it is dropped.
+/// The handle of the task that answers. Dropping it stops the task.
 #[derive(Default)]
 pub struct UdpServer {
     task: Option<JoinHandle<()>>,
@@ -25,7 +25,7 @@ impl Drop for UdpServer {
 }
 
 impl UdpServer {
-    /// Binds the port and spawns `respond`, unless that runs already. The interface must have the address by now.
+    /// Binds the port and spawns `respond`, unless the task runs already. The interface must have the address by now.
     /// `effect` ends the warning if the port cannot be bound.
     pub async fn listen<F: Future<Output = ()> + Send + 'static>(
         &mut self,

@@ -7,11 +7,13 @@ use node::clock;
 
 /// Further members are only counted, so that the console and the line of the health check stay readable.
 const MAX_NAMED: usize = 8;
+/// The cause and the remedy for a member that has missed a change of the cluster's key.
 const LEFT_OUT: &str = "the key was changed on a node that did not know it, so if it is yours, configure it with the key \
                         of 'node-agent invite'; ";
 
-/// A finding for each missing member. It is only a note, because only the node that sends alerts reports missing
-/// members. It has a date and no age, because a machine logs each change of a finding.
+/// A finding for each missing member. Its severity is only that of a note, because the node that sends alerts is the
+/// only one to report missing members. Its text has a date and no age, because a machine logs each change of a finding,
+/// and an age changes all the time.
 pub fn findings(missing: &[Missing]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = missing.iter().take(MAX_NAMED).map(missing_member).collect();
     if missing.len() > MAX_NAMED {
@@ -41,7 +43,7 @@ pub fn predecessor(id: &NodeId) -> Finding {
     Finding::warning(Kind::Membership, id.as_str(), text, remedy)
 }
 
-/// Whether this finding is that of [`predecessor`]. All others about the membership are errors.
+/// Whether [`predecessor`] has made this finding. All other findings about the membership are errors.
 pub fn is_predecessor(finding: &Finding) -> bool {
     finding.kind == Kind::Membership && finding.is_warning()
 }

@@ -98,12 +98,12 @@ pub struct Document {
     pub firewall: Option<crate::firewall::Status>,
 }
 
-/// Whether the tunnel has received anything since gossip lost the member, which is then still alive.
+/// Whether the tunnel has received anything since gossip lost the member. If so, the member is still alive.
 fn has_traffic_since(lost: Lost, seen: &ObservedPeer) -> bool {
     seen.rx > lost.rx || seen.handshake.is_some_and(|at| at > lost.at)
 }
 
-/// Whether `member` is gone, and its identity has another name now. Gossip lists that name for a day.
+/// Whether `member` is gone, and its identity has another name now. Gossip keeps listing the former name for a day.
 fn is_former_name(member: &Member, local: &LocalNode, roster: &Roster) -> bool {
     if member.status == Status::Alive {
         return false;
@@ -211,15 +211,16 @@ impl Document {
         self.own.mtu = link_status.mtu;
         self.own.ipv6 = link_status.ipv6;
 
-        let held = observed.into_iter().flat_map(|device| &device.peers);
-        let held: BTreeMap<WgKey, &ObservedPeer> = held.map(|peer| (peer.key, peer)).collect();
+        let device_peers = observed.into_iter().flat_map(|device| &device.peers);
+        let device_peers: BTreeMap<WgKey, &ObservedPeer> = device_peers.map(|peer| (peer.key, peer)).collect();
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
             let key: Option<WgKey> = peer.key.as_deref().and_then(|key| key.parse().ok());
-            let seen = key.and_then(|key| held.get(&key));
+            let seen = key.and_then(|key| device_peers.get(&key));
             peer.present = seen.is_some();
             peer.endpoint = seen.and_then(|seen| seen.endpoint).or(peer.endpoint);
 
-            // After the clock was set forward the device has too early a time, and the agent's document the right one.
+            // After the clock was set forward, the device reports too early a time for the last handshake. The agent's
+            // document has the corrected time, which is used while it is recent.
             let on_device = seen.and_then(|seen| seen.handshake);
             let is_recent = |at: UnixTime| at <= now && now.since(at) <= SESSION_TIMEOUT;
             let corrected = match (on_device, peer.handshake) {
@@ -236,16 +237,19 @@ impl Document {
             let failed = peer.status == Status::Failed.word() || peer.lost.is_some();
             let is_live = |seen: &ObservedPeer| corrected.is_some() || has_live_session(seen, now);
             peer.connected = match peer.via {
+                // For a forwarded path, `Document::paths` has recorded whether the peer answers.
                 Some(_) => peer.connected && peer.present && !failed,
-                // A session also outlasts the path on which it began.
+                // A session stays valid after its path has broken, so an outage overrides it.
                 None => {
-                    peer.outage.is_none() && seen.is_some_and(|seen| is_live(seen) && (!failed || has_traffic(seen)))
+                    let is_working = seen.is_some_and(|seen| is_live(seen) && (!failed || has_traffic(seen)));
+                    peer.outage.is_none() && is_working
                 }
             };
             (peer.rx, peer.tx) = seen.map_or((0, 0), |seen| (seen.rx, seen.tx));
         }
 
-        // The peers refuse such a node, so its silent tunnels are no evidence of a closed port.
+        // The peers refuse a node that was expelled or whose name is taken, so its silent tunnels are no evidence of a
+        // closed port.
         let refusal = if self.expelled_by.is_some() {
             Some("this node was expelled".to_owned())
         } else {
@@ -260,14 +264,15 @@ impl Document {
         }
     }
 
-    /// Adds the state of the tunnels to members that gossip has lost, by name.
+    /// For each member that gossip has lost, adds the state that its tunnel had at that time. `lost` is indexed by
+    /// name.
     pub fn lost(&mut self, lost: &BTreeMap<String, Lost>) {
         for peer in &mut self.peers {
             peer.lost = lost.get(&peer.name).copied();
         }
     }
 
-    /// Adds the paths. This comes before [`Document::observe`].
+    /// Adds the path to each peer: direct or forwarded. Call this before [`Document::observe`].
     pub fn paths(&mut self, reconciler: &Reconciler) {
         self.own.public_address = reconciler.public_address();
         let mut paths = reconciler.pathfinder().paths();

@@ -70,7 +70,8 @@ pub struct Peer {
     /// Since when it has been a peer, as far as the running agent knows.
     #[serde(default, with = "base::time::seconds")]
     pub since: Option<UnixTime>,
-    /// The state of its tunnel when gossip lost the member; `None` if it has not, or if the device was not read since.
+    /// The state of its tunnel when gossip lost the member; `None` if gossip has not lost it, or if the device was not
+    /// read since then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<Lost>,
     /// Round-trip time in microseconds, as estimated by gossip.

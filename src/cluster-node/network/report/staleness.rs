@@ -1,4 +1,5 @@
-//! Detects a stale report: one is not trusted if the agent is stopped, or if it or gossip has been silent for too long.
+//! Detects a stale report. A report is not trusted if the agent is stopped, or if the agent or gossip has been silent
+//! for too long.
 
 use std::time::Duration;
 

@@ -92,7 +92,8 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
     }
 
     let silent = match (peer.handshake, peer.since) {
-        // A route on the peer may divert the answers. That is not certain: a one-way tunnel has handshakes, too.
+        // The session is live, but pings are not answered. A route on the peer may divert the answers. That is not
+        // certain, because a tunnel that works in one direction only has handshakes, too.
         (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT => {
             "pings get no answer, so first see 'node-agent status' there".to_owned()
         }

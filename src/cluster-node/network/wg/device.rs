@@ -141,7 +141,9 @@ pub fn owned(name: &str, observed: &Observed, own: WgKey) -> Result<(), Error> {
 
 /// A subscription to the changes of interfaces in this network namespace.
 pub struct Changes {
+    /// The watched interfaces: the subscribed one, and then the underlay. Empty if all interfaces are watched.
     names: Vec<String>,
+    /// The last known alias of the first of `names`.
     alias: Option<String>,
     messages: Messages,
     task: JoinHandle<()>,
@@ -242,7 +244,7 @@ impl Changes {
     }
 
     /// Whether the addresses and routes of an interface matter. Those of a veth change with every container.
-    fn has_addresses_of(&self, name: &String) -> bool {
+    fn watches_addresses_of(&self, name: &String) -> bool {
         let leads_to_containers = node::underlay::is_inner_interface(name) || name.starts_with("veth");
         self.names.contains(name) || !leads_to_containers
     }
@@ -256,10 +258,10 @@ impl Changes {
                 }
                 self.names.is_empty() || self.names.contains(name)
             }
-            LinkEvent::Removed(index) => link_name(*index).is_some_and(|name| self.has_addresses_of(&name)),
-            LinkEvent::Added(index) => {
-                link_name(*index).is_some_and(|name| self.names.first() != Some(&name) && self.has_addresses_of(&name))
-            }
+            LinkEvent::Removed(index) => link_name(*index).is_some_and(|name| self.watches_addresses_of(&name)),
+            // Of the subscribed interface itself, only lost addresses and routes matter.
+            LinkEvent::Added(index) => link_name(*index)
+                .is_some_and(|name| self.names.first() != Some(&name) && self.watches_addresses_of(&name)),
             LinkEvent::Any => true,
             LinkEvent::Nothing => false,
         }

@@ -88,24 +88,24 @@ async fn probe(
         sys::socket::address::prefer_stable_source(socket);
     }
 
-    let ahead = if mode == Mode::Kernel { KERNEL_TAI64_OFFSET } else { USERSPACE_TAI64_OFFSET };
+    let tai64_offset = if mode == Mode::Kernel { KERNEL_TAI64_OFFSET } else { USERSPACE_TAI64_OFFSET };
     let mut handshakes = PendingHandshakes::new();
     for ProbeTarget { key, psk, endpoints } in targets {
         let mut ephemeral = Zeroizing::new([0; 32]);
-        let mut number = [0; 4];
-        if getrandom::fill(&mut *ephemeral).and_then(|()| getrandom::fill(&mut number)).is_err() {
+        let mut sender_index = [0; 4];
+        if getrandom::fill(&mut *ephemeral).and_then(|()| getrandom::fill(&mut sender_index)).is_err() {
             return;
         }
 
-        let (first, handshake) =
-            Handshake::begin(&own, &key, &psk, &ephemeral, number, ahead + clock::unix_time().secs());
+        let (initiation, handshake) =
+            Handshake::begin(&own, &key, &psk, &ephemeral, sender_index, tai64_offset + clock::unix_time().secs());
         for endpoint in endpoints {
             if let Some(socket) = if endpoint.is_ipv4() { &v4 } else { &v6 } {
                 // An endpoint to which nothing can be sent does not answer.
-                drop(socket.send_to(&first, endpoint).await);
+                drop(socket.send_to(&initiation, endpoint).await);
             }
         }
-        handshakes.insert(number, (key, handshake));
+        handshakes.insert(sender_index, (key, handshake));
     }
 
     while !handshakes.is_empty() {
@@ -138,11 +138,13 @@ async fn receive(socket: Option<&UdpSocket>) -> io::Result<(Vec<u8>, SocketAddr)
     Ok((bytes, from))
 }
 
-/// The peer that sent this answer; `None` if it is not valid. An answer is valid once.
+/// The peer that sent this answer; `None` if it is not valid. The handshake is then removed, so a repeated answer is
+/// ignored.
 fn answered(handshakes: &mut PendingHandshakes, bytes: &[u8]) -> Option<WgKey> {
-    let number: [u8; 4] = bytes.get(8..12)?.try_into().ok()?;
-    let (key, _) = handshakes.get(&number).filter(|(_, handshake)| handshake.is_answered_by(bytes))?;
+    // Bytes 8 to 11 of a response repeat the sender index of the initiation.
+    let sender_index: [u8; 4] = bytes.get(8..12)?.try_into().ok()?;
+    let (key, _) = handshakes.get(&sender_index).filter(|(_, handshake)| handshake.is_answered_by(bytes))?;
     let key = *key;
-    handshakes.remove(&number);
+    handshakes.remove(&sender_index);
     Some(key)
 }

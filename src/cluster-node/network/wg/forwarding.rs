@@ -15,14 +15,16 @@ const IPV6_SETTINGS: &str = "/proc/sys/net/ipv6/conf";
 /// Turns on IPv4 forwarding for the mesh interface alone. It uses netlink, which also works where `/proc/sys` is
 /// read-only. A second call changes nothing.
 pub async fn enable(settings: &Settings) -> io::Result<()> {
-    // The kernel answers each request with a link event, at which the agent would check the device and ask again.
+    // The kernel answers each request with a link event, at which the agent checks the device and calls this again. To
+    // avoid that loop, the request is only sent if the setting is off.
     let setting = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{}/forwarding", settings.interface));
     let is_on = setting.is_ok_and(|text| text.trim() == "1");
     let links = Links::open()?;
     let link = links.find(&settings.interface).await?.ok_or(io::ErrorKind::NotFound)?;
 
     // A packet leaves by the interface on which it came, which makes the kernel send ICMP redirects unless both
-    // settings are off. The kernel's WireGuard turns off the same two. The redirects are only noise.
+    // settings are off. The kernel's WireGuard turns off the same two. A failed write is ignored, because the redirects
+    // are only noise.
     for name in ["all", &settings.interface] {
         drop(fs::write(format!("/proc/sys/net/ipv4/conf/{name}/send_redirects"), "0"));
     }
@@ -40,8 +42,8 @@ pub async fn enable_ipv6(settings: &Settings, mark: &Path) -> io::Result<()> {
     enable_host_ipv6(&settings.interface, mark).await
 }
 
-/// Turns on the host's IPv6 forwarding for the sake of `interface`, and creates the file `mark` to say so. Fails if the
-/// host would then route between other networks.
+/// Turns on the host's IPv6 forwarding for the sake of `interface`, and creates the file `mark` to record that this
+/// node has turned it on. Fails if the host would then route between other networks.
 pub async fn enable_host_ipv6(interface: &str, mark: &Path) -> io::Result<()> {
     let links = Links::open()?;
     let all = links.all().await?;
@@ -63,7 +65,8 @@ pub fn restore_host_ipv6(mark: &Path) -> io::Result<()> {
     if !mark.exists() {
         return Ok(());
     }
-    // Another program that has set the switch since, such as k3s or Docker, has also changed the default with it.
+    // If another program, such as k3s or Docker, has turned forwarding on since, it has also changed the setting
+    // `default`. Forwarding then stays on.
     if is_set("all", "forwarding") && !is_set("default", "forwarding") {
         switch_host(0)?;
     }
@@ -72,15 +75,17 @@ pub fn restore_host_ipv6(mark: &Path) -> io::Result<()> {
 
 /// Turns the host's IPv6 forwarding on or off, and then restores the setting of each interface, which the kernel
 /// overwrites. When an interface starts to forward, the kernel deletes its advertised default routes unless accept_ra
-/// is 2.
+/// is 2. So accept_ra is 2 during the change.
 fn switch_host(value: u8) -> io::Result<()> {
     let names = fs::read_dir(IPV6_SETTINGS)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let (routers, hosts): (Vec<_>, Vec<_>) =
         names.filter(|name| name != "all").partition(|name| is_set(name, "forwarding"));
-    let listeners: Vec<&String> = hosts.iter().filter(|name| is_set(name, "accept_ra")).collect();
+    let accepting_ra: Vec<&String> = hosts.iter().filter(|name| is_set(name, "accept_ra")).collect();
 
-    let switched =
-        listeners.iter().try_for_each(|name| set(name, "accept_ra", 2)).and_then(|()| set("all", "forwarding", value));
+    let switched = accepting_ra
+        .iter()
+        .try_for_each(|name| set(name, "accept_ra", 2))
+        .and_then(|()| set("all", "forwarding", value));
 
     for name in &hosts {
         restore(name, "forwarding", 0);
@@ -88,7 +93,7 @@ fn switch_host(value: u8) -> io::Result<()> {
     for name in &routers {
         restore(name, "forwarding", 1);
     }
-    for name in listeners {
+    for name in accepting_ra {
         restore(name, "accept_ra", 1);
     }
     switched

@@ -1,5 +1,5 @@
-//! Merges consecutive packets of one TCP connection into one. The kernel accepts it from a TUN device like a packet
-//! that a network card has merged (GRO).
+//! Merges consecutive packets of one TCP connection into one. The kernel accepts the result from a TUN device like a
+//! packet that a network card has merged (GRO).
 //!
 //! Does not check the TCP checksums: like the kernel's WireGuard, it relies on the authentication of each packet.
 
@@ -121,14 +121,17 @@ impl MergedPacket {
     /// packet.
     fn write_headers(&mut self, first: Segment) {
         let Some((header, packet)) = self.bytes.split_at_mut_checked(VIRTIO_NET_HDR_LEN) else { return };
-        let transport = packet.len() - first.ip;
+        let tcp_bytes = packet.len() - first.ip;
+        // The offset of the IP header's length field, its new value, and the byte range of both addresses. The length
+        // of IPv6 leaves out the IP header.
         let (gso_type, length_at, length, addresses) = if first.ip == IPV6_HEADER_BYTES {
-            (VIRTIO_NET_HDR_GSO_TCPV6, 4, transport, 8..IPV6_HEADER_BYTES)
+            (VIRTIO_NET_HDR_GSO_TCPV6, 4, tcp_bytes, 8..IPV6_HEADER_BYTES)
         } else {
             (VIRTIO_NET_HDR_GSO_TCPV4, 2, packet.len(), 12..IPV4_HEADER_BYTES)
         };
         put(packet, length_at, length as u16);
 
+        // The checksum of the IPv4 header is at offset 10, and is computed with that field at zero.
         if first.ip == IPV4_HEADER_BYTES {
             put(packet, 10, 0);
             let sum = folded(sum(packet.get(..IPV4_HEADER_BYTES).unwrap_or_default()));
@@ -137,7 +140,7 @@ impl MergedPacket {
 
         // Only the sum of the pseudo header: the kernel adds the rest of the packet.
         let addresses = sum(packet.get(addresses).unwrap_or_default());
-        put(packet, first.ip + TCP_CHECKSUM_OFFSET, folded(addresses + u32::from(TCP) + transport as u32));
+        put(packet, first.ip + TCP_CHECKSUM_OFFSET, folded(addresses + u32::from(TCP) + tcp_bytes as u32));
 
         let description = VirtioNetHdr {
             flags: NEEDS_CHECKSUM,
@@ -155,20 +158,22 @@ impl MergedPacket {
 impl Segment {
     /// Parses a packet; `None` if it cannot be merged with others.
     fn of(packet: &[u8]) -> Option<Segment> {
-        let number = |at: usize| Some(u16::from_be_bytes([*packet.get(at)?, *packet.get(at + 1)?]));
+        let u16_at = |at: usize| Some(u16::from_be_bytes([*packet.get(at)?, *packet.get(at + 1)?]));
+        // The length of the IP header, the transport protocol, and the length of the packet according to its header.
         let (ip, protocol, length) = match packet.first()? {
-            // IPv4 without options, and not a fragment.
-            0x45 if number(6)? & 0x3fff == 0 => (IPV4_HEADER_BYTES, *packet.get(9)?, usize::from(number(2)?)),
+            // IPv4 without options, and not a fragment: the flag "more fragments" and the fragment offset are zero.
+            0x45 if u16_at(6)? & 0x3fff == 0 => (IPV4_HEADER_BYTES, *packet.get(9)?, usize::from(u16_at(2)?)),
             first if first >> 4 == 6 => {
-                (IPV6_HEADER_BYTES, *packet.get(6)?, IPV6_HEADER_BYTES + usize::from(number(4)?))
+                (IPV6_HEADER_BYTES, *packet.get(6)?, IPV6_HEADER_BYTES + usize::from(u16_at(4)?))
             }
             _ => return None,
         };
 
         let flags = *packet.get(ip + TCP_FLAGS_OFFSET)?;
+        // The upper half of byte 12 of the TCP header is its length, in words of 32 bits.
         let headers = ip + usize::from(packet.get(ip + 12)? >> 4) * 4;
         let payload = packet.len().checked_sub(headers).filter(|payload| *payload > 0)?;
-        let sequence = u32::from(number(ip + 4)?) << 16 | u32::from(number(ip + 6)?);
+        let sequence = u32::from(u16_at(ip + 4)?) << 16 | u32::from(u16_at(ip + 6)?);
 
         let is_whole_tcp = protocol == TCP && length == packet.len() && headers >= ip + 20;
         let has_plain_flags = (flags & !PSH) == ACK;
@@ -183,10 +188,14 @@ impl Segment {
 /// and IPv4 identification.
 fn fields(segment: Segment) -> [(usize, usize); 5] {
     let Segment { ip, headers, .. } = segment;
+    // Each range is (start, end). The TCP ranges: the ports, the acknowledgement number with the data offset, and the
+    // options.
     let tcp = [(ip, ip + 4), (ip + 8, ip + TCP_FLAGS_OFFSET), (ip + 20, headers)];
     let [ports, acknowledged, options] = tcp;
     match ip {
+        // Everything but the payload length.
         IPV6_HEADER_BYTES => [(0, 4), (6, IPV6_HEADER_BYTES), ports, acknowledged, options],
+        // Version and TOS; fragmentation, TTL and protocol; the addresses and the ports that follow them.
         _ => [(0, 2), (6, 10), (12, ip + 4), acknowledged, options],
     }
 }
@@ -232,6 +241,7 @@ mod tests {
         };
 
         let ip = packet.len();
+        // The TCP header: the ports, the sequence number, and the rest with 12 bytes of options for timestamps.
         packet.extend([0x10, 0x01, 0x20, 0x02]);
         packet.extend(sequence.to_be_bytes());
         packet.extend([0, 0, 0, 9, 8 << 4, flags, 1, 0, 0, 0, 0, 0, 1, 1, 8, 10, 0, 0, 0, 5, 0, 0, 0, 6]);
@@ -294,6 +304,7 @@ mod tests {
             let data = |size: usize| (0..size).map(|at| (at * 31 % 251) as u8).collect::<Vec<_>>();
             let part = |sequence, flags, size| packet(ipv6, sequence, flags, &data(size));
 
+            // Each row has the packets, and the number of writes that they take.
             for (packets, count) in [
                 (vec![part(1, ACK, 100), part(101, ACK, 100), part(201, ACK | PSH, 33)], 1),
                 // A packet that is smaller or has PSH is the last of a merged packet.
@@ -322,7 +333,7 @@ mod tests {
         assert_eq!(written(&[first.clone(), next.clone()]).len(), 1);
 
         // A difference in TOS, fragmentation, TTL, protocol, addresses, ports, acknowledgement or options prevents
-        // merging.
+        // merging. The numbers are offsets of those fields.
         for at in [0, 1, 6, 8, 9, 12, 19, 20, 23, 28, 31, 32, 47] {
             let mut other = next.clone();
             other[at] ^= 1;
@@ -357,7 +368,7 @@ mod tests {
         }
     }
 
-    /// The packets into which the cutter splits the kernel's data.
+    /// The packets into which `PacketSplitter` splits the kernel's data.
     fn packets(passed: &[u8]) -> Vec<Vec<u8>> {
         let mut splitter = PacketSplitter::default();
         splitter.buffer[..passed.len()].copy_from_slice(passed);
@@ -366,7 +377,7 @@ mod tests {
 
     #[test]
     fn the_cutter_makes_the_packets_that_were_joined() {
-        // These packets use the sequence number as the IPv4 identification, which the cutter increases by one per
+        // These packets use the sequence number as the IPv4 identification, which the splitter increases by one per
         // packet. So IPv4 packets need a size of 1.
         for (ipv6, size) in [(false, 1_u32), (true, 1), (true, 99), (true, 1300)] {
             let packet = |at: u32| packet(ipv6, 7 + at * size, ACK, &vec![at as u8; size as usize]);

@@ -65,6 +65,7 @@ impl PacketSplitter {
         let packet = self.buffer.get_mut(VIRTIO_NET_HDR_LEN..length)?;
         let start = usize::from(header.csum_start);
 
+        // `VIRTIO_NET_HDR_GSO_NONE`: a single packet.
         if header.gso_type == 0 {
             if header.flags & NEEDS_CHECKSUM != 0 {
                 // The checksum field contains the sum of the pseudo header, and is added with the rest.

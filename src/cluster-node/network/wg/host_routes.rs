@@ -15,7 +15,8 @@ use mesh::overlap::HostNetwork;
 /// The IPv4 addresses of every interface but `interface`, and the routes of the main table over other interfaces.
 /// Tables that are only used by a rule are left out, and so is the kernel's own table of local addresses.
 pub fn holdings(interface: &str) -> io::Result<Vec<HostNetwork>> {
-    // The agent's event loop gets here when the host has no address, and tokio starts no runtime inside another one.
+    // This runs in a thread of its own: the agent's event loop calls it when the host has no address, and tokio cannot
+    // start a runtime inside another one.
     let read = || Builder::new_current_thread().enable_all().build()?.block_on(held(interface));
     thread::scope(|scope| {
         let reader = thread::Builder::new().spawn_scoped(scope, read)?;
@@ -41,6 +42,7 @@ pub async fn held(interface: &str) -> io::Result<Vec<HostNetwork>> {
     for route in links.routes().await? {
         if let Some(MainRoute { network, prefix, over }) = described(&route) {
             let others: Vec<String> = over.iter().map(|index| name(*index)).filter(|name| name != interface).collect();
+            // Leaves out only the routes that use nothing but the mesh's interface.
             if over.is_empty() || !others.is_empty() {
                 found.push(HostNetwork::Route(network, prefix, others.into_iter().next()));
             }
@@ -49,7 +51,8 @@ pub async fn held(interface: &str) -> io::Result<Vec<HostNetwork>> {
     Ok(found)
 }
 
-/// Describes the route to the mesh address `peer`, if a table other than the main one leads it past `interface`.
+/// Describes the route to the mesh address `peer`, if it is in a table other than the main one, and uses another
+/// interface than `interface`.
 pub async fn diversion(peer: Ipv4Addr, interface: &str) -> io::Result<Option<String>> {
     let links = Links::open()?;
     let Some(route) = links.route_taken(peer).await? else { return Ok(None) };
@@ -95,11 +98,11 @@ fn described(route: &RouteMessage) -> Option<MainRoute> {
         }
     }
 
-    let leads = matches!(
+    let is_relevant_kind = matches!(
         route.header.kind,
         RouteType::Unicast | RouteType::BlackHole | RouteType::Unreachable | RouteType::Prohibit
     );
-    if !leads || table != u32::from(RouteHeader::RT_TABLE_MAIN) {
+    if !is_relevant_kind || table != u32::from(RouteHeader::RT_TABLE_MAIN) {
         return None;
     }
     Some(MainRoute { network, prefix: route.header.destination_prefix_length, over })
@@ -136,6 +139,7 @@ mod tests {
         let to = || RouteAttribute::Destination(RouteAddress::Inet(network));
         let over = RouteAttribute::Oif(3);
 
+        // 254 is the main table, and 255 the local one. 252 stands for a table whose number is in an attribute.
         let main = route(254, RouteType::Unicast, vec![to(), over.clone()]);
         assert_eq!(described(&main), Some(MainRoute { network, prefix: 24, over: vec![3] }));
         assert_eq!(

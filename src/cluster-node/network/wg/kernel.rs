@@ -150,8 +150,8 @@ fn message_bytes(batch: Vec<WireguardPeer>) -> usize {
 /// Resolves WireGuard's generic netlink family id. This request loads the module.
 async fn family() -> io::Result<u16> {
     let (handle, task) = connect::<GenlMessage<GenlCtrl>>()?;
-    let asked = GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas: vec![GenlCtrlAttrs::FamilyName("wireguard".to_owned())] };
-    let mut request = NetlinkMessage::from(GenlMessage::from_payload(asked));
+    let query = GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas: vec![GenlCtrlAttrs::FamilyName("wireguard".to_owned())] };
+    let mut request = NetlinkMessage::from(GenlMessage::from_payload(query));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
     let mut answers = handle.request(request, SocketAddr::new(0, 0)).map_err(closed)?;
 
@@ -187,7 +187,7 @@ where
     Ok((handle, tokio::spawn(connection)))
 }
 
-/// Makes the kernel omit the request from its error messages: it may contain the private key.
+/// Makes the kernel omit the request from its error messages, because the request may contain the private key.
 fn cap_acks(socket: &Socket) -> io::Result<()> {
     socket.set_cap_ack(true)?;
     socket.set_ext_ack(true)
@@ -205,6 +205,7 @@ fn batches(operations: &[Operation]) -> Vec<Vec<WireguardPeer>> {
 
     for operation in operations {
         for piece in pieces(operation) {
+            // The header of an attribute has four bytes.
             let size = piece.value_len() + 4;
             match all.last_mut() {
                 Some(batch) if bytes + size <= MAX_BATCH_BYTES && !keys.contains(operation.key()) => {

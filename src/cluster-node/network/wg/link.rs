@@ -209,8 +209,8 @@ impl Links {
 
     /// Like [`Links::remove_address`], but the same address with another prefix length stays.
     pub async fn remove_prefix(&self, index: u32, address: IpAddr, prefix: u8) -> io::Result<()> {
-        let is_it = |old: &AddressMessage| local(old) == Some(address) && old.header.prefix_len == prefix;
-        match self.addresses(index).await?.into_iter().find(is_it) {
+        let is_match = |old: &AddressMessage| local(old) == Some(address) && old.header.prefix_len == prefix;
+        match self.addresses(index).await?.into_iter().find(is_match) {
             Some(old) => self.handle.address().del(old).execute().await.map_err(cause),
             None => Ok(()),
         }
@@ -239,6 +239,7 @@ impl Links {
         Ok(())
     }
 
+    /// Whether the interface `index` has `address`.
     pub async fn has(&self, index: u32, address: IpAddr) -> io::Result<bool> {
         Ok(self.addresses(index).await?.iter().any(|one| local(one) == Some(address)))
     }
@@ -268,8 +269,8 @@ impl Links {
         self.handle.route().get(request).execute().try_next().await.map_err(cause)
     }
 
-    /// The route in the main table over the interface to the network of `source`, the interface's own address, if it
-    /// exists.
+    /// Finds the route in the main table that leads over the interface to the network of `source`. `source` is the
+    /// interface's own address.
     pub async fn route(&self, index: u32, source: IpAddr, prefix: u8) -> io::Result<Option<RouteMessage>> {
         let Some((network, prefix)) = network(source, prefix) else { return Ok(None) };
         let every = match network {

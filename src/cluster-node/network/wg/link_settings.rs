@@ -81,8 +81,9 @@ impl Settings {
         format!("clusteros:{}", self.node_id)
     }
 
-    /// The alias that `--down` sets before it deletes the interface. It makes the process that serves the interface in
-    /// user space end, and shows `node-agent start` that the interface is not to be recreated.
+    /// The alias that `--down` sets before it deletes the interface. At this alias the process that serves the
+    /// interface in user space exits. The alias also tells `node-agent start` that the interface is not to be
+    /// recreated.
     pub fn removal_mark(&self) -> String {
         format!("clusteros:{} down", self.node_id)
     }
@@ -98,13 +99,16 @@ pub(super) fn mtu(below: Option<u32>) -> u32 {
     below.map_or(DEFAULT_MTU, |below| below.saturating_sub(OVERHEAD_BYTES).clamp(MIN_MTU, DEFAULT_MTU))
 }
 
-/// The interface that carries the tunnels: the one with the address that this node announces or, if this host does not
-/// have that address, the one with the source address of its routes. `None` if there is none yet.
+/// The interface that carries the tunnels: the one with the address that this node announces. If this host does not
+/// have that address, it is the interface with the source address of the host's routes. `None` if there is none yet.
 fn underlay_link(node: &Node) -> Option<String> {
     let addresses = underlay::addresses();
-    let link = |own: IpAddr| addresses.iter().find(|(_, address)| *address == own).map(|(name, _)| name.clone());
-    let routed = || underlay::announced(&[], &node.config.networking.interface, node.subnet);
-    host_address::reachable(&node.config, node.subnet).and_then(link).or_else(|| link(routed()?))
+    let interface_with =
+        |own: IpAddr| addresses.iter().find(|(_, address)| *address == own).map(|(name, _)| name.clone());
+    let route_source = || underlay::announced(&[], &node.config.networking.interface, node.subnet);
+    host_address::reachable(&node.config, node.subnet)
+        .and_then(interface_with)
+        .or_else(|| interface_with(route_source()?))
 }
 
 #[cfg(test)]
@@ -113,6 +117,7 @@ mod tests {
 
     #[test]
     fn a_packet_fits_into_one_below() {
+        // Each case has the MTU of the underlay, and that of the mesh's interface.
         let cases = [(None, 1420), (Some(1500), 1420), (Some(1460), 1380), (Some(1450), 1370), (Some(1280), 1200)];
         for (below, inside) in cases {
             assert_eq!(mtu(below), inside, "{below:?}");

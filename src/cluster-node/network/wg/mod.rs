@@ -72,7 +72,7 @@ async fn read_link_status(name: &str, ula: Option<Ipv6Addr>) -> io::Result<LinkS
 /// The owner of the interface that has the configured name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// An interface with this node's mark.
+    /// An interface with this node's mark: the alias that this node gives to its own interface.
     Ours,
     /// No interface, or one that `--down` is about to delete.
     Absent,
@@ -157,7 +157,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         changed.push("that it is up");
     }
 
-    // The IPv6 address requires the new MTU.
+    // `set_ula` checks the MTU, so it must see the new one.
     let configured = Link { mtu: Some(mtu), ..link };
     let lacks_ipv6 = match settings.ula {
         Some(ula) => match set_ula(links, &configured, ula).await {

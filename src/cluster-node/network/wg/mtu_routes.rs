@@ -10,11 +10,11 @@ use rtnetlink::RouteMessageBuilder;
 
 use super::link::{Links, cause, static_route};
 
-/// The metric that marks these routes.
+/// The metric by which an MTU route is recognised.
 const METRIC: u32 = 51_820;
 
 impl Links {
-    /// The MTU of each such route over the interface, by its destination.
+    /// The MTU of each MTU route over the interface, by its destination.
     pub async fn mtu_routes(&self, index: u32) -> io::Result<BTreeMap<IpAddr, u32>> {
         let mut found = BTreeMap::new();
         for every in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
@@ -25,7 +25,7 @@ impl Links {
         Ok(found)
     }
 
-    /// Makes `wanted` the only such routes over the interface.
+    /// Makes `wanted` the only MTU routes over the interface.
     pub async fn set_mtu_routes(&self, index: u32, wanted: &BTreeMap<IpAddr, u32>) -> io::Result<()> {
         let host = |to: &IpAddr| (*to, if to.is_ipv4() { 32 } else { 128 });
         let present = self.mtu_routes(index).await?;
@@ -41,7 +41,7 @@ impl Links {
     }
 }
 
-/// The destination and the MTU, if this is such a route over the interface.
+/// The destination and the MTU, if `route` is an MTU route over the interface `index`.
 fn parse(route: &RouteMessage, index: u32) -> Option<(IpAddr, u32)> {
     let mut to = None;
     let mut mtu = None;

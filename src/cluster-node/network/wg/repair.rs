@@ -23,6 +23,7 @@ pub async fn repair(
         owned(name, observed, own)?;
     }
 
+    // Each is `Some` only if the device has another value. A configured port of 0 accepts any port.
     let key = (observed.public_key != Some(own)).then(|| settings.clamped());
     let port = (settings.port != 0 && observed.port != settings.port).then_some(settings.port);
     let mut changed = Vec::new();

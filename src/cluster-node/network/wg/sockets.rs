@@ -94,8 +94,8 @@ impl UdpSend for Sender {
                 Ok(()) => drop(packets.drain(..count)),
                 Err(error) => {
                     // EIO: the network device cannot compute checksums. ENOPROTOOPT: the kernel is older than 4.18.
-                    let never = [Errno::EIO, Errno::ENOPROTOOPT].map(|errno| Some(errno as i32));
-                    if never.contains(&error.raw_os_error()) {
+                    let unsupported = [Errno::EIO, Errno::ENOPROTOOPT].map(|errno| Some(errno as i32));
+                    if unsupported.contains(&error.raw_os_error()) {
                         self.has_gso.store(false, Ordering::Relaxed);
                     }
                     break;
@@ -103,7 +103,8 @@ impl UdpSend for Sender {
             }
         }
 
-        // The library cannot set the source. A failure concerns one peer, so the other packets are still sent.
+        // The library cannot set the source address, so the packets that need one are sent here, one by one. A failure
+        // concerns one peer, so the other packets are still sent.
         for packet in packets.extract_if(.., |packet| self.source(std::slice::from_ref(packet)).is_some()) {
             drop(self.send_message(&[packet]).await);
         }
@@ -212,11 +213,12 @@ impl ReceiveBuffers {
             for control in message.cmsgs().into_iter().flatten() {
                 if let ControlMessageOwned::UdpGroSegments(bytes) = control {
                     size = usize::try_from(bytes).ok();
-                } else if let (Some(sources), Some(asked)) = (&mut sources, reply_source::destination(&control)) {
-                    sources.received(bytes, from, asked, now);
+                } else if let (Some(sources), Some(destination)) = (&mut sources, reply_source::destination(&control)) {
+                    sources.received(bytes, from, destination, now);
                 }
             }
 
+            // A message without a GRO segment size is one packet. `chunks` needs a size of at least 1.
             let size = size.filter(|size| *size > 0).unwrap_or(bytes.len()).max(1);
             packets.extend(bytes.chunks(size).map(|packet| (pool.copy(packet), from)));
         }
@@ -231,14 +233,14 @@ fn gso_batch_len(packets: impl Iterator<Item = (usize, SocketAddr)>) -> usize {
     let mut count = 0;
     let mut total = 0;
     for (size, to) in packets.take(MAX_GSO_SEGMENTS) {
-        let (whole, target) = *first.get_or_insert((size, to));
+        let (first_size, first_to) = *first.get_or_insert((size, to));
         total += size;
-        let fits = (1..=whole).contains(&size) && total <= MAX_SEND_BYTES;
-        if to != target || !fits {
+        let fits = (1..=first_size).contains(&size) && total <= MAX_SEND_BYTES;
+        if to != first_to || !fits {
             break;
         }
         count += 1;
-        if size < whole {
+        if size < first_size {
             break;
         }
     }

@@ -24,37 +24,38 @@ const MAX_INITIATIONS: usize = 1024;
 #[derive(Default)]
 pub(super) struct Sources {
     peers: ReplySources,
-    /// The sender, its index, and the destination.
+    /// For each recent initiation: the sender's address, the sender's index, and the local address at which it arrived.
     initiations: VecDeque<(SocketAddr, u32, IpAddr)>,
     /// The indices of this device, and when each was sent.
     indices: BTreeMap<u32, Instant>,
 }
 
 impl Sources {
-    /// Takes a packet that has arrived at the address `asked`.
-    pub fn received(&mut self, packet: &[u8], from: SocketAddr, asked: IpAddr, now: Instant) {
+    /// Records a packet that has arrived at the local address `destination`.
+    pub fn received(&mut self, packet: &[u8], from: SocketAddr, destination: IpAddr, now: Instant) {
         match header(packet) {
             Some([INITIATION, sender, _]) => {
                 if self.initiations.len() >= MAX_INITIATIONS {
                     self.initiations.pop_front();
                 }
-                self.initiations.push_back((from, sender, asked));
+                self.initiations.push_back((from, sender, destination));
             }
             Some([RESPONSE, _, receiver] | [DATA, receiver, _]) if self.indices.contains_key(&receiver) => {
-                self.peers.note(from, asked, now);
+                self.peers.note(from, destination, now);
             }
             _ => {}
         }
     }
 
-    /// Takes a packet that the library sends, also repeatedly. Returns its source; `None` if the route chooses it.
+    /// Records a packet that the library sends, and returns its source address; `None` if the route chooses the source.
+    /// It may be called several times for one packet.
     pub fn sending(&mut self, packet: &[u8], to: SocketAddr, now: Instant) -> Option<IpAddr> {
         match header(packet) {
             Some([INITIATION, sender, _]) => self.add_index(sender, now),
             Some([RESPONSE, sender, receiver]) => {
                 self.add_index(sender, now);
-                if let Some(asked) = self.destination_of(to, receiver) {
-                    self.peers.note(to, asked, now);
+                if let Some(destination) = self.destination_of(to, receiver) {
+                    self.peers.note(to, destination, now);
                 }
             }
             // Under load, the library sends a cookie before it knows the initiator.
@@ -71,9 +72,13 @@ impl Sources {
         self.indices.insert(index, now);
     }
 
-    /// Where an initiation has arrived. A probe arrives at several addresses, and the library accepts the first copy.
+    /// The local address at which the initiation with this sender and index has arrived. A probe arrives at several
+    /// addresses, and the library accepts the first copy.
     fn destination_of(&self, from: SocketAddr, index: u32) -> Option<IpAddr> {
-        self.initiations.iter().find(|(sender, own, _)| (*own, *sender) == (index, from)).map(|(.., asked)| *asked)
+        self.initiations
+            .iter()
+            .find(|(sender, sender_index, _)| (*sender_index, *sender) == (index, from))
+            .map(|(.., destination)| *destination)
     }
 }
 
@@ -86,6 +91,7 @@ fn header(packet: &[u8]) -> Option<[u32; 3]> {
 mod tests {
     use super::*;
 
+    /// A packet of three words: the message type, and the two indices that follow it.
     fn packet(words: [u32; 3]) -> Vec<u8> {
         words.map(u32::to_le_bytes).concat()
     }
@@ -97,6 +103,8 @@ mod tests {
         let now = Instant::now();
         let peer = SocketAddr::new(first, 9);
         let data = packet([DATA, 7, 0]);
+
+        // A flood of initiations does not displace a later one.
         for port in 10..5000 {
             sources.received(&packet([INITIATION, 1, 0]), (first, port).into(), floating, now);
         }
@@ -112,6 +120,7 @@ mod tests {
         sources.received(&packet([DATA, 42, 0]), peer, third, now);
         assert_eq!(sources.sending(&data, peer, now), Some(third));
 
+        // The index 42 has expired, so a packet with it no longer changes the source.
         let later = now + INDEX_LIFETIME;
         sources.sending(&packet([INITIATION, 50, 0]), peer, later);
         sources.received(&packet([RESPONSE, 9, 50]), peer, floating, later);

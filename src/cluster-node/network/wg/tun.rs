@@ -121,7 +121,8 @@ pub struct Reader {
 impl IpRecv for Reader {
     async fn recv<'a>(&'a mut self, _: &mut PacketBufPool) -> io::Result<impl Iterator<Item = Packet<Ip>> + Send + 'a> {
         let length = self.device.recv(&mut self.splitter.buffer).await;
-        // The library treats errors of some kinds as the end of the device.
+        // The library treats errors of some kinds as the end of the device. So every error but a deleted device gets
+        // the kind `Other`.
         let length = length.map_err(|error| if is_gone(&error) { error } else { io::Error::other(error) })?;
         Ok(self.splitter.packets(length))
     }

@@ -108,7 +108,7 @@ fn requests(operations: &[Operation]) -> Vec<Zeroizing<String>> {
     all
 }
 
-/// Takes the text, and completes it to a request.
+/// Makes a complete `set` request of the lines in `text`, and leaves `text` empty.
 fn ended(text: &mut Zeroizing<String>) -> Zeroizing<String> {
     let body = std::mem::take(text);
     Zeroizing::new(format!("set=1\n{}\n", body.as_str()))

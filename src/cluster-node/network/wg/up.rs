@@ -26,12 +26,13 @@ pub fn down(settings: &Settings) -> Result<(), Failure> {
     run("take down", settings, async |links| take_down(settings, links).await)
 }
 
-/// Deletes the `interface` that this node had as `node_id`, if either has changed since. `--down` no longer finds that
-/// interface, and it holds the port. Returns whether either has changed.
+/// Deletes this node's former interface, if the interface's name or the node's id has changed. `interface` and
+/// `node_id` are the former values. `--down` no longer finds that interface, although it still holds the UDP port.
+/// Returns whether the name or the id has changed.
 pub fn down_former(settings: &Settings, interface: &str, node_id: &str) -> bool {
     let is_former = interface != settings.interface || node_id != settings.node_id;
     if is_former {
-        // An interface that stays is named by the next start of wg0.
+        // If the deletion fails, the next start of wg0 reports the conflict with that interface.
         drop(down(&Settings { interface: interface.to_owned(), node_id: node_id.to_owned(), ..settings.clone() }));
     }
     is_former
@@ -125,10 +126,12 @@ async fn kernel(settings: &Settings) -> Result<Kernel, Error> {
     opened.map_err(|cause| Error::refused("reaching the kernel's WireGuard", cause))
 }
 
+/// Serves the interface in user space. `is_requested` is false if that is only the fallback for a kernel without
+/// WireGuard.
 #[cfg(feature = "userspace")]
-async fn in_user_space(settings: &Settings, asked: bool, links: &Links) -> Result<(), Error> {
-    super::userspace::possible().map_err(if asked { Error::NoTun } else { Error::Unsupported })?;
-    super::userspace::serve(settings, asked, links).await
+async fn in_user_space(settings: &Settings, is_requested: bool, links: &Links) -> Result<(), Error> {
+    super::userspace::possible().map_err(if is_requested { Error::NoTun } else { Error::Unsupported })?;
+    super::userspace::serve(settings, is_requested, links).await
 }
 
 #[cfg(not(feature = "userspace"))]

@@ -63,6 +63,7 @@ pub fn possible() -> io::Result<()> {
             // If the device node cannot be created, the error of the first `open` is returned: it says more.
             let made = DirBuilder::new().recursive(true).mode(0o755).create("/dev/net").and_then(|()| {
                 let mode = Mode::from_bits_truncate(0o600);
+                // The TUN device has the major number 10 and the minor number 200.
                 mknod(TUN_PATH, SFlag::S_IFCHR, mode, makedev(10, 200)).map_err(io::Error::from)
             });
             match made {
@@ -75,9 +76,10 @@ pub fn possible() -> io::Result<()> {
 }
 
 /// Creates the device, and serves it until TERM or INT, or until the interface is taken down. Then the interface and
-/// the socket are removed. `asked`: user space was requested, not chosen because the kernel has no WireGuard.
-pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<(), Error> {
-    let mut end = StopSignals::listen().map_err(|cause| Error::Refused("listening for signals".to_owned(), cause))?;
+/// the socket are removed. `is_requested`: user space was requested, not chosen because the kernel has no WireGuard.
+pub async fn serve(settings: &Settings, is_requested: bool, links: &Links) -> Result<(), Error> {
+    let mut stop_signals =
+        StopSignals::listen().map_err(|cause| Error::Refused("listening for signals".to_owned(), cause))?;
     let path = uapi::socket(&settings.interface);
     let listener = claim(&path).await?;
     let changes = changes(&settings.interface).await?;
@@ -98,7 +100,7 @@ pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<()
         let index = super::configure_new_link(settings, links).await?;
 
         let Settings { interface, address, prefix, .. } = settings;
-        if asked {
+        if is_requested {
             log::info!("{interface} is up in user space, as asked: {address}/{prefix}");
         } else {
             log::warn!(
@@ -117,7 +119,7 @@ pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<()
         notify::ready("USERSPACE WireGuard");
         let served_link = ServedLink { settings, links, index, changes, mtu };
         served_link.set_mtu(links.find(&settings.interface).await.ok().flatten().and_then(|link| link.mtu));
-        event_loop(device, client, &listener, &mut end, served_link).await
+        event_loop(device, client, &listener, &mut stop_signals, served_link).await
     }
     .await;
 
@@ -172,8 +174,8 @@ impl ServedLink<'_> {
         }
     }
 
-    /// Waits until the interface is taken down, which is not an error, or deleted, which is one. The device itself does
-    /// not always notice that.
+    /// Waits until the interface is taken down, which returns `Ok`, or deleted, which returns an error. The device
+    /// itself does not always notice a deletion.
     async fn lost(&mut self) -> Result<(), Error> {
         loop {
             let subscribed = self.changes.next().await;
@@ -204,13 +206,13 @@ async fn event_loop(
     mut device: Wireguard,
     client: UapiClient,
     listener: &UnixListener,
-    end: &mut StopSignals,
+    stop_signals: &mut StopSignals,
     mut served_link: ServedLink<'_>,
 ) -> Result<(), Error> {
-    let (asks, mut asked) = mpsc::channel::<UapiRequest>(16);
+    let (request_sender, mut requests) = mpsc::channel::<UapiRequest>(16);
     let mut ticks = tokio::time::interval(IDLE_CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut ticked = clock::uptime();
+    let mut last_tick = clock::uptime();
 
     // This future outlives the iterations of the loop: if another event dropped it during a read, the change would be
     // lost.
@@ -219,7 +221,7 @@ async fn event_loop(
 
     loop {
         tokio::select! {
-            () = end.wait() => break,
+            () = stop_signals.wait() => break,
             lost = &mut lost => {
                 lost?;
                 break;
@@ -234,15 +236,15 @@ async fn event_loop(
                 return Err(Error::Refused("the device cannot go on".to_owned(), cause));
             }
             Ok((stream, _)) = listener.accept() => {
-                drop(tokio::spawn(serve_connection(stream, asks.clone())));
+                drop(tokio::spawn(serve_connection(stream, request_sender.clone())));
             }
-            Some((text, answer)) = asked.recv() => {
+            Some((text, answer)) = requests.recv() => {
                 let _ = answer.send(answered(&device, &client, &text).await);
             }
             _ = ticks.tick() => {
                 let now = clock::uptime();
-                let was_suspended = now > ticked + IDLE_CHECK_INTERVAL + SUSPEND_THRESHOLD;
-                ticked = now;
+                let was_suspended = now > last_tick + IDLE_CHECK_INTERVAL + SUSPEND_THRESHOLD;
+                last_tick = now;
                 if was_suspended {
                     reset_sessions(&device).await?;
                 }
@@ -262,12 +264,12 @@ async fn event_loop(
 /// keepalive: it renews, and tries again.
 async fn renew_idle_sessions(device: &Wireguard) {
     let peers = device.read(async |reading| reading.peers().await).await;
-    let due = peers.iter().filter(|PeerStats { peer, stats, .. }| {
-        let young = stats.last_handshake.is_some_and(|age| age < REKEY_AFTER_TIME);
-        peer.keepalive.is_some() && peer.endpoint.is_some() && !young
+    let idle = peers.iter().filter(|PeerStats { peer, stats, .. }| {
+        let is_recent = stats.last_handshake.is_some_and(|age| age < REKEY_AFTER_TIME);
+        peer.keepalive.is_some() && peer.endpoint.is_some() && !is_recent
     });
     // Errors do not matter: the peer may have been removed in the meantime, or be unreachable.
-    join_all(due.map(|known| timeout(HANDSHAKE_SEND_TIMEOUT, device.force_handshake(&known.peer.public_key)))).await;
+    join_all(idle.map(|known| timeout(HANDSHAKE_SEND_TIMEOUT, device.force_handshake(&known.peer.public_key)))).await;
 }
 
 /// Drops all sessions, and the packets that wait in the sockets. After a suspension the peers have other sessions, and
@@ -281,7 +283,7 @@ async fn reset_sessions(device: &Wireguard) -> Result<(), Error> {
 }
 
 /// Serves one connection. Each request and each answer ends with an empty line.
-async fn serve_connection(stream: UnixStream, asks: mpsc::Sender<UapiRequest>) {
+async fn serve_connection(stream: UnixStream, request_sender: mpsc::Sender<UapiRequest>) {
     let (reader, mut writer) = stream.into_split();
     let mut reader = BufReader::new(reader);
     loop {
@@ -301,7 +303,7 @@ async fn serve_connection(stream: UnixStream, asks: mpsc::Sender<UapiRequest>) {
         }
 
         let (answer, answered) = oneshot::channel();
-        if asks.send((text, answer)).await.is_err() {
+        if request_sender.send((text, answer)).await.is_err() {
             return;
         }
         let Ok(reply) = answered.await else { return };
