@@ -15,9 +15,9 @@ pub struct Rival {
     pub settled: bool,
 }
 
-/// The addresses that the node `own` must avoid after it has lost `lost` to one of `rivals`: those that are `held` by
-/// others, and those to which the losers before it in the order move now. All losers compute the same order, so no two
-/// of them move to the same address.
+/// The addresses that the node `own` must avoid after it has lost the address `lost` to one of `rivals`. These are the
+/// addresses that other nodes have (`held`), and the addresses to which the other losers with a smaller id now move.
+/// All losers compute the moves in the same order, so no two of them move to the same address.
 pub fn taken(
     own: &NodeId,
     lost: Ipv4Addr,
@@ -30,6 +30,7 @@ pub fn taken(
     order.sort_by_key(|rival| (!rival.settled, &rival.node_id));
     // The first node keeps the address, and settled nodes do not move.
     for rival in order.into_iter().skip(1).filter(|rival| !rival.settled && rival.node_id < *own) {
+        // Finds the attempt that gave the rival the lost address. Its next address follows from that attempt.
         let attempt = (0..).take(MAX_ATTEMPTS).find(|attempt| address(&rival.node_id, subnet, *attempt) == lost);
         if let Some(attempt) = attempt
             && let Some((_, new_address)) = next(&rival.node_id, subnet, attempt, &taken)

@@ -21,7 +21,7 @@ const AGREEMENT_MS: u64 = 10_000;
 /// A larger difference is reported.
 const MAX_DIFFERENCE_MS: u64 = 60_000;
 /// k3s dates a new certificate back by this much (`CalculateNotBefore` of its library dynamiclistener). A node whose
-/// clock is further behind refuses it.
+/// clock is further behind refuses the certificate.
 const CERTIFICATE_SKEW_MS: u64 = 3_600_000;
 /// A server's certificates may have only this long left, since they are renewed then. A node whose clock is further
 /// ahead takes them for expired.
@@ -35,7 +35,7 @@ const MAX_NAMES: usize = 3;
 const REQUEST: [u8; 4] = *b"CLK?";
 const REPLY: [u8; 4] = *b"CLK!";
 
-/// Where a clock has its time from. A later variant is worth more.
+/// Where a clock has its time from. The variants are ordered from the least to the most trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
@@ -61,6 +61,7 @@ pub struct Reading {
 /// The random number that ties a reply to its request. It only travels inside the tunnel.
 pub type Nonce = [u8; 8];
 
+/// Encodes a request. Zeros pad it to [`DATAGRAM_BYTES`].
 pub fn request(nonce: Nonce) -> Vec<u8> {
     [&REQUEST[..], &nonce, &[0; 10]].concat()
 }
@@ -108,7 +109,8 @@ impl Correction {
     }
 }
 
-/// The rank of a clock. The fields are compared in their order. Each clock that agrees with it is a vote.
+/// The rank of a clock. The fields are compared in their order. Each clock that agrees with the ranked one is a vote
+/// for it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     source: Source,
@@ -158,16 +160,16 @@ impl Comparison {
         Some(Correction { peer: peer.clone(), source: best.source, offset_ms })
     }
 
-    /// Whether this node's clock is good enough to judge and issue certificates: most clocks are within an hour of it,
-    /// or half of them and it has a time server.
+    /// Whether this node's clock is good enough to validate and issue certificates. That needs more than half of all
+    /// clocks within an hour of it. Exactly half is enough if this node has a time server.
     pub fn is_confirmed(&self) -> bool {
         let near = self.all().filter(|other| other.unix_ms.abs_diff(self.own.unix_ms) <= CERTIFICATE_SKEW_MS).count();
         let tie_breaker = usize::from(self.own.source == Source::Server);
         2 * near + tie_breaker > self.all().count()
     }
 
-    /// The error with its remedy if this node's clock is too far off to accept the certificates of any of the peers,
-    /// which are servers of k3s.
+    /// The error with its remedy, if this node's clock is so far off that it would refuse the certificates of every
+    /// peer. The caller passes the servers of k3s as the peers.
     pub fn join_obstacle(&self) -> Option<String> {
         if !self.peers.iter().all(|(_, server)| self.rejects_certificates_of(server)) {
             return None;
@@ -187,7 +189,8 @@ impl Comparison {
             || self.own.unix_ms.saturating_sub(server.unix_ms) > CERTIFICATE_RESERVE_MS
     }
 
-    /// The finding if a peer's clock differs from this node's by more than a minute. Only the wrong clock is posted.
+    /// The finding if a peer's clock differs from this node's by more than a minute. It is a warning only on the node
+    /// whose clock is wrong, so only that node causes an alert.
     pub fn finding(&self) -> Option<Finding> {
         let differs = |reading: &Reading| reading.unix_ms.abs_diff(self.own.unix_ms) > MAX_DIFFERENCE_MS;
         let best = self.best();
@@ -223,6 +226,7 @@ impl Comparison {
 /// How `one` differs from `other`, rounded so that the text stays the same from one comparison to the next.
 fn difference(one: Reading, other: Reading) -> String {
     let secs = Duration::from_millis(one.unix_ms.abs_diff(other.unix_ms)).as_secs();
+    // Minutes up to 90 minutes, and hours up to two days.
     let (unit_secs, unit) = match secs {
         ..5400 => (60, "min"),
         5400..172_800 => (3600, "h"),
@@ -249,6 +253,7 @@ mod tests {
         Reading { is_established: true, ..clock(ahead_secs, Hardware) }
     }
 
+    /// The comparison as the node with the index `own` makes it.
     fn view(clocks: &[Reading], own: usize) -> Comparison {
         let peers = clocks.iter().enumerate().filter(|(at, _)| *at != own);
         Comparison { own: clocks[own], peers: peers.map(|(at, clock)| (format!("node{at}"), *clock)).collect() }
@@ -266,6 +271,7 @@ mod tests {
         corrections.iter().any(Option::is_some)
     }
 
+    /// How many seconds each clock is ahead after one round of corrections. A second round must change nothing.
     fn settled(clocks: &[Reading]) -> Vec<i64> {
         let mut clocks = clocks.to_vec();
         round(&mut clocks);

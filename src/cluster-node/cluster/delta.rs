@@ -10,7 +10,7 @@ use mesh::record::RecordError;
 /// A peer that gossip no longer shows, or shows with an invalid record, is kept for this long. A restarted
 /// gossip daemon knows no member at first, and a tag may arrive incomplete: neither is a reason to close a tunnel.
 pub const GRACE: Duration = Duration::from_secs(600);
-/// The same, for messages.
+/// [`GRACE`] in seconds, for messages.
 const GRACE_SECS: u64 = GRACE.as_secs();
 
 /// A change since the last update. Each is reported once.
@@ -114,8 +114,8 @@ impl Display for PeerSummary<'_> {
     }
 }
 
-/// Reports the change of a peer called `name` from `old` to `new`. If it is no longer a peer because it was `refused`,
-/// the caller reports that.
+/// Reports the change of a peer called `name` from `old` to `new`. With `refused`, nothing is added for a peer that is
+/// gone: the caller reports the refusal.
 pub(super) fn push_deltas(
     name: &str,
     old: Option<&Verified>,

@@ -9,29 +9,31 @@ use mesh::Record;
 /// if there is no such member.
 ///
 /// A settled node takes precedence over one that is not. A node is settled under one name, so a copy with another name
-/// is usually not settled, except if it started where it could not reach the original. If both or neither are settled,
-/// the one that had the identity first wins. The copy then stops being settled.
+/// is not settled, unless it started where it could not reach the original. If both or neither are settled, the one
+/// that had the identity first wins. The copy then stops being settled.
 pub(super) fn original(members: &[Member], refused: &BTreeMap<String, Refusal>, local: &LocalNode) -> Option<Original> {
-    let named = |name: &str| matches!(refused.get(name), Some(Refusal::Own { .. }));
-    let (member, _) = duplicates(members, named, local).find(|(_, record)| precedes(record, &local.record))?;
+    let has_own_identity = |name: &str| matches!(refused.get(name), Some(Refusal::Own { .. }));
+    let (member, _) =
+        duplicates(members, has_own_identity, local).find(|(_, record)| precedes(record, &local.record))?;
     Some(Original { name: member.name.clone(), addr: member.addr.to_canonical() })
 }
 
 /// Whether the node with the record `other` takes precedence over the one with `own`.
 fn precedes(other: &Record, own: &Record) -> bool {
     let both_announce_first = own.first.is_some() && other.first.is_some();
+    // The smaller key wins: a settled node first, then the one that had the identity earlier, then the smaller name.
     let order = |record: &Record| (!record.settled, record.origin(both_announce_first), record.name.clone());
     order(other) < order(own)
 }
 
-/// The living members whose valid record has this node's identity. `named` returns whether a member was refused for
-/// having that identity. A member that only has this node's WireGuard key is left out: that key is public.
+/// The living members whose valid record has this node's identity. `has_own_identity` returns whether a member was
+/// refused for having that identity. A member that only has this node's WireGuard key is left out: that key is public.
 pub(super) fn duplicates<'a>(
     members: &'a [Member],
-    named: impl Fn(&str) -> bool,
+    has_own_identity: impl Fn(&str) -> bool,
     local: &LocalNode,
 ) -> impl Iterator<Item = (&'a Member, Record)> {
-    let alive = members.iter().filter(move |member| member.status == Status::Alive && named(&member.name));
+    let alive = members.iter().filter(move |member| member.status == Status::Alive && has_own_identity(&member.name));
     let records =
         alive.filter_map(|member| Some((member, Record::decode(&member.name, &member.tags, &local.keyring).ok()?)));
     records.filter(|(_, record)| record.node_id == local.record.node_id)
@@ -76,6 +78,7 @@ mod tests {
         let of = |generation, settled| Record { generation, settled, ..record(&own, "node1") };
         let copy = |generation, settled| member(&Record { name: "b".to_owned(), ..of(generation, settled) }, &own);
 
+        // Each row has this node's record, the copy's, and the generation to exceed. A record is (generation, settled).
         for (node, copy, outdone) in [
             (of(10, true), copy(11, false), Some(11)),
             (of(10, true), copy(9, false), None),
@@ -94,7 +97,7 @@ mod tests {
     fn the_node_that_had_the_identity_first_is_the_original_whatever_the_age_of_its_record() {
         let own = identity(1);
         let of = |name: &str, generation, first| Record { generation, first, settled: true, ..record(&own, name) };
-        // The generation and the first one of this node and of the other, and whether this node is the copy.
+        // The current and the first generation of this node and of the other, and whether this node is the copy.
         for (node, twin, is_copy) in [
             ((30, Some(10)), (20, Some(15)), false),
             ((20, Some(15)), (30, Some(10)), true),

@@ -10,8 +10,10 @@ pub struct DuplicateTracker(Option<u64>);
 
 impl DuplicateTracker {
     /// Updates the state from `members`, which `roster` has already verified. Returns the generation that this node's
-    /// record must exceed, or other nodes would prefer the record of a copy. If this node is settled and no copy is,
-    /// that is returned at once, otherwise when the last copy is gone.
+    /// record must exceed, since other nodes otherwise prefer the record of a copy.
+    ///
+    /// If this node is settled and no copy is, the generation is returned at once. Otherwise it is returned when the
+    /// last copy is gone.
     pub fn follow(&mut self, members: &[Member], roster: &Roster, local: &LocalNode) -> Option<u64> {
         let refused: Vec<&str> = roster
             .refused()

@@ -79,8 +79,9 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// How long to wait for the obstacle to disappear. A changed record reaches every node within seconds, but waiting
-    /// installs no key. If some nodes hold the key, the wait is for the records that name the nodes without it.
+    /// How long to wait for the obstacle to disappear. A changed record reaches every node within seconds, so most
+    /// obstacles are worth a wait. Waiting does not help if nodes lack the key. But if only their number is known, a
+    /// short wait lets the records arrive that show which nodes they are.
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(match self {
             Obstacle::Lacking(_) | Obstacle::Held(0, _) => 0,
@@ -163,7 +164,7 @@ impl KeyDistribution {
     }
 
     /// Fails if a member without a valid record is not listed in `serf_agents`. Any node that has a key of the cluster
-    /// can be a member, and each member gets the next key.
+    /// can become a member of gossip, and would then get the next key too.
     pub fn recorded(&self, serf_agents: &[String]) -> Result<(), Obstacle> {
         let others: Vec<String> = self.unrecorded.iter().filter(|name| !serf_agents.contains(name)).cloned().collect();
         if others.is_empty() { Ok(()) } else { Err(Obstacle::Unrecorded(others)) }
@@ -204,10 +205,11 @@ impl KeyDistribution {
         if held >= nodes {
             return Ok(());
         }
-        // Gossip only counts the nodes that hold the key. The records name them, but may lag behind.
-        let others = self.unnamed(key);
-        let named = held > 0 && others.len() as u64 == nodes - held;
-        Err(if named { Obstacle::Lacking(others) } else { Obstacle::Held(held, nodes) })
+        // Gossip only counts the nodes that hold the key. The records show which nodes lack it, but may lag behind. So
+        // those names are used only if their number matches the count.
+        let lacking = self.unnamed(key);
+        let records_match_count = held > 0 && lacking.len() as u64 == nodes - held;
+        Err(if records_match_count { Obstacle::Lacking(lacking) } else { Obstacle::Held(held, nodes) })
     }
 
     /// The nodes whose records do not name `key`. If `node-agent` is running on such a node, the key is not on its

@@ -104,7 +104,7 @@ impl LocalNode {
         }
     }
 
-    /// Whether [`verify`] accepts the same members with `other`: compares all fields of this node that it uses.
+    /// Whether [`verify`] accepts the same members with `other`: compares all fields of this node that `verify` uses.
     pub(super) fn verifies_like(&self, other: &LocalNode) -> bool {
         let own = &self.record;
         let new = &other.record;
@@ -205,7 +205,7 @@ impl Verified {
     }
 }
 
-/// Why a member is not a peer. Nothing else changes because of it.
+/// Why a member is not a peer. A refusal affects no other member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// Its tags are not a valid record.
@@ -224,7 +224,7 @@ pub enum Refusal {
         /// Whether it has the identity, and is settled with it.
         settled: bool,
     },
-    /// This node runs with the identity of another one, which is up: it has no peers.
+    /// This node runs with the identity of another node that is up. Such a copy has no peers.
     Copy(Original),
     /// Its WireGuard key is a point of low order: a tunnel with it would have no secret.
     WeakKey,
@@ -234,7 +234,8 @@ pub enum Refusal {
     OwnAddress {
         /// The address.
         address: Ipv4Addr,
-        /// Whether this node keeps the address: it is settled, or neither is and it has the smaller id.
+        /// Whether this node keeps the address. It does if it is settled, or if neither node is settled and this one
+        /// has the smaller id.
         kept: bool,
     },
     /// It and this node have no cluster key in common.
@@ -367,8 +368,8 @@ pub fn verify(member: &Member, local: &LocalNode) -> Result<Verified, Refusal> {
         Err(refusal) => (None, Some(refusal)),
     };
 
-    // Each peer needs a preshared key. If some had none, a node that derives another key could not be told from one
-    // without a cluster key.
+    // Each peer needs a preshared key. If that were optional, a node that derives a different key could not be
+    // distinguished from a node without a cluster key.
     let Some(psk) = local.keyring.preshared_key(own, &record) else {
         return Err(Refusal::NoCommonKey(record.keys));
     };

@@ -9,7 +9,7 @@ use base::Time;
 
 /// Every IPv4 host accepts packets of this size (RFC 791).
 const MIN_MTU: u32 = 576;
-/// WireGuard pads a packet to a multiple of this, so the sizes in between fare alike.
+/// WireGuard pads a packet to a multiple of this, so only such multiples need to be probed.
 const PADDING_BYTES: u32 = 16;
 /// A size is too large once this many probes were lost while a small packet passed.
 const MAX_LOSSES: u32 = 4;
@@ -50,11 +50,14 @@ pub struct Search {
     passed: u32,
     /// The smallest size that is too large.
     too_large: Option<u32>,
-    /// Whether the search has ended once. It then tries the full size again, since a burst of loss looks like a small
+    /// Whether the binary search has ended. The full size is then tried again, since a burst of loss looks like a small
     /// MTU.
     is_confirming: bool,
+    /// Whether the full size was lost that second time too, so that the result is final.
     is_confirmed: bool,
+    /// The lost probes of the present size.
     losses: u32,
+    /// The probes in a row after which the small packet was not answered either.
     silences: u32,
 }
 
@@ -95,7 +98,7 @@ impl Search {
         self.is_confirming = self.too_large.is_some() && self.between().is_none();
     }
 
-    /// An untried size in the middle of those that are left.
+    /// The padded size halfway between `passed` and `too_large`; `None` if there is no such size.
     fn between(&self) -> Option<u32> {
         let low = self.passed / PADDING_BYTES;
         let high = self.too_large?.div_ceil(PADDING_BYTES);
@@ -135,7 +138,8 @@ impl Schedule {
         self.measured.retain(|address, last| connected.get(address).is_some_and(|(path, _)| *path == last.path));
         let mut due: Vec<_> = connected.keys().copied().filter(|peer| !self.measured.contains_key(peer)).collect();
         if due.is_empty() && now >= self.repeat_at {
-            // The busiest peer loses most if its path has changed unnoticed.
+            // Overdue measurements come first, the oldest of them before the others. Then comes the peer to which most
+            // was sent, because it loses most if its path has changed unnoticed.
             let most_urgent = self.measured.iter().max_by_key(|(address, last)| {
                 let age = now.since(last.at);
                 let overdue_age = if age >= MAX_AGE { age } else { Duration::ZERO };
@@ -210,6 +214,7 @@ mod tests {
         peers.insert(c, (Path { via: Some("server".to_owned()), ..path.clone() }, 0));
         assert_eq!(schedule.due(&peers, Time::from_secs(102)), [c]);
 
+        // b gets all the traffic, so it is measured again, until the measurement of a is overdue.
         for (now, expected) in [(160, b), (220, b), (100 + MAX_AGE.as_secs(), a)] {
             peers.insert(b, (path.clone(), now * 1000));
             assert_eq!(schedule.due(&peers, Time::from_secs(now)), [expected]);

@@ -26,7 +26,7 @@ pub struct Peering {
     redirects: BTreeMap<WgKey, Redirect>,
 }
 
-/// The state of a peer whose addresses belong to a relay. Its own tunnel only shakes hands.
+/// The state of a peer whose addresses belong to a relay. Its own tunnel carries only handshakes.
 #[derive(Clone, Copy, Debug)]
 struct Redirect {
     relay: WgKey,
@@ -79,7 +79,8 @@ impl Peering {
         alone: bool,
         now: UnixTime,
     ) -> Difference {
-        // A change of a redirected peer is also one of its relay.
+        // It is enough to compare the touched peers, unless the keepalive has changed or there are redirects: a change
+        // of a redirected peer also changes its relay.
         let is_partial = self.compared == Some(keepalive) && (self.redirects.is_empty() || self.touched.is_empty());
         let keys = is_partial.then(|| self.touched.clone());
 
@@ -99,11 +100,12 @@ impl Peering {
             }
         }
 
-        let back: BTreeSet<WgKey> = operations.iter().filter_map(added).collect();
+        // Holds back the removal of a peer that gossip may yet show, unless the peer is only replaced, or is excluded.
+        let added_again: BTreeSet<WgKey> = operations.iter().filter_map(added).collect();
         operations.retain(|operation| match operation {
             Operation::Remove(key) => {
                 let may_appear = alone || roster.awaits(key);
-                back.contains(key) || !may_appear || roster.shuts_out(key)
+                added_again.contains(key) || !may_appear || roster.shuts_out(key)
             }
             Operation::Add(_) | Operation::Update { .. } => true,
         });
@@ -115,7 +117,7 @@ impl Peering {
     /// endpoints, with these endpoints.
     pub fn done(&mut self, difference: Difference) -> Vec<(WgKey, Vec<SocketAddr>)> {
         let Difference { mut selector, keepalive, keys, complete, .. } = difference;
-        let asked = selector.take_due_probes();
+        let due_probes = selector.take_due_probes();
         match keys {
             Some(keys) => self.selector.merge_subset(&keys, selector),
             None => self.selector = selector,
@@ -123,7 +125,7 @@ impl Peering {
         self.touched.clear();
         self.redirects.values_mut().for_each(|redirect| redirect.needs_reset = false);
         self.compared = complete.then_some(keepalive);
-        asked
+        due_probes
     }
 
     /// Records that a peer answered a probe at this endpoint. With `follows`, even a live session moves there.
@@ -162,7 +164,7 @@ impl Peering {
         self.redirects.contains_key(key)
     }
 
-    /// Moves the addresses of each redirected peer to its relay, and takes its endpoint out of the selector's hands.
+    /// Moves the addresses of each redirected peer to its relay, and tells the selector not to choose its endpoint.
     fn apply_redirects(&self, desired: &mut [PeerSpec], selector: &mut EndpointSelector) {
         selector.steer(self.redirects.iter().map(|(key, redirect)| (*key, redirect.needs_reset)).collect());
         for (key, redirect) in &self.redirects {

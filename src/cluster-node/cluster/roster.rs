@@ -28,6 +28,7 @@ pub struct Roster {
     local: LocalNode,
     verified: BTreeMap<String, Verified>,
     refused: BTreeMap<String, Refusal>,
+    /// The generation of each node's last accepted record.
     newest: HashMap<NodeId, u64>,
     /// For each node whose record in gossip is older than one that was seen: since when.
     stale_since: BTreeMap<NodeId, Time>,
@@ -112,7 +113,7 @@ impl Roster {
     }
 
     /// Replaces this node's record and keys. If verification depends on the change, the next [`Roster::update`] checks
-    /// all members again. It does not depend on this node's endpoints, nor on whether it is settled.
+    /// all members again. Verification does not depend on this node's endpoints, nor on whether this node is settled.
     pub fn renew(&mut self, local: LocalNode) {
         if !self.local.verifies_like(&local) {
             self.cached.clear();
@@ -134,8 +135,8 @@ impl Roster {
     /// restored, and a node of an earlier version cannot be told to renew its record.
     pub fn update(&mut self, members: &[Member], now: Time) -> Vec<Delta> {
         // The grace period begins with the first other member: before that, gossip has not found the cluster.
-        let others = members.iter().any(|member| member.name != self.local.record.name);
-        if others {
+        let has_others = members.iter().any(|member| member.name != self.local.record.name);
+        if has_others {
             let began = *self.began.get_or_insert(now);
             if now.since(began) >= GRACE {
                 self.inherited.clear();
@@ -144,8 +145,8 @@ impl Roster {
 
         self.forget_reaped_ephemerals(members);
         let (mut candidates, mut refused) = self.verify_each(members, now);
-        let contests = |name: &str| matches!(refused.get(name), Some(Refusal::OwnAddress { .. }));
-        let rivals = members.iter().filter(|member| contests(&member.name));
+        let claims_own_address = |name: &str| matches!(refused.get(name), Some(Refusal::OwnAddress { .. }));
+        let rivals = members.iter().filter(|member| claims_own_address(&member.name));
         self.rivals = rivals
             .filter_map(|member| Record::decode(&member.name, &member.tags, &self.local.keyring).ok())
             .map(|record| Rival { node_id: record.node_id, settled: record.settled })
@@ -239,19 +240,21 @@ impl Roster {
             .collect();
         // Sorted by id. Of several members with one id, the one that may keep it comes first.
         contested.sort_by_cached_key(|peer| {
-            let all = !without_first.contains(&peer.record().node_id);
+            let all_announce_first = !without_first.contains(&peer.record().node_id);
             let record = peer.record();
-            let (rank, age) = self.precedence(peer, all);
+            let (rank, age) = self.precedence(peer, all_announce_first);
             (record.node_id.clone(), rank, age, record.name.clone())
         });
 
-        let had = if keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
-        let holders: HashMap<WgKey, &Record> = contested
+        // A shared key stays with the member that is already a peer with this id and key.
+        let known_peers = if keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
+        let key_holders: HashMap<WgKey, &Record> = contested
             .iter()
-            .filter(|peer| had.contains_key(&identity(peer)))
+            .filter(|peer| known_peers.contains_key(&identity(peer)))
             .map(|peer| (peer.record().key, peer.record()))
             .collect();
 
+        // Carries over the start of the grace period for each peer that still shows an old record.
         let mut stale_since: BTreeMap<NodeId, Time> = BTreeMap::new();
         for (name, refusal) in &*refused {
             if let (Refusal::Older { .. }, Some(peer)) = (refusal, self.verified.get(name)) {
@@ -260,10 +263,11 @@ impl Roster {
             }
         }
 
+        // The contested ids and keys that are taken so far, each with the name of its member.
         let mut ids: HashMap<&NodeId, &str> = HashMap::new();
         let mut keys: HashMap<WgKey, &str> = HashMap::new();
         let mut claimants = Vec::with_capacity(candidates.len());
-        let contests = contested.len();
+        let contested_count = contested.len();
         for (at, candidate) in contested.into_iter().chain(others).enumerate() {
             let record = candidate.record();
             let id = &record.node_id;
@@ -271,18 +275,18 @@ impl Roster {
             let seen = self.newest.get(id).copied().unwrap_or(0);
             let since = self.stale_since.get(id).copied().unwrap_or(now);
 
-            let held = if let Some(by) = ids.get(id) {
+            let conflict = if let Some(by) = ids.get(id) {
                 Some(Refusal::IdHeld(String::from(*by)))
             } else if record.generation < seen && now.since(since) < GRACE {
                 stale_since.insert(id.clone(), since);
                 Some(Refusal::Older { carries: record.generation, seen })
-            } else if let Some(holder) = holders.get(&record.key).filter(|holder| holder.node_id != *id) {
+            } else if let Some(holder) = key_holders.get(&record.key).filter(|holder| holder.node_id != *id) {
                 Some(Refusal::KeyHeld(holder.name.clone()))
             } else {
                 keys.get(&record.key).map(|by| Refusal::KeyHeld(String::from(*by)))
             };
 
-            if let Some(refusal) = held {
+            if let Some(refusal) = conflict {
                 refused.entry(name.to_owned()).or_insert(refusal);
                 continue;
             }
@@ -290,7 +294,7 @@ impl Roster {
             if seen != record.generation {
                 self.newest.insert(id.clone(), record.generation);
             }
-            if at < contests {
+            if at < contested_count {
                 ids.insert(id, name);
                 keys.insert(record.key, name);
             }
@@ -376,18 +380,19 @@ impl Roster {
     }
 
     /// The sort key of a member among those with the same node id: the smallest one keeps the id.
-    /// `all`: see [`Record::origin`].
-    fn precedence(&self, peer: &Verified, all: bool) -> (IdClaim, u64) {
+    /// `all_announce_first`: see [`Record::origin`].
+    fn precedence(&self, peer: &Verified, all_announce_first: bool) -> (IdClaim, u64) {
         let record = peer.record();
-        let had = self.verified.get(&record.name).is_some_and(|old| old.record().node_id == record.node_id);
+        let is_peer = self.verified.get(&record.name).is_some_and(|old| old.record().node_id == record.node_id);
         if peer.status() != Status::Alive {
+            // The newest record gets the smallest key.
             (IdClaim::NotAlive, u64::MAX - record.generation)
         } else if record.settled {
-            (IdClaim::Settled, record.origin(all))
-        } else if had {
-            (IdClaim::Peer, record.origin(all))
+            (IdClaim::Settled, record.origin(all_announce_first))
+        } else if is_peer {
+            (IdClaim::Peer, record.origin(all_announce_first))
         } else {
-            (IdClaim::Alive, record.origin(all))
+            (IdClaim::Alive, record.origin(all_announce_first))
         }
     }
 
@@ -405,28 +410,30 @@ impl Roster {
         refused: &BTreeMap<String, Refusal>,
         now: Time,
     ) -> Vec<Verified> {
-        let proven: HashSet<&str> = candidates.iter().map(|peer| peer.record().name.as_str()).collect();
-        if self.missing.is_empty() && self.verified.keys().all(|name| proven.contains(name.as_str())) {
+        let valid_names: HashSet<&str> = candidates.iter().map(|peer| peer.record().name.as_str()).collect();
+        if self.missing.is_empty() && self.verified.keys().all(|name| valid_names.contains(name.as_str())) {
             return Vec::new();
         }
 
         let shown: HashMap<&str, Status> = members.iter().map(|member| (member.name.as_str(), member.status)).collect();
-        let lost = |name: &str| match shown.get(name) {
+        // The status of a peer that gossip no longer shows, or shows with an invalid record; `None` for any other.
+        let status_if_lost = |name: &str| match shown.get(name) {
             None => Some(Status::Unknown),
             Some(status) => {
                 let is_invalid = matches!(
                     refused.get(name),
                     Some(Refusal::Record(_) | Refusal::NoCommonKey(_) | Refusal::Older { .. })
                 );
-                (is_invalid && !proven.contains(name)).then_some(*status)
+                (is_invalid && !valid_names.contains(name)).then_some(*status)
             }
         };
 
         let is_stale = |name: &str| matches!(refused.get(name), Some(Refusal::Older { .. }));
-        self.missing.retain(|name, _| lost(name).is_some() && !is_stale(name) && self.verified.contains_key(name));
-        let lost = self.verified.iter().filter_map(|(name, peer)| Some((name, peer, lost(name)?)));
-        let mut within = |name: &str| now.since(*self.missing.entry(name.to_owned()).or_insert(now)) < GRACE;
-        lost.filter(|(name, ..)| is_stale(name) || within(name))
+        self.missing
+            .retain(|name, _| status_if_lost(name).is_some() && !is_stale(name) && self.verified.contains_key(name));
+        let lost = self.verified.iter().filter_map(|(name, peer)| Some((name, peer, status_if_lost(name)?)));
+        let mut is_within_grace = |name: &str| now.since(*self.missing.entry(name.to_owned()).or_insert(now)) < GRACE;
+        lost.filter(|(name, ..)| is_stale(name) || is_within_grace(name))
             .map(|(_, peer, status)| peer.with_status(status))
             .collect()
     }
@@ -439,11 +446,11 @@ impl Roster {
     /// For each address, the node that keeps it: the rank of its claim, and its name. `claimants` are sorted by id, so
     /// that the smaller id wins if the ranks are equal.
     fn holders<'a>(&self, claimants: &[&'a Verified]) -> BTreeMap<Ipv4Addr, (AddressClaim, &'a str)> {
-        let had = if claimants.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
+        let known_peers = if claimants.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
         let mut holders: BTreeMap<Ipv4Addr, (AddressClaim, &str)> = BTreeMap::new();
         for claimant in claimants {
             let record = claimant.record();
-            let rank = if had.get(&identity(claimant)) == Some(&record.address) {
+            let rank = if known_peers.get(&identity(claimant)) == Some(&record.address) {
                 AddressClaim::Peer
             } else if self.inherited.get(&record.key) == Some(&record.address) {
                 AddressClaim::Inherited
@@ -512,8 +519,8 @@ impl Roster {
         let held = self.verified.get(&shown.name)?.record();
         let carries = shown.generation;
         let seen = held.generation;
-        let recent = self.stale_since.get(&shown.node_id).is_none_or(|since| now.since(*since) < GRACE);
-        (shown.node_id == held.node_id && carries < seen && recent).then_some(Refusal::Older { carries, seen })
+        let is_within_grace = self.stale_since.get(&shown.node_id).is_none_or(|since| now.since(*since) < GRACE);
+        (shown.node_id == held.node_id && carries < seen && is_within_grace).then_some(Refusal::Older { carries, seen })
     }
 
     /// Compares the new peers and refusals with the last ones. Returns the changes, and adds the changed keys to
@@ -530,8 +537,10 @@ impl Roster {
             push_deltas(name, old, new, refused.contains_key(name), &mut deltas);
         }
 
-        let copy = |refused: &BTreeMap<String, Refusal>| refused.values().find_map(Refusal::original).cloned();
-        if let Some(original) = copy(refused).filter(|original| copy(&self.refused).as_ref() != Some(original)) {
+        let original_in = |refused: &BTreeMap<String, Refusal>| refused.values().find_map(Refusal::original).cloned();
+        if let Some(original) =
+            original_in(refused).filter(|original| original_in(&self.refused).as_ref() != Some(original))
+        {
             deltas.push(Delta::Copy(original));
         }
 
@@ -778,6 +787,7 @@ mod tests {
     fn a_signature_is_checked_once_until_this_node_judges_by_something_else() {
         let mut roster = Roster::new(local());
         let members = [joined(2, "node2")];
+        // Whether an update with this state of the node verifies the member again, and does not use the cached result.
         let mut checked = |local: LocalNode| {
             let before = roster.verified.get("node2").cloned();
             roster.renew(local);

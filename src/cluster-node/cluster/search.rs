@@ -23,11 +23,11 @@ const CLUSTER_JOIN_INTERVAL: Duration = Duration::from_secs(5);
 const SMALL_CLUSTER_NODES: usize = 8;
 const ROUND: Duration = Duration::from_secs(50);
 
-/// The addresses that the node `own` remembers: of the members that are `alive`, and of those that it has `known`
-/// before and that are lost. Members that are `gone` have left, and are forgotten.
+/// The addresses that the node `own` remembers: those of the members that are `alive`, and those among the `known`
+/// addresses that are lost. Members that are `gone` have left, and are forgotten.
 ///
-/// The choice depends on the node's name: if all nodes remembered the same 16 hosts, the cluster would depend on these.
-/// Of the lost nodes, those that answered last come first.
+/// The choice depends on the node's name: if all nodes remembered the same 16 hosts, the cluster would depend on those
+/// hosts. Of the lost nodes, those that answered last come first.
 pub fn remembered(own: &str, mut alive: Vec<String>, known: &[String], gone: &BTreeSet<String>) -> Vec<String> {
     alive.sort_by_cached_key(|address| hash(own, address));
     let mut lost: Vec<String> =
@@ -50,10 +50,11 @@ const REFUSALS_BEFORE_BACKOFF: u32 = 3;
 const MIN_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 
-/// The maximum backoff if this node is alone: its status shows the reason only for two minutes after each try.
+/// The maximum backoff if this node is alone: its status shows the reason for a refusal only for two minutes after each
+/// try, so the tries must be more frequent than that.
 const MAX_BACKOFF_ALONE: Duration = Duration::from_secs(60);
 
-/// The pause between two tries of an address is the time for which it has been tried, divided by this.
+/// The pause between two tries of an address grows: it is the time between the first and the last try, divided by this.
 const AGE_PER_PAUSE: u64 = 20;
 /// The limit of that pause, unless many addresses are lost. A healed partition has to end within a minute.
 const MAX_PAUSE: Duration = Duration::from_secs(30);
@@ -61,7 +62,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// When each lost address was tried.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
-    /// The times of the first and of the last try.
+    /// For each address: the times of the first and of the last try.
     asked: BTreeMap<String, (Time, Time)>,
     /// Addresses at which a node answers but refuses every join, as one of another cluster does: the number of
     /// refusals, and the time of the last one.
@@ -119,6 +120,7 @@ impl Search {
     /// Forgets all refusals. It is called when this node's keys change: addresses that refused it may accept it now.
     pub fn clear_refusals(&mut self) {
         self.refused.clear();
+        // The pauses between the tries start from zero again, too.
         self.asked.values_mut().for_each(|(first, last)| *first = *last);
     }
 
@@ -132,7 +134,7 @@ impl Search {
         self.backoff_end(address, MAX_BACKOFF) <= now
     }
 
-    /// The addresses among `targets` that a node without any other has to try at `now`.
+    /// The addresses among `targets` that a node which is alone has to try at `now`.
     pub fn alone(&self, targets: &[String], now: Time) -> Vec<String> {
         targets.iter().filter(|address| self.backoff_end(address, MAX_BACKOFF_ALONE) <= now).cloned().collect()
     }
@@ -147,6 +149,7 @@ impl Search {
     fn backoff_end(&self, address: &str, max: Duration) -> Time {
         match self.refused.get(address) {
             Some((refusals, last)) if *refusals >= REFUSALS_BEFORE_BACKOFF => {
+                // The factor is 2 to the power of the further refusals.
                 let doubled = 1_u64.checked_shl(refusals - REFUSALS_BEFORE_BACKOFF).unwrap_or(u64::MAX);
                 *last + times(MIN_BACKOFF, doubled).min(max)
             }
@@ -213,7 +216,7 @@ mod tests {
         assert!(known.len() > 40, "all of them remember only {}", known.len());
     }
 
-    /// The addresses that this many nodes try within a minute, with the times.
+    /// The addresses that this many nodes try within a minute, each with the index of the node that tries it.
     fn asked(nodes: usize, lost: &[String]) -> Vec<(usize, String)> {
         let mut searches = vec![Search::default(); nodes];
         let mut asked = Vec::new();

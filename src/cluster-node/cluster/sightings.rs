@@ -20,17 +20,17 @@ const STORE_INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Sightings {
     members: BTreeMap<NodeId, Sighting>,
-    /// The key that this node shared with these members. `None` while `membership.json` is damaged, so that the owner
-    /// can end that state by removing the file.
+    /// The key that this node shared with these members. While it is set, a missing `membership.json` counts as
+    /// damaged. It is `None` while that file is damaged, so that the owner can end that state by removing the file.
     #[serde(default)]
     key: Option<Fingerprint>,
-    /// The most recently seen comes first.
+    /// The missing members, the most recently seen first.
     #[serde(skip)]
     missing: Vec<Missing>,
     /// The other members with this node's name.
     #[serde(skip)]
     predecessors: Vec<NodeId>,
-    /// When an update last asked to be stored.
+    /// When [`Sightings::update`] last told its caller to store the result.
     #[serde(skip)]
     stored_at: UnixTime,
 }
@@ -86,6 +86,7 @@ impl Sightings {
 
         let ledger = membership.ledger();
         let count = self.members.len();
+        // Former members that a change of the key has left out are still tracked, if this node has tracked them before.
         let left_out = Vec::from_iter(membership.left_out().filter(|join| self.members.contains_key(&join.node)));
         self.members.retain(|node, _| ledger.is_member(node) || left_out.iter().any(|join| join.node == *node));
         let mut has_changed = self.members.len() != count;
@@ -149,6 +150,7 @@ impl Sightings {
         has_changed |= self.key != key;
         self.key = key;
 
+        // The most recently seen first, then by name. Of several entries with one name, the first stays.
         self.missing.sort_by(|one, other| (other.last_seen, &one.name).cmp(&(one.last_seen, &other.name)));
         let mut names = BTreeSet::new();
         self.missing.retain(|member| names.insert(member.name.clone()));
@@ -160,7 +162,8 @@ impl Sightings {
         is_due
     }
 
-    /// The missing members, the most recently seen first. Of several identities with one name, only the last counts.
+    /// The missing members, the most recently seen first. Of several identities with one name, only the most recently
+    /// seen is listed.
     pub fn missing(&self) -> &[Missing] {
         &self.missing
     }

@@ -22,7 +22,7 @@ pub const MAX_DATAGRAM_BYTES: usize = 4096;
 const MAX_PROBLEM_CHARS: usize = 600;
 const MAX_STARTING_CHARS: usize = 250;
 const MAX_VERSION_CHARS: usize = 64;
-/// What stands for the warnings that do not fit into a datagram.
+/// The text that replaces the warnings which do not fit into a datagram.
 const MORE_WARNINGS: &str = "'node-agent status' on a server has more warnings";
 
 const REQUEST: [u8; 4] = *b"SUM?";
@@ -66,7 +66,8 @@ pub struct Summary {
     /// Its cluster.yaml; `None` if its version has no such file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<SharedConfig>,
-    /// The messages of its findings about etcd, nodes, ports and budgets, under their released key.
+    /// The messages of its findings about etcd, nodes, ports and budgets, under the JSON key that earlier releases
+    /// read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Its findings.
@@ -206,7 +207,8 @@ impl Summary {
     }
 }
 
-/// The request that the socket `from` sends to the node at `to`. It is invalid between any other two.
+/// The request that the socket `from` sends to the node at `to`. Its MAC covers both addresses, so it is invalid for
+/// any other sender or receiver.
 pub fn request(keyring: &Keyring, from: SocketAddrV4, to: Ipv4Addr, nonce: Nonce) -> Vec<u8> {
     [&REQUEST[..], &nonce, &keyring.tag(&authenticated(from, to, nonce))].concat()
 }
@@ -222,7 +224,8 @@ fn authenticated(from: SocketAddrV4, to: Ipv4Addr, nonce: Nonce) -> Vec<u8> {
     [LABEL, &from.ip().octets(), &from.port().to_be_bytes(), &to.octets(), &nonce].concat()
 }
 
-/// The reply to the request with `nonce`. Another one follows unless it `is_final`.
+/// The reply to the request with `nonce`. Unless `is_final` is set, another reply follows. A summary that is too large
+/// loses its last findings, and then its last warnings.
 pub fn reply(nonce: Nonce, is_final: bool, summary: &Summary) -> Vec<u8> {
     let mut summary = summary.clone().sanitized();
     loop {
@@ -236,6 +239,7 @@ pub fn reply(nonce: Nonce, is_final: bool, summary: &Summary) -> Vec<u8> {
             *summary.more_findings.get_or_insert(0) += 1;
             continue;
         }
+        // Each round replaces one more warning by the notice.
         summary.warnings.retain(|text| text != MORE_WARNINGS);
         let Some(last) = summary.warnings.last_mut() else { return datagram };
         MORE_WARNINGS.clone_into(last);

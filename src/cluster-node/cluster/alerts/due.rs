@@ -1,4 +1,4 @@
-//! Chooses the items of the next post, so that the findings of one cause share it.
+//! Chooses the items of the next post, so that findings with the same cause go into the same post.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use findings::Kind;
 
 /// What the owner has to be told, the faults first.
 pub(super) fn items(journal: &Journal, after: Duration) -> Vec<Item> {
-    // After a power cut the machines come back one by one, and each has had no shutdown.
+    // After a power cut the machines come back one by one, and each reports a crash. These reports wait while the
+    // outage of another member is not yet posted, so that they share one post.
     let awaits_member = journal.faults().any(|(it, entry)| is_outage(&it.kind) && entry.is_present && !entry.is_open());
     let is_deferred = |subject: &Subject| subject.kind == Kind::Crash && awaits_member;
     let due = select(journal, |subject, entry| if is_deferred(subject) { None } else { entry.news(subject, after) });
@@ -53,11 +54,11 @@ fn select(journal: &Journal, news_of: impl Fn(&Subject, &Entry) -> Option<News>)
 fn min_duration(due: &Item, other: &Subject, after: Duration) -> Option<Duration> {
     let stops_pods = is_outage(&due.subject.kind) || due.subject.kind == Kind::K3s;
     if stops_pods && other.kind.is_of_kubernetes() {
-        // The state of one round may be an ordinary deployment.
+        // The fault must still last a little: seen in only one round, it may be an ordinary deployment.
         return Some(divided(after, 10));
     }
 
-    // A node whose k3s merely restarts may be down for two rounds.
+    // Related faults must last half of `after`, because a node whose k3s merely restarts may be down for two rounds.
     let is_related = other.node == due.subject.node
         || (stops_pods && other.kind == Kind::K3s)
         || (due.subject.kind.is_of_kubernetes() && is_outage(&other.kind));

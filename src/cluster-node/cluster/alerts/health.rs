@@ -20,10 +20,10 @@ pub struct Health {
     /// What its owner should hear of, the errors first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
-    /// The number of findings, if some of them went ahead in datagrams of their own.
+    /// The total number of findings, if some of them were sent before this answer, in separate datagrams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub total: Option<usize>,
-    /// Whether findings may be missing. The lack of one is then no recovery.
+    /// Whether findings may be missing. The absence of a finding then does not show that its fault has ended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
     /// The kinds for which it has inspected Kubernetes; `None` if it has no k3s.
@@ -36,7 +36,8 @@ impl Health {
     pub fn new(all: &Findings, mut inspected: Option<Vec<Kind>>) -> Health {
         let problem = all.problem().map(|problem| problem.chars().take(MAX_PROBLEM_CHARS).collect());
 
-        // A finding that is dropped for the limit has not ended.
+        // A finding beyond the limit is dropped, and must not look as if it had ended. So its kind counts as not
+        // inspected, or the whole answer as partial.
         let mut is_partial = all.is_partial();
         for Finding { kind, .. } in all.iter().filter(|it| it.severity > Severity::Note).skip(MAX_FINDINGS) {
             if let Some(kinds) = &mut inspected {
@@ -73,7 +74,7 @@ impl Health {
         Health { is_partial: self.is_partial || self.findings.len() != total, ..self }
     }
 
-    /// Its findings, with one for the problem of an older node.
+    /// All findings of the node. An older node reports only a `problem`, which becomes a finding here.
     pub(super) fn all(&self) -> impl Iterator<Item = Finding> {
         let has_error = self.findings.iter().any(Finding::is_error);
         let legacy = match &self.problem {
@@ -86,6 +87,7 @@ impl Health {
     }
 }
 
+/// The findings that can cause a post: warnings and errors, up to [`MAX_FINDINGS`].
 fn posted(all: &[Finding]) -> Vec<Finding> {
     all.iter().filter(|it| it.severity > Severity::Note).take(MAX_FINDINGS).cloned().map(Finding::sanitized).collect()
 }

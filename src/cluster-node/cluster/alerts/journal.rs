@@ -1,10 +1,10 @@
 //! What has been seen, for how long, and what the owner has been told. The nodes with a URL replicate and store it.
 //!
-//! Of two entries for one subject the one with more posts wins, and then the later one. So the halves of a partition
-//! agree afterwards, and neither loses a recovery that it owes.
+//! Of two entries for one subject the one with more posts wins, and with equal posts the later one. So the halves of a
+//! partition agree afterwards, and neither half forgets a posted fault whose recovery it has yet to post.
 //!
-//! The mutes and the time since the last reminder are entries too. They have the form of events that were told, so nodes
-//! of 0.2.0 replicate them, and post nothing.
+//! The mutes and the time since the last reminder are entries too. They have the form of events that were already
+//! posted, so nodes of 0.2.0 replicate them, and post nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use findings::{Finding, Kind, MAX_KEY_CHARS, short_key};
 const FORMAT: u32 = 1;
 /// Beyond this number, the entries that have been settled for the longest time are dropped.
 pub const MAX_ENTRIES: usize = 1024;
-/// What the start of a fault adds to [`Entry::flaps`]. A planned one adds half of it.
+/// What the start of a fault adds to [`Entry::flaps`]. An orderly shutdown adds half as much.
 pub(super) const FLAP_WEIGHT: u8 = 2;
 /// A fault whose [`Entry::flaps`] reach this sum is reported as flapping, however short each occurrence is.
 const FLAPPING_WEIGHT: u8 = 4 * FLAP_WEIGHT;
@@ -29,7 +29,8 @@ const CALM_FACTOR: u32 = 3;
 const RELAPSE_FACTOR: u32 = 6;
 /// Nodes of 0.2.0 cut the text of an entry here. A longer one would make the journals differ for ever.
 const MAX_TEXT_CHARS: usize = 300;
-/// The open faults are listed again after this time, which is entered in steps.
+/// The open faults are posted again after this time. The journal records the elapsed time in steps of
+/// [`REMINDER_STEP`].
 const REMINDER_INTERVAL: Duration = Duration::from_hours(24);
 const REMINDER_STEP: Duration = Duration::from_mins(15);
 /// The text of a member that is missing after an orderly shutdown, as in the journals of all versions.
@@ -56,7 +57,8 @@ impl Subject {
         short_key(&id).replace(|letter| !is_id_letter(letter), "_")
     }
 
-    /// The id that mutes its fault with this text. A shutdown has a separate id, so that a death is still posted.
+    /// The id that mutes this subject's fault, whose text is `text`. A shutdown has a separate id, so that a node whose
+    /// shutdowns are muted is still reported when it fails.
     pub(super) fn id_for(&self, text: &str) -> String {
         if self.kind == Kind::Missing && text.starts_with(SHUT_DOWN) { self.shutdown_id() } else { self.id() }
     }
@@ -65,11 +67,12 @@ impl Subject {
         Subject { key: "shutdown".to_owned(), ..self.clone() }.id()
     }
 
-    /// Whether one of these muted ids covers its fault with this text.
+    /// Whether one of the muted `ids` covers this subject's fault, whose text is `text`.
     pub(super) fn is_muted(&self, text: &str, ids: &BTreeSet<String>) -> bool {
         !ids.is_empty() && (ids.contains(&self.id()) || ids.contains(&self.id_for(text)))
     }
 
+    /// The subject of an entry that is no finding: a mute, or the reminder.
     fn of_journal(kind: &str, key: &str) -> Subject {
         Subject { kind: Kind::Other(kind.to_owned()), node: String::new(), key: short_key(key) }
     }
@@ -103,7 +106,7 @@ pub struct Entry {
     /// How long it has been there, or absent. It stops growing when that no longer matters.
     #[serde(rename = "for_ms", with = "base::time::millis")]
     pub(super) lasted: Duration,
-    /// The weights of its recent starts.
+    /// The sum of the weights of its recent starts, see [`FLAP_WEIGHT`].
     pub(super) flaps: u8,
     /// The node that has it.
     pub(super) node: String,
@@ -146,6 +149,7 @@ impl Entry {
         Entry { is_event: true, node: node.to_owned(), text: short(text, MAX_TEXT_CHARS), ..Entry::default() }
     }
 
+    /// Whether the fault was posted, and its recovery was not.
     pub(super) fn is_open(&self) -> bool {
         !self.is_event && self.posts % 2 == 1
     }
@@ -155,7 +159,7 @@ impl Entry {
         if self.is_event { self.posts > 0 } else { !self.is_open() && !self.is_present && self.text.is_empty() }
     }
 
-    /// The fault is there. `weight` counts if it has just begun.
+    /// Records a round in which the fault is present. If the fault has just begun, `weight` is added to its flaps.
     pub(super) fn see(&mut self, node: &str, text: &str, weight: u8, elapsed: Duration, after: Duration) {
         if self.is_present {
             self.lasted = self.lasted.saturating_add(elapsed);
@@ -178,7 +182,7 @@ impl Entry {
         }
     }
 
-    /// The fault is not there.
+    /// Records a round in which the fault is absent.
     pub(super) fn miss(&mut self, elapsed: Duration, after: Duration) {
         let was_present = std::mem::take(&mut self.is_present);
         self.lasted = if was_present {
@@ -191,8 +195,8 @@ impl Entry {
         }
     }
 
-    /// No node was able to check for the fault. An unreported fault loses `elapsed` of its duration, so that no stale
-    /// fault is posted.
+    /// Records a round in which no node was able to check for the fault. An unreported fault loses `elapsed` of its
+    /// duration, so that no stale fault is posted.
     pub(super) fn mark_unchecked(&mut self, elapsed: Duration, after: Duration) {
         if self.is_open() {
             return;
@@ -201,7 +205,7 @@ impl Entry {
         if self.is_present && !self.lasted.is_zero() {
             self.lasted = self.lasted.min(after).saturating_sub(elapsed);
         } else if self.is_present {
-            // If it is seen again, that is no new start.
+            // Takes back the weight of this start, so that it is not counted twice if the fault is seen again.
             self.is_present = false;
             self.flaps = self.flaps.saturating_sub(FLAP_WEIGHT);
         } else {
@@ -222,10 +226,11 @@ impl Entry {
             || old.is_none_or(|old| *self != Entry { version: self.version, lasted: self.lasted, ..old.clone() })
     }
 
-    /// What the owner has to be told if faults count after `after`.
+    /// What is due to be posted about this entry. `after` is how long a fault must last before it is posted.
     pub(super) fn news(&self, subject: &Subject, after: Duration) -> Option<News> {
+        // How long the fault must be absent before its recovery is posted. That is longer if it has returned before.
         let hold = if self.flaps > FLAP_WEIGHT { after.saturating_mul(RELAPSE_FACTOR) } else { after };
-        // The pause between two checks of a disk has delayed its fault already.
+        // A SMART fault is posted at once: the pause between two checks of a disk has delayed it already.
         let is_urgent = subject.kind == Kind::Smart;
         match (self.is_open(), self.is_present) {
             _ if self.is_event => (self.posts == 0).then_some(News::Event),
@@ -268,7 +273,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// A journal of another format is dropped, which at worst repeats an alert.
+    /// Loads the stored journal. One of another format is dropped, which at worst repeats an alert.
     pub(super) fn load(stored: Option<Stored>) -> Journal {
         let mut journal = Journal::default();
         if let Some(stored) = stored
@@ -296,7 +301,8 @@ impl Journal {
         changed.filter_map(|subject| self.entries.get(&subject).cloned().map(|entry| (subject, entry))).collect()
     }
 
-    /// Equal on two nodes if their entries are. It ignores their order, which a later version with more kinds changes.
+    /// A digest that is equal on two nodes if their entries are. It does not depend on the order of the entries,
+    /// because a later version with more kinds sorts them differently.
     pub(super) fn digest(&self) -> u32 {
         self.digest
     }
@@ -334,6 +340,7 @@ impl Journal {
     pub(super) fn merge(&mut self, mut offered: Vec<(Subject, Entry)>) {
         offered.retain(|(subject, entry)| self.entries.get(subject) != Some(entry));
         for (Subject { kind, node, key }, entry) in offered {
+            // The texts come from another node, so they are sanitized like those of a finding.
             let Finding { kind, key, .. } = Finding::note(kind, key, "", "").sanitized();
             let subject = Subject { kind, node: short(&node, MAX_KEY_CHARS), key };
             let entry =
@@ -401,8 +408,8 @@ impl Journal {
         }
 
         self.unentered = self.unentered.saturating_add(elapsed);
-        let lacking = REMINDER_INTERVAL.saturating_sub(self.since_reminder());
-        if self.unentered >= REMINDER_STEP.min(lacking) {
+        let until_reminder = REMINDER_INTERVAL.saturating_sub(self.since_reminder());
+        if self.unentered >= REMINDER_STEP.min(until_reminder) {
             let elapsed = std::mem::take(&mut self.unentered);
             self.update(&Subject::of_journal(REMINDER, ""), |entry| {
                 let lasted = entry.lasted.saturating_add(elapsed).min(REMINDER_INTERVAL);
@@ -415,7 +422,7 @@ impl Journal {
         }
     }
 
-    /// Another node counts the time from now on.
+    /// Drops the time that is not yet in the reminder's entry, because another node counts it from now on.
     pub(super) fn stop_aging(&mut self) {
         self.unentered = Duration::ZERO;
     }

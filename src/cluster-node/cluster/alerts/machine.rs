@@ -18,14 +18,17 @@ use crate::summary::Summary;
 use base::Time;
 use findings::{Finding, Kind};
 
-/// How often a member is polled in one round, and the pause between those polls as a part of the interval.
+/// A member is polled up to this many times in one round. The pause between two polls is the interval divided by
+/// [`POLLS_PER_INTERVAL`].
 const MAX_POLLS: u8 = 3;
 const POLLS_PER_INTERVAL: u64 = 8;
-/// The nodes take over in the order of their names, this part of the interval apart, so that the first stops the rest.
+/// The nodes take over in the order of their names, so that the polls of the first one stop the others. The gap between
+/// two nodes is the interval divided by this.
 const TURNS_PER_INTERVAL: u64 = 60;
 /// The longest gap between two rounds that a fault is assumed to have outlasted, in intervals.
 const MAX_GAP_ROUNDS: u64 = 4;
-/// A post ends earlier by itself, unless the node's disk hangs.
+/// The time after which a post that is still running causes a handover. A post normally ends earlier, unless the node's
+/// disk hangs.
 const POST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What happens to a node.
@@ -65,11 +68,12 @@ pub enum Action {
     Store(Stored),
 }
 
-/// Another node with a URL.
+/// Another node with a URL, which reports this node's absence if the two lose contact.
 #[derive(Debug)]
 struct Witness {
     name: String,
-    /// Whether it was the sender. If all nodes lose their tunnels, this flag ensures that one of them still posts.
+    /// Whether it was the sender. If all nodes lose their tunnels, the nodes whose witness was the sender stay silent,
+    /// and that sender posts.
     was_sender: bool,
 }
 
@@ -77,7 +81,7 @@ struct Witness {
 #[derive(Debug)]
 struct Election {
     sender: Option<String>,
-    /// The highest term that this node has heard of.
+    /// The highest term that this node has heard of. The term grows with each change of the sender.
     term: u64,
     /// What another sender has last said about itself.
     delivery: Delivery,
@@ -198,7 +202,8 @@ impl Alerts {
             Event::Message(from, message) => self.receive(now, from, message),
             Event::Inspected(health) => self.answer(now, &health),
             Event::Summary(from, summary) if self.is_sender() && !self.rounds.answers.contains_key(&from) => {
-                // Every version that answers polls has `config`, so such a node is only slow.
+                // Every version that answers polls also sends `config`. So a node with `config` is only slow, and one
+                // without is older.
                 if summary.config.is_none() {
                     self.rounds.older.insert(from.clone());
                 }
@@ -231,10 +236,13 @@ impl Alerts {
     }
 
     fn set_view(&mut self, now: Time, view: Option<View>) {
+        // A witness that is gone cannot report this node.
         let presence = |name: &String| Some(view.as_ref()?.members.get(name)?.presence);
         self.election
             .witness
             .take_if(|it| view.is_some() && !matches!(presence(&it.name), Some(Presence::Alive | Presence::Unknown)));
+
+        // While its gossip is silent, this node keeps a view only if no other node would report it.
         let reports_itself = self.settings.has_url && self.election.witness.is_none();
         let view = view.filter(|view| !view.is_blind || reports_itself);
 
@@ -242,6 +250,7 @@ impl Alerts {
         // A cluster that this node has just joined may have a sender.
         let has_joined = count(&self.view) == Some(1) && count(&view) > Some(1);
         let old_view = std::mem::replace(&mut self.view, view);
+        // A blind view that has just become a full one counts as a new view.
         let had_view = old_view.is_some_and(|old| !old.is_blind || self.is_blind());
 
         let presence = |name: &String| Some(self.view.as_ref()?.members.get(name)?.presence);
@@ -287,7 +296,10 @@ impl Alerts {
     fn receive(&mut self, now: Time, from: String, message: Message) {
         match message {
             Message::Poll(term, digest, delivery) => {
-                if !self.is_sender() || (term, &self.own) > (self.election.term, &from) {
+                // Of two senders, the one with the higher term wins, and with equal terms the one with the smaller
+                // name.
+                let yields = !self.is_sender() || (term, &self.own) > (self.election.term, &from);
+                if yields {
                     self.election.term = self.election.term.max(term);
                     self.election.delivery = delivery;
                     self.rounds.last_began = now;
@@ -303,7 +315,7 @@ impl Alerts {
                         Delivery::Paused(seconds) => self.posts.paused_until = now + requests::pause(seconds),
                     }
                 } else {
-                    // The other sender yields before it posts what this one has posted.
+                    // This poll makes the other sender yield before it repeats what this node has posted.
                     let poll = self.own_poll(now);
                     self.actions.push_back(Action::Send(from.clone(), poll));
                 }
@@ -378,7 +390,8 @@ impl Alerts {
         self.rounds.due = now + self.settings.interval();
         if !self.settings.has_url {
             self.election.sender = None;
-            // The missing member may be the one with the URL, and then only silence tells the owner.
+            // No heartbeat is sent while a member is missing. That member may be the one with the URL for alerts, and
+            // then only the lack of heartbeats tells the owner.
             if self.view.as_ref().is_some_and(|view| view.count(&[Presence::Left, Presence::Lost]) == 0) {
                 self.beat(now);
             }
@@ -450,7 +463,8 @@ impl Alerts {
         self.rounds.ahead.clear();
 
         let round = Round { own: &self.own, view, answers: &answers, elapsed, after };
-        // The former sender lives, and reports this node. If it does not, the end of the heartbeat tells the owner.
+        // No member answers this node. If the former sender is alive, it reports this node. Otherwise the lack of
+        // heartbeats tells the owner.
         if round.is_deaf() && self.election.witness.as_ref().is_some_and(|witness| witness.was_sender) {
             return;
         }
@@ -458,6 +472,7 @@ impl Alerts {
         self.spans.follow(now, &self.journal);
 
         let lost = view.count(&[Presence::Lost]);
+        // This node has lost at least half of the members, so the fault may be its own.
         let is_cut_off = lost >= view.count(&[Presence::Alive, Presence::Mute]);
         self.posts.reunion_at.take_if(|at| now >= *at && !is_cut_off);
         self.replicate();
@@ -486,7 +501,8 @@ impl Alerts {
                 return self.hand_over();
             }
 
-            // When the network of a node returns, its post gets through before its gossip has found the others.
+            // When the network of a node returns, its post gets through before its gossip has found the others. So it
+            // posts only that it was cut off, and not that the others are missing.
             let reports_missing = due
                 .iter()
                 .any(|item| item.subject.kind == Kind::Missing && matches!(item.news, News::Fault | News::Flapping));
@@ -524,7 +540,8 @@ impl Alerts {
                 self.posts.failure = Some(Failure { cause, at: now, count });
                 self.hand_over();
             }
-            // The limit is usually that of the house's address, so another node must not try.
+            // The service usually limits a public address, which the nodes of one site share. So there is no handover,
+            // and the other nodes are told to pause too.
             Outcome::Limited(seconds) => {
                 self.posts.failure = outcome.cause().map(|cause| Failure { cause, at: now, count });
                 self.posts.paused_until = now + requests::pause(seconds.max(1));
@@ -538,7 +555,8 @@ impl Alerts {
         }
     }
 
-    /// Asks the node whose posts have not failed for the longest time. This node stays the sender until that one polls.
+    /// Asks another node to become the sender: of those that are ready, the one whose last failed post is longest ago.
+    /// This node stays the sender until the other one polls.
     fn hand_over(&mut self) {
         if !self.is_sender() {
             return;
@@ -550,6 +568,7 @@ impl Alerts {
         }
     }
 
+    /// Sends a heartbeat, if one is due.
     fn beat(&mut self, now: Time) {
         if self.settings.has_heartbeat && self.heartbeats.is_due(now) {
             self.heartbeats.schedule_next(now, self.settings.interval());

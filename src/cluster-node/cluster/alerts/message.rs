@@ -14,7 +14,7 @@ use mesh::keyring::MAC_BYTES;
 
 /// The first bytes of a datagram.
 pub const PREFIX: [u8; 4] = *b"ALR1";
-/// Separates the MAC from all others.
+/// Separates this MAC from the others that are made with the cluster's key.
 const LABEL: &[u8] = b"clusteros-init alerts 1";
 const MAX_BODY_BYTES: usize = MAX_DATAGRAM_BYTES - PREFIX.len() - MAC_BYTES;
 
@@ -48,8 +48,9 @@ pub struct Standby {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Message {
-    /// The sender asks for an answer. It has the sender's term, which grows with each change of the sender, and the
-    /// digest of its journal. The fields have no names, because this is nearly all that a sender at rest sends.
+    /// The sender asks for an answer. The fields are the sender's term, which grows with each change of the sender, the
+    /// digest of its journal, and the state of its deliveries. They have no names, to keep the datagram small: polls
+    /// are nearly all that a sender at rest sends.
     Poll(u64, u32, Delivery),
     /// The answer to a poll.
     Answer(Health, Option<Standby>),
@@ -67,6 +68,7 @@ impl Message {
     /// The datagrams from the mesh address `from` to `to`. Entries and findings take as many as they need.
     pub fn datagrams(self, keyring: &Keyring, from: Ipv4Addr, to: Ipv4Addr) -> Vec<Vec<u8>> {
         let body = serde_json::to_vec(&self).unwrap_or_default();
+        // A message that is too large is split in halves, recursively. One that cannot be split is dropped.
         let parts = match self {
             _ if body.len() <= MAX_BODY_BYTES => {
                 return vec![[&PREFIX[..], &keyring.tag(&authenticated(from, to, &body)), &body].concat()];

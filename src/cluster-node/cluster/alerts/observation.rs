@@ -31,7 +31,8 @@ struct Seen<'a> {
 }
 
 impl Round<'_> {
-    /// Returns the whole messages of what was seen. The journal has only their beginnings.
+    /// Enters the round into the journal. Returns the full message of each finding that was seen, because the journal
+    /// stores only a shortened text.
     pub(super) fn record(&self, journal: &mut Journal) -> BTreeMap<Subject, String> {
         let muted = journal.settle_muted();
         let mut seen = self.findings(journal);
@@ -47,7 +48,7 @@ impl Round<'_> {
             journal.update(&subject, |entry| self.miss(&subject, entry));
         }
 
-        // Half of the journal stays for what is no longer seen.
+        // At most half of the journal is filled here. The rest is reserved for entries that are no longer seen.
         let mut messages = BTreeMap::new();
         for (subject, Seen { node, finding, weight, .. }) in seen.into_iter().take(MAX_ENTRIES / 2) {
             let message = if finding.is_error() { format!("{ERROR_PREFIX}{finding}") } else { finding.to_string() };
@@ -72,7 +73,8 @@ impl Round<'_> {
         messages
     }
 
-    /// Whether several living members are all silent. The fault is then the sender's, such as a lack of tunnels.
+    /// Whether several living members are all silent. The fault then lies with the sender, which may have no tunnels,
+    /// for example.
     pub(super) fn is_deaf(&self) -> bool {
         self.view.names(Presence::Alive).count() > 2 && self.answers.keys().all(|name| name == self.own)
     }
@@ -95,14 +97,16 @@ impl Round<'_> {
         let has_ended = match subject.kind {
             Kind::Missing => member.presence != Presence::Unknown,
             Kind::Unhealthy if member.presence == Presence::Mute => true,
-            // A sender of 0.2.0 has told of all errors of a node under this kind.
+            // A sender of 0.2.0 has posted every error of a node under this kind, so the fault ends when the node has
+            // none.
             Kind::Unhealthy if entry.is_open() && entry.text.starts_with(ERROR_PREFIX) => {
                 answer.is_some_and(|health| health.problem.is_none())
             }
             Kind::Unhealthy => answer.is_some(),
-            // The agent that has missed the servers may stay off.
+            // A k3s agent has reported that it reaches no server, and may stay off. Any inspection of Kubernetes shows
+            // that a server answers again.
             Kind::K3s if subject.node.is_empty() && self.has_inspected(&Kind::Kubernetes) => true,
-            // A node that still runs no pods has not recovered because the cause is another one now.
+            // The cause has changed, but the node still runs no pods, so it has not recovered.
             Kind::K3s if entry.is_open() && answer.is_some_and(Health::runs_no_pods) => {
                 entry.lasted = Duration::ZERO;
                 false
@@ -131,7 +135,8 @@ impl Round<'_> {
     }
 
     fn findings(&self, journal: &Journal) -> BTreeMap<Subject, Seen<'_>> {
-        // While nodes reboot in turn, the others may have a finding at each reboot.
+        // While nodes reboot in turn, the others may have a finding at each reboot. Such findings must not count as
+        // flapping.
         let is_in_flux = journal.faults().any(|(subject, entry)| {
             let is_steady = entry.is_open() && entry.is_present && entry.flaps <= FLAP_WEIGHT;
             subject.kind == Kind::Missing && !is_steady
@@ -210,7 +215,7 @@ impl Round<'_> {
         }
     }
 
-    /// Adds an event for each member and guest. Those that were there before alerts began count as told.
+    /// Adds an event for each member and guest. Those that were there before alerts began count as already posted.
     fn arrivals<'a>(&'a self, journal: &mut Journal, seen: &mut BTreeMap<Subject, Seen<'a>>) {
         let members = self.view.members.iter().filter(|(_, member)| !member.is_ephemeral);
         let knows_members =
@@ -221,7 +226,7 @@ impl Round<'_> {
         journal.update(&first_round(), mark_reported);
 
         let mut arrivals: Vec<(Kind, &String, &String)> = Vec::new();
-        // A node that is alone leaves its own arrival to the cluster that it may join.
+        // A node that is alone records no arrival for itself: the cluster that it may join will report it.
         if self.view.members.len() > 1 {
             arrivals.extend(members.map(|(name, member)| (Kind::NewMember, &member.id, name)));
         }

@@ -11,7 +11,8 @@ use findings::{Kind, title};
 
 /// Discord takes 2,000 characters, a section of Slack 3,000, and ntfy 4,096 bytes.
 pub const MAX_TEXT_BYTES: usize = 1900;
-/// The part of a text for whole lines, and the part that is kept for the count at its end.
+/// How many bytes of a post may be full lines, and how many are reserved for the final line that counts the omitted
+/// items.
 const MAX_LINES_BYTES: usize = 1400;
 const COUNT_BYTES: usize = 80;
 const MAX_NAME_CHARS: usize = 63;
@@ -106,7 +107,7 @@ fn signature(sender: &str) -> String {
 }
 
 fn line(item: &Item) -> String {
-    // Apps make a link of a URL even in plain text.
+    // Apps make a link of a URL even in plain text, so each URL is broken up.
     let text = printable(&item.text).replace("://", ":/ /");
     let title = title(text.strip_prefix(ERROR_PREFIX).unwrap_or(&text));
     let text = match item.news {
@@ -131,6 +132,7 @@ fn line(item: &Item) -> String {
     }
 }
 
+/// How long a fault has lasted, rounded: in seconds up to 90 s, in minutes up to 90 min, in hours up to two days.
 fn after(lasted: Duration) -> String {
     match lasted.as_secs() {
         secs @ ..90 => format!(" after {secs} s"),
@@ -165,7 +167,8 @@ pub fn body(location: &str, text: &str) -> (&'static str, String) {
     let is_below = |domains: [&str; 2]| domains.iter().any(|domain| host.ends_with(domain));
 
     let json = if is_below([".slack.com", ".slack-gov.com"]) {
-        // Slack's mentions and links are in angle brackets. Its entities for those could exceed the section's limit.
+        // Slack's mentions and links are in angle brackets. Escaping the brackets as HTML entities could exceed the
+        // section's limit, so similar characters replace them.
         let text = text.replace('<', "‹").replace('>', "›");
         let section = json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}});
         json!({"text": text.replace('&', "&amp;"), "mrkdwn": false, "blocks": [section]})

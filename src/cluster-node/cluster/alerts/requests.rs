@@ -7,7 +7,8 @@ use super::post::Outcome;
 use crate::span::{divided, times};
 use base::Time;
 
-/// In intervals: the longest backoff, the pause between heartbeats, and how long a failure is shown.
+/// These three count intervals of the rounds: the longest backoff after a failed post, the pause between heartbeats,
+/// and how long a failure is shown.
 const MAX_BACKOFF_ROUNDS: u64 = 4;
 const HEARTBEAT_ROUNDS: u64 = 5;
 const FAILURE_ROUNDS: u64 = 60;
@@ -56,7 +57,7 @@ impl Posts {
     pub fn is_ready(&self, now: Time, interval: Duration) -> bool {
         self.failure.as_ref().is_none_or(|failure| {
             let rounds = 2_u64.saturating_pow(failure.count - 1).min(MAX_BACKOFF_ROUNDS);
-            // Rounds are one interval apart, so half of one keeps a retry from just missing its round.
+            // Retries happen only at rounds. Half an interval of slack keeps a retry from just missing its round.
             now + divided(interval, 2) >= failure.at + times(interval, rounds)
         })
     }
@@ -80,6 +81,7 @@ impl Heartbeats {
     }
 
     pub fn schedule_next(&mut self, now: Time, interval: Duration) {
+        // Half an interval of slack keeps the heartbeat from just missing its round.
         self.due = now + times(interval, HEARTBEAT_ROUNDS) - divided(interval, 2);
     }
 

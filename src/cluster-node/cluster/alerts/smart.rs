@@ -29,9 +29,10 @@ pub fn is_virtual(product: &str) -> bool {
 #[serde(default)]
 pub struct FailingDisks {
     format: u32,
-    /// The model and the serial number, by the device.
+    /// The failing disks: the model and the serial number of each, by its device.
     disks: BTreeMap<String, String>,
-    /// The disks whose only fault is their temperature, with that in degrees Celsius.
+    /// The disks whose only fault is their temperature, by device: the model and the serial number, and the temperature
+    /// in degrees Celsius.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     warm: BTreeMap<String, (String, Option<i64>)>,
     /// The devices that are awake, and give no verdict.
@@ -55,6 +56,7 @@ impl FailingDisks {
                 (Some(false), _) => {
                     after.disks.insert(device, label);
                 }
+                // Without a verdict, a disk that was failing still counts as failing.
                 (None, Some(known)) => {
                     after.disks.insert(device, known.clone());
                 }

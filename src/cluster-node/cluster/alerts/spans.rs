@@ -1,5 +1,5 @@
-//! How long each fault has lasted. The journal must be equal on the nodes of all versions, so it cannot store that.
-//! A node that has restarted during a fault does not know its duration.
+//! How long each fault has lasted. The journal must be equal on the nodes of all versions, so it cannot get a field for
+//! that. A node that has restarted during a fault does not know its duration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,6 +32,7 @@ impl Spans {
         }
     }
 
+    /// How long the fault has lasted; `None` if it has not ended, or if this node has not seen it begin.
     pub fn of(&self, subject: &Subject) -> Option<Duration> {
         let span = self.0.get(subject)?;
         Some(span.ended?.since(span.began))

@@ -6,19 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use findings::{Finding, Kind, Severity, key_of};
 
-/// The state of alerts on one node. It has no URL.
+/// The state of alerts on one node. It contains no URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Status {
     /// The node that sends the alerts, as far as this one knows.
     pub sender: Option<String>,
-    /// Whether alerts are waiting there because posts fail.
+    /// Whether alerts are waiting on the sender because its posts fail.
     pub is_failing: bool,
     /// Why the last post from this node has failed, with a remedy.
     pub post_failure: Option<String>,
-    /// The same for the last heartbeat.
+    /// Why the last heartbeat from this node has failed.
     pub heartbeat_failure: Option<String>,
-    /// On the sender: the members whose version tells it no findings.
+    /// On the sender: the members whose version is too old to report findings.
     pub older: Vec<String>,
     /// On a node with a URL: the texts of the faults that are not muted, by their ids.
     pub open: BTreeMap<String, String>,
@@ -27,7 +27,8 @@ pub struct Status {
 }
 
 impl Status {
-    /// The findings about alerts. They are notes, because the end of the heartbeat tells the owner when alerts fail.
+    /// The findings about alerts. Their severity is only `Note`, because the lack of heartbeats tells the owner when
+    /// alerts fail.
     pub fn findings(&self) -> Vec<Finding> {
         let mut notes = Vec::new();
         if let Some(cause) = &self.post_failure {

@@ -1,5 +1,5 @@
-//! Remembers to which cluster a URL of alerts belongs. A node that took the heartbeat along to another cluster would hide
-//! the death of its former one.
+//! Remembers to which cluster a URL of alerts belongs. Otherwise a node that moves to another cluster would keep
+//! sending its former cluster's heartbeats, and hide a failure of that cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +19,7 @@ impl Owner {
     /// Whether `present` is the same cluster: it shares a key, or most of the other members. The members identify a
     /// cluster whose key was replaced by hand on every node.
     fn continues_as(&self, present: &Owner) -> bool {
+        // Both counts leave out this node.
         let kept_peers = self.members.intersection(&present.members).count().saturating_sub(1);
         !self.keys.is_disjoint(&present.keys) || 2 * kept_peers > self.members.len().saturating_sub(1)
     }
@@ -34,7 +35,8 @@ impl UrlOwners {
         self.0.get(&digest(url)).is_some_and(|owner| !owner.continues_as(present))
     }
 
-    /// Records the configured URLs. Those of a node that has never had a peer are its own, and move with it.
+    /// Records the configured URLs. If this node has never had a peer, its URLs belong to no cluster yet, and stay
+    /// usable in the cluster that it joins.
     pub fn record<'a>(&mut self, urls: impl IntoIterator<Item = &'a String>, present: &Owner) {
         let mut owners = BTreeMap::new();
         for url in urls {

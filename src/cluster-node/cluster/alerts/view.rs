@@ -14,7 +14,8 @@ use mesh::record::{self, SOFTWARE_TAG};
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// A fault is seen in at least this many rounds before it is reported.
 const MIN_ROUNDS: u64 = 5;
-/// A member that was shut down longer ago may have died while it was off. A weekend is shorter.
+/// A member that was shut down longer ago than this counts as lost, since it may have failed while it was off. The
+/// limit is longer than a weekend.
 const MAX_SHUTDOWN: Duration = Duration::from_hours(72);
 
 /// The section `alerts:` of a node, without its secrets.
@@ -48,6 +49,7 @@ pub enum Presence {
     Left,
     /// It has vanished, or is refused.
     Lost,
+    /// This node's gossip is silent, so the member's state is not known.
     Unknown,
 }
 
@@ -110,7 +112,7 @@ impl View {
         }
         members.insert(own.name.clone(), member(&own.node_id, Presence::Alive));
 
-        // A member that was renamed still has its former name in the ledger.
+        // A member that was renamed still has its former name in the ledger. That entry is dropped here.
         let living: Vec<String> = members
             .values()
             .filter(|member| matches!(member.presence, Presence::Alive | Presence::Mute))

@@ -1,12 +1,12 @@
 //! Decides what becomes of a node's expulsions after it has started over with another key.
 //!
-//! Either its whole cluster has changed the configured key, and keeps its expulsions, or another cluster has invited
-//! it, and must not get them. The first *unfamiliar* members tell the cases apart: those that were not members of the
-//! former cluster. If one of them had the key before this node, this node was invited. Until then, the node refuses the
-//! identities in its file `expelled`, but signs nothing.
+//! There are two cases. If the node's whole cluster has changed the configured key, that cluster keeps the expulsions.
+//! If another cluster has invited the node, that cluster must not get them. The first *unfamiliar* members, which were
+//! not members of the former cluster, show the case: if one of them had the key before this node, this node was
+//! invited. Until that is known, the node refuses the identities in its file `expelled`, but signs nothing.
 //!
-//! A cluster records its *founders*: the members at the time of its first invitation. They tell an inviting cluster
-//! from an expelled node that got the new key early, and from another cluster with the same first key.
+//! A cluster records its *founders*: the members at the time of its first invitation. The founders distinguish an
+//! inviting cluster from an expelled node that got the new key early, and from another cluster with the same first key.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,7 +23,8 @@ use mesh::{Expelled, NodeId};
 
 /// How long an unfamiliar member has to report its age. Version 0.1.0 reports none.
 const REPORT_WAIT: Duration = Duration::from_secs(8);
-/// A member without an age was there first if it appeared within this time of the first other node.
+/// A member that reports no age counts as having had the key before this node, if it appeared within this time of the
+/// first other node.
 const FIRST_CONTACT_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of founders that are recorded. Every report lists them.
 const MAX_FOUNDERS: usize = 32;
@@ -46,7 +47,7 @@ impl Membership {
     }
 
     /// The gossip addresses of the cluster that this node has left. Empty unless the founders show that another cluster
-    /// has invited it: a cluster that changes its configured key needs those addresses to find its members.
+    /// has invited this node: a cluster that changes its configured key needs those addresses to find its members.
     pub(crate) fn abandoned_addresses(&self) -> BTreeSet<SocketAddr> {
         let founders = &self.stored.founders;
         let previous = &self.stored.previous_addresses;
@@ -65,9 +66,11 @@ impl Membership {
             && !founders.iter().any(|node| is_named(node, statements))
     }
 
-    /// For how long this node has had its ledger. Unlike a time, it compares across wrong clocks.
+    /// For how long this node has had its ledger. Unlike a time of day, this duration can be compared between nodes
+    /// whose clocks are wrong.
     pub(super) fn age(&self) -> Duration {
-        // The wall clock of a machine without a battery jumps soon after its start.
+        // The wall clock of a machine without a battery jumps soon after its start. So the clock since boot is used if
+        // the ledger began during this run.
         self.empty_since.map_or_else(|| self.stored_age(), |since| self.now.boot().since(since))
     }
 
@@ -91,12 +94,14 @@ impl Membership {
         joins.map(|(_, entry)| entry.accepted()).min()
     }
 
-    /// Releases or discards the expulsions of the former cluster, once there is evidence.
+    /// Decides whether the expulsions of the former cluster are imported or discarded, as soon as the unfamiliar
+    /// members show which case applies.
     pub(super) fn settle_arrival(&mut self) {
         let next = match &self.stored.arrival {
             None => return,
             Some(Arrival::Invited) => {
-                // After a restart, a line that is still in the file would be imported.
+                // The state stays until the file has no line of the former cluster. Otherwise such a line would be
+                // imported after a restart.
                 let mut lines = self.legacy.file.iter().flat_map(Expelled::iter);
                 if !lines.all(|line| self.ledger.is_expelled(&line.node_id)) {
                     return;

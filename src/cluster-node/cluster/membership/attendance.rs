@@ -1,5 +1,5 @@
-//! Decides whether this node can know the present members. A barrier shuts out every identity that its author does not
-//! know, and nodes may have joined through the members that this node does not reach.
+//! Decides whether this node reaches enough members to sign a barrier. A barrier excludes every identity that its
+//! author does not know, and new nodes may have joined through the members that this node does not reach.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,12 +11,14 @@ use super::statement::Join;
 use crate::Status;
 use mesh::{Expulsion, WgKey};
 
-/// The result of an exchange counts for this long. After a pause of this node, gossip's list may be weeks old.
+/// The result of an exchange shows for this long whether a member answers. Gossip's list alone does not show that:
+/// after this node was suspended, the list may be weeks old.
 const MAX_ATTEMPT_AGE: Duration = Duration::from_secs(10);
 
 impl Membership {
-    /// Fails unless most of the permanent members that stay after `expels` have just answered, or the owner insists.
-    /// Asks those that have not.
+    /// Fails unless most of the permanent members that stay after `expels` have just answered, or `force` is set. If
+    /// the result depends on members that were not asked recently, it starts exchanges with them, and fails with
+    /// [`Refused::NotYet`].
     pub(super) fn check_attendance(&mut self, expels: &[Expulsion], force: bool) -> Result<(), Refused> {
         if force {
             return Ok(());
@@ -68,10 +70,11 @@ impl Membership {
         let mut alive: BTreeSet<&String> = BTreeSet::new();
         let mut absent: BTreeSet<&String> = BTreeSet::new();
         for join in self.ledger.members() {
-            // A node that has met no peer since its start knows nothing of its time off, so it also expects the members
-            // in `expels`.
+            // A node that has met no peer since its start does not know what happened while it was off. So for such a
+            // node the members in `expels` still count.
             let is_leaving = self.contacts.has_met_any && expels.iter().any(|one| one.node_id == join.node);
-            // A member that has left may be back, which a node without peers would not notice.
+            // A member that has left does not count, unless this node has no peers: the member may then be back
+            // unnoticed.
             let has_left = has_peers && status(join) == Some(Status::Left);
             if self.is_ephemeral(&join.node) || is_leaving || has_left {
                 continue;

@@ -14,7 +14,8 @@ use mesh::{Expulsion, NodeId};
 impl Membership {
     /// Signs a barrier, after a summary if one is due. False if the ledger is full.
     pub(super) fn sign_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> bool {
-        // A summary needs a new key, even if the ledger is still full.
+        // A full ledger refuses only rotations. After a summary the rotation must go ahead even then, because the
+        // summary needs a new key.
         let has_summarized = reason != Reason::Import && self.summarize();
         let has_room = has_summarized || !self.is_full() || !matches!(reason, Reason::Rotation { .. });
         if !has_room {
@@ -27,7 +28,7 @@ impl Membership {
         self.sign(Body::Barrier(self.next_barrier(reason, expels, orderer)))
     }
 
-    /// Whether a valid statement, also one on a guest, depends on the authority of `node`.
+    /// Whether a valid statement, of the membership or about a guest, depends on the authority of `node`.
     pub(super) fn has_signed(&self, node: &NodeId) -> bool {
         self.ledger.statements().any(|(_, one)| one.body.signers().contains(&node))
             || !self.guests_by(|author| author == node).is_empty()
@@ -97,8 +98,8 @@ impl Membership {
 
         let signed = self.sign(Body::Key(new));
         if signed {
-            // A new node has only this key. This join lets it trust the author, and through the author's statements all
-            // earlier keys.
+            // The author also signs a join of its own with the new key. A node that joins later has only that key. This
+            // join lets it trust the author, and through the author's statements all earlier keys.
             let join = self.ledger.statement_of(self.own_id()).and_then(|join| join.with_key(&key));
             self.ledger.merge(join.into_iter().collect(), None, self.now.unix());
             self.stored.next = Some(key);
@@ -137,8 +138,8 @@ impl Membership {
 
     /// Whether `statements` exclude this node by a barrier that lists no member of this cluster besides its author.
     /// That author rotated its key while it was still alone. It forms a cluster of its own, and must not exclude the
-    /// members of this one. The same holds if the barriers name no founder: they are of another cluster with the same
-    /// first key, and an invited node has brought them.
+    /// members of this cluster. The same holds if the barriers name no founder: they are of another cluster with the
+    /// same first key, and an invited node has brought them.
     fn is_unrelated(&self, statements: &[Statement], anchors: Option<&Anchors>) -> bool {
         let is_foreign = self.names_no_founder(statements);
         let is_suspect = |one: &Statement| self.is_unrelated_barrier(one, is_foreign);
@@ -146,8 +147,9 @@ impl Membership {
             return false;
         }
 
-        // A cluster's early barriers list none of its later members either, but those joined with later keys. A trial
-        // merge tells the two cases apart.
+        // A cluster's early barriers list none of its later members either, but those members joined with later keys,
+        // and stay valid. So the statements are unrelated only if a trial merge with the suspect barriers excludes this
+        // node, and one without them does not.
         !self.has_join_after_merge(statements.to_vec(), anchors)
             && self.has_join_after_merge(statements.iter().filter(|one| !is_suspect(one)).cloned().collect(), anchors)
     }
@@ -173,14 +175,15 @@ impl Membership {
     /// Signs an invalidated expulsion again if this node had accepted it before its author was excluded.
     ///
     /// A node that was offline does not know the recent statements of a node that it expels. Its barrier invalidates
-    /// them, just as it invalidates those signed on a stolen node. Only a witness can tell the two cases apart, by the
-    /// time at which it accepted a statement.
+    /// these honest statements, just as it invalidates those that a thief signs on a stolen node. Only a witness can
+    /// distinguish the two cases, by the time at which it accepted a statement.
     fn uphold(&mut self, digest: &Digest) {
         let (Some(entry), Some(invalidated)) = (self.ledger.entry(digest), self.ledger.barrier(digest)) else { return };
         let is_timely = |one: &Expulsion| self.may_uphold(invalidated, entry.witnessed_ms(&one.node_id));
 
-        let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
-        let (timely, late): (Vec<_>, Vec<_>) = invalidated.expels.iter().filter(is_open).cloned().partition(is_timely);
+        let is_pending = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
+        let (timely, late): (Vec<_>, Vec<_>) =
+            invalidated.expels.iter().filter(is_pending).cloned().partition(is_timely);
         let latest = timely.iter().map(|one| (entry.witnessed_ms(&one.node_id), one.name.clone())).max();
         if let Some((witnessed_ms, name)) = latest {
             let reason = if invalidated.is_summary() { Reason::Expulsion { name } } else { invalidated.reason.clone() };
@@ -194,7 +197,8 @@ impl Membership {
         }
     }
 
-    /// Whether this node may sign an expulsion of `invalidated` again, which it had accepted at `witnessed_ms`.
+    /// Whether this node may sign again an expulsion in the barrier `invalidated`. `witnessed_ms` is when this node had
+    /// accepted that expulsion, and none of its signers may have been excluded by then.
     fn may_uphold(&self, invalidated: &Barrier, witnessed_ms: u64) -> bool {
         let signers = timed_signers(invalidated, witnessed_ms);
         self.is_member() && !self.stored.damaged && !signers.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms))

@@ -31,10 +31,10 @@ pub enum Command {
         node: NodeId,
         /// Whether to go on although most members are absent.
         force: bool,
-        /// Whether it is only checked.
+        /// Whether the removal is only checked, and not performed.
         dry_run: bool,
     },
-    /// Expel all members that have left in order.
+    /// Expel all members that have announced their leave.
     ExpelLeft {
         /// Whether they are only listed.
         dry_run: bool,
@@ -85,13 +85,14 @@ pub struct Reply {
     pub progress: Progress,
 }
 
+/// What a successful command has recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Recorded {
-    /// The identities that it expels, or that were expelled before. The one that joined last comes first.
+    /// The identities that the command expels, or that were expelled before. The one that joined last comes first.
     pub expelled: Vec<Expulsion>,
     /// The keys that were in the keyring before the command.
     pub replaced: Vec<Fingerprint>,
-    /// The guest that it has added.
+    /// The guest that the command has added.
     pub guest: Option<Profile>,
 }
 

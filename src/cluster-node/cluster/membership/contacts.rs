@@ -54,11 +54,11 @@ pub(super) struct Contacts {
     syncs: usize,
     /// Whether any member has answered since this node was last alone.
     pub synced: bool,
-    /// When gossip listed another node as alive after that.
+    /// When gossip first listed another node as alive, since this node was last alone.
     pub met_at: Option<Time>,
     /// Whether gossip has listed another node as alive since the start.
     pub has_met_any: bool,
-    /// Whether the log says that a node of a former cluster is ignored.
+    /// Whether this node has already logged that it ignores a node of its former cluster.
     pub has_met_former_cluster: bool,
     /// The seeds of this node.
     pub targets: Vec<String>,
@@ -97,7 +97,8 @@ pub(super) struct Contact {
     pub was_sent_mark: bool,
     /// When an exchange was scheduled to learn its age.
     pub age_asked_at: Option<Time>,
-    /// Whether it refuses this node because of a replaced barrier. Only an earlier member can sign that bridge.
+    /// Whether it refuses this node because of a barrier that a summary has replaced. Only a member that it already
+    /// accepts can sign the bridge that ends this; see `legacy_bridge`.
     pub needs_bridge: bool,
 }
 
@@ -127,7 +128,7 @@ impl Contacts {
         self.sync_due = Some(self.sync_due.map_or(due, |earlier| earlier.min(due)));
     }
 
-    /// Exchanges with one live member after the other, until one answers.
+    /// Starts exchanges with one live member after the other, until one answers.
     pub fn resync(&mut self, now: Time) {
         self.synced = false;
         self.met(now);
@@ -238,7 +239,7 @@ impl Membership {
     }
 
     /// Discards the report and the outcome of each node that is no longer a member. Its report must not delay the key
-    /// change, and it has yet to receive the proof of its exclusion.
+    /// change. Without an outcome it is contacted again, and receives the proof of its exclusion.
     pub(super) fn drop_outdated_reports(&mut self) {
         let members: BTreeSet<WgKey> = self.ledger.members().map(|join| join.wireguard).collect();
         for (wireguard, contact) in &mut self.contacts.peers {
@@ -269,6 +270,7 @@ impl Membership {
 
             self.contacts.polls.1 += usize::from(is_poll);
             let contact = self.contacts.peers.entry(wireguard).or_default();
+            // The backoff doubles with each attempt. The limit of the exponent only prevents an overflow.
             contact.due = now + MIN_BACKOFF.saturating_mul(1 << contact.attempts.min(16)).min(max_backoff);
             contact.push = false;
             contact.attempts = contact.attempts.saturating_add(1);
@@ -305,21 +307,22 @@ impl Membership {
         let busy: BTreeSet<WgKey> = self.contacts.requests.values().filter_map(Request::receiver).collect();
         let live: BTreeSet<SocketAddr> = self.live_peers().map(|peer| peer.seen.address).collect();
         let own = self.observed.get(&self.name).map(|seen| seen.address);
-        // Until the first key change all nodes have the same key, and gossip reconnects to failed members by itself.
-        let polls = self.ledger.is_rekeyed() || self.ledger.target().is_some() || self.is_alone();
+        // Until the first key change all nodes have the same key, and gossip reconnects to failed members by itself. So
+        // absent members are polled repeatedly only after that change, or while this node is alone.
+        let polls_absent = self.ledger.is_rekeyed() || self.ledger.target().is_some() || self.is_alone();
 
         let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);
         let sought = others.filter(|join| !self.stored.dormant.contains(&join.node));
 
-        let new = Contact::default();
+        let no_contact = Contact::default();
         let mut wanted = Vec::new();
         for join in sought.filter(|join| !busy.contains(&join.wireguard)) {
-            let contact = self.contacts.peers.get(&join.wireguard).unwrap_or(&new);
+            let contact = self.contacts.peers.get(&join.wireguard).unwrap_or(&no_contact);
             let seen = listed.get(&join.node);
             let alive = seen.filter(|seen| seen.is_alive());
             let address = self.stored.addresses.get(&join.node).copied();
-            // The node is replaced if another one has its address now. If it runs elsewhere, it contacts this node
-            // itself.
+            // A node counts as replaced if another one has its address now. If it runs elsewhere, it contacts this node
+            // by itself.
             let replaced = alive.is_none() && address.is_some_and(|at| live.contains(&at) || Some(at) == own);
 
             let mut max_backoff = MAX_BACKOFF;
@@ -335,7 +338,7 @@ impl Membership {
             } else if let Some(seen) = alive {
                 let lacks_key = target.is_some_and(|key| !seen.uses(key));
                 let behind = seen.direct && (lacks_key || self.lacks_guests(join.wireguard));
-                // The owner may have resolved the dispute, which only an exchange can detect.
+                // A member in a dispute is polled too: only an exchange can detect that the owner has resolved it.
                 if contact.push {
                     Rank::Push
                 } else if behind || contact.dispute.is_some() {
@@ -347,17 +350,17 @@ impl Membership {
                 Rank::PushToAbsent
             } else {
                 let has_left = seen.is_some_and(|seen| seen.status == Status::Left);
-                let is_polled = polls || contact.attempts == 0;
+                let is_polled = polls_absent || contact.attempts == 0;
                 if replaced || has_left || !is_polled {
                     continue;
                 }
                 Rank::Absent
             };
 
-            let holds = contact.report.as_ref().is_some_and(|report| report.holding) && !self.is_settled();
+            let is_holding = contact.report.as_ref().is_some_and(|report| report.holding) && !self.is_settled();
             let due = match rank {
                 Rank::Push | Rank::PushToAbsent => Time::ZERO,
-                _ if holds => contact.due.min(contact.reported_at + divided(HOLD_LIFETIME, 3)),
+                _ if is_holding => contact.due.min(contact.reported_at + divided(HOLD_LIFETIME, 3)),
                 Rank::Behind | Rank::Absent => contact.due,
             };
             wanted.push(Wanted { rank, due, wireguard: join.wireguard, max_backoff });
@@ -376,7 +379,8 @@ impl Membership {
         let stored = self.stored.addresses.get(&join.node).copied();
 
         let mut all: Vec<SocketAddr> = Vec::new();
-        // The latest join and the stored address may belong to a clone of the node that no longer runs.
+        // The latest join and the stored address may belong to a clone of the node that no longer runs. So if the name
+        // in the join is not alive, the identity is also sought under any other name.
         let is_live = |seen: &&Observation| seen.is_alive() && seen.node.as_ref() == Some(&join.node);
         let is_gone = listed.is_none_or(|seen| !seen.is_alive());
         let renamed = if is_gone { self.observed.values().find(is_live) } else { None };
@@ -406,7 +410,8 @@ impl Membership {
 
         let alive = self.observed.values().filter(|seen| seen.is_alive());
         let found: BTreeSet<SocketAddr> = alive.map(|seen| seen.address).collect();
-        // A host name may resolve to a live member, and would then be probed forever.
+        // Unless this node is alone, only seeds that are IP addresses are probed. A host name may resolve to a live
+        // member, and would then be probed forever.
         let is_lost = |target: &&String| is_alone || socket(target, self.port).is_some_and(|at| !found.contains(&at));
         let lost: Vec<String> = self.contacts.targets.iter().filter(is_lost).cloned().collect();
         if lost.is_empty() {

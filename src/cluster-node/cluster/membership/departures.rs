@@ -13,7 +13,7 @@ use mesh::{Expulsion, NodeId};
 /// After gossip has started, it gets this long to find the members that have returned while this node was off.
 pub(super) const REJOIN_GRACE: Duration = Duration::from_secs(10);
 
-/// An ephemeral member that has not left in order is forgotten after this time.
+/// An ephemeral member that has not announced its leave is forgotten after this time.
 const EPHEMERAL_TIMEOUT: Duration = Duration::from_hours(1);
 /// After its own start or the end of a partition, a node gives the overdue ephemeral members this long to appear.
 const REAPPEAR_GRACE: Duration = Duration::from_secs(30);
@@ -42,7 +42,9 @@ impl Membership {
             self.absences.healed_at = self.now.boot();
         }
 
-        // While this node was off, another permanent member may have seen the absent ones. That member times them out.
+        // While this node was off, another permanent member may have seen the absent ones. If there is such a member,
+        // this node forgets none of them until it has itself watched for the whole timeout. That member may time them
+        // out earlier.
         let has_witness =
             self.ledger.members().any(|join| join.node != *self.own_id() && !self.is_ephemeral(&join.node));
         let watch_time = if has_witness { EPHEMERAL_TIMEOUT } else { REAPPEAR_GRACE };
@@ -95,7 +97,7 @@ impl Membership {
         }
     }
 
-    /// The permanent members that have not left.
+    /// The permanent members that have not announced their leave.
     fn expected_members(&self) -> impl Iterator<Item = &NodeId> {
         let members = self.ledger.members().map(|join| &join.node);
         members.filter(|node| !self.is_ephemeral(node) && !self.stored.left.contains(node))

@@ -10,9 +10,10 @@ use super::statement::{Body, Join, Reason};
 use mesh::{Expulsion, NodeId};
 
 impl Membership {
-    /// Whether a key change may expel dormant members besides `others`. An expulsion would cut off a `serf agent`, and
-    /// version 0.1.0 would rotate without it. And a dormant member may have returned to an absent majority, even as a
-    /// permanent one.
+    /// Whether a key change may expel the dormant members, in addition to the expulsions `others`. It may not in three
+    /// cases. With a member of version 0.1.0: that member would rotate the key without expelling them. With a stranger,
+    /// which may be a `serf agent`: an expulsion would cut it off. With most members absent: a dormant member may have
+    /// returned to them, even as a permanent one.
     pub(super) fn allows_dormant(&self, others: &[Expulsion]) -> bool {
         !self.has_older_member() && self.strangers().next().is_none() && self.absent_majority(others).is_empty()
     }
@@ -46,7 +47,8 @@ impl Membership {
     pub(super) fn expel_dormant(&mut self, others: &[Expulsion]) -> bool {
         self.wake_dormant();
         if !self.stored.dormant.is_empty() && !self.allows_dormant(others) {
-            // These members can fetch the new key, so the owner has to see them.
+            // The dormant members are not expelled now, so they can fetch the new key. They are listed again, so that
+            // the owner sees them.
             self.stored.dormant.clear();
             self.dormant_changed();
         }

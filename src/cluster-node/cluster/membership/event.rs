@@ -33,7 +33,8 @@ pub enum Event {
     KeySet(KeySet),
     /// The answer to [`Action::Broadcast`]. The error is the message that names the nodes on which the step failed.
     Broadcast(base::Result<()>),
-    /// The answer to [`Action::Order`] from the node with this name. The error is its cause; `None` for no answer.
+    /// The answer to [`Action::Order`] from the node with this name. The error has the cause of the failure, or `None`
+    /// if the node did not answer.
     Ordered(String, Result<(), Option<String>>),
     /// A sealed order from `node-agent expel` of version 0.1.0b. [`Action::AnswerOrder`] answers it.
     Order(Ticket, Vec<u8>),
@@ -87,11 +88,11 @@ pub enum NoResponse {
 /// A change of the local gossip keyring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyUse {
-    /// Decrypt with it, without saving or listing it.
+    /// Accept the key for decryption, without saving or listing it.
     Hear,
-    /// Make it the only key, and save it.
+    /// Make the key the only one, and save it.
     Switch,
-    /// Make it the only key, until gossip restarts.
+    /// Make the key the only one, until gossip restarts.
     SwitchUnsaved,
 }
 

@@ -28,7 +28,8 @@ impl Membership {
         let nonce = Bytes(*self.generator.draw());
         let is_member = self.ledger.member_with(to).is_some();
         let mut statements = match theirs {
-            // A member that is recovering, too, fetches the statements by its own requests.
+            // This node has lost an expulsion, so it sends no statements. A member that is recovering too fetches them
+            // by its own requests.
             Some(_) if self.lacks_expulsion() => Vec::new(),
             Some(theirs) => self.missing(theirs),
             None => self.exclusion_proof(to, &[]),
@@ -57,15 +58,17 @@ impl Membership {
         let (from, request) =
             Message::open(REQUEST, &self.identity, bytes).filter(|(from, _)| !self.is_distrusted(*from))?;
         let Message { nonce, have: theirs, mut statements, report } = request;
+        // Version 0.1.0 reports no age, and a first request has at most the sender's own join.
         let is_first_by_older = statements.len() <= 1 && report.as_ref().is_some_and(|report| report.age_ms.is_none());
         let is_intact = report.as_ref().is_some_and(|report| !report.damaged);
         let forgotten = self.strip_forgotten(&mut statements, report.as_ref());
         let joins = self.merge_message(from, statements, report);
 
         let response = if self.ledger.member_with(from).is_some() {
-            // Version 0.1.0 would keep statements that a summary replaces. Its second request may bring that summary.
-            let waits = is_first_by_older && !theirs.is_subset(self.ledger.valid());
-            let withholds = waits || (is_intact && self.lacks_expulsion());
+            // If a sender of version 0.1.0 has statements that this node lacks, it gets none yet. Its second request
+            // may bring a summary, and it would keep any statement from this node that the summary replaces.
+            let awaits_second_request = is_first_by_older && !theirs.is_subset(self.ledger.valid());
+            let withholds = awaits_second_request || (is_intact && self.lacks_expulsion());
             let statements = if withholds { Vec::new() } else { self.missing(&theirs) };
             let report = self.report_for(from, Some(&theirs)).map(|report| Report { forgotten, ..report });
             Message { nonce, have: self.ledger.valid().clone(), statements, report }
@@ -166,6 +169,8 @@ impl Membership {
 
         let keys = self.own_keys();
         let anchors = Anchors { open: self.ledger.member_with(from).is_none().then(|| keys.clone()), keys };
+        // The sender's statements must chain to a key of this node, unless its receipts prove that it had this node's
+        // key.
         let needs_anchors = !report.as_ref().is_some_and(|report| self.accepts_receipts(from, &report.receipts));
         let is_older = report.as_ref().is_none_or(|report| report.age_ms.is_none());
         let replaced = if is_older { self.replaced_barriers(&statements) } else { Vec::new() };
@@ -189,6 +194,7 @@ impl Membership {
             self.storage.outdated |= self.stored.legacy.merge(legacy, |node| self.ledger.is_member(node));
         }
 
+        // Takes the target key from the report, if the ledger names that key and this node lacks it.
         let target = report.as_ref().and_then(|report| report.target.as_ref());
         if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
             && self.target_key().is_none()
@@ -212,6 +218,7 @@ impl Membership {
         contact.reported_at = now;
         contact.needs_bridge &= report.is_none();
         contact.report = if is_member { report.map(|report| Report { target: None, ..report }) } else { None };
+        // A dispute with a member has ended when that member uses this node's key.
         let uses_own_key = contact.report.as_ref().is_some_and(|report| report.uses == *self.stored.key.id());
         if dispute.is_none() && uses_own_key {
             contact.dispute.take_if(|(known, _)| known.member);

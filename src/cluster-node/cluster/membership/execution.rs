@@ -65,7 +65,8 @@ impl Membership {
         if is_ready { Ok(()) } else { Err(Refused::NotYet) }
     }
 
-    /// Returns no expulsion for a node that is only forgotten, which needs no new key.
+    /// Forgets `node` if it is an absent ephemeral member, and expels it otherwise. Forgetting needs no new key, and
+    /// returns no expulsion.
     fn remove(&mut self, node: &NodeId, force: bool, dry_run: bool) -> Result<Vec<Expulsion>, Refused> {
         if self.is_forgotten(node) {
             return Ok(Vec::new());
@@ -74,6 +75,7 @@ impl Membership {
             return Ok(Vec::new());
         }
 
+        // Unless forced, a member is not expelled while its identity is alive under another name.
         let name = self.name_of(node);
         let mut twins = self.observed.iter().filter(|(it, seen)| **it != name && seen.node.as_ref() == Some(node));
         match twins.find(|(_, seen)| seen.is_alive() && !force && self.ledger.is_member(node)) {
@@ -90,6 +92,7 @@ impl Membership {
         }
 
         let name = joins.first().map_or(wanted, |join| &join.name).to_owned();
+        // A stranger is listed by gossip, but has no join.
         let is_stranger = self.observed.get(wanted).is_some_and(|seen| {
             seen.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none()) && is_name(wanted)
         });
@@ -100,6 +103,8 @@ impl Membership {
             earlier.iter().any(|join| join.node == one.node_id) || one.name == wanted || one.node_id.as_str() == wanted
         };
         let earlier: Vec<Expulsion> = self.ledger.expelled().iter().filter(is_repeat).cloned().collect();
+        // A repeated expulsion needs a new key only if an expelled node holds the settled key, and no change is under
+        // way.
         let is_covered = self.ledger.leaks(self.stored.key.id()).next().is_none() || !self.is_settled();
         let has_no_new_target = new.is_empty() && !is_stranger;
         if has_no_new_target && (earlier.is_empty() || is_covered) {
@@ -119,7 +124,7 @@ impl Membership {
         if signed { Ok(expels) } else { Err(Refused::Full) }
     }
 
-    /// One join of each permanent member that a barrier has omitted, and that no barrier has named.
+    /// One join of each permanent member that a barrier has omitted, and that was not expelled.
     pub(crate) fn left_out(&self) -> impl Iterator<Item = &Join> {
         let omitted = self.ledger.omitted();
         let mut seen = BTreeSet::new();
@@ -129,7 +134,8 @@ impl Membership {
 
     /// The expulsion of `join`, which is one of the `expelled`.
     pub(super) fn expulsion(&self, join: &Join, expelled: &[Join]) -> Expulsion {
-        // A record can name any WireGuard key. The key of a remaining member must not be refused.
+        // A record can name any WireGuard key, even that of a remaining member, which must not be refused. The
+        // expulsion then gets a key of zeros.
         let is_shared =
             self.ledger.members().any(|other| other.wireguard == join.wireguard && !expelled.contains(other));
         let key = if is_shared { WgKey([0; 32]) } else { join.wireguard };
@@ -156,6 +162,7 @@ impl Membership {
 
         let mut matched = Vec::new();
         let mut renamed = None;
+        // Gossip shows the name with an identity that never joined under it, and another identity did.
         let is_contested = listed.is_some_and(|node| !has_signed(node)) && named.len() > 1;
         for join in named.into_iter().filter_map(|node| self.ledger.join_of(node)) {
             let clone = self.live_clone(&join.node, wanted);
@@ -237,6 +244,7 @@ impl Membership {
         if signed { Ok(()) } else { Err(Refused::Full) }
     }
 
+    /// Executes [`Command::Stepped`].
     fn stepped(&mut self, removed: bool) -> Result<(), Refused> {
         self.check_authority()?;
         let key = self.primary().clone();
@@ -244,9 +252,10 @@ impl Membership {
             return Err(Refused::NotYet);
         }
 
-        let is_last = removed && self.own_keys().iter().all(|other| other == key.id());
-        let is_open = |other: &super::KeyId| other != key.id() && self.ledger.superseding(other).is_empty();
-        let rekeys = is_last && self.ledger.keys().into_iter().any(is_open);
+        // A barrier is needed if the primary key is now the only one, and an earlier key is not yet superseded.
+        let is_only_key = removed && self.own_keys().iter().all(|other| other == key.id());
+        let is_unsuperseded = |other: &super::KeyId| other != key.id() && self.ledger.superseding(other).is_empty();
+        let rekeys = is_only_key && self.ledger.keys().into_iter().any(is_unsuperseded);
         if rekeys && !self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None) {
             return Err(Refused::Full);
         }
@@ -257,7 +266,8 @@ impl Membership {
     }
 
     /// The members that gossip shows with the target key, and that have not reported it as stored. Gossip also shows a
-    /// key that a node holds only in its memory. A member that does not answer cannot report anything.
+    /// key that a node holds only in its memory. A member that does not answer is left out, since it cannot report
+    /// anything.
     fn unconfirmed(&self) -> BTreeSet<WgKey> {
         let Some(key) = self.target_key() else { return BTreeSet::new() };
         self.live_peers()
@@ -267,6 +277,7 @@ impl Membership {
             .collect()
     }
 
+    /// Asks the unconfirmed members whether they have stored the target key.
     fn ask_for_storage(&mut self) {
         for wireguard in self.unconfirmed() {
             self.push_to(wireguard);

@@ -16,11 +16,11 @@ use crate::Status;
 use base::Time;
 use mesh::NodeId;
 
-/// A node remembers a forgotten identity for this long, which outlasts the hour that the other members count. If all of
-/// them have seen it leave, it does so only while gossip lists it.
+/// A node remembers a forgotten identity for this long. That is longer than the hour after which the other members
+/// forget it, too. If all members have seen it leave, it is remembered only while gossip lists it.
 const FORGOTTEN_LIFETIME: Duration = Duration::from_hours(2);
-/// It remembers at most this many, and those that gossip still lists. An earlier one that a returning member brings back
-/// is forgotten a second time.
+/// A node remembers at most this many forgotten identities, plus those that gossip still lists. If a returning member
+/// brings back an earlier one, that one is forgotten a second time.
 const MAX_FORGOTTEN: usize = 256;
 /// A member of version 0.1.0 keeps every join until its ledger is full, and brings the joins back without their marks.
 /// While there is such a member, a node also remembers the first identities, as many as fit into a ledger.
@@ -47,7 +47,8 @@ impl Membership {
         is_ephemeral_member && (!self.has_signed(node) || self.allows_dormant(&[]))
     }
 
-    /// Removes such a member, and returns whether it did. A member that has signed a statement becomes dormant instead.
+    /// Removes `node` from the ledger if it may be forgotten, and returns whether it may. A member that has signed a
+    /// statement becomes dormant instead.
     pub(super) fn forget(&mut self, node: &NodeId) -> bool {
         if !self.may_forget(node) {
             return false;
@@ -55,9 +56,11 @@ impl Membership {
 
         let listed = || self.observed.iter().filter(|(_, seen)| seen.node.as_ref() == Some(node));
         let is_witnessed = listed().any(|(_, seen)| seen.status == Status::Left) && self.are_all_present();
-        // A name that has left may be restarting, and gossip can lose a pruned live member permanently.
+        // Only failed names are changed in gossip. A name that has left may be restarting, and gossip can lose a pruned
+        // live member permanently.
         let failed = listed().filter(|(_, seen)| seen.status == Status::Failed);
-        // A leave makes all nodes forget it, and close their tunnels. But without its tag, gossip would list it for a day.
+        // Marking the member as left makes all nodes forget it, and close their tunnels. But without the ephemeral tag
+        // gossip would then list it for a day, so it is pruned instead.
         self.actions.extend(failed.map(|(name, seen)| {
             if seen.has_ephemeral_tag() { Action::MarkLeft(name.clone()) } else { Action::Forget(name.clone()) }
         }));
@@ -75,9 +78,11 @@ impl Membership {
         self.forgotten_until.insert(node.clone(), self.now.boot() + lifetime);
 
         let in_gossip: BTreeSet<&NodeId> = self.observed.values().filter_map(|seen| seen.node.as_ref()).collect();
+        // The oldest `excess` entries are over the limit. The first `held` of them stay for members of version 0.1.0.
         let excess = self.stored.forgotten.len().saturating_sub(MAX_FORGOTTEN);
         let held = if self.has_older_member() { excess.min(MAX_HELD_BY_OLDER) } else { 0 };
-        // The list shrinks slowly, because a member that was just upgraded has yet to fetch the marks.
+        // At most two entries are dropped at a time, because a member that was just upgraded has yet to fetch the
+        // marks.
         self.stored.forgotten.extract_if(held..excess, |node| !in_gossip.contains(node)).take(2).for_each(drop);
 
         self.ledger_changed();
@@ -93,7 +98,8 @@ impl Membership {
         let mut earlier = std::mem::take(&mut self.forgotten_until);
         let mut expired = BTreeSet::new();
         let in_gossip = BTreeSet::from_iter(self.observed.values().filter_map(|seen| seen.node.clone()));
-        // A member's report may arrive before the leave does.
+        // A member's report may have made this node forget an identity before gossip showed its leave. If all members
+        // are present, they have seen the leave, so the entry expires as soon as gossip drops the identity.
         if self.are_all_present() {
             let left = self.observed.values().filter(|seen| seen.status == Status::Left);
             earlier.extend(left.filter_map(|seen| Some((seen.node.clone()?, Time::ZERO))));
@@ -154,8 +160,9 @@ impl Membership {
         }
     }
 
-    /// Removes the joins of forgotten identities from a message, unless it has something that they have signed, or shows
-    /// that they are no longer ephemeral. Returns the marks of these identities, and of the dormant ones.
+    /// Removes the joins of forgotten identities from a message. A join stays if the message has a statement that its
+    /// identity has signed, or shows that the identity is no longer ephemeral. Returns the marks of the removed
+    /// identities, and of the dormant ones.
     pub(super) fn strip_forgotten(&self, statements: &mut Vec<Statement>, report: Option<&Report>) -> Marks {
         let of_guests = report.and_then(|report| report.guests.as_ref()).into_iter().flat_map(|one| one.authors());
         let signers: BTreeSet<NodeId> =

@@ -1,9 +1,10 @@
 //! Keeps a node that has lost its ledger in the cluster that it has joined since.
 //!
-//! A cluster may be rebuilt with its first key, while nodes of the former one still run. Those know the identity of a
-//! node that has moved, and offer it their barriers, which would shut out the members of the rebuilt cluster. Such a node
-//! is told from a member that was only off in two ways: the barriers are older than its ledger, or they do not know the
-//! nodes that it has met first. The second needs no clock.
+//! A cluster may be rebuilt with its first key, while nodes of the former cluster still run. Those nodes know the
+//! identity of a node that has moved to the rebuilt cluster, and offer it their barriers. These barriers would exclude
+//! the members of the rebuilt cluster. Two signs distinguish a node that has moved from a member that was only off: the
+//! barriers are older than the node's ledger, or they do not list the nodes that it has met first. The second sign
+//! needs no clock.
 
 use std::time::Duration;
 
@@ -32,7 +33,8 @@ impl Membership {
             return false;
         }
 
-        // The join alone would make the sender a member. Its next request has all its statements.
+        // The message has only joins, which would make the sender a member. It is ignored if the sender uses a key that
+        // this node lacks. The sender's next request has all its statements.
         if joins().count() == statements.len() {
             return report.is_some_and(|report| self.ring().iter().all(|key| *key.id() != report.uses));
         }
@@ -44,10 +46,13 @@ impl Membership {
             Body::Barrier(_) | Body::Join(_) | Body::Key(_) => None,
         });
         let Some(listed_at) = listed_at.min() else { return false };
+        // If the first barrier that lists this node is older than this node's ledger, the barriers must not exclude any
+        // member that this node has met. Otherwise only the members that it met first are protected.
         let is_older = listed_at + self.age() + CLOCK_SLACK < self.now.unix();
         let protected = self.met_within(if is_older { Duration::MAX } else { CLOCK_SLACK });
         if protected.is_empty() {
-            // Gossip may be about to show the members behind the configured seeds.
+            // This node has met no member yet. Right after its start it ignores the message, because gossip may be
+            // about to show the members behind the configured seeds.
             return !self.has_started();
         }
 
@@ -67,7 +72,7 @@ impl Membership {
         true
     }
 
-    /// The permanent members whose joins this node has accepted within `span` of the first.
+    /// The permanent members whose joins this node has accepted within `span` after the first such join.
     fn met_within(&self, span: Duration) -> Vec<NodeId> {
         let joins = self.ledger.entries().filter_map(|(_, it)| Some((it.accepted(), &it.statement.body.join()?.node)));
         let others = Vec::from_iter(joins.filter(|(_, node)| *node != self.own_id() && !self.is_ephemeral(node)));

@@ -35,8 +35,8 @@ impl Membership {
         self.generations.others = outdated;
     }
 
-    /// Starts an exchange with the members. Call it when no tunnel works: they may be refusing this node's record as
-    /// outdated, and NAT may keep them from connecting to this node to report that.
+    /// Starts an exchange with the members. Call it when no tunnel works: the members may be refusing this node's
+    /// record as outdated, and NAT may keep them from connecting to this node to report that.
     pub(crate) fn ask_peers(&mut self) {
         self.contacts.resync(self.now.boot());
         self.changed = true;

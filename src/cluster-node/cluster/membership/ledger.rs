@@ -12,9 +12,9 @@ use base::UnixTime;
 use mesh::record::Tags;
 use mesh::{Expelled, Expulsion, NodeId, WgKey};
 
-/// Size limit of all statements in bytes. They fit into one message, together with their digests.
+/// Size limit of all statements in bytes: 3 MiB. They fit into one message, together with their digests.
 pub const MAX_LEDGER_BYTES: usize = 3 << 20;
-/// Joins and rotations are refused beyond this many bytes, so that a node can still be expelled.
+/// Joins and rotations are refused beyond this many bytes (2.5 MiB), so that a node can still be expelled.
 pub const MAX_ROUTINE_BYTES: usize = 5 << 19;
 
 /// A statement, with the time at which this node accepted it.
@@ -97,9 +97,9 @@ impl Ledger {
         }
         offered.retain(|digest, _| !self.entries.contains_key(digest));
 
-        let before = self.valid.clone();
-        let held = Vec::from_iter(self.entries.keys().copied());
-        let expelled = (!offered.is_empty()).then(|| self.refused.clone());
+        let valid_before = self.valid.clone();
+        let digests_before = Vec::from_iter(self.entries.keys().copied());
+        let expelled_before = (!offered.is_empty()).then(|| self.refused.clone());
         let mut anchors = anchors.cloned();
 
         // A new barrier may invalidate one that was valid, and so make further statements valid.
@@ -111,6 +111,8 @@ impl Ledger {
             let mut bodies = self.bodies();
             bodies.extend(offered.iter().map(|(digest, one)| (*digest, &one.body)));
             let mut admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
+
+            // Leaves out the statements that were signed in another cluster, and decides again without them.
             let refused = offered.keys().filter(|digest| !admitted.contains(digest) && !self.is_accepted(digest));
             let mut foreign = verdict::admitted_after(&bodies, &refused.copied().collect());
             foreign.retain(|digest| offered.contains_key(digest));
@@ -128,16 +130,16 @@ impl Ledger {
         }
 
         self.drop_unneeded_joins();
-        let is_new = |one: &&Expulsion| expelled.as_ref().is_some_and(|before| !before.contains(&one.node_id));
+        let is_new = |one: &&Expulsion| expelled_before.as_ref().is_some_and(|before| !before.contains(&one.node_id));
         Merged {
             expelled: self.expelled.iter().filter(is_new).cloned().collect(),
-            invalidated: before
+            invalidated: valid_before
                 .difference(&self.valid)
                 .filter(|digest| self.barrier(digest).is_some())
                 .copied()
                 .collect(),
             refused: barriers.into_iter().filter(|(digest, _)| !self.is_accepted(digest)).map(|(_, one)| one).collect(),
-            changed: self.entries.keys().ne(&held),
+            changed: self.entries.keys().ne(&digests_before),
         }
     }
 
@@ -148,6 +150,7 @@ impl Ledger {
             let Some((summary, replaced)) = all.find(|(_, replaced)| !replaced.is_empty()) else { return };
             drop(all);
 
+            // The summary inherits the earliest time at which this node had accepted each replaced expulsion.
             let mut witnessed = Vec::new();
             for (entry, barrier) in replaced.iter().filter_map(|digest| self.entry(digest).zip(self.barrier(digest))) {
                 witnessed
@@ -170,7 +173,8 @@ impl Ledger {
         replaced.map(|(digest, _)| *digest).collect()
     }
 
-    /// Drops the joins of the identities that a summary expels and omits, and the spare joins by replaced keys.
+    /// Drops the joins that a summary has made useless: all joins of an identity that it both expels and omits, and the
+    /// earlier joins of other identities if their key was replaced.
     fn drop_unneeded_joins(&mut self) {
         let summaries: Vec<&Barrier> = self.summaries().map(|(_, summary)| summary).collect();
         if summaries.is_empty() {
@@ -186,7 +190,8 @@ impl Ledger {
         self.remove(&unneeded);
     }
 
-    /// Keeps the record in the latest join of `node` at its present mesh address. Returns whether that has changed.
+    /// Replaces the record in the latest join of `node` by the one in `tags`, if the node has moved to another mesh
+    /// address. Returns whether it did.
     pub(super) fn follow_address(&mut self, node: &NodeId, tags: &Tags) -> bool {
         let Some(entry) = self.joined.get(node).and_then(|digest| self.entries.get_mut(digest)) else { return false };
         let Some(moved) = entry.statement.moved(tags) else { return false };
@@ -261,6 +266,7 @@ impl Ledger {
         added
     }
 
+    /// Recomputes the derived state: the valid statements, the latest joins, the expulsions, the basis and the target.
     fn evaluate(&mut self) {
         self.valid = verdict::valid(&self.bodies());
         let mut joins: Vec<(u64, Digest, NodeId)> = Vec::new();
@@ -269,6 +275,7 @@ impl Ledger {
                 joins.push((statement.generation(), digest, join.node.clone()));
             }
         }
+        // Sorted by generation, so that the latest join of each identity is the one that stays in the map.
         joins.sort_unstable();
         self.joined = joins.into_iter().map(|(_, digest, node)| (node, digest)).collect();
 
@@ -352,7 +359,7 @@ impl Ledger {
         self.entry(digest).is_none() && self.is_accepted(digest)
     }
 
-    /// The ledger of a node that has this node's valid statements, and has not dropped the `replaced` ones.
+    /// The ledger as a node has it that holds this node's valid statements, and has not dropped the `replaced` ones.
     pub(super) fn with_replaced(&self, replaced: &[Statement]) -> Ledger {
         let all = self.statements().map(|(_, one)| one).chain(replaced);
         let mut ledger = Ledger::default();
@@ -530,8 +537,8 @@ impl Ledger {
 
     /// The first barrier that supersedes `key` and omits `node`.
     fn first_omitting(&self, node: &NodeId, key: &KeyId) -> Option<&Barrier> {
-        // The statement of `key` may be invalid here, but valid for `node`. There, a barrier that precedes the key does
-        // not exclude `node`, so any other barrier is preferred.
+        // The statement of `key` may be invalid here, but valid in the ledger of `node`. In that ledger a barrier that
+        // precedes the key does not exclude `node`, so any other barrier is preferred.
         let bodies = self.bodies();
         let named = bodies.values().filter_map(|body| if let Body::Key(new) = body { Some(new) } else { None });
         let before = verdict::known_to(&bodies, named.filter(|new| new.key == *key));
@@ -542,8 +549,9 @@ impl Ledger {
     }
 
     /// `barrier` and the statements that its validity depends on. They prove to a node that it is excluded, and reveal
-    /// no change after it or after the last summary. The proof extends to the keys that the node holds (`held`), which
-    /// may be later than `barrier` or concurrent with it: a new node recognizes its cluster only by its key.
+    /// no change that is later than both `barrier` and the last summary. The proof extends to the keys that the node
+    /// holds (`held`), which may be later than `barrier` or concurrent with it: a new node recognizes its cluster only
+    /// by its key.
     pub fn proof(&self, barrier: &Barrier, held: &BTreeSet<&KeyId>) -> Vec<Statement> {
         let held: Vec<&NewKey> = self.new_keys().map(|(_, new)| new).filter(|new| held.contains(&new.key)).collect();
         // The history has gaps, which only the summaries and their restated keys close.

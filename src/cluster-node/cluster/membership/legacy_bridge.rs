@@ -27,11 +27,13 @@ impl Membership {
         let theirs = self.ledger.with_replaced(replaced);
         let is_unknown = !theirs.is_member(self.own_id());
         self.contacts.peers.entry(to).or_default().needs_bridge = is_unknown;
-        // An ephemeral node cannot be forgotten once it has signed.
+        // An ephemeral node that has signed nothing yet signs no bridge either, because its join would then have to
+        // stay in the ledger.
         if is_unknown || self.is_full() || (self.ephemeral && !self.has_signed(self.own_id())) {
             return;
         }
 
+        // First a bridge for the key of each join that the member refuses.
         let digests: BTreeSet<Digest> = replaced.iter().map(|one| one.body.digest()).collect();
         let refused = self.ledger.statements().filter(|(digest, _)| !theirs.is_valid(digest));
         let mut bridges = Vec::new();
@@ -49,6 +51,7 @@ impl Membership {
             self.sign(Body::Key(bridge));
         }
 
+        // Then a bridge for the target key, unless the member's ledger selects that key already.
         let theirs = self.ledger.with_replaced(replaced);
         let Some((_, target)) = self.ledger.target() else { return };
         let rival = theirs.target().map(|(_, new)| new);

@@ -24,8 +24,8 @@ use mesh::{Expelled, Expulsion, NodeId, WgKey, sealed};
 
 /// The node that chose the key delivers it to the legacy nodes. Another node takes over after this time.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
-/// The first node that has only the new key is cut off from the others. This node switches after this time at the
-/// latest, even if some orders are unanswered.
+/// After the first node was ordered to drop the old key, this node switches within this time, even if some orders are
+/// unanswered. Until the others switch, that first node is cut off from them.
 const STRAGGLER_WAIT: Duration = Duration::from_secs(8);
 /// Imported expulsions wait this long for the statements of a member, which may have them already.
 const IMPORT_DELAY: Duration = Duration::from_secs(8);
@@ -40,6 +40,7 @@ pub(super) struct LegacyState {
     pub imports: Vec<Import>,
     /// The key that a legacy node has ordered this node to use, and that legacy node.
     pub ordered: Option<(KeyId, NodeId)>,
+    /// The broadcast in flight, and the target key for which it is sent.
     broadcasting: Option<(KeyStep, KeyId)>,
     /// The last of Serf's steps that every node has taken for the target.
     broadcast: Option<KeyStep>,
@@ -137,12 +138,13 @@ impl Membership {
             return true;
         }
 
-        // A legacy node encrypts the answer to its last order with the new key.
+        // A legacy node encrypts the answer to its last order with the new key, so this node must accept that key
+        // first.
         if self.rollout.accepted.as_ref() != Some(key.id()) {
             self.set_key(KeyUse::Hear, key);
             return true;
         }
-        !leads || self.order(key)
+        if leads { self.order(key) } else { true }
     }
 
     /// The live members of gossip that could read a broadcast, and are not known to belong to the cluster.
@@ -201,8 +203,8 @@ impl Membership {
     /// Sends the next sealed orders. Returns whether any node still needs one.
     ///
     /// In the first step a node only accepts the new key for decryption, which proves that it obeys orders. In the
-    /// second it makes that its only key. It never gets the step `use`: with both keys in its keyring, the expelled
-    /// node could make it list the new one.
+    /// second it makes that its only key. It never gets the step `use`: while both keys are in its keyring, the
+    /// expelled node could ask it to list its keys, and read the new one.
     fn order(&mut self, key: &Secret) -> bool {
         let wireguard = |seen: &Observation| Some(self.ledger.join_of(seen.node.as_ref()?)?.wireguard);
         let lagging: Vec<(String, WgKey)> = self
@@ -213,6 +215,7 @@ impl Membership {
             .collect();
 
         let done = |name: &String| self.legacy.orders.get(name).and_then(|delivery| delivery.done);
+        // The second step begins when every node has confirmed the first.
         let all_accept = self.legacy.cutover_at.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
         let step = if all_accept { OrderStep::Alone } else { OrderStep::Hear };
         let open: Vec<_> = lagging.into_iter().filter(|(name, _)| done(name) != Some(step)).collect();
@@ -336,22 +339,23 @@ impl Membership {
         }
     }
 
-    /// Whether an entry in the list of a legacy node is valid and in no statement yet. A legacy node also accepts
-    /// entries from an expelled node whose expulsion it has missed. `foreign`: the entry is not from this node's own
-    /// file.
+    /// Whether an entry in the list of a legacy node is valid and in no statement yet. An entry is invalid if its
+    /// author was expelled earlier: a legacy node that has missed that expulsion still accepts such entries. `foreign`:
+    /// the entry is not from this node's own file.
     fn is_importable(&self, line: &Expulsion, foreign: bool) -> bool {
         if self.ledger.is_expelled(&line.node_id) {
             return false;
         }
         let mut barriers = self.ledger.entries().filter_map(|(digest, _)| self.ledger.barrier(digest));
         let is_signed = barriers.any(|barrier| barrier.expels(&line.node_id));
-        let author = self.ledger.expelled().iter().find(|one| one.name == line.by && one.at <= line.at);
+        let author_expulsion = self.ledger.expelled().iter().find(|one| one.name == line.by && one.at <= line.at);
         // This node accepted the lines of its own file in order. If an earlier line expels the author's name, this line
         // is by a new node with that name.
-        let own = self.legacy.file.iter().flat_map(Expelled::iter).take_while(|one| one.node_id != line.node_id);
+        let earlier_lines =
+            self.legacy.file.iter().flat_map(Expelled::iter).take_while(|one| one.node_id != line.node_id);
         let is_namesake = self.ledger.members().any(|join| join.name == line.by)
-            || (!foreign && own.into_iter().any(|one| one.name == line.by));
-        let has_valid_author = author.is_none() || is_namesake;
+            || (!foreign && earlier_lines.into_iter().any(|one| one.name == line.by));
+        let has_valid_author = author_expulsion.is_none() || is_namesake;
         let has_valid_names = is_name(&line.name) && is_name(&line.by);
         !is_signed && has_valid_author && has_valid_names
     }

@@ -18,10 +18,11 @@ pub(super) struct LegacyPast {
     nodes: BTreeMap<NodeId, Sighting>,
 }
 
-/// What a node was when a member last saw it alive. The later of two sightings is the greater.
+/// Whether a node was a legacy node when a member last saw it alive. Of two sightings, the later one compares as
+/// greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 struct Sighting {
-    /// When the node was first seen like that, in seconds since 1970.
+    /// When the node was first seen in this state, in seconds since 1970.
     since: u64,
     legacy: bool,
 }
@@ -50,6 +51,7 @@ impl LegacyPast {
     pub fn see(&mut self, node: &NodeId, legacy: bool, unix_secs: u64) -> bool {
         let is_change = self.is_legacy(node) != legacy;
         if is_change {
+            // The new sighting must be later than the last one, even if the clock is behind.
             let since = self.nodes.get(node).map_or(0, |last| last.since.saturating_add(1)).max(unix_secs);
             self.nodes.insert(node.clone(), Sighting { since, legacy });
         }

@@ -16,7 +16,8 @@ pub const EPHEMERAL_TAG: &str = "eph";
 /// The marks, by the nodes that have signed them.
 pub(super) type Marks = BTreeMap<NodeId, Mark>;
 
-/// Whether a node may be forgotten. Only the node itself can sign that, so no other node can have it forgotten.
+/// Whether a node may be forgotten. Only the node itself can sign its mark, so no other node can make the cluster
+/// forget it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Mark {
     /// The mark with the highest number applies.

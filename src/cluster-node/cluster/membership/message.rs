@@ -1,5 +1,5 @@
-//! The direct messages between two agents. They do not depend on gossip's key, so they also pass between a node that
-//! has missed a change of the key and its cluster.
+//! The direct messages between two agents. They do not depend on gossip's key, so a node that has missed a change of
+//! the key can still talk to its cluster.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -65,7 +65,7 @@ pub(super) struct Report {
     pub damaged: bool,
     #[serde(default, skip_serializing_if = "LegacyPast::is_empty")]
     pub legacy: LegacyPast,
-    /// The receipts of its former keys, if the receiver lists none of its barriers.
+    /// The receipts of its former keys (see `recovery`), if the receiver lists none of its barriers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub receipts: BTreeSet<Digest>,
     /// The members at the time of its cluster's first invitation.

@@ -10,13 +10,13 @@
 //!
 //! `expel` and `rotate` sign a barrier and a key. A node uses a key only if it was chosen after all barriers that are
 //! valid on that node. After concurrent commands there is no such key, so the first live member generates another. No
-//! step depends on the node that ran the command. A statement is stored before it is sent, and before gossip saves its
-//! key. It names its cluster's first key, and is invalid in any other cluster.
+//! later step depends on the node that ran the command. A statement is stored before it is sent, and before gossip
+//! saves its key. A statement names its cluster's first key, and is invalid in any other cluster.
 //!
-//! A node brings nothing into a cluster. Two clusters can have the same first key, so a barrier must also come after
-//! its author's admission (`verdict`). A node's list of expelled identities follows it to another key only if its
-//! cluster does (`arrival`). A node that has lost its ledger does not take it back from a cluster that it has since left
-//! (`former_cluster`).
+//! A node that moves to another cluster must not bring statements or expulsions with it. Two clusters can have the same
+//! first key, so a barrier is valid only if it comes after its author's admission (`verdict`). A node keeps its list of
+//! expelled identities under a new key only if its whole cluster has changed to that key (`arrival`). A node that has
+//! lost its ledger does not fetch it again from a cluster that it has since left (`former_cluster`).
 //!
 //! The ledger stays small. Each author replaces its own old statements by a summary (`summary`), and each node drops
 //! the joins of ephemeral members that are gone (`forgetting`). Version 0.1.0 serializes a statement again to verify
@@ -34,6 +34,8 @@
 //! | target key, settled key | the key that the ledger selects; the last target to which this node has fully switched |
 //! | uphold | to sign an invalidated expulsion again, as a witness that it predates its signer's exclusion |
 //! | summary | a barrier that replaces earlier statements of its author, and repeats their expulsions |
+//! | to omit | of a rekeying barrier: not to list an identity, because the author did not know it |
+//! | report | the state of a member, which it adds to its messages to other members |
 //! | dispute | two partitions have each excluded a signer of the other's barriers |
 //! | legacy node | one that exchanges no statements: version 0.1.0a or 0.1.0b, or with a `serf agent` |
 //!
@@ -301,7 +303,8 @@ impl Membership {
         self.now = now;
         self.changed |= now.booted().abs_diff(self.booted) > CLOCK_SLACK;
         loop {
-            // A statement is on the disk before any other node receives it, and before gossip saves its key.
+            // The write comes before all other actions: a statement must be on the disk before any other node receives
+            // it, and before gossip saves its key.
             let may_retry = self.storage.failure.as_ref().is_none_or(|(_, at)| now.boot() >= *at + RETRY_INTERVAL);
             if self.storage.outdated && may_retry {
                 self.storage.outdated = false;
@@ -312,8 +315,8 @@ impl Membership {
             }
 
             match self.actions.pop_front() {
-                // The ledger is not on the disk. With a saved key, a restarted node would have that key without the
-                // barriers that say which nodes must not get it.
+                // The ledger could not be written, so gossip must not save the key either. Otherwise a restarted node
+                // would have that key without the barriers that say which nodes must not get it.
                 Some(Action::SetKey(KeyUse::Switch, key)) if self.storage.failure.is_some() => {
                     return Some(Action::SetKey(KeyUse::SwitchUnsaved, key));
                 }
@@ -350,7 +353,7 @@ impl Membership {
         for import in &self.legacy.imports {
             expelled.add(import.expulsion.clone());
         }
-        // The statements of these expulsions may be lost.
+        // A damaged ledger may have lost expulsions, so those in the file `expelled` count too.
         if self.stored.damaged
             && let Some(file) = &self.legacy.file
         {
@@ -410,7 +413,8 @@ impl Membership {
         self.prune_excluded();
     }
 
-    /// Whether the time `due` has come. If not, a pass is scheduled for it.
+    /// Whether the time `due` has come. If not, a pass is scheduled for that time. Some callers only want that effect,
+    /// and ignore the result.
     fn reached(&mut self, due: Time) -> bool {
         let reached = due <= self.now.boot();
         if !reached {
@@ -419,6 +423,7 @@ impl Membership {
         reached
     }
 
+    /// Handles the result of [`Action::Store`].
     fn written(&mut self, result: base::Result<()>) {
         match (result, self.storage.failure.take()) {
             (Ok(()), None) => {}
@@ -435,6 +440,7 @@ impl Membership {
     /// Discards the ledger, and starts as a new node with the primary key.
     fn reset(&mut self) {
         let key = self.primary().clone();
+        // The expulsions are queued for the new ledger, unless this node was excluded or in a dispute.
         let refused = if self.stored.contested { Expelled::default() } else { self.expelled() };
         self.log(
             Level::Info,

@@ -92,7 +92,8 @@ impl Observation {
         self.record.clone().unwrap_or_else(|| Record::decode_signed(name, &self.tags).ok())
     }
 
-    /// Its record and the key of `ring` of which that record proves possession, if there is such a key.
+    /// Its record, and the key in `ring` with which that record was made; `None` if the record was made with none of
+    /// them.
     fn proof<'a>(&mut self, name: &str, ring: &'a [Secret]) -> Option<(Record, &'a Secret)> {
         let record = self.record.get_or_insert_with(|| Record::decode_signed(name, &self.tags).ok()).as_ref()?;
         let key = ring.iter().find(|key| record.is_made_with(&self.tags, &key.keyring()))?;
@@ -120,6 +121,7 @@ impl Membership {
             if seen.is_alive() && !was_alive && member.name != self.name {
                 self.contacts.met(self.now.boot());
                 seen.pruned = false;
+                // A forgotten node that has returned is checked again, so that it gets a new join.
                 seen.checked &= !seen.node.as_ref().is_some_and(|node| self.stored.is_forgotten(node));
             }
             self.observed.insert(member.name.clone(), seen);
@@ -131,7 +133,8 @@ impl Membership {
     pub(super) fn record_joins(&mut self) {
         if self.observed.values().any(|seen| !seen.checked) {
             let own_keys = self.own_keys();
-            // The roster accepts every key of the keyring, so holders of a foreign key in it must be barred, too.
+            // The roster accepts every key of the keyring, so holders of a foreign key in it must be barred, too. The
+            // cluster's own keys are tried first.
             let mut ring = self.ring().to_vec();
             ring.sort_by_key(|key| !own_keys.contains(key.id()));
 
@@ -220,6 +223,7 @@ impl Membership {
         for (name, seen) in &mut self.observed {
             let is_excluded = |node: &NodeId| self.ledger.is_expelled(node) || self.barred.contains_key(node);
             let is_named = || self.ledger.rekeying().any(|(_, barrier)| barrier.expelled_name() == Some(name));
+            // A member without an identity is recognised by its name.
             if seen.status == Status::Failed && !seen.pruned && seen.node.as_ref().map_or_else(is_named, is_excluded) {
                 seen.pruned = true;
                 self.actions.push_back(Action::Forget(name.clone()));
@@ -240,7 +244,8 @@ impl Membership {
         direct.filter_map(|peer| Some(self.ledger.join_of(peer.node)?.wireguard)).collect()
     }
 
-    /// The mesh addresses of the absent members that this node has never met. They had them before this node came.
+    /// The mesh addresses of the absent members that this node has never met. Those members had their addresses before
+    /// this node came.
     pub(crate) fn reserved_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let listed = self.by_node();
         self.ledger

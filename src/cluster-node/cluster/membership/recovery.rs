@@ -52,8 +52,9 @@ impl Membership {
         awaits_import || (self.stored.damaged && self.expelled().iter().any(|one| one.key == from))
     }
 
-    /// Whether the damage has cost an expulsion. An intact member then gets no statements from this node: it would take
-    /// them for complete, choose a key, and give that to the expelled node.
+    /// Whether the damaged ledger lacks an expulsion that the file `expelled` has. An intact member then gets no
+    /// statements from this node: it would assume that they are complete, choose a key, and give that to the expelled
+    /// node.
     pub(super) fn lacks_expulsion(&self) -> bool {
         self.stored.damaged
             && self.legacy.imports.iter().any(|import| !self.ledger.is_expelled(&import.expulsion.node_id))
@@ -66,7 +67,9 @@ impl Membership {
         }
 
         let keys = &self.recovery.intact_keys;
-        // A node that has just joined through this one has the key in use, but not the statements that led to it.
+        // An answer with the key in use is enough only while that is this node's first key. After a key change, the
+        // answer may come from a node that has just joined through this one: it has the key, but not the statements
+        // that led to it.
         let has_first_key = self.stored.settled.is_none();
         let is_complete =
             (has_first_key && keys.contains(self.primary().id())) || (!keys.is_empty() && self.has_current_target());
@@ -76,8 +79,8 @@ impl Membership {
 
         if self.has_started() && self.has_asked_all() {
             self.end_recovery("no other member has further statements, so this node continues with those that it has");
-            // The statements for the key in use are lost on all nodes. The ledger would select an earlier key, which
-            // an expelled node may have.
+            // The statements for the key in use are lost on all nodes. The ledger would select an earlier key, which an
+            // expelled node may have. So this node starts a rotation.
             if self.stored.settled.is_some() && !self.has_current_target() && self.is_member() {
                 self.sign_imports();
                 self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None);
@@ -113,7 +116,8 @@ impl Membership {
         key == self.primary() || !is_earlier
     }
 
-    /// Whether every member of which this node has a trace has sent its statements, or is of a version without any.
+    /// Whether every member that this node knows from its ledger or its stored addresses has sent its statements, or
+    /// runs a version that has none.
     fn has_asked_all(&self) -> bool {
         let expelled = self.expelled();
         let listed = self.by_node();
@@ -131,7 +135,7 @@ impl Membership {
 
     /// Stores the receipt of the settled key, which is about to be replaced.
     pub(super) fn keep_receipt(&mut self) {
-        // No summary replaces the joins with a cluster's first key.
+        // The cluster's first key needs no receipt, because no summary replaces the joins with that key.
         if self.ledger.origin() != Some(self.stored.key.id()) {
             self.stored.receipts.insert(receipt(&self.stored.key));
         }
@@ -148,12 +152,14 @@ impl Membership {
         }
     }
 
-    /// This node's receipts, in a form that only convinces the member `to`.
+    /// This node's receipts, each hashed with the WireGuard keys of both nodes, so that only the member `to` accepts
+    /// them.
     pub(super) fn receipts_for(&self, to: WgKey) -> BTreeSet<Digest> {
         self.stored.receipts.iter().map(|receipt| addressed(*receipt, self.wireguard, to)).collect()
     }
 
-    /// Whether this node lacks its cluster's history, and `receipts` prove that the node `from` has had its key.
+    /// Whether this node lacks its cluster's history, and `receipts` prove that the node `from` has had this node's
+    /// key.
     pub(super) fn accepts_receipts(&self, from: WgKey, receipts: &BTreeSet<Digest>) -> bool {
         !receipts.is_empty()
             && (self.stored.damaged || self.ledger.origin().is_none())

@@ -27,7 +27,8 @@ const TURN_INTERVAL: Duration = Duration::from_secs(3);
 const LAST_RANK: usize = 5;
 /// Timeout for receiving the target key from another node. Then this node generates a new one.
 const KEY_WAIT: Duration = Duration::from_secs(8);
-/// Timeout for the next step of a key change by Serf's steps. Then this node takes the step itself.
+/// During a key change by Serf's steps (install, use, remove), the timeout for the next step. Then this node takes the
+/// step itself.
 const SERF_STEP_WAIT: Duration = Duration::from_secs(4);
 /// Timeout for a member to supply the statement for an unknown primary key.
 const UNKNOWN_KEY_WAIT: Duration = Duration::from_secs(10);
@@ -84,7 +85,8 @@ impl Membership {
         let mut keys = self.own_keys();
         // A key that came through gossip is known to every holder of the previous key.
         let is_gossiped = |key: &Secret| self.rollout.gossiped_keys.contains(key.id()) && !keys.contains(key.id());
-        // `gossiped_keys` is lost at a restart, so during a change every key but the target is assumed to be in it.
+        // `gossiped_keys` is lost at a restart. So during a change, every key but the target is assumed to have come
+        // through gossip.
         let is_unexplained = !self.is_settled() && self.ring().iter().any(|key| Some(key) != self.target_key());
         if is_unexplained || self.ring().iter().any(is_gossiped) {
             keys.insert(self.stored.key.id().clone());
@@ -134,7 +136,7 @@ impl Membership {
         self.changed = true;
     }
 
-    /// Forgets the keys that were only in gossip's memory: it may have restarted from its keyring file.
+    /// Forgets the keys that were only in gossip's memory, because gossip may have restarted from its keyring file.
     pub(super) fn gossip_lost(&mut self) {
         self.rollout.unsaved = None;
         self.rollout.accepted = None;
@@ -164,13 +166,13 @@ impl Membership {
         let adopted = new.adopted;
         let is_primary = *self.primary() == key;
         // The manual steps leave the old key in the keyring until the owner removes it.
-        let reached = if adopted {
+        let has_switched = if adopted {
             is_primary && !self.own_keys().iter().any(is_superseded)
         } else {
             self.ring() == [key.clone()]
         };
 
-        if reached {
+        if has_switched {
             self.settle(digest, key);
         } else if adopted {
             let wait = if self.ring().contains(&key) { SERF_STEP_WAIT } else { Duration::ZERO };
@@ -195,6 +197,7 @@ impl Membership {
         !may_switch
     }
 
+    /// Whether gossip has been answering for [`STARTUP_WAIT`].
     pub(super) fn has_started(&mut self) -> bool {
         self.connected_since.is_some_and(|connected_since| self.reached(connected_since + STARTUP_WAIT))
     }
@@ -202,12 +205,14 @@ impl Membership {
     /// Whether it is this node's turn to perform a task that any member could, and that arose at `since`.
     pub(super) fn is_turn(&mut self, since: Time) -> bool {
         // An ephemeral node comes last, because its join stays in the ledger once it has signed.
-        let place = |node| (self.is_ephemeral(node), node);
-        let before = self.live_peers().filter(|peer| peer.seen.direct && place(peer.node) < place(self.own_id()));
+        let turn_order = |node| (self.is_ephemeral(node), node);
+        let before =
+            self.live_peers().filter(|peer| peer.seen.direct && turn_order(peer.node) < turn_order(self.own_id()));
         let rank = before.take(LAST_RANK).count() as u64;
         self.has_started() && self.reached(since + FIRST_TURN_DELAY + times(TURN_INTERVAL, rank))
     }
 
+    /// Records that this node has completed its switch to `key`, which the statement `target` names.
     fn settle(&mut self, target: Digest, key: Secret) {
         if key != self.stored.key {
             self.keep_receipt();
@@ -238,7 +243,8 @@ impl Membership {
                     }
                 }
             } else if self.live_peers().next().is_some() && self.is_turn(leaked_at + LEGACY_EXPULSION_WAIT) {
-                // An isolated node may have a stale ledger, and its barrier would omit the newer members.
+                // This needs a live peer: an isolated node may have a stale ledger, and its barrier would omit the
+                // newer members.
                 let has_expelled = self.expel_again(None);
                 if has_expelled {
                     self.sign_new_key();
@@ -247,7 +253,8 @@ impl Membership {
         } else if self.rollout.unsaved.is_some() || !self.exposure().is_empty() {
             self.set_key(KeyUse::Switch, &key);
         } else if *self.primary() != key && self.rollout.gossiped_keys.contains(self.primary().id()) {
-            // A node that a legacy node has expelled is a member until the import, and would be sent the key.
+            // The key is signed only after all imports. A node that a legacy node has expelled is a member until its
+            // import, and would be sent the key.
             if self.legacy.imports.is_empty() && self.is_turn(self.rollout.ring_changed_at + SERF_STEP_WAIT) {
                 self.sign_key(self.primary().clone(), true);
             }
@@ -284,6 +291,8 @@ impl Membership {
 
         let is_used = |report: &super::message::Report| report.uses == *key.id();
         let is_in_use = self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(is_used));
+        // If another live node has the unknown key, this node was moved to that node's cluster. Otherwise it returns to
+        // its settled key, if the unknown one is an earlier key or a member still uses the settled one.
         if self.shares_primary() {
             self.reset();
         } else if is_earlier || is_in_use {

@@ -100,8 +100,8 @@ impl<'de> Deserialize<'de> for Secret {
     }
 }
 
-/// The source of keys, salts and nonces. It asks its function for each value, and keeps no state of its own: a virtual
-/// machine that is reverted to a snapshot would repeat that state.
+/// The source of keys, salts and nonces. It asks its function for each value, and keeps no state of its own: with such
+/// a state, a virtual machine that is reverted to a snapshot would generate the same values again.
 pub struct Generator(Box<Fill>);
 
 type Fill = dyn FnMut(&mut [u8; 32]) + Send;

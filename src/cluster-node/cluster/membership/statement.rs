@@ -18,7 +18,8 @@ const LABEL: &[u8] = b"clusteros-init membership statement 1\0";
 
 /// The gossip tag of a node that accepts direct requests. A node without it is a legacy node.
 pub const TAG: &str = "m";
-/// The value of [`TAG`] on a node that takes summaries. Version 0.1.0 announces 1.
+/// The value of [`TAG`] on a node that supports summaries: it drops the statements that they replace. Version 0.1.0
+/// announces 1.
 pub const TAG_VALUE: &str = "2";
 
 /// Size limit of a node name in bytes, as in Serf.
@@ -84,7 +85,8 @@ pub struct Barrier {
     /// The first key of the author's cluster. It binds the statement to that cluster, since an identity can move to
     /// another.
     pub origin: KeyId,
-    /// The legacy node that ordered the expulsion. The statement is valid only if both it and the author may sign.
+    /// The legacy node that ordered the expulsion. The statement is valid only if both that node and the author may
+    /// sign.
     pub orderer: Option<NodeId>,
     /// When it was signed, in milliseconds since 1970.
     pub at_ms: u64,
@@ -99,7 +101,7 @@ pub struct Barrier {
     pub exposes: BTreeSet<KeyId>,
     /// The identities that had joined, expelled ones included.
     pub knows: BTreeSet<NodeId>,
-    /// The latest barriers that the author had accepted, and the last ones that omit it.
+    /// The latest barriers that the author had accepted, and the last ones that omit the author.
     pub after: BTreeSet<Digest>,
     /// If the author upholds an invalidated expulsion: its earlier signers, each with the time at which a witness
     /// accepted that signer's statement. This barrier is invalid if a signer was already excluded at that time.
@@ -146,7 +148,8 @@ pub struct NewKey {
     /// The latest of these barriers.
     pub after: BTreeSet<Digest>,
     /// The predecessors of `after` that the author had not accepted. An expelled node can forward a barrier and
-    /// withhold the earlier one that expels it. It must not then get a key that appears to be chosen after both.
+    /// withhold the earlier one that expels it. Without this list, the key that the expelled node then gets would
+    /// appear to be chosen after both barriers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lacks: BTreeSet<Digest>,
     /// Whether gossip already used the key, after a change by Serf's steps (install, use, remove).
@@ -179,7 +182,8 @@ impl Barrier {
         self.reason != Reason::Import
     }
 
-    /// Whether it replaces earlier statements of its author. No other rotation accepts a statement.
+    /// Whether it is a summary, which replaces earlier statements of its author. A summary is the only rotation with
+    /// entries in `accepts`.
     pub fn is_summary(&self) -> bool {
         matches!(self.reason, Reason::Rotation { .. }) && !self.accepts.is_empty()
     }
@@ -189,7 +193,8 @@ impl Barrier {
         self.orderer.is_none() && self.upholds.is_empty() && (self.expelled_name().is_none() || !self.expels.is_empty())
     }
 
-    /// Whether this summary replaces the statement `digest`. It cannot withdraw an expulsion.
+    /// Whether this summary replaces the statement `digest`. A barrier is replaced only if the summary repeats all its
+    /// expulsions.
     pub(super) fn replaces(&self, digest: &Digest, body: &Body) -> bool {
         if !self.accepts.contains(digest) {
             return false;
@@ -222,6 +227,8 @@ impl Barrier {
     /// Whether it is an expulsion, signed at or before `at_ms`, that expels or omits `node`.
     pub fn excludes_at(&self, node: &NodeId, at_ms: u64) -> bool {
         if self.is_summary() {
+            // A summary is signed later than the expulsions that it repeats, so their own times count. Those are in
+            // seconds.
             let is_omitted = self.omits(node) && !self.expels(node);
             return self.expels.iter().any(|one| one.at <= at_ms / 1000 && (is_omitted || one.node_id == *node));
         }
@@ -313,7 +320,7 @@ impl Statement {
         (moved.generation() > self.generation() && moved.record().is_some()).then_some(moved)
     }
 
-    /// Whether the node of a [`Join`] took summaries when it joined.
+    /// Whether the node of a [`Join`] supported summaries when it joined.
     pub(super) fn takes_summaries(&self) -> bool {
         takes_summaries(&self.record)
     }

@@ -262,10 +262,11 @@ impl Membership {
             .collect();
         disputes
             .sort_by(|a, b| (&a.ours, &a.theirs, !a.member, &a.peer).cmp(&(&b.ours, &b.theirs, !b.member, &b.peer)));
-        // The owner has set up a new node under the name of the expelled one.
+        // Drops a dispute with an expelled node if a live member has its name: the owner has set up a new node there.
         disputes.retain(|dispute| dispute.member || !self.live_peers().any(|peer| *peer.name == dispute.peer));
         disputes.dedup_by(|a, b| (&a.ours, &a.theirs) == (&b.ours, &b.theirs));
 
+        // The expulsions in recently accepted barriers that have become invalid, if their targets are members.
         let recent =
             self.ledger.entries().filter(|(_, entry)| self.now.unix() < entry.accepted() + INVALID_EXPULSION_TTL);
         let invalid = recent

@@ -42,7 +42,7 @@ pub struct Stored {
     /// A version without guests ignores this field, and drops it at its next write.
     #[serde(default, skip_serializing_if = "GuestLedger::is_empty")]
     pub(super) guests: GuestLedger,
-    /// The members that have left in order, and have not been seen since.
+    /// The members that have announced their leave, and have not been seen since.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) left: BTreeSet<NodeId>,
     /// Whether the file was damaged, and the other members have yet to supply the lost statements.
@@ -65,7 +65,7 @@ pub struct Stored {
     /// The forgotten ephemeral members that have signed a statement.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) dormant: BTreeSet<NodeId>,
-    /// Whether a member takes summaries, if that has changed since its join.
+    /// Whether a member supports summaries, if that has changed since its join.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) takes_summaries: BTreeMap<NodeId, bool>,
     /// Set while the file `expelled` may have lines of a former cluster.
@@ -91,9 +91,9 @@ pub struct Stored {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Arrival {
-    /// It may be the former cluster with another key. `familiar` has the members of that one.
+    /// The new cluster may be the former one with another key. `familiar` has the members of the former cluster.
     Undecided { familiar: BTreeSet<NodeId> },
-    /// It existed before this node came.
+    /// The new cluster existed before this node came.
     Invited,
 }
 
@@ -203,6 +203,8 @@ impl Stored {
         if stored.version != VERSION {
             base::bail!("it is of version {}, not {VERSION}", stored.version);
         }
+
+        // The bytes before the last checksum field, and the rest; `None` if the file has no checksum.
         let summed = positions(bytes, CHECKSUM).next_back().and_then(|at| bytes.split_at_checked(at));
         if summed.is_some_and(|(content, rest)| field(rest, "checksum") != Some(Digest::of([content]))) {
             return Err("its checksum is wrong".into());
@@ -298,8 +300,8 @@ impl Stored {
     }
 
     /// Forgets `key` if it was recorded without being used, as the agents before 0.4.0 did with a key that `init` had
-    /// yet to apply. That is certain only on a node that has never had another member, a guest or another key.
-    /// Returns whether it has forgotten the key.
+    /// yet to apply. It is certain that the key was unused only on a node that has never had another member, a guest or
+    /// another key. Returns whether it has forgotten the key.
     pub fn forget_unused(&mut self, key: &Secret) -> bool {
         let ledger = self.ledger();
         let has_history = self.damaged || self.has_peers() || ledger.origin().is_some() || !self.legacy.is_empty();

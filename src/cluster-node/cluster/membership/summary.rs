@@ -25,7 +25,8 @@ impl Membership {
     pub(super) fn summarize(&mut self) -> bool {
         let key = self.stored.key.id();
         let is_at_rest = self.ledger.target().is_some() && self.is_settled() && self.ledger.leaks(key).next().is_none();
-        // Version 0.1.0 would keep the replaced barriers, and then need a bridge for every key.
+        // No summary is signed while a member runs version 0.1.0, which would keep the replaced barriers, and then need
+        // a bridge for every key.
         if !is_at_rest || self.has_older_member() {
             return false;
         }
@@ -52,7 +53,8 @@ impl Membership {
     fn next_summary(&self) -> Option<Barrier> {
         let is_own = |(_, barrier): &(Digest, &Barrier)| barrier.author == *self.own_id() && barrier.is_replaceable();
         let own: Vec<(Digest, &Barrier)> = self.ledger.barriers().filter(is_own).collect();
-        // The last barrier that omits a member invalidates what that member signed before it was admitted.
+        // The last barrier that omits a member is kept, because it invalidates what that member signed before it was
+        // admitted.
         let kept: BTreeSet<Digest> = self.ledger.members().flat_map(|join| self.ledger.omitting(&join.node)).collect();
         let replaced = || own.iter().filter(|(digest, _)| !kept.contains(digest));
         let count: usize = replaced().filter(|(_, one)| !one.is_summary()).map(|(_, one)| 1 + one.expels.len()).sum();
@@ -68,6 +70,7 @@ impl Membership {
         summary.knows.retain(|node| !expels.contains_key(node) || self.has_signed(node));
 
         for (digest, barrier) in replaced() {
+            // A replaced summary passes on the digests of the statements that it has replaced.
             let inherited =
                 barrier.accepts.iter().filter(|one| barrier.is_summary() && self.ledger.entry(one).is_none());
             summary.accepts.extend(inherited.chain([digest]));
@@ -126,8 +129,8 @@ impl Membership {
             && self.ledger.entry(digest).is_some_and(|entry| !summary.replaces(digest, &entry.statement.body))
     }
 
-    /// Restates a key of this node's choice, because a guest is to depend on the join with it. Another node may be
-    /// signing a summary without knowing that key.
+    /// Restates `key` if this node has chosen it. A new guest is about to depend on this node's join with that key, and
+    /// another node may be signing a summary without knowing of the key.
     pub(super) fn restate_own_key(&mut self, key: &KeyId) {
         let is_original = |new: &NewKey| new.key == *key && new.author == *self.own_id() && new.number > 0;
         let Some((basis, original)) = self.ledger.new_keys().find(|(_, new)| is_original(new)) else { return };
@@ -150,10 +153,10 @@ impl Membership {
         node == self.own_id() || self.stored.takes_summaries.get(node).copied().unwrap_or_else(at_join)
     }
 
-    /// Stores which live members take summaries, since gossip forgets the tags of a node that is offline.
+    /// Stores which live members support summaries, since gossip forgets the tags of a node that is offline.
     pub(super) fn record_versions(&mut self) {
         let seen = self.live_peers().map(|peer| (peer.node, peer.seen.takes_summaries));
-        // A copy of a node may run another version.
+        // A copy of a node may run another version. The older version then counts, so it is collected last.
         let (current, older): (Vec<_>, Vec<_>) = seen.partition(|(_, takes)| *takes);
         let mut seen: BTreeMap<&NodeId, bool> = current.into_iter().chain(older).collect();
         seen.retain(|node, takes| *takes != self.takes_summaries(node));

@@ -32,6 +32,7 @@ fn generator(seed: u8) -> Generator {
     chain([seed; 32])
 }
 
+/// The cluster key that consists of this byte. `key(7)` is the first key of the tests' cluster.
 fn key(byte: u8) -> Secret {
     Secret::new(&[byte; 32]).unwrap()
 }
@@ -67,6 +68,7 @@ impl Node {
         ))
     }
 
+    /// Makes gossip show exactly the nodes `seeds`, each with a record that was made with `key`.
     fn meet(&mut self, seeds: &[u8], key: &Secret) {
         let members: Vec<Member> = seeds.iter().map(|seed| announced(*seed, key)).collect();
         self.0.set_members(self.0.now, Some(&members));
@@ -79,6 +81,7 @@ impl Node {
         self
     }
 
+    /// Runs the machine until it is idle, and returns its actions.
     fn drain(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
         while let Some(action) = self.0.next(self.0.now) {
@@ -120,6 +123,7 @@ impl Node {
     }
 }
 
+/// Four nodes that have all met each other.
 fn four() -> [Node; 4] {
     [1, 2, 3, 4]
         .map(|seed| Node::new(seed, &[1, 2, 3, 4].into_iter().filter(|other| *other != seed).collect::<Vec<_>>()))
@@ -157,7 +161,9 @@ fn a_stranger_cannot_join_by_a_key_of_its_own() {
     stranger.0.reset();
     stranger.meet(&[9], &key(9));
     stranger.rotate();
+
     let response = one.response_to(&stranger);
+
     assert!(response.report.is_none(), "{response:?}");
     assert!(response.statements.is_empty(), "{response:?}");
     assert_eq!((one.members(), one.0.ledger.entries().count()), (vec!["node1", "node2"], 2));
@@ -198,6 +204,8 @@ fn concurrent_barriers_leave_no_key_to_use() {
 
 #[test]
 fn an_expulsion_by_an_expelled_node_is_valid_only_if_a_witness_had_it_first() {
+    // node1 expels node3 at 20 s. node3 expels node2 later or earlier than that, with node4 as the witness. Each row
+    // has the time of node3's expulsion, and the members in the end.
     for (witnessed_ms, members) in [(30_000, vec!["node1", "node2", "node4"]), (15_000, vec!["node1", "node4"])] {
         let [mut one, _, mut three, mut four] = four();
         one.at(20_000).expel("node3").unwrap();
@@ -270,6 +278,7 @@ fn a_node_that_rotates_before_it_has_met_its_cluster_excludes_no_member() {
 #[test]
 fn a_key_that_came_by_two_rotations_of_an_older_node_is_the_clusters() {
     let mut one = Node::new(1, &[2]);
+    // The keyrings during two rotations by Serf's steps: from key 7 to 8, and then to 9.
     for ring in [&[7, 8][..], &[8], &[8, 9], &[9]] {
         let keys: Vec<Secret> = ring.iter().copied().map(key).collect();
         one.0.set_keyring(one.0.now, &mesh::Keyring::new(keys.iter().map(Secret::bytes)));
@@ -284,9 +293,12 @@ fn the_statements_of_a_former_cluster_do_not_follow_a_node() {
     let [mut one, _, mut three, _] = four();
     one.rotate();
     three.receive_from(&one);
+
+    // node1 starts over in a cluster with another key.
     one.0.saved_ring = vec![key(9)];
     one.0.reset();
     one.meet(&[1, 2], &key(9));
+
     assert!(one.response_to(&three).report.is_none());
     assert_eq!((one.members(), one.0.ledger.target()), (vec!["node1", "node2"], None));
 }
@@ -295,10 +307,13 @@ fn the_statements_of_a_former_cluster_do_not_follow_a_node() {
 fn a_node_that_has_nothing_but_a_later_key_finds_its_cluster_by_it() {
     let [mut one, mut two, ..] = four();
     one.rotate();
+
+    // node2 starts over, and has only the new key.
     two.0.saved_ring = one.0.target_key().cloned().into_iter().collect();
     two.0.reset();
     two.meet(&[2], &two.0.primary().clone());
     one.expel("node3").unwrap();
+
     assert!(two.response_to(&one).report.is_some());
     assert_eq!((two.members(), two.0.ledger.target()), (vec!["node1", "node2", "node4"], one.0.ledger.target()));
 }
@@ -412,6 +427,7 @@ fn a_message_is_for_one_node_and_one_purpose() {
 fn an_ephemeral_member_is_forgotten_an_hour_after_it_was_last_seen() {
     let [mut one, two, ..] = four();
     one.0.stored.marks.insert(two.0.own_id().clone(), super::mark::Mark::sign(&two.0.identity, 1, true));
+    // Each row has a time, and the nodes that gossip shows then. node2 is absent for good from minute 51 on.
     for (minute, alive) in [(1, &[1][..]), (50, &[1, 2]), (51, &[1]), (110, &[1])] {
         one.at(minute * 60_000).meet(alive, &key(7));
         assert_eq!(one.members().len(), 4);
@@ -428,11 +444,16 @@ fn the_stored_format_stays_readable() {
         one.drain().into_iter().find_map(|action| if let Action::Store(stored) = action { Some(stored) } else { None });
     let text = stored.unwrap().text();
     kit::golden::assert_golden("membership.json", &text);
+
     let read = Stored::parse(text.as_bytes()).unwrap();
     assert_eq!(read.ledger().valid(), one.0.ledger.valid());
     assert!(read.statements.iter().all(|one| one.statement.is_authentic()));
+
+    // Version 0.1.0 writes no checksum.
     let (released, _) = text.split_once(",\"checksum\"").unwrap();
     assert_eq!(Stored::load(format!("{released}}}").as_bytes(), &key(7)), (read.clone(), None));
+
+    // The error for a damaged key must not quote the key, whose base64 is "BwcH...".
     let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err().to_string();
     assert!(damaged.starts_with("line 1, column "), "{damaged}");
     assert!(!damaged.contains("wcH"), "{damaged}");

@@ -30,9 +30,12 @@ pub struct Anchors {
     pub open: Option<BTreeSet<KeyId>>,
 }
 
+/// The digests of the valid statements among `bodies`.
 pub(super) fn valid(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
     let mut bodies = bodies.clone();
     loop {
+        // The more barriers are assumed valid, the fewer statements are supported. So assuming only the `certain` ones
+        // gives an upper bound, and assuming that upper bound gives the next lower bound.
         let mut certain = BTreeSet::new();
         let possible = loop {
             let possible = supported(&bodies, &certain, None);
@@ -70,24 +73,24 @@ pub(super) fn supported(
     }
 
     let mut supported = BTreeSet::new();
-    let mut open: Vec<(&Digest, &&Body)> = bodies.iter().collect();
+    let mut pending: Vec<(&Digest, &&Body)> = bodies.iter().collect();
     loop {
-        let before = open.len();
-        open.retain(|(digest, body)| {
-            let holds = support.admit(digest, body, assumed_valid.contains(digest));
-            if holds {
+        let before = pending.len();
+        pending.retain(|(digest, body)| {
+            let is_supported = support.admit(digest, body, assumed_valid.contains(digest));
+            if is_supported {
                 supported.insert(**digest);
             }
-            !holds
+            !is_supported
         });
-        if open.len() == before {
+        if pending.len() == before {
             return supported;
         }
     }
 }
 
-/// The statements that follow one of the `refused` barriers, if it omits their signer or has the same signer. A member
-/// that has moved to another cluster with the same first key has signed them there.
+/// The statements that come after one of the `refused` barriers, where that barrier omits their signer or has the same
+/// signer. A member that has moved to another cluster with the same first key has signed them in that cluster.
 pub(super) fn admitted_after(bodies: &Bodies<'_>, refused: &BTreeSet<Digest>) -> BTreeSet<Digest> {
     let refused: Vec<_> = refused.iter().filter_map(|digest| Some((digest, barrier(bodies, digest)?))).collect();
     let mut foreign = BTreeSet::new();
@@ -117,6 +120,7 @@ pub(super) fn known_to<'a>(bodies: &Bodies<'_>, keys: impl Iterator<Item = &'a N
     keys.flat_map(|new| history_without(bodies, &new.after, &new.lacks)).collect()
 }
 
+/// Like [`history`], but the walk stops at the barriers in `lacks`.
 fn history_without(bodies: &Bodies<'_>, latest: &BTreeSet<Digest>, lacks: &BTreeSet<Digest>) -> BTreeSet<Digest> {
     let mut all = BTreeSet::new();
     let mut open = Vec::from_iter(latest);
@@ -162,7 +166,7 @@ impl<'a> Support<'a> {
         }
 
         match body {
-            Body::Join(join) if self.passes(join) => {
+            Body::Join(join) if self.is_key_late_enough(join) => {
                 self.joined.insert(&join.node);
             }
             Body::Barrier(barrier)
@@ -188,6 +192,7 @@ impl<'a> Support<'a> {
         true
     }
 
+    /// Whether the statement names a trusted key. Without anchors, every statement is accepted.
     fn is_anchored(&self, body: &Body) -> bool {
         let Some(Anchors { keys, open }) = &self.anchors else { return true };
         match body {
@@ -201,7 +206,7 @@ impl<'a> Support<'a> {
     }
 
     /// Whether the key of this join was chosen after every barrier that omits its identity.
-    fn passes(&self, join: &Join) -> bool {
+    fn is_key_late_enough(&self, join: &Join) -> bool {
         let mut omitting = self.barriers.iter().filter(|(_, barrier)| barrier.omits(&join.node)).peekable();
         if omitting.peek().is_none() {
             return true;
@@ -225,7 +230,8 @@ impl<'a> Support<'a> {
         }
 
         // A barrier stays valid once a member has chosen a key after both. That bridges the gaps behind a barrier of
-        // version 0.1.0, and keeps the verdict equal to that of such nodes, which do not know this rule.
+        // version 0.1.0, and keeps the verdict equal to that of nodes of that version, which do not check a barrier
+        // against its author's admission.
         self.chosen.values().flatten().any(|new| {
             let before = history_without(self.bodies, &new.after, &new.lacks);
             before.contains(digest) && self.covers_omissions(&before, author)

@@ -1,5 +1,5 @@
-//! Finds an address that works among those of a peer with several. This needs no common peer, and goes on when gossip
-//! has lost the peer, because gossip knows only one of the addresses.
+//! Finds a working address of a peer that has several. This needs no common peer. It continues when gossip has lost the
+//! peer, because gossip knows only one of the addresses.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -42,7 +42,8 @@ impl Pathfinder {
         }
 
         let Some(link) = self.links.get_mut(&address) else { return };
-        // A probe diverts the peer's packets for a moment. If they still arrive, only the peer's agent is silent.
+        // A probe diverts the peer's packets for a moment, so none is sent while packets still arrive. In that case
+        // only the peer's agent is silent.
         if link.session.is_none() || received == scan.received {
             self.outputs.push_back(Output::Probe(link.key(), link.endpoints()));
         }

@@ -1,6 +1,7 @@
-//! Limits the rate of the messages that a node initiates, however many paths are down. Each brings at most one answer.
-//! So the probes of a home cannot saturate its uplink, which would cause the failures that they probe for. The next
-//! ping on a path that has answered is exempt: its interval already grows with the cluster.
+//! Limits the rate of the messages that a node initiates, however many paths are down. Each message brings at most one
+//! answer. So the probes of the nodes behind one router cannot saturate its uplink, which would cause the very failures
+//! that they look for. The next ping on a path that has answered is exempt: its interval already grows with the
+//! cluster.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -11,16 +12,17 @@ use base::Time;
 
 /// In the long run a node sends one message in this time.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(250);
-/// The messages that it may send at once. They suffice to give every path another relay.
+/// A node may send `MIN_BURST` messages at once, plus `BURST_PER_PEER` for each peer. That is enough to give every path
+/// another relay.
 const MIN_BURST: u64 = 24;
 const BURST_PER_PEER: u64 = 3;
-/// Further messages for the pings on tunnels that have a session. All other paths depend on those.
+/// Further messages for the pings on tunnels that have a session. All forwarded paths depend on these tunnels.
 const RESERVE: u64 = 16;
 
 /// A token bucket.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// The time that it takes to earn the sent messages back, from `counted_at` on.
+    /// The tokens that are spent, as the time from `counted_at` until the bucket is full again.
     debt: Duration,
     counted_at: Time,
     /// The first peer whose message has had to wait in the last tick. The next tick begins there.
@@ -45,7 +47,8 @@ impl Pathfinder {
         self.is_within_budget(now, peer, 0)
     }
 
-    /// The same for a ping, which may use the reserve.
+    /// Whether a ping may be sent to `peer` now. A ping on a tunnel with a session may use the reserve, and a ping on a
+    /// path that has just answered needs no budget.
     pub(super) fn may_ping(&mut self, now: Time, peer: Ipv4Addr) -> bool {
         let Some(link) = self.links.get(&peer).filter(|link| !link.has_answered()) else { return true };
         let has_tunnel = link.is_direct() && link.session.is_some();

@@ -1,8 +1,9 @@
-//! Replaces a relay that has stopped within a second, without pinging it all the time.
+//! Replaces a relay within a second after it has stopped, without pinging it all the time.
 //!
-//! While another peer could forward, the counters of the relay's tunnel are read several times a second. If the tunnel
-//! sends and receives nothing, the relay is pinged. If that brings nothing either, it is *stalled*, and its paths go to
-//! the first standby that brings an answer from the other end. A stall has no other effect, so a wrong one is cheap.
+//! A *standby* is another peer that could forward. While there is one, the counters of the relay's tunnel are read
+//! several times a second. If the tunnel sends packets but receives none, the relay is pinged. If no pong arrives
+//! either, the relay is *stalled*, and its paths go to the first standby that brings an answer from the other end. A
+//! stall has no other effect, so a false alarm is cheap.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -63,8 +64,8 @@ impl Pathfinder {
         self.reached(now, now + ATTEMPT_INTERVAL);
     }
 
-    /// The peers that might replace `relay`, those without NAT first; none if it is no relay. A node of this node's
-    /// own home cannot replace one outside of it.
+    /// The peers that might replace `relay`, those without NAT first; empty if `relay` forwards for no path. A peer
+    /// behind the same NAT as this node cannot replace a relay outside of that NAT.
     fn standbys(&self, now: Time, relay: Ipv4Addr) -> Vec<Ipv4Addr> {
         let Some(present) = self.links.get(&relay).filter(|link| link.is_relay) else { return Vec::new() };
         let is_able = |link: &Link| link.can_carry(now) && (link.is_outside() || !present.is_outside());

@@ -23,9 +23,9 @@ pub(super) struct Link {
     pub gossip_port: u16,
     /// Its endpoints at the addresses that it announces outside of its record.
     pub other_endpoints: Vec<SocketAddr>,
-    /// Whether it is of a version with paths.
+    /// Whether it runs a version with a pathfinder, which answers pings.
     pub answers_pings: bool,
-    /// The key for the notes. It is derived at its first use, which a cluster without NAT never has.
+    /// The key for the notes. It is derived at its first use, because a cluster without NAT never needs it.
     pair_key: Option<PairKey>,
     pub route: Route,
     /// The common peer that has carried the last note.
@@ -38,15 +38,16 @@ pub(super) struct Link {
     pub heartbeat: Option<Heartbeat>,
     /// When the last heartbeat arrived on the present route.
     pub heard_at: Option<Time>,
-    /// When the last ping was sent, and how many were sent since the last heartbeat.
+    /// When the last ping that counts in `pings` was sent.
     pub pinged_at: Time,
+    /// The pings since the last heartbeat. Too many of them break the path.
     pub pings: u32,
     pub round_trip: Duration,
-    /// When a ping of any kind was last sent.
+    /// When any ping was last sent, also one that does not count in `pings`.
     pub asked_at: Time,
-    /// The time from that ping to the last pong. A lost ping does not add to it, but a queue does.
+    /// The time from the latest ping to the last pong. A lost ping does not add to it, but a queue on the path does.
     pub delay: Duration,
-    /// The same for the tunnel to its relay.
+    /// The `delay` of the tunnel to its relay.
     pub relay_delay: Duration,
     pub flow: Flow,
     /// The test of the direct tunnel that a note of the peer has caused; `None` after a pong.
@@ -55,7 +56,7 @@ pub(super) struct Link {
     pub routed_at: Time,
     /// Whether this node sends through this peer to others.
     pub is_relay: bool,
-    /// Whether the path to the node that forwards for this one is broken.
+    /// Whether the path to this peer's relay is broken.
     pub relay_is_broken: bool,
     /// The search for another path; `None` while the present one works.
     pub search: Option<Search>,
@@ -85,7 +86,8 @@ pub(super) struct Search {
     /// When the next common peers are asked, and how often some were.
     pub due: Time,
     pub attempts: u32,
-    /// The attempts that set the pause. Unlike `attempts`, they count on when a late answer changes the route.
+    /// The attempts that set the pause. Unlike `attempts`, this count is not reset when a late answer changes the
+    /// route.
     pub failures: u32,
     /// Whether it has lasted long enough to be reported.
     pub is_overdue: bool,
@@ -122,7 +124,7 @@ pub(super) struct Punch {
     pub due: Time,
     /// The number of rounds since a direct tunnel has lasted.
     pub rounds: u32,
-    /// The number of notes without a session since this node has had one.
+    /// The number of notes in which the peer reports no session, since this node has had one.
     pub denials: u32,
     /// Whether the device has yet to drop the tunnel's session, so that what it shows is outdated.
     pub is_resetting: bool,
@@ -187,13 +189,14 @@ impl Link {
         self.peer.announced().signed.iter().copied().chain(self.peer.announced().gossip)
     }
 
-    /// The same with its other endpoints, each once.
+    /// The announced endpoints and the other endpoints of the peer, each once.
     pub fn endpoints(&self) -> Vec<SocketAddr> {
         let mut seen = BTreeSet::new();
         self.announced().chain(self.other_endpoints.iter().copied()).filter(|at| seen.insert(*at)).collect()
     }
 
-    /// How often the peer announces the endpoint of its session. Gossip and the signed record change one by one.
+    /// How often the peer announces the endpoint of its session. The address in gossip and the signed record change at
+    /// different times, so any drop of this count shows a move.
     pub fn session_announcements(&self) -> usize {
         self.announced().filter(|endpoint| Some(*endpoint) == self.session).count()
     }
@@ -215,8 +218,8 @@ impl Link {
         other.or_else(|| self.translated())
     }
 
-    /// The peer's endpoint, if NAT hides the address at which its gossip is announced: the peer does not announce the
-    /// endpoint's address, or announces it beside a private one for gossip.
+    /// The peer's last endpoint, if the peer is behind NAT. That is so if it does not announce the endpoint's address,
+    /// or if that address is public while the peer announces a private one for gossip.
     pub fn translated(&self) -> Option<SocketAddr> {
         let endpoint = self.last_endpoint?;
         if self.other_endpoints.contains(&endpoint) {
@@ -233,7 +236,7 @@ impl Link {
         is_inside && endpoint.is_ipv4() && !is_private(endpoint.ip())
     }
 
-    /// Whether this node has a reason of its own to test the path often.
+    /// Whether this node itself needs the path to be tested often. The peer may ask for that, too.
     pub fn needs_watching(&self) -> bool {
         !self.is_direct() || self.is_relay || self.diverted().is_some()
     }
@@ -250,7 +253,7 @@ impl Link {
         self.is_watched() || (self.answers_pings && may_answer && self.session.is_some())
     }
 
-    /// Whether the peer sees this node behind NAT, and so is outside of its home.
+    /// Whether the peer sees this node behind NAT, and so is outside of this node's LAN.
     pub fn is_outside(&self) -> bool {
         self.heartbeat.is_some_and(|heartbeat| heartbeat.seen_at.is_some())
     }
@@ -283,9 +286,9 @@ impl Link {
         self.is_direct() && !self.is_down(now)
     }
 
-    /// Whether gossip has to reach the peer at its mesh address. While the pings do not get through, gossip falls
-    /// back to the announced address. If NAT hides that, it does so only once it has lost the peer: the tunnel may
-    /// work, and only the peer's agent be down.
+    /// Whether gossip has to reach the peer at its mesh address. While the pings do not get through, gossip falls back
+    /// to the announced address. If NAT hides the announced address, gossip falls back only once it has lost the peer,
+    /// because the tunnel may still work while only the peer's agent is down.
     pub fn needs_detour(&self) -> bool {
         let is_hidden = self.last_endpoint.into_iter().chain(self.punch.seen_at).any(|at| self.hides_gossip(at));
         let takes_gossip = self.heartbeat.is_some_and(|heartbeat| heartbeat.takes_gossip);
@@ -307,9 +310,9 @@ pub fn is_private(address: IpAddr) -> bool {
 pub(super) struct Flow {
     /// The bytes received and sent at the last read of the device.
     pub counters: (u64, u64),
-    /// Whether it has sent since the last read at which it had received.
+    /// Whether the tunnel has sent packets since the last read that showed received ones.
     pub is_unanswered: bool,
-    /// When the relay was pinged for that reason.
+    /// When the relay was pinged because of `is_unanswered`.
     pub pinged_at: Option<Time>,
     /// How often the standbys were asked since.
     pub attempts: u32,

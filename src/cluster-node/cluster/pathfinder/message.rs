@@ -10,7 +10,8 @@ pub const PORT: u16 = 7124;
 pub const MAX_MESSAGE_BYTES: usize = 48;
 
 /// The path between two nodes. Both must use the same one, because WireGuard accepts a source address only from the
-/// peer to which it sends packets for that address. Either node may propose a route, and the greater one wins.
+/// peer to which it sends packets for that address. Either node may propose a route, and the route that compares as
+/// greater wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
     /// Counts the changes.
@@ -35,13 +36,13 @@ pub enum Message {
 /// What a ping or a pong says of its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Whether it needs the receiver to test the path often, too.
+    /// Whether the sender needs the receiver to test the path often, too.
     pub watches: bool,
     /// Whether its gossip listens on its mesh address.
     pub takes_gossip: bool,
     /// Whether its last pings were not answered.
     pub misses: bool,
-    /// The endpoint from which it gets the receiver's packets, if NAT has translated it.
+    /// The endpoint from which the sender gets the receiver's packets, if NAT has translated that endpoint.
     pub seen_at: Option<SocketAddr>,
 }
 
@@ -81,6 +82,7 @@ impl Message {
             Message::Carried(note) => (4, [note.asks, note.punches, note.has_session], Some(note), note.seen_at),
         };
 
+        // The first byte has the three flags in its lowest bits, and the kind above them.
         let mut bytes = vec![flags.iter().fold(kind, |bits, flag| bits << 1 | u8::from(*flag))];
         if let Some(Note { peer, route, tag, .. }) = note {
             let via = route.via.unwrap_or(Ipv4Addr::UNSPECIFIED);

@@ -1,10 +1,15 @@
 //! Chooses the path to each peer: the direct tunnel, or a common peer that forwards.
 //!
 //! A *plain* tunnel, which has a session at an announced endpoint, gets a ping now and then. Other paths are *watched*
-//! with frequent ones (`watch.rs`). If a path is down, the node sends notes through its other peers, and the first that
-//! brings an answer becomes the relay (`notes.rs`), until it stops (`failover.rs`). Both nodes then try for a direct
-//! tunnel, which has no addresses until both have seen its handshake (`punch.rs`). A peer with several addresses is
-//! probed at all of them (`addresses.rs`). All paths share one budget for their messages (`budget.rs`).
+//! with frequent pings (`watch.rs`).
+//!
+//! If a path is down, the node sends *notes* to the other end through its other peers, the *carriers*. The first
+//! carrier that brings an answer becomes the *relay*, which forwards the packets (`notes.rs`). A relay that stops is
+//! replaced (`failover.rs`). While a path is forwarded, both nodes try to open a direct tunnel. That tunnel gets the
+//! peer's mesh addresses only when both have seen its handshake (`punch.rs`).
+//!
+//! A peer with several addresses is probed at all of them (`addresses.rs`). All paths share one budget for their
+//! messages (`budget.rs`).
 
 mod addresses;
 mod budget;
@@ -81,7 +86,7 @@ pub struct Path {
 pub enum Outage {
     /// No peer of this node has brought an answer from it.
     NoCommonPeer,
-    /// The relay passes on notes, which its agent does, but no packets, which its kernel does.
+    /// The relay's agent passes on notes, but the relay's kernel forwards no packets.
     NotForwarded,
 }
 
@@ -91,9 +96,9 @@ pub struct Pathfinder {
     identity: Arc<Identity>,
     /// This node's mesh address.
     own: Ipv4Addr,
-    /// Whether this node's gossip listens on that address.
+    /// Whether this node's gossip listens on its mesh address.
     takes_gossip: bool,
-    /// By the peer's mesh address.
+    /// The state of the path to each peer, by the peer's mesh address.
     links: BTreeMap<Ipv4Addr, Link>,
     /// The addresses of the configured join targets, and when they were last looked up.
     join_addresses: Vec<IpAddr>,
@@ -178,7 +183,8 @@ impl Pathfinder {
             if link.endpoints().iter().any(|endpoint| !known.contains(endpoint)) {
                 link.retry_direct(now.boot());
             }
-            // The pings that a peer has missed at its old address say nothing about the new one.
+            // The peer has withdrawn an announcement of its session's endpoint, so it has moved. The pings that it has
+            // missed at its old address say nothing about the new one.
             if link.is_direct() && link.answers_pings && link.session_announcements() < announcements {
                 link.moved_at = Some(now.boot());
                 link.pings = 0;
@@ -265,6 +271,7 @@ impl Pathfinder {
         let pace = self.pace();
         self.budget.refill(now);
 
+        // Begins with the peer that the budget held back first in the last tick, so that every peer gets its turn.
         let first = self.budget.first_waiting.take().unwrap_or(Ipv4Addr::UNSPECIFIED);
         let in_turn = self.links.range(first..).chain(self.links.range(..first));
         for address in Vec::from_iter(in_turn.map(|(address, _)| *address)) {
@@ -333,15 +340,15 @@ impl Pathfinder {
         }
     }
 
-    /// The address from which peers get this node's packets, unless it announces that address or its host has
-    /// it among the addresses `own`.
+    /// This node's address behind NAT, as the most recently heard peer sees it. An address that this node announces, or
+    /// that is among the host's addresses `own`, does not count.
     pub fn public_address(&self, own: &[IpAddr]) -> Option<IpAddr> {
         let heard = self.links.values().filter_map(|link| Some((link.heard_at?, link.heartbeat?.seen_at?.ip())));
         heard.filter(|(_, address)| !own.contains(address)).max().map(|(_, address)| address)
     }
 
-    /// The living peers to which this node has no direct tunnel. It is among them itself if it seems to accept none:
-    /// it sees no NAT, although it needs a relay for a peer with a private address.
+    /// The keys of the living peers to which this node has no direct tunnel. This node's own key is included if its
+    /// WireGuard port seems closed: it sees no NAT, although it needs a relay for a peer with a private address.
     pub fn unreached(&self, now: Time) -> BTreeSet<WgKey> {
         let living = || self.links.values().filter(|link| link.is_alive());
         let sees_nat = living().any(|link| link.is_direct() && (link.is_outside() || link.translated().is_some()));

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const OUTAGE_DELAY: Duration = Duration::from_secs(20);
 /// A relay that does not forward is avoided for this long.
 const AVOID_DURATION: Duration = Duration::from_secs(120);
-/// It is tried again all the same if this many attempts have found no other.
+/// An avoided relay is tried again all the same if this many attempts have found no other.
 const ATTEMPTS_BEFORE_FALLBACK: u32 = 4;
 /// The endpoint in a carried note is at most this old.
 const MAX_ENDPOINT_AGE: Duration = Duration::from_millis(250);
@@ -39,7 +39,8 @@ impl Pathfinder {
     pub(super) fn search(&mut self, now: Time, address: Ipv4Addr, pace: Pace) {
         let Some(link) = self.links.get_mut(&address).filter(|link| link.moved_at.is_none()) else { return };
         if !link.is_alive() || !link.is_down(now) {
-            // A new route has yet to answer. If it does not, the search goes on, and the outage has lasted.
+            // The search is kept while a new route has yet to answer. If that route fails too, the outage still counts
+            // from its beginning.
             if !link.is_alive() || link.heard_at.is_some() || link.session.is_some() {
                 link.search = None;
             }
@@ -109,8 +110,8 @@ impl Pathfinder {
         }
     }
 
-    /// The peers to ask in this attempt. Relays and peers without NAT come first. Every attempt asks the very first,
-    /// because a round through a large home takes minutes. The others take turns.
+    /// The peers to ask in this attempt. Relays and peers without NAT come first. The best one is asked in every
+    /// attempt, because a round through all peers of a large LAN takes minutes. The others take turns.
     fn carriers(&self, now: Time, to: Ipv4Addr, attempts: u32) -> Vec<Ipv4Addr> {
         let mut able: Vec<_> = self.links.iter().filter(|(at, link)| **at != to && link.can_carry(now)).collect();
         able.sort_by_key(|(_, link)| (!link.is_relay, link.translated().is_some(), !link.is_outside()));
@@ -139,7 +140,8 @@ impl Pathfinder {
         self.outputs.push_back(Output::Send(carrier, Message::Carry(note)));
     }
 
-    /// Handles a note for another node. It waits for the author's present endpoint, which may just have changed.
+    /// Handles a note for another node. The note is passed on with the author's endpoint, which may just have changed.
+    /// So it waits for a read of the device, unless the last one is recent.
     pub(super) fn carry(&mut self, now: Time, author: Ipv4Addr, note: Note) {
         if self.read_at.is_some_and(|read_at| now < read_at + MAX_ENDPOINT_AGE) {
             self.pass_on(author, note);
@@ -174,7 +176,8 @@ impl Pathfinder {
             return;
         }
 
-        // A note may be a replay, or come from a peer that is only slow. So none ends a direct tunnel that works.
+        // A note may be a replay, or come from a peer that is only slow. So a note ends a direct tunnel only when this
+        // node has confirmed the failure itself.
         let wants_relay = if note.route.via.is_some() { note.route > link.route } else { note.asks };
         if link.is_direct() && wants_relay && !self.confirms_failure(now, peer) {
             return;
@@ -183,12 +186,13 @@ impl Pathfinder {
         let Some(link) = self.links.get_mut(&peer) else { return };
         link.carrier = Some(carrier);
         let is_moved = note.seen_at.is_some() && link.punch.seen_at != note.seen_at && link.route.via == Some(carrier);
-        // Two relays may see a peer at different ports, so only the present one counts.
+        // Two relays may see a peer at different ports, so only the present relay's view counts.
         if link.route.via.is_none_or(|via| via == carrier) {
             link.punch.seen_at = note.seen_at.or(link.punch.seen_at);
         }
 
         if note.route > link.route {
+            // If this node cannot use the proposed relay, it proposes the carrier instead.
             let other = Route { epoch: note.route.epoch.saturating_add(1), via: Some(carrier) };
             self.set_route(now, peer, if is_usable { note.route } else { other });
         }
@@ -197,19 +201,22 @@ impl Pathfinder {
         let is_stalled = relay.and_then(|via| self.links.get(&via)).is_some_and(|relay| relay.flow.is_stalled());
         let Some(link) = self.links.get_mut(&peer) else { return };
         link.avoided.retain(|(_, until)| now < *until);
-        // A relay that has failed before is still better than none, or than one that does not even carry notes.
+        // A relay that has failed before is still better than no relay, or than one that does not even carry notes.
         let is_last_resort =
             !link.is_relay_avoided() && link.search.is_some_and(|search| search.attempts > ATTEMPTS_BEFORE_FALLBACK);
         let is_avoided = link.avoided.iter().any(|(relay, _)| *relay == carrier) && !is_last_resort;
-        // The end of the tunnel to a relay ends all routes through it, so a few lost pings do not suffice.
+        // Giving up the direct tunnel to a relay ends all routes through it, so that takes several attempts of the
+        // search.
         let is_overdue = link.search.is_some_and(|search| !link.is_relay || search.attempts > ATTEMPTS_BEFORE_FALLBACK);
         let needs_relay = is_stalled || (is_overdue && link.is_down(now));
+        // A note that does not ask is the answer to one of this node's.
         let is_sought = !note.asks && needs_relay;
         let both_have_session = note.has_session && link.session.is_some();
 
         if !link.is_direct() && note.route == link.route && both_have_session {
             self.propose(now, peer, None);
         } else if is_sought && !is_avoided && link.route.via == Some(carrier) {
+            // The present relay carries notes, but the path is down: it does not forward.
             link.avoided.push((carrier, now + AVOID_DURATION));
         } else if is_sought && !is_avoided {
             self.propose(now, peer, Some(carrier));
@@ -229,7 +236,7 @@ impl Pathfinder {
         }
     }
 
-    /// Makes `route` that of the path to `peer`.
+    /// Sets the route of the path to `peer`.
     pub(super) fn set_route(&mut self, now: Time, peer: Ipv4Addr, route: Route) {
         let relay = route.via.and_then(|via| self.links.get(&via)).map(|link| (link.key(), link.name().to_owned()));
         let Some(link) = self.links.get_mut(&peer) else { return };

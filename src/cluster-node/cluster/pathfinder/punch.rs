@@ -15,11 +15,12 @@ const ROUND_DURATION: Duration = Duration::from_secs(12);
 /// The interval between the reads of the device in a round, and between its notes while there is no session.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const NOTE_INTERVAL: Duration = Duration::from_secs(4);
-/// The limits of the pause between rounds. It soon exceeds the 30 s for which a router remembers an unanswered packet,
-/// which may keep it from using the port that the peer expects.
+/// The limits of the pause between rounds. A router remembers an unanswered packet for 30 s, and may not use the port
+/// that the peer expects during that time. So the pause soon grows beyond 30 s.
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 const MAX_PAUSE: Duration = Duration::from_secs(900);
-/// A longer pause than this is shortened by up to a third, so that the pairs of two homes do not all punch at once.
+/// A longer pause than this is shortened by up to a third, so that the pairs of nodes behind two routers do not all
+/// punch at once.
 const MAX_COMMON_PAUSE: Duration = Duration::from_secs(60);
 /// A round of the peer is not joined this soon after the last one: it is probably the same round.
 const MIN_REST: Duration = Duration::from_secs(5);
@@ -39,7 +40,7 @@ impl Pathfinder {
         true
     }
 
-    /// Takes over the tunnel to a peer whose path was direct for `lasted`.
+    /// Starts the hole punching for a path that has just become a forwarded one, after it was direct for `lasted`.
     pub(super) fn begin_punching(&mut self, now: Time, address: Ipv4Addr, lasted: Duration) {
         let Some(link) = self.links.get_mut(&address) else { return };
         if lasted >= MIN_STABLE_DURATION {
@@ -55,7 +56,8 @@ impl Pathfinder {
         let has_session = link.session.is_some();
         let is_alive = link.is_alive();
 
-        // A peer without NAT may be the only relay to a node that has no path, and a relay needs a direct tunnel.
+        // A peer without NAT may be the only relay to a node that has no path, and a relay needs a direct tunnel. So
+        // during a search, the pause before a round with such a peer is the shortest one.
         let is_public =
             link.punch.seen_at.is_some_and(|at| !is_private(at.ip()) && link.announced().any(|one| one == at));
         let is_urgent = until.is_none() && pace.is_searching && is_public;
@@ -91,13 +93,15 @@ impl Pathfinder {
         }
     }
 
-    /// Joins the round of which a note tells, and begins anew if the peer `is_moved` to another endpoint.
+    /// Joins the round that the peer reports in `note`. With `is_moved` the peer has a new endpoint, and the round
+    /// starts over.
     pub(super) fn follow_punch(&mut self, now: Time, note: &Note, is_moved: bool) {
         let Some(link) = self.links.get_mut(&note.peer).filter(|link| !link.is_direct()) else { return };
         let has_rested = link.punch.ended_at.is_none_or(|ended_at| now >= ended_at + MIN_REST);
         let joins_round = note.punches && link.punch.until.is_none() && has_rested;
         if let Some(endpoint) = link.session {
-            // The peer drops the session when it joins the round, and its own handshakes may not get through.
+            // The peer drops the session when it joins the round, and its own handshakes may not get through. So this
+            // node repeats its handshake if the peer keeps reporting no session.
             link.punch.denials += u32::from(!note.has_session);
             if link.punch.denials >= MAX_DENIALS {
                 self.reset(note.peer, Some(endpoint));
@@ -141,9 +145,12 @@ impl Pathfinder {
     }
 }
 
-/// The pause after this many rounds. Both `ends` compute the same one, and their mesh addresses are hashes.
+/// The pause after this many rounds. `ends` are the mesh addresses of both nodes. The jitter derives from them, so both
+/// nodes compute the same pause, and other pairs a different one.
 fn pause(rounds: u32, ends: [Ipv4Addr; 2]) -> Duration {
+    // The pause quadruples with each round.
     let pause = backoff(MIN_PAUSE, 2 * rounds.saturating_sub(1).min(8), MAX_PAUSE);
+    // The shortening is `jitter` 256ths of a third of the pause.
     let jitter = u64::from(ends[0].to_bits() ^ ends[1].to_bits()) % 256;
     let shortening = divided(times(divided(pause, 3), jitter), 256);
     if pause > MAX_COMMON_PAUSE { pause.saturating_sub(shortening) } else { pause }

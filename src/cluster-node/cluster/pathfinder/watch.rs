@@ -10,19 +10,19 @@ use super::{Output, Pathfinder, backoff};
 use crate::span::{divided, times};
 use base::Time;
 
-/// The interval between pings is this long for each further peer, so that a node's traffic does not grow with the
-/// cluster.
+/// The interval between the pings to one peer grows by this much with each further peer, so that a node's traffic does
+/// not grow with the cluster.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(700);
 /// The limits of that interval. Routers may forget a mapping after 30 s.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(20);
 /// A forwarded path is tested this many times less often: its two tunnels are tested by themselves.
 const FORWARDED_FACTOR: u64 = 6;
-/// The shortest interval on a plain tunnel. It has no longest one, because no router has to be kept open.
+/// The shortest interval on a plain tunnel. There is no upper limit, because no NAT mapping has to be kept alive.
 const MIN_PLAIN_INTERVAL: Duration = Duration::from_secs(10);
 /// A recheck confirms the failure of a tunnel after this many unanswered pings.
 const RECHECK_PINGS: u32 = 3;
-/// Its result stays valid for this long, which covers the pauses of a search.
+/// The result of a recheck stays valid for this long, which covers the pauses of a search.
 const RECHECK_LIFETIME: Duration = Duration::from_secs(40);
 /// An unanswered ping is repeated after the delay of its path, within these limits.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -31,9 +31,9 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 const ABSENT_INTERVAL: Duration = Duration::from_secs(20);
 /// The first ping on a new route waits until both devices have that route.
 const SETTLE_DELAY: Duration = Duration::from_millis(100);
-/// The minimum interval between requests that gossip join one peer, and any peer. A join makes every node read the
-/// membership, which would slow down a cluster further that is merely overloaded. It carries the records of all members,
-/// so the second interval grows with the cluster, like that of the pings.
+/// The minimum interval between two requests to gossip to join the same peer, and between two such requests for any
+/// peers. A join makes every node read the membership, which further slows a cluster that is merely overloaded. A join
+/// also carries the records of all members, so the second interval grows with the cluster, like that of the pings.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(10);
 const ANY_REJOIN_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -147,7 +147,8 @@ impl Pathfinder {
         }
 
         let was_silent = link.is_broken() || (link.session.is_none() && link.is_direct());
-        // While only the peer pings, nothing measures the delay, and a queue that is gone must not count for ever.
+        // While only the peer pings, nothing measures the delay, and a queue that is gone must not count for ever. So
+        // each ping halves the delay.
         link.delay = if is_ping { divided(link.delay, 2) } else { now.since(link.asked_at).min(MAX_RETRY_DELAY) };
         if !is_ping {
             link.recheck = None;
@@ -190,8 +191,8 @@ impl Pathfinder {
         self.outputs.push_back(Output::Send(to, kind(heartbeat)));
     }
 
-    /// Has gossip join a peer that answers pings although gossip has lost it. Also one whose tunnel has fallen silent:
-    /// after a reboot it knows no member, and cannot call a node behind NAT.
+    /// Has gossip join a peer in two cases. Either the peer answers pings although gossip has lost it. Or its tunnel
+    /// has fallen silent: after a reboot the peer knows no member, and cannot connect to a node behind NAT.
     fn rejoin(&mut self, now: Time, address: Ipv4Addr, pace: Pace) {
         let Some(link) = self.links.get_mut(&address).filter(|link| link.heartbeat.is_some()) else { return };
         if let Some(host) = rejoin_host(link, address)
@@ -230,6 +231,7 @@ fn ping_due(link: &Link, pace: Pace, yields: bool) -> Time {
     if link.is_broken() {
         let is_present = link.is_alive() && link.heartbeat.is_some();
         let max = if is_present { pace.interval } else { ABSENT_INTERVAL };
+        // The interval doubles after every fourth missed ping.
         return link.pinged_at + backoff(MIN_RETRY_DELAY, link.pings / 4, max).max(retry_delay(link));
     }
     if link.pings > 0 {

@@ -81,11 +81,13 @@ impl Reconciler {
     pub(super) fn compare_device(&mut self, may_be_stale: bool) -> Step {
         // Until gossip has answered, the peers of the device stay.
         let (Some(members), Some(known)) = (&self.members, self.observed()) else { return Step::Report };
+        // An announced endpoint that the host does not have means NAT.
         let is_translated = self.own.endpoints.iter().any(|at| !self.host.addresses.contains(&at.ip().to_canonical()));
         let keepalive = if is_translated || self.device.userspace { NAT_KEEPALIVE_SECS } else { IDLE_KEEPALIVE_SECS };
         let now = self.now.whole_seconds().unix();
 
-        let mut difference = self.device.peering.difference(known, &self.roster, keepalive, members.len() < 2, now);
+        let is_alone = members.len() < 2;
+        let mut difference = self.device.peering.difference(known, &self.roster, keepalive, is_alone, now);
         for removal in self.leftovers(known).into_iter().map(Operation::Remove) {
             if !difference.operations.contains(&removal) {
                 difference.operations.push(removal);
@@ -107,7 +109,8 @@ impl Reconciler {
     }
 
     /// The peers that an earlier agent left on the device, that gossip has not shown yet, and that the ledger does not
-    /// list as members. It is empty until a barrier has closed the cluster.
+    /// list as members. The set is empty until the ledger has a rekeying barrier, because until then every holder of
+    /// the key may be a member.
     fn leftovers(&self, known: &Observed) -> BTreeSet<WgKey> {
         let ledger = self.membership.ledger();
         if !ledger.is_rekeyed() {

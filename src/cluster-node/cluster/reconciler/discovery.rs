@@ -15,23 +15,23 @@ pub struct Discovery {
     pub is_pinned: bool,
     /// Whether gossip listens on one address only, and so not on the mesh address.
     pub is_bound: bool,
-    /// Whether the configuration binds gossip to IPv6. Otherwise an IPv6 address gives way to an IPv4 one.
+    /// Whether the configuration binds gossip to IPv6. Otherwise an IPv4 address is preferred to an IPv6 one.
     pub has_ipv6: bool,
     /// The configured endpoints of WireGuard.
     pub endpoints: Vec<SocketAddr>,
 }
 
 impl Discovery {
-    /// The addresses to join: the configured ones and the `seeds`, without duplicates and without this node's `own`.
-    /// Joining itself would succeed, and gossip would then stop searching.
+    /// The addresses to join: the configured ones and the `seeds`, without duplicates and without this node's addresses
+    /// `own`. Joining itself would succeed, and gossip would then stop searching.
     pub fn targets(&self, seeds: &[String], own: &[IpAddr]) -> Vec<String> {
         let port = self.port;
         let is_own = |at: SocketAddr| at.port() == port && own.contains(&at.ip());
         let mut all: Vec<String> = Vec::new();
         for target in self.join.iter().chain(seeds) {
             let at = socket(target, port);
-            let same = |other: &String| other == target || (at.is_some() && socket(other, port) == at);
-            if !at.is_some_and(is_own) && !all.iter().any(same) {
+            let is_duplicate = |other: &String| other == target || (at.is_some() && socket(other, port) == at);
+            if !at.is_some_and(is_own) && !all.iter().any(is_duplicate) {
                 all.push(target.clone());
             }
         }

@@ -109,14 +109,14 @@ pub enum Action {
     SubnetFull,
     /// Have gossip join these addresses, without waiting for the result. A refusal is [`Event::JoinRefused`].
     Join(Vec<String>),
-    /// As [`Action::Join`], for a lost node: only if it accepts connections again.
+    /// Like [`Action::Join`], for a lost node. Gossip joins it only if it accepts connections again.
     Seek(String),
-    /// Resolve this join target, without waiting for the result. That is [`Event::LookedUp`].
+    /// Resolve this join target, without waiting for the result. The result arrives as [`Event::LookedUp`].
     LookUp(String),
     /// Store the sightings of the reconciler.
     StoreSightings,
-    /// Fetch the expelled identities from the older member with this name, which knows more of them. The answer is
-    /// [`membership::Event::Listed`], if the member answers.
+    /// Fetch the expelled identities from the older member with this name, which knows more of them than this node. The
+    /// answer is [`membership::Event::Listed`], if the member answers.
     FetchExpelled(String),
     /// Recreate the interface, which another program has deleted.
     ReviveLink,
@@ -140,7 +140,7 @@ pub enum Action {
     Forward,
     /// Have gossip reach the members with these names at these mesh addresses, also after a restart of gossip.
     Detour(BTreeMap<String, Ipv4Addr>),
-    /// Look up these targets, without waiting for the result. That is [`Event::JoinAddresses`].
+    /// Look up these targets, without waiting for the result. The result arrives as [`Event::JoinAddresses`].
     ResolveJoinTargets(Vec<String>),
     /// Publish the state that the getters of the reconciler show. The answer is [`Event::Reported`].
     Report {

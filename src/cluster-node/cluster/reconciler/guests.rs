@@ -1,5 +1,5 @@
-//! The step of a turn that gives the device its guests. It keeps them apart from the peers of members, whose comparison
-//! never sees them. A guest is on the device only while its rules are loaded.
+//! The step of a turn that gives the device its guests. Guests are kept apart from the peers of members: the comparison
+//! with the roster never sees a guest. A guest is on the device only while its rules are loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,7 +18,7 @@ const LAST_AGENT_PORT: u16 = clocks::PORT + 2;
 /// What the reconciler knows of the guests on this node.
 #[derive(Debug, Default)]
 pub(super) struct GuestPeers {
-    /// Their peers as they were last read, with the operations since.
+    /// The guests' peers on the device as they were last read, with the operations since.
     known: Observed,
     /// Whether the device was read since the membership was last told its state.
     is_fresh: bool,
@@ -48,8 +48,8 @@ impl Reconciler {
         observed
     }
 
-    /// The peers that answer on their own port at the address of a join target. That address is open to a guest, too,
-    /// although a node behind one-to-one NAT does not announce it.
+    /// The endpoints of the peers that answer on their own WireGuard port at the address of a join target, and do not
+    /// announce that endpoint. A node behind one-to-one NAT is such a peer, and a guest can reach it there, too.
     fn joined_endpoints(&self, observed: &Observed) -> BTreeMap<WgKey, SocketAddr> {
         let literal = self.discovery.join.iter().filter_map(|target| Some(socket(target, 0)?.ip()));
         let joined: BTreeSet<IpAddr> = literal.chain(self.pathfinder.join_addresses().iter().copied()).collect();

@@ -53,7 +53,8 @@ impl History {
 
     /// Records the state of the tunnels to the members that gossip has lost since the last check of the device.
     pub(super) fn record_device(&mut self, roster: &Roster, device: &Observed, now: Now) {
-        // Gossip removes a failed member after some time; its status is then unknown.
+        // Gossip removes a failed member after some time; its status is then unknown. It still counts if it was lost
+        // before.
         let failed: BTreeMap<WgKey, &str> = roster
             .verified()
             .filter(|peer| match peer.status() {

@@ -59,9 +59,9 @@ impl Joins {
         self.search.clear_refusals();
     }
 
-    /// The seeds that the node `own` has to store; `None` if the stored ones are right. These are the verified members
-    /// that are alive, then the stored addresses up to the limit, unless the member has left. If no member is alive,
-    /// the stored addresses stay. An expelled or ephemeral member is never a seed.
+    /// The seeds that the node `own` has to store; `None` if the stored ones are right. The seeds are the addresses of
+    /// the verified members that are alive, and then the stored addresses up to the limit. The address of a member that
+    /// has left is dropped, unless no member is alive. An expelled or ephemeral member is never a seed.
     pub(super) fn new_seeds(
         &self,
         own: &str,
@@ -77,7 +77,7 @@ impl Joins {
             .map(|(name, _)| name)
             .collect();
 
-        let marked: BTreeSet<&String> = roster
+        let ephemeral: BTreeSet<&String> = roster
             .verified()
             .map(|peer| peer.record())
             .filter(|it| membership.is_ephemeral(&it.node_id))
@@ -85,15 +85,15 @@ impl Joins {
             .collect();
         let is_unfit = |member: &&Member| {
             expelled.contains(member.name.as_str())
-                || marked.contains(&member.name)
+                || ephemeral.contains(&member.name)
                 || member.tags.contains_key(EPHEMERAL_TAG)
         };
 
         let answers = |member: &&Member| member.status == Status::Alive && roster.is_verified(&member.name);
         let alive: Vec<String> = members.iter().filter(|it| answers(it) && !is_unfit(it)).map(address).collect();
         let seeds = if alive.is_empty() {
-            let out: BTreeSet<String> = members.iter().filter(is_unfit).map(address).collect();
-            stored.iter().filter(|address| !out.contains(*address)).cloned().collect()
+            let unfit: BTreeSet<String> = members.iter().filter(is_unfit).map(address).collect();
+            stored.iter().filter(|address| !unfit.contains(*address)).cloned().collect()
         } else {
             let has_left = |member: &Member| matches!(member.status, Status::Leaving | Status::Left);
             let gone = members.iter().filter(|member| has_left(member) || is_unfit(member));
@@ -126,7 +126,8 @@ impl Joins {
 
         let alive = || members.iter().filter(|member| member.status == Status::Alive);
         self.present = alive().map(|member| SocketAddr::new(member.addr.to_canonical(), member.port)).collect();
-        // A floating address of a missing member may have moved to a living one.
+        // A floating address of a missing member may have moved to a living member, so the other addresses count as
+        // present too.
         for member in alive() {
             let others = other_addresses::read(&member.tags, subnet);
             self.present.extend(others.into_iter().map(|host| SocketAddr::new(host, member.port)));
@@ -169,17 +170,17 @@ impl Joins {
         !self.present.contains(&address) && !self.translated.contains(&address.ip())
     }
 
-    /// The addresses without a living member, and the names. Names and joined targets count only while a member is
-    /// missing, so a complete cluster causes no lookups.
+    /// What to seek: the addresses without a living member, and the host names to look up. Host names and the targets
+    /// of `node-agent join` count only while a member is missing, so a complete cluster causes no lookups.
     fn sought(&self, port: u16) -> (Vec<String>, Vec<String>) {
         let missing = self.sightings.missing();
-        let last = missing.iter().flat_map(|member| &member.addresses).map(ToString::to_string);
+        let last_addresses = missing.iter().flat_map(|member| &member.addresses).map(ToString::to_string);
         let joined: &[String] = if missing.is_empty() { &[] } else { &self.joined };
 
         let mut lost = Vec::new();
         let mut names = Vec::new();
         let mut known = BTreeSet::new();
-        for target in self.targets.iter().chain(joined).cloned().chain(last) {
+        for target in self.targets.iter().chain(joined).cloned().chain(last_addresses) {
             match socket(&target, port) {
                 Some(at) if self.is_absent(at) && known.insert(at) => lost.push(target),
                 None if !missing.is_empty() && !names.contains(&target) => names.push(target),

@@ -53,7 +53,8 @@ pub struct Reconciler {
     discovery: Discovery,
     host: Host,
     own: OwnRecord,
-    /// `own` as the roster sees it. It is cached, because deriving the WireGuard key takes as long as a handshake.
+    /// The field `own` in the form that the roster uses. It is cached, because deriving the WireGuard key takes as long
+    /// as a handshake.
     local: LocalNode,
     k3s_tag: k3s_policy::TagValues,
     tags: Tags,
@@ -302,6 +303,7 @@ impl Reconciler {
                     self.check_device();
                     Step::Compare
                 }
+                // Only the first comparison may ask for another read of the device.
                 Step::Compare => self.compare_device(true),
                 Step::CompareAgain => self.compare_device(false),
                 Step::Report => {
@@ -424,8 +426,8 @@ impl Reconciler {
         }
     }
 
-    /// The node at `target` has another key. It may be a member that has missed a change of the key, and that cannot
-    /// ask for it through NAT.
+    /// Handles a refused join: the node at `target` has another key. It may be a member that has missed a change of the
+    /// key, and that cannot ask for the key through NAT. So an exchange is tried at that address.
     fn join_refused(&mut self, target: &str) {
         self.joins.search.refuse(target, self.now.whole_seconds().boot());
         let Some(address) = socket(target, self.discovery.port) else { return };

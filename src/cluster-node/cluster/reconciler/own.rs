@@ -98,8 +98,8 @@ impl OwnRecord {
         Some(moved)
     }
 
-    /// Changes the boot id after the clock was set back. As after a reboot, other nodes must accept WireGuard
-    /// handshakes with older timestamps than before.
+    /// Changes the boot id after the clock was set back. Other nodes then recreate their tunnels as after a reboot, and
+    /// so accept WireGuard handshakes with older timestamps than before.
     pub(super) fn count_set_back(&mut self, unix_secs: u64) {
         self.boot_id = self.boot_id.map(|boot_id| boot_id.wrapping_add(1));
         self.set_back = self.set_back.wrapping_add(1);

@@ -31,8 +31,8 @@ impl Reconciler {
         }
     }
 
-    /// Announces a change of the host's other addresses. That waits for a pending move, because gossip would spread
-    /// the old address again with the tags.
+    /// Announces a change of the host's other addresses. The announcement waits while a change of the host's main
+    /// address is pending, because gossip would spread the old address again together with the tags.
     pub(super) fn announce_other_addresses(&mut self) {
         let mut tags = self.tags.clone();
         tags.remove(other_addresses::TAG);

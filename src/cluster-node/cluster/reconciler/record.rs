@@ -41,7 +41,7 @@ impl Reconciler {
         }
 
         self.own.expelled = expelled;
-        // The device may have such an identity from an earlier agent, although the roster has never had it.
+        // The device may have an excluded identity from an earlier agent, although the roster has never had it.
         self.device.peering.compare_all_next();
         if has_new_keys {
             let old = std::mem::replace(&mut self.own.keyring, keyring.clone());
@@ -55,8 +55,9 @@ impl Reconciler {
         self.pending.turn |= needs_turn;
     }
 
-    /// The identities that get no tunnel although they were not expelled. Once a barrier has closed the cluster, that
-    /// includes a peer without a join: the roster would keep it for its grace period when its key is gone.
+    /// The identities that get no tunnel although they were not expelled. Once the ledger has a rekeying barrier, that
+    /// includes each peer without a join. Otherwise the roster would keep such a peer for its grace period after the
+    /// key has changed.
     fn barred(&self) -> BTreeMap<NodeId, WgKey> {
         let ledger = self.membership.ledger();
         let mut barred = self.membership.barred().clone();
@@ -97,6 +98,7 @@ impl Reconciler {
         }
         self.members = Some(members);
 
+        // If this node has to leave its mesh address, the reconciler ends with that action.
         let action = match self.roster.lost() {
             Some(taken) if new_members => self.move_from(&taken).or(Some(Action::SubnetFull)),
             _ => self.yield_address(),
@@ -110,8 +112,8 @@ impl Reconciler {
         self.own.moved(taken, self.now.unix_secs()).map(|moved| Action::Move(Box::new(moved)))
     }
 
-    /// Moves a new node away from the address of an absent member, which gossip does not show to it. In a full subnet the
-    /// node stays.
+    /// Moves this node, if it is new, away from an address that belongs to an absent member. Only the ledger shows that
+    /// conflict, because gossip does not list the member. In a full subnet the node stays.
     fn yield_address(&self) -> Option<Action> {
         if self.own.settled || self.host.has_etcd {
             return None;
@@ -224,6 +226,7 @@ impl Reconciler {
         }
     }
 
+    /// Publishes the record with a generation above `generation`, and logs `reason`.
     fn exceed(&mut self, generation: u64, reason: Notice) {
         self.log(reason);
         self.own.generation = self.own.generation.max(generation);

@@ -8,8 +8,8 @@ use super::{Discovery, Host, Now};
 use base::{Time, UnixTime};
 use mesh::address_change::AddressTracker;
 
-/// If the clock is set back by at least this many seconds, peers reject new handshakes as replays: WireGuard starts one
-/// every five seconds.
+/// If the clock is set back by at least this many seconds, peers reject new handshakes as replays. WireGuard starts a
+/// handshake at most every five seconds, so after a smaller step the next timestamp is still later than the last.
 pub const CLOCK_STEP_SECS: u64 = 5;
 
 /// The address and the clock of the host at the last turn.
@@ -35,6 +35,7 @@ impl Roaming {
     pub(super) fn clock_went_back(&mut self, now: Now) -> bool {
         let booted = now.whole_seconds().booted();
         let previous = self.booted.replace(booted);
+        // Setting the clock back moves the computed boot time back by the same amount.
         previous.is_some_and(|before| booted + Duration::from_secs(CLOCK_STEP_SECS) <= before)
     }
 
@@ -45,7 +46,8 @@ impl Roaming {
             return self.tracker.update(shown, &[named], Some(named), now).map(AddressChange::To);
         }
 
-        // A router advertisement may arrive before the DHCP lease, and other nodes may have only IPv4.
+        // IPv4 is preferred: an IPv6 router advertisement may arrive before the DHCP lease, and other nodes may have
+        // only IPv4.
         let prefers_ipv4 = !setup.has_ipv6 && !setup.is_pinned && host.routed.is_some_and(|routed| routed.is_ipv4());
         let usable = |address: &IpAddr| address.is_ipv4() || !prefers_ipv4;
         let own: Vec<IpAddr> = host.addresses.iter().copied().filter(usable).collect();
@@ -79,6 +81,7 @@ mod tests {
     fn a_step_back_is_reported_once_and_a_slow_clock_never() {
         let mut roaming = Roaming::default();
         let mut went_back = |unix: u64, boot: u64| roaming.clock_went_back(Now::from_millis(boot * 1000, unix * 1000));
+        // Each row has the time since boot, how far the clock is behind by then, and whether a step is reported.
         let looks = [(0, 0, false), (DAY, 0, false), (2 * DAY, DAY, true), (3 * DAY, DAY, false)];
         for (since_boot, back, reported) in looks {
             assert_eq!(went_back(NOW + since_boot - back, since_boot), reported, "{since_boot}");

@@ -8,7 +8,7 @@ use mesh::endpoints::ATTEMPT;
 /// The interval between checks starts at this value after a change, and doubles up to [`MAX_INTERVAL`].
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const MAX_INTERVAL: Duration = Duration::from_secs(60);
-/// The same limits while there is no device. Events of the interface usually arrive earlier.
+/// The limits of the interval while there is no device. Events of the interface usually arrive earlier.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest interval while another endpoint of a peer is to be tried.
@@ -16,7 +16,7 @@ pub(super) const MAX_ATTEMPT_INTERVAL: Duration = ATTEMPT;
 
 /// After a check the device is not read for this many times the duration of the check, even if its interface changes.
 const COOLDOWN_FACTOR: u32 = 2;
-/// The same factor if nothing changes.
+/// If nothing changes, the pause after a check is at least this many times the duration of the check.
 const IDLE_COOLDOWN_FACTOR: u32 = 10;
 
 #[derive(Debug)]

@@ -114,6 +114,7 @@ impl FakeHost {
         }
     }
 
+    /// Performs an action on the fake host, and returns the event that answers it.
     fn answer(&mut self, action: &Action) -> Option<Event> {
         Some(match (action, &mut self.device) {
             (Action::InspectHost, _) => Event::Host(self.host.clone()),
@@ -179,7 +180,9 @@ impl FakeHost {
 fn members_become_peers_and_seeds_without_another_read_of_the_device() {
     let mut fake = FakeHost::start(&[], Observed::default());
     assert_eq!(fake.take(|action| *action == Action::CheckDevice), [0]);
+
     fake.handle(Event::Members(vec![node(1), node(2), node(3)]));
+
     fake.seeds.sort();
     assert_eq!(fake.seeds, ["172.30.0.2:7946", "172.30.0.3:7946"]);
     assert_eq!(fake.peers(), 2);
@@ -308,8 +311,11 @@ fn a_member_is_sought_at_its_other_addresses_unless_a_living_one_has_them() {
     let mut fake = FakeHost::with_peers();
     fake.handle(Event::Members(vec![node(1), node(2), with(node(3), &[ip(8), ip(9)])]));
     fake.pass(60);
+
+    // node3 is gone, and node2 has taken over one of its addresses.
     fake.handle(Event::Members(vec![node(1), with(node(2), &[ip(9)])]));
     fake.pass(60);
+
     assert_eq!([8, 9].map(|host| fake.has_done(&Action::Seek(format!("{}:7946", ip(host))))), [true, false]);
 }
 
@@ -329,6 +335,7 @@ fn a_name_is_looked_up_only_while_a_member_is_missing_and_gossip_need_not_rememb
         (missing.name.as_str(), missing.last_seen),
         ("node3", Some(UnixTime::from_secs(START.unix_secs() + 60)))
     );
+    // About one lookup every 30 s during that hour, and more at its beginning.
     assert!((120..160).contains(&fake.take(|action| *action == lookup).len()));
 
     fake.handle(Event::LookedUp("server.example".to_owned(), vec![(ip(2), 7946).into(), (ip(9), 7946).into()]));
@@ -344,6 +351,8 @@ fn a_missing_record_counts_as_damaged_only_if_the_node_had_peers_with_its_key() 
     };
     let mut alone = FakeHost::start(&[], Observed::default());
     alone.handle(Event::Members(vec![node(1)]));
+
+    // The nodes use the key 7.
     assert!(is_lost(FakeHost::with_peers(), 7));
     assert!(!is_lost(FakeHost::with_peers(), 8));
     assert!(!is_lost(alone, 7));
@@ -430,9 +439,12 @@ fn the_version_is_announced_outside_the_signature_if_there_is_space() {
     let mut tags = own.tags(&k3s_policy::TagValues::default());
     assert_eq!(announced(&tags, COMMIT_TAG).as_deref(), Some("1a2b3c4"));
     assert_eq!(announced(&tags, SOFTWARE_TAG).as_deref(), Some("0.1.0-20270101.000000"));
+
+    // A changed version leaves the signature valid, and one with control characters is not shown.
     let record = Record::decode("node1", &tags, &keyring()).unwrap();
     tags.insert(SOFTWARE_TAG.to_owned(), "\x1b[2J".to_owned());
     assert_eq!((Record::decode("node1", &tags, &keyring()), announced(&tags, SOFTWARE_TAG)), (Ok(record), None));
+
     // The version displaces no other tag.
     let large = OwnRecord { version: Some("1".repeat(300)), ..own.clone() };
     let without = OwnRecord { version: None, ..own.clone() };

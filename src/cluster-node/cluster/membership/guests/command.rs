@@ -21,8 +21,9 @@ impl From<GuestRefusal> for Refused {
 }
 
 impl Membership {
-    /// Adds a guest, and returns the contents of its file. A guest with the same name and key is replaced. It keeps its
-    /// Services, its address if that is still free, and its gateway if that is still eligible and no other is named.
+    /// Adds a guest, and returns the contents of its file. A guest with the same name and key is replaced. The
+    /// replacement keeps the access to Services. It keeps the address if that is still free. It keeps the gateway if
+    /// that node is still eligible, and the request names no other.
     pub(in crate::membership) fn add_guest(&mut self, request: GuestRequest) -> Result<Profile, Refused> {
         self.check_authority()?;
         let GuestRequest { name, key, key_made_here, mesh, services, via, endpoint } = request;
@@ -57,7 +58,7 @@ impl Membership {
 
         let joined_with = self.ledger.join_of(&author).ok_or(Refused::NotYet)?.key.clone();
         let entries = nodes.iter().map(|node| node.node_id.clone()).collect();
-        // A replacement must not have the digest of the addition that it removes.
+        // A replacement must not have the digest of the addition that it removes, so its time is always later.
         let at_ms = self.now.unix().millis().max(earlier.map_or(0, |one| one.at_ms.saturating_add(1)));
         let mut statements = self.removals(&name);
         let guest = Guest { author, joined_with, at_ms, name, key, key_made_by, address, services, entries, endpoint };

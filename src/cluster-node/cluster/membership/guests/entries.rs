@@ -57,6 +57,7 @@ impl Scope {
                 let is_local = address.is_private() || address.is_link_local() || address.is_loopback();
                 if is_local || is_carrier_nat { Scope::Private } else { Scope::PublicIpv4 }
             }
+            // Global unicast addresses are in 2000::/3.
             IpAddr::V6(address) if address.segments()[0] >> 13 == 1 => Scope::GlobalIpv6,
             IpAddr::V6(_) => Scope::Private,
         }
@@ -99,6 +100,7 @@ impl Membership {
             return None;
         }
 
+        // The candidates are the node's announced endpoints, and those through which any member has joined it.
         let witnesses = self.guests.peers.iter().filter(|(key, _)| self.ledger.member_with(**key).is_some());
         let joined =
             [&self.guests.joined_endpoints].into_iter().chain(witnesses.map(|(_, peer)| &peer.joined_endpoints));
@@ -114,13 +116,16 @@ impl Membership {
         })
     }
 
-    /// The peers of a new guest, the gateway first. That is the node `via`, or else the one with the widest scope, and
-    /// among those this one. An ephemeral node and one whose port seems closed come last. `has_endpoint`: the guest
-    /// reaches the gateway at another address, and so not its LAN.
+    /// The peers of a new guest, the gateway first. The gateway is the node `via`. Without `via` it is the node whose
+    /// endpoint has the widest scope, preferably this node. Ephemeral nodes and those whose port seems closed come
+    /// last.
+    ///
+    /// `has_endpoint`: the guest reaches the gateway at another address, so it is not in the gateway's LAN.
     pub(super) fn choose_entries(&self, via: Option<&str>, has_endpoint: bool) -> Result<Vec<EntryNode>, GuestRefusal> {
         let mut nodes: Vec<EntryNode> = self.observed.keys().filter_map(|name| self.entry_node(name)).collect();
         let is_closed = |node: &EntryNode| self.guests.unreached.contains(&node.key);
         let is_ephemeral = |node: &EntryNode| self.is_ephemeral(&node.node_id);
+        // `false` sorts first.
         nodes.sort_by_key(|node| {
             (
                 Some(node.name.as_str()) != via,
@@ -161,7 +166,8 @@ impl Profile {
         let _ = writeln!(text, "Address = {}/32\nMTU = {MTU}", self.guest.address);
 
         for (index, node) in self.nodes.iter().enumerate() {
-            // Another node has chosen the name, and wg-quick would run a line `PostUp` as root.
+            // The name is made printable: another node has chosen it, and could otherwise inject a line `PostUp`, which
+            // wg-quick runs as root.
             let _ = writeln!(text, "\n[Peer]\n# {}\nPublicKey = {}", printable(&node.name), node.key);
             let _ = if index == 0 {
                 let endpoint = endpoint.map_or_else(|| node.endpoint.to_string(), str::to_owned);

@@ -192,9 +192,9 @@ impl GuestLedger {
 
     /// Drops the statements that `ledger` has made obsolete, and returns the digests of the valid ones.
     pub(super) fn settle(&mut self, ledger: &Ledger) -> BTreeSet<Digest> {
-        // An invalid removal becomes valid again if the expulsion of its author is invalidated.
+        // Invalid removals are normally kept: one becomes valid again if the expulsion of its author is invalidated.
         let removed = self.removed(ledger);
-        // Invalid removals are dropped when space is short: an expelled node can have signed any number.
+        // They are dropped only when space is short: an expelled node can have signed any number.
         let has_room = self.statements.len() < MAX_STATEMENTS;
         self.statements.retain(|digest, one| match one.change {
             Change::Add(_) => !removed.contains(digest),

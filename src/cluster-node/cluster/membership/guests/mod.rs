@@ -32,10 +32,10 @@ pub use request::{GuestRefusal, GuestRequest};
 pub(super) struct Guests {
     /// The digests of the valid statements.
     valid: BTreeSet<Digest>,
-    /// The digest of these; `None` if there are none.
+    /// The digest of the set `valid`; `None` if it is empty.
     state: Option<Digest>,
     peers: BTreeMap<WgKey, Peer>,
-    /// The endpoints through which this node has joined other nodes, and which those do not announce.
+    /// For other nodes: the endpoint through which this node has joined them, if they do not announce it.
     joined_endpoints: BTreeMap<WgKey, SocketAddr>,
     /// The nodes whose WireGuard port seems closed.
     unreached: BTreeSet<WgKey>,
@@ -43,8 +43,9 @@ pub(super) struct Guests {
     surveyed_at: Time,
     /// Whether the device has to be read and updated.
     check_wanted: bool,
-    /// The result of the last such check, and its time; `None` if the guests have changed since.
+    /// The result of the last check of the device.
     device: GuestDevice,
+    /// When the device was last checked; `None` if the guests have changed since.
     checked_at: Option<Time>,
 }
 
@@ -107,7 +108,7 @@ impl Membership {
         self.guests.checked_at = Some(now.boot());
     }
 
-    /// Records the endpoints through which this node has joined other nodes, and which those do not announce.
+    /// Records the endpoints through which this node has joined other nodes, if those nodes do not announce them.
     pub fn set_joined_endpoints(&mut self, endpoints: BTreeMap<WgKey, SocketAddr>) {
         self.guests.joined_endpoints = endpoints;
     }

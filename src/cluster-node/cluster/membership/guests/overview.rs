@@ -1,4 +1,4 @@
-//! The guests as the owner sees them: their handshakes, those to review, and the nodes that lack a change.
+//! The guests as the owner sees them: their handshakes, which of them need a review, and which nodes lack a change.
 
 use std::fmt::{self, Display, Formatter};
 use std::net::Ipv4Addr;
@@ -15,12 +15,12 @@ use mesh::{NodeId, Subnet, WgKey};
 /// After gossip has started, a member that it does not list counts as down only after this time.
 const DISCOVERY_WAIT: Duration = Duration::from_secs(30);
 
-/// All guests, and the members that differ from this node, each list by name.
+/// All guests, and the members whose guests may differ from this node's. Each list is sorted by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Overview {
     /// The guests, those with an invalid addition included.
     pub guests: Vec<GuestLine>,
-    /// The live members that have not confirmed the guests since the last survey.
+    /// The live members that have not confirmed the guests since the owner last asked for them.
     pub waiting: Vec<String>,
     /// The members that are down. They fetch the guests when they are back.
     pub away: Vec<String>,
@@ -76,31 +76,33 @@ pub struct Renewal {
     pub endpoint: Option<String>,
 }
 
-/// A reason to review a guest, the most severe first.
+/// A reason to review a guest, the most severe first. The value of a variant is the name of the node that it is about.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "reason", content = "node")]
 pub enum Concern {
-    /// This node added it, and was excluded by a barrier that does not accept the addition. The guest is locked out.
+    /// The node added the guest, and was excluded by a barrier that does not accept the addition. The guest is locked
+    /// out.
     Void(String),
-    /// This expelled node made its private key.
+    /// The node made the guest's private key, and was expelled.
     KeyKnown(String),
-    /// This expelled node added it.
+    /// The node added the guest, and was expelled.
     AddedBy(String),
-    /// This node removed it, and was excluded by a barrier that does not accept the removal. The guest is admitted.
+    /// The node removed the guest, and was excluded by a barrier that does not accept the removal. The guest is
+    /// admitted.
     RemovedBy(String),
-    /// This expelled node is a peer in its file.
+    /// The node is a peer in the guest's file, and was expelled.
     Entry(String),
-    /// This node is a peer in its file, and was rolled back to a version without guests.
+    /// The node is a peer in the guest's file, and was rolled back to a version without guests.
     OlderEntry(String),
-    /// A node or an earlier guest has its address or its key. The guest is locked out.
+    /// A node or an earlier guest has the guest's address or key. The guest is locked out.
     Displaced,
-    /// The mesh has another subnet since it was added. The guest is locked out.
+    /// The mesh has another subnet since the guest was added. The guest is locked out.
     Renumbered,
-    /// This node is a peer in its file, and another identity has its name now.
+    /// The node is a peer in the guest's file, and another identity has the node's name now.
     Reinstalled(String),
-    /// This node is a peer in its file, and is no longer a member.
+    /// The node is a peer in the guest's file, and is no longer a member.
     Gone(String),
-    /// This node is its gateway, and is down.
+    /// The node is the guest's gateway, and is down.
     GatewayDown(String),
 }
 
@@ -199,14 +201,14 @@ impl Membership {
         })
     }
 
-    /// Whether this is another live node, whose version admits no guest.
+    /// Whether `node` is another live node, whose version admits no guest.
     fn is_without_guests(&self, node: &NodeId) -> bool {
         let peer = self.ledger.join_of(node).and_then(|join| self.guests.peers.get(&join.wireguard));
         let has_none = peer.is_some_and(|peer| peer.has_guests == Some(false));
         node != self.own_id() && self.live_peers().any(|live| live.node == node && (has_none || !live.seen.direct))
     }
 
-    /// Whether a live member with another identity has the name of this node.
+    /// Whether a live member with another identity has the name of `node`.
     fn is_reinstalled(&self, node: &NodeId) -> bool {
         let namesake = self.observed.get(&self.name_of(node)).filter(|seen| seen.is_alive());
         namesake.and_then(|seen| seen.node.as_ref()).is_some_and(|other| other != node && self.ledger.is_member(other))
@@ -297,7 +299,7 @@ impl Membership {
         }
     }
 
-    /// All guests, and the members that differ from this node.
+    /// All guests, and the members whose guests may differ from this node's.
     pub(in crate::membership) fn guest_overview(&self) -> Overview {
         let guests = self.listed_guests().map(|(digest, guest)| self.guest_line(digest, guest)).collect();
         let mut all = Overview { guests, ..Overview::default() };

@@ -1,5 +1,8 @@
 //! Replicates the guests. Every report has the whole guest ledger, and a node polls each live member until that member
-//! reports the same statements. So a removal does not depend on the node that signed it.
+//! reports the same statements. So a removal spreads even if the node that signed it goes down.
+//!
+//! A *survey* asks every live member to read its device and to report the guests' handshakes, for a command of the
+//! owner.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,13 +23,13 @@ const MAX_CLOCK_LEAD: Duration = Duration::from_secs(300);
 /// The handshakes of a guest cause at most one write of the stored state in this interval.
 const HANDSHAKE_STORE_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// The part on guests of a member's report. A version without guests sends none.
+/// The section about guests in a member's report. A version without guests sends none.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct GuestReport {
     pub(super) statements: BTreeMap<Digest, Signed>,
     #[serde(with = "base::time::seconds")]
     handshakes: BTreeMap<WgKey, UnixTime>,
-    /// The endpoints through which the sender has joined other nodes, and which those do not announce.
+    /// For other nodes: the endpoint through which the sender has joined them, if they do not announce it.
     #[serde(default)]
     joined_endpoints: BTreeMap<WgKey, SocketAddr>,
     /// Whether the receiver is to read its device, because the owner waits for the result.
@@ -79,7 +82,7 @@ impl Membership {
         self.guests.device.failure.clone().or_else(|| self.storage.failure.as_ref().map(|(cause, _)| cause.clone()))
     }
 
-    /// Merges the part on guests of a report by the member with the key `from`.
+    /// Merges the section about guests in a report by the member with the key `from`.
     pub(in crate::membership) fn merge_guest_report(&mut self, from: WgKey, report: Option<GuestReport>) {
         let Some(GuestReport { statements, handshakes, joined_endpoints, survey, checked_ago_ms, failure }) = report
         else {
@@ -97,6 +100,8 @@ impl Membership {
         self.record_handshakes(&handshakes);
         self.guests.check_wanted |= survey && !self.stored.guests.is_empty();
 
+        // The member has answered the survey if it has read its device since the survey began. That is not needed if it
+        // has no guests, or if it is in no guest's file and has read its device since the guests last changed.
         let is_fresh =
             checked_ago_ms.is_some_and(|ago_ms| ago_ms <= millis(self.now.boot().since(self.guests.surveyed_at)));
         let is_done = is_fresh || state.is_none() || (checked_ago_ms.is_some() && !self.is_entry(from));
@@ -145,10 +150,11 @@ impl Membership {
     /// Keeps the latest handshake of each guest.
     pub(super) fn record_handshakes(&mut self, seen: &BTreeMap<WgKey, UnixTime>) {
         let guests = &mut self.stored.guests;
-        let latest = self.now.whole_seconds().unix() + MAX_CLOCK_LEAD;
+        let max_plausible = self.now.whole_seconds().unix() + MAX_CLOCK_LEAD;
         let interval_of = |time: UnixTime| time.secs() / HANDSHAKE_STORE_INTERVAL.as_secs();
-        for (key, at) in seen.iter().filter(|(_, at)| **at <= latest) {
-            let known = guests.handshakes.get(key).copied().filter(|known| *known <= latest).unwrap_or(UnixTime::EPOCH);
+        for (key, at) in seen.iter().filter(|(_, at)| **at <= max_plausible) {
+            let known =
+                guests.handshakes.get(key).copied().filter(|known| *known <= max_plausible).unwrap_or(UnixTime::EPOCH);
             if *at > known && guests.additions().any(|(_, guest)| guest.key == *key) {
                 guests.handshakes.insert(*key, *at);
                 self.storage.outdated |= interval_of(*at) != interval_of(known);

@@ -2,6 +2,7 @@
 
 use super::{Action, Node, Refused, Stored, four, key};
 
+/// The last state that `node` asks to store.
 fn stored(node: &mut Node) -> Stored {
     let last =
         node.drain().into_iter().rev().find_map(|one| if let Action::Store(all) = one { Some(all) } else { None });
@@ -35,6 +36,7 @@ fn damage_is_noticed_in_a_file_without_a_checksum() {
     let [mut one, ..] = four();
     one.rotate();
     let text = serde_json::to_string(&stored(&mut one)).unwrap();
+    // Each pair is a text in the file and its damaged form: a name, a barrier's time, and the key in base64.
     for (right, wrong) in [("node2", "node0"), ("\"at_ms\":1", "\"at_ms\":3"), ("\"key\":\"Bw", "\"key\":\"Cw")] {
         let (read, _) = Stored::load(text.replace(right, wrong).as_bytes(), &key(7));
         assert!(read.damaged, "{wrong}");

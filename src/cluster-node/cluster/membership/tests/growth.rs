@@ -7,21 +7,25 @@ use super::super::{Concern, KeySet, NoResponse, TAG_VALUE};
 use super::*;
 use mesh::NodeId;
 
-/// Nodes whose gossip is instant. Those on different sides do not reach each other.
+/// A network of nodes whose gossip is instant. The hosts are named `node0`, `node1` and so on, in the order of their
+/// start. A summary is due after 16 barriers, so the tests rotate the key about that often to get one.
 struct Network {
     hosts: Vec<Host>,
+    /// How many hosts were ever started.
     started: u32,
     now_ms: u64,
 }
 
 struct Host {
     node: Node,
+    /// Its partition. Hosts on different sides do not reach each other.
     side: u8,
     /// Its entry in gossip.
     member: Member,
 }
 
 impl Host {
+    /// Signs the host's record again, with its present key.
     fn announce(&mut self) {
         let own = &self.node.0;
         let version = self.member.tags[TAG].clone();
@@ -35,6 +39,7 @@ impl Host {
         self.member.tags = tags.into();
     }
 
+    /// Makes the host announce this value of [`TAG`]. "1" is that of version 0.1.0.
     fn install(&mut self, version: &str) {
         Arc::make_mut(&mut self.member.tags).insert(TAG.to_owned(), version.to_owned());
     }
@@ -69,10 +74,12 @@ impl Network {
         id
     }
 
+    /// The node of the host with the index `at`, with its clocks set to the present.
     fn node(&mut self, at: usize) -> &mut Node {
         self.hosts[at].node.at(self.now_ms)
     }
 
+    /// Runs the network for this long. Each second, every node sees those on its side that use the same key.
     fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now_ms += 1_000;
@@ -83,6 +90,7 @@ impl Network {
                 let own = &mut self.node(at).0;
                 own.set_members(own.now, Some(&members));
             }
+            // Repeats until no node has an action. `count` makes every node run in each round.
             while (0..self.hosts.len()).filter(|at| self.perform(*at)).count() > 0 {}
         }
     }
@@ -106,6 +114,7 @@ impl Network {
         !actions.is_empty()
     }
 
+    /// Has the host `at` rotate the key this many times, one second apart.
     fn rotate(&mut self, at: usize, times: usize) {
         for _ in 0..times {
             self.node(at).rotate();
@@ -155,6 +164,7 @@ impl Network {
         }
     }
 
+    /// The size that `membership.json` of this host would have.
     fn file_bytes(&self, at: usize) -> usize {
         let own = &self.hosts[at].node.0;
         let mut stored = own.stored.clone();
@@ -172,7 +182,8 @@ fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
     let mut expelled = BTreeSet::new();
 
     for round in 0..rounds {
-        // The passing nodes only talk to one member, from which the others learn of them.
+        // Five ephemeral nodes and a permanent one pass by. They only talk to one member, from which the others learn
+        // of them.
         let mut passing: Vec<NodeId> = (0..6).map(|index| network.add(index < 5)).collect();
         let at = round % 2;
         let other = passing.remove(5);
@@ -225,7 +236,7 @@ fn a_node_returns_through_summaries_after_all_members_that_it_knew_are_expelled(
     }
 
     network.rotate(0, 16);
-    // It has no address of the last member, which has none of it.
+    // The returning node and the last member have never met, so the member is given the node's address.
     let node = network.node(1).0.own_id().clone();
     let address = &network.hosts[1].member;
     let address = SocketAddr::new(address.addr, address.port);
@@ -285,11 +296,13 @@ fn a_summary_loses_no_guest_that_was_added_on_the_other_side_of_a_partition() {
 fn a_summary_by_a_stolen_node_neither_withdraws_its_timely_expulsion_nor_saves_its_late_one() {
     let mut network = Network::new(5);
     network.hosts[0].side = 1;
+    // node1 expels node2 in time. Then node0, which is cut off, expels node1, which goes on to expel node3.
     for (at, name) in [(1, "node2"), (0, "node1"), (1, "node3")] {
         network.node(at).expel(name).unwrap();
         network.pass(2);
     }
     network.rotate(1, 14);
+
     assert!(network.has_summary(4));
     network.assert_members(&[0, 3, 4]);
 }
@@ -300,9 +313,12 @@ fn a_summary_replaces_only_statements_of_its_author_whose_expulsions_it_repeats(
     one.rotate();
     two.expel("node3").unwrap();
     two.receive_from(&one);
+
+    // This summary claims to replace every statement, but repeats no expulsion.
     let mut summary = two.0.next_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None);
     summary.accepts = two.0.ledger.valid().clone();
     two.0.merge(vec![Statement::sign(&two.0.identity, Body::Barrier(summary))], None);
+
     assert_eq!((two.0.ledger.barriers().count(), two.members()), (3, vec!["node1", "node2", "node4"]));
 }
 
@@ -594,6 +610,7 @@ fn the_hour_of_an_ephemeral_node_outlasts_a_restart() {
 
     network.hosts.truncate(1);
     network.pass(1);
+    // 100 seconds less than the hour.
     network.now_ms += 3_500_000;
     network.restart(0, |_| {});
 
@@ -659,6 +676,7 @@ fn an_older_member_brings_back_no_forgotten_node() {
 
     let own = network.node(0);
     assert!(own.0.forget(&first));
+    // Fills the list of forgotten identities beyond its usual limit.
     own.0.stored.forgotten.extend((0..=255).map(|seed| identity(seed).node_id().clone()));
     assert!(own.0.forget(&last));
 
@@ -753,14 +771,18 @@ fn with_a_dormant_member() -> (Network, NodeId) {
     let signer = network.add(true);
     network.add(false);
     network.pass(10);
+
     network.hosts.truncate(3);
     assert_eq!(network.node(2).expel("node3"), Ok(1));
     network.pass(3);
+
+    // The ephemeral signer is absent for an hour.
     network.hosts[2].side = 1;
     network.pass(1);
     network.now_ms += 3_600_000;
     network.pass(1);
     network.restart(1, |_| {});
+
     assert!((0..2).all(|at| network.node(at).members() == ["node0", "node1"]));
     (network, signer)
 }
@@ -796,7 +818,9 @@ fn a_member_that_is_cut_off_does_not_expel_a_forgotten_signer_that_has_become_pe
     network.hosts[2].side = 0;
     network.node(2).0.ephemeral = false;
     network.pass(3);
+
     network.rotate(1, 1);
+
     assert_eq!(network.node(1).members(), ["node0", "node1", "node2"]);
     network.assert_members(&[0, 1, 2]);
 }
@@ -819,6 +843,7 @@ fn a_member_without_a_record_brings_back_a_forgotten_signer_only_at_a_rotation()
     own.0.set_members(own.0.now, Some(&members));
     own.drain();
     assert_eq!(own.members(), ["node0", "node1"]);
+
     own.0.execute(Command::Rotate { serf_agents: vec!["node9".to_owned()], force: true }).unwrap();
     assert_eq!(own.members(), ["node0", "node1", "node2"]);
 }
@@ -891,6 +916,7 @@ fn an_expelled_node_in_gossip_blocks_no_rotation_after_a_summary() {
 
 #[test]
 fn a_key_changes_only_among_most_of_the_members_that_stay() {
+    // Runs a command on node0, and once more if that node first has to ask the other members.
     let run = |network: &mut Network, command: Command| {
         let first = network.node(0).0.execute(command.clone());
         if first != Err(Refused::NotYet) {
@@ -900,6 +926,7 @@ fn a_key_changes_only_among_most_of_the_members_that_stay() {
         network.node(0).0.execute(command).map(drop)
     };
     let rotate = |network: &mut Network| run(network, Command::Rotate { serf_agents: Vec::new(), force: false });
+
     let mut network = Network::new(4);
     network.add(true);
     network.pass(3);
@@ -915,6 +942,7 @@ fn a_key_changes_only_among_most_of_the_members_that_stay() {
 #[test]
 fn a_member_that_has_left_is_excused_only_by_a_node_with_peers() {
     let mut node = Node::new(1, &[2, 3, 4]);
+    // Each row has the status of node2, and the number of members that then count as absent.
     for (second, absent) in [(Status::Alive, 0), (Status::Failed, 3)] {
         let states = [(1, Status::Alive), (2, second), (3, Status::Left), (4, Status::Left)];
         node.0
@@ -932,6 +960,7 @@ fn a_forgotten_node_is_remembered_only_while_a_member_may_bring_it_back() {
     network.hosts.truncate(2);
     network.pass(1);
 
+    // After one hour the node is forgotten. It is remembered as such for two more hours.
     for is_remembered in [true, true, false] {
         network.now_ms += 3_600_000;
         network.pass(1);
@@ -978,10 +1007,12 @@ fn a_member_that_was_off_follows_a_stranger_whose_summary_has_dropped_all_that_i
     network.hosts[1].side = 1;
     network.add(false);
     network.pass(3);
+
     network.hosts.remove(0);
     assert_eq!(network.node(1).expel("node0"), Ok(1));
     network.pass(1);
     network.rotate(1, 17);
+
     assert!(network.has_summary(1));
     network.assert_members(&[0, 1]);
 }
@@ -992,10 +1023,13 @@ fn a_cluster_that_is_rebuilt_by_former_members_keeps_its_new_ones() {
     network.rotate(0, 1);
     network.hosts[2].side = 1;
     network.pass(10);
+
+    // Two members start over with the first key, and a new node joins them.
     (0..2).for_each(|at| network.restart(at, |stored| *stored = Stored::new(key(7))));
     network.pass(10);
     network.add(false);
     network.pass(10);
+
     network.assert_members(&[0, 1, 3]);
     assert_eq!(*network.node(0).0.primary(), key(7));
 }

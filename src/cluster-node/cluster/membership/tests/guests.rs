@@ -47,12 +47,13 @@ fn cluster<const N: usize>(addresses: [&str; N]) -> [Node; N] {
     nodes
 }
 
+/// A cluster whose nodes all have public addresses.
 fn public<const N: usize>() -> [Node; N] {
     cluster(std::array::from_fn(|index| ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"][index]))
 }
 
-/// Runs the nodes for `secs` seconds, and returns the number of requests. One passes if `passes` its sender's and its
-/// receiver's number.
+/// Runs the nodes for `secs` seconds, and returns the number of requests. A request is delivered if `passes(sender,
+/// receiver)` is true. Both are numbers of nodes, from 1.
 fn run(nodes: &mut [Node], secs: u64, passes: impl Fn(usize, usize) -> bool) -> usize {
     let mut requests = 0;
     for _ in 0..secs {
@@ -116,6 +117,7 @@ impl Node {
         serde_json::to_value(Message::open(REQUEST, &to.0.identity, &bytes).unwrap().1).unwrap()
     }
 
+    /// Serves `message` as a request that `from` has sealed.
     fn take_message(&mut self, from: &Node, message: Value) {
         let message: Message = serde_json::from_value(message).unwrap();
         self.0.serve(&message.seal(REQUEST, &from.0.identity, self.0.wireguard, &[2; 32]).unwrap()).unwrap();
@@ -134,8 +136,10 @@ fn a_change_reaches_every_node_without_its_author_and_then_the_polls_end() {
     run(&mut nodes, 5, |from, to| (from, to) == (3, 2));
     assert_eq!((nodes[0].guests(), nodes[1].guests()), (vec!["laptop"], vec![]));
     assert_eq!(nodes[2].0.progress().guests.waiting, ["node1"]);
+
     run(&mut nodes, 10, |from, to| (from, to) == (2, 1));
     assert_eq!(nodes[0].guests(), [""; 0]);
+
     run(&mut nodes, 25, |_, _| true);
     assert_eq!(run(&mut nodes, 60, |_, _| true), 0);
 }
@@ -201,6 +205,7 @@ fn a_review_says_that_the_thief_is_admitted_and_advises_the_replacement_first() 
 #[test]
 fn the_advice_for_an_expelled_peer_is_a_renewal_with_the_options_that_still_hold() {
     let key = identity(21).wireguard_key();
+    // Each row has the expelled node, and the options that the advice keeps. node2 is the gateway.
     for (expelled, rest) in [("node3", " --via node2 --endpoint \"[2001:db8::1]:4000\""), ("node2", "")] {
         let [mut one, ..] = public::<3>();
         let via = Some("node2".to_owned());
@@ -246,10 +251,13 @@ fn a_peer_that_was_rolled_back_is_named_until_the_file_is_renewed() {
     let [mut one, mut two] = public();
     one.add(request("laptop", 21)).unwrap();
     assert_eq!(one.concerns(), []);
+
+    // node2 reports like a version without guests.
     let mut older = two.message_to(&one);
     older["report"].as_object_mut().unwrap().remove("guests").unwrap();
     one.take_message(&two, older);
     assert_eq!(one.concerns(), [("laptop".to_owned(), Concern::OlderEntry("node2".to_owned()))]);
+
     assert_eq!(one.add(request("laptop", 21)).unwrap().nodes.len(), 1);
     assert_eq!(one.concerns(), []);
 }
@@ -346,6 +354,7 @@ fn wrong_requests_are_refused() {
 
 #[test]
 fn the_gateway_is_the_node_that_is_reached_from_the_most_places() {
+    // The peers in the file of a guest that node2 adds, the gateway first, if the four nodes have these addresses.
     let peers = |addresses: [&str; 4]| -> Vec<String> {
         cluster(addresses)[1].add(request("laptop", 21)).unwrap().nodes.into_iter().map(|node| node.name).collect()
     };

@@ -8,12 +8,13 @@ use mesh::peers::Operation;
 use mesh::{Record, Subnet};
 
 impl FakeHost {
-    /// A running node with the peer `node2`, which is told to add a guest.
+    /// A running node with the peer `node2`, which is told to add a guest. `filtered` is the result of loading the
+    /// guests' firewall rules.
     fn with_guest(filtered: base::Result<()>) -> FakeHost {
         FakeHost::with_guest_in(Subnet::DEFAULT, filtered)
     }
 
-    /// The same, where the guest gets an address in `mesh`.
+    /// Like [`FakeHost::with_guest`], but the guest gets an address in `mesh`.
     fn with_guest_in(mesh: Subnet, filtered: base::Result<()>) -> FakeHost {
         let mut fake = FakeHost { filtered, ..FakeHost::start(&[], Default::default()) };
         let own = Record { endpoints: vec![(ip(1), 51820).into()], ..record(&identity(1), "node1") };
@@ -58,6 +59,7 @@ fn a_guest_is_on_the_device_only_while_its_rules_are() {
 fn a_kernel_that_refuses_the_rules_admits_no_guest() {
     let mut fake = FakeHost::with_guest(Err("no nft_masq".into()));
     assert_eq!((fake.peers(), fake.reconciler.membership().status().guests_refused), (1, Some("no nft_masq".into())));
+    // Each row has the next result of loading the rules, and the number of peers on the device after it.
     for (filtered, peers) in [(Ok(()), 2), (Err("no memory".into()), 1)] {
         fake.filtered = filtered;
         fake.pass(60);
