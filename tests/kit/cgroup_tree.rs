@@ -29,8 +29,9 @@ pub fn no_controllers() -> Option<String> {
     no_cgroup2().or_else(|| {
         let base = cgroup_base().ok()?.base;
         let here = read(&base, "cgroup.subtree_control");
-        let lacks = ["memory", "pids", "cpu"].into_iter().find(|name| !here.split_whitespace().any(|one| one == *name));
-        lacks.map(|name| format!("the cgroup tree of version 2 has no controller {name} here"))
+        let missing =
+            ["memory", "pids", "cpu"].into_iter().find(|name| !here.split_whitespace().any(|one| one == *name));
+        missing.map(|name| format!("the cgroup tree of version 2 has no controller {name} here"))
     })
 }
 
@@ -44,20 +45,22 @@ pub fn cgroup_base() -> Result<CgroupBase, String> {
 fn find() -> Result<CgroupBase, String> {
     let text = |path: &str| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
     let mountinfo = text("/proc/self/mountinfo")?;
-    let whole = |line: &&str| line.contains(" - cgroup2 ") && line.split(' ').nth(3) == Some("/");
-    let mount = mountinfo.lines().find(whole).and_then(|line| line.split(' ').nth(4));
+    // In mountinfo, field 3 is the root of the mount within its file system, and field 4 the mount point.
+    let is_whole_tree = |line: &&str| line.contains(" - cgroup2 ") && line.split(' ').nth(3) == Some("/");
+    let mount = mountinfo.lines().find(is_whole_tree).and_then(|line| line.split(' ').nth(4));
     let mount = PathBuf::from(mount.ok_or("no cgroup tree of version 2 is mounted here")?);
 
-    let own = text("/proc/self/cgroup")?;
-    let own = own.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let base = mount.join(own);
+    let own_cgroup = text("/proc/self/cgroup")?;
+    let own_cgroup = own_cgroup.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
+    let base = mount.join(own_cgroup);
 
     let controllers = read(&base, "cgroup.controllers");
-    if !controllers.trim().is_empty() && !own.is_empty() {
+    if !controllers.trim().is_empty() && !own_cgroup.is_empty() {
         // A cgroup with enabled controllers must not contain processes, so they are moved into a child.
         let leaf = base.join("test");
         fs::create_dir_all(&leaf).map_err(|error| format!("{}: {error}", leaf.display()))?;
-        // Another test may start a process in the meantime, and the kernel refuses the controllers then.
+        // Another test may start a process in the meantime. The kernel then refuses the controllers, so this is
+        // retried.
         let enabled = within(SOON, || {
             for pid in read(&base, "cgroup.procs").lines() {
                 drop(fs::write(leaf.join("cgroup.procs"), pid));
@@ -84,6 +87,7 @@ pub const EMPTY: [i32; 0] = [];
 /// A shell command that mounts the tree as a container sees it: its root is the current cgroup.
 pub const MOUNTED: &str = "mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1\n";
 
+/// The cgroup of one test. It is emptied and removed when it is dropped.
 pub struct Tree {
     pub path: PathBuf,
 }
@@ -132,12 +136,12 @@ impl Tree {
         }
     }
 
-    /// The processes in the cgroup `below` this one.
+    /// The processes in the child cgroup with the relative path `below`.
     pub fn procs(&self, below: &str) -> Vec<i32> {
         read(&self.path.join(below), "cgroup.procs").lines().filter_map(|pid| pid.parse().ok()).collect()
     }
 
-    /// Whether the cgroup `below` this one exists.
+    /// Whether the child cgroup with the relative path `below` exists.
     pub fn has(&self, below: &str) -> bool {
         self.path.join(below).exists()
     }
@@ -180,7 +184,7 @@ pub fn wait_restarted(node: &Node, unit: &str, before: i32) -> i32 {
     wait_until(&format!("{unit} is up anew"), SOON, || {
         // Reads the status only once: a second read could show the next process, which is not up yet.
         let line = node.unit(unit);
-        // The first state is the current one. Those after it belong to the history.
+        // The first `state` in the line is the current state. The later ones belong to the history.
         let is_up = line.split("\"state\":").nth(1).is_some_and(|rest| rest.starts_with("\"up\""));
         now = node.pid_in(&line).filter(|pid| *pid != before && is_up);
         now.is_some()

@@ -28,6 +28,7 @@ pub fn meanings<T: Debug>(table: &str, parse: impl Fn(&str) -> Result<T, String>
             Ok(parsed) => {
                 let text = format!("{parsed:#?}");
                 let fields: Vec<&str> = text.lines().map(str::trim).filter(|field| !is_default(field)).collect();
+                // Joins the pretty-printed fields on one line, and removes the commas and spaces next to brackets.
                 let tidied = [(", )", ")"), (", ]", "]"), (", }", " }"), ("( ", "("), ("[ ", "[")];
                 tidied.iter().fold(fields.join(" "), |text, (from, to)| text.replace(from, to))
             }
@@ -45,7 +46,7 @@ pub fn check(program: &Command) {
         let text = page(program.clone(), command.get_name(), "");
         assert!(text.lines().all(|line| line.chars().count() <= PAGE_COLUMNS), "{text}");
         assert!(!text.contains('…'), "{text}");
-        // The doc comment of a struct of arguments would replace the description of the command.
+        // clap would replace the declared description by the doc comment of the arguments' struct, if it had one.
         let declared = program.find_subcommand(command.get_name()).unwrap_or(program);
         assert!(declared.get_about().is_some(), "{text}");
         assert_eq!(declared.get_about(), command.get_about(), "{text}");

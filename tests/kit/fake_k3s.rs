@@ -16,7 +16,7 @@ pub fn api_server() -> &'static str {
     API_SERVER
 }
 
-/// The kubeconfig of `user` for that server.
+/// The kubeconfig of `user` for [`api_server`].
 pub fn kubeconfig(user: &str) -> String {
     let output = Command::new(api_server()).args(["kubeconfig", user]).output().expect("api-server runs");
     String::from_utf8(output.stdout).expect("a text")

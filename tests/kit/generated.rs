@@ -2,8 +2,8 @@
 
 use crate::golden::{assert_golden, golden};
 
-/// Fails unless the page `src/docs/reference/NAME.md` ends with `text`, which is generated from `source`. The page's
-/// written part ends at a comment that begins with `Generated`. With `BLESS=1` it replaces the rest instead.
+/// Fails unless the page `src/docs/reference/NAME.md` ends with `text`, which is generated from `source`. The generated
+/// part starts at an HTML comment that begins with `Generated`. With `BLESS=1`, this function replaces that part.
 pub fn assert_generated(suite: &str, name: &str, source: &str, text: &str) {
     let file = format!("../../../src/docs/reference/{name}.md");
     let mark = "<!-- Generated";

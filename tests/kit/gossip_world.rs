@@ -38,6 +38,7 @@ pub struct Host {
     pub sent: usize,
     /// Number of bytes sent, in datagrams and streams.
     pub sent_bytes: u64,
+    /// Whether the node exited with success; `None` if it has not asked to exit.
     pub exit: Option<bool>,
     /// Whether the members or the keyring have changed since the last time this was read.
     pub news: bool,
@@ -45,15 +46,17 @@ pub struct Host {
     pub keyring: Option<Keyring>,
     /// Whether every write to its disk fails.
     pub disk_full: bool,
-    /// The number of crash points that the host passes before it crashes. Each write has one before and one after it.
+    /// The number of crash points that the host passes before it crashes. Each write has two: before and after the file
+    /// is replaced.
     pub crash_in: Option<usize>,
-    /// Whether it has crashed at such a point.
+    /// Whether the host has crashed at a crash point.
     pub has_crashed: bool,
     /// Its side of a network partition. Hosts on different sides cannot reach each other.
     pub side: usize,
-    /// Whether it is behind the one router with NAT.
+    /// Whether the host is in the home network, which is behind the simulation's only router with NAT.
     pub is_at_home: bool,
-    /// Whether a host at home has connected to it since its start. Only then it has a tunnel into the home.
+    /// Whether a host at home has connected to this host since its start. Only then does it have a tunnel into the home
+    /// network.
     is_called: bool,
     /// The time of its next scheduled tick, as entered in `ticks`.
     due: Option<Time>,
@@ -82,7 +85,9 @@ pub struct World {
     /// The datagrams that were sent, each with its sender; `None` unless a test reads them.
     pub tap: Option<Vec<(usize, Vec<u8>)>>,
     deliveries: BTreeMap<(Time, u64), Delivery>,
+    /// The number of deliveries so far. It orders deliveries with the same time.
     count: u64,
+    /// The next deadline of each host.
     ticks: BTreeSet<(Time, usize)>,
     /// The bytes that each client has received.
     pub client_received: BTreeMap<End, Vec<u8>>,
@@ -205,11 +210,11 @@ impl World {
     /// Moves a host to a side of the partition, and breaks its connections to the other sides.
     pub fn side(&mut self, at: usize, side: usize) {
         self.hosts[at].side = side;
-        let cut = |other: &End| self.hosts[other.0].side != side;
+        let is_cut_off = |other: &End| self.hosts[other.0].side != side;
         let crossing: Vec<_> = self.hosts[at]
             .connections
             .iter()
-            .filter(|(_, other)| cut(other))
+            .filter(|(_, other)| is_cut_off(other))
             .map(|(conn_id, other)| (*conn_id, *other))
             .collect();
         for (conn_id, other) in crossing {
@@ -331,12 +336,12 @@ impl World {
             let bytes = node.output(conn_id).to_vec();
             node.wrote(conn_id, bytes.len());
             host.sent_bytes += bytes.len() as u64;
-            let over = node.is_finished(conn_id);
+            let is_finished = node.is_finished(conn_id);
 
             if !bytes.is_empty() {
                 self.send(Delivery::Bytes { end: other, bytes });
             }
-            if over {
+            if is_finished {
                 self.close((at, conn_id));
                 self.handle(at, Event::Disconnected { conn_id, why: None, refused: false });
             }
@@ -372,7 +377,7 @@ impl World {
         (self.hosts.get(at)?.side == side && target.port() == 7946).then_some(at)
     }
 
-    /// Whether the router of the home drops what `from` sends to `to`.
+    /// Whether the NAT router of the home network drops what `from` sends to `to`.
     pub fn nat_drops(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let [from, to] = [from, to].map(|address| self.hosts.get(host_of(address)?));
         from.zip(to).is_some_and(|(from, to)| to.is_at_home && !from.is_at_home && !from.is_called)
@@ -389,8 +394,8 @@ impl World {
                 // Senders that are not hosts count as on side 0.
                 let side = host_of(from).and_then(|at| self.hosts.get(at)).map_or(0, |host| host.side);
                 if host_of(to).is_some_and(|at| to == broadcast(at)) {
-                    let near = |at: &usize| broadcast(*at) == to && self.hosts[*at].side == side;
-                    for at in (0..self.hosts.len()).filter(near).collect::<Vec<_>>() {
+                    let is_in_network = |at: &usize| broadcast(*at) == to && self.hosts[*at].side == side;
+                    for at in (0..self.hosts.len()).filter(is_in_network).collect::<Vec<_>>() {
                         self.handle(at, Event::Datagram { from, bytes: &bytes });
                     }
                     return;
@@ -419,8 +424,8 @@ impl World {
                     }
                     None => {
                         let side = host_of(to).and_then(|at| self.hosts.get(at)).map(|host| host.side);
-                        let cut = side.is_some_and(|side| side != self.hosts[from.0].side);
-                        let why = if cut { "no route to host" } else { "connection refused" };
+                        let is_cut_off = side.is_some_and(|side| side != self.hosts[from.0].side);
+                        let why = if is_cut_off { "no route to host" } else { "connection refused" };
                         self.send(Delivery::Closed { end: from, why: Some(why.to_owned()) });
                     }
                 }
@@ -492,6 +497,7 @@ impl World {
         let conn_id =
             self.hosts[at].node.as_mut().expect("it runs").client(self.now).expect("below the connection limit");
         self.client_received.insert((at, conn_id), Vec::new());
+        // msgpack for `{"Command": "handshake", "Seq": 1}` and `{"Version": 1}`.
         self.client_send(at, conn_id, b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
         conn_id
     }

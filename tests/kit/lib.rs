@@ -36,7 +36,7 @@ pub use wait::{EVENTUALLY, SOON, read, seen, seen_output, wait_until, within};
 macro_rules! need {
     ($lack:expr) => {
         if let Some(reason) = $lack {
-            // The path of an item begins with that of the function which has it.
+            // The type name of `Here` begins with the path of the enclosing test function.
             struct Here;
             $crate::skip::skip(std::any::type_name::<Here>().trim_end_matches("::Here"), reason);
             return;
@@ -57,8 +57,8 @@ pub fn no_namespaces() -> Option<&'static str> {
     }
 }
 
-/// Creates a directory that other users can access. It is not in the repository, which may be in a private directory,
-/// nor in `/tmp`, over which PID 1 of a machine may mount a tmpfs.
+/// Creates a directory that other users can access. It is in `/var/tmp`: the repository may be in a private directory,
+/// and PID 1 of a machine may mount a tmpfs over `/tmp`.
 pub fn directory(name: &str) -> PathBuf {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -73,8 +73,8 @@ pub fn program(name: &str) -> PathBuf {
     std::env::var_os("LAB_BIN").map_or_else(|| Path::new(INIT).with_file_name(name), |it| Path::new(&it).join(name))
 }
 
-/// Copies a program, by another process. A child of another test would inherit our descriptor of the copy until its
-/// exec, and meanwhile the kernel refuses to execute the copy (`ETXTBSY`).
+/// Copies a program with `cp`. If this process wrote the copy, a child of another test could inherit the open
+/// descriptor until its exec. The kernel would then refuse to execute the copy (`ETXTBSY`).
 #[track_caller]
 pub fn copy_program(from: impl AsRef<Path>, to: impl AsRef<Path>) {
     let from = from.as_ref();
@@ -109,8 +109,8 @@ pub fn beside_init(name: &str) -> PathBuf {
     init().with_file_name(name)
 }
 
-/// Copies [`init`], `logd` and `initctl` into a directory that every user can reach, and returns the path of the first.
-/// The checkout may be in a home of mode 700.
+/// Copies [`init`], `logd` and `initctl` into a directory that every user can reach, and returns the path of the init.
+/// The checkout may be in a home directory of mode 700.
 pub fn public_init() -> PathBuf {
     let directory = directory("programs");
     for name in ["logd", "initctl"] {
@@ -127,6 +127,7 @@ pub struct Plan {
     name: String,
     table: Option<String>,
     arguments: Vec<String>,
+    /// The shell command that starts the program; see [`Plan::started_as`].
     before: String,
     program: PathBuf,
     stdout: Option<Stdio>,
@@ -135,7 +136,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A node with this name in its directory.
+    /// A plan for a node. `name` becomes part of the name of its directory.
     pub fn new(name: &str) -> Plan {
         Plan {
             name: name.to_owned(),
@@ -211,7 +212,7 @@ impl Plan {
         node
     }
 
-    /// The same, without waiting until the program runs.
+    /// Like [`Plan::start`], without waiting until the program runs.
     pub fn launch(self) -> Node {
         let dir = directory(&self.name);
         for part in ["run", "log", "lib"] {
@@ -255,6 +256,7 @@ impl Plan {
 
 /// A running node.
 pub struct Node {
+    /// The `unshare` process, whose child is the node's PID 1.
     outer: Child,
     /// The pid of its PID 1 in the namespace of the test.
     pub pid: i32,
@@ -296,7 +298,7 @@ impl Node {
     #[track_caller]
     pub fn end(&mut self) -> i32 {
         let mut status = None;
-        // The limit ends before the long stop timeouts and budgets of the tests.
+        // The limit is shorter than the long stop timeouts and budgets of the tests, so waiting for one of those fails.
         wait_until("the node ends", 4 * SOON, || {
             status = self.over();
             status.is_some()
@@ -325,7 +327,8 @@ impl Node {
         self.fact("State").starts_with('S').then(|| self.fact("voluntary_ctxt_switches"))
     }
 
-    /// Waits until its PID 1 has slept for 300 ms, which is three times the interval of the status document.
+    /// Waits until its PID 1 has slept for 300 ms (60 polls), which is three times the write interval of the status
+    /// document.
     #[track_caller]
     pub fn wait_idle(&self) {
         let mut before = None;
@@ -338,8 +341,8 @@ impl Node {
         });
     }
 
-    /// The targets of all open descriptors of its PID 1, sorted. They are read while it sleeps, because at work it opens
-    /// further files for a moment.
+    /// The targets of all open descriptors of its PID 1, sorted. They are read while PID 1 sleeps, because a working
+    /// PID 1 briefly has more files open.
     #[track_caller]
     pub fn open_files(&self) -> Vec<String> {
         let mut open = Vec::new();
@@ -381,9 +384,10 @@ impl Node {
     /// any command yet, and logd may not have written the line about it.
     #[track_caller]
     pub fn wait_state(&self, unit: &str, state: &str) {
-        // The first state is the current one. Those after it belong to the history.
-        let is = |line: &str| line.split("\"state\":\"").nth(1).and_then(|rest| rest.split('"').next()) == Some(state);
-        wait_until(&format!("{unit} is {state}"), SOON, || is(&self.unit(unit)));
+        // The first `state` in the line is the current state. The later ones belong to the history.
+        let has_state =
+            |line: &str| line.split("\"state\":\"").nth(1).and_then(|rest| rest.split('"').next()) == Some(state);
+        wait_until(&format!("{unit} is {state}"), SOON, || has_state(&self.unit(unit)));
     }
 
     /// The pid of a unit's main process in the namespace of the test.
@@ -440,10 +444,11 @@ impl Drop for Node {
             return drop(fs::remove_dir_all(&self.dir));
         }
 
-        // The directory stays, but not that of a guest or of another host.
+        // After a failure the directory is kept. It is lost with a guest or a CI host, so PID 1's last lines are
+        // printed too.
         let out = self.read("out");
-        let own: Vec<&str> = out.lines().filter(|line| line.contains("clusteros-init: ")).collect();
-        eprintln!("{}:\n{}", self.dir.display(), own[own.len().saturating_sub(20)..].join("\n"));
+        let init_lines: Vec<&str> = out.lines().filter(|line| line.contains("clusteros-init: ")).collect();
+        eprintln!("{}:\n{}", self.dir.display(), init_lines[init_lines.len().saturating_sub(20)..].join("\n"));
     }
 }
 
@@ -504,7 +509,8 @@ pub fn exe(pid: i32) -> Option<PathBuf> {
         return Some(program);
     }
 
-    // Until the program has blocked its signals, QEMU would die of one.
+    // Under QEMU the program counts as running only once it has blocked its signals. Before that, a signal would kill
+    // QEMU.
     let blocks_signals = !fact(pid, "SigBlk").trim_matches('0').is_empty();
     let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
     if blocks_signals { arguments.split('\0').nth(1).map(PathBuf::from) } else { None }

@@ -129,6 +129,8 @@ fn map(rest: &mut &[u8], count: usize) -> Option<Value> {
 fn read(rest: &mut &[u8]) -> Option<Value> {
     let first = take(rest, 1)?[0];
     let text = |rest: &mut &[u8], count| take(rest, count).map(|bytes| Value::Text(bytes.to_vec()));
+    // The first byte gives the type. In each range from 0xc4 on, each next type has a size field or value that is twice
+    // as wide.
     match first {
         0x00..=0x7f => Some(Value::Number(first.into())),
         0x80..=0x8f => map(rest, usize::from(first & 15)),

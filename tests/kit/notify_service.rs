@@ -13,7 +13,7 @@ pub fn exec() -> String {
     exec_of(&std::env::current_exe().expect("our own path"))
 }
 
-/// The same for a copy of this program.
+/// Like [`exec`], for a copy of this program.
 pub fn exec_of(copy: &std::path::Path) -> String {
     format!("[{:?}, \"--exact\", \"notify_service\", \"--ignored\", \"--nocapture\"]", copy.display().to_string())
 }
@@ -48,7 +48,8 @@ fn pass_lingering_sockets() {
     }
 }
 
-/// Defines the entry point of the service in a suite. A library cannot add a test to its user.
+/// Defines the entry point of the service in a test suite. This is a macro, because a library cannot add a test to the
+/// crate that uses it.
 #[macro_export]
 macro_rules! notify_service_entry {
     () => {
@@ -60,7 +61,13 @@ macro_rules! notify_service_entry {
     };
 }
 
-/// Sends the text in `SPEAK`. Does nothing without that variable.
+/// Runs the service, which sends the text in `SPEAK` to its notify socket. Does nothing without that variable.
+///
+/// - `SPEAK_TO`: the socket to use instead of `NOTIFY_SOCKET`
+/// - `SPEAK_ONCE`: exits after the message
+/// - `SPEAK_EVERY`: then sends `WATCHDOG=1` at this interval, in milliseconds
+/// - `SPEAK_TRACE`: a file that is written after each watchdog message
+/// - `SPEAK_BURDEN`: passes lingering sockets instead of the text, and then creates this file
 pub fn speak() {
     let Ok(text) = std::env::var("SPEAK") else { return };
     if let Ok(marker) = std::env::var("SPEAK_BURDEN") {
@@ -93,7 +100,7 @@ pub fn speak() {
             while let Some(millis) = pause {
                 std::thread::park_timeout(std::time::Duration::from_millis(millis));
                 speaker.send_to_addr(b"WATCHDOG=1", &address).expect("said again");
-                // `SPEAK_TRACE` is written after each message. A file with `.hush` after its name ends the watchdog.
+                // If the file `SPEAK_TRACE` plus `.hush` exists, the service turns its watchdog off and stops sending.
                 let Ok(trace) = std::env::var("SPEAK_TRACE") else { continue };
                 let hushed = std::path::Path::new(&format!("{trace}.hush")).exists();
                 std::fs::write(trace, if hushed { "hushed" } else { "speaks" }).expect("traced");

@@ -25,10 +25,11 @@ pub fn address() -> String {
     panic!("no free port")
 }
 
-/// The local ports of all sockets. A trial bind could itself take the port from the agent: a child that another test
-/// forks has a copy of every socket until its exec.
+/// The local ports of all sockets, from `/proc`. A trial bind is not safe: a child that another test forks would keep a
+/// copy of the trial socket until its exec, and the agent could not bind the port.
 fn used_ports() -> BTreeSet<u16> {
     let read = |table| std::fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
+    // The second column is `ADDRESS:PORT`, in hexadecimal.
     let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.split_once(':')?.1, 16).ok();
     ["tcp", "tcp6", "udp", "udp6"].map(read).concat().lines().filter_map(port).collect()
 }

@@ -1,5 +1,5 @@
-//! A SplitMix64 generator: a seed determines all random numbers of a lifetime. Preset numbers are returned first, so
-//! that proptest can shrink a failing lifetime.
+//! A SplitMix64 generator: a seed determines all random numbers of a simulated run. Preset numbers are returned first,
+//! so that proptest can shrink a failing run.
 
 use base::rng::{Rng, SplitMix64};
 

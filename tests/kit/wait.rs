@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// The limit of a wait for something that must happen eventually. The shell tests have it in limits.sh.
+/// The limit of a wait for something that must happen eventually. The shell tests have the same limit in limits.sh.
 pub const EVENTUALLY: Duration = Duration::from_secs(600);
 
-/// The limit of a wait for a reaction. It ends before PID 1's timers of 30 s and the agent's of a minute, which would
-/// hide a lost event.
+/// The limit of a wait for a reaction. It is shorter than PID 1's timers (30 s) and the agent's (one minute). With a
+/// longer limit, such a timer could hide a lost event.
 pub const SOON: Duration = Duration::from_secs(25);
 
-/// The limit of every wait once one has used all of [`EVENTUALLY`]. The suite has failed then, and cargo prints the
-/// reasons only at its end.
+/// The limit of every wait, once any wait has used all of [`EVENTUALLY`]. The suite has then failed already, and should
+/// end soon, because cargo prints the failures only at its end.
 const AFTER_A_TIMEOUT: Duration = Duration::from_secs(60);
 static HAS_TIMED_OUT: AtomicBool = AtomicBool::new(false);
 

@@ -1,4 +1,5 @@
-//! Issues the certificates of the server and its clients. Each key follows from a name, so nodes need to share no file.
+//! Issues the certificates of the server and its clients. Each key is derived from a name, so the nodes need no shared
+//! file.
 
 use std::env;
 use std::net::IpAddr;
@@ -41,7 +42,7 @@ fn parameters(name: &str) -> CertificateParams {
     parameters
 }
 
-/// The certificate of `name`, which a server has for its `address`.
+/// The certificate of `name`. A server's certificate also names its `address`.
 fn certificate(name: &str, address: Option<IpAddr>) -> Vec<u8> {
     let issuer = Issuer::new(parameters(&authority()), key_pair(&authority()));
     let mut subject = parameters(name);
@@ -50,10 +51,12 @@ fn certificate(name: &str, address: Option<IpAddr>) -> Vec<u8> {
     subject.signed_by(&key_pair(name), &issuer).expect("a certificate").der().to_vec()
 }
 
-/// The user and the group in a certificate. Its subject follows its issuer, which has no group.
+/// The user and the group in a certificate. The subject comes after the issuer, which has no group. So the last
+/// occurrence of each attribute is the subject's.
 pub fn subject(certificate: &[u8]) -> (String, String) {
     let last = |oid: &[u8]| {
         let value = &certificate[certificate.windows(oid.len()).rposition(|it| it == oid)? + oid.len()..];
+        // The value has one byte for its type and one for its length.
         String::from_utf8(value[2..][..value[1].into()].to_vec()).ok()
     };
     (last(COMMON_NAME).unwrap_or_default(), last(ORGANIZATION).unwrap_or_default())

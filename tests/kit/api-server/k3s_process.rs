@@ -3,11 +3,11 @@
 //! - `STAND_IN_REPORT`: the file to which it writes its arguments, variables and other facts, one a line.
 //! - `STAND_IN_STAYS`: reports READY=1, and runs until SIGTERM. Then it prints [`clusteros_kit::K3S_STOPS`], and
 //!   takes `STAND_IN_END` milliseconds to exit; a second SIGTERM makes it exit with 1. Without this variable
-//!   it exits with 0 at once. Its child in place of containerd ends with it, however it ends.
+//!   it exits with 0 at once. It has a child that stands in for containerd, and that child always dies with it.
 //! - `STAND_IN_HOLD`: while this file exists, it neither reports READY=1 nor exits after the first SIGTERM.
 //! - `STAND_IN_SHIM`: starts a process that outlives it, and writes its pid to this file. Like a shim, it has another
 //!   process group, but the same session.
-//! - `STAND_IN_POD`: the same, but in another session and in the cgroup /sys/fs/cgroup/kubepods/pod.
+//! - `STAND_IN_POD`: like `STAND_IN_SHIM`, but in another session and in the cgroup /sys/fs/cgroup/kubepods/pod.
 //! - `STAND_IN_LEFT`: the root below which it leaves everything that pods leave: a shim, a process that ignores
 //!   SIGTERM, mounts, links, a network namespace and an address lease. It also writes kubelet's credentials there. The
 //!   links are veth pairs: not every kernel has bridges and VXLAN.
@@ -35,7 +35,7 @@ use nix::sys::signal::Signal;
 
 use crate::{PORT, certificates, preflight};
 
-/// A test on the host waits for it, and an emulated machine pays for each turn.
+/// A shorter interval would cost too much CPU time on an emulated machine, and a longer one would slow the tests down.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
@@ -105,7 +105,8 @@ fn run_until(is_stopping: &AtomicBool) {
     }
 }
 
-/// The real containerd also dies by its parent-death signal, even after a SIGKILL of k3s.
+/// Runs as the child that stands in for containerd. Like the real one, it dies by its parent-death signal, even after a
+/// SIGKILL of k3s.
 pub fn run_as_containerd(parent: &str) {
     set_pdeathsig(Signal::SIGKILL).expect("a parent-death signal");
     fs::write("/proc/self/comm", "containerd").expect("a name");
@@ -137,8 +138,8 @@ fn milliseconds(variable: &str) -> Duration {
 /// Moves this process into the cgroup `/k3s` if PID 1 is in an unexpected cgroup, as the real k3s does.
 fn move_if_misled() {
     let text = fs::read_to_string("/proc/1/cgroup").unwrap_or_default();
-    let first = text.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
-    let misled = is_set("STAND_IN_MISLED") || !matches!(first, "/" | "/init.scope");
+    let cgroup_of_pid_1 = text.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
+    let misled = is_set("STAND_IN_MISLED") || !matches!(cgroup_of_pid_1, "/" | "/init.scope");
     let is_version_2 = Path::new(CGROUP_ROOT).join("cgroup.controllers").exists();
     if misled && is_version_2 && fs::create_dir_all(format!("{CGROUP_ROOT}/k3s")).is_ok() {
         // Without the permission the process stays in its cgroup.

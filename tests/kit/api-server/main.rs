@@ -57,7 +57,7 @@ fn main() {
     }
 }
 
-/// The Debian image of a node has no HTTP client.
+/// Sends a GET request, and returns the body. This exists because the Debian image of a node has no HTTP client.
 fn get(url: &str) -> io::Result<String> {
     let (address, path) = url.split_once('/').ok_or(io::ErrorKind::InvalidInput)?;
     let mut stream = TcpStream::connect_timeout(&address.parse().map_err(io::Error::other)?, CONNECT_TIMEOUT)?;
@@ -85,6 +85,7 @@ fn serve(listener: &TcpListener, program: &[String]) {
     });
 }
 
+/// Answers one request, in plain HTTP or in TLS.
 fn connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut header = [0; 5];
@@ -94,6 +95,7 @@ fn connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
         return stream.write_all(&response);
     }
 
+    // Bytes 3 and 4 of the record header are the length of the ClientHello.
     let mut hello = header.to_vec();
     (&stream).take(u16::from_be_bytes([header[3], header[4]]).into()).read_to_end(&mut hello)?;
     let mut acceptor = Acceptor::default();
@@ -119,6 +121,7 @@ fn connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
     stream.flush()
 }
 
+/// Proxies the connection to the real API server on `port`. `hello` has the bytes that were already read.
 fn pass_on(client: &TcpStream, hello: &[u8], port: u16) -> io::Result<()> {
     let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     server.set_nodelay(true)?;
@@ -155,7 +158,7 @@ fn respond(stream: impl Read, program: &[String], client: &[u8]) -> io::Result<V
     stream.take(header("content-length").parse().unwrap_or(0)).read_to_end(&mut body)?;
 
     let child = command.spawn()?;
-    // The program need not read it.
+    // The program need not read the body, so a failed write is ignored.
     drop(child.stdin.as_ref().map(|mut stdin| stdin.write_all(&body)));
     let output = child.wait_with_output()?;
 

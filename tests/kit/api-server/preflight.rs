@@ -23,7 +23,7 @@ const CHECKS: &[(&str, Check)] = &[
     }),
 ];
 
-/// Prints a line for each check. That of iptables is left out where that program is missing.
+/// Prints a line for each check. The check of iptables is left out if that program is missing.
 pub fn print_results() {
     for (name, check) in CHECKS {
         print_result(name, check());

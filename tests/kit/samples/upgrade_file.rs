@@ -21,15 +21,18 @@ pub fn upgrade(seed: u8, product: &str, version: &str, image: &[u8]) -> Vec<u8> 
     [format!("{manifest}signature {}\n", STANDARD.encode(signature)).as_bytes(), image].concat()
 }
 
-/// A UKI with this `.osrel`, whose sections are padded.
+/// A unified kernel image (UKI) with this `.osrel`. Each section is padded to 512 bytes.
 pub fn uki(osrel: &str) -> Vec<u8> {
     let mut file = vec![0; 512];
+    // The PE header is at 0x40. It announces four sections and an optional header of 8 bytes, so the section table
+    // starts at 0x60.
     file[0x3c] = 0x40;
     file[0x46] = 4;
     file[0x54] = 8;
     file[0x40..0x42].copy_from_slice(b"PE");
     let sections = [(".osrel", osrel), (".cmdline", "quiet\0"), (".linux", "kernel"), (".initrd", "initramfs")];
     for (index, (name, content)) in sections.into_iter().enumerate() {
+        // The virtual size, the virtual address, the size in the file, and the offset in the file.
         let fields = [content.len(), 0, 512, file.len()].map(|field| u32::try_from(field).unwrap().to_le_bytes());
         let header = [format!("{name:\0<8}").as_bytes(), fields.as_flattened()].concat();
         file[0x60 + index * 40..][..24].copy_from_slice(&header);

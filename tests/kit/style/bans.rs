@@ -32,7 +32,7 @@ const BEFORE_PID_1: &[&str] = &[
     "src/cluster-node/k3s/k3s_binary/",
 ];
 
-/// Finds indexing. Clippy's `indexing_slicing` misses that of maps and queues, which panics, too.
+/// Finds indexing. Clippy's `indexing_slicing` misses the indexing of maps and queues, which can panic too.
 fn indexing(source: &Source) -> Vec<Finding> {
     // rustfmt puts a space before every bracket that is not an index.
     let has_index = |line: &str| {
@@ -48,6 +48,7 @@ fn indexing(source: &Source) -> Vec<Finding> {
 /// Finds absolute paths of the development machine. The path is split here, so that this file does not contain it.
 fn machine_paths(source: &Source) -> Vec<Finding> {
     let directory = concat!("/wo", "rk/");
+    // The directory starts a path only if the character before it cannot be part of a longer path.
     let is_path = |line: &str| {
         line.match_indices(directory)
             .any(|(at, _)| line[..at].chars().next_back().is_none_or(|l| !l.is_alphanumeric() && !".-_}".contains(l)))

@@ -4,6 +4,7 @@ use super::source::{Finding, PRODUCTS, files, scripts};
 
 /// The names of tests in a text: `FILE::TEST` between backquotes.
 fn named(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    // Every second piece of the text lies between backquotes.
     text.split('`').skip(1).step_by(2).filter_map(|quoted| quoted.split_once("::"))
 }
 
@@ -27,16 +28,18 @@ fn has(texts: &[(String, String)], file: &str, test: &str) -> bool {
     texts.iter().any(|(path, text)| paths.contains(path) && defines(text))
 }
 
-/// The named tests that do not exist, and the rows that name neither a test nor a reason.
+/// The named tests that do not exist, and the table rows whose last cell names neither a test nor a reason.
 fn missing(path: &str, list: &str, texts: &[(String, String)]) -> Vec<Finding> {
     let lines = list.lines().zip(1..);
-    let of = |(line, number): (&str, usize)| {
+    let findings_in_line = |(line, number): (&str, usize)| {
         let absent = named(line).filter(|(file, test)| !has(texts, file, test));
         let messages = absent.map(|(file, test)| format!("{path}:{number}: there is no {file}::{test}"));
-        let row = line.strip_prefix("| ").is_some_and(|row| row.ends_with("|  |"));
-        messages.chain(row.then(|| format!("{path}:{number}: neither a test nor a reason"))).collect::<Vec<_>>()
+        let has_empty_last_cell = line.strip_prefix("| ").is_some_and(|row| row.ends_with("|  |"));
+        messages
+            .chain(has_empty_last_cell.then(|| format!("{path}:{number}: neither a test nor a reason")))
+            .collect::<Vec<_>>()
     };
-    lines.flat_map(of).map(Finding).collect()
+    lines.flat_map(findings_in_line).map(Finding).collect()
 }
 
 #[test]
@@ -44,9 +47,9 @@ fn every_test_that_is_named_is_there() {
     let sources = ["src", "tests"].into_iter().flat_map(super::source::rust);
     let mut texts: Vec<_> = sources.map(|source| (source.path, source.text)).collect();
     texts.extend(scripts().into_iter().map(|script| (script.path, script.text)));
-    for (path, least) in [("tests/CHECKLIST.md", 80), ("src/docs/reference/security.md", 20)] {
+    for (path, min_names) in [("tests/CHECKLIST.md", 80), ("src/docs/reference/security.md", 20)] {
         let list = files(path).remove(0).text;
-        assert!(named(&list).count() >= least);
+        assert!(named(&list).count() >= min_names);
         super::none(&missing(path, &list, &texts));
     }
 }

@@ -23,7 +23,7 @@ const WITH_IO: &[&str] =
 /// Directories without I/O inside a crate that otherwise does I/O.
 const PURE_DIRECTORIES: &[&str] = &["src/init/initctl/display/", "src/init/initctl/picture/"];
 
-/// The libraries of the workspace that do I/O. `libc` is none of them: without `unsafe` it has only constants.
+/// The libraries of the workspace that do I/O. `libc` is not listed: without `unsafe`, only its constants can be used.
 const IO_LIBRARIES: &[&str] = &[
     "env_logger",
     "getrandom",
@@ -61,7 +61,7 @@ fn below(path: &str, root: &str) -> bool {
     path == root || path.strip_prefix(root).is_some_and(|rest| rest.starts_with("::"))
 }
 
-/// Finds I/O in pure code. In a pure crate the manifest keeps out all but `std`.
+/// Finds I/O in pure code. A pure crate can do I/O only through `std`, since its manifest allows no library with I/O.
 fn io_in_pure_code(source: &Source) -> Vec<Finding> {
     let libraries: &[&str] = if PURE_DIRECTORIES.iter().any(|directory| source.path.starts_with(directory)) {
         &["sys", "nix", "env_logger"]
@@ -79,7 +79,7 @@ fn io_in_pure_code(source: &Source) -> Vec<Finding> {
     found.map(|(line, path)| finding(source, line, &format!("{path}: not in pure code"))).collect()
 }
 
-/// Finds a crate of no kind, and the dependencies of a pure crate that do I/O.
+/// Finds a crate that is in neither `PURE` nor `WITH_IO`, and the dependencies of a pure crate that do I/O.
 fn io_in_manifest(manifest: &Source) -> Vec<Finding> {
     if WITH_IO.contains(&manifest.crate_name()) {
         return Vec::new();
@@ -87,9 +87,11 @@ fn io_in_manifest(manifest: &Source) -> Vec<Finding> {
     if !PURE.contains(&manifest.crate_name()) {
         return vec![finding(manifest, 1, "a crate of no kind: name it in tests/kit/style/crates.rs")];
     }
-    let lines = manifest.text.lines().zip(1..).skip_while(|(line, _)| *line != "[dependencies]");
-    let names = lines.take_while(|(line, _)| *line != "[dev-dependencies]");
-    let names = names.filter_map(|(line, number)| Some((line.split(['.', ' ']).next()?, number)));
+
+    let lines = manifest.text.lines().zip(1..);
+    let dependencies =
+        lines.skip_while(|(line, _)| *line != "[dependencies]").take_while(|(line, _)| *line != "[dev-dependencies]");
+    let names = dependencies.filter_map(|(line, number)| Some((line.split(['.', ' ']).next()?, number)));
     let found = names.filter(|(name, _)| WITH_IO.contains(name) || IO_LIBRARIES.contains(name));
     found.map(|(name, number)| finding(manifest, number, &format!("{name} does I/O: not in a pure crate"))).collect()
 }
@@ -102,7 +104,7 @@ fn pure_crates_do_no_io() {
     super::none(&rust("src").iter().flat_map(io_in_pure_code).collect::<Vec<_>>());
 }
 
-/// Finds the dependencies of a crate on one of a later product.
+/// Finds the dependencies of a crate on a crate of a product that comes later in `PRODUCTS`.
 fn upward_dependencies(manifest: &Source, all: &[Source]) -> Vec<Finding> {
     let rank = |file: &Source| PRODUCTS.iter().position(|product| file.path.starts_with(&format!("src/{product}/")));
     let later: Vec<_> = all.iter().filter(|other| rank(other) > rank(manifest)).map(Source::crate_name).collect();
@@ -133,6 +135,7 @@ fn every_crate_but_sys_forbids_unsafe() {
 
 #[test]
 fn planted_breaches_are_found() {
+    // Each row: the path of a file, its text, and the expected number of findings.
     for (path, text, count) in [
         ("src/init/units/a.rs", "use std::{collections::BTreeMap, fs};", 1),
         ("src/init/units/a.rs", "fn f() { std::time::Instant::now(); }", 1),

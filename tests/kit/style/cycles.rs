@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::source::{Source, rust};
 
-/// The state machines whose methods fill several files, as crate, defining module and type. A file with an `impl` block
-/// of one is a part of that type, so it may use the defining module. No other import is exempt.
+/// The state machines whose methods fill several files. Each row has the crate, the defining module and the type. A
+/// file with an `impl` block of such a type may use the defining module. No other import is exempt.
 const MACHINES: &[(&str, &str, &str)] = &[
     ("cluster", "crate::membership", "Membership"),
     ("cluster", "crate::pathfinder", "Pathfinder"),
@@ -19,7 +19,7 @@ const MACHINES: &[(&str, &str, &str)] = &[
     ("upkeep", "crate::upgrade::scheduler", "Scheduler"),
 ];
 
-/// The paths that each module names, from the root of the crate, each with whether it is only re-exported.
+/// For each module, the paths that it uses, from the root of the crate. The flag is true for a re-export.
 type Imports = BTreeMap<String, Vec<(String, bool)>>;
 
 /// The module that defines what `path` names. A re-export leads on to its source.
@@ -27,7 +27,7 @@ fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
     let is_parent =
         |module: &str| path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"));
     let (module, paths) = imports.iter().rfind(|(module, _)| is_parent(module))?;
-    // A module that is only named is no dependency yet: the paths that begin with its name are.
+    // A path that ends at a module is not a dependency. Only a path to an item in the module is.
     let name = path[module.len()..].split("::").nth(1).filter(|name| *name != "self")?;
     let is_source = |source: &str| source != path && source.ends_with(&format!("::{name}"));
     match paths.iter().find(|(source, is_exported)| *is_exported && is_source(source)) {
@@ -36,8 +36,9 @@ fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
     }
 }
 
-/// The modules that are part of a cycle, or lie between two.
+/// The imports that are part of a cycle or lie between two cycles, each as "A uses B".
 fn in_cycles(sources: &[Source]) -> Vec<String> {
+    // The module of a file, and its entry for `Imports`.
     let absolute = |source: &Source| {
         let module = source.module().join("::");
         let found = source.paths();
@@ -45,6 +46,7 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
         let is_exported =
             found.iter().map(|(line, _)| lines[line - 1].starts_with("pub") && lines[line - 1].contains(" use "));
         let paths: Vec<_> = found.iter().map(|(_, path)| path.trim_end_matches("::self")).collect();
+        // A relative path begins with either an imported name or a child of this module.
         let resolve = |path: &&str| match path.split_once("::") {
             Some((first, rest)) if first != "crate" => {
                 let imported = paths.iter().find(|it| it.starts_with("crate::") && it.ends_with(&format!("::{first}")));
@@ -66,6 +68,7 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
         edges.extend(used.map(|used| (module.as_str(), used)));
     }
 
+    // Removes the imports that `MACHINES` exempts.
     for source in sources {
         let module = source.module().join("::");
         for (_, home, machine) in MACHINES.iter().filter(|(name, ..)| *name == source.crate_name()) {
@@ -78,6 +81,8 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
         }
     }
 
+    // An import cannot be in a cycle if nothing uses the importer, or if the imported module uses nothing. Such imports
+    // are removed until none is left.
     loop {
         let (users, used): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
         let before = edges.len();

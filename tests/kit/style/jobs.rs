@@ -21,13 +21,13 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// The words of the command after `start`, if it runs tests and has these words.
+    /// The words of the command that follow the words `start`. `None` if the command lacks them or the job has no tier.
     fn after(&self, start: &[&str]) -> Option<&[&str]> {
         let at = self.command.windows(start.len()).position(|words| words == start)?;
         (self.tier != "-").then(|| &self.command[at + start.len()..])
     }
 
-    /// The suite and the tags that it selects, on the host, in a guest or under qemu-user.
+    /// The suite that the job runs, and the tags that it selects, on the host, in a guest or under qemu-user.
     fn selection(&self) -> Option<(&str, Vec<&str>)> {
         let runs_tags = |script: &str| script.ends_with("/machine.sh") || script.ends_with("/emulated.sh");
         let (suite, arguments) = match self.after(&["tests/suite.sh"]) {
@@ -40,24 +40,25 @@ impl Job<'_> {
         Some((suite, arguments.iter().copied().take_while(|word| word.starts_with(char::is_alphabetic)).collect()))
     }
 
-    /// Whether it runs the tests of `suite` that have this tag.
+    /// Whether the job runs the tests of `suite` that have this tag.
     fn runs_tag(&self, suite: &str, tag: &str) -> bool {
         self.selection().is_some_and(|(selected, tags)| selected == suite && tags.contains(&tag))
     }
 
-    /// Whether it runs the tests of `suite` that name no tag. A word that is no option is a filter.
+    /// Whether the job runs the tests of `suite` that have no tag.
     fn runs_suite(&self, suite: &str) -> bool {
+        // A word after the suite that is not an option is a filter, so only some of the tests would run.
         let is_whole = |rest: &[&str]| rest.first().is_none_or(|word| word.starts_with("--"));
         self.runs_tag(suite, "host") || self.after(&["--test", suite]).is_some_and(is_whole)
     }
 
-    /// Whether it names the script: by its path, or as an argument of a script in its directory or above.
+    /// Whether the job names the script: by its path, or as an argument of a script in the same or a higher directory.
     fn runs_script(&self, path: &str) -> bool {
         let name = path.rsplit('/').next().unwrap_or_default().trim_end_matches(".sh");
         let is_parent = |word: &&str| word.matches('/').count() > 1 && path.starts_with(directory(word));
         let arguments = self.command.iter().position(is_parent).map(|at| &self.command[at + 1..]);
 
-        // Without arguments, such a script runs its scenarios that have a number.
+        // Without arguments, the calling script runs all scenarios whose names begin with a number.
         let is_default = path.contains("/scenarios/") && name.starts_with(|first: char| first.is_ascii_digit());
         self.command.contains(&path) || arguments.is_some_and(|it| it.contains(&name) || it.is_empty() && is_default)
     }
@@ -92,6 +93,7 @@ fn jobs(table: &str) -> Vec<Job<'_>> {
 /// Whether the code of `caller` runs or sources the script at `path`.
 fn calls(caller: &Source, path: &str) -> bool {
     let relative = |base: &str| Some(format!("/{}", path.strip_prefix(base)?));
+    // The path of the script as it would follow a variable for the caller's directory, as in `$here/part.sh`.
     let nearby = relative(directory(&caller.path).trim_end_matches("scenarios/"));
     let is_path_character = |it: char| it.is_alphanumeric() || "/._-".contains(it);
     let is_call = |word: &str| {
@@ -113,13 +115,14 @@ fn scripts_without_job(jobs: &[Job], scripts: &[Source]) -> Vec<Finding> {
     left.iter().map(|script| finding(script, 1, "no job runs this script; add a row to tests/jobs.txt")).collect()
 }
 
+/// Whether a comment looks like a list of tags, even if its spelling or indentation is wrong.
 fn resembles_tags(line: &str) -> bool {
     let comment = line.trim_start().strip_prefix("//").unwrap_or_default();
     let text = comment.trim_start_matches([' ', '/', '!']).to_lowercase();
     text.starts_with("tags:") || text.starts_with("tag:")
 }
 
-/// The tags of a file that no job selects or that `tests/kit/tags.sh` would not read, and ignored tests without tags.
+/// Finds tags that no job selects, tags that `tests/kit/tags.sh` would not read, and ignored tests without tags.
 fn tests_without_job(jobs: &[Job], source: &Source) -> Vec<Finding> {
     let suite = suite_of(&source.path).unwrap_or_default();
     let lines: Vec<_> = source.text.lines().collect();
@@ -269,7 +272,7 @@ fn every_suite_that_cargo_test_leaves_out_has_a_job() {
     for suite in suites {
         let job = jobs.iter().find(|job| job.runs_suite(suite));
         let job = job.unwrap_or_else(|| panic!("no job runs the suite {suite}; add a row to tests/jobs.txt"));
-        // The job `unit` sets LISTED, since other jobs run these suites.
+        // The job `unit` sets LISTED. It need not report these suites as skipped, since other jobs run them.
         if std::env::var_os("LISTED").is_none() {
             kit::skip::skip(suite, format!("it needs root or minutes; run tests/run.sh {}", job.name));
         }
@@ -324,6 +327,7 @@ fn planted_scripts_without_a_job_are_found() {
     let jobs = jobs("a ci 1 1 - tests/a/run.sh\nb weekly 1 1 - X=1 tests/a/run.sh slow\n");
     let runner = "# tests/a/told.sh\n. \"$here/part.sh\"\n\"$repo/tests/b/called.sh\"\n";
 
+    // Each row: the path of a second script, and 1 if no job runs it.
     for (path, count) in [
         ("tests/a/part.sh", 0),
         ("tests/b/called.sh", 0),
@@ -349,6 +353,7 @@ fn planted_tests_without_a_job_are_found() {
     let is_run = |suite| jobs.iter().any(|job| job.runs_suite(suite));
     assert_eq!(["a", "c", "d", "e"].map(is_run), [true, false, true, false]);
 
+    // Each row: the text of a file, and the expected number of findings.
     for (text, count) in [
         ("//! Tags: host, guest\n/// Tags: guest\n#[test]\n#[ignore]\n", 0),
         ("#[test]\n#[ignore = \"not a test: a child\"]\n", 0),

@@ -16,10 +16,10 @@ fn anchor(heading: &str) -> String {
 
 /// The anchors of all headings of a page.
 fn headings(text: &str) -> impl Iterator<Item = String> {
-    let mut code = false;
+    let mut is_in_code_block = false;
     let lines = text.lines().filter(move |line| {
-        code ^= line.starts_with("```");
-        !code && line.starts_with('#')
+        is_in_code_block ^= line.starts_with("```");
+        !is_in_code_block && line.starts_with('#')
     });
     lines.map(|line| anchor(line.trim_start_matches('#')))
 }

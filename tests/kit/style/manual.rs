@@ -1,5 +1,5 @@
-//! Checks that the manual has the names that the programs know without a table: environment variables, and the options
-//! of PID 1 and `logd`. Any line of code can read a variable, so only the source shows that a list is complete.
+//! Checks that the manual lists every environment variable, and every option of PID 1 and `logd`. The programs have no
+//! table of these names: any line of code can read a variable. So this test searches the source.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +26,7 @@ const OTHER_FILES: &[&str] = &["build.rs", "tests.rs", "units/unit/table/attribu
 
 /// The variables in a line: each literal `"A_B"` or `"A_B=..."`, and any name in a call that reads or sets one.
 fn variables(line: &str) -> Vec<String> {
+    // The variable that begins after the quotation mark at `at`, if there is one.
     let name = |(at, _)| {
         let before: &str = &line[..at];
         let rest: &str = &line[at + 1..];
@@ -45,7 +46,7 @@ fn options(line: &str) -> Vec<String> {
         let name = choice.strip_prefix(['"', '\''])?.split(['"', '\'']).next()?.trim_start_matches('-');
         Some(format!("{}{name}", if name.len() == 1 { "-" } else { "--" }))
     };
-    // PID 1 passes `--kill-after` on as this letter, but does not accept it as an option.
+    // PID 1 uses the letter `k` internally for `--kill-after`, but does not accept `-k` as an option.
     pattern.split(" | ").filter(|choice| *choice != "'k'").filter_map(option).collect()
 }
 
@@ -56,7 +57,7 @@ fn documented(pages: &[&str]) -> BTreeSet<String> {
     text.split('`').skip(1).step_by(2).flat_map(|code| code.split([' ', ',', '='])).map(str::to_owned).collect()
 }
 
-/// The `names` in the lines of `sources` that none of the `pages` has.
+/// Finds the names in `sources` that none of the `pages` documents. The function `names` extracts them from a line.
 fn undocumented(sources: &[Source], names: fn(&str) -> Vec<String>, pages: &[&str]) -> Vec<Finding> {
     let known = documented(pages);
     let mut found = Vec::new();

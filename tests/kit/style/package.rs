@@ -35,7 +35,7 @@ const LINKED: &[&str] = &[
 const AT_BUILD_TIME: &[&str] = &["proc-macro2", "quote", "serde_derive", "syn", "unicode-ident"];
 
 /// The crates in the output of `cargo tree --prefix none` that are on neither list.
-fn strangers(tree: &str) -> Vec<Finding> {
+fn unlisted_crates(tree: &str) -> Vec<Finding> {
     let names = tree.lines().filter_map(|line| line.split_whitespace().next());
     let known = |name: &&str| LINKED.contains(name) || AT_BUILD_TIME.contains(name);
     let strange: std::collections::BTreeSet<_> = names.filter(|name| !known(name)).collect();
@@ -59,7 +59,7 @@ pub fn cargo_tree(options: &[&str]) -> String {
 
 #[test]
 fn pid_1_is_linked_with_little() {
-    super::none(&strangers(&cargo_tree(&["--no-default-features"])));
+    super::none(&unlisted_crates(&cargo_tree(&["--no-default-features"])));
 }
 
 #[test]
@@ -69,8 +69,11 @@ fn gossipd_is_not_linked_with_clap() {
 
 #[test]
 fn planted_breaches_are_found() {
-    assert_eq!(strangers("nix v0.31.3\nserde_derive v1.0.0 (proc-macro)\nclusteros-init v0.1.0 (/somewhere)\n"), []);
+    assert_eq!(
+        unlisted_crates("nix v0.31.3\nserde_derive v1.0.0 (proc-macro)\nclusteros-init v0.1.0 (/somewhere)\n"),
+        []
+    );
     for name in ["tokio", "serde_json", "rtnetlink"] {
-        assert_eq!(strangers(&format!("nix v0.31.3\n{name} v1.0.0\n")).len(), 1);
+        assert_eq!(unlisted_crates(&format!("nix v0.31.3\n{name} v1.0.0\n")).len(), 1);
     }
 }

@@ -87,7 +87,7 @@ impl Source {
         code(&self.text)
     }
 
-    /// The same, without the tests at the end of the file.
+    /// Like `code`, but without the tests at the end of the file.
     pub fn product(&self) -> String {
         code(self.before_tests())
     }
@@ -162,6 +162,7 @@ fn trees(code: &str) -> Vec<(usize, String)> {
             let colons = letter == ':' && (letters.get(at + 1) == Some(&':') || letters.get(at - 1) == Some(&':'));
             let opens = letter == '{' && letters.get(at - 1) == Some(&':');
             let inside = depth > 0 && (letter.is_whitespace() || "{},*".contains(letter));
+            // The path ends at the first character that is neither part of a name, of `::` nor of a group in braces.
             if !(letter.is_alphanumeric() || letter == '_' || colons || opens || inside) {
                 break;
             }
@@ -239,6 +240,7 @@ fn literal_end(letters: &[char], at: usize) -> usize {
         return until(at + 2, &['*', '/']);
     }
 
+    // A raw string: `r` or `br`, any number of `#`, and a quotation mark.
     let after_a_name = at > 0 && letters.get(at - 1).is_some_and(|&l| l.is_alphanumeric() || l == '_');
     if is(0, 'r') && !after_a_name || is(0, 'b') && is(1, 'r') && !after_a_name {
         let start = at + if is(0, 'b') { 2 } else { 1 };
@@ -258,6 +260,7 @@ fn literal_end(letters: &[char], at: usize) -> usize {
         return (index + 1).min(letters.len());
     }
 
+    // A character literal. A lifetime or label has no closing quote.
     if is(0, '\'') && (is(1, '\\') || is(2, '\'')) {
         return if is(1, '\\') { until(at + 3, &['\'']) } else { at + 3 };
     }

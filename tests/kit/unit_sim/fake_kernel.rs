@@ -17,8 +17,11 @@ use crate::random_source::RandomSource;
 enum ProcessAction {
     Exec,
     FailExec(Errno),
+    /// Reports readiness.
     Ready,
+    /// Sends `WATCHDOG=1`.
     Feed,
+    /// Sends `WATCHDOG=trigger`.
     Trigger,
     SendStatus,
     /// Names another process as the main one, and exits a little later.
@@ -32,11 +35,14 @@ enum ProcessAction {
     OomKill,
     /// Exits and leaves a child, which PID 1 adopts.
     Orphan,
+    /// A signal from PID 1 ends it.
     Die(Signal),
 }
 
+/// A simulated process.
 #[derive(Clone, Debug)]
 pub struct Process {
+    /// The unit that the state machine knows it by; `None` for an orphan.
     pub unit: Option<UnitId>,
     pub role: Role,
     /// The unit whose cgroup contains it.
@@ -48,8 +54,9 @@ pub struct Process {
     pub exit_delivered: bool,
     /// It is in uninterruptible sleep: no signal ends it.
     pub stuck: bool,
-    /// The state machine has received the result of its `exec`: success, or an error.
+    /// The state machine has received the event that its `exec` succeeded.
     pub execed: bool,
+    /// Its `exec` has failed.
     pub not_execed: bool,
     /// The watchdog interval of its unit, as the table had it when the process started.
     pub watchdog: Option<Duration>,
@@ -80,7 +87,7 @@ impl Process {
 pub struct FakeKernel {
     pub table: Table,
     pub processes: BTreeMap<i32, Process>,
-    /// No more failures occur.
+    /// Whether the phase of random failures is over.
     pub calm: bool,
     /// For each unit, whether its last start failed for want of a resource, such as memory.
     pub resource_failure: Vec<bool>,
@@ -90,7 +97,9 @@ pub struct FakeKernel {
     last_pid: i32,
 }
 
-const RESOURCE_ERRORS: [i32; 7] = [11, 12, 24, 23, 28, 26, 5];
+/// The errors of a fork or exec that lacks a resource.
+const RESOURCE_ERRORS: [i32; 7] =
+    [libc::EAGAIN, libc::ENOMEM, libc::EMFILE, libc::ENFILE, libc::ENOSPC, libc::ETXTBSY, libc::EIO];
 
 impl FakeKernel {
     pub fn new(table: Table, random: RandomSource) -> FakeKernel {
@@ -108,8 +117,9 @@ impl FakeKernel {
 
     /// The process of this unit with this role, if its exit has not been reported.
     pub fn process_of(&self, unit: UnitId, role: Role) -> Option<Pid> {
-        let of = |process: &Process| process.unit == Some(unit) && process.role == role && !process.exit_delivered;
-        self.processes.iter().find(|(_, process)| of(process)).map(|(pid, _)| Pid(*pid))
+        let is_wanted =
+            |process: &Process| process.unit == Some(unit) && process.role == role && !process.exit_delivered;
+        self.processes.iter().find(|(_, process)| is_wanted(process)).map(|(pid, _)| Pid(*pid))
     }
 
     /// Forks a process for a unit, or fails with a random resource error.
@@ -154,29 +164,30 @@ impl FakeKernel {
             actions: Vec::new(),
         };
 
+        // Plans the life of the process: a failed exec, or an exec followed by its messages and its end.
         let mut at = now + Duration::from_micros(1 + self.random.below(3000));
         if !self.calm && self.random.chance(8) {
-            let errno = if self.random.chance(50) { 2 } else { self.random.pick(&RESOURCE_ERRORS) };
+            let errno = if self.random.chance(50) { libc::ENOENT } else { self.random.pick(&RESOURCE_ERRORS) };
             process.actions.push((at, ProcessAction::FailExec(Errno(errno))));
             process.actions.push((at + Duration::from_micros(50), ProcessAction::Exit(127)));
         } else {
             process.actions.push((at, ProcessAction::Exec));
             let unit = &self.table.units[id.index()];
-            let ends = role != Role::Main || unit.kind == Kind::Oneshot;
-            let speaks = role == Role::Main && matches!(unit.ready, Ready::Notify | Ready::Fd(_));
-            let watched = role == Role::Main && process.watchdog.is_some();
+            let exits_by_itself = role != Role::Main || unit.kind == Kind::Oneshot;
+            let reports_readiness = role == Role::Main && matches!(unit.ready, Ready::Notify | Ready::Fd(_));
+            let has_watchdog = role == Role::Main && process.watchdog.is_some();
             let restart_always = unit.restart == Restart::Always;
 
-            if speaks && !ends && (self.calm || self.random.chance(85)) {
+            if reports_readiness && !exits_by_itself && (self.calm || self.random.chance(85)) {
                 at += self.short();
                 process.actions.push((at, ProcessAction::Ready));
             }
-            if watched && (self.calm || self.random.chance(85)) {
+            if has_watchdog && (self.calm || self.random.chance(85)) {
                 process.actions.push((at, ProcessAction::Feed));
             }
 
-            if ends {
-                // Some take longer than the timeout of a probe.
+            if exits_by_itself {
+                // The run time may exceed the timeout of a probe. So probes exit at once after the failures have ended.
                 let quick = self.calm && role == Role::Probe;
                 at += if quick { Duration::from_millis(1) } else { self.short() };
                 let code = if self.calm { 0 } else { self.random.pick(&[0, 0, 0, 1, 3, 78]) };
@@ -235,8 +246,9 @@ impl FakeKernel {
 
     /// Delivers a signal to the members of a group, except the leader and `but`.
     fn signal_group(&mut self, now: Time, leader: Pid, signal: Signal, but: Option<Pid>) {
-        let of = |pid: i32, process: &Process| process.group == Some(leader.0) && but != Some(Pid(pid));
-        let pids: Vec<i32> = self.processes.iter().filter(|(pid, p)| of(**pid, p)).map(|(pid, _)| *pid).collect();
+        let is_member = |pid: i32, process: &Process| process.group == Some(leader.0) && but != Some(Pid(pid));
+        let pids: Vec<i32> =
+            self.processes.iter().filter(|(pid, p)| is_member(**pid, p)).map(|(pid, _)| *pid).collect();
         for pid in pids {
             self.deliver(now, pid, signal);
         }
@@ -247,16 +259,17 @@ impl FakeKernel {
         self.is_former(leader) || self.processes.values().any(|process| process.group == Some(leader.0))
     }
 
-    /// Whether the group's leader is a former main process that still runs. Otherwise a process with that pid has
-    /// merely reused it.
+    /// Whether the group's leader is a former main process that still runs. Any other process with that pid has merely
+    /// reused the number.
     fn is_former(&self, leader: Pid) -> bool {
         self.processes.get(&leader.0).is_some_and(|process| process.former && process.zombie.is_none())
     }
 
     /// The main process of `unit` whose exit was reported, but which is not reaped yet.
     pub fn last_main(&self, unit: UnitId) -> Option<Pid> {
-        let of = |process: &Process| process.unit == Some(unit) && process.role == Role::Main && process.exit_delivered;
-        self.processes.iter().find(|(_, process)| of(process)).map(|(pid, _)| Pid(*pid))
+        let is_wanted =
+            |process: &Process| process.unit == Some(unit) && process.role == Role::Main && process.exit_delivered;
+        self.processes.iter().find(|(_, process)| is_wanted(process)).map(|(pid, _)| Pid(*pid))
     }
 
     /// Searches for processes that the main process of `unit` has left behind. Returns whether a stop waits for them,
@@ -269,10 +282,11 @@ impl FakeKernel {
         scope: SignalScope,
     ) -> (bool, Option<NewMainProcess>) {
         let unit = self.table.units[id.index()].clone();
-        let all = unit.searches_whole_unit(scope);
-        let other =
+        let is_whole_unit = unit.searches_whole_unit(scope);
+        let is_leftover =
             |process: &Process| process.cgroup == Some(id) && process.unit.is_none() && process.zombie.is_none();
-        let members: Vec<i32> = self.processes.iter().filter(|(_, p)| all && other(p)).map(|(pid, _)| *pid).collect();
+        let members: Vec<i32> =
+            self.processes.iter().filter(|(_, p)| is_whole_unit && is_leftover(p)).map(|(pid, _)| *pid).collect();
         let in_group = self.group_has_members(group);
 
         if scope == SignalScope::None {
@@ -308,18 +322,18 @@ impl FakeKernel {
     /// The state machine has accepted `new` as the main process of `unit`, in place of `old`.
     pub fn hand_over(&mut self, now: Time, unit: UnitId, old: Pid, new: Pid) {
         let Some(before) = self.processes.get_mut(&old.0) else { return };
-        let after = Process { unit: before.unit.take(), cgroup: before.cgroup, ..before.clone() };
-        let leaves = now + self.short();
+        let inherited = Process { unit: before.unit.take(), cgroup: before.cgroup, ..before.clone() };
+        let exit_time = now + self.short();
         let Some(before) = self.processes.get_mut(&old.0) else { return };
-        before.actions = vec![(leaves, ProcessAction::Exit(0))];
+        before.actions = vec![(exit_time, ProcessAction::Exit(0))];
         before.former = true;
 
         let Some(next) = self.processes.get_mut(&new.0) else { return };
-        assert_eq!(after.unit, Some(unit), "it was the main process");
-        next.unit = after.unit;
+        assert_eq!(inherited.unit, Some(unit), "it was the main process");
+        next.unit = inherited.unit;
         next.execed = true;
-        next.watchdog = after.watchdog;
-        next.fed = after.fed;
+        next.watchdog = inherited.watchdog;
+        next.fed = inherited.fed;
         if next.watchdog.is_some() {
             next.actions.push((now + Duration::from_micros(1), ProcessAction::Feed));
         }
@@ -335,18 +349,22 @@ impl FakeKernel {
     fn deliver(&mut self, now: Time, pid: i32, signal: Signal) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
 
-        let passed = signal == Signal::CONT || HARMLESS_SIGNALS.contains(&signal);
-        let own = process.unit.is_some_and(|unit| self.table.units[unit.index()].last) || process.role != Role::Main;
-        if signal == Signal::KILL && !process.asked && !own && process.zombie.is_none() && !process.dying() {
+        let is_harmless = signal == Signal::CONT || HARMLESS_SIGNALS.contains(&signal);
+        // Built-in units, and stop, finish and probe commands, may be killed without an earlier request.
+        let needs_no_request =
+            process.unit.is_some_and(|unit| self.table.units[unit.index()].last) || process.role != Role::Main;
+        let has_ended = process.zombie.is_some() || process.dying();
+        if signal == Signal::KILL && !process.asked && !needs_no_request && !has_ended {
             self.killed_unasked.get_or_insert(pid);
         }
 
-        process.asked |= !passed;
-        if process.zombie.is_some() || process.stuck || process.dying() || passed {
+        process.asked |= !is_harmless;
+        if has_ended || process.stuck || is_harmless {
             return;
         }
 
         let last = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
+        // The time until the process dies; `None` if it ignores the signal, as the built-in units do.
         let after = match (signal, process.term_delay) {
             (Signal::KILL, _) => Some(Duration::from_micros(10)),
             // Before `exec`, signals have their default actions.
@@ -465,8 +483,8 @@ impl FakeKernel {
                     ProcessAction::HandOver => {
                         let group = process.group.unwrap_or(pid);
                         // PID 1's built-in units have no notify socket.
-                        let speaks = process.unit.filter(|unit| !self.table.units[unit.index()].last);
-                        new_mains.extend(speaks.map(|unit| (unit, process.cgroup, group, pid, process.asked)));
+                        let notifying_unit = process.unit.filter(|unit| !self.table.units[unit.index()].last);
+                        new_mains.extend(notifying_unit.map(|unit| (unit, process.cgroup, group, pid, process.asked)));
                         None
                     }
                     ProcessAction::Reload | ProcessAction::Reloaded => {
@@ -484,8 +502,8 @@ impl FakeKernel {
                     ProcessAction::Orphan => {
                         // PID 1's built-in units exit after the final SIGTERM to all processes, so their leftovers get
                         // only the final SIGKILL.
-                        let own = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
-                        orphans.push((process.cgroup, pid, None, process.asked || own));
+                        let is_built_in = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
+                        orphans.push((process.cgroup, pid, None, process.asked || is_built_in));
                         Some(ExitReason::Code(0))
                     }
                     ProcessAction::Exit(code) => Some(ExitReason::Code(code)),
@@ -494,7 +512,7 @@ impl FakeKernel {
                     }
                     ProcessAction::OomKill => Some(ExitReason::OutOfMemory),
                     ProcessAction::Die(signal) => {
-                        // The main process is a shell, and its child survives it.
+                        // The main process may be a shell whose child survives it.
                         let shell = process.unit.is_some() && process.role == Role::Main;
                         // A process whose exec has failed cannot have been a shell.
                         if signal != Signal::KILL && shell && self.random.chance(20) && !process.not_execed {
@@ -540,8 +558,8 @@ impl FakeKernel {
         events
     }
 
-    /// Adds a child that PID 1 has adopted. `asked`: its parent had already been asked to stop, so the
-    /// child counts as asked, too.
+    /// Adds a child that PID 1 has adopted, and returns its pid; `None` if no pid is free. With `asked`, its parent was
+    /// already asked to stop, so the child counts as asked too.
     fn orphan(&mut self, now: Time, cgroup: Option<UnitId>, leader: i32, asked: bool) -> Option<i32> {
         // The kernel does not reuse the id of a process group that still has a process.
         let pid = (26..60).find(|pid| !self.processes.contains_key(pid) && !self.group_has_members(Pid(*pid)))?;
@@ -550,34 +568,25 @@ impl FakeKernel {
         let until = now + Duration::from_millis(self.random.below(60_000));
         let actions = if self.random.chance(50) && !stuck { vec![(until, ProcessAction::Exit(0))] } else { Vec::new() };
 
-        let unit = None;
-        let role = Role::Main;
-        let zombie = None;
-        let exit_delivered = false;
-        let execed = false;
-        let not_execed = false;
-        let triggered = false;
-        let spared = false;
-
         self.processes.insert(
             pid,
             Process {
-                unit,
-                role,
+                unit: None,
+                role: Role::Main,
                 cgroup,
                 group: Some(leader),
-                zombie,
-                exit_delivered,
+                zombie: None,
+                exit_delivered: false,
                 stuck,
-                execed,
-                not_execed,
+                execed: false,
+                not_execed: false,
                 watchdog: None,
                 fed: None,
-                triggered,
+                triggered: false,
                 spawned_at: now,
                 asked,
                 former: false,
-                spared,
+                spared: false,
                 term_delay,
                 actions,
             },

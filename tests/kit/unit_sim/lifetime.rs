@@ -1,4 +1,7 @@
 //! Simulates one lifetime of PID 1 from a seed, and checks invariants after every step.
+//!
+//! A lifetime begins with a storm: a period of random faults and requests. Half of the lifetimes then continue without
+//! faults, and must recover. Each ends with a shutdown.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -30,6 +33,7 @@ pub struct Lifetime {
     /// The state machine's next deadline, read after the last event.
     deadline: Option<Time>,
     pub shutdown_at: Option<Time>,
+    /// The number of requests for a shutdown so far. The third one kills all units.
     pub shutdowns: u32,
     /// By unit: whether it was stopping at the first request for a shutdown.
     pub was_stopping: Vec<bool>,
@@ -41,6 +45,7 @@ pub struct Lifetime {
     /// By unit: whether its main process has exited, and neither a new one nor the `finish` command has started since.
     /// Unlike `finish_due`, this is independent of the unit's settings.
     pub ended: Vec<bool>,
+    /// The exit reason of the command, once it has ended.
     pub main_ended: Option<ExitReason>,
     /// If a unit gave up and thereby shut the node down: the exit reason of its last process.
     pub cause: Option<Option<ExitReason>>,
@@ -67,12 +72,12 @@ pub fn simulate(seed: u64, trace: bool) -> Result<u64, String> {
 /// Simulates a lifetime twice. In the second run the state machine is repeatedly replaced by a copy that is resumed
 /// from its snapshot. The error is a difference between the runs.
 pub fn simulate_with_resumes(seed: u64) -> Result<u64, String> {
-    let seen = |random| Resumer { random, seen: Some(DefaultHasher::new()), ..Resumer::default() };
-    let (steps, plain) = simulate_seed(seed, false, seen(None))?;
-    let (again, renewed) = simulate_seed(seed, false, seen(Some(RandomSource::new(!seed))))?;
-    let acts = |resumer: Resumer| resumer.seen.map(|seen| seen.finish());
+    let new_resumer = |random| Resumer { random, seen: Some(DefaultHasher::new()), ..Resumer::default() };
+    let (steps, plain) = simulate_seed(seed, false, new_resumer(None))?;
+    let (again, renewed) = simulate_seed(seed, false, new_resumer(Some(RandomSource::new(!seed))))?;
+    let hash_of_actions = |resumer: Resumer| resumer.seen.map(|seen| seen.finish());
     let count = renewed.count;
-    if steps != again || acts(plain) != acts(renewed) {
+    if steps != again || hash_of_actions(plain) != hash_of_actions(renewed) {
         return Err(format!("{steps} steps without renewal, {again} with {count}; or what was done is not the same"));
     }
     Ok(count)
@@ -80,15 +85,16 @@ pub fn simulate_with_resumes(seed: u64) -> Result<u64, String> {
 
 /// Simulates a lifetime from given random numbers.
 pub fn live_with(random: RandomSource, trace: bool) -> Result<u64, String> {
-    lived_dice(random, 0, trace, Resumer::default()).map(|(steps, _)| steps)
+    run_lifetime(random, 0, trace, Resumer::default()).map(|(steps, _)| steps)
 }
 
 /// Like [`simulate`]. Also replaces the state machine by copies, under the control of `resumer`.
 fn simulate_seed(seed: u64, trace: bool, resumer: Resumer) -> Result<(u64, Resumer), String> {
-    lived_dice(RandomSource::new(seed), seed, trace, resumer)
+    run_lifetime(RandomSource::new(seed), seed, trace, resumer)
 }
 
-fn lived_dice(mut random: RandomSource, seed: u64, trace: bool, resumer: Resumer) -> Result<(u64, Resumer), String> {
+/// Draws a table and options, and simulates the lifetime. Returns the number of steps, and the resumer.
+fn run_lifetime(mut random: RandomSource, seed: u64, trace: bool, resumer: Resumer) -> Result<(u64, Resumer), String> {
     let table = tables::table(&mut random);
     let skips =
         table.units.iter().map(|unit| (!unit.main && !unit.last && random.chance(5)).then(|| "no".into())).collect();
@@ -133,10 +139,13 @@ fn lived_dice(mut random: RandomSource, seed: u64, trace: bool, resumer: Resumer
 /// Replaces the state machine by a copy, resumed from its snapshot, at random moments. Stores a hash of all actions.
 #[derive(Default)]
 pub struct Resumer {
+    /// `None` in the run without replacements.
     random: Option<RandomSource>,
+    /// The hash of all actions so far.
     seen: Option<DefaultHasher>,
     /// The last full snapshot with its incremental updates; `None` if the next snapshot must be a full one.
     kept: Option<SavedSnapshot>,
+    /// The number of replacements.
     count: u64,
 }
 
@@ -263,7 +272,13 @@ impl Lifetime {
 
                 // Often the same unit as before, while its last request is still in progress.
                 let count = self.kernel.table.units.len() as u64;
-                let unit = last_asked.filter(|unit: &UnitId| random.chance(50) && u64::from(unit.0) < count);
+                let mut unit = None;
+                if let Some(UnitId(last)) = last_asked
+                    && random.chance(50)
+                    && u64::from(last) < count
+                {
+                    unit = Some(UnitId(last));
+                }
                 let unit = unit.unwrap_or_else(|| UnitId(random.below(count) as u16));
                 last_asked = Some(unit);
                 let wish = random.pick(&[Operation::Start, Operation::Stop, Operation::Restart, Operation::Reload]);
@@ -271,6 +286,7 @@ impl Lifetime {
                 let max = if random.chance(40) { 300 } else { 40_000 };
                 next_request = self.now + Duration::from_millis(random.below(max));
                 self.event(Event::Forwarded(Signal(libc::SIGWINCH)))?;
+                // A shutdown is requested at times during the storm, and more often while one is already running.
                 if !self.kernel.calm && random.chance(8) || (self.shutdowns > 0 && random.chance(30)) {
                     self.event(Event::Shutdown(random.pick(&[Goal::Exit, Goal::PowerOff, Goal::Reboot])))?;
                     next_request = self.now + Duration::from_millis(random.below(3_000));
@@ -349,7 +365,8 @@ impl Lifetime {
             Event::Request(request) => self.before_request(*request),
             _ => None,
         };
-        let named = match &event {
+        // For a `MAINPID` message: the unit, the sender, and the process that it names.
+        let new_main_notice = match &event {
             Event::Notify { unit, pid, notices, .. } => notices.iter().find_map(|notice| match notice {
                 Notice::MainPid { pid: new, .. } => Some((*unit, *pid, *new)),
                 _ => None,
@@ -359,7 +376,7 @@ impl Lifetime {
 
         self.machine.handle(self.now, event);
         retry.map_or(Ok(()), |retry| self.check_retry(&retry))?;
-        if let Some((unit, old, new)) = named
+        if let Some((unit, old, new)) = new_main_notice
             && self.machine.main_process(unit) == Some(new)
         {
             self.kernel.hand_over(self.now, unit, old, new);
@@ -382,11 +399,11 @@ impl Lifetime {
         }
 
         // PID 1 gets no event when a leftover process exits, so the state machine polls for that.
-        let looks = |view: &UnitView<'_>| {
+        let polls_for_leftovers = |view: &UnitView<'_>| {
             view.why.as_deref().is_some_and(|why| why.ends_with("others of its processes have not"))
         };
-        let over = self.shutdowns > 0 && self.kernel.processes.is_empty() && !self.halted;
-        if over && !self.machine.views(self.now).iter().any(looks) {
+        let is_all_gone = self.shutdowns > 0 && self.kernel.processes.is_empty() && !self.halted;
+        if is_all_gone && !self.machine.views(self.now).iter().any(polls_for_leftovers) {
             return Err("nothing is left, and yet it waits".into());
         }
         Ok(())
@@ -400,11 +417,11 @@ impl Lifetime {
         let name = &self.kernel.table.units[id.index()].name;
         let views = self.machine.views(self.now);
         // Exception: the service had sent STOPPING=1 but did not end, and PID 1 had to stop it.
-        let lingered =
+        let has_lingered =
             |view: &UnitView<'_>| view.why.as_deref().is_some_and(|why| why.starts_with("it said STOPPING=1"));
-        let waits =
-            |view: &&UnitView<'_>| view.state.word() == "backoff" && view.until > Some(until) && !lingered(view);
-        match views.iter().find(|view| view.name == name && waits(view)) {
+        let waits_too_long =
+            |view: &&UnitView<'_>| view.state.word() == "backoff" && view.until > Some(until) && !has_lingered(view);
+        match views.iter().find(|view| view.name == name && waits_too_long(view)) {
             Some(view) => Err(format!("it did its work, and waits as after a failure: {view:?}")),
             None => Ok(()),
         }
@@ -426,10 +443,11 @@ impl Lifetime {
             return Ok(());
         }
         let views = self.machine.views(self.now);
-        let ends = |unit: &Unit| unit.give_up.is_some_and(|rule| rule.then != GiveUpAction::Stay);
+        let ends_node = |unit: &Unit| unit.give_up.is_some_and(|rule| rule.then != GiveUpAction::Stay);
         let gave_up = |view: &&UnitView<'_>| view.why.as_deref().is_some_and(|why| why.starts_with("gave up after "));
-        let mut of = views.iter().zip(&self.kernel.table.units).filter(|(view, unit)| gave_up(view) && ends(unit));
-        let Some((view, _)) = of.find(|(view, _)| view.since == self.now) else {
+        let mut candidates =
+            views.iter().zip(&self.kernel.table.units).filter(|(view, unit)| gave_up(view) && ends_node(unit));
+        let Some((view, _)) = candidates.find(|(view, _)| view.since == self.now) else {
             return Err(format!("it shuts down without a request: {views:?}"));
         };
         self.cause = Some(view.last_exit);
@@ -437,7 +455,7 @@ impl Lifetime {
         Ok(())
     }
 
-    /// Records that a unit is ready, if its `ready` setting is `by`.
+    /// Records that a unit is ready, if its `ready` setting equals `by`, the way in which it has reported readiness.
     fn record_ready(&mut self, pid: Pid, by: &Ready) {
         let Some(process) = self.kernel.processes.get(&pid.0) else { return };
         let (Some(id), Role::Main) = (process.unit, process.role) else { return };
@@ -484,7 +502,9 @@ impl Lifetime {
             ) => unit.kind == Kind::Service,
             (None, _) => false,
         };
+        // An exit with a status implies that the exec has worked.
         let executed = unit.ready == Ready::Exec && matches!(how, ExitReason::Code(_));
+        // Whether the unit counts as done, and so is not restarted.
         let stays = match (unit.kind, unit.restart) {
             (Kind::Oneshot, _) => success,
             (_, Restart::Never) => success && (self.up[id.index()] || executed),
@@ -493,19 +513,26 @@ impl Lifetime {
         };
 
         let ran = !process.not_execed;
-        let works_on = success && self.up[id.index()] && unit.restart == Restart::Always && unit.kind == Kind::Service;
+        let is_restarted_after_success =
+            success && self.up[id.index()] && unit.restart == Restart::Always && unit.kind == Kind::Service;
         // The main process may be a child of an earlier main process. PID 1 counts its uptime from the last start of
         // the unit.
         let started_at =
             self.model.get(&unit.name).map_or(process.spawned_at, |model| model.started_at.max(process.spawned_at));
-        let worked = self.now.since(started_at) >= Duration::from_secs(1);
+        let has_run_a_second = self.now.since(started_at) >= Duration::from_secs(1);
         let uptime = self.now.since(self.model.get(&unit.name).map_or(started_at, |model| model.started_at));
         let is_failed_start =
             unit.supervisor.as_ref().is_some_and(|rules| !self.up[id.index()] || uptime < rules.start_time);
-        let [stays, ran, worked] = [stays, ran, worked].map(|holds| holds && !is_failed_start);
+        // With `supervisor`, an exit before `start_time` is a failed start, whatever its status.
+        let [stays, ran, has_run_a_second] = [stays, ran, has_run_a_second].map(|holds| holds && !is_failed_start);
 
         // A unit that is being stopped after a failure has not exited by itself.
-        if works_on && worked && !self.finish_due[id.index()] && self.state(&unit.name) == "up" {
+        if is_restarted_after_success
+            && has_run_a_second
+            && !self.finish_due[id.index()]
+            && self.state(&unit.name) == "up"
+        {
+            // The latest allowed restart: the first backoff delay, plus an eighth for jitter.
             let pause = started_at + unit.backoff.first * 9 / 8 + Duration::from_millis(1);
             self.worked = Some((id, pause.max(self.now)));
         }
@@ -519,7 +546,8 @@ impl Lifetime {
         }
     }
 
-    /// Performs all actions of the state machine. After the end of a process its log lines come last, as in PID 1.
+    /// Performs all actions of the state machine. With `ended`, a process has just exited, and the log lines come after
+    /// the other actions, as in PID 1.
     pub fn drain(&mut self, ended: bool) -> Result<(), String> {
         let mut actions = 0;
         self.resumer.maybe_resume(&mut self.machine)?;
@@ -626,6 +654,8 @@ impl Lifetime {
                     return Err("halted without a request".into());
                 }
 
+                // The exit status follows from the unit that gave up, or else from the command. Giving up is never a
+                // success.
                 let expected = match self.cause.unwrap_or(self.main_ended) {
                     Some(ExitReason::Code(0)) | None if self.cause.is_some() => 1,
                     Some(ExitReason::Code(code)) => code,
@@ -689,6 +719,7 @@ impl Lifetime {
         }
 
         let name = |id: UnitId| self.kernel.table.units[id.index()].name.as_str();
+        // The unit's process with this role, unless it is stuck in the kernel.
         let runs = |other: UnitId, role| {
             let pid = self.kernel.process_of(other, role)?;
             let process = self.kernel.processes.get(&pid.0)?;
@@ -733,8 +764,9 @@ impl Lifetime {
 
         let unit = &self.kernel.table.units[id.index()];
         if signal == Signal::ABRT {
-            let silent = process.fed.is_none_or(|fed| self.now.since(fed) >= process.watchdog.unwrap_or(Duration::MAX));
-            return if silent || process.triggered {
+            let has_missed_watchdog =
+                process.fed.is_none_or(|fed| self.now.since(fed) >= process.watchdog.unwrap_or(Duration::MAX));
+            return if has_missed_watchdog || process.triggered {
                 Ok(())
             } else {
                 Err(format!("{} is ended by its watchdog, which was fed", unit.name))
@@ -749,13 +781,14 @@ impl Lifetime {
         }
 
         let forced = self.shutdowns >= 3 || self.over_budget();
+        // In an orderly shutdown, a unit is stopped only after all units that depend on it.
         if self.shutdowns > 0 && process.zombie.is_none() && process.role == Role::Main && !forced && !unit.last {
             for (at, other) in self.kernel.table.units.iter().enumerate() {
-                let refers = other.needs.iter().any(|need| need.unit == id)
+                let depends_on_it = other.needs.iter().any(|need| need.unit == id)
                     || other.binds.contains(&id)
                     || other.wants.contains(&id)
                     || at > id.index() && is_in_another_stop_group(unit, other);
-                if !refers {
+                if !depends_on_it {
                     continue;
                 }
 
@@ -779,8 +812,8 @@ impl Lifetime {
     /// ended or is being stopped.
     fn check_kill(&self, id: UnitId) -> Result<(), String> {
         let unit = &self.kernel.table.units[id.index()];
-        let lives = |process: &super::fake_kernel::Process| process.zombie.is_none() && !process.stuck;
-        let lives = |role| self.kernel.process_of(id, role).is_some_and(|pid| lives(&self.kernel.processes[&pid.0]));
+        let is_alive = |process: &Process| process.zombie.is_none() && !process.stuck;
+        let lives = |role| self.kernel.process_of(id, role).is_some_and(|pid| is_alive(&self.kernel.processes[&pid.0]));
         if unit.last || (self.shutdowns == 0 && (unit.kill != Kill::Cgroup || unit.main)) {
             return Err(format!("the cgroup of {} is killed, against its key kill", unit.name));
         }
@@ -854,12 +887,12 @@ impl Lifetime {
     /// Checks every unit long after the last fault: it is in the requested state, or reports what it is waiting for.
     fn recovered(&self) -> Result<(), String> {
         for view in &self.machine.views(self.now) {
-            let own = self.kernel.table.units[self.index_of(view.name)].main || view.name == "logd";
-            if !own && !self.names_now.is_empty() && !self.names_now.iter().any(|name| name == view.name) {
+            let is_built_in = self.kernel.table.units[self.index_of(view.name)].main || view.name == "logd";
+            if !is_built_in && !self.names_now.is_empty() && !self.names_now.iter().any(|name| name == view.name) {
                 return Err(format!("long after it was removed: {view:?}"));
             }
 
-            let fine = match view.state.word() {
+            let is_valid_state = match view.state.word() {
                 "up" | "done" | "skipped" => true,
                 "off" => view.pending.is_none(),
                 "failed" => !self.kernel.resource_failure[self.index_of(view.name)],
@@ -869,10 +902,10 @@ impl Lifetime {
                 _ => false,
             };
 
-            if !fine || view.failed_probes.is_some_and(|failed| failed > 0) {
+            if !is_valid_state || view.failed_probes.is_some_and(|failed| failed > 0) {
                 return Err(format!("long after the last fault: {view:?}"));
             }
-            if !own {
+            if !is_built_in {
                 self.check_model(view)?;
             }
         }

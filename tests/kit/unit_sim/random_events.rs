@@ -36,7 +36,7 @@ pub fn run_random_events(mut random: RandomSource) -> Result<(), String> {
             // Most spawns and sweeps get the answer that the state machine needs; some get none.
             match action {
                 Action::Spawn { unit, role } if random.chance(90) => {
-                    let outcome = if random.chance(80) { Ok(pid(&mut random)) } else { Err(Errno(11)) };
+                    let outcome = if random.chance(80) { Ok(pid(&mut random)) } else { Err(Errno(libc::EAGAIN)) };
                     machine.handle(now, Event::Spawned { unit, role, outcome });
                 }
                 Action::Sweep { .. } if random.chance(90) => {
@@ -115,7 +115,7 @@ fn unit(random: &mut RandomSource) -> UnitId {
 fn event(random: &mut RandomSource) -> Event {
     match random.below(14) {
         0 => Event::Spawned { unit: unit(random), role: random.pick(&ROLES), outcome: Ok(pid(random)) },
-        1 => Event::Spawned { unit: unit(random), role: random.pick(&ROLES), outcome: Err(Errno(12)) },
+        1 => Event::Spawned { unit: unit(random), role: random.pick(&ROLES), outcome: Err(Errno(libc::ENOMEM)) },
         2 if random.chance(50) => Event::Newline { pid: pid(random) },
         2 => Event::Forwarded(Signal(random.number() as i32)),
         3 => Event::Execed { pid: pid(random) },

@@ -44,9 +44,14 @@ impl Lifetime {
         let before: Vec<VisibleState> = self.seen();
         // A unit that was stopping only because of `binds` keeps running if the new table removes the bind. Its
         // watchdog is then active again.
-        let bound = |unit: &Unit| !unit.binds.is_empty();
-        let bound: Vec<String> =
-            self.kernel.table.units.iter().filter(|unit| bound(unit)).map(|unit| unit.name.clone()).collect();
+        let bound: Vec<String> = self
+            .kernel
+            .table
+            .units
+            .iter()
+            .filter(|unit| !unit.binds.is_empty())
+            .map(|unit| unit.name.clone())
+            .collect();
 
         let reloaded = match (self.machine.reload(self.now, table.clone(), skips.clone()), self.shutdowns) {
             (Ok(reloaded), 0) => reloaded,
@@ -77,8 +82,9 @@ impl Lifetime {
                 {
                     return Err(format!("{} was removed and is still there: {now:?}", found.unit));
                 }
-                // Not checked: units with binds, because they follow other units, and units with a pending request,
-                // because the reload may allow it.
+                // A running unit that the reload does not restart must stay as it was. Two kinds of unit are not
+                // checked: a unit with binds follows other units, and a pending request may become possible by the
+                // reload.
                 (ReloadEffect::Same | ReloadEffect::Changed, Some(unit), Some(now))
                     if unit.binds.is_empty()
                         && !bound.contains(&unit.name)
@@ -86,9 +92,9 @@ impl Lifetime {
                         && !then.pending
                         && matches!(then.state, "starting" | "up" | "stopping" | "stuck") =>
                 {
-                    let late = found.keys.contains(&"start-timeout") && then.state == "starting";
-                    let touched = then.pid.is_some_and(|pid| self.signalled.contains(&pid));
-                    if !late && (now != then || touched) {
+                    let may_have_timed_out = found.keys.contains(&"start-timeout") && then.state == "starting";
+                    let was_signalled = then.pid.is_some_and(|pid| self.signalled.contains(&pid));
+                    if !may_have_timed_out && (now != then || was_signalled) {
                         return Err(format!("{:?} touched {then:?}, which is {now:?} now", found.fate));
                     }
                 }
@@ -161,7 +167,8 @@ impl Lifetime {
     }
 }
 
-/// A random variation of the table `running`, without the built-in units.
+/// A random variation of the table `running`, without the built-in units. `names` is the highest number in a unit's
+/// name so far.
 fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table {
     let kept: Vec<usize> = (0..running.units.len())
         .filter(|at| !running.units[*at].main && !running.units[*at].last && !random.chance(12))
@@ -174,13 +181,15 @@ fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table
         *names += 1;
         let name = if random.chance(30) { random.below(u64::from(*names)) as u16 } else { *names };
         let unit = tables::unit(random, name);
-        if !running.units.iter().enumerate().any(|(at, known)| kept.contains(&at) && known.name == unit.name)
-            && !units.iter().any(|known| known.name == unit.name)
-        {
+        let is_kept_name =
+            running.units.iter().enumerate().any(|(at, known)| kept.contains(&at) && known.name == unit.name);
+        let is_added_name = units.iter().any(|known| known.name == unit.name);
+        if !is_kept_name && !is_added_name {
             units.push(Unit { needs: vec![], binds: vec![], wants: vec![], ..unit });
         }
     }
 
+    // The new units come first, so the index of each kept unit grows by their number.
     let first = units.len() as u16;
     let new_id = |id: UnitId| kept.iter().position(|at| *at == id.index()).map(|at| UnitId(at as u16 + first));
     for (at, before) in kept.iter().map(|at| &running.units[*at]).enumerate() {

@@ -21,7 +21,8 @@ pub fn table(random: &mut RandomSource) -> Table {
     let count = 1 + random.below(8);
     let mut units: Vec<Unit> = (0..count).map(|at| unit(random, at as u16)).collect();
 
-    // This draws no random number, so that the other tables stay as their seeds have recorded them.
+    // One table in eight gets `supervisor` rules. They are derived from the stop timeouts instead of new random
+    // numbers, so that recorded seeds still produce the same tables.
     if units[0].stop_timeout.as_millis() % 8 == 5 {
         for unit in units.iter_mut().filter(|unit| unit.kind == Kind::Service) {
             let number = unit.stop_timeout.as_millis() as u32;
@@ -61,6 +62,7 @@ pub fn table(random: &mut RandomSource) -> Table {
     Table { units }
 }
 
+/// A random unit for the index `at` of a table.
 pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
     let mut unit = Unit::new(&format!("u{at}"), vec!["program".into()]);
     unit.kind = if random.chance(25) { Kind::Oneshot } else { Kind::Service };
@@ -127,7 +129,7 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
     }
 
     unit.enabled = random.chance(92);
-    // This draws no random number, so that recorded seeds still replay the same lifetimes.
+    // Some oneshots become jobs. This draws no random number, so that recorded seeds still replay the same lifetimes.
     if unit.kind == Kind::Oneshot && unit.stop.is_none() && unit.stop_timeout.as_millis().is_multiple_of(4) {
         unit.schedule = Some("@daily".into());
     }
@@ -136,7 +138,8 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
     unit
 }
 
-/// Gives the unit random dependencies on earlier units only, so that no cycle is possible. `not` is never one of them.
+/// Gives the unit random dependencies on earlier units only, so that no cycle is possible. The unit with the index
+/// `not` is left out.
 pub fn edges(random: &mut RandomSource, unit: &mut Unit, at: u16, not: Option<u16>) {
     unit.needs.clear();
     unit.binds.clear();

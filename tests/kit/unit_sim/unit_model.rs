@@ -37,6 +37,7 @@ pub struct UnitModel {
 /// A request, with the state of the unit before it.
 pub struct PendingRequest {
     request: Request,
+    /// The number of requests that the unit had accepted before.
     taken: u64,
     state: &'static str,
     restarts: u32,
@@ -47,12 +48,13 @@ pub struct PendingRequest {
 /// The exit of a unit with `supervisor` that was up.
 pub struct SupervisedExit {
     unit: UnitId,
+    /// Whether the unit exited before its `start_time` was over.
     is_early: bool,
     retries: u32,
 }
 
 /// Whether `later` must stop before `unit` because of `supervisor`. A unit without dependencies starts before all later
-/// ones of the table.
+/// units of the table, and so stops after them, unless both are in the same stop group.
 pub fn is_in_another_stop_group(unit: &Unit, later: &Unit) -> bool {
     let Some((own, other)) = unit.supervisor.as_ref().zip(later.supervisor.as_ref()) else { return false };
     let is_free = unit.needs.is_empty() && unit.binds.is_empty() && unit.wants.is_empty();
@@ -78,7 +80,7 @@ impl Lifetime {
         main.and_then(|main| self.unit(main.unit?).supervisor.as_ref()).is_some_and(|rules| rules.kills_group)
     }
 
-    /// Describes `event`, if it is an exit whose result only `supervisor` decides.
+    /// Describes `event` if it is the exit of a main process, and only the rules of `supervisor` decide what follows.
     pub fn expected_retry(&self, event: &Event) -> Option<SupervisedExit> {
         let Event::Exited { pid, .. } = event else { return None };
         let id = self.kernel.processes.get(&pid.0)?.unit.filter(|id| self.machine.main_process(*id) == Some(*pid))?;
@@ -95,7 +97,8 @@ impl Lifetime {
         })
     }
 
-    /// Checks that a failed start waits for whole seconds or gives up, and that any other exit waits at most one.
+    /// Checks the reaction to `exit`. After a failed start, the unit waits for a whole number of seconds, or gives up.
+    /// After any other exit it waits at most one second.
     pub fn check_retry(&self, exit: &SupervisedExit) -> Result<(), String> {
         let views = self.machine.views(self.now);
         let Some(view) = views.iter().find(|view| view.name == self.unit(exit.unit).name) else { return Ok(()) };
@@ -124,20 +127,21 @@ impl Lifetime {
         let views = self.machine.views(self.now);
         let view = views.iter().find(|view| view.name == self.unit(request.unit).name)?;
 
-        let bound = |(unit, view): (&Unit, &UnitView<'_>)| {
+        let is_running_dependent = |(unit, view): (&Unit, &UnitView<'_>)| {
             unit.binds.contains(&request.unit) && matches!(view.state.word(), "starting" | "up" | "done" | "stopping")
         };
-        // A completed unit with a value in `why` has left a service running.
-        let keeps = self.started(request.unit).is_some_and(|unit| unit.stop.is_some())
+        // A start request does not run a completed unit again if it has a stop command, if it has left a service
+        // running (then `why` has a value), or if a running unit binds to it.
+        let stays_done = self.started(request.unit).is_some_and(|unit| unit.stop.is_some())
             || (view.state.word() == "done" && view.why.is_some())
             || self
                 .kernel
                 .table
                 .units
                 .iter()
-                .any(|unit| views.iter().any(|view| view.name == unit.name && bound((unit, view))));
+                .any(|unit| views.iter().any(|view| view.name == unit.name && is_running_dependent((unit, view))));
 
-        let runs_again = request.wish == Operation::Start && view.state.word() == "done" && !keeps;
+        let runs_again = request.wish == Operation::Start && view.state.word() == "done" && !stays_done;
         Some(PendingRequest {
             request,
             taken: view.requests.taken,
@@ -155,6 +159,7 @@ impl Lifetime {
     /// Records an accepted request.
     pub fn record_request(&mut self, asked: &PendingRequest) {
         let PendingRequest { request: Request { unit, wish }, taken, state, restarts, runs_again } = *asked;
+        // If the count of accepted requests is unchanged, the request was refused.
         if wish == Operation::Reload || self.before_request(asked.request).is_none_or(|now| now.taken == taken) {
             return;
         }
@@ -177,9 +182,9 @@ impl Lifetime {
             Operation::Start | Operation::Restart => {
                 // A job that has run stays off if a unit to which it is bound stopped.
                 let is_over = self.has_run_as_job(unit) && view.state.word() == "off";
-                let lost =
+                let is_lost =
                     matches!(view.state.word(), "off" | "failed") && !is_over || view.pending == Some(Operation::Stop);
-                !lost && (view.state.word() != "backoff" || !self.kernel.calm)
+                !is_lost && (view.state.word() != "backoff" || !self.kernel.calm)
             }
             Operation::Reload => true,
         };
@@ -192,7 +197,8 @@ impl Lifetime {
         self.started(id).is_some_and(|old| old.schedule.is_some() || self.unit(id).schedule.is_some())
     }
 
-    /// Records the end of the main process. `stays`: it was successful, and the unit does not restart.
+    /// Records the end of the main process. `stays` means that it was successful and the unit does not restart. `ran`
+    /// means that it had executed its program.
     pub fn record_end(&mut self, id: UnitId, stays: bool, ran: bool) {
         let unit = self.unit(id);
         let ready = if unit.kind == Kind::Oneshot { "starting" } else { "up" };
@@ -267,8 +273,8 @@ impl Lifetime {
         Err(format!("{} was started as {started:?} and is undone as {undone:?}", self.unit(id).name))
     }
 
-    /// Records a reload with the new `table`. `skips`: the failed `when` conditions. `before` returns the previous
-    /// state of a unit.
+    /// Records a reload with the new `table`. `skips` has, for each unit, the reason why its `when` condition does not
+    /// hold. `before` returns the previous state of a unit.
     pub fn record_reload(
         &mut self,
         found: &[Difference],
@@ -295,6 +301,7 @@ impl Lifetime {
             let enabled = table.units[at].enabled;
             let switched = keys.contains(&"enabled");
             let runs = matches!(before(name), Some("starting" | "up" | "done"));
+            // These are the cases in which a reload evaluates the unit's `when` condition.
             if keys.contains(&"when")
                 || *fate == ReloadEffect::Added
                 || model.skipped == Some(true)
@@ -304,7 +311,8 @@ impl Lifetime {
                 model.skipped = Some(skips[at].is_some());
             }
 
-            // A job waits for a request.
+            // A new or newly enabled unit is wanted, unless it is a job: a job waits for a request. A unit also counts
+            // as new if it becomes a job, or stops being one.
             let is_job = table.units[at].schedule.is_some();
             let is_new = if is_job { keys.contains(&"type") } else { enabled && keys.contains(&"schedule") };
             if *fate == ReloadEffect::Added || is_new || switched && !(is_job && enabled) {
@@ -332,12 +340,13 @@ impl Lifetime {
         let model = self.model.get(view.name).unwrap_or(&unknown);
 
         let state = |id: UnitId| self.state(&self.unit(id).name);
-        let there = |id: &UnitId| matches!(state(*id), "up" | "done");
-        let met = |need: &Need| there(&need.unit) || (need.optional && matches!(state(need.unit), "off" | "skipped"));
-        let bound = unit.binds.iter().all(there);
+        let is_up = |id: &UnitId| matches!(state(*id), "up" | "done");
+        let met = |need: &Need| is_up(&need.unit) || (need.optional && matches!(state(need.unit), "off" | "skipped"));
+        let bound = unit.binds.iter().all(is_up);
         let runs = matches!(view.state.word(), "up" | "done");
         let down = matches!(view.state.word(), "off" | "failed");
 
+        // Each row is a condition that must not hold, and its description.
         let wrong = [
             (
                 runs && unit.schedule.is_none()
