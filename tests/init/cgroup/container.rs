@@ -29,6 +29,7 @@ fn the_root_is_emptied_and_units_are_inside() {
     assert_eq!(tree.procs("."), EMPTY, "{}", node.read("out"));
     let init = tree.procs("init.scope");
     assert!(init.contains(&node.pid), "{init:?} without {}", node.pid);
+    // PID 1 and the two `sleep` processes that were in the root cgroup before it started.
     assert_eq!(init.len(), 3, "{init:?}");
     assert_eq!(tree.procs("web.service"), [web]);
 
@@ -38,6 +39,7 @@ fn the_root_is_emptied_and_units_are_inside() {
     let seen = read(std::path::Path::new("/proc"), &format!("{web}/cgroup"));
     assert!(seen.lines().any(|line| line.starts_with("0::") && line.ends_with("/web.service")), "{seen}");
 
+    // All controllers of the root are enabled for its children.
     let mut controllers = [tree.read("cgroup.controllers"), tree.read("cgroup.subtree_control")]
         .map(|text| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
     controllers.iter_mut().for_each(|names| names.sort());
@@ -81,20 +83,21 @@ fn a_restart_goes_into_the_cgroup_that_is_still_populated() {
     node.wait_state("web", "up");
     wait_until("all of it is there", SOON, || tree.procs("web.service").len() == 5);
     let main = node.unit_pid("web").expect("its pid");
-    let kept: Vec<i32> = tree.procs("web.service").into_iter().filter(|pid| *pid != main).collect();
+    let leftovers: Vec<i32> = tree.procs("web.service").into_iter().filter(|pid| *pid != main).collect();
 
     ask(&node, 0, Operation::Restart);
     wait_restarted(&node, "web", main);
+    // The four leftovers, and the five processes of the new start.
     wait_until("old and new are there", SOON, || tree.procs("web.service").len() == 9);
-    assert!(kept.iter().all(|pid| lives(*pid)));
+    assert!(leftovers.iter().all(|pid| lives(*pid)));
 
     ask(&node, 0, Operation::Stop);
     node.wait_state("web", "off");
-    assert!(kept.iter().all(|pid| lives(*pid)));
+    assert!(leftovers.iter().all(|pid| lives(*pid)));
 
     node.signal(libc::SIGTERM);
     node.end();
-    assert!(!kept.iter().any(|pid| lives(*pid)), "{}", node.read("out"));
+    assert!(!leftovers.iter().any(|pid| lives(*pid)), "{}", node.read("out"));
     assert_eq!(tree.procs("web.service"), EMPTY);
 }
 
@@ -128,7 +131,7 @@ fn cgroups_of_an_earlier_run_are_reused_or_removed() {
 fn every_process_in_its_cgroup_may_notify_for_a_unit() {
     need!(no_cgroup2());
     let tree = Tree::new("kin");
-    // The process is in its own session, so it belongs to the unit only by its cgroup.
+    // The notifying process is in its own session, so it belongs to the unit only by its cgroup.
     let unit = |name: &str, from: &str| {
         let exec = notify_service::exec().replacen(
             '[',
@@ -163,8 +166,8 @@ fn a_unit_starts_in_a_cgroup_that_was_killed() {
     node.wait_state("web", "up");
 
     let main = node.unit_pid("web").expect("its pid");
-    let kept = || guest_is(&tree, guest.id());
-    assert!(kept(), "{}", node.read("out"));
+    let has_guest = || is_in_unit_cgroup(&tree, guest.id());
+    assert!(has_guest(), "{}", node.read("out"));
     assert!(tree.procs("web.service").contains(&main), "{}", node.read("out"));
     assert!(lives(main), "{}", node.read("out"));
     assert!(!node.read("out").contains("SIGKILL"), "{}", node.read("out"));
@@ -173,7 +176,7 @@ fn a_unit_starts_in_a_cgroup_that_was_killed() {
 }
 
 /// Whether this process is in the unit's cgroup.
-fn guest_is(tree: &Tree, pid: u32) -> bool {
+fn is_in_unit_cgroup(tree: &Tree, pid: u32) -> bool {
     tree.procs("web.service").iter().any(|one| pid.try_into() == Ok(*one))
 }
 

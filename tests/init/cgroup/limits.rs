@@ -90,8 +90,8 @@ fn no_more_processes_than_allowed() {
         "[unit.bomb]\nexec = [\"sh\", \"-c\", \"while :; do sleep 1000 & done\"]\npids-max = 10\nrestart = \"never\"\n";
     let node = tree.node("pids", bomb, "");
 
-    let full = || read(&tree.path.join("bomb.service"), "pids.events").lines().any(|line| line != "max 0");
-    wait_until("it has come up against its limit", SOON, || full() || node.unit("bomb").contains("failed"));
+    let has_hit_limit = || read(&tree.path.join("bomb.service"), "pids.events").lines().any(|line| line != "max 0");
+    wait_until("it has come up against its limit", SOON, || has_hit_limit() || node.unit("bomb").contains("failed"));
     assert!(tree.procs("bomb.service").len() <= 10);
 
     ask(&node, 0, Operation::Stop);
@@ -127,7 +127,7 @@ fn the_status_says_what_is_used() {
         "",
     );
     node.wait_state("web", "up");
-    // A later change would be written without the usage.
+    // The test first waits for logd: a later change of its state would rewrite the status without the usage.
     node.wait_state("logd", "up");
 
     node.signal(libc::SIGUSR1);
@@ -161,12 +161,12 @@ fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
     need!(no_controllers());
     let tree = Tree::new("visitors");
     let procs = tree.path.join("cgroup.procs");
-    let over = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
 
     std::thread::scope(|scope| {
         // Simulates `docker exec`: its process is briefly in the root cgroup, and has no pid in the node's namespace.
         scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
+            while !is_finished.load(Ordering::Relaxed) {
                 let visitor = Command::new("sh").args(["-c", "read line"]).stdin(Stdio::piped()).spawn();
                 let Ok(mut visitor) = visitor else { return };
                 drop(fs::write(&procs, visitor.id().to_string()));
@@ -174,19 +174,22 @@ fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
                 drop(visitor.wait());
             }
         });
-        let ends = SetOnDrop(&over);
+
+        let stop_visitors = SetOnDrop(&is_finished);
         let node = tree.node("visitors", "[unit.web]\nexec = [\"sleep\", \"1000\"]\n", "");
         node.wait_state("web", "up");
-        drop(ends);
+        drop(stop_visitors);
+
         let controllers = [tree.read("cgroup.controllers"), tree.read("cgroup.subtree_control")];
         assert_eq!(controllers[0].split_whitespace().count(), controllers[1].split_whitespace().count());
         assert!(!node.read("out").contains("cgroup"), "{}", node.read("out"));
+
         // The root cgroup has enabled its controllers, so it accepts no process any more. A container runtime then
         // tries the cgroup of PID 1.
         let visitor = Command::new("sh").args(["-c", "read line"]).stdin(Stdio::piped()).spawn();
         let mut visitor = visitor.expect("a visitor");
         let refused = fs::write(&procs, visitor.id().to_string()).expect_err("the root takes no process");
-        assert_eq!(refused.raw_os_error(), Some(16));
+        assert_eq!(refused.raw_os_error(), Some(libc::EBUSY));
         fs::write(tree.path.join("init.scope/cgroup.procs"), visitor.id().to_string()).expect("beside PID 1");
         drop(visitor.stdin.take());
         drop(visitor.wait());
@@ -207,18 +210,20 @@ fn a_unit_that_leaves_child_cgroups_behind_starts_again() {
         let node = tree.node(kill, &table, "");
         node.wait_state("web", "up");
 
+        // Each start leaves a cgroup `pod` with one process and a limit. A restart must keep all earlier pods.
         let mut pods = vec!["web.service/pod".to_owned()];
         for main_cgroup in ["main-1", "main-2"] {
             // Once the process has executed `sleep`, it has also left the process group.
             let sleeps =
                 |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
-            let one = |pod: &String| matches!(&tree.procs(pod)[..], [pid] if sleeps(pid));
-            let kept = || pods.iter().all(|pod| one(pod) && tree.read(&format!("{pod}/pids.max")) == "77\n");
-            wait_until("it has divided its cgroup", SOON, kept);
+            let has_one_sleeper = |pod: &String| matches!(&tree.procs(pod)[..], [pid] if sleeps(pid));
+            let are_pods_intact =
+                || pods.iter().all(|pod| has_one_sleeper(pod) && tree.read(&format!("{pod}/pids.max")) == "77\n");
+            wait_until("it has divided its cgroup", SOON, are_pods_intact);
             let pid = node.unit_pid("web").expect("its pid");
             ask(&node, 0, Operation::Restart);
             wait_restarted(&node, "web", pid);
-            assert!(kept(), "what it left behind has no limits any more");
+            assert!(are_pods_intact(), "what it left behind has no limits any more");
             pods.push(format!("web.service/{main_cgroup}/pod"));
         }
         assert!(!node.read("out").contains("could not be entered"), "{}", node.read("out"));

@@ -21,6 +21,7 @@ fn the_root_holds_the_kernels_threads_alone() {
     let procs = read(root, "cgroup.procs");
     let pids: Vec<&str> = procs.lines().collect();
 
+    // Pid 2 is kthreadd. Kernel threads have an empty command line.
     assert!(pids.contains(&"2"), "{pids:?}");
     for pid in pids {
         assert_eq!(read(Path::new("/proc"), &format!("{pid}/cmdline")), "", "{pid}");
@@ -40,11 +41,11 @@ fn the_root_holds_the_kernels_threads_alone() {
 fn units_of_a_machine_have_what_services_have_elsewhere() {
     need!(no_machine());
     let limits = read(Path::new("/proc"), "self/limits");
-    let of =
+    let limit_columns =
         |name: &str| limits.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().split_whitespace();
-    assert!(of("Max open files").eq(["1024", "524288", "files"]), "{limits}");
-    let locked = of("Max locked memory").nth(1).and_then(|most| most.parse::<u64>().ok());
-    assert!(locked.is_some_and(|most| most >= 8 << 20), "{limits}");
+    assert!(limit_columns("Max open files").eq(["1024", "524288", "files"]), "{limits}");
+    let locked = limit_columns("Max locked memory").nth(1).and_then(|hard_limit| hard_limit.parse::<u64>().ok());
+    assert!(locked.is_some_and(|hard_limit| hard_limit >= 8 << 20), "{limits}");
     let path = std::env::var("PATH").unwrap_or_default();
     assert!(path.split(':').any(|directory| directory == "/usr/local/bin"), "{path}");
 }

@@ -33,35 +33,37 @@ fn recovery_timeout() -> Duration {
 
 /// The unit table. If `random` is given, the table gets random changes.
 fn table(random: Option<&mut RandomSource>) -> String {
-    let often = "backoff = \"10ms..200ms\"\nstop-timeout = \"10s\"\n";
+    let timing = "backoff = \"10ms..200ms\"\nstop-timeout = \"10s\"\n";
     let mut units: Vec<String> = Vec::new();
     for at in 0..150 {
         let needs = if at >= 20 && at % 3 == 0 { format!("needs = [\"w{}\"]\n", at - 20) } else { String::new() };
-        units.push(format!("[unit.w{at}]\nexec = [\"sleep\", \"1000\"]\n{needs}{often}"));
+        units.push(format!("[unit.w{at}]\nexec = [\"sleep\", \"1000\"]\n{needs}{timing}"));
     }
     for at in 0..10 {
-        units.push(format!("[unit.b{at}]\nexec = [\"sleep\", \"1000\"]\nbinds = [\"w{at}\"]\n{often}"));
+        units.push(format!("[unit.b{at}]\nexec = [\"sleep\", \"1000\"]\nbinds = [\"w{at}\"]\n{timing}"));
     }
     for at in 0..20 {
         // Each process of the unit counts from 1.
         let talk = "i=0; while :; do i=$((i+1)); echo $$ $i; sleep 0.4; done";
-        units.push(format!("[unit.talk{at}]\nexec = [\"sh\", \"-c\", \"{talk}\"]\n{often}"));
+        units.push(format!("[unit.talk{at}]\nexec = [\"sh\", \"-c\", \"{talk}\"]\n{timing}"));
     }
     for at in 0..5 {
         let parent = "while :; do (true &); sleep 0.3; done";
-        units.push(format!("[unit.parent{at}]\nexec = [\"sh\", \"-c\", \"{parent}\"]\n{often}"));
+        units.push(format!("[unit.parent{at}]\nexec = [\"sh\", \"-c\", \"{parent}\"]\n{timing}"));
     }
     for at in 0..5 {
         let exec = kit::notify_service::exec();
         units.push(format!(
-            "[unit.speaker{at}]\nexec = {exec}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\n{often}"
+            "[unit.speaker{at}]\nexec = {exec}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\n{timing}"
         ));
     }
     for at in 0..10 {
-        units.push(format!("[unit.once{at}]\ntype = \"oneshot\"\nexec = [\"true\"]\n{often}"));
+        units.push(format!("[unit.once{at}]\ntype = \"oneshot\"\nexec = [\"true\"]\n{timing}"));
     }
     assert_eq!(units.len(), 200);
+
     let Some(random) = random else { return units.concat() };
+    // 15 % of the changed tables are invalid.
     if random.chance(15) {
         return units.concat() + "[unit.w7]\nexek = \"twice, and wrong\"\n";
     }
@@ -75,27 +77,30 @@ fn table(random: Option<&mut RandomSource>) -> String {
         }
     }
     for _ in 0..random.below(6) {
-        units.push(format!("[unit.x{}]\nexec = [\"sleep\", \"1000\"]\n{often}", random.below(1_000_000)));
+        units.push(format!("[unit.x{}]\nexec = [\"sleep\", \"1000\"]\n{timing}", random.below(1_000_000)));
     }
     units.concat()
 }
 
-/// The generation in the status document, and the name, state and pid of each unit.
+/// The parts of the status document that this test uses.
 struct Status {
     generation: u64,
+    /// The name, state and pid of each unit.
     units: Vec<(String, String, i32)>,
 }
 
 /// Reads the status document.
 fn read_status(node: &Node) -> Status {
     let text = node.read("run/cluster-os/status.json");
-    let part = |text: &str, key: &str| {
+    // The value of `key` in a piece of JSON, without quotes.
+    let value_of = |text: &str, key: &str| {
         let rest = text.split(&format!("\"{key}\":")).nth(1).unwrap_or_default();
         rest.trim_start_matches('"').split([',', '}', '"', '\n']).next().unwrap_or_default().to_owned()
     };
     let lines = text.lines().filter(|line| line.trim_start_matches(',').starts_with("{\"name\":\""));
-    let units = lines.map(|line| (part(line, "name"), part(line, "state"), part(line, "pid").parse().unwrap_or(0)));
-    Status { generation: part(&text, "generation").parse().unwrap_or(0), units: units.collect() }
+    let units =
+        lines.map(|line| (value_of(line, "name"), value_of(line, "state"), value_of(line, "pid").parse().unwrap_or(0)));
+    Status { generation: value_of(&text, "generation").parse().unwrap_or(0), units: units.collect() }
 }
 
 /// A cgroup that contains the node and limits its number of processes; `None` if it cannot be created.
@@ -142,7 +147,7 @@ fn descriptors(node: &Node) -> usize {
     fs::read_dir(format!("/proc/{}/fd", node.pid)).map_or(0, Iterator::count)
 }
 
-/// The open files of PID 1 with their numbers, for the error message.
+/// The open files of PID 1, each with its number of descriptors, for the error message.
 fn open(node: &Node) -> String {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for entry in fs::read_dir(format!("/proc/{}/fd", node.pid)).into_iter().flatten().flatten() {
@@ -170,6 +175,7 @@ fn min_descriptors(node: &Node) -> usize {
 #[track_caller]
 fn stable_descriptors(node: &Node) -> usize {
     let mut counts = Vec::new();
+    // The number is stable once four reloads in a row have given the same count.
     while counts.len() < 4 || counts[counts.len() - 4..].iter().any(|count| *count != counts[counts.len() - 1]) {
         assert!(counts.len() < 30, "descriptors: {counts:?}: {}", open(node));
         let generation = read_status(node).generation;
@@ -221,21 +227,22 @@ fn disturb(
 ) -> &'static str {
     let children = kit::children(node.pid);
     let victim = if children.is_empty() { 0 } else { children[random.below(children.len() as u64) as usize] };
-    let logd = |pid: &i32| kit::fact(*pid, "Name") == "logd";
+    let is_logd = |pid: &i32| kit::fact(*pid, "Name") == "logd";
     // With `CHAOS_CLOCK` one disturbance in seven is a jump of the clock.
     let choices = if std::env::var_os("CHAOS_CLOCK").is_some() { 233 } else { 200 };
+    // The width of each range is the weight of its disturbance.
     match random.below(choices) {
-        0..80 if victim > 1 && !logd(&victim) => {
+        0..80 if victim > 1 && !is_logd(&victim) => {
             let _ = send(victim, libc::SIGKILL);
             "killed"
         }
         80..86 => {
-            if let Some(pid) = children.into_iter().find(logd) {
+            if let Some(pid) = children.into_iter().find(is_logd) {
                 let _ = send(pid, libc::SIGKILL);
             }
             "logd killed"
         }
-        86..110 if victim > 1 && !logd(&victim) => {
+        86..110 if victim > 1 && !is_logd(&victim) => {
             let _ = send(victim, libc::SIGSTOP);
             stopped.insert(victim);
             "stopped"
@@ -293,7 +300,7 @@ fn disturb(
     }
 }
 
-/// The number of numbered lines in the logs. For each process they must begin with 1 and have no gap.
+/// Counts the numbered lines in the logs, and checks that the numbers of each process begin with 1 and have no gap.
 fn lines(node: &Node) -> usize {
     let mut count = 0;
     for at in 0..20 {
@@ -333,6 +340,7 @@ fn check_healthy(node: &Node) -> Result<(), String> {
             ));
         }
     }
+    // The 200 units of the table, and logd.
     if status.units.len() == 201 { Ok(()) } else { Err(format!("{} units", status.units.len())) }
 }
 
@@ -354,16 +362,18 @@ fn tail(node: &Node) -> String {
 #[test]
 fn nothing_is_lost_in_chaos() {
     need!(kit::no_namespaces());
-    let asked = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seconds = asked("CHAOS").unwrap_or(30);
-    let seed = asked("CHAOS_SEED")
+    let number_from_env = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let seconds = number_from_env("CHAOS").unwrap_or(30);
+    let seed = number_from_env("CHAOS_SEED")
         .unwrap_or_else(|| std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
     eprintln!("chaos: CHAOS={seconds} CHAOS_SEED={seed}");
     let mut random = RandomSource::new(seed);
+
     let mut node = Plan::new("chaos").table(&table(None)).arguments(kit::LONG_BUDGET).start();
     wait_healthy(&node);
     let pids_cgroup = PidsCgroup::new(&node);
     let resident = |node: &Node| node.fact("VmRSS");
+
     // Warms up, so that buffers that grow only once have reached their final size.
     reload(&node, &table(Some(&mut random)));
     within(Duration::from_secs(2), || false);
@@ -378,6 +388,7 @@ fn nothing_is_lost_in_chaos() {
         assert!(!over, "PID 1 ended with {:?} after {counts:?}\n{}", node.over(), tail(&node));
     }
 
+    // Ends all disturbances, and waits until the node has recovered.
     limit_descriptors(&node, None);
     pids_cgroup.limit(None);
     for pid in kit::children(node.pid) {
@@ -399,15 +410,18 @@ fn nothing_is_lost_in_chaos() {
         check_healthy(&node).map_err(|why| wrong = why).is_ok()
     });
     assert!(held, "not whole after {counts:?}: {wrong}\n{}", tail(&node));
+
     let call = fs::read_to_string(format!("/proc/{}/cmdline", node.pid)).unwrap_or_default();
-    let broke = call.contains("--rescue") || node.read("log/cluster-os/init.log").contains("unable to go on:");
-    assert!(!broke, "PID 1 broke:\n{}", tail(&node));
+    let has_crashed = call.contains("--rescue") || node.read("log/cluster-os/init.log").contains("unable to go on:");
+    assert!(!has_crashed, "PID 1 broke:\n{}", tail(&node));
+
     let after = (stable_descriptors(&node), resident(&node));
     eprintln!("chaos: {counts:?}");
     eprintln!("chaos: descriptors {} before, {} after; RSS {} before, {} after", before.0, after.0, before.1, after.1);
     assert!(after.0 == before.0, "descriptors: {} before, {} after: {}", before.0, after.0, open(&node));
     // New orphans appear all the time, so the test waits for a moment without a zombie.
     wait_until("no zombie is left", recovery_timeout(), || kit::zombies(node.pid) == 0);
+
     node.signal(libc::SIGTERM);
     let mut status = None;
     wait_until("the node ends", Duration::from_secs(60), || {

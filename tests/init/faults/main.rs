@@ -12,6 +12,8 @@
 //! - `FAULTS=all`: all runs
 //! - `FAULTS=start`: all runs of one scenario
 //! - `FAULTS=start:17:EIO`: one run, and the system calls of PID 1
+//!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
 
 #![cfg(target_arch = "x86_64")]
 
@@ -59,17 +61,20 @@ enum Outcome {
 
 /// Runs `scenario` with `fault`. Returns the trace, and the result or what was wrong.
 fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome, String>) {
+    // The shell that becomes PID 1 blocks on the FIFO `gate`, so that the tracer can attach before the exec.
     let gate = scenario.entry.replace("{}", "sh -c 'mkfifo @/gate && read go < @/gate && exec \"$@\"' sh {}");
     let tree = (scenario.environment == Environment::Cgroup).then(|| Tree::new("faults"));
     let call = tree.as_ref().map_or(gate.clone(), |tree| tree.entry("--cgroup", kit::cgroup_tree::MOUNTED, &gate));
     let plan = (scenario.plan)().started_as(&call);
     let program = plan.path().to_owned();
     let node = plan.launch();
+
     let mut first = 0;
     kit::wait_until("the first process", kit::SOON, || {
         first = node.first().unwrap_or(0);
         first != 0
     });
+
     let gate = node.dir.join("gate");
     let tracer = std::thread::spawn(move || {
         tracer::follow(first, &program, fault, || {
@@ -80,6 +85,7 @@ fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome,
             });
         })
     });
+
     let mut run = Run { node };
     run.node.wait_for_program();
     let result = (scenario.execute)(&mut run);
@@ -89,6 +95,7 @@ fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome,
     let started = node.dir.join("events").exists();
     drop(node);
     drop(tree);
+
     let trace = match tracer.join().expect("the tracer") {
         Ok(trace) => trace,
         Err(errno) => return (Trace::default(), Err(format!("unable to trace: {errno}"))),
@@ -98,7 +105,7 @@ fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome,
     (trace, outcome_or_error)
 }
 
-/// Decides whether the run had an allowed result.
+/// Decides whether the run had an allowed result. `started` says whether any unit has run.
 fn evaluate(
     scenario: &Scenario,
     fault: Option<Fault>,
@@ -108,15 +115,18 @@ fn evaluate(
     started: bool,
 ) -> Result<Outcome, String> {
     let no_memory = trace.failed.is_some_and(|call| [libc::SYS_brk, libc::SYS_mmap, libc::SYS_mremap].contains(&call));
-    let breaks = log.matches("unable to go on: ").count();
-    let meant = scenario.name == "renewal" || scenario.injected_faults > 0;
-    let broke = trace.reexeced && (!meant || breaks > scenario.injected_faults);
+    let crashes = log.matches("unable to go on: ").count();
+    // PID 1 re-executes itself after a crash. Some scenarios request a re-exec or cause a crash on purpose.
+    let expects_reexec = scenario.name == "renewal" || scenario.injected_faults > 0;
+    let has_crashed = trace.reexeced && (!expects_reexec || crashes > scenario.injected_faults);
+
     match result {
-        _ if broke && no_memory && log.contains("unable to go on") => Ok(Outcome::Rescued),
-        _ if broke => Err("PID 1 broke".to_owned()),
+        _ if has_crashed && no_memory && log.contains("unable to go on") => Ok(Outcome::Rescued),
+        _ if has_crashed => Err("PID 1 broke".to_owned()),
         Ok(status) if scenario.statuses.contains(status) => {
             Ok(if fault.is_some() && trace.failed.is_none() { Outcome::NotReached } else { Outcome::Done })
         }
+        // 70 is `EX_SOFTWARE`, and 78 is `EX_CONFIG`.
         Ok(status) | Err(Deviation::Exited(status))
             if !started && [70, 78].contains(status) && log.contains("clusteros-init: error: unable to ") =>
         {
@@ -188,7 +198,7 @@ fn run_cases(cases: &[Case], end: Option<Instant>) -> (Vec<String>, BTreeMap<(&'
 }
 
 /// Parses a case in the form `SCENARIO:NUMBER:ERROR`.
-fn one(asked: &str) -> Option<Case> {
+fn parse_case(asked: &str) -> Option<Case> {
     let fields: Vec<&str> = asked.split(':').collect();
     let [name, at, error] = fields[..] else { return None };
     let scenario = scenarios().find(|scenario| scenario.name == name)?;
@@ -201,7 +211,7 @@ fn whatever_call_fails_nothing_is_lost() {
     need!(kit::no_namespaces());
     let asked = std::env::var("FAULTS").unwrap_or_default();
 
-    if let Some(case) = one(&asked) {
+    if let Some(case) = parse_case(&asked) {
         let (trace, outcome_or_error) = execute(case.scenario, Some(case.fault));
         for (at, call) in (1..).zip(&trace.calls) {
             eprintln!("{at:5} {}{}", kit::calls::name(*call), if at == case.fault.at { "    <-- fails" } else { "" });
@@ -212,29 +222,30 @@ fn whatever_call_fails_nothing_is_lost() {
     }
 
     let mut cases = Vec::new();
-    let possible = |scenario: &&Scenario| match scenario.environment {
+    let can_run_here = |scenario: &&Scenario| match scenario.environment {
         Environment::Namespace => true,
         Environment::Cgroup => {
             kit::cgroup_tree::no_cgroup2().inspect(|reason| kit::skip::skip(scenario.name, reason)).is_none()
         }
     };
-    let wanted = |scenario: &&Scenario| ["", "all", scenario.name].contains(&asked.as_str());
+    let is_selected = |scenario: &&Scenario| ["", "all", scenario.name].contains(&asked.as_str());
 
-    for scenario in scenarios().filter(wanted).filter(possible) {
+    for scenario in scenarios().filter(is_selected).filter(can_run_here) {
         let (trace, outcome_or_error) = execute(scenario, None);
         assert_eq!(outcome_or_error, Ok(Outcome::Done), "{} without any fault", scenario.name);
         eprintln!("faults: {}: {} calls", scenario.name, trace.calls.len());
         let faults = (1..=trace.calls.len()).flat_map(|at| ERRORS.map(|(_, errno)| Fault { at, errno }));
         cases.extend(faults.map(|fault| Case { scenario, fault }));
     }
-    assert!(scenarios().any(|scenario| wanted(&scenario)), "FAULTS={asked} names no scenario and no case");
+    assert!(scenarios().any(|scenario| is_selected(&scenario)), "FAULTS={asked} names no scenario and no case");
 
     let end = if asked.is_empty() {
         let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let seed = number("FAULTS_SEED").unwrap_or(now.as_secs());
         eprintln!("faults: FAULTS_SEED={seed}, {} cases to draw from", cases.len());
-        // The number of calls varies between runs, so a shuffle would give one seed different orders.
+        // Sorts by a hash instead of shuffling. The number of calls varies between runs, so a shuffle would give
+        // different orders for the same seed.
         cases.sort_by_cached_key(|case| {
             let mut hasher = DefaultHasher::new();
             (seed, case.to_string()).hash(&mut hasher);

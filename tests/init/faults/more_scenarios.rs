@@ -1,5 +1,7 @@
 //! More scenarios: process attributes, options of a wrapped command, forced shutdowns, restricted environments,
 //! and faults of PID 1 itself.
+//!
+//! In tables and commands, `@` stands for the node's directory.
 
 use std::fs;
 
@@ -15,6 +17,7 @@ const ACCOUNTS: &str = "sh -c 'mkdir @/etc; chmod 777 @/.; echo A=1 > @/env; \
 /// Starts the node with an invalid table, and with a last good table to fall back to.
 const DAMAGED: &str = "sh -c 'mkdir -p /var/lib/cluster-os/last-good-table && \
      mv @/units.toml /var/lib/cluster-os/last-good-table/000.toml && echo nonsense > @/units.toml && exec \"$@\"' sh {}";
+/// A unit that ignores TERM.
 const DEAF: &str =
     "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo deaf >> @/events; while :; do sleep 0.05; done\"]\n";
 
@@ -44,12 +47,13 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
                 .table(&format!("[unit.a]\nexec = {exec}\n{more}{STOP_TIMEOUT}env = {{ SPEAK = \"READY=1\" }}\n"))
         },
         execute: |run| {
-            let bitten = |node: &Node| {
+            // The watchdog has fired twice, or the injected error has made notifications impossible.
+            let has_watchdog_fired = |node: &Node| {
                 let out = node.read("out");
                 out.matches("it sent no WATCHDOG=1").count() >= 2
                     || ["cannot say that it is ready", "no unit can notify"].iter().any(|log| out.contains(log))
             };
-            run.until("it is ended and starts again, twice", bitten)?;
+            run.until("it is ended and starts again, twice", has_watchdog_fired)?;
             run.down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
@@ -130,6 +134,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             run.settled(1)?;
             run.down(RTMIN + 4)
         },
+        // In a pid namespace, reboot(2) kills PID 1 by SIGINT for a power-off.
         statuses: &[130],
         entry: DAMAGED,
         ..Scenario::PLAIN
@@ -165,10 +170,12 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             // RTMAX - 1 makes PID 1 access an invalid address.
             run.signal(RTMAX - 1);
             // PID 1 cannot recover without a saved snapshot. In that case it must have logged the failure to save one.
-            let lacks = |node: &Node| node.read("out").contains("unable to keep a snapshot");
-            let reaps = |node: &Node| node.read("out").contains("; keeping the children and reaping");
-            run.until("it went on", |node| node.read("out").contains("it had broken") || (lacks(node) && reaps(node)))?;
-            if reaps(&run.node) {
+            let has_no_snapshot = |node: &Node| node.read("out").contains("unable to keep a snapshot");
+            let only_reaps = |node: &Node| node.read("out").contains("; keeping the children and reaping");
+            run.until("it went on", |node| {
+                node.read("out").contains("it had broken") || (has_no_snapshot(node) && only_reaps(node))
+            })?;
+            if only_reaps(&run.node) {
                 run.settled(1)?;
                 return run.down(libc::SIGTERM);
             }

@@ -1,4 +1,6 @@
 //! The scenarios that a node goes through while one of its system calls fails.
+//!
+//! In tables and commands, `@` stands for the node's directory.
 
 use std::fs;
 use std::time::Duration;
@@ -11,10 +13,12 @@ use clusteros_init::unit::{Operation, Request, UnitId};
 use kit::notify_service;
 use kit::{Node, Plan};
 
-/// The timeout of a shutdown. It ends before a container's shutdown budget of 9 s, whose timer would wake up a PID 1
-/// that has lost an event. No such timer runs in the other steps, so they get [`kit::SOON`] for a busy host.
+/// The timeout of a shutdown. It is shorter than a container's shutdown budget of 9 s: the budget's timer would wake up
+/// a PID 1 that has lost an event, and so hide the bug. The other steps have no such timer, so they get [`kit::SOON`],
+/// which allows for a busy host.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
-/// The key for units that get stopped. After a fault PID 1 may have to wait for this timeout, so it fits into a shutdown.
+/// The `stop-timeout` line for units that get stopped. After a fault PID 1 may have to wait for this timeout, so it is
+/// shorter than `SHUTDOWN_TIMEOUT`.
 pub const STOP_TIMEOUT: &str = "stop-timeout = \"4s\"\n";
 
 /// Why a scenario did not go as planned.
@@ -77,7 +81,8 @@ impl Run {
     fn within(&mut self, limit: Duration, what: &str, mut holds: impl FnMut(&Node) -> bool) -> Result<(), Deviation> {
         let mut end = Err(Deviation::TimedOut(what.to_owned()));
         kit::within(limit, || {
-            // The exit is read first: what PID 1 has done just before it must count.
+            // The exit status is read before the condition. Otherwise the test could miss what PID 1 did just before it
+            // exited.
             let over = self.node.over();
             if holds(&self.node) {
                 end = Ok(());
@@ -151,7 +156,7 @@ impl Run {
         })
     }
 
-    /// Waits until the status document shows these units as up. It is skipped if PID 1 has logged that it has no
+    /// Waits until the status document shows these units as up. Returns at once if PID 1 has logged that it has no
     /// directory for the document.
     pub fn shown_up(&mut self, units: &[&str]) -> Result<(), Deviation> {
         if self.has_logged("status is in the log alone") {
@@ -285,19 +290,20 @@ pub const SCENARIOS: &[Scenario] = &[
         },
         execute: |run| {
             run.events("one", 1)?;
-            let kept = !run.has_logged("units write to our output");
-            let file = if kept { "log/cluster-os/a.log" } else { "out" };
-            let has = |node: &Node, word: &str| {
+            // If the injected error kept logd from starting, the unit writes to the output of PID 1.
+            let has_logd = !run.has_logged("units write to our output");
+            let file = if has_logd { "log/cluster-os/a.log" } else { "out" };
+            let line_count = |node: &Node, word: &str| {
                 node.read(file).lines().filter(|line| line.ends_with(&format!(" {word}")) || *line == word).count()
             };
-            run.until("the first line", |node| has(node, "one") == 1)?;
-            if kept {
+            run.until("the first line", |node| line_count(node, "one") == 1)?;
+            if has_logd {
                 run.kill_one("logd")?;
             }
             drop(fs::write(run.node.dir.join("go"), ""));
-            run.until("the second line", |node| has(node, "two") == 1)?;
+            run.until("the second line", |node| line_count(node, "two") == 1)?;
             run.settled(1)?;
-            if has(&run.node, "one") != 1 {
+            if line_count(&run.node, "one") != 1 {
                 return Err(Deviation::TimedOut("the first line once".to_owned()));
             }
             run.down(libc::SIGTERM)
@@ -329,11 +335,12 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("notify").table(&(log + &service("b", "needs = [\"a\"]\n")))
         },
         execute: |run| {
-            let deaf = |node: &Node| {
+            // The injected error may have made notifications impossible. Then `a` never becomes ready.
+            let cannot_notify = |node: &Node| {
                 ["cannot say that it is ready", "no unit can notify"].iter().any(|log| node.read("out").contains(log))
             };
-            run.until("b has started", |node| deaf(node) || count(&node.read("events"), "b") == 1)?;
-            if !deaf(&run.node) {
+            run.until("b has started", |node| cannot_notify(node) || count(&node.read("events"), "b") == 1)?;
+            if !cannot_notify(&run.node) {
                 run.settled(2)?;
                 run.shown_up(&["a", "b"])?;
             }
@@ -365,6 +372,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "pause",
         plan: || Plan::new("pause").arguments(&["-P"]),
         execute: |run| {
+            // PID 1 has blocked all signals, and sleeps.
             run.until("it waits", |node| node.fact("SigBlk").starts_with('f') && node.fact("State").starts_with('S'))?;
             run.down(libc::SIGTERM)
         },
@@ -424,7 +432,8 @@ pub const SCENARIOS: &[Scenario] = &[
         execute: |run| {
             run.events("a", 1)?;
             run.settled(2)?;
-            // A process in another session can only be found by its cgroup.
+            // A process in another session can only be found by its cgroup. A log line about cgroups means that the
+            // injected error has left the unit without one.
             if !run.has_logged("cgroup") {
                 run.ask(Operation::Stop);
                 run.settled(0)?;
@@ -473,8 +482,8 @@ pub const SCENARIOS: &[Scenario] = &[
         execute: |run| {
             run.events("a", 1)?;
             run.settled(1)?;
-            // PID 1 forwards signals only to units that are up, and may mark a unit as up long after it has written its
-            // line.
+            // PID 1 forwards signals only to units that are up. It may mark the unit as up long after the unit has
+            // written its event.
             let up =
                 |node: &Node| node.unit("a").contains("\"state\":\"up\"") || node.read("out").contains("a is up after");
             run.until("a is up", up)?;

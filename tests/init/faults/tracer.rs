@@ -51,8 +51,11 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
     ptrace::seize(pid, Options::PTRACE_O_TRACESYSGOOD | Options::PTRACE_O_TRACEEXEC | Options::PTRACE_O_EXITKILL)?;
     ready();
     let mut trace = Trace::default();
-    let mut ours = false;
+    // Whether the process has executed `program`. Before that it is still the shell.
+    let mut runs_program = false;
+    // Whether the next syscall stop is the exit of a call.
     let mut inside = false;
+    // The calls of rt_sigprocmask since the last exec.
     let mut masks = 0;
     // The error that the current call will return.
     let mut injected_errno = None;
@@ -80,6 +83,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                         injected_errno = Some(fault.errno);
                         // A failed close(2) still closes the descriptor, so this call is not suppressed.
                         if call != libc::SYS_close {
+                            // The kernel skips a call with an invalid number. The error is set at the call's exit.
                             registers.orig_rax = u64::MAX;
                             ptrace::setregs(pid, registers)?;
                         }
@@ -95,10 +99,10 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                 }
             }
             Ok(WaitStatus::PtraceEvent(_, _, libc::PTRACE_EVENT_EXEC)) => {
-                let here = std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == program);
-                trace.reexeced |= ours;
+                let is_program = std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == program);
+                trace.reexeced |= runs_program;
                 // This ptrace stop is inside execve. The startup calls of libc are skipped again.
-                ours = here;
+                runs_program = is_program;
                 inside = true;
                 masks = 0;
             }
@@ -107,7 +111,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
             Ok(_) => {}
             Err(errno) => return Err(errno),
         }
-        match resume(pid, ours, signal) {
+        match resume(pid, runs_program, signal) {
             Ok(()) | Err(Errno::ESRCH) => {}
             Err(errno) => return Err(errno),
         }
@@ -116,13 +120,13 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
 
 /// Whether this call cannot fail. On Linux close(2) never fails for a directory, which has no `flush` operation; the
 /// standard library relies on that. Getting or setting descriptor flags fails only if the descriptor is not open.
-fn cannot_fail(pid: Pid, call: i64, fd: u64, what: u64) -> bool {
+fn cannot_fail(pid: Pid, call: i64, fd: u64, command: u64) -> bool {
     let directory = || std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|open| open.is_dir());
-    let flags = || [libc::F_GETFD, libc::F_SETFD].iter().any(|one| u64::try_from(*one) == Ok(what));
+    let flags = || [libc::F_GETFD, libc::F_SETFD].iter().any(|one| u64::try_from(*one) == Ok(command));
     (call == libc::SYS_close && directory()) || (call == libc::SYS_fcntl && flags())
 }
 
 /// Continues the process. It stops at system calls only while it runs `program`.
-fn resume(pid: Pid, ours: bool, signal: Option<Signal>) -> Result<(), Errno> {
-    if ours { ptrace::syscall(pid, signal) } else { ptrace::cont(pid, signal) }
+fn resume(pid: Pid, runs_program: bool, signal: Option<Signal>) -> Result<(), Errno> {
+    if runs_program { ptrace::syscall(pid, signal) } else { ptrace::cont(pid, signal) }
 }

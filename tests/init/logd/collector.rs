@@ -28,17 +28,18 @@ fn streams(test: &str, output: &str, texts: &[(&str, &str)]) -> [String; 2] {
 const INIT: (&str, &str) = ("init", "clusteros-init: info: up\n");
 const API: (&str, &str) = ("api:4194304:1:bare", "{}\n");
 
+/// "Own lines" are those of PID 1 and logd. They go to stderr if a unit has no prefix, or on request.
 #[test]
 fn own_lines_leave_standard_output() {
-    let own = "init | clusteros-init: info: up\n";
-    assert_eq!(streams("beside-bare", "", &[INIT, API]), ["{}\n", own]);
-    assert_eq!(streams("on-request", "stderr", &[INIT, ("db", "x\n")]), ["db   | x\n", own]);
+    let init_line = "init | clusteros-init: info: up\n";
+    assert_eq!(streams("beside-bare", "", &[INIT, API]), ["{}\n", init_line]);
+    assert_eq!(streams("on-request", "stderr", &[INIT, ("db", "x\n")]), ["db   | x\n", init_line]);
     let [stdout, stderr] = streams("on-stdout", "stdout", &[INIT, API]);
-    assert!(stdout.contains(own), "{stdout}{stderr}");
+    assert!(stdout.contains(init_line), "{stdout}{stderr}");
     assert_eq!(stderr, "", "{stdout}");
     let [stdout, _] = streams("mistyped", "jsno", &[INIT]);
     assert!(stdout.starts_with("logd | warning: unable to use CLUSTEROS_LOG=\"jsno\""), "{stdout}");
-    assert!(stdout.ends_with(own), "{stdout}");
+    assert!(stdout.ends_with(init_line), "{stdout}");
 }
 
 #[test]
@@ -73,9 +74,9 @@ fn a_pause_ends_no_line_without_a_prefix() {
     assert_eq!(shown.recv_timeout(kit::EVENTUALLY).expect("read"), "clock | tick\n{\"a\":1}\n");
 }
 
-/// Writes 1,500 lines of 1000 bytes, which overflow the queue. They are read at 500 bytes a second, a rate at which no
-/// write to the pipe returns, until the writer has finished or `limit` has passed. Returns the number of lines that were
-/// shown, and the longest pause of the reader.
+/// Writes 1,500 lines of 1000 bytes, which overflow logd's queue. Reads logd's output at 500 bytes a second, until the
+/// writer has finished or `limit` has passed, and then reads the rest at full speed. At the slow rate, logd's writes to
+/// the pipe do not return. Returns the number of lines that were shown, and the longest pause of the reader.
 fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usize, Duration) {
     let directory = LogDirectory::new(test);
     let (reader, mut writer) = pipe().expect("a pipe");
@@ -110,7 +111,7 @@ fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usi
 #[test]
 fn a_slow_reader_gets_every_line() {
     let (lines, pause) = burst_to_a_slow_reader("slow", &[], Duration::from_secs(3));
-    // A busy host may keep the reader from running for so long that it counts as stuck.
+    // A busy host may pause the reader for 900 ms. Then logd treats the reader as stuck, and drops lines.
     assert!(lines == 1500 || pause.as_millis() >= 900, "{lines} lines");
 }
 
@@ -140,8 +141,8 @@ fn a_slow_console_holds_up_no_unit() {
     assert!(burst_to_a_slow_reader("console", &["--console"], kit::EVENTUALLY).0 < 1500);
 }
 
-/// Writes `count` lines of 1000 bytes through a logd without files. Its output is read once `may_read` has returned,
-/// which is given the writing thread.
+/// Writes `count` lines of 1000 bytes through a logd that cannot write log files. Calls `may_read` with logd and the
+/// writing thread, and only then reads logd's output, which it returns.
 fn burst_without_files(
     test: &str,
     options: &[&str],
@@ -181,6 +182,7 @@ fn without_files_a_stuck_reader_stops_no_unit_and_lost_lines_are_called_lost() {
     let shown =
         burst_without_files("lost", &[], 4000, |_, writing| wait_until("all is written", || writing.is_finished()));
     let missing = 4000 - shown.lines().filter(|line| line.starts_with("a    | x")).count();
+    // Each warning begins with its number of lost lines. Together they must account for all missing lines.
     let reports = shown.lines().filter_map(|line| line.strip_prefix("logd | warning: unable to show "));
     let end = " of a: standard output was too slow; they are lost, as no log file could be written";
     let counts = reports.map(|report| report.strip_suffix(end)?.split(' ').next()?.parse::<usize>().ok());

@@ -17,7 +17,7 @@ use crate::{LogDirectory, Logd, has_unread_data, wait_until};
 const KILL_COUNT: usize = 50;
 
 /// The contents of all log files of the unit, oldest first.
-fn all(directory: &LogDirectory, name: &str) -> String {
+fn all_log_text(directory: &LogDirectory, name: &str) -> String {
     let older = (1..100).rev().map(|number| directory.text(&format!("{name}.log.{number}")));
     older.chain([directory.text(&format!("{name}.log"))]).collect()
 }
@@ -60,13 +60,13 @@ fn killed_fifty_times_under_load_every_line_is_there_once() {
     drop((writer, unit));
     assert_eq!(logd.wait_for_exit().code(), Some(0));
 
-    let text = all(&directory, "a");
+    let text = all_log_text(&directory, "a");
     let mut lines: Vec<&str> = text.lines().collect();
     // The unit itself was killed in the middle of its last line.
     let torn = lines.pop();
 
     let mut repeated = 0;
-    // If the test was held up, the oldest files may have been rotated away.
+    // If the test was delayed, rotation may have removed the oldest files. Then the numbers do not begin with 1.
     let oldest = directory.lines("a.log.99").first().map(|number| number.parse().expect("a number"));
     let mut next: u64 = oldest.unwrap_or(1);
     for line in lines {
@@ -143,12 +143,13 @@ fn a_line_of_ten_megabytes_is_kept_in_pieces() {
     writing.join().expect("wrote");
 
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    let text = all(&directory, "a");
+    let text = all_log_text(&directory, "a");
     let lines: Vec<&str> = text.lines().map(|line| line.split_once(' ').expect("a time and a text").1).collect();
     let (short, pieces) = lines.split_last().expect("lines");
     assert_eq!(*short, "short");
 
     let (last, others) = pieces.split_last().expect("pieces");
+    // Each piece but the last has 64 KiB, and a backslash that marks the continuation.
     assert!(others.iter().all(|piece| piece.len() == 65_537 && piece.ends_with('\\')));
     let whole: String = others.iter().map(|piece| piece.trim_end_matches('\\')).chain([*last]).collect();
     assert_eq!(whole.len(), 10_000_000);

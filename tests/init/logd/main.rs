@@ -174,7 +174,8 @@ fn lines_are_shown_and_kept() {
 fn startup_memory_is_returned_to_the_kernel() {
     let directory = LogDirectory::new("rest");
     let (reader, mut writer) = pipe().expect("a pipe");
-    // logd trims at its first pause, and after a burst. A single line after that would map the pages again.
+    // logd frees memory at its first pause, and after a burst. The line is written before the start, because a line
+    // after the first pause would map the pages again.
     writer.write_all(b"first\n").expect("written");
     let logd = Logd::start(directory.0.path(), Stdio::null(), &[(&reader, "a")]);
 
@@ -185,8 +186,8 @@ fn startup_memory_is_returned_to_the_kernel() {
     };
 
     wait_until("it has started", || directory.lines("a.log") == ["first"]);
-    // The share is 40 to 65 %: how much of the program a page fault maps again depends on the page cache. The build for
-    // musl has 350 kB at its peak, and too little to give back.
+    // logd usually gives back much more than a fifth: the share is 40 to 65 %, since the page cache decides how much of
+    // the program a page fault maps again. The build for musl peaks at 350 kB, and has too little to give back.
     wait_until("a fifth of its peak is given back", || {
         5 * size("VmRSS:") < 4 * size("VmHWM:") || size("VmRSS:") <= 360
     });
@@ -293,9 +294,9 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
     let (reader, mut writer) = pipe().expect("a pipe");
     let (mut shown, out) = pipe().expect("a pipe");
     let line = format!("{}\n", "x".repeat(499));
-    let next =
+    let start_logd =
         |out: &PipeWriter| Logd::start(directory.0.path(), out.try_clone().expect("a copy").into(), &[(&reader, "a")]);
-    let mut first = next(&out);
+    let mut first = start_logd(&out);
 
     // The data overflows the pipe of standard output, but fits into the queue.
     for _ in 0..1200 {
@@ -303,7 +304,7 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
     }
     wait_until("it has read", || directory.text("a.log").lines().count() == 1200);
 
-    let asked = Instant::now();
+    let handover_began = Instant::now();
     kill(first.pid(), Signal::SIGUSR1).expect("sent");
     let reading = thread::spawn(move || {
         let mut text = String::new();
@@ -312,10 +313,11 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
 
     assert_eq!(first.wait_for_exit().code(), Some(0));
     // logd gives up on a reader that makes no progress for 900 ms, which a busy host may cause.
-    let gave_up = asked.elapsed().as_millis() >= 900 && directory.text("logd.log").contains("unable to show the last ");
+    let gave_up =
+        handover_began.elapsed().as_millis() >= 900 && directory.text("logd.log").contains("unable to show the last ");
 
     writer.write_all(b"more\n").expect("written");
-    let mut second = next(&out);
+    let mut second = start_logd(&out);
     drop((writer, out));
 
     assert_eq!(second.wait_for_exit().code(), Some(0));
@@ -368,6 +370,7 @@ fn a_second_logd_reads_on_where_a_killed_one_stopped() {
 
 #[test]
 fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
+    // The test runs logd as another user with a limit of one process.
     if !nix::unistd::Uid::effective().is_root() {
         kit::skip::skip("a_logd_without_disk_space", "being another user needs root");
         return;
@@ -377,16 +380,18 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
     let (reader, mut writer) = pipe().expect("a pipe");
     writer.write_all(b"one\n").expect("written");
 
-    // The limit does not apply to root. Another user may not have access to the directory of the program, so it gets a
-    // copy.
+    // The process limit does not apply to root. The other user may not have access to the directory of the program, so
+    // the test copies the program.
     let program = directory.0.path().join("logd");
-    // A child of another test could inherit our descriptor of the copy, which would make its exec fail.
+    // `cp` makes the copy. If this process wrote it, a child of another test could inherit the open descriptor, and the
+    // exec of the copy would fail.
     assert!(Command::new("cp").arg(self::program()).arg(&program).status().expect("cp").success());
 
     let mut command = Command::new("prlimit");
     command.uid(54_321).arg("--nproc=1").arg(&program);
     let mut first = Logd::start_by(command, directory.0.path(), Stdio::null(), &[(&reader, "a")], None);
 
+    // 75 is `EX_TEMPFAIL`.
     assert_eq!(first.wait_for_exit().code(), Some(75));
     let mut stderr = String::new();
     first.0.stderr.take().expect("piped").read_to_string(&mut stderr).expect("read");
@@ -421,12 +426,12 @@ fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
 
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
-    let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
+    let (logd_lines, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
     let (b, a): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| line.starts_with('b'));
     assert_eq!(a, (0..100).map(|number| format!("a    | {number}")).collect::<Vec<_>>());
     assert_eq!(b, ["b    | too"]);
     assert_eq!(
-        own,
+        logd_lines,
         [format!(
             "logd | warning: unable to write into {}: file exists; lines go to standard output alone until \
              that is possible",
@@ -539,12 +544,14 @@ fn full_disk(directory: &LogDirectory) {
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "a")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     let line = "x".repeat(999);
+
     // logd reads the last line only after it has tried to write all others.
     for count in [39, 1] {
         writer.write_all(format!("{line}\n").repeat(count).as_bytes()).expect("written");
         wait_until("they are read", || !has_unread_data(&reader));
     }
     wait_until("the disk is full", || directory.text("a.log").len() > 10_000);
+
     fs::remove_file(directory.0.path().join("filler")).expect("emptied");
     let mut sent = 40;
     wait_until("the file is written again", || {
@@ -553,9 +560,11 @@ fn full_disk(directory: &LogDirectory) {
         directory.text("a.log").ends_with("later\n")
     });
     drop(writer);
+
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let kept = directory.lines("a.log");
     assert!(kept.iter().all(|text| *text == line || text == "later"), "a torn line");
+
     let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
     assert_eq!(lines.len(), sent);

@@ -1,6 +1,8 @@
 //! Tests the process attributes that a table can set, as the process itself sees them, and the message for
 //! every failure to set one.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, guest-slow
 
 use clusteros_init::unit::signal::RTMIN;
@@ -49,6 +51,7 @@ fn all_attributes_are_set_with_another_user() {
     for line in [
         "uid=3333(www) gid=4444(www) groups=4444(www),77,4445(video)",
         "Groups:\t77 4445 ",
+        // 0x401 is `CAP_CHOWN` (bit 0) and `CAP_NET_BIND_SERVICE` (bit 10).
         "CapInh:\t0000000000000401",
         "CapPrm:\t0000000000000401",
         "CapEff:\t0000000000000401",
@@ -77,6 +80,7 @@ fn all_attributes_are_set_with_another_user() {
 fn setting_a_user_drops_capabilities_and_inherited_groups() {
     need!(kit::no_namespaces());
 
+    // Each row: the unit's keys, the expected output of `id`, and the expected `HOME` if it is checked.
     for (keys, id, home) in [
         // The same output as `id www`.
         (
@@ -90,9 +94,10 @@ fn setting_a_user_drops_capabilities_and_inherited_groups() {
         ("group = \"www\"", "uid=0(root) gid=4444(www) groups=4444(www)\n", None),
     ] {
         let seen = attributes_of("alone", keys);
-        let none = ["CapPrm:\t0000000000000000", "CapEff:\t0000000000000000", "CapAmb:\t0000000000000000"];
-        let without = if id.starts_with("uid=0") { &none[2..] } else { &none[..] };
-        for line in [id].iter().chain(without) {
+        let empty_sets = ["CapPrm:\t0000000000000000", "CapEff:\t0000000000000000", "CapAmb:\t0000000000000000"];
+        // Root keeps its permitted and effective capabilities.
+        let expected_empty = if id.starts_with("uid=0") { &empty_sets[2..] } else { &empty_sets[..] };
+        for line in [id].iter().chain(expected_empty) {
             assert!(seen.contains(line), "{keys}: {line} is not in\n{seen}");
         }
         assert!(home.is_none_or(|home| seen.contains(home)), "{seen}");
@@ -103,6 +108,7 @@ fn setting_a_user_drops_capabilities_and_inherited_groups() {
 fn root_keeps_only_the_listed_capabilities() {
     need!(kit::no_namespaces());
     let seen = attributes_of("fewer", "capabilities = [\"kill\"]");
+    // 0x20 is `CAP_KILL` (bit 5).
     for line in ["uid=0(root)", "CapPrm:\t0000000000000020", "CapEff:\t0000000000000020", "CapBnd:\t0000000000000020"] {
         assert!(seen.contains(line), "{line} is not in\n{seen}");
     }
@@ -131,7 +137,8 @@ fn an_environment_file_is_read_at_each_start() {
     node.wait_for("out", "/more.env: line 6 is not NAME=VALUE; trying again in");
     assert_eq!(node.read("log/cluster-os/web.log"), "");
 
-    // The unit is tried again and again, and must not find the file empty. The copy has its mode.
+    // The file is replaced by a rename, because PID 1 keeps retrying and must not find it empty. The copy gives the new
+    // file the same mode.
     let file = node.dir.join("more.env");
     let new = node.dir.join("new.env");
     std::fs::copy(&file, &new).expect("a copy");
@@ -154,10 +161,12 @@ fn an_environment_file_may_have_a_mebibyte_and_be_in_utf_16() {
     assert!(text.len() < 1 << 20, "{}", text.len());
     assert!(text.len() > 1_000_000, "{}", text.len());
 
-    let units = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    let to_utf_16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    // UTF-16 needs more bytes, so that file gets only the second half of the lines.
     let half = text.split_inclusive('\n').skip(count).collect::<String>();
 
-    for (name, bytes, set) in [("envlong", text.into_bytes(), count), ("envwide", units(&half), count / 2 + 1)] {
+    // Each row: the node's name, the file's contents, and the number of variables that it sets.
+    for (name, bytes, set) in [("envlong", text.into_bytes(), count), ("envwide", to_utf_16(&half), count / 2 + 1)] {
         let scratch = tempfile::tempdir().expect("a directory");
         let file = scratch.path().join("file");
         std::fs::write(&file, bytes).expect("the file");
@@ -208,6 +217,7 @@ fn every_failure_is_named_and_nothing_runs() {
     }
 
     // Without the capability to change the user, the unit is not started either.
+    // Each row: the capability that PID 1 lacks, the unit's keys, and the logged cause.
     for (dropped, keys, cause) in [
         ("setuid", "user = \"www\"", "user www: operation not permitted"),
         ("setgid", "user = \"www\"\ngroup = 7", "group 7: operation not permitted"),
@@ -215,7 +225,8 @@ fn every_failure_is_named_and_nothing_runs() {
         ("setpcap", "capabilities = [\"KILL\"]", "capabilities: operation not permitted"),
     ] {
         let table = format!("[unit.web]\nexec = [\"touch\", \"@/ran\"]\n{keys}\n");
-        // sudo gives root a supplementary group. PID 1 would then fail earlier, when it drops that.
+        // sudo gives root a supplementary group. Without `--clear-groups`, PID 1 would fail earlier, when it drops that
+        // group.
         let setpriv = format!("sh setpriv --clear-groups --bounding-set=-{dropped} {{}}");
         let without = with_accounts().replacen("sh {}", &setpriv, 1);
         let node = Plan::new("unable").table(&table).started_as(&without).start();
@@ -228,6 +239,7 @@ fn every_failure_is_named_and_nothing_runs() {
 #[test]
 fn a_secret_is_in_the_environment_of_its_unit_alone() {
     need!(kit::no_namespaces());
+    // The unit compares a scrambled form of the secret, so that the secret itself is not in the table.
     let test = "test \"$(echo \"$PASSWORD\" | tr sem xyz)\" = \"xyxazy xyydx\" && test \"$OTHER\" = theirs && echo right; exec sleep 1000";
     let table = format!(
         "[unit.web]\nexec = [\"sh\", \"-c\", {test:?}]\nuser = \"www\"\nenv-file = \"@/more.env\"\n\
@@ -258,7 +270,7 @@ fn a_secret_is_in_the_environment_of_its_unit_alone() {
 
     let environment = |unit| std::fs::read(format!("/proc/{}/environ", node.running_as(unit, "sleep")));
     let has_it = |unit| environment(unit).expect("its environment").windows(6).any(|part| part == b"sesame");
-    // The file is empty during an exec.
+    // `/proc/PID/environ` is empty during an exec, so the test polls.
     kit::wait_until("web has the secret", kit::SOON, || has_it("web"));
     assert!(!has_it("other"));
 }
@@ -428,10 +440,11 @@ fn a_refused_limit_is_logged_once_and_the_nearest_is_set() {
 #[test]
 fn no_more_is_granted_than_the_kernel_has() {
     need!(kit::no_namespaces());
-    let raises = u64::from_str_radix(&kit::fact(std::process::id().cast_signed(), "CapEff"), 16).expect("a number")
-        & 1 << 24
-        != 0;
-    let limit = if raises {
+    // `CAP_SYS_RESOURCE` is bit 24. With it, PID 1 may raise the hard limit up to the kernel's maximum.
+    let capabilities =
+        u64::from_str_radix(&kit::fact(std::process::id().cast_signed(), "CapEff"), 16).expect("a number");
+    let may_raise = capabilities & (1 << 24) != 0;
+    let limit = if may_raise {
         std::fs::read_to_string("/proc/sys/fs/nr_open").expect("the kernel's own limit")
     } else {
         nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).expect("ours").1.to_string()
@@ -462,10 +475,13 @@ fn a_user_may_be_in_many_groups_that_have_many_members() {
     let many = "crowd=$(seq -s, 20000); for one in $(seq 7001 7200); do printf \"\\ng$one:x:$one:$crowd,www\"; done >>@/etc/group";
     let crowded = with_accounts().replace("chmod 755", &format!("{many}; chmod 755"));
     let ask = "[unit.web]\nexec = [\"sh\", \"-c\", \"id -G; echo over\"]\ntype = \"oneshot\"\nuser = \"www\"\n";
+
     let node = Plan::new("crowd").table(ask).started_as(&crowded).start();
     kit::wait_until("the unit has run", kit::EVENTUALLY, || node.read("log/cluster-os/web.log").contains(" over"));
+
     let seen = node.read("log/cluster-os/web.log");
     let groups: Vec<&str> = seen.lines().next().unwrap_or_default().split(' ').skip(1).collect();
+    // The user's own group, the two groups of `with_accounts`, and the 200 new ones.
     assert_eq!((groups.len(), groups.first(), groups.last()), (203, Some(&"4444"), Some(&"7200")), "{seen}");
 }
 

@@ -14,7 +14,7 @@ fn table() -> String {
     format!("[unit.web]\nexec = {}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\n", notify_service::exec())
 }
 
-/// Whether the files in `directory` belong to root, and have their modes.
+/// Whether the files in `directory` belong to root again, and have their original modes.
 fn is_restored(node: &Node, directory: &str) -> bool {
     let modes = [("", 0o755), ("status.json", 0o644), ("notify/web.sock", 0o666), ("table/1/000.toml", 0o600)];
     modes.into_iter().all(|(name, mode)| {

@@ -1,6 +1,8 @@
 //! Tests a command without a table: PID 1 exits with the command's status, and the command inherits
 //! everything that PID 1 was given.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, command, guest-slow
 
 use std::process::Stdio;
@@ -9,7 +11,7 @@ use clusteros_init::unit::signal::RTMIN;
 use kit::need;
 use kit::{Plan, SOON, wait_until};
 
-/// What PID 1 logs if it has waited for orphans as long as it may.
+/// The message that PID 1 logs when the grace period for orphans has expired.
 const GRACE_IS_OVER: &str = "unable to end the leftover processes";
 
 /// The exit status of PID 1 with these arguments.
@@ -45,6 +47,7 @@ fn a_script_that_cannot_run_is_reported_with_the_cause() {
     need!(kit::no_namespaces());
     let directory = kit::directory("scripts");
 
+    // Each row: the script, the exit status of PID 1, and a part of its output.
     for (text, status, cause) in [
         (
             "#!/bin/sh\r\necho\r\n",
@@ -97,6 +100,7 @@ fn pid_1_adds_no_output_to_a_command() {
 #[test]
 fn it_gets_the_mask_and_the_ignored_signals_that_we_were_given() {
     need!(kit::no_namespaces());
+    // Each row: the launcher, a field of the command's `/proc/PID/status`, and its value. Bit N - 1 is signal N.
     for (launcher, key, wanted) in [
         ("env --block-signal=TERM,USR1,CHLD {}", "SigBlk", 0x1_4200),
         ("env --ignore-signal=PIPE,HUP,CHLD {}", "SigIgn", 0x1_1001),
@@ -159,8 +163,9 @@ fn the_stacks_of_new_processes_get_no_huge_page() {
         if let Some(size) = line.strip_prefix("Size:") {
             kib = size.trim_end_matches("kB").trim().parse().expect("a size");
         }
-        let is_open_to_them = line.starts_with("VmFlags:") && line.contains(" wr") && !line.contains(" nh");
-        assert!(!(has_huge_pages && is_open_to_them && kib >= 2048), "{maps}");
+        // `wr` marks a writable mapping, and `nh` one for which huge pages are turned off.
+        let allows_huge_pages = line.starts_with("VmFlags:") && line.contains(" wr") && !line.contains(" nh");
+        assert!(!(has_huge_pages && allows_huge_pages && kib >= 2048), "{maps}");
     }
 }
 
@@ -200,6 +205,7 @@ fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
         let mut node = Plan::new("early").arguments(&["sleep", "1000"]).start();
         // The program blocks signals at its entry point; tests/release.sh checks that. Earlier, during
         // exec, the kernel discards signals to a PID 1, which no program can prevent.
+        // A mask that begins with `f` has all signals blocked.
         wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
         node.signal(libc::SIGTERM);
         assert_eq!(node.end(), 143);
@@ -222,6 +228,8 @@ fn a_command_starts_without_a_table_but_not_with_an_invalid_one() {
     need!(kit::no_namespaces());
     let wrong = "echo \"[unit.a]\"";
 
+    // Each row: the node's name, the commands that fill `/etc/cluster-os`, and the exit status. 3 is the command's own
+    // status, and 78 reports an invalid table.
     for (name, fill, status) in [
         ("bare", "rmdir units.d".to_owned(), 3),
         ("others", "echo name: node >node.yaml; touch units.d/.keep".to_owned(), 3),
@@ -248,7 +256,7 @@ fn orphans_get_a_term_and_a_bounded_grace() {
 
     let deaf = "trap '' TERM; echo up >> @/got; exec sleep 1000";
     let call = format!("(setsid sh -c \"{deaf}\" &); while ! grep -q up @/got; do sleep 0.02; done; exit 4");
-    // The grace ends long before the budget.
+    // The grace period for orphans ends long before the shutdown budget.
     let mut node = Plan::new("deaf").arguments(&[kit::LONG_BUDGET, &["-v", "sh", "-c", &call]].concat()).start();
     assert_eq!(node.end(), 4);
     assert!(node.read("out").contains(GRACE_IS_OVER), "{}", node.read("out"));

@@ -1,6 +1,8 @@
 //! Tests special cases of daemons and volumes: a pid file that is stale or rewritten, a directory whose owner
 //! cannot be changed, and a health probe that cannot be executed.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, guest
 
 use std::fs;
@@ -10,8 +12,11 @@ use crate::initctl_status::initctl;
 use kit::need;
 use kit::{Plan, SOON, wait_until};
 
-/// A daemon that replaces itself at USR2, as php-fpm does. `before` runs in the new process before it writes its pid,
-/// and `after` in the old one after it has started the new one.
+/// The table of a daemon that replaces itself at USR2, as php-fpm does. The shell command `before` runs in the new
+/// process, before it writes its pid. `after` runs in the old process, after it has started the new one.
+///
+/// In the script, `$0` is the script's own text, and `$1` is the pid of the old process, if there is one. In the unit
+/// `killer`, the new process kills the old one.
 pub fn daemon(name: &str, before: &str, after: &str, keys: &str) -> String {
     let script = format!(
         "trap 'setsid sh -c \"$0\" \"$0\" $$ & {after}' USR2; [ -z \"$1\" ] || {before}; \
@@ -38,8 +43,9 @@ fn a_daemon_that_replaces_itself_is_followed_by_its_pid_file() {
             let old = node.unit_pid(name);
             assert_eq!(initctl(&["reload", name, "--pid", &node.pid.to_string()]).0, Some(0));
             wait_until("the new process is the main one", SOON, || {
-                let named = node.read(&format!("{name}.pid")).trim().parse().ok().and_then(|pid| node.outer_pid(pid));
-                named.is_some() && named != old && node.unit_pid(name) == named
+                let pid_in_file =
+                    node.read(&format!("{name}.pid")).trim().parse().ok().and_then(|pid| node.outer_pid(pid));
+                pid_in_file.is_some() && pid_in_file != old && node.unit_pid(name) == pid_in_file
             });
         }
         assert!(node.unit(name).contains("\"why\":null"), "{}", node.read("out"));
@@ -54,7 +60,8 @@ fn only_a_stale_pid_file_is_removed_before_the_start() {
         let script = format!("cat @/{name}.pid >@/{name}.found; setsid sleep 1000 & echo $! >@/{name}.pid");
         format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {script:?}]\npid-file = \"@/{name}.pid\"\nkill = \"group\"\n")
     };
-    // The pid 1 exists, and is not the daemon. The lock is that of a daemon in another container.
+    // All three files name pid 1, which exists but is not the daemon. `locked.pid` is locked, as by a daemon in another
+    // container. `other.pid` has more than a pid in it.
     let before = "sh -c 'echo 1 >@/stale.pid; echo 1 >@/locked.pid; echo 1 more >@/other.pid; \
                   exec 9<@/locked.pid; flock 9; sleep 1000 & exec \"$@\" 9<&-' sh {}";
     let node = Plan::new("stale").table(&["stale", "locked", "other"].map(unit).concat()).started_as(before).start();
@@ -94,6 +101,7 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
         assert!(!kit::lives(second), "{name}");
     }
 
+    // These two units stay in `starting`, although their pid files name a process.
     node.wait_state("launcher", "starting");
     node.wait_state("checking", "starting");
 
@@ -101,9 +109,10 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
     assert_eq!((node.end(), node.read("out").contains("status 9")), (0, false), "{}", node.read("out"));
 }
 
-/// Waits until `unit` is up as the process that `file` names, which is not `former`. Returns its pid in the namespace of
-/// the test. The process need not be a child of PID 1.
+/// Waits until `unit` is up, its main process is the one that the pid file `file` names, and that process is not
+/// `former`. Returns the pid as the test sees it. The process need not be a child of PID 1.
 pub fn followed(node: &kit::Node, unit: &str, file: &str, former: i32) -> i32 {
+    // Searches the descendants of `parent` for the process whose pid in the node's namespace is `inner`.
     fn find(parent: i32, inner: i32) -> Option<i32> {
         let check = |pid| if kit::inner_pid(pid) == Some(inner) { Some(pid) } else { find(pid, inner) };
         kit::children(parent).into_iter().find_map(check)

@@ -1,6 +1,8 @@
 //! Tests how a node shuts down: by each signal, with services that ignore TERM, with a command beside the table, and on
 //! a machine.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, guest
 
 use clusteros_init::unit::signal::RTMIN;
@@ -55,7 +57,8 @@ fn a_third_term_kills_at_once() {
 
     node.signal(libc::SIGTERM);
     node.wait_for("out", "stopping deaf");
-    // The second request leaves only a second, so both are pending at once. Two TERMs would be merged then.
+    // After the second request PID 1 waits only one more second. So the test pauses PID 1, to make the second and the
+    // third request pending together. They are different signals, because the kernel would merge two TERMs.
     node.pause();
     node.signal(libc::SIGINT);
     node.signal(libc::SIGTERM);
@@ -84,7 +87,7 @@ fn a_fault_signal_from_another_process_has_no_effect() {
     need!(kit::no_namespaces());
     let mut node = Plan::new("sent").table(SLEEPER).start();
     node.wait_for("events", "up");
-    for fault in [11, 6, 7, 4, 8, 5, 31] {
+    for fault in [libc::SIGSEGV, libc::SIGABRT, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGTRAP, libc::SIGSYS] {
         node.signal(fault);
     }
     node.signal(libc::SIGTERM);
@@ -94,13 +97,14 @@ fn a_fault_signal_from_another_process_has_no_effect() {
 #[test]
 fn the_signal_selects_power_off_halt_or_reboot() {
     need!(kit::no_namespaces());
-    // In a pid namespace, reboot(2) kills PID 1 by SIGHUP for a reboot, and by SIGINT otherwise.
+    // In a pid namespace, reboot(2) kills PID 1: by SIGHUP (status 129) for a reboot, and otherwise by SIGINT (130).
     for (signal, status) in
         [(libc::SIGPWR, 130), (RTMIN + 4, 130), (RTMIN + 3, 130), (RTMIN + 5, 129), (libc::SIGINT, 129)]
     {
         let mut node = Plan::new("machine").table(SLEEPER).arguments(&["--mode", "appliance"]).start();
         node.wait_for("events", "up");
 
+        // A machine ignores TERM.
         node.signal(libc::SIGTERM);
         node.wait_for("out", "TERM");
         assert!(!node.read("events").contains("bye"));
@@ -114,19 +118,24 @@ fn the_signal_selects_power_off_halt_or_reboot() {
 #[test]
 fn a_machine_with_a_damaged_table_starts_the_last_good_one() {
     need!(kit::no_namespaces());
-    let damage = "sh -c 'echo nonsense > @/units.toml; exec \"$@\"' sh {}";
-    let keep = "sh -c 'mkdir -p /var/lib/cluster-os/last-good-table && cp @/units.toml /var/lib/cluster-os/last-good-table/000.toml && echo nonsense > @/units.toml && exec \"$@\"' sh {}";
+    let with_damaged_table = "sh -c 'echo nonsense > @/units.toml; exec \"$@\"' sh {}";
+    let with_last_good_table = "sh -c 'mkdir -p /var/lib/cluster-os/last-good-table && cp @/units.toml /var/lib/cluster-os/last-good-table/000.toml && echo nonsense > @/units.toml && exec \"$@\"' sh {}";
 
     let node = Plan::new("kept").table(SLEEPER).arguments(&["--mode", "appliance"]).start();
     node.wait_for("events", "up");
     let is_kept = || node.read("lib/cluster-os/last-good-table/000.toml") == node.read("units.toml");
     wait_until("the table is kept", SOON, is_kept);
 
-    let node = Plan::new("damaged").table(SLEEPER).started_as(keep).arguments(&["--mode", "appliance"]).start();
+    let node = Plan::new("damaged")
+        .table(SLEEPER)
+        .started_as(with_last_good_table)
+        .arguments(&["--mode", "appliance"])
+        .start();
     node.wait_for("events", "up");
     assert!(node.read("out").contains("the unit table is damaged; starting the last good one"), "{}", node.read("out"));
 
-    let node = Plan::new("lost").table(SLEEPER).started_as(damage).arguments(&["--mode", "appliance"]).start();
+    let node =
+        Plan::new("lost").table(SLEEPER).started_as(with_damaged_table).arguments(&["--mode", "appliance"]).start();
     node.wait_for("out", "unable to find a last good unit table");
     node.wait_state("logd", "up");
 }
@@ -136,13 +145,16 @@ fn a_machine_with_a_damaged_table_starts_the_last_good_one() {
 fn a_service_behind_a_shell_gets_its_stop_timeout() {
     need!(kit::no_namespaces());
     // TERM kills the outer shell. The inner shell runs its trap.
-    let behind = |name: &str, trap: &str, timeout: &str| {
+    let unit_behind_shell = |name: &str, trap: &str, timeout: &str| {
         let script = format!("trap '{trap}' TERM; echo up >> @/{name}; while :; do sleep 0.02; done");
         format!(
             "[unit.{name}]\nexec = [\"sh\", \"-c\", \"sh -c \\\"{script}\\\"; echo never\"]\nstop-timeout = \"{timeout}\"\n"
         )
     };
-    let units = [behind("slow", "sleep 0.3; echo flushed >> @/slow; exit", "10s"), behind("deaf", "", "2s")];
+    let units = [
+        unit_behind_shell("slow", "sleep 0.3; echo flushed >> @/slow; exit", "10s"),
+        unit_behind_shell("deaf", "", "2s"),
+    ];
 
     let mut node = Plan::new("behind").table(&units.concat()).start();
     for name in ["slow", "deaf"] {

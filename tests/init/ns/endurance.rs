@@ -1,6 +1,8 @@
 //! Tests PID 1 under long load and without any: thousands of orphans, a reader that blocks, floods
 //! of signals, and idleness.
 //!
+//! In tables and commands, `@` stands for the node's directory.
+//!
 //! Tags: host, loop, guest-slow
 
 use std::process::Stdio;
@@ -52,6 +54,7 @@ fn a_stuck_stdout_stalls_nothing() {
     for _ in 0..50 {
         node.signal(libc::SIGUSR1);
     }
+    // The status document can reappear only if PID 1 still handles signals.
     std::fs::remove_file(node.dir.join("run/cluster-os/status.json")).expect("the status document");
 
     node.signal(libc::SIGUSR1);
@@ -75,6 +78,7 @@ fn a_flood_of_signals_fills_no_log() {
     let lines = node.read("out").lines().count();
     let took = began.elapsed();
 
+    // The flood may cause fewer than 200 log lines a second.
     assert!((lines as f64) < 200.0 * took.as_secs_f64(), "{lines} lines in {took:?}");
 
     node.signal(libc::SIGTERM);

@@ -1,5 +1,7 @@
 //! Tests `initctl start`, `stop`, `restart` and `shutdown`, from outside a node's namespaces and from inside.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, guest-slow
 
 use std::io::{BufRead, BufReader};
@@ -67,6 +69,7 @@ fn initctl_starts_stops_and_restarts_units() {
     assert!(outcome.1.contains(&up(&node, "web")), "{outcome:?}");
     assert!(outcome.1.contains(&up(&node, "side")), "{outcome:?}");
     assert_ne!(node.unit_pid("web"), Some(before));
+
     // The unit is up, so it is not started again.
     let now = node.unit_pid("web");
     assert_eq!(run_from_outside(&node, &["start", "web", "--wait"]), quiet(0, &up(&node, "web")));
@@ -76,6 +79,7 @@ fn initctl_starts_stops_and_restarts_units() {
     let outcome = run_from_outside(&node, &["restart", "web", "--wait"]);
     assert_eq!(outcome, quiet(0, &up(&node, "web")));
     assert!(node.unit_pid("web").is_some_and(|pid| Some(pid) != now));
+
     // Without `--wait` the command exits while the unit is still stopping.
     wait_for_trap(3);
     let stopping = node.running("web");
@@ -90,10 +94,12 @@ fn initctl_starts_stops_and_restarts_units() {
         error(64, "unable to find a unit called \"wbe\": the table has none; did you mean \"web\"?")
     );
     assert!(!node.read("out").contains("asks to stop side"));
+
     assert_eq!(
         run_from_outside(&node, &["stop", "logd"]),
         error(1, "unable to stop logd: it belongs to PID 1 itself; nothing was changed")
     );
+
     assert_eq!(run_from_outside(&node, &["shutdown"]), quiet(0, ""));
     assert_eq!(node.end(), 0);
     assert!(node.read("out").contains("pid 0 user 0 asks to shut down (RTMIN+4)"), "{}", node.read("out"));
@@ -160,11 +166,12 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
     let scratch = tempfile::tempdir().expect("a directory");
     let copy = scratch.path().join("initctl");
     kit::copy_program(kit::beside_init("initctl"), &copy);
-    let inside = |before: &[&str], arguments: &[&str]| {
+    // Runs the copy in the node's namespaces, with the command `wrapper` in front of it.
+    let inside = |wrapper: &[&str], arguments: &[&str]| {
         let pid = node.pid.to_string();
         let output = Command::new("nsenter")
             .args(["--target", &pid, "--pid", "--mount"])
-            .args(before)
+            .args(wrapper)
             .arg(&copy)
             .args(arguments)
             .output()
@@ -178,12 +185,13 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
     wait_until("the log names the sender", SOON, || {
         let out = node.read("out");
         let line = out.lines().find(|line| line.ends_with("asks to restart web")).unwrap_or_default().to_owned();
+        // A sender inside the namespace has a pid. A sender outside would be logged as pid 0.
         line.contains(" user 0 asks") && line.contains("info: pid ") && !line.contains("info: pid 0 ")
     });
 
     let as_other_user = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
-    let lack = Command::new("setpriv").arg("--version").output().is_err().then_some("no setpriv(1)");
-    if lack.is_none() {
+    let no_setpriv = Command::new("setpriv").arg("--version").output().is_err().then_some("no setpriv(1)");
+    if no_setpriv.is_none() {
         let before = node.unit_pid("web");
         let refused = |what: &str, next: &str| {
             let text = format!("initctl: error: unable to ask process 1 for {what}: operation not permitted; {next}\n");
@@ -191,6 +199,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
         };
         assert_eq!(inside(&as_other_user, &["stop", "web"]), refused("its status", "nothing was asked"));
         assert_eq!(inside(&as_other_user, &["reboot"]), refused("a shutdown", "try as root"));
+
         // Another user cannot send the signal directly either.
         let number = clusteros_init::control::request::SIGNAL.to_string();
         let sent = Command::new("setpriv")
@@ -206,7 +215,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
     }
 
     drop(std::fs::remove_file(&copy));
-    need!(lack);
+    need!(no_setpriv);
 }
 
 #[test]

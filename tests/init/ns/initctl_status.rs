@@ -1,5 +1,7 @@
 //! Tests `initctl status` and `initctl logs` from outside a node's namespaces.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, guest-slow
 
 use std::io::{BufRead, BufReader};
@@ -143,13 +145,13 @@ fn status_shows_the_history_of_a_unit() {
     // The unit never reports readiness.
     assert_eq!((code, err.as_str()), (Some(3), ""), "{out}");
     let lines: Vec<&str> = out.lines().collect();
-    let with = |part: &str| lines.iter().any(|line| line.contains(part));
+    let has_line_with = |part: &str| lines.iter().any(|line| line.contains(part));
     assert!(out.starts_with("web: starting for "), "{out}");
-    assert!(with("  last exit    exit 7"), "{out}");
-    assert!(with("  needs        a (up)"), "{out}");
-    assert!(with("  backoff "), "{out}");
-    assert!(with("it exited with status 7"), "{out}");
-    assert!(with("Z second"), "{out}");
+    assert!(has_line_with("  last exit    exit 7"), "{out}");
+    assert!(has_line_with("  needs        a (up)"), "{out}");
+    assert!(has_line_with("  backoff "), "{out}");
+    assert!(has_line_with("it exited with status 7"), "{out}");
+    assert!(has_line_with("Z second"), "{out}");
 
     let (code, out, _) = initctl(&["logs", "web", "--previous", "--pid", &pid]);
     assert_eq!(code, Some(0), "{out}");

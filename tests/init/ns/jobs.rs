@@ -1,5 +1,7 @@
 //! Tests units with a `schedule` on a node with a real PID 1.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, guest
 
 use std::path::Path;
@@ -42,11 +44,13 @@ fn jobs_run_at_their_times() {
     node.wait_for("events", "often\n");
     node.wait_for("events", "late\n");
     node.wait_for("out", "often is not started: it still runs");
+
     assert_eq!((count(&node, "often"), count(&node, "late"), count(&node, "rare")), (1, 1, 0));
     node.wait_state("bad", "failed");
     node.wait_state("rare", "off");
     let pid = node.pid.to_string();
-    // For a moment of each second `bad` runs, and is not failed.
+
+    // `bad` is not in the state `failed` while it runs, which is once a second. So the test polls.
     let mut answer = (None, String::new(), String::new());
     wait_until("the status fails", SOON, || {
         answer = initctl(&["status", "--pid", &pid]);
@@ -58,22 +62,28 @@ fn jobs_run_at_their_times() {
     assert!(line("rare").contains(" job "), "{out}");
     assert!(line("rare").contains("next in "), "{out}");
     assert!(line("often").contains(" running "), "{out}");
+
     // A job that runs for long does not make a container unhealthy.
     assert_eq!(initctl(&["status", "rare", "late", "often", "--pid", &pid]).0, Some(0));
     let json = initctl(&["status", "--json", "rare", "--pid", &pid]).1;
     assert!(json.contains("\"schedule\":\"0 0 1 1 *\",\"next_start\":"), "{json}");
+
     // Once the file exists, the job exits at once, and so runs every second.
     std::fs::write(node.dir.join("go"), "").expect("a file");
     wait_until("it runs again", SOON, || count(&node, "often") > 2);
 
-    // A start by hand, an upgrade in place, and a reload.
+    // A manual start runs the job once.
     assert_eq!(initctl(&["start", "--wait", "rare", "--pid", &pid]).0, Some(0));
     assert_eq!(count(&node, "rare"), 1);
+
+    // A re-exec of PID 1 keeps jobd, and the jobs continue.
     let jobd = node.unit_pid("jobd");
     let (code, _, err) = initctl(&["reexec", "--pid", &pid]);
     assert_eq!((code, node.unit_pid("jobd")), (Some(0), jobd), "{err}");
     let runs = count(&node, "often");
     wait_until("it runs after the upgrade", SOON, || count(&node, "often") > runs + 1);
+
+    // A reload changes the schedule without a restart of jobd.
     let new =
         job("rare", "schedule = \"every 1s\"", "echo new >>@/events").replace('@', &node.dir.display().to_string());
     std::fs::write(node.dir.join("units.toml"), new).expect("the table");
@@ -81,6 +91,8 @@ fn jobs_run_at_their_times() {
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     wait_until("it runs as the new table says", SOON, || count(&node, "new") > 1);
     assert_eq!((count(&node, "rare"), node.unit_pid("jobd")), (1, jobd));
+
+    // A table without jobs needs no jobd.
     std::fs::write(node.dir.join("units.toml"), "[unit.web]\nexec = [\"sleep\", \"1000\"]\n").expect("the table");
     assert_eq!(initctl(&["reload", "--pid", &pid]).0, Some(0));
     wait_until("nothing starts jobs any more", SOON, || node.unit("jobd").is_empty());
@@ -98,11 +110,13 @@ fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
 
     node.wait_for("out", "unable to find the time zone Asia/Tokio: job typo runs by UTC; check its spelling");
     for callers_zone in ["UTC", "America/Lima"] {
+        // The hour in UTC at which it is 5:00 in the job's time zone.
         for (job, hour) in [("node", 20), ("own", 3), ("typo", 5)] {
             let mut ask = Command::new(kit::beside_init("initctl"));
             ask.args(["status", "--json", job, "--pid", &node.pid.to_string()]).env("TZ", callers_zone);
             let text = String::from_utf8(ask.output().expect("initctl").stdout).expect("JSON");
             let next = text.split("\"next_start\":").nth(1).and_then(|rest| rest.split(',').next()?.parse().ok());
+            // `next_start` is in milliseconds since 1970. The test compares the second of the day.
             assert_eq!(next.map(|next: u64| next / 1000 % 86_400), Some(hour * 3600), "{callers_zone}: {text}");
         }
     }
@@ -165,18 +179,20 @@ fn background_tasks_outlive_their_run_unless_kill_is_written() {
 fn catch_up_repeats_a_run_that_a_shutdown_has_cut_off_and_no_other() {
     need!(kit::no_namespaces());
     let yearly = "schedule = \"0 0 1 1 *\"\ncatch-up = true";
-    let until = |name: &str, file: &str| format!("echo {name} >>@/events; until [ -e @/{file} ]; do sleep 0.05; done");
+    let run_until =
+        |name: &str, file: &str| format!("echo {name} >>@/events; until [ -e @/{file} ]; do sleep 0.05; done");
     let table = [
         job("long", yearly, "trap 'exit 0' TERM; echo long >>@/events; while :; do sleep 0.05; done"),
         job("short", yearly, "true"),
-        job("tough", yearly, &format!("trap '' TERM; {}", until("tough", "second"))),
+        job("tough", yearly, &format!("trap '' TERM; {}", run_until("tough", "second"))),
         // This job is not stopped before the service that wants it is down.
-        job("wanted", yearly, &until("wanted", "first")),
+        job("wanted", yearly, &run_until("wanted", "first")),
         format!(
             "[unit.web]\nwants = [\"wanted\"]\nexec = [\"sh\", \"-c\", \"trap '' TERM; {}\"]\n",
-            until("web", "second")
+            run_until("web", "second")
         ),
     ];
+    // The last recorded run of each job was at second 1000 of 1970, so all four are due at the start.
     let before = "sh -c 'mkdir /var/lib/cluster-os && printf \"%s 1000\\n\" long short tough wanted >/var/lib/cluster-os/jobs \
                   && exec \"$@\"' sh {}";
 
@@ -189,12 +205,13 @@ fn catch_up_repeats_a_run_that_a_shutdown_has_cut_off_and_no_other() {
     node.signal(libc::SIGTERM);
     node.wait_state("jobd", "stopping");
     std::fs::write(node.dir.join("first"), "").expect("a file");
-    // By then jobd has also seen that `tough` ignores TERM.
+    // When `wanted` is recorded, jobd has also seen that `tough` ignores TERM.
     wait_until("wanted is recorded", SOON, || is_recorded("wanted"));
     std::fs::write(node.dir.join("second"), "").expect("a file");
 
     assert_eq!(node.end(), 0);
     let state = node.read("lib/cluster-os/jobs");
+    // Only `long` was cut off, so only `long` keeps its old time and will be repeated.
     assert!(state.starts_with("long 1000\nshort "), "{state}");
     assert_eq!(state.matches(" 1000\n").count(), 1, "{state}");
 }
@@ -206,7 +223,7 @@ fn give_up_counts_failed_runs() {
     let fails = |name: &str, first: &str| {
         format!("echo {name} >>@/events; runs=$(grep -c {name} @/events); {first}; [ $runs = 2 ] || exit 3")
     };
-    // The last run of one job ends the node, so it waits until the other job has given up.
+    // The seventh run of `ends` shuts the node down, so that run first waits until `stays` has given up.
     let waits = "[ $runs != 7 ] || until [ -e @/go ]; do sleep 0.05; done";
     let table = [
         job("stays", &format!("{EVERY_SECOND}\ngive-up = {{ after = 2 }}"), &fails("stays", "true")),
@@ -222,6 +239,7 @@ fn give_up_counts_failed_runs() {
 
     std::fs::write(node.dir.join("go"), "").expect("a file");
     wait_until("the other job has run again", EVENTUALLY, || count(&node, "ends") >= 7);
+    // Each job has one failure, one success, and then its limit of failures: 2 + 2 and 2 + 5 runs.
     assert_eq!((node.end(), count(&node, "stays"), count(&node, "ends")), (3, 4, 7));
 }
 
@@ -236,6 +254,7 @@ fn a_service_waits_for_the_first_run_only() {
         job("after", &format!("{yearly}\nneeds = [\"rare\"]"), "true"),
         "[unit.web]\nexec = [\"sleep\", \"1000\"]\nneeds = [\"fetch\"]\n".to_owned(),
     ];
+
     let node = Plan::new("at-start").table(&table.concat()).start();
     node.wait_state("fetch", "starting");
     node.wait_state("web", "waiting");
@@ -254,13 +273,15 @@ fn a_service_waits_for_the_first_run_only() {
     assert!(out.ends_with("5 of 6 units up; after is waiting for rare (off)\n"), "{out}");
     assert!(ask(&node, &["metrics"]).1.contains("clusteros_unit_up{unit=\"after\"} 0\n"));
 
-    // The result is relative to the start of PID 1, since both times are computed from the clock at each request.
+    // The time of the last success of `fetch`, in seconds since the start of PID 1. The difference is stable, although
+    // each request computes both times anew from the clock.
     let last_success = || {
         let metrics = ask(&node, &["metrics"]).1;
         let value = |name| metrics.lines().find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok()).expect(name);
         assert!(!metrics.contains("success_time_seconds{unit=\"rare\"}"), "{metrics}");
         value("clusteros_unit_last_success_time_seconds{unit=\"fetch\"} ") - value("clusteros_start_time_seconds ")
     };
+
     let first = last_success();
     std::fs::write(node.dir.join("fail"), "").expect("a file");
     assert_eq!(ask(&node, &["start", "--wait", "fetch"]).0, Some(1));
@@ -268,7 +289,7 @@ fn a_service_waits_for_the_first_run_only() {
     node.wait_for("out", "fetch runs next at 20");
     assert_eq!((ask(&node, &["restart", "--wait", "web"]).0, count(&node, "fetch")), (Some(0), 2));
 
-    // The success leaves the unit's history, and PID 1 is replaced.
+    // Two more failures push the success out of the unit's history. Its time must survive that, and a re-exec.
     for _ in 0..2 {
         assert_eq!(ask(&node, &["start", "--wait", "fetch"]).0, Some(1));
     }
@@ -278,6 +299,8 @@ fn a_service_waits_for_the_first_run_only() {
     node.wait_state("fetch", "starting");
     assert!(ask(&node, &["metrics"]).1.contains("clusteros_unit_up{unit=\"fetch\"} 0\n"));
     assert!((last_success() - first).abs() < 0.005);
+
+    // The next run succeeds, which updates the time.
     std::fs::rename(node.dir.join("fail"), node.dir.join("go")).expect("a file");
     node.wait_state("fetch", "done");
     assert!(last_success() > first + 0.005);
@@ -320,6 +343,8 @@ fn an_upgrade_renews_jobd_and_another_initctl_is_named() {
 #[test]
 fn jobd_waits_quietly_for_a_slow_pid_1() {
     need!(kit::no_namespaces());
+    // While PID 1 is paused, the unit starts a jobd that finds no status document. That jobd must still be running
+    // after three seconds, and must print nothing.
     let script = format!(
         "until [ -e @/go ]; do sleep 0.05; done; rm /run/cluster-os/status.json; \
          {} jobd >>@/events 2>&1 & sleep 3; kill $! && echo waits >>@/events; exec sleep 600",

@@ -1,5 +1,7 @@
 //! Tests the log lines of units on a real node: where they are written, and that none is lost.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, guest-slow
 
 use std::io::Read;
@@ -55,7 +57,7 @@ fn lines_go_where_the_table_says() {
     }
 }
 
-/// Starts the program with a `/dev` of its own, as a container has it, after the command `more`.
+/// A launcher that gives the program its own `/dev`, as in a container, and first runs the shell text `more`.
 fn with_own_dev(more: &str) -> String {
     format!(
         "sh -c 'mkdir @/dev && mount -t tmpfs none @/dev && for name in null zero urandom; do touch @/dev/$name && \
@@ -84,7 +86,7 @@ fn messages_of_syslog_are_lines() {
 #[test]
 fn a_syslog_daemon_takes_over_the_clients() {
     need!(kit::no_namespaces());
-    // logger keeps its connection. The init runs below another one.
+    // `logger` keeps its connection open. The init under test runs below another init.
     let client = "while :; do echo tick; sleep 0.1; done | logger -t mail";
     let table = format!("[unit.mail]\nexec = [\"sh\", \"-c\", {client:?}]\n");
     let node = Plan::new("daemon").table(&table).started_as(&with_own_dev(BELOW_AN_INIT)).launch();
@@ -132,7 +134,8 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
         std::thread::park_timeout(Duration::from_millis(20));
         reader.by_ref().take(bytes).read_to_end(&mut shown).expect("read")
     };
-    // One turn of logd lasts longer than the five seconds after which it could count as stalled.
+    // Reads 500 bytes a second for six seconds. One pass of logd's loop then takes longer than five seconds, after
+    // which logd could count as stalled.
     (0..300).for_each(|_| _ = read(10));
     std::thread::scope(|scope| {
         let status = scope.spawn(|| initctl(&["status", "logd", "--pid", &pid]));
@@ -146,7 +149,8 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
         read(4000);
     }
     node.signal(libc::SIGTERM);
-    // That is more than the budget, and than the time after which a logd that hangs is killed.
+    // Reads slowly for five seconds. That exceeds the shutdown budget, and the time after which PID 1 kills a hanging
+    // logd.
     (0..250).for_each(|_| _ = read(10));
     while read(1 << 20) > 0 {}
     assert_eq!(node.end(), 0);
@@ -175,7 +179,7 @@ fn a_slow_reader_misses_no_line_at_a_restart_of_logd() {
             reader.by_ref().take(10).read_to_end(&mut shown).expect("read");
         }
     };
-    // That is more than the `stop-timeout` of logd, and then more than the budget.
+    // Twelve seconds exceed the `stop-timeout` of logd, and five seconds exceed the shutdown budget.
     read_slowly(12);
     node.signal(libc::SIGTERM);
     read_slowly(5);
@@ -253,7 +257,8 @@ fn syslog_does_not_block_while_logd_cannot_start() {
 fn a_line_of_a_background_task_outlasts_its_job() {
     need!(kit::no_namespaces());
     let job = "type = \"oneshot\"\nschedule = \"0 0 1 1 *\"\nrun-at-start = true\nlog = { prefix = false }";
-    // `clock` leaves no task, so its partial line times out. By then that of `api` would have timed out, too.
+    // `clock` leaves no background task, so its partial line times out. `api` wrote earlier, so once the line of
+    // `clock` is logged, a timeout for the line of `api` would have expired too.
     let table = format!(
         "[unit.api]\n{job}\nexec = [\"sh\", \"-c\", \"printf begun; (until [ -e @/go ]; do sleep 0.05; done; echo ' and ended') &\"]\n\
          [unit.clock]\n{job}\nneeds = [\"api\"]\nexec = [\"printf\", \"tick\"]\n"
@@ -289,7 +294,8 @@ fn the_socket_of_syslog_outlives_logd_and_a_reexec() {
 #[test]
 fn a_line_without_prefix_ends_at_its_newline_or_with_its_process() {
     need!(kit::no_namespaces());
-    // The partial line of `clock` is the later one, so when it times out, that of `api` would have, too.
+    // `clock` writes its partial line after `api`. So once the line of `clock` has timed out, a timeout for the line of
+    // `api` would have expired too.
     let table = "[unit.api]\ntype = \"oneshot\"\nlog = { prefix = false }\nexec = [\"sh\", \"-c\", \
                  \"printf begun; touch @/begun; until [ -e @/go ]; do sleep 0.05; done; echo ' and ended'; printf last\"]\n\
                  [unit.clock]\ntype = \"oneshot\"\n\
@@ -302,6 +308,7 @@ fn a_line_without_prefix_ends_at_its_newline_or_with_its_process() {
 
     node.wait_for("out", "last\n");
     assert!(node.read("out").lines().any(|line| line == "begun and ended"), "{}", node.read("out"));
+    // No internal record separator may reach the log.
     assert!(!node.read("log/cluster-os/init.log").contains('\x1e'));
 }
 
@@ -379,7 +386,7 @@ fn a_killed_logd_costs_no_line() {
     // The unit was stopped in the middle of its last line.
     lines.pop();
     let number = |line: &str| line.split_once(' ').and_then(|(_, number)| number.parse::<usize>().ok());
-    // If the test was held up, the oldest files may have been rotated away.
+    // If the test was delayed, rotation may have removed the oldest files. Then the numbers do not begin with 1.
     let first =
         if node.dir.join("log/cluster-os/count.log.99").exists() { number(lines[0]).expect("a number") } else { 1 };
 
@@ -418,6 +425,7 @@ fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
 
     for (name, count) in [("again", 2), ("probed", 1)] {
         wait_until("they have looked", SOON, || node.read(name).lines().count() == count);
+        // `01` is `O_WRONLY` alone.
         assert_eq!(node.read(name), "flags: 01\n".repeat(count), "{name}");
     }
 }
@@ -426,8 +434,8 @@ fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
 #[test]
 fn among_many_units_each_command_writes_into_its_own_log() {
     need!(kit::no_namespaces());
-    // From 128 units on, PID 1 moves their descriptors to high numbers (`MIN_UNITS_FOR_HIGH_FDS`). This count tests
-    // that.
+    // With 128 units or more, PID 1 moves their descriptors to high numbers (`MIN_UNITS_FOR_HIGH_FDS`). The count is
+    // above that threshold.
     const COUNT: usize = 130;
     let unit = |number: usize| {
         let record_stdout = |what: &str| format!("v=$(readlink /proc/$$/fd/1); echo $v > @/{what}.{number}");
@@ -481,8 +489,8 @@ fn logged_lines(node: &kit::Node, options: &[&str]) -> Vec<String> {
 #[test]
 fn previous_shows_only_the_lines_of_the_previous_process() {
     need!(kit::no_namespaces());
-    // The third process writes nothing. Each process exits at once, so that the next one may write
-    // in the same millisecond.
+    // The script counts its starts in the file `n`. The third process writes nothing. The first four exit at once, so
+    // that the next process may write in the same millisecond.
     let script = "echo x >> @/n; n=$(wc -l < @/n); [ $n = 3 ] || { echo $n begins; printf \\\"$n ends\\\"; }; [ $n -lt 5 ] && exit 3; exec sleep 1000";
     let table = format!("[unit.web]\nbackoff = \"1ms\"\nexec = [\"sh\", \"-c\", \"{script}\"]\n");
 
@@ -496,9 +504,10 @@ fn previous_shows_only_the_lines_of_the_previous_process() {
     node.wait_for("log/cluster-os/web.log", "6 ends");
     assert_eq!(logged_lines(&node, &["--previous"]), ["5 begins", "5 ends"]);
 
+    // Resets the counter. The next three processes are then the silent third one, the fourth and the fifth.
     std::fs::write(node.dir.join("n"), "x\nx\n").expect("written");
     kit::kill(node.running("web"), libc::SIGKILL);
-    // The process without output, followed by the fourth and the fifth.
+
     wait_until("the fifth", SOON, || node.read("log/cluster-os/web.log").matches("5 ends").count() == 2);
     assert_eq!(logged_lines(&node, &["--previous", "-n", "1"]), ["4 ends"]);
 }
@@ -541,6 +550,7 @@ fn where_the_pipe_is_full_the_next_process_begins_a_line() {
 
     let text = std::fs::read_to_string(&log).expect("the log");
     let starts = text.lines().filter(|line| line.ends_with("START"));
+    // On a line of its own, START follows only a time stamp, which has 23 characters before its `Z`.
     let glued: Vec<_> =
         starts.clone().filter(|line| line.strip_suffix("Z START").is_none_or(|time| time.len() != 23)).collect();
     assert!(glued.is_empty(), "{} lines", glued.len());
@@ -601,6 +611,7 @@ fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
     let splice = format!("syscall({}, 0, 0, 1, 0, 4096, 0)", libc::SYS_splice);
     let mut command = std::process::Command::new("perl");
     let idle: std::os::fd::OwnedFd = idle.into();
+    // perl makes the call, from the idle socket to the log pipe.
     let mut holder = command.args(["-e", &splice]).stdin(idle).stdout(pipe).spawn().expect("perl");
     drop(command);
     let call = || std::fs::read_to_string(format!("/proc/{}/syscall", holder.id())).unwrap_or_default();

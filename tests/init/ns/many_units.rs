@@ -1,6 +1,8 @@
 //! Tests the largest possible table: a thousand units start, accept requests, survive a re-exec of PID 1, and stop in
 //! order.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop
 
 use std::collections::{HashMap, HashSet};
@@ -20,6 +22,7 @@ use kit::{EVENTUALLY, LONG_BUDGET, Node, Plan, SOON, wait_until};
 fn table() -> String {
     let unit = |at: usize| {
         let needs = at.checked_sub(1).map(|before| format!("needs = [\"s{}\"]\n", before / 2)).unwrap_or_default();
+        // One unit records its limit of open files.
         let record_limit = if at == 7 { "ulimit -Sn >@/limit; " } else { "" };
         format!("[unit.s{at}]\nexec = [\"/bin/sh\", \"-c\", \"{record_limit}exec sleep 10000\"]\n{needs}")
     };
@@ -29,9 +32,9 @@ fn table() -> String {
 /// The number of units that are up, and their pids.
 fn up(node: &Node) -> (usize, Vec<String>) {
     let status = node.read("run/cluster-os/status.json");
-    let state = |line: &&str| line.split("\"state\":\"").nth(1).is_some_and(|rest| rest.starts_with("up\""));
+    let is_up = |line: &&str| line.split("\"state\":\"").nth(1).is_some_and(|rest| rest.starts_with("up\""));
     let pid = |line: &str| line.split("\"pid\":").nth(1).and_then(|rest| rest.split(',').next()).map(str::to_owned);
-    let up: Vec<&str> = status.lines().filter(|line| line.starts_with("{\"name\":")).filter(state).collect();
+    let up: Vec<&str> = status.lines().filter(|line| line.starts_with("{\"name\":")).filter(is_up).collect();
     (up.len(), up.into_iter().filter_map(pid).collect())
 }
 
@@ -57,9 +60,12 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
     wait_until("all are up", EVENTUALLY, || up(&node).0 == MAX_UNITS + 1);
     assert_only_own_descriptors(&node);
     assert_eq!(node.read("limit"), "1024\n");
+
     let pid = node.pid.to_string();
     let (code, out, err) = initctl(&["status", "--pid", &pid]);
+    // One line for each unit and for logd, a heading and a summary.
     assert_eq!((code, out.lines().count(), err.as_str()), (Some(0), MAX_UNITS + 3, ""));
+
     let last = format!("s{}", MAX_UNITS - 1);
     let before = node.unit_pid(&last);
     assert_eq!(initctl(&["restart", &last, "--pid", &pid]).0, Some(0));
@@ -67,13 +73,16 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
 
     wait_until("all are up again", SOON, || up(&node).0 == MAX_UNITS + 1);
     let pids = up(&node).1;
-    let had = node.open_files().len();
+    let open_before = node.open_files().len();
     node.signal(libc::SIGUSR2);
+    // The three counts are of re-execs on request, of refused ones, and of those after a fault.
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
-    assert_eq!((up(&node).1, node.open_files().len()), (pids, had));
+    assert_eq!((up(&node).1, node.open_files().len()), (pids, open_before));
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
+
+    // Each unit must be stopped only after its two dependents are down. `down` has the log position of each exit.
     let log = node.read("log/cluster-os/init.log");
     let lines = || log.lines().filter_map(|line| line.split("info: ").nth(1)).enumerate();
     let down: HashMap<&str, usize> =
@@ -96,14 +105,15 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
     need!(no_fault_injection());
     let mut node = Plan::new("breaking").table(&table()).arguments(&[LONG_BUDGET, &["--drill"]].concat()).start();
 
-    // PID 1 crashes by a signal, and then twice directly after a fork.
+    // PID 1 crashes three times, each time after a number of units have started. `RTMAX - 1` makes it crash at once by
+    // a signal, and `RTMAX - 9` directly after its next fork.
     for (number, (started_units, drill)) in (1..).zip([(30, 1), (300, 9), (600, 9)]) {
         wait_until("more have begun", EVENTUALLY, || kit::children(node.pid).len() > started_units);
         node.signal(RTMAX - drill);
         let went_on = || reexec_counts(&node) == (0, 0, number);
         wait_until("it went on, or all are up", EVENTUALLY, || went_on() || up(&node).0 == MAX_UNITS + 1);
         if drill == 9 && !went_on() {
-            // The signal came after the last fork, so PID 1 needs another one.
+            // The signal came after the last fork. A restart of a unit causes another fork.
             let last = UnitId(u16::try_from(MAX_UNITS - 1).expect("an index"));
             let restart = request::number(Request { unit: last, wish: Operation::Restart }, 1);
             assert!(queue(node.pid, SIGNAL, restart).is_ok());
@@ -127,6 +137,7 @@ fn a_unit_on_a_hanging_disk_delays_no_other_unit() {
     let hang = "sh -c 'mkdir @/disk && exec 3<>/dev/fuse && \
                 mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 disk @/disk || exit; \
                 sleep 1000 & exec 3>&-; exec \"$0\" \"$@\"' {}";
+    // Two of every 16 units use the disk, so 20 of the 160 hang.
     let unit = |at: usize| match at % 16 {
         5 => format!("[unit.s{at}]\nexec = [\"@/disk/program\"]\nready = \"fd:3\"\n"),
         9 => format!("[unit.s{at}]\nexec = [\"sleep\", \"1000\"]\ncwd = \"@/disk\"\n"),
@@ -135,6 +146,7 @@ fn a_unit_on_a_hanging_disk_delays_no_other_unit() {
 
     let node = Plan::new("hanging").table(&(0..160).map(unit).collect::<String>()).started_as(hang).start();
 
+    // The other units, and logd.
     wait_until("all others are up", SOON, || up(&node).0 == 140 + 1);
     assert!(node.unit("s9").contains("\"state\":\"starting\""), "{}", node.unit("s9"));
 }
@@ -163,14 +175,14 @@ fn many_units_run_where_few_files_may_be_open() {
     let limited =
         "sh -c 'ulimit -Sn 1024; ulimit -Hn 1024; exec setpriv --bounding-set=-sys_resource \"$0\" \"$@\"' {}";
 
-    for (count, kept) in [(400, true), (600, false)] {
+    for (count, has_enough_files) in [(400, true), (600, false)] {
         let unit = |at| format!("[unit.s{at}]\nexec = [\"/bin/sh\", \"-c\", \"echo said; exec sleep 10000\"]\n");
         let table: String = (0..count).map(unit).collect();
         let mut node = Plan::new("few").table(&table).arguments(LONG_BUDGET).started_as(limited).start();
         wait_until("all are up", EVENTUALLY, || up(&node).0 == count + 1);
 
         let has_advice = node.read("out").contains("are allowed (docker run --ulimit nofile=");
-        assert_eq!(has_advice, !kept, "{}", node.read("out"));
+        assert_eq!(has_advice, !has_enough_files, "{}", node.read("out"));
         node.wait_for("log/cluster-os/s399.log", "said");
 
         node.signal(libc::SIGUSR2);

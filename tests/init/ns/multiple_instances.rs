@@ -1,6 +1,8 @@
 //! Tests several instances of clusteros-init: with a shared `/run`, started by a unit or a script, and started by a
 //! shell that already has children.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, guest-slow
 
 use std::fs;
@@ -33,13 +35,14 @@ fn two_instances_share_a_runtime_directory() {
     ["gossip", "web", "other"].iter().for_each(|unit| node.wait_state(unit, "up"));
 
     let document = "run/cluster-os/2/status.json";
-    let of_other = |unit: &str, state: &str| {
+    // Whether the status document of the second instance shows `unit` in `state`.
+    let other_shows = |unit: &str, state: &str| {
         let start = format!("{{\"name\":\"{unit}\"");
         let line = node.read(document).lines().find(|line| line.starts_with(&start)).unwrap_or_default().to_owned();
         line.contains(&format!("\"state\":\"{state}\",\"why\""))
     };
     for unit in ["web", "voice"] {
-        wait_until("the other one is up", SOON, || of_other(unit, "up"));
+        wait_until("the other one is up", SOON, || other_shows(unit, "up"));
     }
     fs::write(node.dir.join("run/cluster-os/serf.json"), "{}").expect("a file of a unit");
 
@@ -47,6 +50,7 @@ fn two_instances_share_a_runtime_directory() {
     let inner = kit::children(unshare)[0];
     let pid = node.pid.to_string();
     let inner = inner.to_string();
+    // Whether the instance with this pid has the units `gossip`, `web` and `voice`.
     let units = |pid: &str| {
         let (code, out, err) = initctl(&["status", "--json", "--pid", pid]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
@@ -55,13 +59,13 @@ fn two_instances_share_a_runtime_directory() {
     assert_eq!((units(&pid), units(&inner)), ([true, true, false], [false, true, true]));
 
     assert_eq!(initctl(&["stop", "web", "--wait", "--pid", &inner]).0, Some(0));
-    wait_until("it is off there", SOON, || of_other("web", "off"));
+    wait_until("it is off there", SOON, || other_shows("web", "off"));
     node.wait_state("web", "up");
     assert_eq!(initctl(&["restart", "gossip", "--wait", "--pid", &pid]).0, Some(0));
 
     // A restarted instance uses its old directory again, and leaves all other files.
     assert_eq!(initctl(&["restart", "other", "--wait", "--pid", &pid]).0, Some(0));
-    wait_until("it is another one", SOON, || of_other("web", "up"));
+    wait_until("it is another one", SOON, || other_shows("web", "up"));
     assert!(!node.dir.join("run/cluster-os/3").exists());
     assert_eq!(node.read("run/cluster-os/serf.json"), "{}");
     assert_eq!(initctl(&["restart", "gossip", "--wait", "--pid", &pid]).0, Some(0));
@@ -93,6 +97,7 @@ fn another_users_pid_1_has_a_status_of_its_own() {
     ["web", "other"].iter().for_each(|unit| node.wait_state(unit, "up"));
 
     let inner = kit::children(node.running("other"))[0];
+    // Each row: the pid of an instance, its unit, and the unit of the other instance.
     for (pid, own, foreign) in [(inner, "theirs", "web"), (node.pid, "web", "theirs")] {
         let (code, out, err) = initctl(&["status", "--json", "--pid", &pid.to_string()]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
@@ -166,19 +171,21 @@ fn a_removed_runtime_directory_is_created_again() {
         if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.expect("removed");
         node.resume();
         wait_until("all of it is there again", SOON, is_whole);
-        // The repair is not over yet: PID 1 takes an abstract socket if the file vanishes before it has set the mode.
+        // The repair may not be over yet. If the next round removed the socket file before PID 1 has set its mode, PID
+        // 1 would fall back to an abstract socket.
         node.wait_idle();
     }
 
     let (code, out, err) = initctl(&["status", "--pid", &node.pid.to_string()]);
     assert_eq!((code, err.as_str(), node.unit_pid("gossip")), (Some(0), "", before), "{out}");
 
-    // The same if the directory is missing when PID 1 re-execs.
+    // PID 1 also creates the directory again if it is missing at a re-exec.
     node.pause();
     fs::remove_dir_all(&directory).expect("removed");
     node.signal(libc::SIGUSR2);
     node.resume();
 
+    // The three counts are of re-execs on request, of refused ones, and of those after a fault.
     wait_until("it went on", SOON, || is_whole() && reexec_counts(&node) == (1, 0, 0));
     let (code, out, err) = initctl(&["restart", "gossip", "--wait", "--pid", &node.pid.to_string()]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
@@ -193,14 +200,15 @@ fn a_unit_can_notify_without_an_inode_for_its_socket() {
     let run = |node: &kit::Node| format!("/proc/{}/root/run", node.pid);
     let node = Plan::new("inodes").table(&speaking("gossip")).started_as(full).start();
     node.wait_for("log/cluster-os/init.log", "gossip is up");
-    let remount = |node: &kit::Node| {
+    let add_inodes = |node: &kit::Node| {
         let pid = node.pid.to_string();
         let arguments = ["-t", &pid, "-m", "mount", "-o", "remount,nr_inodes=100", "/run"];
         assert!(std::process::Command::new("nsenter").args(arguments).status().expect("nsenter").success());
     };
-    remount(&node);
-    let there = |node: &kit::Node| fs::exists(format!("{}/cluster-os/status.json", run(node))).unwrap_or(false);
-    wait_until("there is space for the document", SOON, || there(&node));
+    add_inodes(&node);
+    let has_status_document =
+        |node: &kit::Node| fs::exists(format!("{}/cluster-os/status.json", run(node))).unwrap_or(false);
+    wait_until("there is space for the document", SOON, || has_status_document(&node));
 
     let none = "sh -c 'mount -t tmpfs -o nr_inodes=1 none /run && exec \"$@\"' sh {}";
     let node = Plan::new("none").table(&speaking("gossip")).started_as(none).start();
@@ -210,8 +218,8 @@ fn a_unit_can_notify_without_an_inode_for_its_socket() {
         "{}",
         node.read("out")
     );
-    remount(&node);
-    wait_until("there is space for the directory", SOON, || there(&node));
+    add_inodes(&node);
+    wait_until("there is space for the directory", SOON, || has_status_document(&node));
 }
 
 /// Starts the node with an `/etc` that contains this table.
@@ -338,9 +346,11 @@ fn children_from_before_are_left_alone() {
     need!(no_fault_injection());
     let shell = "sh -c 'sleep 1000 & echo $! >@/before; exec \"$@\"' sh {}";
 
+    // Each row: the signal, how often it is sent, and the exit status of the node. USR2 requests a re-exec, and RTMAX
+    // injects a fault. The fourth fault leaves PID 1 only reaping, and it then exits with 70.
     for (signal, times, status) in [(libc::SIGUSR2, 1, 0), (RTMAX, 1, 0), (RTMAX, 4, 70)] {
         let mut node = Plan::new("before").not_pid_1().table(WEB).started_as(shell).arguments(&["--drill"]).start();
-        let before: i32 = node.read("before").trim().parse().expect("a pid");
+        let earlier_child: i32 = node.read("before").trim().parse().expect("a pid");
         node.wait_state("web", "up");
 
         for time in 1..=times {
@@ -356,9 +366,9 @@ fn children_from_before_are_left_alone() {
         let web = node.running("web");
         node.signal(libc::SIGTERM);
         assert_eq!(node.end(), status);
-        assert!(kit::lives(before), "{signal} {times}: {}", node.read("out"));
+        assert!(kit::lives(earlier_child), "{signal} {times}: {}", node.read("out"));
         assert!(!kit::lives(web), "{signal} {times}: {}", node.read("out"));
 
-        kit::kill(before, libc::SIGKILL);
+        kit::kill(earlier_child, libc::SIGKILL);
     }
 }

@@ -1,5 +1,7 @@
-//! Tests PID 1 where the kernel offers less: without newer system calls, without the limit that marks a unit's processes,
-//! and with a sender that has no pid. `tests/init/gvisor.sh` tests the real gVisor.
+//! Tests PID 1 on limited kernels: without newer system calls, without the resource limit that PID 1 uses to mark a
+//! unit's processes, and with a sender that has no pid. `tests/init/gvisor.sh` tests the real gVisor.
+//!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
 //!
 //! Tags: host, loop, guest-slow
 
@@ -28,21 +30,25 @@ fn units_work_on(version: &str) {
         );
     let mount = "sh -c 'mkdir @/memory && mount -t tmpfs none @/memory && ln -s memory @/link && exec \"$@\"' sh ";
     let filter = refusing(version, &std::env::current_exe().expect("our own path"));
+
     let mut node = Plan::new("older").table(&table).started_as(&format!("{mount}{filter}")).start();
     let file = format!("/proc/{}/root{}/memory/killer.pid", node.pid, node.dir.display());
     let old = followed(&node, "killer", &file, 0);
     let named = followed(&node, "named", "named.pid", 0);
+
     request(&node, &["reexec"]);
     request(&node, &["reload", "killer"]);
     followed(&node, "killer", &file, old);
     for unit in ["killer", "named"] {
         assert!(node.unit(unit).contains("\"restarts\":0"), "{}", node.read("out"));
     }
-    // The parent reaps this process and keeps running, so PID 1 gets no SIGCHLD.
+
+    // The main process of `named` is reaped by its parent, which keeps running. So PID 1 gets no SIGCHLD.
     kit::kill(named, libc::SIGKILL);
     let named = followed(&node, "named", "named.pid", named);
     request(&node, &["stop", "named", "--wait"]);
     assert!(!kit::lives(named));
+
     node.wait_for("out", "| saved");
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0, "{}", node.read("out"));
@@ -76,6 +82,7 @@ fn limited(limits: &str, keys: &str) -> Node {
     Plan::new("limited").table(&table).started_as(&command).start()
 }
 
+/// Without cgroups, PID 1 marks the processes of a unit by a special value in an otherwise unused resource limit.
 #[test]
 fn another_limit_marks_a_daemon_if_the_first_is_taken() {
     need!(kit::no_namespaces());
@@ -101,6 +108,7 @@ fn a_daemon_that_cannot_be_marked_is_refused() {
 #[test]
 fn no_message_spoils_the_snapshot() {
     need!(kit::no_namespaces());
+    // The unit sends extreme numbers and unusual characters. The re-exec at the end reads them from the snapshot.
     let unit = python(
         "say('MAINPID=1\\nMAINPID=2147483647\\nWATCHDOG_USEC=%d\\nREADY=1\\nRELOADING=1' % (2**64 - 1))\n\
          say('STOPPING=1\\nEXTEND_TIMEOUT_USEC=%d\\nSTATUS=odd\"\\\\\\0\\x7f\\ufeff\\uffff' % (2**64 - 1)); time.sleep(1000)",

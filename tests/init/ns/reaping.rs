@@ -1,6 +1,8 @@
 //! Tests both ways of reaping: by the kernel if it supports that, and by the main loop of PID 1 otherwise.
 //! `CLUSTEROS_REAP=loop` makes all tests of this directory use the loop.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, guest
 
 use std::fs;
@@ -77,6 +79,7 @@ fn the_loop_reaps_a_daemon_without_a_pidfd() {
     let node = Plan::new("reaps-daemon").table(table).started_as("env CLUSTEROS_REAP=loop {}").start();
     node.wait_for("out", "a goes on as process");
     node.signal(libc::SIGUSR2);
+    // The three counts are of re-execs on request, of refused ones, and of those after a fault.
     wait_until("PID 1 went on", SOON, || reexec_counts(&node).0 == 1);
     let open = node.open_files();
     assert!(!open.iter().any(|file| file.contains("pidfd") || file.contains("eventpoll")), "{open:?}");
@@ -158,12 +161,13 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     node.wait_state("a", "up");
     node.wait_state("b", "up");
 
-    let of = |unit: &str| node.unit_pid(unit).expect("a process");
-    let a = of("a");
-    let b = of("b");
+    let pid_of = |unit: &str| node.unit_pid(unit).expect("a process");
+    let a = pid_of("a");
+    let b = pid_of("b");
     let number = kit::inner_pid(a).expect("its number there");
 
-    // Both processes exit while PID 1 is stopped, b first. PID 1 then restarts b, which gets the pid of a.
+    // Both processes exit while PID 1 is stopped, `b` first. `ns_last_pid` is set so that the restart of `b` gets the
+    // old pid of `a`.
     node.pause();
     for unit in [b, a] {
         kit::kill(unit, libc::SIGKILL);
@@ -180,6 +184,7 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     wait_until("both are there again", SOON, || node.read("starts").lines().filter(|line| *line == "a").count() >= 2);
     node.wait_state("a", "up");
     node.wait_state("b", "up");
+    // The two units, and logd.
     wait_until("no other process is there", SOON, || kit::children(node.pid).len() == 3);
 
     node.signal(libc::SIGTERM);

@@ -1,5 +1,7 @@
 //! Tests that PID 1 replaces itself by another program, on request or after a fault, and that no unit is affected.
 //!
+//! In tables and commands, `@` stands for the node's directory.
+//!
 //! Tags: host, loop, guest
 
 use std::fs;
@@ -10,7 +12,8 @@ use kit::need;
 use kit::notify_service;
 use kit::{Node, Plan, SOON, wait_until};
 
-/// The numbers `done`, `refused` and `broken` in the status document.
+/// The numbers of re-execs in the status document: those that were done on request, those that were refused, and those
+/// after a fault.
 pub fn reexec_counts(node: &Node) -> (u64, u64, u64) {
     let head = node.read("run/cluster-os/status.json").lines().next().unwrap_or_default().to_owned();
     let part = head.split("\"renewals\":{").nth(1).unwrap_or_default();
@@ -41,7 +44,7 @@ fn a_reexec_keeps_processes_and_descriptors() {
 
     let pids = |node: &Node| ["sleeper", "speaker", "talker", "logd"].map(|unit| node.unit_pid(unit));
     let before = pids(&node);
-    let had = node.open_files();
+    let open_before = node.open_files();
 
     for number in 1..=3 {
         node.signal(libc::SIGUSR2);
@@ -49,7 +52,7 @@ fn a_reexec_keeps_processes_and_descriptors() {
     }
 
     assert_eq!(pids(&node), before);
-    assert_eq!(node.open_files(), had);
+    assert_eq!(node.open_files(), open_before);
     node.wait_for("out", "clusteros-init: info: went on as version");
 
     kit::kill(before[0].expect("the sleeper"), libc::SIGKILL);
@@ -61,8 +64,8 @@ fn a_reexec_keeps_processes_and_descriptors() {
     assert_eq!(node.end(), 0);
 }
 
-/// The faults that a signal can inject into PID 1, in the order of `pid1/reexec/fault_injection.rs`: the signal's offset from
-/// RTMAX, and the logged cause.
+/// The faults that a signal can inject into PID 1, in the order of `pid1/reexec/fault_injection.rs`. Each row has the
+/// signal's offset from RTMAX, and the logged cause.
 const INJECTED_FAULTS: [(i32, &str); 9] = [
     (0, "a panic"),
     (1, "signal 11"),
@@ -93,7 +96,7 @@ fn every_fault_is_survived() {
             node.wait_state(unit, "up");
         }
         let pids = |node: &Node| units.map(|unit| node.unit_pid(unit));
-        let had = node.open_files();
+        let open_before = node.open_files();
 
         for (number, (drill, cause)) in (1..).zip(drills) {
             let before = pids(&node);
@@ -104,12 +107,12 @@ fn every_fault_is_survived() {
             kit::kill(before[0].expect("the sleeper"), libc::SIGKILL);
             wait_until("it starts again", SOON, || node.unit_pid("sleeper").is_some_and(|pid| Some(pid) != before[0]));
             node.wait_state("sleeper", "up");
-            wait_until("it has what it had", SOON, || node.open_files() == had);
+            wait_until("it has what it had", SOON, || node.open_files() == open_before);
         }
 
-        let spoken = |node: &Node| node.read("out").matches("talker  | line").count();
-        let before = spoken(&node);
-        wait_until("lines go on", SOON, || spoken(&node) > before);
+        let talker_lines = |node: &Node| node.read("out").matches("talker  | line").count();
+        let before = talker_lines(&node);
+        wait_until("lines go on", SOON, || talker_lines(&node) > before);
 
         node.signal(libc::SIGTERM);
         assert_eq!(node.end(), 0);
@@ -139,17 +142,17 @@ fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
     node.wait_for("out", "unable to go on: it has broken too often within 5 minutes, the last time by signal 11; keeping the children and reaping, no unit is started again");
 
     // New orphans appear all the time, so the test waits for a moment without a zombie.
-    let spoken = || node.read("spoken").len();
-    let before = spoken();
-    wait_until("the talker goes on", SOON, || spoken() > before + 20);
+    let bytes_written = || node.read("spoken").len();
+    let before = bytes_written();
+    wait_until("the talker goes on", SOON, || bytes_written() > before + 20);
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     assert!(kit::lives(sleeper));
 
     // Nothing reads the units' lines any more. A unit that writes must not die of SIGPIPE.
     kit::kill(logd, libc::SIGKILL);
     wait_until("logd is gone", SOON, || !kit::lives(logd));
-    let before = spoken();
-    wait_until("the talker goes on", SOON, || spoken() > before + 20);
+    let before = bytes_written();
+    wait_until("the talker goes on", SOON, || bytes_written() > before + 20);
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 70);
@@ -176,7 +179,8 @@ fn a_wrapped_command_outlives_every_fault() {
             wait_until("it went on", SOON, || node.read("out").matches("it had broken").count() == number);
             assert!(node.read("out").contains(&format!("it had broken ({cause})")), "{}", node.read("out"));
             assert_eq!(kit::children(node.pid), command);
-            // PID 1 still forwards the same signals, and does not forward those that it handles itself.
+            // After the fault, PID 1 still forwards signals to the command. It does not forward the signals that inject
+            // faults.
             node.signal(if number == 2 { libc::SIGHUP } else { libc::SIGUSR1 });
             wait_until("it is passed on", SOON, || node.read("got").lines().count() == 1 + number);
         }
@@ -214,7 +218,7 @@ fn a_fault_ends_neither_a_pause_nor_a_shutdown() {
     pause.signal(libc::SIGTERM);
     assert_eq!(pause.end(), 0);
 
-    // The next program kills the command at the time that the first one has set.
+    // After a fault, the new PID 1 still kills the command at the deadline that the old one has set.
     let deaf = "trap 'echo told >>@/got' TERM; echo up >>@/got; while :; do sleep 0.02; done";
     let mut node = Plan::new("killed").arguments(&["--drill", "-c", "--kill-after=5s", "sh", "-c", deaf]).start();
     node.wait_for("got", "up");
@@ -223,7 +227,7 @@ fn a_fault_ends_neither_a_pause_nor_a_shutdown() {
     crash(&node);
     assert_eq!(node.end(), 137);
 
-    // It knows the status of a command whose orphan still runs.
+    // After a fault, PID 1 still knows the exit status of a command whose orphan is still running.
     let orphan = "trap 'echo told >>@/got' TERM; echo up >>@/got; until [ -e @/end ]; do sleep 0.02; done";
     let call = "(setsid sh -c \"$0\" &); until [ -s @/got ]; do sleep 0.02; done; exit 3";
     let mut node = Plan::new("status").arguments(&["--drill", "--kill-after=1m", "sh", "-c", call, orphan]).start();
@@ -271,8 +275,8 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     let path = directory.join("clusteros-init");
     // Only the debug build has its version as one string that can be patched.
     let good = fs::read(kit::INIT).expect("the program");
-    // Like an init without upgrades, logd refuses the option of the trial run.
-    let deaf = fs::read(directory.join("logd")).expect("a program");
+    // logd stands in for an init that does not support upgrades: it refuses the option of the trial run.
+    let unsupporting = fs::read(directory.join("logd")).expect("a program");
     let older = concat!("clusteros-init ", env!("CARGO_PKG_VERSION"));
     let newer = "clusteros-init 9.9.9";
 
@@ -283,12 +287,13 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     }
     let pids = |node: &Node| units.map(|unit| node.unit_pid(unit));
     let before = pids(&node);
-    let had = node.open_files();
+    let open_before = node.open_files();
 
+    // Each row: the file that replaces the program, if any, and the logged cause of the refusal.
     for (number, (program, cause)) in (1..).zip([
         (Some(&b"#!/bin/sh\nexit 0\n"[..]), "it does not know what it was asked: it exited with status 0"),
         (Some(&b"nothing that runs"[..]), "it could not be run: exec format error"),
-        (Some(&deaf[..]), "it does not know what it was asked: it exited with status 64"),
+        (Some(&unsupporting[..]), "it does not know what it was asked: it exited with status 64"),
         (None, "it could not be run: no such file or directory"),
     ]) {
         replace_program(&path, program);
@@ -305,7 +310,7 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     assert!(node.read("run/cluster-os/status.json").contains(newer));
     assert!(node.read("run/cluster-os/status.json").contains("\"refusal\":null,\"broken\":0"));
     assert_eq!(pids(&node), before);
-    assert_eq!(node.open_files(), had);
+    assert_eq!(node.open_files(), open_before);
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
@@ -319,15 +324,17 @@ fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
     for unit in ["sleeper", "speaker", "talker", "logd"] {
         node.wait_state(unit, "up");
     }
-    let had = node.open_files();
+    let open_before = node.open_files();
 
-    // PID 1 crashes after it has forked a process, after a process has exited, and before it saves a snapshot.
+    // The three drills make PID 1 crash after its next fork, after the next exit of a process, and before its next
+    // snapshot.
     for (number, drill) in (1..).zip([9, 10, 11]) {
         let before = node.unit_pid("sleeper").expect("its pid");
         node.signal(RTMAX - drill);
         // The signal must be delivered before the child exits, since PID 1 may be about to reap.
         let pending = || u64::from_str_radix(&node.fact("ShdPnd"), 16).expect("signals");
-        wait_until("it was told to break", SOON, || pending() & 1 << (RTMAX - drill - 1) == 0);
+        let drill_bit: u64 = 1 << (RTMAX - drill - 1);
+        wait_until("it was told to break", SOON, || pending() & drill_bit == 0);
 
         kit::kill(before, libc::SIGKILL);
 
@@ -337,7 +344,7 @@ fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
         let sleepers = || kit::children(node.pid).into_iter().filter(|pid| kit::fact(*pid, "Name") == "sleep").count();
         wait_until("there is one of it", SOON, || sleepers() == 1 && kit::zombies(node.pid) == 0);
         assert!(node.unit("sleeper").contains(&format!("\"restarts\":{number}")), "{}", node.unit("sleeper"));
-        wait_until("nothing else is open", SOON, || node.open_files() == had);
+        wait_until("nothing else is open", SOON, || node.open_files() == open_before);
     }
 
     node.signal(libc::SIGTERM);
@@ -358,12 +365,13 @@ fn a_fault_right_after_an_exit_is_survived() {
         wait_until("it runs", SOON, || node.unit_pid(unit).is_some_and(|pid| kit::fact(pid, "Name") == "sh"));
         let pid = node.unit_pid(unit).expect("its pid");
         // The readiness pipe of the unit, if it has one. Both the unit and PID 1 have an end of it.
-        let line = fs::read_link(format!("/proc/{pid}/fd/5")).map(|to| to.display().to_string()).unwrap_or_default();
+        let readiness_pipe =
+            fs::read_link(format!("/proc/{pid}/fd/5")).map(|to| to.display().to_string()).unwrap_or_default();
 
         fs::write(node.dir.join("go"), "").expect("written");
         match unit {
             "job" => node.wait_state(unit, "done"),
-            _ => wait_until("its pipe is closed", SOON, || !node.open_files().contains(&line)),
+            _ => wait_until("its pipe is closed", SOON, || !node.open_files().contains(&readiness_pipe)),
         }
 
         node.signal(RTMAX - 1);
@@ -402,9 +410,9 @@ fn what_a_reload_left_behind_is_not_forgotten() {
     node.signal(libc::SIGUSR2);
 
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
-    let stops = kit::lives(deaf) && node.unit("deaf").contains("\"state\":\"stopping\"");
+    let is_stopping = kit::lives(deaf) && node.unit("deaf").contains("\"state\":\"stopping\"");
     // On a busy host its stop timeout may be over by now.
-    assert!(stops || began.elapsed() >= Duration::from_secs(3), "{}", node.unit("deaf"));
+    assert!(is_stopping || began.elapsed() >= Duration::from_secs(3), "{}", node.unit("deaf"));
     wait_until("it is killed in its time", SOON, || !kit::lives(deaf) && node.unit("deaf").is_empty());
 
     node.signal(libc::SIGTERM);

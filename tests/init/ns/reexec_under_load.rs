@@ -75,11 +75,13 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     node.wait_state("absent", "backoff");
 
     let pids = |node: &Node| lasting.map(|unit| node.unit_pid(unit));
-    // While `crasher` or `dier` starts, PID 1 has an exec pipe open. The smallest sample of several starts has none.
+    // The test records the open files of PID 1. While `crasher` or `dier` starts, PID 1 also has an exec pipe open. So
+    // the test takes the smallest of many samples, over several starts.
     let starts = || ["crasher", "dier"].map(|unit| unit_field(&node, unit, "restarts"));
     let first = starts();
     let mut had = node.open_files();
-    // A preemption between PID 1's readings of its two clocks makes the times of that document too early.
+    // A status document has times that are too early if PID 1 was preempted between reading its two clocks. So the test
+    // takes the latest of several values.
     let mut wall_until = unit_field(&node, "absent", "until");
     wait_until("both have started twice more", SOON, || {
         wall_until = wall_until.max(unit_field(&node, "absent", "until"));
@@ -97,11 +99,12 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         let sent = Instant::now();
         node.signal(libc::SIGUSR2);
         for unit in 0..4 {
-            // A start request for a running unit changes nothing, but is counted.
+            // A start request for a running unit changes nothing, but PID 1 counts it.
             let wish = number(Request { unit: UnitId(unit), wish: Operation::Start }, 1);
             assert!(queue(node.pid, SIGNAL, wish).is_ok());
             asked += 1;
         }
+        // The three counts are of re-execs on request, of refused ones, and of those after a fault.
         wait_until("it went on", SOON, || reexec_counts(&node).0 == time);
         slowest = slowest.max(sent.elapsed());
         let now = unit_field(&node, "crasher", "restarts");
@@ -144,12 +147,13 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     assert!(one > 1_000, "{one} lines");
     assert!(two > 1_000, "{two} lines");
 
-    let own = node.read("log/cluster-os/init.log");
+    let init_log = node.read("log/cluster-os/init.log");
+    // The duration of a re-exec in milliseconds, from its log line.
     let span = |line: &str| {
         let text = line.split("went on as version").nth(1)?.split("after ").nth(1)?;
         text.strip_suffix(" ms")?.parse::<u64>().ok()
     };
-    let spans: Vec<u64> = own.lines().filter_map(span).collect();
+    let spans: Vec<u64> = init_log.lines().filter_map(span).collect();
     eprintln!(
         "{REEXEC_COUNT} renewals in {took:.1?}: {:.1?} each with its trial, the slowest {slowest:.1?}; from exec to the next turn \
          {:.1} ms; {asked} requests taken, {one} + {two} lines, each there once and whole, {restarts} restarts of a crasher",

@@ -1,5 +1,7 @@
 //! Tests reloads of the unit table in a real PID 1.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, guest-slow
 
 use std::fs;
@@ -15,7 +17,7 @@ fn status_field(node: &Node, name: &str) -> String {
     rest.split([',', '}', '\n']).next().unwrap_or_default().to_owned()
 }
 
-/// The same as a number; 0 if it is not one.
+/// Like `status_field`, as a number; 0 if the value is not a number.
 fn number(node: &Node, name: &str) -> u64 {
     status_field(node, name).parse().unwrap_or(0)
 }
@@ -100,6 +102,7 @@ fn a_reload_applies_only_the_differences() {
     node.wait_state("c", "up");
     node.wait_for("starts", "new");
     assert_eq!(node.read("starts").matches("new").count(), 1);
+
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
@@ -166,12 +169,13 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
     node.wait_state("logd", "up");
     let pid = node.unit_pid("speaker");
 
-    let whole = std::env::var("NEED").as_deref() == Ok("all");
-    let turns = if whole { 1000 } else { 200 };
+    let is_full_run = std::env::var("NEED").as_deref() == Ok("all");
+    let turns = if is_full_run { 1000 } else { 200 };
     for turn in 1..=4 {
         reload(&node, &table(turn));
     }
-    let settled = |node: &Node| {
+    // Waits until the added units are gone, and returns the number of descriptors of PID 1.
+    let settled_descriptors = |node: &Node| {
         wait_until("only the speaker is left", SOON, || names(node) == ["speaker", "logd"]);
         node.wait_state("logd", "up");
         // PID 1 releases the last resources of a removed unit at the next reload.
@@ -180,12 +184,12 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
         node.open_files().len()
     };
 
-    let before = settled(&node);
+    let before = settled_descriptors(&node);
     for turn in 1..=turns {
         reload(&node, &table(turn));
     }
 
-    let after = settled(&node);
+    let after = settled_descriptors(&node);
     assert_eq!(after, before, "descriptors");
     assert_eq!(node.unit_pid("speaker"), pid);
 
@@ -226,6 +230,7 @@ fn requests_and_crashes_meanwhile_are_not_lost() {
         // This number is not a valid request for any table.
         clusteros_init::sys::signal::queue(node.pid, SIGNAL, turn.cast_signed()).expect("queued");
         let ended = u64::from(turn);
+        // Two HUPs may be merged into one reload, so the test waits for at most 90 reloads.
         wait_until("it goes on", SOON, || number(&node, "ended") >= ended.min(90));
     }
 
@@ -290,6 +295,7 @@ fn initctl_plans_and_performs_a_reload() {
     let pid = node.pid.to_string();
     let ask = |arguments: &[&str]| crate::initctl_status::initctl(&[arguments, &["--pid", &pid]].concat());
     let quiet = |code, out: &str| (Some(code), out.to_owned(), String::new());
+
     assert_eq!(ask(&["reload", "--plan"]), quiet(0, "nothing changes\n"));
     assert_eq!(ask(&["reload"]), quiet(0, "nothing changes\n"));
     assert_eq!(number(&node, "generation"), 2);
@@ -328,6 +334,7 @@ c     removed           removed from the table
     let error_message = |root: &str| {
         format!("{root}{dir}/units.toml:3:1: unable to read unit a: unknown key \"reday\"; did you mean \"ready\"?\n")
     };
+    // With `--plan`, initctl reads the table itself, so the path in the error begins with the node's root.
     let failed =
         |root: &str, text: &str| (Some(78), String::new(), format!("{}initctl: error: {text}\n", error_message(root)));
     let root = format!("/proc/{pid}/root");
@@ -339,6 +346,7 @@ c     removed           removed from the table
     let (_, out, _) = ask(&["status"]);
     assert!(out.replace("\n  ", " ").contains("the last reload of the unit table was refused"), "{out}");
     assert_eq!(number(&node, "generation"), 3);
+
     // A request for an older generation of the table.
     let stop = clusteros_init::unit::Request {
         unit: clusteros_init::unit::UnitId(0),
@@ -364,7 +372,7 @@ fn hup_is_for_the_unit_that_asks_for_it() {
     node.wait_for("out", "pid 0 user 0 sends HUP: it is passed on to web; `initctl reload` reads the unit table again");
     assert_eq!((number(&node, "generation"), number(&node, "ended")), (1, 0));
 
-    // The same signal as from `initctl reload`.
+    // `initctl reload` sends HUP with a special value, which PID 1 does not forward.
     let sent =
         clusteros_init::sys::signal::queue(node.pid, libc::SIGHUP, clusteros_init::control::signal::FORCE_RELOAD);
     assert!(sent.is_ok(), "{sent:?}");

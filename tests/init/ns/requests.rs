@@ -1,5 +1,7 @@
 //! Tests requests to PID 1: queued signals with a number as their value.
 //!
+//! In tables and commands, `@` stands for the node's directory.
+//!
 //! Tags: host, guest-slow
 
 use clusteros_init::control::request::{SIGNAL, number};
@@ -52,8 +54,8 @@ fn a_thousand_requests_at_once_lose_none() {
         });
     }
 
-    // The last request for the unit at `index` has the number 990 + `index`. Of four requests in a
-    // row, the third is a stop.
+    // The last request for the unit at `index` is request number 990 + `index`. The operations repeat in a cycle of
+    // four, in which the third is a stop.
     for (index, unit) in ('a'..='j').enumerate() {
         let state = if (990 + index) % 4 == 2 { "off" } else { "up" };
         node.wait_state(&unit.to_string(), state);
@@ -71,14 +73,17 @@ fn what_is_no_request_of_this_table_is_refused() {
     node.wait_state("logd", "up");
     let before = (node.unit_pid("a"), node.unit_pid("b"));
 
+    // A request for another generation of the table.
     queue_request(&node, 0, Operation::Stop, 2);
     wait_counts(&node, 0, 1);
     node.wait_for("out", "unable to take a request from pid 0 user 0: it was made for another unit table; nothing was changed, ask again");
 
+    // A request for a unit that does not exist.
     queue_request(&node, 3, Operation::Stop, 1);
     wait_counts(&node, 0, 2);
     assert!(node.read("run/cluster-os/status.json").contains("there is no unit number 3; nothing was changed"));
 
+    // A signal without a value, and values that are not requests.
     node.signal(SIGNAL);
     wait_counts(&node, 0, 3);
     for stray in [0, 1, -1, 0x1234_5678] {

@@ -1,5 +1,7 @@
 //! Tests restarts, readiness, watchdogs, and the keys that decide when PID 1 gives up on a unit.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, guest-slow
 
 use std::time::Duration;
@@ -41,6 +43,7 @@ fn giving_up_leaves_the_others_alone() {
 #[test]
 fn giving_up_ends_the_container_with_the_status_of_the_unit() {
     need!(kit::no_namespaces());
+    // Each row: the unit's script, the arguments of PID 1, the action after giving up, and the exit status of PID 1.
     for (what, arguments, then, status) in [
         ("exit 9", &[][..], "shutdown", 9),
         ("kill -SEGV $$", &[], "reboot", 139),
@@ -67,6 +70,7 @@ fn a_service_that_does_not_answer_any_more_is_started_again() {
 
     // The probes continue after an upgrade.
     node.signal(libc::SIGUSR2);
+    // The three counts are of re-execs on request, of refused ones, and of those after a fault.
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
     assert!(node.unit("web").contains("\"failed_probes\":0"), "{}", node.unit("web"));
 
@@ -74,9 +78,9 @@ fn a_service_that_does_not_answer_any_more_is_started_again() {
     std::fs::write(node.dir.join("ill"), "").expect("a file");
     node.wait_for("out", "unable to keep up web: its health probe has failed 3 times in a row; stopping it");
     std::fs::remove_file(node.dir.join("ill")).expect("the file");
-    let answers =
+    let is_new_and_healthy =
         |web: &str| web.contains("\"failed_probes\":0") && web.contains("\"up\"") && node.pid_in(web) != first;
-    wait_until("another process answers", SOON, || answers(&node.unit("web")));
+    wait_until("another process answers", SOON, || is_new_and_healthy(&node.unit("web")));
 
     // A probe that cannot be executed does not cause a restart of its service.
     let blind = || node.unit("blind");
@@ -186,6 +190,7 @@ fn the_watchdog_ends_silent_units_alone() {
 
     node.wait_for("out", "unable to keep up asks: it asked for its end (WATCHDOG=trigger); ending it with SIGABRT");
 
+    // `WATCHDOG_PID` is the pid of the unit's main process, and `WATCHDOG_USEC` is one hour.
     node.wait_for("told", "3600000000");
     let recorded = node.read("told");
     let fields: Vec<&str> = recorded.split_whitespace().collect();
@@ -194,10 +199,11 @@ fn the_watchdog_ends_silent_units_alone() {
     node.wait_for("env", "PATH=");
     assert!(!node.read("env").contains("WATCHDOG"), "{}", node.read("env"));
 
-    // Waits longer than the watchdog interval. The unit may be ended only if a busy host has really kept it silent.
+    // Waits longer than the watchdog interval of `lives`. PID 1 may kill that unit only if a busy host has really kept
+    // it from sending.
     if kit::within(Duration::from_millis(2500), || node.read("out").contains("unable to keep up lives")) {
-        let spoke = node.dir.join("lives").metadata().and_then(|trace| trace.modified()).ok();
-        let was_silent = spoke.is_none_or(|spoke| spoke.elapsed().is_ok_and(|silence| silence.as_secs() >= 1));
+        let last_message = node.dir.join("lives").metadata().and_then(|trace| trace.modified()).ok();
+        let was_silent = last_message.is_none_or(|time| time.elapsed().is_ok_and(|silence| silence.as_secs() >= 1));
         assert!(was_silent, "{}", node.read("out"));
     } else {
         assert!(node.unit("lives").contains("\"restarts\":0"), "{}", node.unit("lives"));
@@ -207,17 +213,17 @@ fn the_watchdog_ends_silent_units_alone() {
 #[test]
 fn a_newline_on_a_descriptor_is_readiness() {
     need!(kit::no_namespaces());
-    let fd = |number: u8, what: &str| {
+    let unit_keys = |number: u8, what: &str| {
         format!("exec = [\"bash\", \"-c\", \"{what}\"]\nready = \"fd:{number}\"\nbackoff = \"1h\"\n")
     };
     let waits = "until [ -e @/go ]; do sleep 0.02; done; echo >&3; echo more >&3; exec sleep 1000";
     let table = format!(
         "[unit.low]\n{}[unit.high]\n{}[unit.every]\n{}[unit.closes]\n{}[unit.loud]\n{}[unit.bare]\nexec = [\"sh\", \"-c\", \"ls /proc/self/fd > @/bare; exec sleep 1000\"]\n",
-        fd(3, &format!("trap '' PIPE; {waits}")),
-        fd(255, "echo >&255; exec sleep 1000"),
-        fd(77, "echo some text >&77; exec sleep 1000"),
-        fd(5, "exec 5>&-; exec sleep 1000"),
-        fd(4, "head -c 100000 /dev/zero >&4; exec sleep 1000"),
+        unit_keys(3, &format!("trap '' PIPE; {waits}")),
+        unit_keys(255, "echo >&255; exec sleep 1000"),
+        unit_keys(77, "echo some text >&77; exec sleep 1000"),
+        unit_keys(5, "exec 5>&-; exec sleep 1000"),
+        unit_keys(4, "head -c 100000 /dev/zero >&4; exec sleep 1000"),
     );
 
     let node = Plan::new("fd").table(&table).start();
@@ -357,14 +363,16 @@ fn a_pause_of_pid_1_trips_no_watchdog() {
         is_waiting
     });
 
-    // Their last message ends the watchdog, which a busy host could otherwise trip after the pause.
+    // The `.hush` file makes each unit send a last message, which turns its watchdog off. Otherwise a busy host could
+    // trip the watchdog after the pause.
     for name in names {
         std::fs::write(node.dir.join(format!("{name}.hush")), "").expect("a file");
     }
     kit::within(Duration::from_millis(1500), || false);
     let is_ended = |name: &str| node.read("out").contains(&format!("unable to keep up {name}"));
     wait_until("all are hushed", SOON, || names.iter().all(|name| node.read(name) == "hushed" || is_ended(name)));
-    // Such a host may also have tripped one before the pause.
+    // A busy host may also have tripped a watchdog before the pause. So the test only checks that no further unit is
+    // killed.
     let before = names.map(is_ended);
 
     node.resume();

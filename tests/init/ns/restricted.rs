@@ -1,6 +1,8 @@
 //! Tests restricted environments: without root, capabilities, writable directories or `/proc`, not as PID 1, and in a
 //! user namespace. Everything that is possible must work, and each missing feature must be logged once.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, guest-slow
 
 use std::path::PathBuf;
@@ -87,17 +89,20 @@ fn count_in_output(node: &kit::Node, text: &str) -> usize {
     node.read("out").matches(text).count()
 }
 
-/// Starts a node with a restriction, kills a unit, and shuts the node down. Only the errors in `errors` may be logged.
+/// Starts a node with a restriction, kills a unit, and shuts the node down. Each error in `errors` must be logged once,
+/// and no other error.
 fn run_restricted(name: &str, launcher: &str, errors: &[&str], pid_1: bool) {
     let directory = programs(name);
     // Another user may not have access to the node's own directory.
     let units = directory.join("units.toml").display().to_string();
     std::fs::write(&units, table(&directory)).expect("the table");
-    let plan = Plan::new(name).program(&directory.join("clusteros-init"));
-    let plan = plan.arguments(&["--units", &units]).started_as(launcher);
+    let plan =
+        Plan::new(name).program(&directory.join("clusteros-init")).arguments(&["--units", &units]).started_as(launcher);
     let mut node = if pid_1 { plan.start() } else { plan.not_pid_1().start() };
+
     node.wait_for("out", "plain is up");
     node.wait_for("out", "line\n");
+
     let mut plain = None;
     wait_until("it runs", SOON, || {
         plain = kit::children(node.pid).into_iter().find(|pid| kit::fact(*pid, "Name") == "sleep");
@@ -105,10 +110,12 @@ fn run_restricted(name: &str, launcher: &str, errors: &[&str], pid_1: bool) {
     });
     kit::kill(plain.expect("it runs"), libc::SIGKILL);
     wait_until("what was killed is up again", SOON, || count_in_output(&node, "plain is up") == 2);
+
     node.signal(libc::SIGUSR1);
     node.wait_for("out", "4 of 4 units up");
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0, "{name}: {}", node.read("out"));
+
     let out = node.read("out");
     for error in errors {
         assert_eq!(out.matches(&format!("unable to {error}")).count(), 1, "{name}: {error}\n{out}");

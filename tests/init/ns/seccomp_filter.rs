@@ -1,8 +1,13 @@
-//! Starts a node whose system calls are partly refused: clone3, as by the seccomp rules of Docker before 20.10.10,
-//! chmod, as on a file system such as CIFS, or a signal by pidfd, as Linux before 6.9 refuses one to a process group.
-//! The name of an older kernel hides all calls that came after it. `quicker` stands for calls that have a plain
-//! equivalent, and `clone` for all that create a process.
-//! This test program installs the filter and then becomes the init.
+//! Starts a node for which a seccomp filter refuses some system calls. This test program installs the filter, and then
+//! executes the init. A name selects the calls:
+//!
+//! - `clone3`: as the seccomp rules of Docker before 20.10.10 do
+//! - `clone`: all calls that create a process
+//! - `quicker`: faster calls for which a plain equivalent exists
+//! - `execveat`: that call alone
+//! - `pidfd_send_signal`: as Linux before 6.9 does for a signal to a process group
+//! - `chmod`: as a file system such as CIFS does
+//! - a version of Linux: all calls that were added after it
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;

@@ -60,7 +60,8 @@ struct Fixture {
 impl Fixture {
     /// Starts a node in this mode with as many receivers as it can have.
     fn new(mode: Mode) -> Fixture {
-        // HUP is left out: forwarded to a unit, it would no longer reload the table.
+        // The unit asks for every signal that can be forwarded, except HUP: a forwarded HUP would no longer reload the
+        // table. libc reserves 32 and 33.
         let forward: Vec<String> = (2..=31)
             .chain(34..=64)
             .filter(|number| !clusteros_init::unit::signal::NEVER_FORWARDED.contains(number))
@@ -68,6 +69,7 @@ impl Fixture {
             .collect();
         let table = format!("[unit.ear]\nexec = [{RECEIVER}]\nforward = [{}]\n", forward.join(", "));
         let plan = Plan::new("signals");
+        // `wanted` is the number of receivers: the command, the unit `ear`, or both.
         let (plan, wanted) = match mode {
             Mode::Command => (plan.started_as("env --block-signal {}").arguments(&["-v", "-v", "sleep", "1000"]), 1),
             Mode::Pause => (plan.arguments(&["-v", "-P"]), 0),
@@ -77,6 +79,7 @@ impl Fixture {
             Mode::Appliance => (plan.table(&table).arguments(&["--mode", "appliance"]), 1),
         };
         let node = plan.start();
+        // PID 1 has blocked all signals, and sleeps.
         wait_until("it reads signals", SOON, || {
             node.fact("SigBlk").starts_with('f') && node.fact("State").starts_with('S')
         });
@@ -108,9 +111,9 @@ impl Fixture {
 
     /// The number of receivers in which `signal` is pending.
     fn count_pending(&self, signal: i32) -> usize {
-        let has =
+        let is_pending =
             |pid: &&i32| u64::from_str_radix(&kit::fact(**pid, "ShdPnd"), 16).unwrap_or(0) & (1 << (signal - 1)) != 0;
-        self.receivers.iter().filter(has).count()
+        self.receivers.iter().filter(is_pending).count()
     }
 
     /// Waits until `text` is in the node's output, after the first `from` bytes.
@@ -135,6 +138,7 @@ fn with_a_table_every_signal_does_what_the_golden_table_says() {
     check_modes([Mode::Container, Mode::Appliance]);
 }
 
+/// Sends each signal to a node in each of these modes, and checks the effect that the golden table names.
 fn check_modes(modes: [Mode; 2]) {
     let (rows, notes) = golden();
     let mut tried = 0;
@@ -146,10 +150,11 @@ fn check_modes(modes: [Mode; 2]) {
             let signal = row.number;
             let meaning = row.meanings[column].as_str();
             let what = format!("{signal} {} in mode {mode:?} is {meaning}", row.name);
+            // A meaning is a word, optionally followed by a goal or the number of a note in parentheses.
             let (word, inside) = meaning.split_once('(').unwrap_or((meaning, ""));
             let inside = inside.trim_end_matches(')');
             let note = inside.parse::<usize>().ok().map(|number| notes[number - 1].as_str());
-            let out = fixture.node.read("out").len();
+            let output_len = fixture.node.read("out").len();
             match word {
                 // From outside the namespace KILL kills any process and STOP stops it. PID 1 has no influence on that.
                 "kernel" => continue,
@@ -165,16 +170,18 @@ fn check_modes(modes: [Mode; 2]) {
                     assert_eq!(short.node.end(), status, "{what}\n{}", short.node.read("out"));
                     continue;
                 }
-                // libc lets no program block these two, and they end a receiver unless it has inherited SIG_IGN. So
-                // they get a node of their own, whose log is checked. No unit can ask for them.
+                // libc lets no program block signals 32 and 33, and they kill a receiver unless it has inherited
+                // SIG_IGN. So each is sent to a separate node, whose log is checked. No unit can list them in
+                // `forward`.
                 "Forward" if [32, 33].contains(&signal) && mode != Mode::Appliance => {
-                    let own = Fixture::new(mode);
-                    own.node.signal(signal);
-                    own.wait_for_output(0, &format!("passing signal {signal} on to pid "));
+                    let separate = Fixture::new(mode);
+                    separate.node.signal(signal);
+                    separate.wait_for_output(0, &format!("passing signal {signal} on to pid "));
                     continue;
                 }
                 _ => fixture.node.signal(signal),
             }
+
             match word {
                 "Forward" if [32, 33].contains(&signal) => {}
                 "Forward" => {
@@ -186,16 +193,18 @@ fn check_modes(modes: [Mode; 2]) {
                 "Ignore" => {
                     let name = if row.name == "-" { format!("signal {signal}") } else { row.name.clone() };
                     let reason = note.unwrap_or_default();
-                    fixture.wait_for_output(out, &format!("{name} from pid 0 user 0 is ignored: {reason}"));
+                    fixture.wait_for_output(output_len, &format!("{name} from pid 0 user 0 is ignored: {reason}"));
                 }
-                "NotYet" => fixture.wait_for_output(out, &format!("unable to {}", note.unwrap_or_default())),
-                "Status" => fixture.wait_for_output(out, "units up"),
-                "Request" => fixture.wait_for_output(out, "unable to take a request from pid 0 user 0"),
+                "NotYet" => fixture.wait_for_output(output_len, &format!("unable to {}", note.unwrap_or_default())),
+                "Status" => fixture.wait_for_output(output_len, "units up"),
+                "Request" => fixture.wait_for_output(output_len, "unable to take a request from pid 0 user 0"),
                 // For any other meaning PID 1 must log a line and keep running.
-                _ => fixture.wait_for_output(out, "\n"),
+                _ => fixture.wait_for_output(output_len, "\n"),
             }
             assert_eq!(fixture.node.over(), None, "{what}\n{}", fixture.node.read("out"));
         }
+
+        // No other signal may have been forwarded.
         for row in rows.iter().filter(|row| row.meanings[column] != "Forward") {
             assert_eq!(fixture.count_pending(row.number), 0, "{} was passed on in mode {mode:?}", row.name);
         }

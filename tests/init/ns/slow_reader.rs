@@ -16,7 +16,7 @@ fn read_slowly(mut output: PipeReader) {
 fn only_a_probe_that_can_write_times_out() {
     need!(kit::no_namespaces());
     let flood = "exec = [\"yes\", \"a line of an ordinary length, which is written again and again\"]";
-    // It prints more than a pipe holds, so it cannot end between two reads.
+    // The probe prints more than a pipe holds, so it blocks until logd reads again.
     let prints = "probe = [\"seq\", \"100000\"], every = \"2s\", timeout = \"500ms\"";
     let table = format!(
         "[unit.healthy]\n{flood}\nhealth = {{ {prints}, fails = 1 }}\n\

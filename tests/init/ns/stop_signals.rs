@@ -1,17 +1,21 @@
 //! Tests that one stop is one signal for each process, and that a refused signal is logged.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, command, guest-slow, emulated
 
 use kit::need;
 use kit::{Node, Plan};
 
-/// `sh @/server NAME` adds its stop signals to the file NAME, and exits once the file `end` exists.
+/// The script of a server. `sh @/script NAME` appends the stop signals that it gets to the file NAME, and exits once
+/// the file `end` exists.
 const SERVER: &str = "for signal in HUP INT QUIT TERM; do trap \"echo $signal >>@/$1\" $signal; done
     echo up >@/$1.up
     until [ -e @/end ]; do sleep 0.02; done";
 
-/// Starts a shell that runs `script`, and a daemon in a session of its own. The shell exits at a signal, but only after
-/// the server has recorded one: the kernel would merge two that are pending at once.
+/// Starts a node whose command is a shell. The shell starts a daemon in a new session, and then runs `script`. At a
+/// signal, the shell exits only after the server has recorded that signal. Otherwise a second, equal signal could be
+/// pending at the same time, and the kernel would merge the two.
 #[track_caller]
 fn start(plan: Plan, options: &[&str], script: &str) -> Node {
     let shell = format!(
@@ -28,7 +32,7 @@ fn start(plan: Plan, options: &[&str], script: &str) -> Node {
     node
 }
 
-/// A server in the shell's process group. A background job would ignore INT and QUIT.
+/// Starts a server in the shell's process group. Without `--default-signal`, a background job ignores INT and QUIT.
 const IN_THE_GROUP: &str = "env --default-signal sh @/script server &";
 
 /// Lets all processes exit once PID 1 has signalled the orphans.
@@ -44,6 +48,7 @@ fn end_after_the_sweep(node: &mut Node) {
 #[test]
 fn a_server_behind_a_shell_gets_only_the_stop_signal() {
     need!(kit::no_namespaces());
+    // Each row: the options of PID 1, the signal that the test sends, and the signals that the server records.
     for (options, sent, expected) in [
         (&[][..], libc::SIGTERM, "TERM\n"),
         (&[], libc::SIGQUIT, "QUIT\n"),
@@ -78,6 +83,7 @@ fn the_server_of_a_command_beside_a_table_gets_one_signal() {
 #[test]
 fn members_that_the_stop_signal_has_missed_get_term() {
     need!(kit::no_namespaces());
+    // `deaf` ignores INT, as a background job does. `late` starts only after the INT was sent.
     let script = format!(
         "{IN_THE_GROUP}
          sh @/script deaf &

@@ -1,5 +1,7 @@
 //! Tests the supervision of units: order, readiness, main processes, restarts, and the status document.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, guest-slow
 
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +16,8 @@ use kit::{EVENTUALLY, Plan, SOON, wait_until};
 #[test]
 fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
     need!(kit::no_namespaces());
-    // Units without their own cgroup: a process belongs to the unit if it is in its process group.
+    // The units have no cgroups here, so a process belongs to a unit if it is in the unit's process group. In each unit
+    // a child of the main process notifies. In `left` that child has left the group.
     let unit = |name: &str, start: &str, from: &str| {
         let exec = notify_service::exec().replacen(
             '[',
@@ -155,7 +158,8 @@ fn a_daemon_is_followed_by_its_pid_file() {
         + "user = 3333\ngroup = 3333\n"
         + &unit("fails", "[\"sh\", \"-c\", \"exit 3\"]")
         + &unit("missing", "[\"no-such-program\"]")
-        // The pid of another unit's process is rejected. The file contains the stale pid 1 until that unit starts.
+        // `foreign` copies the pid of `daemon` into its own pid file, which PID 1 must reject. Until `daemon` has
+        // started, its file has the stale pid 1.
         + &unit("foreign", "[\"sh\", \"-c\", \"until pid=$(grep -svx 1 @/daemon.pid); do sleep 0.02; done; echo $pid > @/foreign.pid\"]");
     let prepared = "sh -c 'chmod 777 @/.; echo 1 > @/daemon.pid; chmod 666 @/daemon.pid; exec \"$@\"' sh {}";
 
@@ -220,7 +224,8 @@ fn a_daemon_with_a_pid_file_is_ready_by_probe_or_descriptor() {
 #[test]
 fn a_stop_ends_a_daemon_that_is_still_starting() {
     need!(kit::no_namespaces());
-    // Two cases: the program is in the foreground and has not written its pid, or it starts a daemon and keeps running.
+    // In `here` the program is in the foreground and has not written its pid. In `there` it starts a daemon and keeps
+    // running.
     let variants = [
         ("here", "echo > @/NAME.pid; exec tail -f @/NAME.pid"),
         ("there", "setsid sh -c 'echo $$ > @/NAME.pid; exec tail -f @/NAME.pid' & exec sleep 1000"),
@@ -240,17 +245,17 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
     for (name, ..) in &names {
         let file = format!("{name}.pid");
         let command = format!("tail\0-f\0{}\0", node.dir.join(&file).display());
-        let runs = || {
+        let is_running = || {
             let all = std::fs::read_dir("/proc").expect("/proc").flatten();
             all.into_iter()
-                .any(|one| std::fs::read(one.path().join("cmdline")).is_ok_and(|is| is == command.as_bytes()))
+                .any(|one| std::fs::read(one.path().join("cmdline")).is_ok_and(|cmdline| cmdline == command.as_bytes()))
         };
         node.wait_for(&file, "\n");
-        wait_until("its program runs", SOON, runs);
+        wait_until("its program runs", SOON, is_running);
         node.wait_state(name, "starting");
 
         let (code, _, err) = crate::initctl_status::initctl(&["stop", name, "--wait", "--pid", &node.pid.to_string()]);
-        assert_eq!((code, runs()), (Some(0), false), "{name}: {err}{}", node.read("out"));
+        assert_eq!((code, is_running()), (Some(0), false), "{name}: {err}{}", node.read("out"));
     }
 
     assert!(!node.read("out").contains("killing"), "{}", node.read("out"));
@@ -266,15 +271,16 @@ fn a_daemon_is_followed_through_every_change() {
     let table = format!("[unit.d]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/d.pid\"\n");
     let mut node = Plan::new("changes").table(&table).start();
 
-    let named = || node.outer_pid(node.read("d.pid").trim().parse().ok()?);
-    let follows = |former: Option<i32>| {
+    let pid_in_file = || node.outer_pid(node.read("d.pid").trim().parse().ok()?);
+    // Waits until the unit is up with the process in the pid file, other than `former`, and returns that pid.
+    let wait_followed = |former: Option<i32>| {
         wait_until("it is up as the process in the file", SOON, || {
             let pid = node.unit_pid("d");
-            pid.is_some() && pid == named() && pid != former && node.unit("d").contains("\"up\"")
+            pid.is_some() && pid == pid_in_file() && pid != former && node.unit("d").contains("\"up\"")
         });
-        named()
+        pid_in_file()
     };
-    let first = follows(None);
+    let first = wait_followed(None);
 
     let initctl = |arguments: &[&str]| {
         let (code, _, err) = crate::initctl_status::initctl(&[arguments, &["--pid", &node.pid.to_string()]].concat());
@@ -282,17 +288,17 @@ fn a_daemon_is_followed_through_every_change() {
     };
 
     initctl(&["restart", "d"]);
-    let second = follows(first);
+    let second = wait_followed(first);
 
     kit::kill(second.expect("a pid"), libc::SIGKILL);
-    let third = follows(second);
+    let third = wait_followed(second);
 
     initctl(&["reload"]);
     initctl(&["reexec"]);
-    assert_eq!(follows(None), third);
+    assert_eq!(wait_followed(None), third);
 
     kit::kill(third.expect("a pid"), libc::SIGKILL);
-    follows(third);
+    wait_followed(third);
     assert!(!node.read("out").contains("unable to follow"), "{}", node.read("out"));
 
     node.signal(libc::SIGTERM);
@@ -343,7 +349,7 @@ fn a_session_that_is_left_is_no_service() {
     assert!(!node.read("out").contains("sshd goes on as"), "{}", node.read("out"));
 }
 
-/// The keys of a service written in Python. In `script`, `prelude` sends a message to the notify socket.
+/// The keys of a service written in Python. `script` can call `say(text)` to send a message to the notify socket.
 pub fn python(script: &str) -> String {
     let prelude = "import os, socket, time\ndef say(text): socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(text.encode(), os.environ['NOTIFY_SOCKET'])\n";
     format!("exec = [\"python3\", \"-c\", {:?}]\nready = \"notify\"\n", format!("{prelude}{script}"))
@@ -366,9 +372,10 @@ fn a_new_main_process_is_followed() {
     let node = Plan::new("new-main").table(&format!("[unit.web]\n{unit}backoff = \"1h\"\n")).start();
 
     node.wait_for("out", "web goes on as process ");
-    let child = |pid| kit::children(node.pid).contains(&pid);
+    let is_child = |pid| kit::children(node.pid).contains(&pid);
+    // The old main process has exited, so PID 1 has only the new one and logd.
     wait_until("PID 1 is its parent", SOON, || {
-        node.unit_pid("web").is_some_and(child) && kit::children(node.pid).len() == 2
+        node.unit_pid("web").is_some_and(is_child) && kit::children(node.pid).len() == 2
     });
     node.wait_state("web", "up");
 
@@ -458,7 +465,7 @@ fn a_process_group_ends_whose_leader_another_process_has_made() {
 #[test]
 fn an_old_main_process_that_stays_is_asked_to_end() {
     need!(kit::no_namespaces());
-    // The new main process leaves the process group after it was named. The old one stays as its
+    // The new main process leaves the process group after `MAINPID` has named it. The old main process stays as its
     // parent, and never reaps it.
     let script = "say('READY=1'); new = os.fork()\nif new == 0:\n  while not os.path.exists('@/go'): time.sleep(0.01)\n  os.setsid(); open('@/gone', 'w').close()\n  time.sleep(1000)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % new); time.sleep(1000)"));
@@ -601,7 +608,8 @@ fn the_runtime_directory_is_made_anew_and_links_are_not_followed() {
     drop(std::fs::remove_dir_all(precious));
 }
 
-/// Creates the file `go` once logd writes to its directory, which it protects only after it has created it.
+/// Lets the unit `thief` begin, by creating the file `go`. It first waits for a line from logd, because logd creates
+/// its directory first and protects it only afterwards.
 #[track_caller]
 fn release_thief(node: &kit::Node) {
     node.wait_for("log/cluster-os/init.log", "thief is up");
@@ -632,7 +640,7 @@ fn other_users_cannot_replace_the_directories_of_pid_1() {
     assert_eq!(node.end(), 0);
 }
 
-/// The same on a file system such as CIFS, where permissions cannot prevent that.
+/// On a file system such as CIFS, permissions cannot keep other users from replacing the directories of PID 1.
 #[test]
 fn a_symlink_that_replaces_our_directory_is_not_followed() {
     need!(kit::no_namespaces());

@@ -1,6 +1,8 @@
 //! Tests `initctl` under the names `systemctl` and `journalctl` on a node with a real PID 1, from
 //! outside and from inside.
 //!
+//! In tables and commands, `@` stands for the node's directory.
+//!
 //! Tags: host, guest-slow
 
 use std::fs;
@@ -53,6 +55,7 @@ fn systemctl_and_journalctl_work_on_a_node() {
     for (unit, state) in [("web", "up"), ("job", "done"), ("slow", "starting"), ("logd", "up")] {
         node.wait_state(unit, state);
     }
+
     let run_from_outside = |line: &str| run_from_outside(&node, line);
     assert_eq!(run_from_outside("systemctl is-active web.service"), plain(0, "active\n"));
     assert_eq!(run_from_outside("systemctl is-active job slow config"), plain(0, "active\nactivating\ninactive\n"));
@@ -119,10 +122,12 @@ fn systemctl_and_journalctl_work_on_a_node() {
         .to_owned();
     assert!(shown.1.starts_with(&format!("{pid}\n")), "{shown:?}");
     assert!(shown.1.ends_with("\n78\ndisabled\n"), "{shown:?}");
+
     let (code, page, _) = run_from_outside("systemctl status config");
     assert_eq!(code, Some(3));
     assert!(page.contains("Active: failed (Result: exit-code) since "), "{page}");
     assert!(page.contains("(code=exited, status=78)"), "{page}");
+
     let (code, page, _) = run_from_outside("systemctl --no-pager status web");
     assert_eq!(code, Some(0));
     let loaded =
@@ -130,6 +135,7 @@ fn systemctl_and_journalctl_work_on_a_node() {
     assert!(page.starts_with(&loaded), "{page}");
     assert!(page.contains(&format!("Main PID: {pid}\n")), "{page}");
     assert!(page.ends_with("Z hello\n"), "{page}");
+
     let part = format!("# {}/units.toml\n[unit.job]\ntype = \"oneshot\"\nexec = [\"true\"]\n", node.dir.display());
     assert_eq!(run_from_outside("systemctl cat job.service"), plain(0, &part));
 
@@ -154,23 +160,27 @@ fn the_names_work_as_links_and_other_users_may_query() {
     let mut node = Plan::new("links").table("[unit.node-agent]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("node-agent", "up");
     node.wait_state("logd", "up");
+
     let directory = kit::directory("systemd-compat");
     kit::copy_program(kit::beside_init("initctl"), directory.join("initctl"));
     for name in ["systemctl", "journalctl"] {
         fs::hard_link(directory.join("initctl"), directory.join(name)).expect("a link");
     }
+
     let pid = node.pid.to_string();
-    let inside = |before: &[&str], line: &str| {
+    // Runs a command line in the node's namespaces, with the command `wrapper` in front of it.
+    let inside = |wrapper: &[&str], line: &str| {
         let (program, arguments) = line.split_once(' ').unwrap_or((line, ""));
         let mut command = Command::new("nsenter");
         outcome_of(
             command
                 .args(["--target", &pid, "--pid", "--mount"])
-                .args(before)
+                .args(wrapper)
                 .arg(directory.join(program))
                 .args(arguments.split(' ')),
         )
     };
+
     assert_eq!(inside(&[], "systemctl is-active node-agent.service"), plain(0, "active\n"));
     assert_eq!(inside(&[], "systemctl is-system-running"), plain(0, "running\n"));
     wait_until("PID 1's lines are kept", SOON, || {
@@ -178,8 +188,8 @@ fn the_names_work_as_links_and_other_users_may_query() {
     });
 
     let as_other_user = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
-    let lack = Command::new("setpriv").arg("--version").output().is_err().then_some("no setpriv(1)");
-    if lack.is_none() {
+    let no_setpriv = Command::new("setpriv").arg("--version").output().is_err().then_some("no setpriv(1)");
+    if no_setpriv.is_none() {
         assert_eq!(inside(&as_other_user, "systemctl is-active node-agent"), plain(0, "active\n"));
         let (code, out, err) = inside(&as_other_user, "systemctl stop node-agent");
         assert_eq!((code, out.as_str()), (Some(1), ""));
@@ -189,10 +199,11 @@ fn the_names_work_as_links_and_other_users_may_query() {
         assert!(refusals.iter().any(|refusal| err.starts_with(refusal)), "{err}");
         assert_eq!(inside(&[], "systemctl is-active node-agent"), plain(0, "active\n"));
     }
+
     assert_eq!(run_from_outside(&node, "systemctl poweroff"), plain(0, ""));
     assert_eq!(node.end(), 0);
     drop(fs::remove_dir_all(directory));
-    need!(lack);
+    need!(no_setpriv);
 }
 
 #[test]

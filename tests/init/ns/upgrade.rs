@@ -1,5 +1,7 @@
 //! Tests an upgrade of a running node: `clusteros-init` and `logd` are replaced by renames.
 //!
+//! In tables and commands, `@` stands for the node's directory.
+//!
 //! Tags: host, loop
 
 use std::fs;
@@ -38,6 +40,7 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
         replace(&logd);
         replace(&init);
         node.signal(libc::SIGUSR2);
+        // The three counts are of re-execs on request, of refused ones, and of those after a fault.
         wait_until("it went on", SOON, || reexec_counts(&node) == (round, 0, 0));
         wait_until("the new logd runs", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != before));
         node.wait_state("logd", "up");
@@ -50,6 +53,7 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
     wait_until("it went on", SOON, || reexec_counts(&node) == (3, 0, 0));
     assert_eq!(node.unit_pid("logd"), Some(before));
 
+    // The unit with index 1 is logd.
     queue_request(&node, 1, Operation::Restart, 1);
     wait_until("it is restarted", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != before));
     node.wait_state("logd", "up");

@@ -1,5 +1,7 @@
 //! Tests the options for a command without a table, which are those of tini, dumb-init and catatonit.
 //!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
+//!
 //! Tags: host, loop, command, guest-slow
 
 use std::io::Write;
@@ -11,7 +13,7 @@ use crate::command::with_config_directory;
 use kit::need;
 use kit::{Node, Plan, SOON, wait_until};
 
-/// A command that records every signal that it receives. Its child, in the same process group, does so, too.
+/// A command that records every signal that it receives. So does its child, which is in the same process group.
 const PARENT_AND_CHILD: &str = "for s in HUP INT QUIT USR1 USR2 TERM 37; do trap \"echo parent $s >> @/got\" $s; done
     bash -c 'for s in HUP INT QUIT USR1 USR2 37; do trap \"echo child $s >> @/got\" $s; done
         echo $BASHPID > @/child; while :; do sleep 0.02; done' &
@@ -31,8 +33,8 @@ fn start_parent_and_child(launcher: &str, options: &[&str]) -> Node {
 fn reaches_the_group(node: &Node) -> bool {
     node.signal(libc::SIGUSR1);
     node.wait_for("got", "parent USR1");
-    // The kernel delivers pending signals in numerical order. So once USR2 (12) is recorded, any USR1 (10) has been,
-    // too.
+    // The test sends USR2 directly to the child. The kernel delivers pending signals in numerical order, so once the
+    // child has recorded USR2 (12), it has also recorded a USR1 (10), if it got one.
     let child = node.read("child").trim().parse().ok().and_then(|inner| descendant(node.pid, inner));
     kit::kill(child.expect("the child's pid"), libc::SIGUSR2);
     node.wait_for("got", "child USR2");
@@ -41,13 +43,14 @@ fn reaches_the_group(node: &Node) -> bool {
 
 /// Finds the descendant whose pid inside the namespace is `inner`, and returns its pid outside.
 fn descendant(of: i32, inner: i32) -> Option<i32> {
-    let named = |pid: &i32| kit::fact(*pid, "NSpid").split_ascii_whitespace().last() == Some(&inner.to_string());
-    kit::children(of).into_iter().find_map(|pid| if named(&pid) { Some(pid) } else { descendant(pid, inner) })
+    let is_wanted = |pid: &i32| kit::fact(*pid, "NSpid").split_ascii_whitespace().last() == Some(&inner.to_string());
+    kit::children(of).into_iter().find_map(|pid| if is_wanted(&pid) { Some(pid) } else { descendant(pid, inner) })
 }
 
 #[test]
 fn signals_go_to_the_group_or_to_the_command_alone() {
     need!(kit::no_namespaces());
+    // Each row: the launcher, the options, and whether a signal reaches the whole process group.
     for (launcher, options, group) in [
         ("{}", &[][..], true),
         ("{}", &["-g"], true),
@@ -86,6 +89,7 @@ const MASTER: &str = "trap 'echo told >> @/got' TERM
 #[test]
 fn under_the_name_of_another_init_signals_go_where_that_one_sends_them() {
     need!(kit::no_namespaces());
+    // Each row: the name of the program, its option, and whether the worker finishes because it gets no TERM.
     for (name, option, finishes) in [
         ("tini", "--", true),
         ("docker-init", "--", true),
@@ -154,6 +158,7 @@ fn kill_after_kills_a_command_that_ignores_term() {
     let deaf = "trap '' TERM; echo up > @/got; while :; do sleep 0.02; done";
     let polite = "trap 'echo bye > @/bye; sleep 0.1; exit 7' INT; echo up > @/got; while :; do sleep 0.02; done";
 
+    // Each row: the options, the command's script, and the exit status of PID 1.
     for (options, script, status) in [
         (&["--kill-after", "300ms"][..], deaf, 137),
         (&["-e137", "-c", "--kill-after=300ms"], deaf, 0),
@@ -167,7 +172,7 @@ fn kill_after_kills_a_command_that_ignores_term() {
 
         assert_eq!(node.end(), status, "{options:?}");
         assert_eq!(node.read("bye").is_empty(), script == deaf);
-        // The end of the budget would be logged with another cause.
+        // This message shows that `--kill-after` expired. The end of the shutdown budget has another message.
         assert_eq!(
             node.read("out").contains("main gently: still there after "),
             script == deaf,
@@ -180,7 +185,8 @@ fn kill_after_kills_a_command_that_ignores_term() {
 #[test]
 fn kill_after_is_also_the_time_of_the_children_of_a_shell() {
     need!(kit::no_namespaces());
-    // Without the option, the first server would be killed, and the second would finish.
+    // Each row: the value of `--kill-after`, the seconds that the server needs to stop, and what it writes. With the
+    // default limit, the first server would be killed, and the second would finish.
     let nodes = [("60s", 6, "bye\n"), ("300ms", 4, "")].map(|(limit, seconds, expected)| {
         let server = format!(
             "trap 'sleep {seconds}; echo bye > @/bye; exit' TERM; echo up > @/got; while :; do sleep 0.1; done"
@@ -229,6 +235,7 @@ fn the_verbosity_selects_the_log_lines() {
     let ending = "shutting down to exit";
     let passing = "passing CONT on to pid";
 
+    // Each row: the launcher, the option, and the messages that must be logged. The others must not be.
     for (launcher, option, expected) in [
         ("{}", "-s", &[][..]),
         ("{}", "-w", &[reaped][..]),
@@ -313,6 +320,7 @@ fn clusteros_wrap_names_the_program_for_a_table() {
     let wrap = kit::beside_init("clusteros-wrap");
     let table = "[unit.one]\nexec = [\"touch\", \"@/ran\"]\n";
     let in_image = with_config_directory("touch units.toml");
+    // 64 reports a usage error, and 78 a configuration error.
     for (plan, status) in [
         (Plan::new("chosen").table(table).arguments(&["touch", "@/ran"]), 64),
         (Plan::new("checked").arguments(&["--check"]), 64),
@@ -361,6 +369,8 @@ fn docker_runs_it_as_its_init() {
 #[test]
 fn sockets_passed_to_us_are_the_commands() {
     need!(kit::no_namespaces());
+    // Each row: the variables that PID 1 gets, and the command's check of its own variables. `LISTEN_PID` is rewritten
+    // only if it names PID 1.
     for (given, script) in [
         ("LISTEN_PID=1 LISTEN_PIDFDID=5", "[ $LISTEN_PID = $$ ] && [ $LISTEN_FDS = 1 ] && [ -z \"$LISTEN_PIDFDID\" ]"),
         ("LISTEN_PID=77 LISTEN_PIDFDID=5", "[ $LISTEN_PID = 77 ] && [ $LISTEN_PIDFDID = 5 ]"),
@@ -390,11 +400,15 @@ fn a_term_is_not_lost_while_the_command_is_made() {
     }
 }
 
+const CTRL_C: u8 = 3;
+const CTRL_Z: u8 = 26;
+const CTRL_BACKSLASH: u8 = 28;
+
 /// The command has its own terminal, and the test presses keys on it.
 #[test]
 fn a_terminals_keys_reach_the_command() {
-    let lack = Command::new("script").arg("--version").output().is_err().then_some("no script(1), of bsdutils");
-    need!(lack);
+    let no_script = Command::new("script").arg("--version").output().is_err().then_some("no script(1), of bsdutils");
+    need!(no_script);
     let dir = kit::directory("terminal");
     let at = dir.display();
     let got = || std::fs::read_to_string(dir.join("got")).unwrap_or_default();
@@ -416,19 +430,20 @@ fn a_terminals_keys_reach_the_command() {
     let mut keys = terminal.stdin.take().expect("its keyboard");
     let mut press = |key: u8| keys.write_all(&[key]).and_then(|()| keys.flush()).expect("a key");
     wait_until("it is ready", SOON, || got().contains("ready"));
+    // The pids of the command and of its parent, the init.
     let pids = std::fs::read_to_string(dir.join("pids")).expect("its pids");
     let pids: Vec<i32> = pids.split_ascii_whitespace().map(|pid| pid.parse().expect("a pid")).collect();
 
-    press(3);
+    press(CTRL_C);
     wait_until("Ctrl-C reaches it", SOON, || got().contains("INT"));
 
-    press(26);
+    press(CTRL_Z);
     wait_until("Ctrl-Z stops it", SOON, || kit::fact(pids[0], "State").starts_with('T'));
 
     kit::kill(pids[1], libc::SIGCONT);
     wait_until("CONT, sent to us, lets it go on", SOON, || got().contains("CONT"));
 
-    press(28);
+    press(CTRL_BACKSLASH);
     wait_until("Ctrl-\\ reaches it", SOON, || got().contains("QUIT"));
 
     assert_eq!(terminal.wait().expect("script").code(), Some(6));

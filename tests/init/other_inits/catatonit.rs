@@ -1,4 +1,8 @@
 //! Test cases about catatonit, which has no test suite: they come from its manual and from its list of fixed bugs.
+//!
+//! The scripts use the shell functions of `PRELUDE` in `suite.rs`. `bash ears FILE` records the numbers of its signals
+//! in FILE, and `hears FILE LINE` waits for a line there. A script sends 28 (WINCH) as a marker: once that is recorded,
+//! an earlier signal would have been recorded too.
 
 use crate::suite::{Case, Suite};
 

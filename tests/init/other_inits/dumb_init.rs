@@ -1,4 +1,8 @@
 //! Test cases from the test suite of dumb-init.
+//!
+//! The scripts use the shell functions of `PRELUDE` in `suite.rs`. `bash ears FILE` records the numbers of its signals
+//! in FILE, and `hears FILE LINE` waits for a line there. A script sends 28 (WINCH) as a marker: once that is recorded,
+//! an earlier signal would have been recorded too. 20, 21 and 22 are TSTP, TTIN and TTOU, and 18 is CONT.
 
 use crate::suite::{Case, Suite};
 

@@ -15,32 +15,33 @@ use probe::PROBES;
 use suite::Suite;
 
 /// Whether `UNDER_TEST` selects `name`. Options after a space are ignored.
-fn asked_for(name: &str) -> bool {
+fn is_selected(name: &str) -> bool {
     let asked = std::env::var("UNDER_TEST").unwrap_or_default();
     asked.is_empty() || name.split(' ').next() == Some(asked.as_str())
 }
 
 /// The selected inits that are installed.
 fn chosen() -> Vec<&'static Peer> {
-    PEERS.iter().filter(|peer| asked_for(peer.name) && peer.path().is_some()).collect()
+    PEERS.iter().filter(|peer| is_selected(peer.name) && peer.path().is_some()).collect()
 }
 
 #[test]
 fn each_suite_is_answered_as_its_init_does() {
     need!(kit::no_namespaces());
     let suites = [&tini::SUITE, &dumb_init::SUITE, &catatonit::SUITE];
-    need!((!suites.iter().any(|suite| asked_for(suite.name))).then_some("UNDER_TEST names no other init"));
+    need!((!suites.iter().any(|suite| is_selected(suite.name))).then_some("UNDER_TEST names no other init"));
 
     let answers: Vec<(String, Vec<String>)> = std::thread::scope(|scope| {
         let run = |suite: &'static Suite| scope.spawn(|| suite.run());
-        let asked: Vec<_> = suites.into_iter().filter(|suite| asked_for(suite.name)).map(run).collect();
-        asked.into_iter().map(|answers| answers.join().expect("the answers to a suite")).collect()
+        let threads: Vec<_> = suites.into_iter().filter(|suite| is_selected(suite.name)).map(run).collect();
+        threads.into_iter().map(|answers| answers.join().expect("the answers to a suite")).collect()
     });
 
     answers.iter().for_each(|(count, _)| eprintln!("{count}"));
     let wrong: Vec<_> = answers.into_iter().flat_map(|(_, wrong)| wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
+
 #[test]
 fn the_peers_are_installed() {
     let missing: Vec<_> = PEERS.iter().filter(|peer| peer.path().is_none()).map(|peer| peer.name).collect();
@@ -56,8 +57,8 @@ fn every_probe_of_every_peer() {
 
     let columns: Vec<Vec<String>> = std::thread::scope(|scope| {
         let run = |peer: &'static Peer| move || PROBES.iter().map(|probe| (probe.run)(peer)).collect();
-        let asked: Vec<_> = peers.iter().map(|peer| scope.spawn(run(peer))).collect();
-        asked.into_iter().map(|column| column.join().expect("the probes of a peer")).collect()
+        let threads: Vec<_> = peers.iter().map(|peer| scope.spawn(run(peer))).collect();
+        threads.into_iter().map(|column| column.join().expect("the probes of a peer")).collect()
     });
 
     let names: Vec<_> = peers.iter().map(|peer| peer.name).collect();

@@ -1,4 +1,6 @@
 //! The probes: one for each row of the table that compares the inits.
+//!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
 
 use std::fs;
 use std::process::Command;
@@ -125,7 +127,7 @@ fn ignores_term(peer: &Peer) -> String {
     term_and_wait(peer.plan(&["sh", "-c", DEAF]).start(), Duration::from_secs(3))
 }
 
-/// The same with `--kill-after 300ms`, which only some inits accept.
+/// Like `ignores_term`, with `--kill-after 300ms`, which only some inits accept.
 #[track_caller]
 fn deaf_with_a_limit(peer: &Peer) -> String {
     let mut node = peer.plan_without_dashes(&["--kill-after", "300ms", "--", "sh", "-c", DEAF]).start();
@@ -205,9 +207,10 @@ fn leaked(peer: &Peer) -> String {
 fn term_before_setpgid(peer: &Peer) -> String {
     let held = "strace -DDD -I1 -f -o /dev/null -e trace=setpgid,setsid -e inject=setpgid,setsid:delay_enter=400000 {}";
     let mut node = peer.plan(&["sleep", "1000"]).started_as(held).start();
-    let own = peer.path();
-    // On a busy host the test may miss those 400 ms.
-    let is_child = |pid: &i32| kit::exe(*pid) == own || kit::fact(*pid, "Name") == "sleep";
+    let init_path = peer.path();
+    // Before its exec, the child still runs the init's program. On a busy host the test may miss those 400 ms, and then
+    // finds `sleep`.
+    let is_child = |pid: &i32| kit::exe(*pid) == init_path || kit::fact(*pid, "Name") == "sleep";
     wait_until("the child is made", SOON, || kit::children(node.pid).iter().any(is_child));
     node.signal(libc::SIGTERM);
     // The init also waits for the tracer, which is its orphan.

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::peer::installed;
 
-/// A `bash` script that runs `$init` as PID 1 of a namespace, and prints the result.
+/// A `bash` script that runs the init `$init`, and prints the result. The shell is PID 1 of a new namespace.
 pub struct Case {
     /// What the script tests.
     pub name: &'static str,
@@ -24,8 +24,13 @@ pub struct Suite {
     pub cases: &'static [Case],
 }
 
-/// Functions for all scripts. `bash ears FILE` appends the number of each signal that it receives to FILE; `hears FILE
-/// LINE` waits until FILE has that line; `sleeps PID` waits until that process sleeps, and prints its state.
+/// Functions for all scripts:
+///
+/// - `await CONDITION` waits until the shell condition holds.
+/// - `bash ears FILE` appends `ready`, and then the number of each signal that it receives, to FILE.
+/// - `hears FILE LINE` waits until FILE has that line.
+/// - `state PID` prints the state of a process, and `sleeps PID` first waits until that state is `S`.
+/// - `child PID` prints the first child of a process, and `count NAME` the number of processes with that name.
 const PRELUDE: &str = r#"
 set -m; ulimit -c 0; exec 2> err; mkfifo clock; exec 9<> clock
 tick() { read -rt 0.01 -u 9; }
@@ -80,6 +85,7 @@ impl Suite {
         let ours = dir.join(self.name);
         kit::copy_program(kit::init(), &ours);
         let original = installed(self.name);
+
         let mut same = 0;
         let mut wrong = Vec::new();
         for case in self.cases {
@@ -92,6 +98,7 @@ impl Suite {
             }
         }
         drop(std::fs::remove_dir_all(dir));
+
         let asked = if original.is_some() { "" } else { " (by what is written here: it is not installed)" };
         let count = self.cases.len();
         (format!("{}: {same} of {count} questions of its suite are answered as it does{asked}", self.name), wrong)

@@ -1,4 +1,8 @@
 //! Test cases from the test suite of tini, and from the checks before each of its releases.
+//!
+//! The scripts use the shell functions of `PRELUDE` in `suite.rs`. `bash ears FILE` records the numbers of its signals
+//! in FILE, and `hears FILE LINE` waits for a line there. A script sends 28 (WINCH) as a marker: once that is recorded,
+//! an earlier signal would have been recorded too.
 
 use crate::suite::{Case, Suite};
 

@@ -1,5 +1,10 @@
 //! Compares the state machine's answers to scripted events with `tests/data/golden/machine/*.txt`.
 //!
+//! Each method of a `Scenario` is one event or setting. For example, `at(20).exec("web").exit("web", 1)` sets the clock
+//! to 20 ms, lets the main process of `web` execute its program, and lets it exit with status 1. `tick` jumps to the
+//! next deadline, and `matches` compares the transcript with a golden file. `UnitId(N)` is the unit at index N of the
+//! table.
+//!
 //! `BLESS=1` writes the golden files again. Check the diff before you commit it.
 
 mod scenario;
@@ -14,7 +19,10 @@ use clusteros_init::unit::{
     Attributes, Event, ExitReason, ExitRule, GiveUp, GiveUpAction, Goal, Health, Kill, Kind, Need, Notice, NotifyFrom,
     Operation, Pid, Probe, Ready, Request, Restart, Rewrite, Role, Signal, Stage, Unit, UnitId,
 };
-use libc::{SIGABRT, SIGHUP, SIGIO, SIGKILL, SIGSEGV, SIGTERM, SIGURG, SIGUSR1, SIGWINCH};
+use libc::{
+    EACCES, EAGAIN, EFBIG, EILSEQ, EINVAL, ELOOP, ENOENT, ENOEXEC, ENOMEM, EPERM, EROFS, SIGABRT, SIGHUP, SIGIO,
+    SIGKILL, SIGSEGV, SIGTERM, SIGURG, SIGUSR1, SIGWINCH,
+};
 use scenario::Scenario;
 
 /// A unit called `name` with default settings.
@@ -22,12 +30,13 @@ fn unit(name: &str) -> Unit {
     Unit::new(name, vec![name.to_owned()])
 }
 
+/// A required dependency on the unit with this index.
 fn need(unit: u16) -> Need {
     Need { unit: UnitId(unit), optional: false }
 }
 
-/// Four units: gossip and wg0 (notify, with a stop command) need identity (oneshot), gossip wants
-/// wg0, and k3s binds to wg0.
+/// Four units, in this order: identity (a oneshot), wg0 (notify, with a stop command), gossip and k3s. wg0 and gossip
+/// need identity, and gossip wants wg0. k3s binds to wg0, and wants gossip.
 fn node() -> Vec<Unit> {
     let identity = Unit { kind: Kind::Oneshot, start_timeout: Some(Duration::from_secs(30)), ..unit("identity") };
     let wg0 = Unit {
@@ -109,8 +118,8 @@ fn failures_back_off_and_say_what_comes_next() {
         Unit { permanent_exit: vec![ExitRule::Code(78)], ..unit("config") },
     ]);
 
-    scenario.exec("crash").exec_failed("gone", 2).exec("full").exec("slow").exec("once").exec("config");
-    scenario.next_fork_fails("full", 11);
+    scenario.exec("crash").exec_failed("gone", ENOENT).exec("full").exec("slow").exec("once").exec("config");
+    scenario.next_fork_fails("full", EAGAIN);
     scenario.at(10).exit("crash", 1).killed("once", SIGSEGV).exit("config", 78).exit("full", 1);
     scenario.exec("crash").exit("crash", 1);
     scenario.tick().exec("full").tick().exec("crash").exit("crash", 1);
@@ -125,7 +134,7 @@ fn a_unit_that_fails_too_often_is_given_up() {
     let rule = GiveUp { after: 3, within: Duration::from_secs(60), then: GiveUpAction::Stay };
     let mut scenario = Scenario::new(vec![Unit { give_up: Some(rule), ..unit("crash") }, unit("other")]);
 
-    scenario.exec("crash").exec("other").next_fork_fails("crash", 11).at(10).exit("crash", 1);
+    scenario.exec("crash").exec("other").next_fork_fails("crash", EAGAIN).at(10).exit("crash", 1);
     scenario.tick().exec("crash").exit("crash", 1).tick().exec("crash").killed("crash", SIGSEGV);
     scenario.status();
 
@@ -144,7 +153,8 @@ fn a_unit_that_fails_too_often_is_given_up() {
 
 #[test]
 fn a_unit_that_is_given_up_can_end_the_node_with_its_status() {
-    for (name, then, own, goal) in [
+    // Each row: a name, the action after giving up, the node's default goal, and the goal with which it ends.
+    for (name, then, default_goal, goal) in [
         ("shutdown", GiveUpAction::Shutdown, Goal::Exit, Goal::Exit),
         ("reboot", GiveUpAction::Reboot, Goal::Exit, Goal::Exit),
         ("power-off", GiveUpAction::Shutdown, Goal::PowerOff, Goal::PowerOff),
@@ -153,11 +163,12 @@ fn a_unit_that_is_given_up_can_end_the_node_with_its_status() {
         let rule = GiveUp { after: 1, within: Duration::from_secs(60), then };
         let main = Unit { main: true, restart: Restart::Never, ..unit("main") };
         let crash = Unit { give_up: Some(rule), ..unit("crash") };
-        let mut scenario = Scenario::with_goal(vec![crash, unit("other"), main], own);
+        let mut scenario = Scenario::with_goal(vec![crash, unit("other"), main], default_goal);
 
         scenario.exec("crash").exec("other").exec("main");
         scenario.at(10).killed("crash", SIGABRT).exit("main", 0).killed("other", SIGTERM);
 
+        // 134 is 128 plus SIGABRT.
         scenario.halted_with(goal, 134);
         if name == "shutdown" {
             scenario.matches("give-up-shutdown");
@@ -184,8 +195,8 @@ fn a_probe_asks_again_and_again() {
     let start_timeout = Some(Duration::from_secs(30));
     let mut scenario = Scenario::new(vec![Unit { ready, start_timeout, ..unit("a") }, unit("b")]);
 
-    scenario.exec("a").exec("b").at(100).exit_probe("a", 1).status().tick().no_probe("a", 2);
-    scenario.next_fork_fails("a", 11).tick().tick();
+    scenario.exec("a").exec("b").at(100).exit_probe("a", 1).status().tick().no_probe("a", ENOENT);
+    scenario.next_fork_fails("a", EAGAIN).tick().tick();
 
     // The probe hangs. It is killed, and the next one starts only after its end.
     scenario.tick().at(9_000).killed_probe("a").tick().at(11_000).exit_probe("a", 0);
@@ -221,7 +232,7 @@ fn a_finish_command_runs_after_each_end() {
 
     // The backoff counts from the last start, so the finish command does not extend it.
     scenario.at(1_000).killed("b", SIGSEGV).at(2_000).exit_finish("b", 9).exec("b");
-    scenario.next_fork_fails("b", 12).at(2_500).exit("b", 0).tick().exec_failed("b", 2);
+    scenario.next_fork_fails("b", ENOMEM).at(2_500).exit("b", 0).tick().exec_failed("b", ENOENT);
     scenario.at(40_000).tick().exec("b");
 
     // The finish command hangs, and is killed.
@@ -234,7 +245,7 @@ fn a_finish_command_runs_after_each_end() {
     scenario.matches("finish");
 }
 
-/// Units with the dependencies of k3s in the shipped table: k3s binds to pods, and node needs k3s.
+/// The units have the dependencies of k3s in the shipped table: `k3s` binds to `pods`, and the unit `node` needs `k3s`.
 /// Each has a stop command.
 #[test]
 fn a_stop_command_knows_what_the_stop_is_for() {
@@ -268,7 +279,7 @@ fn a_stop_command_knows_what_the_stop_is_for() {
         .exit_stop("pods", 0);
     scenario.handle(ask(0, Operation::Start)).exec("pods").exit("pods", 0).exec("k3s").ready("k3s");
 
-    // The node shuts down. The stop command of node, the drain, runs first, and each later stop has less time left.
+    // A shutdown runs the stop command of the unit `node` (the drain) first. Each later stop has less time left.
     scenario.at(400_000).handle(Event::Shutdown(Goal::Exit)).at(420_000).exit_stop("node", 0);
     scenario.at(421_000).exit_stop("k3s", 0).at(425_000).exit("k3s", 0).at(426_000).handle(Event::Shutdown(Goal::Exit));
     scenario.exit_stop("pods", 0);
@@ -388,35 +399,37 @@ fn every_failure_before_exec_is_named() {
     };
     let mut scenario = Scenario::new(vec![web]);
 
+    // Each row: the stage that fails, its errno, and a detail such as a line number. Errno 0 means that no system call
+    // has failed.
     for (stage, errno, detail) in [
-        (Stage::Passwd, 2, 0),
-        (Stage::GroupFile, 2, 0),
-        (Stage::EnvFile, 2, 0),
+        (Stage::Passwd, ENOENT, 0),
+        (Stage::GroupFile, ENOENT, 0),
+        (Stage::EnvFile, ENOENT, 0),
         (Stage::EnvFile, 0, 7),
-        (Stage::Secret, 2, 0),
+        (Stage::Secret, ENOENT, 0),
         (Stage::Secret, 0, 0),
-        (Stage::Secret, 27, 0),
-        (Stage::Secret, 84, 0),
-        (Stage::Folder, 30, 0),
-        (Stage::Folder, 1, 0),
-        (Stage::Folder, 13, 0),
-        (Stage::Folder, 40, 0),
-        (Stage::OomScoreAdj, 13, 0),
-        (Stage::Nice, 13, 0),
-        (Stage::Rlimits, 1, 0),
-        (Stage::Groups, 1, 0),
+        (Stage::Secret, EFBIG, 0),
+        (Stage::Secret, EILSEQ, 0),
+        (Stage::Folder, EROFS, 0),
+        (Stage::Folder, EPERM, 0),
+        (Stage::Folder, EACCES, 0),
+        (Stage::Folder, ELOOP, 0),
+        (Stage::OomScoreAdj, EACCES, 0),
+        (Stage::Nice, EACCES, 0),
+        (Stage::Rlimits, EPERM, 0),
+        (Stage::Groups, EPERM, 0),
         (Stage::Groups, 0, 1),
-        (Stage::Group, 1, 0),
+        (Stage::Group, EPERM, 0),
         (Stage::Group, 0, 0),
-        (Stage::User, 1, 0),
+        (Stage::User, EPERM, 0),
         (Stage::User, 0, 0),
-        (Stage::User, 11, 0),
-        (Stage::Capabilities, 1, 0),
-        (Stage::Cwd, 13, 0),
-        (Stage::NoNewPrivileges, 22, 0),
-        (Stage::Exec, 2, 0),
-        (Stage::Exec, 2, 1),
-        (Stage::Exec, 8, 0),
+        (Stage::User, EAGAIN, 0),
+        (Stage::Capabilities, EPERM, 0),
+        (Stage::Cwd, EACCES, 0),
+        (Stage::NoNewPrivileges, EINVAL, 0),
+        (Stage::Exec, ENOENT, 0),
+        (Stage::Exec, ENOENT, 1),
+        (Stage::Exec, ENOEXEC, 0),
     ] {
         scenario.stopped_at("web", stage, errno, detail).tick();
     }
@@ -467,7 +480,7 @@ fn the_end_of_the_command_is_the_end_of_the_node() {
     scenario.matches("command");
 
     let mut scenario = Scenario::new(vec![Unit { wants: Vec::new(), exec: vec!["/no/such".into()], ..command }]);
-    scenario.exec_failed("main", 2);
+    scenario.exec_failed("main", ENOENT);
     scenario.matches("command-not-found");
 }
 
@@ -500,6 +513,7 @@ fn others_of_its_processes_speak_for_a_unit_that_lets_them() {
 #[test]
 fn a_service_hands_over_to_another_process() {
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, ..unit("web") }]);
+    // `MAINPID` with the process group that PID 1 has found for it; `None` if the process is not in the unit.
     let main = |pid, group: Option<i32>| Notice::MainPid { pid: Pid(pid), group: group.map(Pid) };
     scenario.exec("web").ready("web");
     // A process outside the unit is refused as its main process. That is logged once.
@@ -646,13 +660,20 @@ fn a_oneshot_leaves_the_service_that_it_has_started() {
 
 #[test]
 fn a_service_has_as_long_as_it_asks_for() {
-    let more = || Notice::ExtendTimeout(Duration::from_secs(20));
+    let extend_timeout = || Notice::ExtendTimeout(Duration::from_secs(20));
     let mut scenario = Scenario::with_goal(vec![Unit { ready: Ready::Notify, ..unit("db") }], Goal::Exit);
 
-    scenario.exec("db").at(89_000).sends("db", more()).at(108_000).sends("db", more()).at(127_000).sends("db", more());
+    scenario
+        .exec("db")
+        .at(89_000)
+        .sends("db", extend_timeout())
+        .at(108_000)
+        .sends("db", extend_timeout())
+        .at(127_000)
+        .sends("db", extend_timeout());
     scenario.at(140_000).ready("db").handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Stop }));
     for second in (150..400).step_by(15) {
-        scenario.at(second * 1_000).sends("db", more());
+        scenario.at(second * 1_000).sends("db", extend_timeout());
     }
 
     // Only the node's shutdown timeout limits the stop.
@@ -719,7 +740,7 @@ fn a_stop_command_that_fails_does_not_stop_the_stop() {
 
     let mut scenario = Scenario::new(vec![with_stop]);
     scenario.exec("a");
-    scenario.next_fork_fails("a", 12);
+    scenario.next_fork_fails("a", ENOMEM);
     scenario.at(100).handle(Event::Shutdown(Goal::Exit)).killed("a", SIGTERM);
     scenario.matches("stop-command-not-made");
 }
@@ -791,8 +812,8 @@ fn a_changed_unit_starts_again_also_if_it_was_stopped_and_started_before_it_coul
     let mut scenario = Scenario::new(units());
     scenario.exec("below").exec("above");
     scenario.at(10).reload(modified(units(), |units| units[0].exec.push("-v".into())), &[]);
-    let asked = |wish| Event::Request(Request { unit: UnitId(0), wish });
-    scenario.at(20).handle(asked(Operation::Stop)).handle(asked(Operation::Start));
+    let request = |wish| Event::Request(Request { unit: UnitId(0), wish });
+    scenario.at(20).handle(request(Operation::Stop)).handle(request(Operation::Start));
     scenario.at(30).killed("above", SIGTERM).killed("below", SIGTERM).exec("below").exec("above");
     scenario.matches("reload-and-stop-and-start");
 }
@@ -867,7 +888,7 @@ fn a_reload_takes_up_failed_units_and_conditions() {
 
 #[test]
 fn a_unit_that_does_not_stop_leaves_time_for_the_others() {
-    // The node's shutdown timeout is one minute, and the unit that stops first gets all of it.
+    // The node's shutdown timeout is one minute, and `web`, which stops first, has a stop timeout of the same length.
     let needs = vec![Need { unit: UnitId(0), optional: false }];
     let web = Unit { needs, stop_timeout: Duration::from_secs(60), ..unit("web") };
     let mut scenario = Scenario::new(vec![unit("db"), web]);
@@ -946,8 +967,8 @@ fn done_units_take_no_share_of_the_shutdown_budget() {
     let need = |unit| vec![Need { unit: UnitId(unit), optional: false }];
     let once = |name: &str| Unit { kind: Kind::Oneshot, ..unit(name) };
     let long = |name: &str| Unit { stop_timeout: Duration::from_secs(60), ..unit(name) };
-    // No unit has to wait for `web` to stop, since `first` is done. `last` waits for `shares`, through the completed
-    // oneshot `behind`.
+    // No unit has to wait for `web` to stop, since `first` is done. `last` has to wait for `shares`, which needs it
+    // through the completed oneshot `behind`.
     let web = Unit { needs: need(0), ..long("web") };
     let behind = Unit { needs: need(2), ..once("behind") };
     let shares = Unit { needs: need(3), ..long("shares") };
@@ -1025,28 +1046,28 @@ fn what_is_done_is_undone_though_it_was_to_stop_before_that() {
     let finish = Some(vec!["tell".to_owned()]);
     let other = Unit { name: "other".to_owned(), finish, ..mount.clone() };
     let mut scenario = Scenario::new(vec![mount, Unit { wants: vec![UnitId(0)], ..unit("web") }, other]);
-    let asked = |wish| Event::Request(Request { unit: UnitId(2), wish });
+    let request = |wish| Event::Request(Request { unit: UnitId(2), wish });
 
     // A stop request while the finish command runs.
     scenario
         .exec("mount")
         .exec("other")
         .exit("other", 0)
-        .handle(asked(Operation::Stop))
+        .handle(request(Operation::Stop))
         .exit_finish("other", 0)
         .exit_stop("other", 0);
     scenario
-        .handle(asked(Operation::Start))
+        .handle(request(Operation::Start))
         .exec("other")
         .exit("other", 0)
-        .handle(asked(Operation::Restart))
+        .handle(request(Operation::Restart))
         .exit_finish("other", 0);
     scenario
         .exit_stop("other", 0)
         .exec("other")
         .exit("other", 1)
         .exit_finish("other", 0)
-        .handle(asked(Operation::Stop));
+        .handle(request(Operation::Stop));
 
     // The node shuts down before `mount` is done. `web`, which no longer waited for it, stops first.
     scenario.at(30_000).tick().exec("web").at(40_000).handle(Event::Shutdown(Goal::Exit)).at(40_100).exit("mount", 0);
@@ -1056,19 +1077,19 @@ fn what_is_done_is_undone_though_it_was_to_stop_before_that() {
 #[test]
 fn a_restart_is_not_forgotten_for_a_stop_and_a_start_before_it_could_begin() {
     let mut scenario = Scenario::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..unit("web") }]);
-    let asked = |wish| Event::Request(Request { unit: UnitId(0), wish });
+    let request = |wish| Event::Request(Request { unit: UnitId(0), wish });
 
     scenario
         .exec("db")
         .exec("web")
         .at(10)
-        .handle(asked(Operation::Restart))
-        .handle(asked(Operation::Stop))
-        .handle(asked(Operation::Start));
+        .handle(request(Operation::Restart))
+        .handle(request(Operation::Stop))
+        .handle(request(Operation::Start));
     scenario.at(20).killed("web", SIGTERM).killed("db", SIGTERM).exec("db").exec("web");
 
     // A pending stop request is kept, too.
-    scenario.at(30).handle(asked(Operation::Stop)).handle(asked(Operation::Start));
+    scenario.at(30).handle(request(Operation::Stop)).handle(request(Operation::Start));
     scenario.at(40).killed("web", SIGTERM).killed("db", SIGTERM).exec("db").exec("web").matches("stop-and-start");
 }
 
@@ -1092,7 +1113,7 @@ fn a_unit_whose_health_probes_fail_in_a_row_is_started_again() {
     let mut scenario = Scenario::new(vec![Unit { health: Some(Health { probe, fails: 2 }), ..unit("web") }]);
     scenario.exec("web").tick().exit_probe("web", 1).tick().exit_probe("web", 0);
     // A probe that cannot start for lack of resources does not count as a failure.
-    scenario.tick().no_probe("web", 12).tick().exit_probe("web", 1);
+    scenario.tick().no_probe("web", ENOMEM).tick().exit_probe("web", 1);
     // The next probe hangs, which is the second failure.
     scenario.tick().tick().killed_probe("web").killed("web", SIGTERM).exec("web");
     scenario.tick().exit_probe("web", 0).matches("health");
@@ -1128,7 +1149,7 @@ fn a_suspended_node_fails_no_health_probe() {
 #[test]
 fn a_health_probe_that_cannot_be_executed_harms_no_service() {
     let mut scenario = Scenario::new(vec![probed(1)]);
-    scenario.exec("web").tick().no_probe("web", 2).status().tick().no_probe("web", 13).status();
+    scenario.exec("web").tick().no_probe("web", ENOENT).status().tick().no_probe("web", EACCES).status();
     scenario.tick().exit_probe("web", 0).matches("health-not-run");
 }
 
@@ -1136,9 +1157,9 @@ fn a_health_probe_that_cannot_be_executed_harms_no_service() {
 fn a_unit_with_a_pid_file_is_up_when_its_daemon_is_known() {
     let mut daemon = Unit { ready: Ready::Notify, ..unit("daemon") };
     daemon.attributes.pid_file = Some("/run/daemon.pid".to_owned());
-    let named = |pid, group| Notice::MainPid { pid: Pid(pid), group };
+    let main_pid = |pid, group| Notice::MainPid { pid: Pid(pid), group };
     let mut scenario = Scenario::new(vec![daemon]);
-    scenario.exec("daemon").sends("daemon", named(1, None)).sends("daemon", named(900, Some(Pid(900))));
+    scenario.exec("daemon").sends("daemon", main_pid(1, None)).sends("daemon", main_pid(900, Some(Pid(900))));
     scenario.handle(Event::Shutdown(Goal::Exit)).matches("pid-file");
 }
 
@@ -1196,24 +1217,24 @@ fn a_reload_does_not_report_stopped_units_as_restarted() {
 fn the_cause_is_named_where_a_program_may_not_be_executed_or_has_a_tilde() {
     let home = Unit { exec: vec!["~/web".to_owned()], ..unit("home") };
     let mut scenario = Scenario::new(vec![unit("web"), home]);
-    scenario.exec_failed("web", 13).exec_failed("home", 2).matches("not-executable");
+    scenario.exec_failed("web", EACCES).exec_failed("home", ENOENT).matches("not-executable");
 }
 
 #[test]
 fn a_command_that_is_not_there_is_one_warning() {
     let gone = Some(vec!["gone".to_owned()]);
     let mut scenario = Scenario::new(vec![Unit { stop: gone.clone(), finish: gone, ..unit("a") }]);
-    let asked = |wish| Event::Request(Request { unit: UnitId(0), wish });
+    let request = |wish| Event::Request(Request { unit: UnitId(0), wish });
 
     scenario
         .exec("a")
-        .handle(asked(Operation::Restart))
+        .handle(request(Operation::Restart))
         .no_command("a", Role::Stop)
         .killed("a", SIGTERM)
         .no_command("a", Role::Finish);
 
     // A different error is logged again.
-    scenario.exec("a").handle(asked(Operation::Stop)).exit_stop("a", 3).killed("a", SIGTERM).exit_finish("a", 4);
+    scenario.exec("a").handle(request(Operation::Stop)).exit_stop("a", 3).killed("a", SIGTERM).exit_finish("a", 4);
 
     scenario.matches("commands-not-there");
 }

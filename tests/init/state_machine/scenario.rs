@@ -15,12 +15,17 @@ pub struct Scenario {
     machine: Machine,
     now: Time,
     names: Vec<String>,
+    /// The running processes, by unit index and role.
     pids: BTreeMap<(u16, &'static str), Pid>,
     last_pid: i32,
+    /// The number of orphans that the final kill of all processes finds.
     orphans: usize,
     group_survives: bool,
+    /// The process that continues the service when its main process next exits.
     new_main: Option<i32>,
+    /// The error of the next fork, by unit index.
     refuse: BTreeMap<u16, Errno>,
+    /// The transcript.
     text: String,
 }
 
@@ -112,7 +117,7 @@ impl Scenario {
     /// The program of a `stop` or `finish` command does not exist.
     pub fn no_command(&mut self, name: &str, role: Role) -> &mut Scenario {
         let pid = self.pid(name, role);
-        self.handle(Event::ExecFailed { pid, error: SpawnError::exec(Errno(2)) });
+        self.handle(Event::ExecFailed { pid, error: SpawnError::exec(Errno(libc::ENOENT)) });
         self.handle(Event::Exited { pid, how: ExitReason::Code(127) })
     }
 
@@ -219,9 +224,10 @@ impl Scenario {
                     let text = format!("{unit} {} {}", fate.word(), keys.join(" "));
                     let _ = writeln!(self.text, "{millis:>8} ms  = {}", text.trim_end());
                 }
+                // A reload may change the indices of the units.
                 let pids = std::mem::take(&mut self.pids);
-                let of = |id: u16| moves.of(UnitId(id)).expect("a process has a unit").0;
-                self.pids = pids.into_iter().map(|((id, main), pid)| ((of(id), main), pid)).collect();
+                let new_index = |id: u16| moves.of(UnitId(id)).expect("a process has a unit").0;
+                self.pids = pids.into_iter().map(|((id, role), pid)| ((new_index(id), role), pid)).collect();
                 self.names = self.machine.table().units.iter().map(|unit| unit.name.clone()).collect();
             }
             Err(why) => {

@@ -6,7 +6,7 @@ use libc::{SIGINT, SIGQUIT, SIGTERM};
 use crate::scenario::Scenario;
 use crate::unit;
 
-fn asked(unit: u16, wish: Operation) -> Event {
+fn request(unit: u16, wish: Operation) -> Event {
     Event::Request(Request { unit: UnitId(unit), wish })
 }
 
@@ -51,7 +51,7 @@ fn another_stop_counts_from_the_next_start() {
     let mut scenario = Scenario::new(web(SIGQUIT, None));
 
     scenario.exec("web").at(10).reload(web(SIGINT, Some("new")), &[]).stop_settings("web");
-    scenario.at(20).handle(asked(0, Operation::Restart)).killed("web", SIGQUIT).exec("web").stop_settings("web");
+    scenario.at(20).handle(request(0, Operation::Restart)).killed("web", SIGQUIT).exec("web").stop_settings("web");
 
     // A change that is reverted has no effect.
     scenario.at(30).reload(web(SIGQUIT, None), &[]).reload(web(SIGINT, Some("new")), &[]).stop_settings("web");

@@ -10,7 +10,7 @@ use libc::SIGTERM;
 use crate::scenario::Scenario;
 use crate::{need, unit};
 
-fn asked(unit: u16, wish: Operation) -> Event {
+fn request(unit: u16, wish: Operation) -> Event {
     Event::Request(Request { unit: UnitId(unit), wish })
 }
 
@@ -82,17 +82,22 @@ fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
         .exec("after");
 
     // Two start requests at the same time result in one run.
-    scenario.at(1_000).handle(asked(0, Operation::Start)).handle(asked(0, Operation::Start)).exec("job").exit("job", 0);
+    scenario
+        .at(1_000)
+        .handle(request(0, Operation::Start))
+        .handle(request(0, Operation::Start))
+        .exec("job")
+        .exit("job", 0);
 
-    scenario.at(2_000).handle(asked(1, Operation::Start)).handle(asked(2, Operation::Start)).status();
-    scenario.at(3_000).handle(asked(1, Operation::Restart)).exit_stop("mount", 0).exec("mount").exit("mount", 0);
+    scenario.at(2_000).handle(request(1, Operation::Start)).handle(request(2, Operation::Start)).status();
+    scenario.at(3_000).handle(request(1, Operation::Restart)).exit_stop("mount", 0).exec("mount").exit("mount", 0);
 
     // No running unit binds to `base` any more, so a start request runs it again.
     scenario
         .at(4_000)
-        .handle(asked(3, Operation::Stop))
+        .handle(request(3, Operation::Stop))
         .killed("web", SIGTERM)
-        .handle(asked(2, Operation::Start))
+        .handle(request(2, Operation::Start))
         .exec("base");
     scenario.exit("base", 0).matches("job-again");
 }
@@ -103,18 +108,19 @@ fn a_job_with_a_schedule_starts_only_on_request() {
     // A reload may remove the stop command with which the unit was started.
     let undone = Unit { stop: Some(vec!["undo".into()]), ..job("undone") };
     let mut scenario = Scenario::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..job("backup") }, undone]);
-    scenario.exec("db").at(1_000).handle(asked(1, Operation::Start)).exec("backup").exit("backup", 0);
-    scenario.at(2_000).handle(asked(0, Operation::Restart)).killed("db", SIGTERM).exec("db").status();
-    scenario.at(3_000).handle(asked(1, Operation::Start)).exec("backup").exit("backup", 0);
-    scenario.at(4_000).handle(asked(2, Operation::Start)).exec("undone").exit("undone", 0);
-    scenario.at(5_000).handle(asked(2, Operation::Start)).exit_stop("undone", 0).exec("undone").exit("undone", 0);
+    scenario.exec("db").at(1_000).handle(request(1, Operation::Start)).exec("backup").exit("backup", 0);
+    scenario.at(2_000).handle(request(0, Operation::Restart)).killed("db", SIGTERM).exec("db").status();
+    scenario.at(3_000).handle(request(1, Operation::Start)).exec("backup").exit("backup", 0);
+    scenario.at(4_000).handle(request(2, Operation::Start)).exec("undone").exit("undone", 0);
+    scenario.at(5_000).handle(request(2, Operation::Start)).exit_stop("undone", 0).exec("undone").exit("undone", 0);
     scenario.matches("job-with-a-schedule");
 }
 
 #[test]
 fn units_that_a_shutdown_has_no_time_for_are_named() {
     let unit = |name: &str, seconds| Unit { stop_timeout: Duration::from_secs(seconds), ..unit(name) };
-    let line = |units: Vec<Unit>, budget, goal| {
+    // The warning that the shutdown budget, in seconds, is too short for these units.
+    let warning = |units: Vec<Unit>, budget, goal| {
         let options = Options { seed: 1, budget: Duration::from_secs(budget), goal };
         clusteros_init::unit::Machine::new(Table { units }, Vec::new(), options, Time::ZERO).budget_warning()
     };
@@ -123,22 +129,22 @@ fn units_that_a_shutdown_has_no_time_for_are_named() {
         || vec![unit("db", 30), Unit { needs: vec![need(0)], ..unit("web", 20) }, unit("plain", 10), off.clone()];
 
     assert_eq!(
-        line(units(), 9, Goal::Exit).as_deref(),
+        warning(units(), 9, Goal::Exit).as_deref(),
         Some(
             "unable to grant the stop-timeout of db (30 s), web (20 s) at the end of the node: all units together have 9 s; \
              start clusteros-init with --budget 50s, and give the container 55 s: Docker waits 10 s (--stop-timeout 55), \
              Kubernetes 30 s (terminationGracePeriodSeconds: 55)"
         )
     );
-    assert_eq!(line(units(), 50, Goal::Exit), None);
+    assert_eq!(warning(units(), 50, Goal::Exit), None);
 
     // `db` stops after `web`, so `web` gets half of the shutdown timeout.
     assert_eq!(
-        line(units(), 39, Goal::PowerOff).as_deref(),
+        warning(units(), 39, Goal::PowerOff).as_deref(),
         Some(
             "unable to grant the stop-timeout of web (20 s) at the end of the node: all units together have 39 s; \
              start clusteros-init with --budget 50s"
         )
     );
-    assert_eq!(line(vec![unit("plain", 10)], 9, Goal::Exit), None);
+    assert_eq!(warning(vec![unit("plain", 10)], 9, Goal::Exit), None);
 }

@@ -10,11 +10,11 @@ pub static COUNTED: [AtomicU64; 2] = [AtomicU64::new(0), AtomicU64::new(0)];
 pub struct Counting;
 
 impl Counting {
-    /// Counts one call that allocates `taken` bytes and frees `given` bytes.
-    fn count(taken: usize, given: usize) {
-        COUNTED[0].fetch_add(u64::from(taken > 0), Ordering::Relaxed);
-        COUNTED[1].fetch_add(taken as u64, Ordering::Relaxed);
-        COUNTED[1].fetch_sub(given as u64, Ordering::Relaxed);
+    /// Counts one call that allocates `allocated` bytes and frees `freed` bytes.
+    fn count(allocated: usize, freed: usize) {
+        COUNTED[0].fetch_add(u64::from(allocated > 0), Ordering::Relaxed);
+        COUNTED[1].fetch_add(allocated as u64, Ordering::Relaxed);
+        COUNTED[1].fetch_sub(freed as u64, Ordering::Relaxed);
     }
 }
 

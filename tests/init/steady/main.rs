@@ -3,6 +3,8 @@
 //! from the memory of that process.
 //!
 //! `STEADY_ORPHANS` and `STEADY_RESTARTS` set the size of the load (3,000 and 200 by default).
+//!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
 #![no_main]
 
 mod counting;
@@ -20,6 +22,7 @@ static ALLOCATOR: Counting = Counting;
 /// Reads the counters of a running init.
 struct Counts {
     memory: File,
+    /// The address of `COUNTED` in that process.
     at: u64,
 }
 
@@ -60,8 +63,10 @@ fn measured(node: &Node, what: &str, act: impl FnOnce()) -> (u64, i64, i64) {
     node.wait_idle();
     let before = counts.now();
     let resident_before = resident(node);
+
     act();
     node.wait_idle();
+
     let after = counts.now();
     let resident_after = resident(node);
     let made = after.0 - before.0;
@@ -89,16 +94,19 @@ fn orphans_and_signals() {
         "[unit.storm]\nexec = [\"sh\", \"-c\", \"{script}\"]\n\
          [unit.ear]\nexec = [\"sleep\", \"1000\"]\nforward = [\"WINCH\", \"URG\"]\n"
     ));
+
     node.wait_state("ear", "up");
     let storm = |round: u32| {
         std::fs::write(node.dir.join(format!("go{round}")), "").expect("go");
         wait_until("the storm is over", EVENTUALLY, || node.dir.join(format!("done{round}")).exists());
         wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
     };
+
     measured(&node, &format!("{orphans} orphans, the first time"), || storm(1));
     let (made, kept, grown) = measured(&node, &format!("{orphans} orphans"), || storm(2));
     assert_eq!((made, kept), (0, 0), "allocations and bytes for {orphans} orphans");
     assert!(grown <= 0, "RSS grew by {grown} kB");
+
     node.signal(libc::SIGWINCH);
     let (made, kept, _) = measured(&node, "1000 forwarded signals", || {
         for _ in 0..500 {
@@ -107,6 +115,7 @@ fn orphans_and_signals() {
         }
     });
     assert_eq!((made, kept), (0, 0), "allocations and bytes for forwarded signals");
+
     let (made, kept, _) = measured(&node, "nothing for a while", || ());
     assert_eq!((made, kept), (0, 0), "allocations and bytes for nothing");
 }
@@ -124,6 +133,7 @@ fn restarts() {
         std::fs::write(node.dir.join(format!("go{from}")), "").expect("go");
         wait_until("the restarts", EVENTUALLY, || count() > from + restarts);
     };
+
     wait_until("the first round", SOON, || count() == 1);
     measured(&node, &format!("{restarts} restarts, the first time"), || round(0));
     let (_, kept, grown) = measured(&node, &format!("{restarts} restarts"), || round(restarts));

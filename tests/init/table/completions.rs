@@ -18,10 +18,11 @@ fn node(name: &str) -> TempRoot {
     dir
 }
 
-/// The output of `script` in this shell; `None` if the shell is not installed.
+/// The output of `script` in this shell; `None` if the shell is not installed. The test `test` is then reported as
+/// skipped.
 fn answer(test: &str, dir: &TempRoot, shell: &[&str], script: &str) -> Option<String> {
-    let own = Path::new(env!("CARGO_BIN_EXE_initctl")).parent().expect("a directory");
-    let path = format!("{}:{}", own.display(), std::env::var("PATH").unwrap_or_default());
+    let programs = Path::new(env!("CARGO_BIN_EXE_initctl")).parent().expect("a directory");
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
     if !path.split(':').any(|dir| Path::new(dir).join(shell[0]).exists()) {
         kit::skip::skip(test, format!("there is no {}", shell[0]));
         return None;
@@ -85,7 +86,7 @@ complete -p initctl
     assert_eq!(output.lines().collect::<Vec<_>>(), expected);
 }
 
-/// In a container, root can write the files that `--root` and `--pid` read, so completion must not execute their
+/// A container's root user can write the files that `--root` and `--pid` read. So completion must not execute their
 /// contents.
 #[test]
 fn bash_expands_no_name() {
@@ -140,6 +141,7 @@ try 'initctl boot-chart --te'
 #[test]
 fn zsh_completes() {
     let dir = node("zsh");
+    // `try TEXT EXPECTED` types TEXT and a tab, and waits until the terminal shows EXPECTED.
     let script = "\
 zmodload zsh/zpty
 zpty z zsh -f -i

@@ -195,6 +195,7 @@ fn check_reports_to_applianced_in_json() {
         fs::write(dir.path("etc/cluster-os/units.toml"), table).expect("written");
         let (code, out, err) = run(&["check", "--json", "--root", dir.root()]);
         assert_eq!(err, "");
+        // The result is the exit code, and the numbers of errors and warnings.
         let report: clusteros_init::control::CheckReport = serde_json::from_str(&out).expect("a report");
         (code, report.mistakes.len(), report.warnings.len())
     };
@@ -265,6 +266,7 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
     fs::write(&path, "[Unit]\nDocumentation=man:web\n\n[Service]\nExecStart=/usr/bin/web -p 80\nRestart=always\n")
         .expect("written");
     let path = path.display().to_string();
+
     let (code, table, stderr) = run(&["check", &path]);
     assert_eq!(
         (code, table.as_str()),
@@ -280,6 +282,7 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
         "{stderr}"
     );
     assert_eq!(run(&["convert", &path]), (0, table.clone(), String::new()));
+
     fs::write(&path, table).expect("written");
     assert_eq!(run(&["check", &path]), (0, "1 unit: web\n".to_owned(), String::new()));
     assert_eq!(run(&["convert", &path]).0, 78);
@@ -301,12 +304,14 @@ fn check_reads_the_files_of_the_environment() {
     fs::write(dir.path("etc/cluster-os/units.toml"), table).expect("written");
     let lines: String = (3..10_000).map(|line| format!("A{line}=1\n")).collect();
     let file = dir.path("etc/a.env");
-    let of = |name: &str| format!("{}, the env-file of unit {name}", dir.path(&format!("etc/{name}.env")).display());
+    let described =
+        |name: &str| format!("{}, the env-file of unit {name}", dir.path(&format!("etc/{name}.env")).display());
     let missing = format!(
         "initctl: warning: unable to read {}: no such file or directory; without it the unit does not start\n",
-        of("c")
+        described("c")
     );
 
+    // Each row: the second line of the environment file of `a`, and the error that it causes.
     for (second, cause) in [
         ("export B='it'\\''s' # good", None),
         ("export", Some("line 2 is not NAME=VALUE")),
@@ -320,7 +325,7 @@ fn check_reads_the_files_of_the_environment() {
     ] {
         fs::write(&file, format!("A=1\n{second}\n{lines}")).expect("written");
         let outcome = run(&["check", "--root", dir.root()]);
-        let message = cause.map(|cause| format!("initctl: error: unable to read {}: {cause}\n", of("a")));
+        let message = cause.map(|cause| format!("initctl: error: unable to read {}: {cause}\n", described("a")));
         let code = if cause.is_some() { 78 } else { 0 };
         let expected = (code, "3 units, order: a, b, c\n".to_owned(), message.unwrap_or_default() + &missing);
         assert_eq!(outcome, expected, "{:.40}", second);
@@ -541,9 +546,9 @@ fn a_process_that_would_be_harmed_is_not_asked() {
 /// The test process acts as PID 1, and answers SIGUSR1 by replacing the document. Only one test at a time can do this.
 static FAKE_INIT_LOCK: Mutex<()> = Mutex::new(());
 
-/// Answers each request of initctl with the next of `documents`, and repeats the last one. Ends when `signals` is
-/// closed.
-fn play(root: PathBuf, documents: Vec<String>, mut signals: UnixStream) -> std::thread::JoinHandle<()> {
+/// Acts as PID 1: answers each request of initctl with the next of `documents`, and then repeats the last one. Ends
+/// when `signals` is closed.
+fn act_as_pid_1(root: PathBuf, documents: Vec<String>, mut signals: UnixStream) -> std::thread::JoinHandle<()> {
     std::thread::spawn(move || {
         let mut documents = documents.into_iter();
         let mut last = documents.next().unwrap_or_default();
@@ -563,10 +568,10 @@ fn pid_1_is_asked_for_what_is_true_now() {
     let hook = signal_hook::low_level::pipe::register(libc::SIGUSR1, far).expect("registered");
     dir.put(&document("starting", Duration::from_secs(90)).to_json());
     let now = document("up", Duration::ZERO);
-    let player = play(dir.0.path().to_owned(), vec![now.to_json()], near);
+    let player = act_as_pid_1(dir.0.path().to_owned(), vec![now.to_json()], near);
 
-    let own = std::process::id().to_string();
-    let answer = run(&["status", "--root", dir.root(), "--pid", &own]);
+    let own_pid = std::process::id().to_string();
+    let answer = run(&["status", "--root", dir.root(), "--pid", &own_pid]);
     signal_hook::low_level::unregister(hook);
     player.join().expect("played");
 
@@ -585,7 +590,7 @@ fn watching_shows_every_change() {
         .expect("initctl");
     let mut out = child.stdout.take().expect("piped");
     let mut shown = String::new();
-    let mut until = |part: &str| {
+    let mut read_until = |part: &str| {
         let mut buffer = [0; 4096];
         while !shown.contains(part) {
             let count = out.read(&mut buffer).expect("read");
@@ -594,18 +599,18 @@ fn watching_shows_every_change() {
         }
     };
 
-    until("0 of 1 units up; gossip is starting\n\n");
+    read_until("0 of 1 units up; gossip is starting\n\n");
     dir.put(&document("up", Duration::ZERO).to_json());
-    until("1 of 1 units up\n\n");
+    read_until("1 of 1 units up\n\n");
     dir.put(&document("failed", Duration::ZERO).to_json());
-    until("gossip is failed\n\n");
+    read_until("gossip is failed\n\n");
 
     drop(child.kill());
     drop(child.wait());
 }
 
-/// PID 1 may have re-executed an older version, which does not hold the lock. A free lock then does not mean that it
-/// has exited.
+/// PID 1 may have re-executed an older version, which does not hold the lock. So a free lock means that PID 1 has
+/// exited only if the document names the lock.
 #[test]
 fn a_lock_that_is_free_tells_of_an_end_only_where_it_was_held() {
     let dir = TempRoot::new("free-lock");
@@ -637,6 +642,7 @@ fn check_warns_of_jobs_and_probes_that_would_not_do_what_they_say() {
     let web = "[unit.web]\nexec = [\"web\"]\n";
     let probe = |words: &str| format!("{web}health = {{ probe = [{words}] }}");
 
+    // Each row: a table, and a part of its one warning. An empty text means that there is no warning.
     for (table, expected) in [
         (format!("{job}{web}needs = [\"j\"]"), "web waits until its next time; write run-at-start = true in unit j"),
         (format!("{job}run-at-start = true\n{web}needs = [\"j\"]"), ""),

@@ -166,11 +166,12 @@ fn several_units_are_merged_by_time() {
     node.put("web.log.1", &at(2, "hello"));
     node.put("web.log", &(at(3, "panic") + "  goes on without a time\n"));
     let line = |name: &str, line: &str| format!("{name:4} | {line}");
-    let four = line("web", &at(3, "panic")) + &line("web", "  goes on without a time\n") + &line("init", &at(4, "end"));
-    let all = line("init", &at(1, "start")) + &line("web", &at(2, "hello")) + &four;
+    let last_three =
+        line("web", &at(3, "panic")) + &line("web", "  goes on without a time\n") + &line("init", &at(4, "end"));
+    let all = line("init", &at(1, "start")) + &line("web", &at(2, "hello")) + &last_three;
     assert_eq!(node.run(""), shown(&all));
     assert_eq!(node.run("init web"), shown(&all));
-    assert_eq!(node.run("-n 3"), shown(&four));
+    assert_eq!(node.run("-n 3"), shown(&last_three));
 }
 
 #[test]
@@ -213,30 +214,32 @@ fn many_units_take_many_descriptors() {
 #[test]
 fn what_is_not_there() {
     let node = Node::new("absent");
-    let no = |text: &str| (1, String::new(), format!("initctl: error: {text}\n"));
+    let failure = |text: &str| (1, String::new(), format!("initctl: error: {text}\n"));
 
     assert_eq!(
         node.run("web"),
-        no("unable to show the lines of web: none are kept in /var/log/cluster-os; nothing is kept of any unit")
+        failure("unable to show the lines of web: none are kept in /var/log/cluster-os; nothing is kept of any unit")
     );
     assert_eq!(node.run(""), shown(""));
 
     node.put("web.log", "");
     assert_eq!(
         node.run("wbe"),
-        no("unable to show the lines of wbe: none are kept in /var/log/cluster-os; did you mean \"web\"?")
+        failure("unable to show the lines of wbe: none are kept in /var/log/cluster-os; did you mean \"web\"?")
     );
     assert_eq!(
         node.run("postgres"),
-        no("unable to show the lines of postgres: none are kept in /var/log/cluster-os; lines are kept of web")
+        failure("unable to show the lines of postgres: none are kept in /var/log/cluster-os; lines are kept of web")
     );
 
     fs::remove_dir_all(node.log_dir()).expect("removed");
     for arguments in ["", "web", "-f"] {
         assert_eq!(
             node.run(arguments),
-            no("unable to read /var/log/cluster-os: no such file or directory; is clusteros-init running here? For a \
-                container seen from outside there is --pid")
+            failure(
+                "unable to read /var/log/cluster-os: no such file or directory; is clusteros-init running here? For a \
+                container seen from outside there is --pid"
+            )
         );
     }
 
@@ -394,8 +397,8 @@ fn what_was_written_before_the_last_start() {
     fs::create_dir_all(&run).expect("made");
     fs::write(run.join("status.json"), kit::golden::golden("status-units.json")).expect("written");
 
-    // According to the status document, gossip was restarted at 23:59:50.999 without a delay. logd may read a line of
-    // the old process up to 5 ms later. wg0 was restarted at 23:56:49.040, after a delay.
+    // According to the status document, gossip was restarted at 23:59:50.999 without a delay, and wg0 at 23:56:49.040
+    // after a delay. Without a delay, logd may read a line of the old process up to 5 ms after the restart.
     let line = |time: &str, text: &str| format!("2026-01-31T{time}Z {text}\n");
     let old = line("23:50:00.000", "old");
     let crash = line("23:59:51.003", "panic");

@@ -78,8 +78,8 @@ fn mistakes_of_what_keeps_a_unit_going() {
     assert_golden_errors("units-upkeep");
 }
 
-/// For a command given as a single string: the list that the parser suggests instead, and the command that this list
-/// parses to.
+/// Parses a table whose `exec` is the single string `text`, which is an error. Returns the line that the parser
+/// suggests instead, and the command that this line parses to.
 fn offered(text: &str) -> Option<(String, Vec<String>)> {
     let file = ("a.toml".to_owned(), format!("[unit.a]\nexec = '''\n{text}'''\n"));
     let errors = parse_table(&[file]).expect_err("one text is no command");
@@ -92,6 +92,7 @@ fn offered(text: &str) -> Option<(String, Vec<String>)> {
 fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
     let long = format!("printf %s, {} b=c /d:e", "x".repeat(100));
 
+    // Each suggested list must behave as the text does in a shell.
     for text in [
         &long,
         "printf '<%s>' 'daemon off;' \"it's\"",
@@ -173,6 +174,7 @@ fn every_key_of_a_process() {
     let directory = |path: &str, mode| Directory { path: path.to_owned(), mode };
     let mut limits = table.units[0].attributes.rlimits.clone();
     limits.sort_by_key(|limit| limit.resource);
+    // The resources are `RLIMIT_CORE` (4), `RLIMIT_NOFILE` (7) and `RLIMIT_AS` (9).
     assert_eq!(
         limits,
         [
@@ -193,6 +195,7 @@ fn every_key_of_a_process() {
             nice: Some(-20),
             oom_score_adj: Some(-1000),
             rlimits: table.units[0].attributes.rlimits.clone(),
+            // `CAP_CHOWN` is bit 0, and `CAP_NET_BIND_SERVICE` is bit 10.
             capabilities: Some(0x401),
             no_new_privileges: true,
             env_file: Some(EnvFile { path: "/etc/default/web".to_owned(), optional: true }),
@@ -412,8 +415,9 @@ fn a_table_full_of_mistakes_is_not_compared_with_itself() {
     let text: String = (0..105)
         .map(|number| format!("[unit.unit{number:03}]\nexec = [\"a\"]\nneeds = [\"unnit{number:03}\"]\n"))
         .collect();
-    let messages: Vec<_> = errors(&[&text]).iter().map(|error| error.contains("did you mean")).collect();
-    assert_eq!(messages, [[true; 100].as_slice(), &[false]].concat());
+    // The first 100 errors have a suggestion. A last message says that further errors are not shown.
+    let has_suggestion: Vec<_> = errors(&[&text]).iter().map(|error| error.contains("did you mean")).collect();
+    assert_eq!(has_suggestion, [[true; 100].as_slice(), &[false]].concat());
 }
 
 #[test]
@@ -483,6 +487,7 @@ fn warnings_of(text: &str) -> Vec<String> {
 
 #[test]
 fn placeholders_and_impossible_conditions_cause_a_warning() {
+    // Each row: a line of the unit, and the number of warnings that it causes.
     for (line, count) in [
         ("stop = ['sh', '-c', 'sleep %(ENV_SECONDS)s']", 1),
         ("env.A = '%(program_name)s'", 1),

@@ -6,8 +6,8 @@ use std::fs;
 use crate::ctl::{TempRoot, run};
 use kit::golden::{assert_golden, golden};
 
-/// Checks that `text` is well-formed XML, as far as the images use it, and returns the number of elements. Checks
-/// nesting, attributes, escaping, and that there is one root element.
+/// Checks that `text` is well-formed XML, and returns the number of elements. Covers only what the images use: nesting,
+/// attributes, escaping, and a single root element.
 fn well_formed(text: &str) -> Result<usize, String> {
     let mut open = Vec::new();
     let mut rest = text;
@@ -18,6 +18,7 @@ fn well_formed(text: &str) -> Result<usize, String> {
         if open.is_empty() && elements > 0 && !before.trim().is_empty() {
             return Err(format!("text outside of the root: {before:?}"));
         }
+
         let end = tag.find('>').ok_or("a tag has no end")?;
         let inside = &tag[1..end];
         let after = &tag[end + 1..];
@@ -29,14 +30,15 @@ fn well_formed(text: &str) -> Result<usize, String> {
             }
             continue;
         }
-        let (inside, closed) = inside.strip_suffix('/').map_or((inside, false), |inside| (inside, true));
+
+        let (inside, is_self_closing) = inside.strip_suffix('/').map_or((inside, false), |inside| (inside, true));
         let (name, attributes) = inside.split_once(' ').unwrap_or((inside, ""));
         self::attributes(attributes).map_err(|wrong| format!("<{name} {attributes}>: {wrong}"))?;
         if open.is_empty() && elements > 0 {
             return Err(format!("a second root <{name}>"));
         }
         elements += 1;
-        if !closed {
+        if !is_self_closing {
             open.push(name);
         }
     }

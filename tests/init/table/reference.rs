@@ -10,7 +10,7 @@ use clusteros_init::unit::keys::KEYS;
 
 use kit::generated::assert_generated;
 
-/// A program, with what its page says beyond its help.
+/// A program, with the facts for its reference page that its help does not show.
 struct Program {
     name: &'static str,
     path: &'static str,
@@ -78,7 +78,7 @@ struct Help {
 }
 
 impl Help {
-    /// Runs `program` for the help of `command`, or else for its own.
+    /// Runs `program`, and parses the help of `command`, or without a command the program's main help.
     fn of(program: &Program, command: Option<&str>) -> Help {
         let mut process = Command::new(program.path);
         let output = process.args(command).arg("--help").env_clear().stdin(Stdio::null()).output().expect("it runs");
@@ -88,7 +88,8 @@ impl Help {
             match block.split_once(":\n  ") {
                 Some(("Arguments" | "Options", lines)) => help.options.extend(rows(lines)),
                 Some(("Exit codes", lines)) => help.exit_codes = rows(lines),
-                // A program may have its commands under several headings. The page of a command has its actions.
+                // The main help may list the commands under several headings, which all come before the options. The
+                // help of a command lists its actions among its arguments.
                 Some((_, lines)) if command.is_none() && help.options.is_empty() => {
                     help.commands.extend(rows(lines).into_iter().filter(|(name, _)| !name.contains(' ')));
                 }
@@ -121,7 +122,8 @@ fn rows(lines: &str) -> Vec<Row> {
     rows
 }
 
-/// The length of the code at the start of `text`: a text in quotes, a list, a table, an option, a path or a variable.
+/// The length of the code at the start of `text`; `None` if it does not start with code. Code is a text in quotes, a
+/// list, a table, an option, a path or a variable.
 fn code_length(text: &str) -> Option<usize> {
     let first = text.chars().next()?;
     if "`\"'".contains(first) {
@@ -156,7 +158,7 @@ fn markdown(text: &str) -> String {
     marked
 }
 
-/// `text` as a sentence in Markdown. clap's notes in brackets become sentences of their own.
+/// `text` as a sentence in Markdown. Each of clap's notes in brackets becomes a separate sentence.
 fn sentence(text: &str) -> String {
     for (note, label) in [(" [possible values: ", "One of"), (" [default: ", "Default")] {
         if let Some((before, values)) = text.strip_suffix(']').and_then(|text| text.rsplit_once(note)) {
@@ -209,11 +211,12 @@ fn commands_page(program: &Program) -> String {
     let top = Help::of(program, None);
     assert!(top.commands.len() > 10, "the commands of {name} were not found in its help");
     let mut page = format!("\n## Commands\n{}", table("command", &top.commands, link));
-    // The programs handle this option before clap does, so it is in no list of the help.
+    // The programs handle `--version` before clap does, so the help does not list it.
     let version = ("-V, --version".to_owned(), "Print the version".to_owned());
     let common = [top.options.as_slice(), &[version]].concat();
     page += &format!("\n## Options of every command\n{}", table("option", &common, code));
     page += &format!("\n## Exit codes\n{}", table("exit code", &top.exit_codes, str::to_owned));
+
     for (command, _) in &top.commands {
         let mut help = Help::of(program, Some(command));
         assert!(help.commands.is_empty(), "the reference has no place for the subcommands of {name} {command}");
@@ -235,6 +238,7 @@ fn keys_page() -> String {
     let bounds: Vec<usize> = starts.chain([KEYS.len()]).collect();
     assert_eq!(bounds[0], 0, "GROUPS must begin with the first key");
     assert!(bounds.is_sorted(), "GROUPS must follow the order of KEYS: {bounds:?}");
+
     let mut index = String::new();
     let mut sections = String::new();
     for ((_, title), range) in GROUPS.iter().zip(bounds.windows(2)) {
@@ -248,6 +252,7 @@ fn keys_page() -> String {
             sections += &format!("\n### {}\n\n{what}\n\n- Values: {values}\n- Default: {default}\n", key.name);
         }
     }
+
     format!(
         "
 A duration is {}.
@@ -279,7 +284,7 @@ fn hidden_in(path: PathBuf) -> usize {
 }
 
 fn assert_complete(program: &Program) {
-    // A program does not print what it hides, so only its source can show that the list of those is complete.
+    // The help does not show hidden options. So the test counts them in the source, to check that `hidden` lists all.
     let hidden = hidden_in(repository().join(program.source));
     let name = program.name;
     assert_eq!(hidden, program.hidden.len(), "list what {name} hides from its help in tests/init/table/reference.rs");
@@ -323,6 +328,7 @@ fn man_page(path: &str, arguments: &[&str]) -> String {
         page += &format!("\n## {}{}\n", &title[..1], title[1..].to_lowercase());
         loop {
             let mut rows = Vec::new();
+            // `.TP` is followed by two lines: the name of an item, and its meaning.
             while lines.next_if_eq(&".TP").is_some() {
                 rows.push(["", "`"].map(|bold| unescaped(lines.next().expect("an item"), bold)).into());
             }

@@ -20,7 +20,7 @@ fn it_is_good() {
     assert_eq!(order, ["identity", "wg0", "gossip", "node-agent", "k3s-pods", "k3s", "k3s-node"]);
 }
 
-/// PID 1 gives each of the two units at most half of the budget that is left.
+/// PID 1 gives each of `k3s-node` and `k3s-pods` at most half of the remaining shutdown budget.
 #[test]
 fn the_full_budget_covers_the_grace_periods_of_pods() {
     let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
@@ -86,6 +86,7 @@ fn damage(bytes: &mut Vec<u8>, rng: &mut SplitMix64) {
         return;
     }
     let at = below(rng, bytes.len());
+    // Flips a bit, replaces a byte, removes a byte, inserts a piece, moves a range, or cuts off the end.
     match below(rng, 6) {
         0 => bytes[at] ^= 1 << below(rng, 8),
         1 => bytes[at] = u8::try_from(below(rng, 256)).unwrap_or(0),

@@ -12,7 +12,9 @@ use clusteros_init::unit::{
 
 use kit::golden::assert_golden;
 
+/// The current time on the monotonic clock.
 const NOW: Time = Time::from_nanos(1_000_000_000_000);
+/// The same moment on the wall clock, in milliseconds since 1970.
 const WALL: u64 = 1_700_000_000_000;
 static NO_HISTORY: LazyLock<History> = LazyLock::new(History::default);
 static NOTHING: RequestCounts = RequestCounts { taken: 0, refused: 0, refusal: None };
@@ -129,6 +131,7 @@ fn a_reason_is_read_from_older_and_newer_versions() {
         let text = text.replace(r#""reason":"watchdog","#, member);
         serde_json::from_str::<Status>(&text).expect("a document").units[0].reason()
     };
+    // If the member `reason` is missing or unknown, the reason is derived from the text `why`.
     assert_eq!(reason(r#""reason":"gave-up","#), Some(Reason::GaveUp));
     assert_eq!(reason(""), Some(Reason::StartTimeout));
     assert_eq!(reason(r#""reason":"of-tomorrow","#), Some(Reason::StartTimeout));
@@ -181,6 +184,7 @@ fn the_last_line() {
 #[test]
 fn times_before_the_epoch_and_after_now() {
     let late = UnitView { since: NOW + Duration::from_secs(1), until: Some(Time::ZERO), ..view("a", "up", 0) };
+    // The wall clock is at 5 ms, so times in the past would be negative. They become 0.
     let status = Status::new(&[late], None, NOW, 5, &node());
     assert_eq!((status.units[0].since, status.units[0].until, status.started), (1_005, Some(0), 0));
     assert!(status.table().contains("0ms"));
