@@ -18,8 +18,8 @@ const SETTINGS: Settings =
 const MAX_MESSAGES: usize = 16;
 const MAX_ACTIONS: usize = 100;
 
-/// Each line is the body of a datagram from a member. It must count only with its MAC and its addresses. Whatever the
-/// member has said, the node must become the sender once that is silent.
+/// Each line is the body of a datagram from a member. The node must accept it only with the right MAC, sender and
+/// receiver. Whatever the member has sent, the node must become the sender of alerts once the member is silent.
 pub fn messages(bytes: &[u8]) {
     let keyring = Keyring::new([&[7; 32][..]]);
     assert_eq!(Message::parse(&keyring, PEER, OWN, &[&PREFIX, bytes].concat()), None);
@@ -32,7 +32,9 @@ pub fn messages(bytes: &[u8]) {
 
         let message = Message::parse(&keyring, PEER, OWN, &datagram);
         assert_eq!(message, serde_json::from_slice(body).ok());
-        received.extend(message.filter(|_| datagram.len() <= MAX_DATAGRAM_BYTES));
+        if datagram.len() <= MAX_DATAGRAM_BYTES {
+            received.extend(message);
+        }
     }
     if received.is_empty() {
         return;
@@ -61,6 +63,7 @@ struct Node {
 }
 
 impl Node {
+    /// Advances the time to the node's next deadline, and wakes the node.
     fn wake(&mut self) {
         let deadline = self.alerts.deadline().expect("a node with a URL has a deadline");
         assert!(deadline <= self.now + SETTINGS.after, "the node sleeps until {deadline:?}");

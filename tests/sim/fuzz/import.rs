@@ -24,6 +24,7 @@ pub fn files(bytes: &[u8]) {
         is_stream: &|path| path.starts_with("/dev"),
         resolve: &|_| None,
     };
+
     for (path, header) in [("supervisord.conf", "[supervisord]\n"), ("Procfile", ""), ("crontab", "")] {
         let Ok(plan) = translate(&[(path.to_owned(), format!("{header}{text}"))], &host) else { continue };
         plan.notes().for_each(|note| assert!(!note.contains(['\n', '\x1b']), "{note:?}"));

@@ -18,8 +18,8 @@ static TRUSTED: LazyLock<TrustedKeys> = LazyLock::new(|| {
     TrustedKeys::parse(&STANDARD.encode(der)).expect("a key")
 });
 
-/// The input must be refused as it is, since no seed has the owner's signature. Then the owner signs its first lines.
-/// All parsers must agree on the result, and no name in it may leave its directory.
+/// The input must be refused as it is, since no input has the owner's signature. Then the owner's key signs its first
+/// lines. All parsers must agree on the signed manifest, and no file name from it may lead out of its directory.
 pub fn file(bytes: &[u8]) {
     assert_is_line(&Manifest::parse(bytes, PRODUCT, &TRUSTED).expect_err("the owner has not signed it"));
 
@@ -38,6 +38,7 @@ pub fn file(bytes: &[u8]) {
             assert!(!name.contains(['/', '\\']), "{name}");
             assert_eq!(BootEntry::parse(&name).map(|entry| entry.version), Some(version));
 
+            // Flips one bit of the signed lines.
             signed[bytes.len() % head.len()] ^= 1;
             assert!(Manifest::parse(&signed, PRODUCT, &TRUSTED).is_err(), "a changed manifest is accepted");
         }

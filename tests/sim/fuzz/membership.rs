@@ -1,8 +1,9 @@
 //! The target that sends arbitrary requests of membership to a node, with a valid seal and valid signatures.
 //!
-//! Node 1 receives them. Node 2 is a member, node 3 is expelled, and node 4 is a stranger. Each line of the input is the
-//! digit of a sender, and the JSON of its request. In that, `$1` to `$4` stand for the ids of the nodes, `$K` for that of
-//! the first key, and `$B` for the digest of the expulsion. The sender signs each statement that has no signature.
+//! Node 1 receives the requests. Node 2 is a member, node 3 is expelled, and node 4 is a stranger. Each line of the
+//! input has the digit of a sender, followed by the JSON of its request. In the JSON, `$1` to `$4` stand for the ids of
+//! the nodes, `$K` for the id of the first key, and `$B` for the digest of the expulsion. The sender signs each
+//! statement that has no signature.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -37,13 +38,14 @@ static STORED: LazyLock<Stored> = LazyLock::new(|| {
     node.stored
 });
 
-/// Only a member may get a report, which has the next key. Until a member has spoken, the valid statements must stay
-/// as they are. The node must be able to load what it stores.
+/// Checks three properties. Only a member may get a report, because a report contains the next key. Until a member has
+/// sent a request, the valid statements must not change. The node must be able to load what it stores.
 pub fn messages(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let requests = text.lines().filter_map(|line| {
         let (digit, request) = line.split_at_checked(1)?;
-        Some((&NODES[digit.parse().ok().filter(|number| (2..=4_usize).contains(number))? - 1], request))
+        let number: usize = digit.parse().ok().filter(|number| (2..=4_usize).contains(number))?;
+        Some((&NODES[number - 1], request))
     });
 
     let mut started = None;

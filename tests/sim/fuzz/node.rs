@@ -52,14 +52,15 @@ pub fn clients(bytes: &[u8]) {
     let now = Time::ZERO + Duration::from_secs(1);
     let mut node = node(now, &mut rng);
     let conn_id = node.client(now).expect("below the connection limit");
+    // msgpack for the handshake request.
     let hello = b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01";
     for piece in std::iter::once(&hello[..]).chain(bytes.chunks(97)) {
         node.handle(now, Event::Received { conn_id, bytes: piece }, &mut rng);
         drain(&mut node, &mut rng, now, &mut Vec::new());
     }
-    take(&mut node, conn_id);
+    read_output(&mut node, conn_id);
     node.handle(now + Duration::from_secs(60), Event::Tick, &mut rng);
-    take(&mut node, conn_id);
+    read_output(&mut node, conn_id);
 }
 
 /// Feeds arbitrary events to a node. Each event has a four-byte header with its kind, the delay before it, and the
@@ -76,6 +77,7 @@ pub fn nodes(bytes: &[u8]) {
         let (bytes, behind) = behind.split_at(count);
         rest = behind;
         now += Duration::from_millis(u64::from(*wait) * 10);
+        // The low three bits of the kind select the event. The other bits select the connection or the sender.
         let conn_id = conn_ids.get(usize::from(*what / 8) % conn_ids.len().max(1)).copied();
         match (what % 8, conn_id) {
             (0 | 1, _) => node.handle(now, Event::Datagram { from: from(*what / 8), bytes }, &mut rng),
@@ -95,7 +97,7 @@ pub fn nodes(bytes: &[u8]) {
         while ticks == 0 || node.deadline().is_some_and(|due| due <= now) {
             node.handle(now, Event::Tick, &mut rng);
             drain(&mut node, &mut rng, now, &mut conn_ids);
-            conn_ids.iter().for_each(|conn_id| take(&mut node, *conn_id));
+            conn_ids.iter().for_each(|conn_id| read_output(&mut node, *conn_id));
             ticks += 1;
             assert!(ticks < 5, "it would be asked again and again");
         }
@@ -126,7 +128,7 @@ fn drain(node: &mut Node, rng: &mut Lcg, now: Time, conn_ids: &mut Vec<Connectio
 }
 
 /// Reads all output of a connection.
-fn take(node: &mut Node, conn_id: ConnectionId) {
+fn read_output(node: &mut Node, conn_id: ConnectionId) {
     let mut rounds = 0;
     while !node.output(conn_id).is_empty() {
         let count = node.output(conn_id).len();

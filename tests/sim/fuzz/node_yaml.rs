@@ -3,8 +3,9 @@
 use config::shared_config::{self, Layer};
 use config::{NodeYaml, Part};
 
-/// A mistake must be one printable line with a place in the file. The file that `node-agent init` writes for a valid
-/// one must be valid, and be written the same again. No valid `cluster.yaml` may keep a machine from booting.
+/// Each error must be one printable line with a position in the file. For a valid file, the text that `node-agent init`
+/// writes must be valid too, and must survive another round trip unchanged. No valid `cluster.yaml` may keep a machine
+/// from booting.
 pub fn file(bytes: &[u8]) {
     let parsed = NodeYaml::parse(bytes);
     let shared_mistakes = shared_config::mistakes(bytes);
@@ -24,7 +25,9 @@ pub fn file(bytes: &[u8]) {
         assert_eq!(*again.config.text().expect("a text"), *written);
     }
 
-    if let (Ok(text), true) = (str::from_utf8(bytes), shared_mistakes.is_empty()) {
+    if let Ok(text) = str::from_utf8(bytes)
+        && shared_mistakes.is_empty()
+    {
         let own = b"cluster: {auth_key: AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=}\n";
         let merged = NodeYaml::parse(&shared_config::effective(own, Some(&Layer::new(text))));
         assert!(merged.is_bootable(), "{:?}", merged.mistakes);

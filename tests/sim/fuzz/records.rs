@@ -37,6 +37,7 @@ pub fn records(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let given: Tags = text.lines().filter_map(|line| line.split_once('=')).map(owned).collect();
     read("node1", &given);
+
     let (_, _, mut tags) = valid_record().clone();
     let before = tags.clone();
     tags.extend(given.into_iter().filter(|(tag, _)| TAGS.contains(&tag.as_str())));

@@ -83,6 +83,7 @@ pub fn table(bytes: &[u8]) {
     let files: Vec<(String, String)> =
         text.split('\0').enumerate().map(|(at, text)| (format!("{at}.toml"), text.to_owned())).collect();
     for (_, text) in &files {
+        // Every line of an excerpt must be a line of its file.
         for part in ["a", "b", "web"].iter().filter_map(|name| excerpt::excerpt(text, name)) {
             assert!(
                 part.lines().all(|line| line.is_empty() || text.lines().any(|own| own.trim_end() == line.trim_end())),
@@ -90,11 +91,13 @@ pub fn table(bytes: &[u8]) {
             );
         }
     }
+
     match parser::parse_table(&files) {
         Ok(table) => {
             let units = table.units.len();
             let mut machine = machine(table);
             machine.handle(Time::ZERO, Event::Tick);
+            // The start must come to an end: the limit is four actions for each unit, and ten more.
             let actions = std::iter::from_fn(|| machine.next(Time::ZERO)).take(units * 4 + 10).count();
             assert!(actions < units * 4 + 10, "{actions} actions at the start of {units} units");
         }
@@ -124,12 +127,12 @@ pub fn events(bytes: &[u8]) {
     let Some((kind, payload)) = bytes.split_first() else { return };
     let word = |chunk: &[u8]| chunk.iter().fold(0, |word: u64, byte| word << 8 | u64::from(*byte));
     let random = RandomSource::from_numbers(payload.chunks(2).map(word).collect());
-    let lived = if kind % 2 == 0 {
+    let result = if kind % 2 == 0 {
         random_events::run_random_events(random)
     } else {
         lifetime::live_with(random, false).map(drop)
     };
-    lived.unwrap_or_else(|broken| panic!("{broken}"));
+    result.unwrap_or_else(|broken| panic!("{broken}"));
 }
 
 /// Parses a message on a unit's notify socket.
@@ -179,23 +182,30 @@ pub fn snapshot(bytes: &[u8]) {
 /// Parses small values: durations, sizes, signals, assignments and accounts.
 pub fn values(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
+    // The last millisecond of the year 9999.
     const LAST: u64 = 253_402_300_799_999;
     if let Some(moment) = calendar::parse(&text, 1_795_411_991_500).filter(|moment| *moment <= LAST) {
         assert_eq!(calendar::parse(&calendar::format_time(moment), 0), Some(moment / 1000 * 1000));
     }
+
     let exit = clusteros_init::unit::ExitReason::from_notation(&text);
     assert_eq!(clusteros_init::unit::ExitReason::from_notation(&exit.notation()), exit);
+
     let (pattern, name) = text.split_once('\n').unwrap_or((&text, "web.service"));
     assert!(matches_pattern(&format!("*{name}*"), &format!("{pattern}{name}{pattern}")) || is_pattern(name));
     let _ = matches_pattern(pattern, name);
+
     if let Some(span) = duration::parse(&text) {
         assert!(span <= Duration::from_secs(365 * 24 * 3600));
         assert!(!duration::short(span).is_empty());
     }
+
     let _ = size::parse(&text);
     if let Some(found) = signal::parse(&text) {
         assert_eq!(signal::parse(&signal::name(found)), Some(found));
     }
+
+    // An environment file: each result has a higher line number than the one before.
     let mut file = [bytes, &[0]].concat();
     let lines = bytes.split(|byte| *byte == b'\n').count();
     let mut line = 0;
@@ -216,6 +226,7 @@ pub fn values(bytes: &[u8]) {
         found += 1;
     }
     assert!(found <= lines);
+
     if let Ok(text) = text::decode(bytes) {
         assert!(text.len() <= 2 * bytes.len());
     }
@@ -223,14 +234,15 @@ pub fn values(bytes: &[u8]) {
     let _ = (account::user(bytes, name), account::group(bytes, name));
 }
 
-/// Feeds a unit's output to the line splitter in chunks of any size. No line may be lost, and the text must be safe to
-/// print on a terminal.
+/// Feeds a unit's output to the line splitter, in chunks whose size the first byte selects. No line may be lost, and
+/// the text must be safe to print on a terminal.
 pub fn lines(bytes: &[u8]) {
     let Some((cut, bytes)) = bytes.split_first() else { return };
     // The marker that separates two processes of a unit is not part of their output.
     if bytes.windows(line::PROCESS_MARKER.len()).any(|part| part == line::PROCESS_MARKER) {
         return;
     }
+
     let mut lines = LineSplitter::default();
     let mut whole = Vec::new();
     let mut shown = Vec::new();
@@ -243,10 +255,12 @@ pub fn lines(bytes: &[u8]) {
         }
         line::escape(line.text, &mut shown);
     };
+
     for piece in bytes.chunks(usize::from(*cut) + 1) {
         lines.take(piece, &mut keep);
     }
     lines.finish(keep);
+
     let ended = bytes.is_empty() || bytes.ends_with(b"\n");
     assert_eq!(whole.strip_suffix(if ended { &b""[..] } else { b"\n" }), Some(bytes));
     let harmless = String::from_utf8(shown).expect("UTF-8");

@@ -31,7 +31,9 @@ pub fn packets(bytes: &[u8]) {
     let other = Keyring::new(Key::new(&[9; 32]).expect("a key")).expect("a keyring");
     let keyed = Layers { keyring: Some(&other), compress: true };
     let layers = Layers { keyring: (kind % 2 == 1).then_some(&ring), compress: false };
+
     let _ = (Coordinate::decode(bytes), tags::decode(&tags::encode(&tags::decode(bytes))), serf(bytes));
+    // No input can be valid for a key that the fuzzer does not know.
     assert!(packet::decode(bytes, &keyed).is_err(), "opened");
     let Ok(packet) = packet::decode(bytes, &layers) else { return };
     assert!(packet.messages.len() + packet.broken <= 255);
@@ -41,6 +43,7 @@ pub fn packets(bytes: &[u8]) {
             serf(bytes);
         }
     }
+
     let parts: Vec<Vec<u8>> = packet.messages.iter().map(Message::encode).collect();
     let sent = packet::encode(&parts, Some(5), &keyed, &mut ConstantRng);
     let again = sent.iter().flat_map(|bytes| packet::decode(bytes, &keyed).expect("our own packet").messages);
@@ -93,8 +96,8 @@ fn cut_or_whole<T: PartialEq + std::fmt::Debug>(
         assert!(pieces.buffered_bytes() <= (2 << 20) + 300 * bytes.len(), "{} bytes held", pieces.buffered_bytes());
         fed
     });
-    // If the input has two errors, such as an excessive length and a missing end, the decoders may report different
-    // ones.
+    // If the input has two errors, such as an excessive length and a missing end, each decoder may report a different
+    // one.
     let is_error = |fed: &Fed<T>| matches!(fed, Err(Refusal::Malformed(_)));
     let in_pieces = in_pieces.transpose();
     assert!(in_pieces == came || is_error(&in_pieces) && is_error(&came), "{in_pieces:?}, {came:?}");

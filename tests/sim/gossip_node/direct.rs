@@ -15,6 +15,7 @@ fn key(byte: u8) -> String {
     keyring(byte).keys().next().expect("a key").base64().to_string()
 }
 
+/// Sends an RPC request from `client` to node 0.
 fn request(world: &mut World, client: ConnectionId, command: &str, fields: &mut [(&str, &dyn Pack)]) {
     let mut out = Writer::new(Flavour::Rpc);
     out.fields(&mut [("Command", &command), ("Seq", &2_u64)]);
@@ -53,6 +54,7 @@ fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
     request(&mut world, agent, "respond", &mut [("ID", &1_u64), ("Payload", &"answer")]);
     assert_eq!(world.hosts[0].node.as_ref().expect("it runs").output(conn_id), direct(b"answer"));
 
+    // The connection is closed for a request that is too long, and for one with another label.
     let mut long = direct(&[]);
     long.splice(long.len() - 4.., (MAX_DIRECT_BYTES as u32 + 1).to_be_bytes());
     for wrong in [long, b"\xf4\x05other".to_vec()] {
@@ -68,6 +70,7 @@ fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
 
 #[test]
 fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
+    // Each row: the step of `own-key`, and whether the queued `install-key` still reaches the other node.
     for (step, is_sent_on) in [("alone", true), ("switch", false)] {
         let mut world = World::new(1);
         let encrypt = |setup: &mut NodeConfig, byte| {

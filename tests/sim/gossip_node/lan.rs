@@ -33,8 +33,9 @@ fn start_staggered(seed: u64, count: usize, span: Duration, loss: usize) -> Worl
 
 #[test]
 fn nodes_with_one_key_find_each_other_without_an_address() {
-    for (count, loss, lives, seconds) in [(2, 0, 5, 2), (10, 0, 8, 10), (10, 30, 4, 20), (40, 0, 1, 10)] {
-        for seed in 0..lives {
+    // Each row: the number of nodes, the loss in percent, the number of runs, and the time limit in seconds.
+    for (count, loss, runs, seconds) in [(2, 0, 5, 2), (10, 0, 8, 10), (10, 30, 4, 20), (40, 0, 1, 10)] {
+        for seed in 0..runs {
             for span in [0, 2, 300] {
                 let mut world = start_staggered(seed, count, Duration::from_secs(span), loss);
                 let took = world.until("all see all", MINUTE, |world| world.all_see(0..count, Status::Alive));
@@ -69,6 +70,7 @@ fn groups_that_began_apart_meet() {
     }
 
     world.run(10 * MINUTE);
+    // Each node knows only the nodes on its side.
     assert!((0..6).all(|at| (0..6).all(|other| world.status(at, other).is_some() == (at / 3 == other / 3))));
 
     (0..6).for_each(|at| world.side(at, 0));
@@ -76,13 +78,13 @@ fn groups_that_began_apart_meet() {
     assert!(took < 6 * MINUTE, "{took:?}");
 
     // In the steady state only one of the nodes sends discovery pings.
-    let asked = |world: &World| {
+    let search_count = |world: &World| {
         let lines = world.hosts.iter().flat_map(|host| &host.log);
         lines.filter(|line| line.contains("looking for nodes")).count()
     };
-    let before = asked(&world);
+    let before = search_count(&world);
     world.run(60 * MINUTE);
-    assert!((10..=13).contains(&(asked(&world) - before)), "{}", asked(&world) - before);
+    assert!((10..=13).contains(&(search_count(&world) - before)), "{}", search_count(&world) - before);
 }
 
 #[test]

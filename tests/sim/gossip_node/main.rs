@@ -30,6 +30,7 @@ fn cluster(world: &mut World, count: usize, change: impl Fn(&mut NodeConfig)) {
     assert!(took < Duration::from_secs(2), "{count} nodes took {took:?}");
 }
 
+/// The byte strings in this file are RPC messages in msgpack. Their command names are readable in them.
 #[test]
 fn a_life_from_join_to_leave_with_and_without_a_key() {
     for (seed, loss, encrypted) in [(1, 0, false), (2, 0, true), (3, 20, true)] {
@@ -87,10 +88,10 @@ fn a_network_that_was_cut_in_two_is_one_again() {
     let mut world = World::new(12);
     cluster(&mut world, 8, |_| {});
     (0..8).for_each(|at| world.side(at, at % 2));
-    let lost = |world: &World| {
+    let has_lost_other_half = |world: &World| {
         (0..8).all(|at| (0..8).all(|other| (world.status(at, other) == Some(Status::Failed)) == (at % 2 != other % 2)))
     };
-    world.until("each half has lost the other", MINUTE, lost);
+    world.until("each half has lost the other", MINUTE, has_lost_other_half);
     world.run(10 * MINUTE);
     (0..8).for_each(|at| world.side(at, 0));
     world.until("all see all again", 5 * MINUTE, |world| world.all_see(0..8, Status::Alive));
@@ -120,17 +121,17 @@ fn a_lost_seed_ends_no_node() {
     assert_eq!((world.status(1, 0), world.status(1, 2)), (None, Some(Status::Alive)));
 
     // A node with members does not try its seeds every few seconds.
-    let asked = |world: &World| world.hosts[1].log.iter().filter(|line| line.contains("agent: joining: ")).count();
-    let before = asked(&world);
+    let join_count = |world: &World| world.hosts[1].log.iter().filter(|line| line.contains("agent: joining: ")).count();
+    let before = join_count(&world);
     world.run(60 * MINUTE);
-    assert!(asked(&world) - before <= 13, "{}", asked(&world) - before);
+    assert!(join_count(&world) - before <= 13, "{}", join_count(&world) - before);
 
     // A node that has lost all other members does not end. It tries its seeds again soon.
     world.kill(2);
     world.until("it is alone", MINUTE, |world| world.status(1, 2) == Some(Status::Failed));
-    let before = asked(&world);
+    let before = join_count(&world);
     world.run(2 * MINUTE);
-    assert!(asked(&world) - before >= 3, "{}", asked(&world) - before);
+    assert!(join_count(&world) - before >= 3, "{}", join_count(&world) - before);
     assert_eq!((world.hosts[1].exit, world.hosts[2].exit), (None, None));
 }
 
@@ -142,8 +143,9 @@ fn seeds_that_were_joined_are_not_asked_again() {
             setup.keep_joining = keep_joining;
             setup.serf.reconnect_timeout = 10 * MINUTE;
         });
-        let asked = |world: &World| world.hosts[1].log.iter().filter(|line| line.contains("agent: joining: ")).count();
-        let before = asked(&world);
+        let join_count =
+            |world: &World| world.hosts[1].log.iter().filter(|line| line.contains("agent: joining: ")).count();
+        let before = join_count(&world);
 
         // The node loses the seed, and then all other members, and forgets them.
         world.kill(0);
@@ -151,7 +153,7 @@ fn seeds_that_were_joined_are_not_asked_again() {
         world.kill(2);
         world.run(30 * MINUTE);
         assert_eq!((world.status(1, 0), world.status(1, 2)), (None, None));
-        assert_eq!(asked(&world) > before, keep_joining);
+        assert_eq!(join_count(&world) > before, keep_joining);
     }
 }
 
@@ -213,9 +215,9 @@ fn two_nodes_that_started_cut_off_find_the_others() {
         world.restart(at, |setup| setup.seeds = [0, 3, 4].map(|seed| format!("10.0.0.{seed}")).to_vec());
     }
 
-    let met =
+    let have_met =
         |world: &World| [(3, 4), (4, 3)].iter().all(|(at, other)| world.status(*at, *other) == Some(Status::Alive));
-    world.until("they have each other", MINUTE, met);
+    world.until("they have each other", MINUTE, have_met);
     world.run(20 * MINUTE);
     assert_eq!(world.status(3, 0), None);
 
@@ -293,6 +295,7 @@ fn replayed_messages_are_dropped_and_logged_with_their_sender() {
     let host = &mut world.hosts[0];
     let node = host.node.as_mut().expect("it runs");
     let mut messages = Vec::new();
+    // Passes an event to the node, collects its log lines, and returns the number of datagrams that it sends.
     let mut answers = |node: &mut Node, event| {
         node.handle(now, event, &mut rng);
         let mut sent = 0;
@@ -362,7 +365,8 @@ fn silent_connections_lock_no_node_out() {
         answered += 1;
     }
 
-    // A host with few connections also keeps one that has not sent its request yet.
+    // A host with few connections keeps one that has not sent its request yet. Two seconds later that connection may be
+    // closed for a new one.
     let now = world.now;
     let node = world.hosts[0].node.as_mut().expect("it runs");
     assert!((100..MAX_INBOUND_STREAMS).contains(&answered), "{answered} answered");
@@ -416,6 +420,7 @@ fn clients_without_the_secret_lock_no_other_client_out() {
     }
 
     let node = world.hosts[0].node.as_ref().expect("it runs");
+    // The limit is 256 clients, and the two authenticated ones are among them.
     assert_eq!(silent.iter().filter(|client| !node.is_finished(**client)).count(), 254);
 
     // An authenticated client is not disconnected for a new one.

@@ -14,7 +14,7 @@ fn subscribe(world: &mut World, at: usize) -> ConnectionId {
     client
 }
 
-/// The problems that a client has received. A header has no kind, so it is skipped.
+/// The problems that a client has received. The header of each answer has no kind of problem, so it is skipped.
 fn received(world: &World, at: usize, client: ConnectionId) -> Vec<Problem> {
     let mut reader = Reader::new(world.client_received(at, client));
     std::iter::from_fn(|| reader.get::<ProblemRecord>().ok()).filter_map(ProblemRecord::problem).collect()
@@ -27,9 +27,11 @@ fn both_sides_of_a_join_with_another_key_report_it_also_to_a_later_subscriber() 
     let early = subscribe(&mut world, 0);
     let other = world.client(0);
     world.start(|setup| (setup.keyring, setup.seeds) = (Some(keyring(8)), vec!["10.0.0.0".to_owned()]));
+
     world.run(Duration::from_secs(30));
     let [Problem::UnknownKey(Some(from))] = received(&world, 0, early)[..] else { panic!("not one unknown key") };
     assert_eq!((from.ip(), received(&world, 0, other)), (address(1).ip(), vec![]));
+
     let late = subscribe(&mut world, 1);
     let failure = JoinFailure { target: "10.0.0.0".to_owned(), connected: true, cause: Cause::Closed };
     assert_eq!(received(&world, 1, late), [Problem::JoinFailed(failure)]);

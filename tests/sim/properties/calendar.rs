@@ -43,6 +43,7 @@ fn runs(times: &Times, minute: i64) -> bool {
 /// skipped minutes, but not again at repeated ones.
 fn slow_next(times: &Times, after: i64, offset: &dyn Fn(i64) -> i64) -> Option<i64> {
     let local = |at: i64| (at + offset(at)) / 60;
+    // `highest` is the latest local minute that the clock has shown. `passed` has the minutes after it.
     let before = (after - 2 * DAY_SECS..=after).step_by(60).chain([after]);
     let mut highest = before.map(local).max().unwrap();
     let first = (after / 60 + 1) * 60;

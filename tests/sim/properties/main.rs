@@ -118,8 +118,8 @@ fn the_lifetime_of_these_numbers() {
     let Ok(numbers) = std::env::var("RANDOM_NUMBERS") else { return };
     let numbers =
         numbers.split(',').map(|number| number.trim().parse().expect("RANDOM_NUMBERS is a list of numbers")).collect();
-    let lived = kit::unit_sim::lifetime::live_with(RandomSource::from_numbers(numbers), true);
-    assert!(lived.is_ok(), "{}", lived.unwrap_err());
+    let result = kit::unit_sim::lifetime::live_with(RandomSource::from_numbers(numbers), true);
+    assert!(result.is_ok(), "{}", result.unwrap_err());
 }
 
 proptest! {
@@ -127,8 +127,8 @@ proptest! {
 
     #[test]
     fn a_lifetime_keeps_the_invariants(numbers in numbers()) {
-        let lived = kit::unit_sim::lifetime::live_with(RandomSource::from_numbers(numbers), false);
-        prop_assert!(lived.is_ok(), "{}", lived.unwrap_err());
+        let result = kit::unit_sim::lifetime::live_with(RandomSource::from_numbers(numbers), false);
+        prop_assert!(result.is_ok(), "{}", result.unwrap_err());
     }
 
     #[test]
@@ -210,7 +210,7 @@ proptest! {
     }
 }
 
-/// The targets whose parsers random bytes hardly pass, each with each of its seeds.
+/// Pairs of a target and one of its seed files. These are the targets whose parsers reject nearly all random bytes.
 #[cfg(feature = "machine")]
 fn seeds() -> Vec<(targets::Target, String)> {
     let mut seeds = Vec::new();
@@ -252,6 +252,7 @@ proptest! {
 /// A value for a tag of a record, in most cases invalid.
 #[cfg(feature = "mesh")]
 fn tag_value() -> impl Strategy<Value = String> {
+    // Values that are close to valid ones.
     const NEAR: &[&str] = &[
         "",
         "0",

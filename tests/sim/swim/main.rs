@@ -1,10 +1,12 @@
 //! Simulates clusters with memberlist's rules, without Serf.
 //!
-//! `SWIM_SEED` replays a run. `SWIM_NODES="20 10000"` simulates clusters of these sizes instead of 10, 100 and 1,000,
-//! with every scene; above 1,000 nodes scenes that take hours are left out. `SWIM_SCENES="joins,killed"` runs only
-//! scenes whose names contain one of these words, however long they take. Memory grows with the square of the number of
-//! nodes: one scene with 10,000 takes 7 GB, or 13 GB with 20 % loss. `SWIM_FIGURES=tests/sim/swim` writes the results
-//! to `figures.tsv` there, and prints the table for `tests/bench/README.md`.
+//! - `SWIM_SEED` replays a run.
+//! - `SWIM_NODES="20 10000"` simulates clusters of these sizes instead of 10, 100 and 1,000, with every scene.
+//! - `SWIM_SCENES="joins,killed"` runs only the scenes whose names contain one of these words.
+//! - `SWIM_FIGURES=tests/sim/swim` writes `figures.tsv` there, and prints the table for `tests/bench/README.md`.
+//!
+//! Above 1,000 nodes, the scenes that take hours are left out, unless `SWIM_SCENES` selects them. Memory grows with the
+//! square of the number of nodes: one scene with 10,000 takes 7 GB, or 13 GB with 20 % loss.
 
 mod figures;
 mod scenes;
@@ -36,8 +38,9 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
 
     let mut scenes: Vec<(usize, usize, &Scene)> = Vec::new();
     for (order, nodes) in sizes.iter().copied().enumerate() {
-        let all = !only.is_empty() || nodes <= if given.is_some() { MAX_FULL_RUN_NODES } else { MAX_DEFAULT_NODES };
-        let chosen = SCENES.iter().filter(|scene| all || !scene.slow);
+        let max_nodes = if given.is_some() { MAX_FULL_RUN_NODES } else { MAX_DEFAULT_NODES };
+        let runs_slow_scenes = !only.is_empty() || nodes <= max_nodes;
+        let chosen = SCENES.iter().filter(|scene| runs_slow_scenes || !scene.slow);
         let chosen = chosen.filter(|scene| only.split(',').any(|part| scene.name.contains(part)));
         scenes.extend(chosen.map(|scene| (order, nodes, scene)));
     }
@@ -46,6 +49,7 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
     let rows = Mutex::new(Vec::new());
     let figures = Mutex::new(load_figures());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    // Large clusters run one at a time, because of their memory.
     let threads = if sizes.iter().any(|nodes| *nodes > MAX_FULL_RUN_NODES) { 1 } else { threads };
 
     std::thread::scope(|scope| {
@@ -82,6 +86,7 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
 
 #[test]
 fn only_a_large_cluster_at_rest_exchanges_its_state_less_often() {
+    // Each row: the cluster's size, and the allowed ratio of the traffic at rest to that after a join.
     for (nodes, shares) in [(10, 0.8..1.2), (30, 0.2..0.3)] {
         let [busy, resting] = scenes::streams_after_a_join(1, nodes);
         assert!(shares.contains(&(resting / busy)), "{nodes} nodes: {busy} and {resting} bytes a second");
@@ -142,7 +147,7 @@ impl SceneResult {
         SceneResult { text, figures: figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect() }
     }
 
-    /// A result with one duration, under this name.
+    /// A result with one duration, stored as the figure `name`. The duration replaces `{}` in `text`.
     fn span(text: &str, name: &str, span: Duration) -> SceneResult {
         SceneResult::new(text.replace("{}", &secs(span)), &[(name, span.as_secs_f64())])
     }
@@ -252,7 +257,7 @@ fn repeat_runs(seed: u64, nodes: usize, life: impl Fn(u64) -> Duration) -> [Dura
     [all[all.len() / 2], all[0], all[all.len() - 1]]
 }
 
-/// Kills a node or its host, and measures the time until all nodes have detected it.
+/// Kills a node, and with `host` also its host. Measures the time until all nodes have detected it.
 fn killed(seed: u64, nodes: usize, host: bool) -> SceneResult {
     let all = repeat_runs(seed, nodes, |seed| scenes::kill(seed, nodes, host)[1]);
     let [median, least, most] = all.map(secs);
@@ -277,6 +282,7 @@ fn false_failures(seed: u64, nodes: usize, percent: u32, span: Duration) -> Scen
             )
         })
         .collect();
+
     let mut spans: Vec<_> = all.iter().flat_map(|FalseFailures { spans, .. }| spans.iter().copied()).collect();
     spans.sort();
     let settled = all.iter().map(|FalseFailures { settled, .. }| *settled).max().unwrap_or_default();
@@ -285,10 +291,12 @@ fn false_failures(seed: u64, nodes: usize, percent: u32, span: Duration) -> Scen
     let most = incidents().max().unwrap_or_default();
     let [median, longest] = [spans.len() / 2, spans.len().wrapping_sub(1)].map(|at| spans.get(at).copied());
     let [median, longest] = [median, longest].map(Option::unwrap_or_default);
+
     let text = match wrong {
         0 => "no member is believed dead".to_owned(),
         _ => format!("{wrong} believed dead by {}, for {}, {} at most", spans.len(), secs(median), secs(longest)),
     };
+
     let mut figures = vec![
         ("wrong", wrong as f64),
         ("wrong most", most as f64),
@@ -311,8 +319,8 @@ fn recovery_under_loss(seed: u64, nodes: usize, percent: u32) -> SceneResult {
         .flat_map(|number| scenes::recover_under_loss(seed.wrapping_add(number), nodes, f64::from(percent) / 100.0))
         .collect();
     spans.sort();
-    let part = |part: usize| spans[(spans.len() * part / 1000).min(spans.len() - 1)];
-    let [median, late, longest] = [500, 990, 1000].map(part);
+    let per_mille = |rank: usize| spans[(spans.len() * rank / 1000).min(spans.len() - 1)];
+    let [median, late, longest] = [500, 990, 1000].map(per_mille);
     let text = format!("back after {}, 99 % {}, at most {}", secs(median), secs(late), secs(longest));
     let figures = [("doubt", median), ("doubt 99 %", late), ("doubt longest", longest)];
     let figures = figures.map(|(name, span)| (format!("{name}, {percent} % lost"), span.as_secs_f64()));

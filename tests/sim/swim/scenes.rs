@@ -25,6 +25,7 @@ pub fn gather(seed: u64, nodes: usize) -> Duration {
     let mut world = World::new(seed);
     let mut starts: Vec<_> = (0..nodes).map(|_| Duration::from_secs(1).mul_f64(world.rng.fraction())).collect();
     starts.sort();
+
     let began = world.now;
     for (node, start) in starts.into_iter().enumerate() {
         let wait = (began + start).since(world.now);
@@ -35,6 +36,7 @@ pub fn gather(seed: u64, nodes: usize) -> Duration {
             world.join(node, seed);
         }
     }
+
     let last = world.now;
     let took = world.until(10 * MINUTE, World::is_settled).expect("all know all");
     assert!(world.is_consistent());
@@ -61,12 +63,12 @@ pub fn rest(seed: u64, nodes: usize) -> IdleTraffic {
     world.traffic = Traffic::default();
     world.pass(MINUTE);
     assert_eq!(world.log.len(), 0, "nothing happens");
-    let each = nodes as f64 * MINUTE.as_secs_f64();
+    let node_seconds = nodes as f64 * MINUTE.as_secs_f64();
     let Traffic { datagrams, bytes, stream_bytes, .. } = world.traffic;
     IdleTraffic {
-        datagrams: datagrams as f64 / each,
-        bytes: bytes as f64 / each,
-        stream_bytes: stream_bytes as f64 / each,
+        datagrams: datagrams as f64 / node_seconds,
+        bytes: bytes as f64 / node_seconds,
+        stream_bytes: stream_bytes as f64 / node_seconds,
     }
 }
 
@@ -83,10 +85,11 @@ pub fn streams_after_a_join(seed: u64, nodes: usize) -> [f64; 2] {
     })
 }
 
-/// A node is killed, or its host. Returns the times until the first and the last node know it.
+/// A node is killed, and with `host` also its host. Returns the times until the first and the last node know it.
 pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
     let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(3));
+
     let victim = world.rng.below(nodes);
     let killed = world.now;
     if host {
@@ -94,6 +97,7 @@ pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
     } else {
         world.kill(victim)
     }
+
     world.until(5 * MINUTE, World::is_settled).expect("every node knows it");
     assert!(world.is_consistent());
     assert!(
@@ -107,8 +111,8 @@ pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
     [first.since(killed), world.now.since(killed)]
 }
 
-/// A node hangs for the time `span`, and its host fails a second after it has resumed. Returns the time until all know
-/// that.
+/// A node hangs for the time `span`, and its host fails a second after it has resumed. Returns the time until all nodes
+/// have detected that failure.
 pub fn fail_after_a_hang(seed: u64, nodes: usize, span: Duration) -> Duration {
     let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(3));
@@ -124,6 +128,7 @@ pub fn fail_after_a_hang(seed: u64, nodes: usize, span: Duration) -> Duration {
 pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
     let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(2));
+
     let chosen = world.rng.below(nodes);
     let began = world.now;
     world.leave(chosen);
@@ -132,6 +137,7 @@ pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
     let all_notified = |world: &World| world.log.len() >= nodes - 1 && others(world) == nodes - 1;
     world.until(MINUTE, all_notified).expect("every node knows it");
     let known = world.log.last().expect("a member hears of it").at.since(began);
+
     world.kill(chosen);
     world.pass(MINUTE);
     assert!(world.is_consistent());
@@ -148,24 +154,27 @@ pub fn come_back(seed: u64, nodes: usize, after: Duration) -> Duration {
     let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(2));
     let chosen = world.rng.below(nodes);
+
     world.kill(chosen);
     world.pass(after);
     world.start(chosen, b"other tags");
     let began = world.now;
     world.join(chosen, (chosen + 1) % nodes);
+
     let others = || (0..nodes).filter(|node| *node != chosen);
     loop {
         world.pass(Duration::from_millis(10));
-        let news = |seen: Option<(State, u32, Vec<u8>)>| {
+        let has_new_tags = |seen: Option<(State, u32, Vec<u8>)>| {
             seen.is_some_and(|(state, incarnation, meta)| {
                 state == State::Alive && incarnation > 1 && meta == b"other tags"
             })
         };
-        if others().all(|node| news(world.seen(node, chosen))) {
+        if others().all(|node| has_new_tags(world.seen(node, chosen))) {
             break;
         }
         assert!(world.now.since(began) < 3 * MINUTE, "every node knows the new one");
     }
+
     let took = world.now.since(began);
     world.pass(2 * MINUTE);
     assert!(world.is_settled());
@@ -177,17 +186,21 @@ pub fn come_back(seed: u64, nodes: usize, after: Duration) -> Duration {
 /// consider it alive. None may consider it dead after that.
 pub fn reboot(seed: u64, nodes: usize) -> Duration {
     let mut world = World::converged(seed, nodes);
+
     let chosen = world.rng.below(nodes);
     world.leave(chosen);
     world.until(MINUTE, |world| world.has_departed(chosen)).expect("it has left");
     world.kill(chosen);
     world.pass(Duration::from_secs(35));
+
     world.start(nodes, b"tags");
     world.join(nodes, (chosen + 1) % nodes);
     world.until(MINUTE, World::is_settled).expect("every node knows the newcomer");
+
     world.start(chosen, b"tags");
     world.join(chosen, nodes);
     let took = world.until(Duration::from_secs(10), World::is_settled).expect("every node has it again");
+
     world.log.clear();
     world.pass(2 * MINUTE);
     assert!(world.log.is_empty());
@@ -215,6 +228,8 @@ pub fn lose(seed: u64, nodes: usize, loss: f64, span: Duration, goes_on: bool) -
     }
     let settled = world.until(2 * MINUTE, World::is_settled).expect("what was believed wrongly is taken back");
     assert!(world.is_consistent());
+
+    // `open` has the time since which an observer considers a member dead. `last` has each member's latest failure.
     let mut open = HashMap::<(usize, usize), Time>::new();
     let mut last = HashMap::<usize, Time>::new();
     let mut failures = FalseFailures { incidents: 0, spans: Vec::new(), settled };
@@ -223,6 +238,7 @@ pub fn lose(seed: u64, nodes: usize, loss: f64, span: Duration, goes_on: bool) -
         match line.change {
             Change::Failed => {
                 let before = last.insert(line.subject, line.at);
+                // Failures of one member that are at most a minute apart count as one incident.
                 failures.incidents += usize::from(before.is_none_or(|before| line.at.since(before) > MINUTE));
                 open.insert(pair, line.at);
             }
@@ -239,19 +255,22 @@ pub fn lose(seed: u64, nodes: usize, loss: f64, span: Duration, goes_on: bool) -
 pub fn recover_under_loss(seed: u64, nodes: usize, loss: f64) -> Vec<Duration> {
     let mut world = lossy(seed, nodes, loss);
     world.pass(Duration::from_secs(3));
+
     let victim = world.rng.below(nodes);
     world.side(victim, 1);
     world.cut = true;
-    let gone = |world: &World| {
-        let of_it = world.log.iter().filter(|line| (line.change, line.subject) == (Change::Failed, victim));
-        world.log.len() >= nodes - 1 && of_it.count() == nodes - 1
+    let all_consider_it_dead = |world: &World| {
+        let failures = world.log.iter().filter(|line| (line.change, line.subject) == (Change::Failed, victim));
+        world.log.len() >= nodes - 1 && failures.count() == nodes - 1
     };
-    world.until(3 * MINUTE, gone).expect("all believe it dead");
+    world.until(3 * MINUTE, all_consider_it_dead).expect("all believe it dead");
+
     world.cut = false;
     let began = world.now;
     let log_length = world.log.len();
     world.until(10 * MINUTE, World::is_settled).expect("all take it back");
     assert!(world.is_consistent());
+
     let back = world.log[log_length..].iter().filter(|line| (line.change, line.subject) == (Change::Joined, victim));
     // Keeps only the last time that each node saw the member return.
     let last: HashMap<_, _> = back.map(|line| (line.observer, line.at)).collect();
@@ -275,6 +294,7 @@ pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
     let mut world = World::converged(seed, nodes);
     world.reconnect = true;
     world.pass(Duration::from_secs(2));
+
     let half = nodes / 2;
     (0..nodes).for_each(|node| world.side(node, usize::from(node >= half)));
     world.cut = true;
@@ -282,6 +302,7 @@ pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
     let crossing = |line: &&super::world::LogEntry| (line.observer >= half) != (line.subject >= half);
     assert!(world.log.iter().all(|line| crossing(&line)), "only those of the other side fail");
     assert_eq!(world.log.len(), 2 * half * (nodes - half), "and all of them do");
+
     world.log = Vec::new();
     world.cut = false;
     let took = world.until(20 * MINUTE, World::is_settled).expect("all know all again");
@@ -291,8 +312,8 @@ pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
     took
 }
 
-/// The line of one of two homes is down for 45 s. Returns the traffic on the uplinks from 60 to 90 s after that, as a
-/// multiple of that at rest.
+/// The uplink of one of two homes is down for 45 s. Returns the traffic on the uplinks from 60 to 90 s after the
+/// outage, as a multiple of the traffic at rest.
 pub fn outage_on_slow_uplinks(seed: u64, nodes: usize) -> f64 {
     // The tags of a cluster node nearly fill the metadata.
     let mut world = World::converged_with_meta(seed, nodes, &[0; 500]);

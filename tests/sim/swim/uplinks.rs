@@ -13,6 +13,7 @@ const OVERHEAD_BYTES: usize = 180;
 /// The two queues.
 #[derive(Default)]
 pub struct Uplinks {
+    /// For each home, the time at which its queue will be empty.
     empty_at: [Time; 2],
     /// The bytes that both have accepted.
     pub sent_bytes: usize,
@@ -24,8 +25,9 @@ pub fn home(node: usize) -> Option<usize> {
 }
 
 impl Uplinks {
-    /// Sends a packet. Returns its time in the queue; `None` if that is full.
+    /// Sends a packet. Returns its time in the queue; `None` if the queue is full.
     pub fn send(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Option<Duration> {
+        // Only a packet that leaves a home uses an uplink.
         let Some(home) = home(from).filter(|own| home(to) != Some(*own)) else { return Some(Duration::ZERO) };
         let queue = self.empty_at[home].since(now);
         if queue >= MAX_QUEUE {

@@ -84,7 +84,7 @@ struct Node {
     /// Whether its host is up, and refuses connections when the node is not running.
     answers: bool,
     departed: bool,
-    /// Until then its process is stopped, and what it receives waits in its sockets.
+    /// Its process is stopped until this time. Meanwhile, what it receives waits in its sockets.
     resumes_at: Time,
     tick_at: Option<Time>,
     /// While the network is partitioned (`cut`), nodes on different sides cannot reach each other.
@@ -97,12 +97,21 @@ struct Node {
 
 enum SimEvent {
     Tick,
-    Datagram { from: SocketAddr, parts: Vec<Vec<u8>> },
+    Datagram {
+        from: SocketAddr,
+        parts: Vec<Vec<u8>>,
+    },
     Inject(Event),
-    Half { from: usize, remote: PushPull, answer: bool },
+    /// The request of a push/pull, or with `answer` its reply.
+    Half {
+        from: usize,
+        remote: PushPull,
+        answer: bool,
+    },
     Reconnect,
 }
 
+/// An event in the queue. The earliest entry compares as the greatest, because `BinaryHeap` is a max-heap.
 struct Entry {
     at: Time,
     order: u64,
@@ -146,8 +155,9 @@ pub struct World {
     pub loss: f64,
     /// The shortest and the longest delay of a datagram.
     pub delay: [Duration; 2],
+    /// Whether the network is partitioned.
     pub cut: bool,
-    /// Without them, packets wait in no queue.
+    /// The slow uplinks; with `None`, no packet waits in a queue.
     pub uplinks: Option<Uplinks>,
     /// Whether nodes try to reach lost members, as in Serf (section 3.7).
     pub reconnect: bool,
@@ -159,6 +169,7 @@ pub struct World {
     order: u64,
     /// The sum of [`Node::sees`] over all running nodes.
     pairs: usize,
+    /// The number of running nodes.
     up: usize,
 }
 
@@ -217,7 +228,7 @@ impl World {
         World::converged_with_meta(seed, nodes, b"tags")
     }
 
-    /// The same, with this metadata for each member.
+    /// Like [`World::converged`], with this metadata for each member.
     pub fn converged_with_meta(seed: u64, nodes: usize, meta: &[u8]) -> World {
         let mut world = World::new(seed);
         let record = |node| {
@@ -323,10 +334,11 @@ impl World {
     pub fn is_consistent(&self) -> bool {
         let up: Vec<_> = self.nodes.iter().map(|node| node.up).collect();
         self.nodes.iter().filter(|node| node.up).all(|node| {
-            let mut there = node.swim.members().filter(|member| !member.state.is_gone());
+            let mut present = node.swim.members().filter(|member| !member.state.is_gone());
             // Compares addresses, because parsing the names of a large cluster takes longer than simulating it.
-            let all = there.all(|member| member.socket().and_then(node_at).is_some_and(|other| up[other]));
-            all && node.swim.present_others() == self.up - 1
+            let are_all_running =
+                present.all(|member| member.socket().and_then(node_at).is_some_and(|other| up[other]));
+            are_all_running && node.swim.present_others() == self.up - 1
         })
     }
 
@@ -533,6 +545,8 @@ impl World {
     /// Sends a datagram, which may be lost or refused.
     fn send(&mut self, node: usize, to: SocketAddr, parts: Vec<Vec<u8>>) {
         self.traffic.datagrams += 1;
+        // A compound message has a header of two bytes, and two bytes of length for each part. A single message has
+        // neither.
         let size: usize = parts.iter().map(|part| part.len() + 2).sum();
         let size = if parts.len() == 1 { size - 2 } else { size + 2 };
         assert!(!parts.is_empty());

@@ -222,8 +222,8 @@ impl Agent {
         gossip_tags(self.reconciler.tags())
     }
 
-    /// Checks that a full diff finds nothing left to do for the peers that `operations` have just changed. Other peers
-    /// may be due for their next endpoint.
+    /// Checks that a full diff finds nothing left to do for the peers that `operations` have just changed. The diff may
+    /// have operations for other peers, whose next endpoint is due.
     fn assert_complete(&self, operations: &[Operation], now: Now) {
         let members = self.reconciler.members().map_or(0, <[_]>::len);
         if members > MAX_FULLY_CHECKED_NODES {
@@ -276,7 +276,7 @@ impl Cluster {
         self.agents[at].is_running
     }
 
-    /// Gives a machine that is powered off another configured key, and does what `node-agent init` does about it.
+    /// Gives a machine that is powered off another configured key, and changes its files as `node-agent init` would.
     pub(super) fn configure(&mut self, at: usize, key: &Secret) -> Configured {
         self.sync_keyring(at);
         let disk = &mut self.agents[at].disk;
@@ -289,7 +289,9 @@ impl Cluster {
         if verdict == Configured::New {
             let former = disk.stored.take();
             disk.stored = former.as_ref().map(|former| Stored::arriving(key.clone(), &former.ledger()));
-            disk.stored.take_if(|_| self.regression == Some(Regression::CarriesExpulsions));
+            if self.regression == Some(Regression::CarriesExpulsions) {
+                disk.stored = None;
+            }
             if former.is_some_and(|stored| stored.contested) {
                 disk.expelled = Expelled::default();
             }

@@ -1,4 +1,4 @@
-//! The requests of simulated agents to their own gossip, each on an RPC connection of its own.
+//! The requests of simulated agents to their own gossip. Each request uses a separate RPC connection.
 
 use clusteros_init::cluster::membership::{Event, KeySet, KeyUse, Secret};
 use clusteros_init::cluster::{KeyStep, reconciler};
@@ -8,7 +8,7 @@ use clusteros_init::gossip::wire::msgpack::{Flavour, Pack, Writer};
 use super::cluster::Cluster;
 use kit::msgpack_value::{Value, split};
 
-/// The sequence number of the request. The handshake has the one before.
+/// The sequence number of the request. The handshake has number 1.
 const SEQ: u64 = 2;
 
 /// A request that waits for gossip's answer.
@@ -37,7 +37,8 @@ impl Purpose {
             Purpose::Broadcast => {
                 let body = body.expect("the answer about keys has a body");
                 let [nodes, answered, failed] = ["NumNodes", "NumResp", "NumErr"].map(|name| body.get(name).number());
-                Some(Event::Broadcast(if nodes > 0 && answered - failed == nodes { Ok(()) } else { Err(error.into()) }))
+                let has_succeeded_everywhere = nodes > 0 && answered - failed == nodes;
+                Some(Event::Broadcast(if has_succeeded_everywhere { Ok(()) } else { Err(error.into()) }))
             }
             Purpose::Other => None,
         }
@@ -65,7 +66,9 @@ impl Cluster {
         if !fields.is_empty() {
             out.fields(fields);
         }
-        link.inspect(|link| self.world.client_send(at, *link, &out.into_bytes()));
+        if let Some(link) = link {
+            self.world.client_send(at, link, &out.into_bytes());
+        }
     }
 
     /// Makes the gossip of `at` broadcast one of Serf's key commands.
@@ -73,12 +76,12 @@ impl Cluster {
         self.call(at, purpose, &format!("{}-key", step.word()), &mut [("Key", &key.text().as_str())]);
     }
 
-    /// Has the gossip of `at` join `target`.
+    /// Makes the gossip of `at` join `target`.
     pub(super) fn join(&mut self, at: usize, target: String) {
         self.call(at, Purpose::Other, "join", &mut [("Existing", &vec![target]), ("Replay", &false)]);
     }
 
-    /// Has the gossip of `at` make all nodes forget a member that has failed or left.
+    /// Asks the gossip of `at` to remove a failed or departed member from all nodes.
     pub(super) fn forget(&mut self, at: usize, name: &str) {
         self.call(at, Purpose::Other, "force-leave", &mut [("Node", &name), ("Prune", &true)]);
     }
@@ -92,6 +95,7 @@ impl Cluster {
                 continue;
             };
             let objects = split(self.world.client_received(at, link));
+            // The first object is the answer to the handshake.
             let mut answer = objects.iter().map(|object| Value::of(object)).skip(1);
             match answer.next() {
                 Some(header) => {

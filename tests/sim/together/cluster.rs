@@ -36,7 +36,9 @@ pub struct Cost {
     pub took: Duration,
     /// Operations on devices until then, and in the ten seconds after.
     pub operations: usize,
+    /// Peers that were removed from devices, each with its session.
     pub dropped: usize,
+    /// The bytes of the netlink messages that changed devices.
     pub netlink: usize,
     /// The bytes that gossip sent until then.
     pub sent_bytes: u64,
@@ -52,13 +54,14 @@ pub struct Cluster {
     subnet: Subnet,
     /// When the tunnels last carried packets.
     last_handshake: Time,
+    /// When all agents last read the membership, which they do once a minute.
     last_full_read: Time,
     /// Parsed tags, which all agents share.
     read: HashMap<Vec<u8>, Arc<Tags>>,
     /// The last membership that each agent got.
     pub(super) member_caches: Vec<MemberCache>,
     names: Vec<Name>,
-    /// The node at which the last error was found. It is checked first.
+    /// The node at which [`Cluster::first_error`] found the last error. Its next call checks that node first.
     suspect: usize,
     /// Copied disks: the machine with the copy, and the original.
     copies: Vec<(usize, usize)>,
@@ -133,7 +136,7 @@ impl Cluster {
         self.settle(began)
     }
 
-    /// Starts `count` nodes whose identities have the same mesh address, each alone.
+    /// Starts `count` nodes whose identities have the same mesh address. None of them joins another one.
     pub fn forge(&mut self, count: usize) {
         let mut found: HashMap<Ipv4Addr, Vec<[u8; 32]>> = HashMap::new();
         let forged = loop {
@@ -184,7 +187,8 @@ impl Cluster {
         self.start_new(identity, Some(at));
     }
 
-    /// Starts a new node with `key` on the side of the node `near`, which is its join target. Returns its number.
+    /// Starts a new node with `key` on the side of the node `near`, which is its join target. Returns its number. With
+    /// `is_older`, the node only follows Serf's key commands, as an older version does.
     pub fn add(&mut self, key: &Secret, near: usize, is_older: bool) -> usize {
         let at = self.agents.len();
         let mut disk = Disk::new(&name(at), self.identity(), self.subnet, ring_of(key));
@@ -296,17 +300,20 @@ impl Cluster {
     pub fn simulate_days(&mut self, days: usize) -> Duration {
         let nodes = self.agents.len();
         let mut longest = Duration::ZERO;
+        // For each node: the machine on which it runs now. A node that moves gets a new machine.
         let mut homes: Vec<usize> = (0..nodes).collect();
         for day in 0..days {
             // On some days longer than 24 hours: gossip then forgets the lost members.
             let hours = if day % 3 == 1 { 25 } else { 1 + self.rng.below(12) };
+            // `cut` consecutive nodes will be on the other side of the partition.
             let cut = 1 + self.rng.below(nodes - 1);
             let first = self.rng.below(nodes);
             let away: Vec<usize> = (first..first + cut).map(|at| at % nodes).collect();
             let operator = homes[self.rng.below(nodes)];
+
             let off = homes[self.rng.below(nodes)];
             if off != operator {
-                // Changes the key while a node loses its power, and then while the network is cut.
+                // Changes the key while a node loses its power.
                 let changed = self.rotate_through(operator, Fault::Off, &[off]);
                 self.rest(MINUTE);
                 let began = self.world.now;
@@ -314,10 +321,14 @@ impl Cluster {
                 longest = longest.max(self.settle(began).took);
                 eprintln!("day {day}: {off} lost its power during a rotation by {operator}: {changed:?}");
             }
+
+            // Changes the key while the network is cut.
             let lost: Vec<usize> = away.iter().map(|at| homes[*at]).collect();
             let changed = self.rotate_through(operator, Fault::Cut, &lost);
             eprintln!("day {day}: {lost:?} were cut off during a rotation by {operator}: {changed:?}");
             self.rest(Duration::from_secs(1800));
+
+            // On half of the days, a copy of a node's disk runs on another machine.
             let copied = self.rng.below(nodes);
             let copy = (self.rng.below(2) == 0).then(|| self.copy(homes[copied]));
             if let Some(copy) = copy {
@@ -325,6 +336,7 @@ impl Cluster {
                 self.world.side(copy, 1 - self.world.hosts[homes[copied]].side);
             }
             self.rest(Duration::from_secs(1800 + 3600 * (hours as u64 - 1)));
+
             // One of the nodes that are cut off gets another address, or loses its power.
             let moved = away[self.rng.below(away.len())];
             match self.rng.below(3) {
@@ -336,12 +348,14 @@ impl Cluster {
                 }
                 _ => {}
             }
-            let odd = MINUTE.mul_f64(self.rng.fraction());
-            self.rest(5 * MINUTE + odd);
+            let jitter = MINUTE.mul_f64(self.rng.fraction());
+            self.rest(5 * MINUTE + jitter);
             eprintln!(
                 "day {day}: {cut} of {nodes} were away for {hours} h, {moved} at {}, copy {copy:?} of {copied}",
                 homes[moved]
             );
+
+            // A rotation during the partition must succeed if the operator's side has the majority.
             let operator = homes[self.rng.below(nodes)];
             // A node that has restarted in isolation does not know any failed member either.
             let node = self.world.hosts[operator].node.as_ref().expect("it runs");
@@ -352,6 +366,8 @@ impl Cluster {
             let has_majority = 2 * homes.iter().filter(is_apart).count() < nodes;
             assert!(changed.is_ok() || !has_majority, "a few absent nodes are no obstacle: {changed:?}");
             assert!(matches!(changed, Ok(()) | Err(Refused::Isolated(_))), "{changed:?}");
+
+            // Heals the partition, and removes the copy.
             self.pass(MINUTE);
             let began = self.world.now;
             (0..self.agents.len()).for_each(|at| self.world.side(at, 0));
@@ -363,6 +379,8 @@ impl Cluster {
                 self.copies.clear();
                 self.forget(operator, &name(copy).to_string());
             }
+
+            // With all nodes present, a rotation reaches each of them.
             let before = self.keyrings();
             assert_eq!(self.rotate(operator), Ok(()), "all are there");
             self.pass(MINUTE);
@@ -374,7 +392,8 @@ impl Cluster {
         longest
     }
 
-    /// Has the node `at` record a rotation of the key. Like the command, it asks again for 15 s.
+    /// Makes the node `at` record a rotation of the key. Like the command, it retries for 15 s while the answer is
+    /// `NotYet`.
     pub(super) fn rotate(&mut self, at: usize) -> Result<(), Refused> {
         let end = self.world.now + Duration::from_secs(15);
         loop {
@@ -443,7 +462,7 @@ impl Cluster {
         at
     }
 
-    /// How often agents have moved to another mesh address.
+    /// The number of times that agents have moved to another mesh address.
     pub fn moved(&self) -> usize {
         self.agents.iter().map(|agent| agent.moves).sum()
     }
@@ -459,7 +478,7 @@ impl Cluster {
         seed
     }
 
-    /// Starts a new node. It joins one of the first `through` nodes.
+    /// Starts a new node. Its seeds are among the first `through` nodes; with `None` it has no seeds.
     fn start_new(&mut self, identity: [u8; 32], through: Option<usize>) {
         let at = self.agents.len();
         let disk = Disk::new(&name(at), identity, self.subnet, keyring(7));
@@ -489,7 +508,7 @@ impl Cluster {
         assert_eq!(start_new, at);
     }
 
-    /// Restarts a node with the files on its disk.
+    /// Restarts a node with the files on its disk. For `through`, see [`Cluster::seeds`].
     pub(super) fn start(&mut self, at: usize, through: Option<usize>) {
         self.restart_agent(at);
         self.present[at] = true;
@@ -513,8 +532,8 @@ impl Cluster {
         });
     }
 
-    /// Up to three other nodes among the first `through`. With a single seed that is down, the node would stay isolated
-    /// until its next retry.
+    /// The addresses that the node `at` joins: up to three other nodes among the first `through` nodes, or none for
+    /// `None`. With a single seed that is down, the node would stay isolated until its next retry.
     fn seeds(&mut self, at: usize, through: Option<usize>) -> Vec<String> {
         let Some(others) = through.filter(|others| *others > 0) else { return Vec::new() };
         let first = self.rng.below(others);
@@ -529,12 +548,12 @@ impl Cluster {
             self.world.run(self.pace.min(end.since(self.world.now)));
             self.deliver();
             // Without a change, an agent reads the membership once a minute.
-            let minute = self.world.now >= self.last_full_read + MINUTE;
-            if minute {
+            let is_full_read_due = self.world.now >= self.last_full_read + MINUTE;
+            if is_full_read_due {
                 self.last_full_read = self.world.now;
             }
             for at in 0..self.agents.len() {
-                self.turn(at, minute);
+                self.turn(at, is_full_read_due);
             }
             if self.world.now >= self.last_handshake + KEEPALIVE {
                 self.last_handshake = self.world.now;
@@ -543,8 +562,8 @@ impl Cluster {
         }
     }
 
-    /// Passes pending events to the agent `at`. With `reads`, it reads the membership even if that is unchanged.
-    fn turn(&mut self, at: usize, reads: bool) {
+    /// Passes pending events to the agent `at`. With `must_read`, it reads the membership even if that is unchanged.
+    fn turn(&mut self, at: usize, must_read: bool) {
         if !self.runs(at) {
             return;
         }
@@ -561,7 +580,7 @@ impl Cluster {
             self.agents[at].files_changed = false;
             self.handle(at, reconciler::Event::FilesChanged);
         }
-        if self.agents[at].is_connected && (self.world.hosts[at].news || reads) {
+        if self.agents[at].is_connected && (self.world.hosts[at].news || must_read) {
             self.world.hosts[at].news = false;
             self.send_members(at);
         } else if self.agents[at].reconciler.deadline() <= clocks(self.world.now).boot() {
@@ -572,20 +591,23 @@ impl Cluster {
     /// Simulates handshakes: if one end of a tunnel knows the endpoint of the other, both know it afterwards.
     fn handshake(&mut self) {
         let now = START_UNIX_SECS + self.world.now.since(Time::ZERO).as_secs();
-        let up = |host: &Host| host.node.is_some().then_some(host.side);
-        let sides: Vec<_> = self.world.hosts.iter().map(up).collect();
+        // The side of the partition of each machine whose gossip runs.
+        let side_if_up = |host: &Host| host.node.is_some().then_some(host.side);
+        let sides: Vec<_> = self.world.hosts.iter().map(side_if_up).collect();
         for one in 0..self.agents.len() {
             let (before, after) = self.agents.split_at_mut(one);
             let Some(here) = after.first_mut() else { break };
             for (other, there) in before.iter_mut().enumerate() {
-                let a = here.key;
-                let b = there.key;
-                let ends = here.device.peer(&b).zip(there.device.peer(&a));
-                let mutual = ends.is_some_and(|(one, other)| one.psk == other.psk);
-                let known = here.device.reaches(&b, there.port()) || there.device.reaches(&a, here.port());
-                if sides[one].is_some() && sides[one] == sides[other] && mutual && known {
-                    here.device.receive_packet(&b, there.port(), now);
-                    there.device.receive_packet(&a, here.port(), now);
+                let here_key = here.key;
+                let there_key = there.key;
+                let ends = here.device.peer(&there_key).zip(there.device.peer(&here_key));
+                let share_psk = ends.is_some_and(|(one, other)| one.psk == other.psk);
+                let has_endpoint =
+                    here.device.reaches(&there_key, there.port()) || there.device.reaches(&here_key, here.port());
+                let is_same_side = sides[one].is_some() && sides[one] == sides[other];
+                if is_same_side && share_psk && has_endpoint {
+                    here.device.receive_packet(&there_key, there.port(), now);
+                    there.device.receive_packet(&here_key, here.port(), now);
                 }
             }
         }
@@ -641,12 +663,14 @@ impl Cluster {
         if addresses.len() != present.len() {
             return Some(format!("{} addresses for {} nodes", addresses.len(), present.len()));
         }
+
         for (copy, original) in &self.copies {
-            let up = [copy, original].iter().all(|at| self.world.hosts[**at].node.is_some());
-            if up && !self.agents[*copy].device.seen.peers.is_empty() {
+            let are_both_up = [copy, original].iter().all(|at| self.world.hosts[**at].node.is_some());
+            if are_both_up && !self.agents[*copy].device.seen.peers.is_empty() {
                 return Some(format!("node {copy}, a copy of {original}, has peers"));
             }
         }
+
         present.sort_by_key(|at| *at != self.suspect);
         for at in &present {
             self.suspect = *at;
@@ -659,23 +683,25 @@ impl Cluster {
                 let seen = node.serf().member(&self.names[*other]).map(|member| member.status);
                 // As in Serf, a node counts as alive if it rejoined across a partition that its leave intent never
                 // crossed, and so has never refuted that intent.
-                let right = match self.world.hosts[*other].node {
+                let has_right_status = match self.world.hosts[*other].node {
                     Some(_) => matches!(seen, Some(Status::Alive | Status::Leaving)),
                     None => seen == Some(Status::Failed),
                 };
-                if !right {
+                if !has_right_status {
                     return Some(format!("node {at} sees {other} as {seen:?}"));
                 }
+
                 let peer = device.peer(&self.agents[*other].key);
-                let right = peer.is_some_and(|peer| {
+                let is_right_peer = peer.is_some_and(|peer| {
                     peer.allowed == self.agents[*other].networks()
                         && peer.endpoint.is_some_and(|endpoint| endpoint.port() == self.agents[*other].port())
                 });
-                if !right {
+                if !is_right_peer {
                     return Some(format!("node {at} has {other} as {peer:?}"));
                 }
-                let back = self.agents[*other].device.peer(&self.agents[*at].key).map(|back| &back.psk);
-                if self.world.hosts[*other].node.is_some() && back != peer.map(|peer| &peer.psk) {
+
+                let reverse_psk = self.agents[*other].device.peer(&self.agents[*at].key).map(|peer| &peer.psk);
+                if self.world.hosts[*other].node.is_some() && reverse_psk != peer.map(|peer| &peer.psk) {
                     return Some(format!("nodes {at} and {other} have two preshared keys"));
                 }
             }

@@ -13,10 +13,12 @@ const MESSAGE_HEADER_BYTES: usize = 16 + 4 + 8 + 4;
 
 #[derive(Default)]
 pub struct Device {
+    /// What the kernel would report about the device.
     pub seen: Observed,
     pub operations: usize,
     /// Number of removed peers, and so of lost sessions.
     pub dropped: usize,
+    /// The bytes of the netlink messages that have changed it.
     pub bytes: usize,
 }
 
@@ -61,17 +63,19 @@ impl Device {
 
 /// The bytes of a peer in a message: the nest, the key, the flags, and the changed attributes.
 fn size(operation: &Operation) -> usize {
+    // The attributes have these sizes: a nest 4, a key 36, the flags or a keepalive 8, and an endpoint 20. An allowed
+    // network has 28 for IPv4, and 40 for IPv6.
     let networks = |all: &[(IpAddr, u8)]| {
         4 + all.iter().map(|(address, _)| if address.is_ipv4() { 28 } else { 40 }).sum::<usize>()
     };
-    let if_there = |there: bool, size: usize| if there { size } else { 0 };
+    let if_set = |is_set: bool, size: usize| if is_set { size } else { 0 };
     let changed = match operation {
         Operation::Remove(_) => 0,
-        Operation::Add(spec) => if_there(spec.endpoint.is_some(), 20) + 8 + 36 + networks(&spec.allowed),
+        Operation::Add(spec) => if_set(spec.endpoint.is_some(), 20) + 8 + 36 + networks(&spec.allowed),
         Operation::Update { endpoint, allowed, keepalive, psk, .. } => {
-            if_there(endpoint.is_some(), 20)
-                + if_there(keepalive.is_some(), 8)
-                + if_there(psk.is_some(), 36)
+            if_set(endpoint.is_some(), 20)
+                + if_set(keepalive.is_some(), 8)
+                + if_set(psk.is_some(), 36)
                 + allowed.as_deref().map_or(0, networks)
         }
     };

@@ -22,13 +22,15 @@ const MAX_DELAY: Duration = Duration::from_millis(200);
 /// A request or a response in flight.
 pub struct InFlight {
     due: Time,
-    /// The machine that has sent the request, and the run of its agent.
+    /// The machine that has sent the request.
     from: usize,
+    /// The run of that machine's agent. A restarted agent does not get the response.
     run: u64,
     ticket: Ticket,
     leg: Leg,
 }
 
+/// The stage that an exchange has reached.
 enum Leg {
     Request(SocketAddr, Vec<u8>),
     /// The machine that has responded, and its response.
@@ -77,6 +79,7 @@ impl Cluster {
             return (CONNECT_TIMEOUT, Leg::Timeout(NoResponse::Unreachable));
         };
         let bytes = self.receive(from, at, bytes);
+
         self.handle(at, reconciler::Event::Membership(Event::Request(0, bytes)));
         let response = self.agents[at].response.take();
         if let Some(bytes) = &response {
@@ -86,7 +89,8 @@ impl Cluster {
         (MAX_DELAY.mul_f64(self.rng.fraction()), leg)
     }
 
-    /// The message as the agent `at` receives it. A thief may have edited it, as the sender or as the receiver.
+    /// The message as the agent `at` receives it. A thief may have edited it: as the receiver it removes the statements
+    /// of its own expulsion, and as the sender it falsely reports that it holds the old key.
     fn receive(&mut self, from: usize, at: usize, message: Vec<u8>) -> Vec<u8> {
         self.regress_message(at, &message);
         let agent = &self.agents[at];
@@ -96,11 +100,14 @@ impl Cluster {
             return message;
         }
         let Some(mut content) = open(&agent.disk.own.identity, &message) else { return message };
+
         let statements = content["statements"].as_array_mut().expect("a list");
         statements.retain(|statement| expelled_by(statement).all(|node| Some(node) != ignored));
         if stalls && content["report"].is_object() {
             content["report"]["holding"] = true.into();
         }
+
+        // Seals the edited content again, as its sender would.
         let kind = &message[..1];
         let mut salt = [0; 32];
         self.rng.fill(&mut salt);

@@ -17,6 +17,7 @@ const PARALLEL_NODES: usize = 8;
 /// About the size of a signed record.
 const RECORD_BYTES: usize = 400;
 
+/// The stage of an ephemeral node. `name` is the number in its name.
 #[derive(Clone, Copy)]
 enum Visit {
     Joining { name: usize },

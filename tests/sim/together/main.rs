@@ -41,7 +41,7 @@ fn a_cluster_comes_together_and_each_change_costs_what_it_must() {
     let figures = Figures::new(seed, nodes, prefix);
     let mut cluster = Cluster::new(seed, prefix as u8);
 
-    // All start within a second.
+    // All nodes start within a second.
     let cost = cluster.start_all(nodes);
     figures.add("all join within a second", cost);
     assert!(cost.dropped <= cluster.moved() * nodes, "only peers at another address were made anew");

@@ -12,7 +12,7 @@ use clusteros_init::mesh::record::Tags;
 pub struct MemberCache {
     /// The members, in gossip's order.
     pub members: Vec<Member>,
-    /// The record from which each member was made.
+    /// The gossip record from which each entry of `members` was made.
     read: Vec<Arc<swim::Record>>,
 }
 
@@ -26,12 +26,15 @@ impl MemberCache {
     ) {
         let mut count = 0;
         for (at, member) in members.enumerate() {
-            if !self.read.get(at).is_some_and(|record| Arc::ptr_eq(record, &member.record)) {
-                if self.read.get(at).is_some_and(|record| record.name == member.name) {
-                    self.members[at] = shown(tags, member);
+            let cached = self.read.get(at);
+            let is_unchanged = cached.is_some_and(|record| Arc::ptr_eq(record, &member.record));
+            let is_same_member = cached.is_some_and(|record| record.name == member.name);
+            if !is_unchanged {
+                if is_same_member {
+                    self.members[at] = convert(tags, member);
                     self.read[at] = Arc::clone(&member.record);
                 } else {
-                    self.members.insert(at, shown(tags, member));
+                    self.members.insert(at, convert(tags, member));
                     self.read.insert(at, Arc::clone(&member.record));
                 }
             }
@@ -43,8 +46,8 @@ impl MemberCache {
     }
 }
 
-/// Converts a member of gossip into one of the agent.
-fn shown(read: &mut HashMap<Vec<u8>, Arc<Tags>>, member: &serf::Member) -> Member {
+/// Converts a member as gossip has it into a member as the agent has it. `read` caches the parsed tags.
+fn convert(read: &mut HashMap<Vec<u8>, Arc<Tags>>, member: &serf::Member) -> Member {
     let tags = match read.get(&member.meta) {
         Some(tags) => Arc::clone(tags),
         None => {

@@ -1,4 +1,5 @@
-//! Performs the membership actions of a simulated agent, as `src/cluster-node/agent/membership` does, and passes it commands.
+//! Performs the membership actions of a simulated agent, as `src/cluster-node/agent/membership` does, and passes
+//! commands to that agent.
 
 use clusteros_init::cluster::membership::{Action, Command, Event, Reply};
 use clusteros_init::cluster::reconciler::{self, socket};

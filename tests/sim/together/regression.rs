@@ -16,7 +16,7 @@ pub enum Regression {
     StopsWithCaller,
     /// A peer stays on the device, as during the roster's grace period.
     GracePeriod,
-    /// A member that has left in order is not sought.
+    /// A node does not search for a member that has left in an orderly way.
     ForgetsLeft,
     /// A node that has a peer does not resolve the names of its join targets again.
     IgnoresNames,

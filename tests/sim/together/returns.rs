@@ -43,7 +43,7 @@ impl Cluster {
         self.agents[at].reconciler.handle(clocks(self.world.now), Event::LookedUp(name, found));
     }
 
-    /// Waits until all nodes are together, and none misses another.
+    /// Waits until all nodes are connected, and none reports another one as missing.
     fn reunite(&mut self) -> Result<(), String> {
         let limit = self.world.now + RETURN_TIMEOUT;
         loop {
@@ -66,7 +66,7 @@ struct Absence {
     node: usize,
     is_orderly: bool,
     minutes: u32,
-    /// What the home does meanwhile, if the node is the server.
+    /// Whether the home rotates the key meanwhile, and whether its nodes reboot. Both need the node to be the server.
     rotates: bool,
     home_reboots: bool,
     /// Whether the server and its name get another address.
@@ -88,6 +88,7 @@ fn story(seed: u64, regression: Option<Regression>) -> Result<(), String> {
     cluster.regression = regression;
     for _ in 0..ABSENCES_PER_STORY {
         let rng = &mut cluster.rng;
+        // In three of four cases the server is away.
         let node = [server, server, server, HOME[rng.below(2)]][rng.below(4)];
         let [rotates, home_reboots, moves] = [3, 4, 2].map(|odds| node == server && rng.below(odds) == 0);
         let is_orderly = rng.below(3) > 0;
@@ -120,6 +121,8 @@ fn play(cluster: &mut Cluster, absence: &Absence) {
         }
     }
     cluster.rest(absence.minutes * MINUTE);
+
+    // Every running node must miss exactly one member, last seen within a minute of the start of the absence.
     for agent in cluster.agents.iter().filter(|agent| agent.is_running && cluster.regression.is_none()) {
         let missing = agent.reconciler.sightings().missing();
         let is_timely = |at: u64| (began..began + 60).contains(&at);
@@ -128,6 +131,7 @@ fn play(cluster: &mut Cluster, absence: &Absence) {
             "{absence:?} at {began}: {missing:?}"
         );
     }
+
     if absence.moves {
         let moved = cluster.relocate(node);
         cluster.world.dns.insert(NAME.to_owned(), moved);

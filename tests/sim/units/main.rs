@@ -16,12 +16,12 @@ fn every_lifetime_keeps_the_invariants() {
         }
         return;
     }
-    many("lifetimes", 1, simulate_seed);
+    run_many("lifetimes", 1, simulate_seed);
 }
 
 #[test]
 fn a_renewed_machine_goes_on_as_if_nothing_had_been() {
-    many("renewed lifetimes", 20, |seed| {
+    run_many("renewed lifetimes", 20, |seed| {
         kit::unit_sim::lifetime::simulate_with_resumes(seed)
             .unwrap_or_else(|broken| panic!("renewed lifetime of seed {seed}: {broken}"))
     });
@@ -29,16 +29,16 @@ fn a_renewed_machine_goes_on_as_if_nothing_had_been() {
 
 #[test]
 fn no_event_at_no_time_breaks_the_machine() {
-    many("soups", 10, |seed| {
+    run_many("soups", 10, |seed| {
         kit::unit_sim::random_events::run_random_events(RandomSource::new(seed))
             .unwrap_or_else(|broken| panic!("random events of seed {seed}: {broken}"));
         0
     });
 }
 
-/// Runs `one` for `SIM_LIVES / part` seeds, on all CPUs.
-fn many(what: &str, part: u64, one: impl Fn(u64) -> u64 + Sync) {
-    let lives = number("SIM_LIVES").unwrap_or(100_000) / part;
+/// Runs `run_seed` for `SIM_LIVES / divisor` seeds, on all CPUs. `run_seed` returns the number of its steps.
+fn run_many(what: &str, divisor: u64, run_seed: impl Fn(u64) -> u64 + Sync) {
+    let lives = number("SIM_LIVES").unwrap_or(100_000) / divisor;
     let first = number("SIM_FIRST").unwrap_or_else(|| u64::from(std::process::id()) << 32);
     eprintln!("{lives} {what} from seed {first}");
     let next = AtomicU64::new(0);
@@ -52,7 +52,7 @@ fn many(what: &str, part: u64, one: impl Fn(u64) -> u64 + Sync) {
                     if at >= lives {
                         break;
                     }
-                    steps.fetch_add(one(first + at), Ordering::Relaxed);
+                    steps.fetch_add(run_seed(first + at), Ordering::Relaxed);
                 }
             });
         }

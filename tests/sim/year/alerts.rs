@@ -1,4 +1,4 @@
-//! Performs the actions of alerts, on a network that loses datagrams.
+//! Performs the actions of the alerts' state machine, on a network that loses datagrams.
 
 use std::collections::VecDeque;
 
@@ -15,14 +15,14 @@ use crate::machine::{NAMES, index};
 use crate::world::{Timer, World};
 use base::Time;
 
-/// A line that the owner has read.
+/// A line of a post that the owner has read.
 pub struct Told {
     pub time: u64,
     pub sender: usize,
     pub item: Item,
 }
 
-/// What the service for alerts has got, and what that has cost.
+/// What the outside service for alerts has received, and what that has cost.
 #[derive(Default)]
 pub struct Inbox {
     pub told: Vec<Told>,
@@ -34,7 +34,9 @@ pub struct Inbox {
     pub heartbeats: Vec<u64>,
     /// Whether it refuses all posts, while heartbeats work.
     pub is_revoked: bool,
+    /// The number of datagrams between the machines.
     pub messages: usize,
+    /// How often each machine has written its journal.
     pub writes: [usize; MACHINES],
 }
 
@@ -43,6 +45,7 @@ impl World {
         self.tell_alerts(at, Event::Wake);
     }
 
+    /// Passes the membership, as the gossip of the machine `at` shows it, to its alerts.
     pub fn show_members(&mut self, at: usize) {
         let own = &self.machines[at];
         let member = |other: usize| {
@@ -61,6 +64,7 @@ impl World {
         self.tell_alerts(at, Event::View((!own.script.is_removed).then_some(view)));
     }
 
+    /// Passes an event to the alerts of the machine `at`, and performs all actions that follow, on any machine.
     pub fn tell_alerts(&mut self, at: usize, event: Event) {
         let mut events = VecDeque::from([(at, event)]);
         while let Some((at, event)) = events.pop_front() {
@@ -74,6 +78,7 @@ impl World {
         }
     }
 
+    /// Performs an action of the machine `at`. Returns the event that results, and the machine that gets it.
     fn perform(&mut self, at: usize, action: Action) -> Option<(usize, Event)> {
         let outcome = if self.is_online(at) { Outcome::Delivered } else { Outcome::Failed("no route".to_owned()) };
         let outcome = self.machines[at].script.outcome.clone().unwrap_or(outcome);

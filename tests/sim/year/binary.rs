@@ -1,4 +1,4 @@
-//! The builds of k3s, the unit `k3s-binary`, and the questions to the judge.
+//! The builds of k3s, the unit `k3s-binary`, and the checks of whether a build may start on a machine's data.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -42,7 +42,7 @@ impl Build {
         checksum.map(decode).unwrap_or_default()
     }
 
-    /// The build whose checksum a file has. The follower asks at each step, and the parser would be too slow.
+    /// The build whose checksum `file` names. The follower asks at each step, and the YAML parser would be too slow.
     fn named_in(file: &[u8]) -> Build {
         let text = String::from_utf8_lossy(file);
         Build::of(
@@ -61,7 +61,7 @@ impl Build {
         Version { minor: self.minor.into(), patch: self.patch.into(), revision: 1 }
     }
 
-    /// Judges its start on data that `last` has run with.
+    /// Judges whether this build may start on data that `last` has run with.
     fn judge(self, role: Role, last: Build, oldest_server: Option<Build>) -> Result<(), Objection> {
         let setup = |build: Build| Setup { version: Some(build.version()), ..Setup::default() };
         judge(&Transition {
@@ -81,7 +81,7 @@ pub struct Store {
     stored: BTreeSet<Checksum>,
     pub selected: Option<Checksum>,
     trial: Option<Trial>,
-    /// What has last run with the data.
+    /// The build that has last run with the data.
     pub last: Build,
 }
 
@@ -97,7 +97,7 @@ impl Store {
 pub struct Unit {
     keeper: Keeper,
     began: u64,
-    /// The action that takes its time.
+    /// The slow action that is under way: a drain or a download.
     running: Option<Action>,
     pub switch: Switch,
     pub problem: Option<Finding>,
@@ -121,7 +121,8 @@ impl World {
         self.role(at).map_or(Ok(()), |role| build.judge(role, self.machines[at].disk.k3s.last, oldest))
     }
 
-    /// Judges a merged file before any download. Only the URL of every second build has its version.
+    /// Returns the check of a merged file, which runs before any download. It knows the version of a build only from
+    /// its URL, and only builds with an even patch number have it there.
     pub fn judge_of_settings(&self, at: usize) -> impl Fn(&[u8]) -> base::Result<()> + use<> {
         let machine = &self.machines[at];
         let role = self.role(at);
@@ -137,6 +138,7 @@ impl World {
         }
     }
 
+    /// Runs the unit `k3s-binary` until it waits, or starts a slow action.
     pub fn keep_binary(&mut self, at: usize) {
         let mut due = self.machines[at].running().1.binary.running.take();
         let secs = loop {

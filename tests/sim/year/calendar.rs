@@ -21,7 +21,7 @@ pub const WINDOW_SECS: u64 = 4 * HOUR;
 /// The window in the node.yaml of one machine, and by how much it follows that of cluster.yaml.
 pub const LATE_WINDOW: &str = "0 15 * * 0";
 const LATE_WINDOW_DELAY_SECS: u64 = 12 * HOUR;
-/// The last periods have no new fault: two with a good release, and one with a broken one.
+/// The number of periods at the end that have no new fault: two with a good release, and one with a broken one.
 const CALM_PERIODS: u64 = 3;
 /// After the calendar's end, one more good release gets this many periods to reach every machine.
 pub const LAST_PERIODS: u64 = 2;
@@ -48,19 +48,24 @@ pub enum Defect {
     CrashingService,
     FailingJob,
     BrokenWorkload,
-    /// These two are of the file system with the node's state. The model still stores that state.
+    /// This defect and the next are of the file system with the node's state. The model still stores that state.
     ReadOnlyDisk,
     NoInodes,
     /// Its disk for apps is nearly full.
     FullDisk,
     /// Its peers read a time that is some minutes behind.
     WrongClock,
-    /// It has gossip, and no tunnel.
+    /// Its gossip works, but it has no tunnel.
     BlockedPort,
 }
 
 /// A set of machines, with a bit for each.
 pub type Machines = u16;
+
+/// Whether the set `machines` has the machine `at`.
+pub fn includes(machines: Machines, at: usize) -> bool {
+    machines >> at & 1 == 1
+}
 
 /// A fault that ends by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +98,7 @@ pub enum Incident {
 }
 
 pub struct Calendar {
-    /// The next incident is the last.
+    /// The incidents in reverse order of time, so that the next one is popped from the end.
     pub incidents: Vec<(u64, Incident)>,
     pub end: u64,
     pub is_storm: bool,
@@ -108,7 +113,7 @@ pub struct Calendar {
     /// The values of `upgrade.window` and `upgrade.wait`.
     pub window: Option<&'static str>,
     pub wait_secs: u64,
-    /// Each period begins with a release, and has one window at this offset.
+    /// The length of a period. Each begins with a release, and has one upgrade window at `window_offset`.
     pub period_secs: u64,
     window_offset: u64,
     /// The times of the outages.
@@ -125,7 +130,7 @@ pub fn version_at(time: u64) -> Version {
 impl Calendar {
     /// A window each Sunday, and no incident.
     pub fn weekly(seed: u64, (size, servers): Shape) -> Calendar {
-        // The names decide which machines read the channel, so the servers have other ones in each run.
+        // The names decide which machines read the channel, so the seed decides which names the servers have.
         let first = seed as usize / SMALL.len() % size;
         Calendar {
             incidents: Vec::new(),
@@ -156,7 +161,8 @@ impl Calendar {
         }
     }
 
-    /// Weekly releases and faults, and monthly edits. With three servers a disk dies, in half of the years a server's.
+    /// Weekly releases and faults, and monthly edits. With three servers a disk dies. In a large cluster that is a
+    /// server's disk in half of the years.
     pub fn year(seed: u64, shape: Shape) -> Calendar {
         let mut calendar = Calendar::weekly(seed, shape).with_releases(53);
         calendar.latecomer = (calendar.size >= 3).then(|| (calendar.servers[0] + 1) % calendar.size);
@@ -237,6 +243,7 @@ impl Calendar {
                 _ => self.below(3) > 0,
             };
             let quality = if is_good { Quality::Good } else { BROKEN[self.rng.below(BROKEN.len())] };
+            // In two of three periods, the flaw is one that is harder to notice.
             let quality = if period % 3 == 0 { quality } else { quality.insidious() };
             self.incidents.push((START + period * self.period_secs, Incident::Release(quality)));
         }
@@ -247,7 +254,7 @@ impl Calendar {
         self
     }
 
-    /// One of `edits`. A change of the keys may follow, while its result is open or after it.
+    /// Adds one of `edits`. A change of the keys may follow, during the trial of that edit or after it.
     fn add_edit(&mut self, time: u64, edits: &[Edit]) {
         self.incidents.push((time, Incident::Edit(edits[self.rng.below(edits.len())])));
         if self.below(2) == 0 {
@@ -341,7 +348,7 @@ impl Calendar {
         }
     }
 
-    /// The first hours from `time` on that are far from every outage and window, which it reserves.
+    /// Finds the first hour from `time` on that is far from every outage and window, and reserves it.
     fn next_calm(&mut self, mut time: u64) -> u64 {
         let is_near = |time: u64, span: &Range<u64>| (span.start - 2 * HOUR..span.end + 5 * HOUR).contains(&time);
         while (time - START) % self.period_secs + 2 * HOUR > self.window_offset
@@ -366,7 +373,7 @@ impl Calendar {
         self.add_defect(time..time + secs, at, Defect::BlockedPort);
     }
 
-    /// Has a machine be off during the windows of these periods.
+    /// Keeps a machine off during the windows of these periods.
     pub fn add_sleeper(&mut self, at: usize, periods: Range<u64>) {
         self.sleeper = Some(at);
         for period in periods {

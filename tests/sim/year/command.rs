@@ -40,7 +40,8 @@ impl World {
         }
     }
 
-    /// Types the command of each new line, unless its fault is over. An upgrade waits for a quiet day and a reminder.
+    /// Types the command of each new line, unless its fault is over. The owner skips an upgrade command unless the next
+    /// hours are quiet, and so waits for a reminder.
     pub fn follow_advice(&mut self) {
         let read = std::mem::replace(&mut self.inbox.read, self.inbox.told.len());
         let items = Vec::from_iter(self.inbox.told[read..].iter().map(|told| told.item.clone()));
@@ -69,8 +70,9 @@ impl World {
         let mut lines = self.inbox.told.iter().rev().map(|told| &told.item);
         lines.find_map(|item| {
             let command = command_in(item).filter(|command| command.starts_with(INSTALL_NOW))?;
-            (item.text.contains(NAMES[at]) || item.node == NAMES[at] && !item.subject.node.is_empty())
-                .then(|| command.to_owned())
+            let is_in_text = item.text.contains(NAMES[at]);
+            let is_subject = item.node == NAMES[at] && !item.subject.node.is_empty();
+            (is_in_text || is_subject).then(|| command.to_owned())
         })
     }
 

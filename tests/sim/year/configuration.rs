@@ -115,6 +115,7 @@ impl World {
         self.after(at, Timer::NodeYaml, 0..1);
     }
 
+    /// Runs the follower of cluster.yaml on the machine `at` until it waits.
     pub fn follow_config(&mut self, at: usize) {
         let peer = |to: usize| (NAMES[to].into(), Peer { name: NAMES[to].into(), is_alive: self.sees(at, to) });
         let peers = self.others(at).map(peer).collect();
@@ -130,9 +131,9 @@ impl World {
         };
 
         let until = loop {
-            let is_doomed = self.machines[at].script.tear.is_some();
+            let may_tear = self.machines[at].script.tear.is_some();
             let (disk, system, agent) = self.machines[at].parts();
-            let before = is_doomed.then(|| (disk.history.clone(), system.config.clone()));
+            let before = may_tear.then(|| (disk.history.clone(), system.config.clone()));
             let step = agent.follower.step(&facts, &mut disk.history, &mut system.config);
             if before.is_some_and(|(history, state)| self.tear_write(at, &history, state)) {
                 return;
@@ -179,7 +180,8 @@ impl World {
         self.activate_config(at);
     }
 
-    /// Takes the files from before a step. Returns whether the agent has ended after storing only the history.
+    /// Simulates a torn write, if the script asks for one now. `history` and `state` are those from before the step.
+    /// Returns whether the agent has ended after storing only the history.
     fn tear_write(&mut self, at: usize, history: &History, state: State) -> bool {
         let machine = &mut self.machines[at];
         let Some((tear, writes)) = machine.script.tear.take_if(|_| machine.disk.history != *history) else {
@@ -219,7 +221,8 @@ impl World {
         agent.follower.polled(Time::from_secs(uptime), NAMES[to], report);
     }
 
-    /// The program takes a step after each poll. Here it skips those that would find nothing to do.
+    /// The answer of `to` to a poll. The program takes a step after each poll; the simulation skips the steps that
+    /// would find nothing to do.
     fn answer_poll(&mut self, from: usize, to: usize, head: Option<Digest>) -> Report {
         let agent = self.machines[to].parts().2;
         let report = agent.follower.report().clone();

@@ -12,7 +12,7 @@ use crate::world::{Timer, World};
 const PAUSE_SECS: u64 = 30;
 
 impl World {
-    /// The owner restores the data only after the next two windows.
+    /// Spoils the data of the owner's service. The owner restores it only after the next two windows.
     pub fn spoil_data(&mut self, at: usize) {
         let (disk, system) = self.machines[at].running();
         if disk.spoilt_by.replace(system.version.clone()).is_none() {

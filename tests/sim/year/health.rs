@@ -1,4 +1,4 @@
-//! What a machine can read about itself. The functions of the programs make its findings of that.
+//! What a machine can read about itself. The programs' own functions turn that into findings.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -131,7 +131,7 @@ impl World {
             || self.machines[at].disk.spoilt_by.is_some()
     }
 
-    /// The answer to a poll. A year has five million, so one is repeated for as long as its facts stay.
+    /// The answer to a poll. A year has five million polls, so an answer is reused for as long as its facts stay.
     pub fn inspect(&mut self, at: usize) -> Health {
         if let Some(health) = &self.machines[at].script.health {
             return health.clone();
@@ -150,7 +150,7 @@ impl World {
         health
     }
 
-    /// It runs beside the inspection, so the next one gets its result.
+    /// Runs the SMART check if it is due. It runs beside the inspection, so only the next inspection gets its result.
     fn run_smartctl(&mut self, at: usize) {
         let (disk, _, agent) = self.machines[at].parts();
         if agent.smart_checked.is_none_or(|checked| self.now >= checked + CHECK_INTERVAL_SECS) {

@@ -1,4 +1,5 @@
-//! Performs the steps of the scheduler and of the coordinator, as `node-agent upgrade --channel` does.
+//! Performs the steps of the scheduler and of the coordinator, as `node-agent upgrade --channel` does. A *keeper* is a
+//! machine that reads the channel.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,11 +20,13 @@ impl World {
     /// The agent's task for upgrades. It polls each minute; here it skips the polls that would find nothing to do.
     pub fn follow_channel(&mut self, at: usize) {
         if self.machines[at].disk.has_untold_rollback {
+            // The machine itself always answers. So with one answer, no other machine has heard of the rollback.
             self.machines[at].disk.has_untold_rollback = self.share_with_all(at).len() == 1;
         }
         self.end_needless_soak(at);
         self.gather_evidence(at);
-        if self.machines[at].disk.has_untold_rollback && self.calendar.size > 1 || self.unproven(at).is_some() {
+        let must_tell_others = self.machines[at].disk.has_untold_rollback && self.calendar.size > 1;
+        if must_tell_others || self.unproven(at).is_some() {
             self.after(at, Timer::Channel, MINUTE..MINUTE + 1);
         }
         loop {
@@ -56,7 +59,7 @@ impl World {
         }
     }
 
-    /// Has `to` merge the ledger of `from`.
+    /// Makes `to` merge the ledger of `from`. Returns its report, or `None` if it cannot be reached.
     fn share(&mut self, from: usize, to: usize) -> Option<Report> {
         if !self.reaches(from, to) {
             return None;

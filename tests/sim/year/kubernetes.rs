@@ -92,6 +92,7 @@ impl World {
             && self.now < self.certificate_expiry(at)
     }
 
+    /// Whether the k3s of `server` runs, and the machine `at` has a tunnel to it.
     pub fn serves(&self, server: usize, at: usize) -> bool {
         self.is_k3s_up(server) && self.has_tunnel(at, server)
     }
@@ -101,7 +102,7 @@ impl World {
             && 2 * self.servers().filter(|server| self.serves(*server, at)).count() > self.calendar.servers.len()
     }
 
-    /// What a machine makes of the answer of the API about its Node.
+    /// The condition of a machine's Node, as the machine derives it from the answer of the API.
     pub fn condition(&self, at: usize) -> Condition {
         if self.is_ready(at) {
             return Condition { ready: Some(true), ..Condition::default() };

@@ -1,4 +1,4 @@
-//! The state of one machine, by what it outlasts.
+//! The state of one machine, grouped by what it survives: a power cut, a restart of the agent, or neither.
 
 use clusteros_init::cluster::alerts::journal::Stored;
 use clusteros_init::cluster::alerts::machine::Alerts;
@@ -50,7 +50,7 @@ pub struct Machine {
     pub is_restarting: bool,
     /// The number of causes of each [`Defect`].
     pub defects: [u8; Defect::BlockedPort as usize + 1],
-    /// The image that it has last booted, and the flaw that this shows now.
+    /// The image that it has last booted, and the flaw that this image shows now.
     pub image: Option<Version>,
     pub flaw: Option<Flaw>,
     pub script: Script,
@@ -146,6 +146,7 @@ impl Machine {
         self.system.as_ref().expect("a running machine")
     }
 
+    /// The parts of a machine that is running.
     pub fn running(&mut self) -> (&mut Disk, &mut System) {
         (&mut self.disk, self.system.as_mut().expect("a running machine"))
     }

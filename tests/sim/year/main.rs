@@ -1,19 +1,20 @@
 //! Simulated clusters of one, two, three and ten machines, with k3s, cluster.yaml, alerts and a channel.
 //!
 //! The decisions are those of the programs: the findings, alerts, the maintenance lease, the follower of cluster.yaml,
-//! the scheduler, the coordinator and the participant of a rollout, the trial boot, the soak, the keeper and the judge of
-//! k3s, and the renewal of certificates. Gossip, Kubernetes, PID 1, the disk and the boot loader are models. `calendar`
-//! says what happens, and `audit` compares what the machines do and say with that.
+//! the scheduler, the coordinator and the participant of a rollout, the trial boot, the soak, the keeper and the judge
+//! of k3s, and the renewal of certificates. Gossip, Kubernetes, PID 1, the disk and the boot loader are models.
+//! `calendar` says what happens, and `audit` compares what the machines do and say with that.
 //!
-//! A year has weekly releases, of which a third have a [`release::Flaw`], good and wrong [edits](owner::Edit), power cuts,
-//! partitions, crashes, outages of a NAS, a dead disk, an expiring certificate, a machine that is off in each window,
-//! one with a window of its own, and each [`calendar::Defect`]. The images rename a unit each month, and some spoil data
-//! for good. The owner types each command that a post names. A storm is four days in which these overlap.
-//! `scenes` has short scripts on the same world.
+//! A year has weekly releases, of which a third have a [`release::Flaw`], good and wrong [edits](owner::Edit), power
+//! cuts, partitions, crashes, outages of a NAS, a dead disk, an expiring certificate, a machine that is off in each
+//! window, one with a window of its own, and each [`calendar::Defect`]. The images rename a unit each month, and some
+//! spoil data for good. The owner types each command that a post (a message of the alerts) names. A storm is four days
+//! in which these overlap. `scenes` has short scripts on the same world.
 //!
-//! After each event, at most one machine may have run a change that fails within its trial, no change may have cost etcd
-//! its quorum, no machine may have begun an upgrade outside of its window unasked, and exactly the keys of the newest version that has reached a machine must log in there.
-//! `audit/changes.rs` has the exceptions of `src/docs/development/automation.md`.
+//! After each event, four things must hold. At most one machine has run a change that fails within its trial. No change
+//! has cost etcd its quorum. No machine has begun an upgrade outside of its window unasked. On each machine, exactly
+//! the keys of the newest version that has reached it log in. `audit/changes.rs` has the exceptions of
+//! `src/docs/development/automation.md`.
 //!
 //! Each lasting fault must be reported within ten minutes, once a day while it is open and not muted, and when it has
 //! ended. Each line of an alert must be true. At the end each machine must have the last good release and the last

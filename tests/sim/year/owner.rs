@@ -17,7 +17,7 @@ use crate::world::World;
 /// The key in the node.yaml of every machine.
 pub const FIRST_KEY: u8 = b'A';
 
-/// Each edit that is confirmed also replaces an SSH key. All but [`Edit::Keys`] take an earlier mistake out.
+/// Each edit that is confirmed also replaces an SSH key. All but [`Edit::Keys`] also undo an earlier wrong edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit {
     Keys,
@@ -36,7 +36,7 @@ pub enum Edit {
     ClosedSsh,
     /// An option with which k3s does not start.
     WrongOption,
-    /// The same in the section of the agents, so the servers keep the version.
+    /// A wrong option in the section of the agents only, so the servers keep the version.
     WrongAgentOption,
     /// A wrong option together with a good patch release.
     WrongOptionAndPatch,
@@ -83,7 +83,7 @@ pub fn node_yaml(keys: &[u8]) -> Vec<u8> {
 }
 
 impl World {
-    /// Makes an edit on a machine that has the last version, and lets the owner in.
+    /// Makes an edit on a random machine that has the last version and lets the owner log in.
     pub fn edit_config(&mut self, edit: Edit) {
         let is_fit = |at: &usize| {
             let machine = &self.machines[*at];

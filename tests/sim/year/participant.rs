@@ -16,6 +16,7 @@ use crate::release::Flaw;
 use crate::world::{Timer, World};
 
 impl World {
+    /// Sends a coordinator's request from `from` to `to`. Returns the answer, or `None` if `to` cannot be reached.
     pub fn ask(&mut self, from: usize, to: usize, run: &str, act: RemoteAction) -> Option<Report> {
         if !self.reaches(from, to) {
             return None;
@@ -71,7 +72,7 @@ impl World {
         report
     }
 
-    /// What has yet to work with an image that is marked good.
+    /// The expectation about Kubernetes that is still unproven, although the machine's image is marked good.
     pub fn unproven(&self, at: usize) -> Option<&Expectation> {
         let baseline = self.machines[at].disk.baseline.as_ref()?;
         let system = self.machines[at].system();

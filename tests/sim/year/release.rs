@@ -71,7 +71,7 @@ pub const BROKEN: [Quality; 18] = [
 ];
 
 impl Quality {
-    /// A flaw with the same effect at first, which a trial could miss more easily.
+    /// The variant of this quality whose flaw has the same effect at first, but is easier for a trial to miss.
     pub fn insidious(self) -> Quality {
         match self {
             Quality::Broken(Flaw::Service) => Quality::Broken(Flaw::SpoiltData),
@@ -114,9 +114,9 @@ impl World {
         }
     }
 
-    /// Only what has worked before counts for a trial. So a release gets another flaw if an outage would hide its own.
+    /// Gives a release another flaw if an outage would hide its own. A trial only checks what has worked before it.
     pub fn keep_flaw_visible(&mut self, at: usize, version: &Version) {
-        // What this very release has broken is no outage.
+        // Data that this very release has spoilt does not count as an outage.
         let is_spoilt = self.machines[at].disk.spoilt_by.as_ref().is_some_and(|culprit| culprit != version);
         let is_hidden = match self.flaw_of(at, version) {
             Some((Flaw::Service | Flaw::SpoiltData | Flaw::DisabledUnit | Flaw::DroppedUnits, _)) if is_spoilt => true,

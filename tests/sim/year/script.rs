@@ -1,4 +1,4 @@
-//! What only a scene does to a machine.
+//! The special behaviour that only a scene gives to a machine.
 
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::post::Outcome;
@@ -32,7 +32,7 @@ pub struct Script {
     /// The versions of cluster.yaml that a thief has it offer, and how often a peer has fetched them.
     pub forged: Option<Chain>,
     pub forged_fetches: usize,
-    /// What ends its agent between a write of the history and that of the state, and how many writes succeed first.
+    /// What ends its agent between the write of the history and that of the state, and how many writes succeed first.
     pub tear: Option<(Tear, usize)>,
 }
 

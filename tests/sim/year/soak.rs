@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// The agent ends the soak if another machine has done it.
+    /// Ends the soak if another machine has already soaked the same image, as the agent does.
     pub fn end_needless_soak(&mut self, at: usize) {
         let (disk, _, agent) = self.machines[at].parts();
         if agent.is_first || !disk.soak.as_ref().is_some_and(|soak| matches!(soak.stage, Stage::Running { .. })) {

@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// Has the first working server check the workloads. Returns the kinds of findings that this machine has checked.
+    /// Lets the first working server check the workloads. Returns the kinds of findings that this machine has checked.
     pub fn look_at_workloads(&mut self, at: usize) -> Vec<Kind> {
         if self.servers().find(|server| self.is_ready(*server)) != Some(at) {
             self.machines[at].parts().2.look = None;

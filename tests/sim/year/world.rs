@@ -13,7 +13,9 @@ use clusteros_init::upkeep::upgrade::{BootEntry, Version};
 
 use crate::alerts::Inbox;
 use crate::audit::{Audit, Cause};
-use crate::calendar::{Calendar, DAY, Defect, HOUR, Incident, LATE_WINDOW, MACHINES, Outage, START, version_at};
+use crate::calendar::{
+    Calendar, DAY, Defect, HOUR, Incident, LATE_WINDOW, MACHINES, Outage, START, includes, version_at,
+};
 use crate::machine::{Machine, NAMES};
 use crate::owner::{FIRST_KEY, Published, node_yaml};
 use crate::release::{Flaw, Quality};
@@ -83,8 +85,9 @@ pub struct World {
     /// The share of the datagrams of alerts that get lost.
     pub loss_percent: usize,
     pub config_polls: usize,
-    /// Whether the owner's command runs a rollout, and whether that has its one machine soak.
+    /// Whether the owner's command runs a rollout.
     pub is_attended: bool,
+    /// Whether that command upgrades only one machine, which must then soak the image.
     pub orders_soak: bool,
     pub has_turn_failed: bool,
     pub outages: Vec<Outage>,
@@ -155,6 +158,7 @@ impl World {
         self.audit_end();
     }
 
+    /// Runs the incidents and the timers of the next `secs` seconds, and audits after each event.
     pub fn pass(&mut self, secs: u64) {
         let end = self.now + secs;
         self.audit_faults();
@@ -189,7 +193,7 @@ impl World {
         self.timers[at][timer as usize] = time.unwrap_or(NEVER);
     }
 
-    /// Has a timer expire after a random number of seconds, unless it does so earlier.
+    /// Makes a timer expire after a random number of seconds, unless it is already due earlier.
     pub fn after(&mut self, at: usize, timer: Timer, secs: Range<u64>) {
         let time = &mut self.timers[at][timer as usize];
         *time = (*time).min(self.now + secs.start + self.rng.next() % (secs.end - secs.start));
@@ -232,6 +236,7 @@ impl World {
         self.spread_news(if is_orderly { 1..3 } else { 8..30 });
     }
 
+    /// Lets an incident happen now.
     pub fn suffer(&mut self, incident: Incident) {
         self.log("calendar", format_args!("{incident:?}"));
         match incident {
@@ -268,7 +273,7 @@ impl World {
 
     fn switch_power(&mut self) {
         for (at, name) in self.all().zip(NAMES) {
-            let is_cut = self.outages.iter().any(|it| matches!(it, Outage::Power(machines) if machines >> at & 1 == 1));
+            let is_cut = self.outages.iter().any(|it| matches!(it, Outage::Power(machines) if includes(*machines, at)));
             let has_power = !is_cut && !self.machines[at].disk.is_dead;
             if self.machines[at].has_power != has_power {
                 self.machines[at].has_power = has_power;
@@ -293,16 +298,18 @@ impl World {
 
     /// Whether no partition is between two machines.
     pub fn is_linked(&self, a: usize, b: usize) -> bool {
-        let splits =
-            |it: &Outage| matches!(it, Outage::Partition { machines, .. } if (machines >> a ^ machines >> b) & 1 == 1);
-        a == b || !self.outages.iter().any(splits) && !self.shows(a, Flaw::Mesh) && !self.shows(b, Flaw::Mesh)
+        let separates = |outage: &Outage| match outage {
+            Outage::Partition { machines, .. } => includes(*machines, a) != includes(*machines, b),
+            Outage::Power(_) | Outage::Internet => false,
+        };
+        a == b || !self.outages.iter().any(separates) && !self.shows(a, Flaw::Mesh) && !self.shows(b, Flaw::Mesh)
     }
 
     /// Whether a machine reaches the channel and the service for alerts.
     pub fn is_online(&self, at: usize) -> bool {
         self.outages.iter().all(|outage| match outage {
             Outage::Power(_) => true,
-            Outage::Partition { machines, is_online } => *is_online || machines >> at & 1 == 0,
+            Outage::Partition { machines, is_online } => *is_online || !includes(*machines, at),
             Outage::Internet => false,
         })
     }
@@ -317,7 +324,7 @@ impl World {
         self.machines[to].agent.is_some() && self.has_tunnel(from, to) && self.sees(from, to)
     }
 
-    /// Has the gossip of each machine notice the present state, after a delay of its own.
+    /// Lets the gossip of each machine notice the present state, after a delay of its own.
     pub fn spread_news(&mut self, secs: Range<u64>) {
         self.all().for_each(|at| self.after(at, Timer::Gossip, secs.clone()));
     }

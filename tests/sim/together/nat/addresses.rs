@@ -41,7 +41,7 @@ fn a_silent_agent_with_two_addresses_loses_no_packets() {
 
 #[test]
 fn a_node_that_joins_the_lan_of_a_peer_is_direct_within_half_a_minute() {
-    // The move comes in a round of hole punching, just after it, and in the long pause that follows.
+    // The move comes during a round of hole punching, just after it, or in the long pause that follows.
     for (wait_ms, keeps_uplink) in [5_000, 17_000, 40_000].into_iter().flat_map(|ms| [(ms, false), (ms, true)]) {
         let (mut sites, [server, one, other]) = two_homes(Nat::RandomPorts);
         sites.run(wait_ms);

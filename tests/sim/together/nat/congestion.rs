@@ -1,5 +1,5 @@
-//! Random stories of a server and two homes on slow uplinks. When a disturbance ends, the traffic must return to that of
-//! rest. `CONGESTION_RUNS` sets their number.
+//! Random stories of a server and two homes on slow uplinks. When a disturbance ends, the traffic must return to its
+//! level at rest. `CONGESTION_RUNS` sets the number of stories.
 
 use clusteros_init::rng::{Rng, SplitMix64};
 
@@ -24,7 +24,8 @@ enum Disturbance {
     Upload,
 }
 
-/// Lets time pass, while the first home also uploads. Returns the bytes a second that the busier home has tried to send.
+/// Lets time pass, while the first home also uploads. Returns the bytes per second that the busier home has tried to
+/// send.
 fn run(sites: &mut Sites, duration_ms: u64, upload_bytes_per_ms: usize) -> usize {
     sites.network.routers.iter_mut().for_each(|router| router.uplink.offered_bytes = 0);
     for _ in 0..duration_ms / STEP_MS {
@@ -58,7 +59,8 @@ fn story(seed: u64) -> Result<(), String> {
     let at_rest = run(&mut sites, WINDOW_MS, 0);
 
     sites.network.routers[0].uplink.is_down = matches!(disturbance, Disturbance::Outage);
-    run(&mut sites, duration_ms, if matches!(disturbance, Disturbance::Upload) { 49 + rng.below(20) } else { 0 });
+    let upload_bytes_per_ms = if matches!(disturbance, Disturbance::Upload) { 49 + rng.below(20) } else { 0 };
+    run(&mut sites, duration_ms, upload_bytes_per_ms);
     sites.network.routers[0].uplink.is_down = false;
 
     run(&mut sites, RECOVERY_MS - WINDOW_MS, 0);

@@ -1,4 +1,8 @@
 //! The choice of paths among nodes behind routers with NAT.
+//!
+//! A *server* has a public address, and a *home* is a group of nodes behind one router. A *released* node runs a
+//! version from before the paths, so it neither sends nor answers their messages. The tests also set `is_released` to
+//! silence an agent for a while.
 
 mod addresses;
 mod congestion;
@@ -42,11 +46,13 @@ fn a_cluster_without_nat_only_pings_now_and_then() {
 
     sites.messages = 0;
     sites.run(60_000);
+    // 6 pairs, 2 messages, 6 times a minute.
     assert!(sites.messages <= 6 * 2 * 6, "more than a ping and a pong per pair in ten seconds: {}", sites.messages);
 }
 
 #[test]
 fn a_blocked_tunnel_is_forwarded_within_half_a_minute() {
+    // The columns: the number of nodes, the sender of the blocked direction (`None` for both), and the limit.
     for (count, way, limit_ms) in [(3, None, 20_000), (3, Some(0), 25_000), (3, Some(1), 25_000), (30, None, 30_000)] {
         let mut sites = Sites::new(SCENE_SEED);
         let nodes: Vec<usize> = (0..count).map(|number| sites.server(10 + number)).collect();
@@ -137,6 +143,7 @@ fn the_move_to_a_direct_path_loses_less_than_a_second() {
 
     let messages = sites.messages;
     sites.run(60_000);
+    // 3 pairs, 2 messages, 6 times a minute.
     assert!(sites.messages - messages <= 3 * 2 * 6, "a plain tunnel is not watched");
 }
 
@@ -302,7 +309,7 @@ fn released_nodes_keep_their_direct_tunnels() {
     sites.nodes[inner].is_released = true;
     sites.run(10_000);
 
-    // Such a node does not know that it is behind NAT, and only its own packets keep its router open.
+    // A released node does not know that it is behind NAT, and only its own packets keep its router open.
     sites.reaches(server, inner);
     assert_eq!((sites.lost_ms(server, inner, 100_000), sites.lost_ms(one, public, 100_000)), (0, 0));
     assert_eq!(sites.path(server, inner).outage, None);

@@ -11,12 +11,14 @@ use clusteros_init::mesh::peers::{Observed, ObservedPeer, Operation};
 use crate::agent::{GOSSIP_PORT, START_UNIX_SECS};
 use base::UnixTime;
 
-/// The port of every device, and that from which endpoints are probed.
+/// The port of every device.
 pub const WIREGUARD_PORT: u16 = 51820;
+/// The port from which endpoints are probed.
 const PROBE_PORT: u16 = 40000;
 /// Every router forgets an idle mapping after this time. Only outbound packets refresh it.
 const MAPPING_MS: u64 = 30_000;
-/// WireGuard's Rekey-Timeout, Rekey-After-Time and Reject-After-Time, and its patience with a silent peer.
+/// WireGuard's Rekey-Timeout, Rekey-After-Time and Reject-After-Time, and the time without an answer after which it
+/// starts a new handshake.
 const RETRY_MS: u64 = 5_000;
 const REKEY_MS: u64 = 120_000;
 const REJECT_MS: u64 = 180_000;
@@ -97,7 +99,7 @@ pub struct Tunnel {
     session: Option<(u64, u64)>,
     initiated_ms: Option<u64>,
     sent_ms: Option<u64>,
-    /// Since when data is sent in vain.
+    /// Since when data has been sent without arriving.
     lost_ms: Option<u64>,
 }
 
@@ -192,17 +194,20 @@ impl Network {
         (self.route(next, source) == self.hosts[from].device.public_key).then_some(next)
     }
 
+    /// Sends a packet to the peer with this key, after a handshake if one is due. Returns the host that accepts it.
     fn through_tunnel(&mut self, from: usize, key: WgKey, bytes: usize) -> Option<usize> {
         let now_ms = self.now_ms;
         let own = self.hosts[from].device.public_key?;
         let endpoint = self.peer(from, key)?.endpoint?;
         let tunnel = self.hosts[from].tunnels.entry(key).or_default();
-        let is_stale = tunnel.session.is_none_or(|(_, began_ms)| now_ms >= began_ms + REKEY_MS)
-            || tunnel.lost_ms.is_some_and(|lost_ms| now_ms >= lost_ms + SILENCE_MS);
-        if is_stale && tunnel.initiated_ms.is_none_or(|initiated_ms| now_ms >= initiated_ms + RETRY_MS) {
+        let is_old = tunnel.session.is_none_or(|(_, began_ms)| now_ms >= began_ms + REKEY_MS);
+        let is_silent = tunnel.lost_ms.is_some_and(|lost_ms| now_ms >= lost_ms + SILENCE_MS);
+        let may_initiate = tunnel.initiated_ms.is_none_or(|initiated_ms| now_ms >= initiated_ms + RETRY_MS);
+        if (is_old || is_silent) && may_initiate {
             tunnel.initiated_ms = Some(now_ms);
             self.shake_hands(from, key, endpoint);
         }
+
         let tunnel = self.hosts[from].tunnels.entry(key).or_default();
         let session = tunnel.session.filter(|(_, began_ms)| now_ms < began_ms + REJECT_MS)?;
         tunnel.sent_ms = Some(now_ms);
@@ -256,6 +261,7 @@ impl Network {
                 self.hosts.iter().position(|host| host.is_on && host.card.is_some_and(|card| to.ip() == card))?;
             return Some((host, (card, port).into()));
         }
+
         let home = self.hosts[from].router;
         let inner = SocketAddr::new(self.hosts[from].address, port);
         let find =
@@ -274,6 +280,7 @@ impl Network {
                         (self.hosts.iter().position(|host| host.router == Some(at))?, source)
                     }
                     Some(at) => {
+                        // The router lets the datagram in only through a live mapping to its source.
                         let is_open =
                             |(port, used_ms): (u16, u64)| port == to.port() && self.now_ms < used_ms + MAPPING_MS;
                         let mut mappings = self.routers[at].mappings.iter();
@@ -285,6 +292,7 @@ impl Network {
                 }
             }
         };
+
         let is_blocked = self.blocked.iter().any(|pair| pair.contains(&from) && pair.contains(&host))
             || self.blocked_one_way.contains(&[from, host]);
         (self.hosts[host].is_on && !is_blocked).then_some((host, source))

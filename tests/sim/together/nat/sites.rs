@@ -24,7 +24,7 @@ const HEADER_BYTES: usize = 28;
 /// The address that all nodes join.
 const FIRST_SERVER: [u8; 4] = [203, 0, 113, 10];
 
-/// Faults of version 0.1.0 that the simulation can put back.
+/// Bugs of version 0.1.0 that the simulation can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Gossip uses the tunnel only to a peer that is behind NAT or forwarded.
@@ -58,6 +58,7 @@ pub struct Node {
     agent: Agent,
     /// Whether it is of a version without paths, which neither sends nor answers their messages.
     pub is_released: bool,
+    /// Whether it announces the tag for direct requests.
     has_tag: bool,
     /// The names of the members that its gossip reaches through the mesh.
     pub detours: Vec<String>,
@@ -66,6 +67,7 @@ pub struct Node {
     /// A further address on its first interface.
     floating: Option<IpAddr>,
     status: Status,
+    /// When it last lost its power.
     off_ms: u64,
 }
 
@@ -113,8 +115,8 @@ impl Sites {
         router.mappings.clear();
     }
 
-    /// Connects the second interface of a node to the network with this `number`. If it `takes_gossip`, gossip shows
-    /// the node there, while its record keeps its endpoint.
+    /// Connects the second interface of a node to the network with this `number`. With `takes_gossip`, gossip shows the
+    /// node at that address, while its record keeps its endpoint.
     pub fn add_card(&mut self, at: usize, number: u8, takes_gossip: bool) {
         let card = Ipv4Addr::new(172, 16, number, 10 + at as u8);
         self.network.hosts[at].card = Some(card);
@@ -164,7 +166,7 @@ impl Sites {
         self.show_members();
     }
 
-    /// Has `from` pass on a note that `author` has not written, and that names `from` as the relay.
+    /// Makes `from` pass on a note that `author` has not written, and that names `from` as the relay.
     pub fn forge_note(&mut self, from: usize, author: usize, to: usize) {
         let peer = self.mesh(author);
         let route = Route { epoch: 9, via: Some(self.mesh(from)) };
@@ -172,7 +174,7 @@ impl Sites {
         self.handle(to, Event::PathMessage(self.mesh(from), Message::Carried(note)));
     }
 
-    /// Has `carrier` send all notes again that it has ever passed on. Returns their number.
+    /// Makes `carrier` resend all notes that it has ever passed on. Returns their number.
     pub fn replay_notes(&mut self, carrier: usize) -> usize {
         let notes: Vec<_> = self.carried.iter().filter(|(from, ..)| *from == carrier).copied().collect();
         for (_, to, message) in &notes {
@@ -317,6 +319,7 @@ impl Sites {
         for (at, event) in std::mem::take(&mut self.queue) {
             self.handle(at, event);
         }
+
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             if !self.network.hosts[at].is_on {
@@ -341,6 +344,7 @@ impl Sites {
             }
             self.network.keep_alive(at);
         }
+
         while self.is_fast
             && let Some((at, event)) = self.queue.pop_front()
         {
@@ -348,6 +352,7 @@ impl Sites {
         }
     }
 
+    /// Queues the current membership for every node.
     fn show_members(&mut self) {
         let tags = |node: &Node| {
             let mut tags = node.agent.reconciler.tags().clone();

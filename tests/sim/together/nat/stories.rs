@@ -6,11 +6,11 @@ use super::network::Nat;
 use super::sites::{Fault, Sites};
 use crate::number;
 
-/// The stories are fixed, because with lost messages no time limit holds for every seed. In the third one of
-/// [`FAILURES`] a rebooted node reaches both servers through its neighbour at first.
+/// The seeds are fixed, because with lost messages no time limit holds for every seed. In the third story with only
+/// [`FAILURES`], a rebooted node at first reaches both servers through its neighbour.
 const FIRST_SEED: usize = 1101;
 
-/// The number of the kinds of events in a story: only failures, or also second interfaces and moves.
+/// The number of kinds of events in a story: only failures (kinds 0 to 3), or also second interfaces and moves.
 const FAILURES: usize = 4;
 const ALL_EVENTS: usize = 7;
 
@@ -22,6 +22,7 @@ enum Violation {
     ForwardedOnOneLan,
 }
 
+/// Runs a story of six random events, of the first `kinds` kinds.
 fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation, String)> {
     let mut sites = Sites::new(seed as u64);
     let mut rng = SplitMix64(seed as u64);
@@ -29,7 +30,9 @@ fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation
     let mut kind = || [Nat::KeepsPorts, Nat::RandomPorts][rng.below(2)];
     let servers = [sites.server(10), sites.server(11)];
     let homes = [sites.home::<2>(1, kind())[0], sites.home::<2>(2, kind())[0], sites.home::<1>(3, kind())[0]];
+
     let mut story = Vec::new();
+    // `number` is a part of the address that an event assigns, so it differs for each event.
     for number in 100..106 {
         sites.loss = 0.3 * rng.fraction();
         let kind = rng.below(kinds);
@@ -51,6 +54,7 @@ fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation
         }
         sites.run(rng.below(20_000) as u64);
     }
+
     sites.loss = 0.0;
     sites.run(60_000);
     let checks = [

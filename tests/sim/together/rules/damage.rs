@@ -18,6 +18,7 @@ impl Scenario {
         if !copies.any(|copy| ledger.valid().is_subset(copy.ledger().valid())) {
             return;
         }
+
         self.power_off(at);
         let offset = self.cluster.rng.below(bytes.len());
         if self.cluster.rng.below(4) == 0 {
@@ -26,9 +27,11 @@ impl Scenario {
             bytes[offset] ^= 1;
         }
         self.record_step(format!("the file of n{at} is damaged at byte {offset}, and has {} bytes", bytes.len()));
-        let is_trusted = self.cluster.regression == Some(Regression::TrustsStoredStatements);
-        let trusted = serde_json::from_slice::<Stored>(&bytes).ok();
-        let trusted = trusted.filter(|stored| is_trusted && Stored::parse(stored.text().as_bytes()).is_ok());
+
+        // With the regression, the node takes the file without verifying its statements.
+        let skips_check = self.cluster.regression == Some(Regression::TrustsStoredStatements);
+        let unverified = serde_json::from_slice::<Stored>(&bytes).ok();
+        let trusted = unverified.filter(|stored| skips_check && Stored::parse(stored.text().as_bytes()).is_ok());
         self.cluster.agents[at].disk.stored = Some(trusted.unwrap_or_else(|| Stored::load(&bytes, &self.key(at)).0));
         self.boot(at);
     }

@@ -16,7 +16,8 @@ impl Scenario {
     /// Starts an ephemeral node beside `inviter`, and shuts it down or powers it off. Like every newcomer, it must
     /// be able to return at the end of the story.
     ///
-    /// Rule 6: a keeper that knows its setting, and has seen it leave, no longer lists it as a receiver of keys.
+    /// Rule 6: a keeper that knows that the node is ephemeral, and has seen it leave, no longer lists it as a receiver
+    /// of keys.
     pub fn visit(&mut self, inviter: usize) -> Outcome {
         let at = self.invite(inviter);
         self.cluster.agents[at].disk.is_ephemeral = true;
@@ -35,21 +36,20 @@ impl Scenario {
         })
     }
 
+    /// Whether `keeper` still counts the ephemeral node `at` as a member although it should have forgotten it.
     fn should_forget(&self, keeper: usize, at: usize) -> bool {
         let reconciler = &self.cluster.agents[keeper].reconciler;
         let node = self.id(at);
         let membership = reconciler.membership();
         let mut listed = reconciler.members().into_iter().flatten();
-        // A node that has signed a statement keeps its join.
+        // A node that has signed a statement is not forgotten.
         let author = format!("\"author\":\"{node}\"");
+        let mut entries = membership.ledger().entries();
         self.is_up(keeper)
             && !membership.status().damaged
             && listed.any(|member| member.name == format!("n{at}") && member.status == Status::Left)
             && membership.is_ephemeral(node)
             && membership.ledger().is_member(node)
-            && !membership
-                .ledger()
-                .entries()
-                .any(|(_, entry)| serde_json::to_string(entry).expect("JSON").contains(&author))
+            && !entries.any(|(_, entry)| serde_json::to_string(entry).expect("JSON").contains(&author))
     }
 }

@@ -31,7 +31,9 @@ fn await_notice(scenario: &mut Scenario, at: usize, limit: Duration) -> Outcome 
 #[test]
 fn a_change_survives_a_crash_before_and_after_every_write() {
     let seed = seed();
+    // Node 0 expels or rotates, and the node `victim` crashes.
     for (expels, victim) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
+        // Runs the scenario with a crash after this many crash points. Returns whether the victim got that far.
         let crashes = |points: &usize| {
             let script = |scenario: &mut Scenario| {
                 scenario.steal(3, false);
@@ -56,7 +58,8 @@ fn a_change_survives_a_crash_before_and_after_every_write() {
             Scenario::run(seed, 4, script).unwrap()
         };
 
-        // Every node writes the statements, gossip's keyring and the settled key, and for an expulsion also its list.
+        // Every node writes the statements, gossip's keyring and the settled key, and for an expulsion also its list of
+        // expelled nodes. Each write has two crash points.
         assert!((0..).take_while(crashes).count() >= 2 * (3 + usize::from(expels)));
     }
 }
@@ -175,11 +178,12 @@ fn both_sides_show_a_mutual_expulsion_and_the_key_of_one_side_ends_it() {
                 .any(|line| line.contains("expelled each other") && line.contains("invite"))
         };
 
-        let silent = |scenario: &mut Scenario| (0..5).find(|at| !names_remedy(scenario, *at));
-        scenario
-            .within(5, MINUTE, |scenario| silent(scenario).map(|at| format!("n{at} has {:?}", scenario.status(at))))?;
+        let first_silent = |scenario: &mut Scenario| (0..5).find(|at| !names_remedy(scenario, *at));
+        scenario.within(5, MINUTE, |scenario| {
+            first_silent(scenario).map(|at| format!("n{at} has {:?}", scenario.status(at)))
+        })?;
         scenario.pass(3 * MINUTE)?;
-        assert_eq!(silent(scenario), None, "the dispute is shown for as long as it lasts");
+        assert_eq!(first_silent(scenario), None, "the dispute is shown for as long as it lasts");
 
         let key = scenario.key(0);
         assert_eq!(scenario.configure(3, &key), Configured::New);
@@ -448,10 +452,9 @@ fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
             assert!(scenario.rotate(at)?);
             scenario.within(3, MINUTE, |scenario| {
                 let rings = scenario.cluster.keyrings();
-                (rings.len() > 1
-                    || scenario.key(older) == before
-                    || scenario.cluster.agents[older].disk.ring.keys().count() > 1)
-                    .then(|| format!("the keyrings are {rings:?}"))
+                let has_old_key = scenario.key(older) == before;
+                let has_spare_keys = scenario.cluster.agents[older].disk.ring.keys().count() > 1;
+                (rings.len() > 1 || has_old_key || has_spare_keys).then(|| format!("the keyrings are {rings:?}"))
             })?;
             scenario.pass(10 * SECOND)?;
         }

@@ -11,6 +11,9 @@
 //! 8. Nothing that a node signed or learnt in another cluster, or while it was left out, changes the members of the
 //!    cluster that invites it.
 //!
+//! A *keeper* is one of the initial nodes that has not been stolen. A *thief* holds a stolen node, and can start new
+//! identities. A *barrier* is a statement of an expulsion or a rotation.
+//!
 //! `RULES_RUNS` and `MOVES_RUNS` are the numbers of the random scenarios.
 
 mod damage;

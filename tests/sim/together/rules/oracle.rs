@@ -23,9 +23,9 @@ pub struct Oracle {
     pub held: BTreeMap<usize, Held>,
     /// All barriers that any node has signed, by digest.
     pub barriers: BTreeMap<String, Barrier>,
-    /// The *cuts*: the owner's barriers (expulsions or rotations) after which none of a thief's identities is a member.
-    /// Maps the thief's index and the barrier's digest to those identities of the thief that the barrier knows. Each is
-    /// expelled by that barrier or an earlier one.
+    /// The *cuts*: the owner's barriers after which none of a thief's identities is a member. The key is the thief's
+    /// index and the barrier's digest. The value lists the thief's identities that the barrier knows; that barrier or
+    /// an earlier one expels each of them.
     cuts: BTreeMap<(usize, String), Vec<NodeId>>,
     /// For each barrier: the owner's earlier expulsions that had removed the first thief's last identity.
     signed_after: BTreeMap<String, BTreeSet<String>>,
@@ -37,7 +37,8 @@ pub struct Oracle {
     pub forbidden: BTreeMap<(usize, String), usize>,
     /// For each machine with a tunnel that it should have closed: since when.
     open_since: BTreeMap<usize, Time>,
-    /// The key that a machine used when a thief last decrypted its gossip, if the machine's status was healthy then.
+    /// For a machine and a thief: the key that the machine used when the thief last decrypted its gossip, if the
+    /// machine's status was healthy then.
     overheard: BTreeMap<(usize, usize), Option<Fingerprint>>,
 }
 
@@ -135,6 +136,7 @@ impl Scenario {
         held.barriers.iter().any(|barrier| barrier.expels.contains(node) && self.is_owners(barrier))
     }
 
+    /// Whether a keeper has signed this barrier.
     fn is_owners(&self, barrier: &Barrier) -> bool {
         self.keepers.iter().any(|at| *self.id(*at) == barrier.author)
     }
@@ -143,6 +145,7 @@ impl Scenario {
     /// does not know that the thief was out by then.
     pub(super) fn may_refuse(&self, at: usize, other: usize) -> bool {
         let held = &self.oracle.held[&at].barriers;
+        // A barrier is late if `at` holds an expulsion that had removed the thief before the barrier was signed.
         let is_late = |barrier: &Barrier| {
             held.iter().any(|earlier| self.oracle.signed_after[&barrier.digest].contains(&earlier.digest))
                 && self.oracle.knows_cut(at, 0)

@@ -38,7 +38,8 @@ fn the_rules_hold_in_random_stories() {
     assert!(failed.is_empty(), "{} of {runs} stories break a rule: {failed:?}", failed.len());
 }
 
-/// A random story with damaged files and ephemeral nodes. It begins with damage to a file that has each kind of statement.
+/// A random story with damaged files and ephemeral nodes. It begins with damage to a file that has each kind of
+/// statement.
 fn story_with_losses(seed: u64, regression: Option<Regression>) -> Outcome {
     Scenario::run(seed, 4, |scenario| {
         scenario.cluster.regression = regression;
@@ -82,6 +83,7 @@ struct RandomScenario<'a> {
 impl<'a> RandomScenario<'a> {
     /// Assigns the roles. A second stolen node only listens.
     fn new(scenario: &'a mut Scenario, mut rng: SplitMix64) -> RandomScenario<'a> {
+        // With more than three nodes, one or two are stolen.
         for _ in 0..if scenario.keepers.len() > 3 { 1 + rng.below(2) } else { 1 } {
             scenario.steal(scenario.keepers[rng.below(scenario.keepers.len())], rng.below(2) == 0);
         }
@@ -145,7 +147,7 @@ impl<'a> RandomScenario<'a> {
         Ok(())
     }
 
-    /// Checks that rule 3 holds on each side of a partition, and while disks fail.
+    /// Checks that rule 3 holds on each side of a partition, even while disks fail.
     fn await_sides(&mut self) -> Outcome {
         if self.has_interfered {
             return Ok(());

@@ -139,7 +139,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Waits until `obstacle` returns `None`. If that takes longer than `limit`, `rule` is violated.
+    /// Waits until `obstacle` returns `None`. If that takes longer than `limit`, `rule` is violated, and the last text
+    /// of `obstacle` says why.
     pub fn within(&mut self, rule: u8, limit: Duration, obstacle: impl Fn(&mut Scenario) -> Option<String>) -> Outcome {
         let end = self.cluster.world.now + limit;
         while let Some(text) = obstacle(self) {
@@ -156,6 +157,7 @@ impl Scenario {
         self.within(3, MINUTE, |scenario| scenario.key_obstacle(nodes))
     }
 
+    /// Why these nodes do not share one key yet, or `None` if they do.
     fn key_obstacle(&self, nodes: &[usize]) -> Option<String> {
         let first = self.status(*nodes.first()?).key;
         nodes.iter().find_map(|at| {
@@ -173,6 +175,7 @@ impl Scenario {
         for thief in 0..self.thieves.len() {
             self.cut_off(thief)?;
         }
+
         let keepers = self.keepers.clone();
         self.within(3, MINUTE, |scenario| {
             let knows_expulsions =
@@ -180,6 +183,7 @@ impl Scenario {
             let uninformed = keepers.iter().find(|at| !knows_expulsions(at));
             scenario.key_obstacle(&keepers).or(uninformed.map(|at| format!("n{at} has not heard of an expulsion")))
         })?;
+
         for index in 0..self.newcomers.len() {
             self.admit(index)?;
         }
@@ -189,6 +193,7 @@ impl Scenario {
         self.within(2, MINUTE, |scenario| {
             members.iter().find_map(|at| Some(format!("n{at} says: {}", scenario.status(*at).problems().pop()?)))
         })?;
+
         let key = self.key(keepers[0]);
         match self.thieves.iter().find_map(|thief| thief.stolen_keys.get(&key_id(&key))) {
             Some((_, source)) => Err(Violation::of(2, format!("an expelled node has read the last key in {source}"))),
@@ -203,20 +208,25 @@ impl Scenario {
         let keeper = self.keepers[0];
         let node = self.id(at);
         let key = &self.cluster.agents[at].disk.configured;
-        let before = self.oracle.chosen_after.get(&key_id(key));
+        // The barriers that were signed before the newcomer's key was chosen need not know the newcomer.
+        let earlier_barriers = self.oracle.chosen_after.get(&key_id(key));
         let mut barriers = self.oracle.barriers.values();
-        let is_omitted =
-            barriers.any(|one| !one.knows.contains(node) && before.is_none_or(|before| !before.contains(&one.digest)));
+        let is_earlier = |digest: &String| earlier_barriers.is_some_and(|earlier| earlier.contains(digest));
+        let is_omitted = barriers.any(|barrier| !barrier.knows.contains(node) && !is_earlier(&barrier.digest));
+
         let knows = |one: usize, other: usize| self.oracle.held[&one].joined.contains(self.id(other).as_str());
         let has_met = self.keepers.iter().any(|keeper| knows(*keeper, at) && knows(at, *keeper));
+
         // A node with a failing disk can forget a key that it has handed out. No node can then recognize that key as
         // superseded.
         let is_named = *key == self.used[0] || self.oracle.held[&inviter].names(key);
+
         // A node with peers ignores a barrier that lists no member of its cluster except the author.
         let founders = self.keepers.iter().chain(self.thieves.iter().map(|thief| &thief.machines[0]));
         let knows_cluster = founders.filter(|founder| knows(at, **founder)).count() > 1;
         let is_alone = |scenario: &Scenario| scenario.cluster.agents[at].device.seen.peers.is_empty();
         let can_detect = |scenario: &Scenario| is_named && (knows_cluster || is_alone(scenario));
+
         let obstacle = |scenario: &mut Scenario| scenario.key_obstacle(&[keeper, at]);
         if is_omitted || !has_met {
             let is_superseded =

@@ -24,18 +24,18 @@ impl Scenario {
         self.observe().map(|()| reply)
     }
 
-    /// Has `at` rotate the key. Returns whether it has recorded that.
+    /// Makes `at` rotate the key. Returns whether it has recorded that.
     pub fn rotate(&mut self, at: usize) -> Outcome<bool> {
         let reply = self.command(at, "rotates", Command::Rotate { serf_agents: Vec::new(), force: true })?;
         Ok(reply.is_some_and(|reply| reply.outcome.is_ok()))
     }
 
-    /// Has `at` rotate the key several times in quick succession.
+    /// Makes `at` rotate the key several times in quick succession.
     pub fn rotate_often(&mut self, at: usize, times: usize) -> Outcome {
         (0..times).try_for_each(|_| self.rotate(at).and_then(|_| self.pass(5 * TURN_INTERVAL)))
     }
 
-    /// Has `at` expel the machine `other`, by its name or by its id. Returns whether it has recorded that.
+    /// Makes `at` expel the machine `other`, by its name or by its id. Returns whether it has recorded that.
     ///
     /// Rule 6: a keeper knows each of the first nodes, and lists the keepers as receivers, but not the expelled node.
     pub fn expel(&mut self, at: usize, other: usize) -> Outcome<bool> {
@@ -153,7 +153,7 @@ impl Scenario {
         owned.into_iter().for_each(|at| self.boot(at));
     }
 
-    /// Hands a node to a new thief. `is_deaf`: its agents ignore the statements of its expulsion.
+    /// Hands a node to a new thief. With `is_deaf`, the thief's agents ignore the statements that expel that node.
     pub fn steal(&mut self, at: usize, is_deaf: bool) {
         self.keepers.retain(|keeper| *keeper != at);
         self.thieves.push(Thief::new(&self.cluster, at));
@@ -182,7 +182,7 @@ impl Scenario {
         self.record_step(format!("n{at} joins n{other}"));
     }
 
-    /// The first thief has its machine `at` install a key of its own on all nodes, and returns that key.
+    /// The first thief uses its machine `at` to install a key of its own on all nodes. Returns that key.
     pub fn install_own_key(&mut self, at: usize) -> Secret {
         let mut bytes = [0; 32];
         self.cluster.rng.fill(&mut bytes);

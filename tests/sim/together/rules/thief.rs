@@ -69,7 +69,9 @@ impl Thief {
     /// Tries to open a direct message with each of its identities.
     pub fn read_direct(&mut self, cluster: &Cluster, message: &[u8]) {
         let content = self.machines.iter().find_map(|at| open(&cluster.agents[*at].disk.own.identity, message));
-        content.inspect(|content| self.read_json(content, "a direct message"));
+        if let Some(content) = content {
+            self.read_json(&content, "a direct message");
+        }
     }
 
     /// Reads a datagram of gossip. Returns whether one of its keys opens it.

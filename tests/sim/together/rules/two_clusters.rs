@@ -33,7 +33,7 @@ fn no_node_brings_anything_into_a_cluster() {
     assert!(failed.is_empty(), "{} of {runs} stories break a rule: {failed:?}", failed.len());
 }
 
-/// What the owner has made of a cluster.
+/// The state that the owner intends for a cluster.
 #[derive(Clone, Default)]
 struct Home {
     members: Vec<usize>,
@@ -56,7 +56,7 @@ impl<'a> Story<'a> {
         let founder = story.scenario.cluster.agents.len();
         story.homes[1].members = (0..3).map(|_| story.scenario.cluster.add(&key, founder, false)).collect();
         story.check()?;
-        // Until both have rotated, an invitation to one would be an earlier key of the other.
+        // Until both clusters have rotated, the key in an invitation to one would be an earlier key of the other.
         if same_key {
             let earlier = story.below(2);
             story.rotate(earlier, 1)?;
@@ -121,7 +121,7 @@ impl<'a> Story<'a> {
         }
     }
 
-    /// Moves a machine to the other cluster. `expels`: its former cluster then expels it.
+    /// Moves a machine to the other cluster. With `expels`, its former cluster then expels it.
     pub fn move_away(&mut self, home: usize, at: usize, expels: bool) -> Outcome {
         if self.homes[home].members.len() == 1 || self.homes[1 - home].former.contains(&at) {
             return Ok(());
@@ -187,6 +187,7 @@ impl<'a> Story<'a> {
 }
 
 impl Home {
+    /// How the member `at` differs from the intended state, or `None` if it does not.
     fn obstacle(&self, scenario: &Scenario, at: usize) -> Option<String> {
         let agents = &scenario.cluster.agents;
         let status = scenario.status(at);

@@ -1,5 +1,5 @@
-//! What no change may do: spread although it fails, cost etcd its quorum, or lock the owner out.
-//! Each exception stands in `src/docs/development/automation.md` or `src/docs/reference/settings.md`.
+//! Checks what no change may do: spread although it fails, cost etcd its quorum, or lock the owner out. Each exception
+//! is documented in `src/docs/development/automation.md` or `src/docs/reference/settings.md`.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::fault::{Debt, Last};
 use super::machines::Matter;
 use super::{MAX_AGE_SECS, MAX_DELAY_SECS, Network, select};
 use crate::binary::Build;
-use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE, Machines, Outage, START};
+use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE, Machines, Outage, START, includes};
 use crate::machine::NAMES;
 use crate::world::World;
 
@@ -50,6 +50,7 @@ pub enum Bad {
 /// One machine's last trial of a bad change.
 pub struct Trial {
     began: u64,
+    /// When the machine last ran the change.
     running: Last,
     /// Whether a reboot, or an edit on that machine, has come before the verdict.
     is_interrupted: bool,
@@ -63,24 +64,29 @@ pub struct Trial {
 pub struct Changes {
     /// The machines that have run each bad change.
     pub victims: BTreeMap<Bad, BTreeMap<usize, Trial>>,
+    /// The bad changes that each machine runs now.
     running: [Vec<Bad>; MACHINES],
     /// The last k3s of each machine that was not broken.
     sound: [Build; MACHINES],
+    /// For how long each machine has kept a bad change that it could leave.
     failing: [Debt; MACHINES],
     /// The newest edit that has reached each machine.
     arrived: [Option<usize>; MACHINES],
+    /// For how long each machine has lacked an edit that a reachable machine has.
     arrival: [Debt; MACHINES],
     /// The machine on which the owner is applying keys that are not published yet.
     pub editing: Option<usize>,
-    /// When each machine could last not ask each other one.
+    /// `apart[a][b]`: when the machine `a` was last unable to ask the machine `b`.
     apart: [[Last; MACHINES]; MACHINES],
     /// When each machine last had a cause to end the trial of an edit.
     must_go_back: [Last; MACHINES],
-    /// When there last was a fault that a trial may take for that of its change.
+    /// When there last was a fault that a trial could blame on its change.
     pub trouble: Last,
     /// When etcd could last spare any one server, or else when the run began.
     spare: Last,
+    /// Whether the owner's last post about cluster.yaml says that it is stopped.
     is_stop_told: bool,
+    /// For how long that post has been missing.
     stop_post: Debt,
 }
 
@@ -101,7 +107,7 @@ impl World {
 
         for at in self.all() {
             for other in self.all() {
-                let is_near = network.running >> at & (network.running & network.sides[at]) >> other & 1 == 1;
+                let is_near = includes(network.running, at) && includes(network.running & network.sides[at], other);
                 self.audit.changes.apart[at][other].record(!is_near, self.now);
             }
 
@@ -109,7 +115,7 @@ impl World {
                 || !self.is_online(at)
                 || self.is_service_crashing(at)
                 || self.has_unwritable_disk(at)
-                || self.is_k3s_up(at) && network.ready >> at & 1 == 0;
+                || self.is_k3s_up(at) && !includes(network.ready, at);
             self.audit.changes.must_go_back[at].record(fails_check, self.now);
         }
         self.follow_trials(network);
@@ -123,6 +129,7 @@ impl World {
         self.has(at, Defect::ReadOnlyDisk) || self.has(at, Defect::NoInodes)
     }
 
+    /// The bad changes that the machine `at` runs now.
     fn bad_changes(&self, at: usize) -> Vec<Bad> {
         let machine = &self.machines[at];
         let fails = |image: &&Version| self.flaw_of(at, image).is_some_and(|(_, secs)| secs < SOAK_SECS);
@@ -166,8 +173,11 @@ impl World {
         }
     }
 
-    /// An image stays with one machine in any case. An edit needs no majority, so a machine may try it as the second if
-    /// it can neither ask the first, nor have heard of its failure, and the lease that it has granted is over.
+    /// Records that the machine `at` starts a trial of `bad`, and checks that it may.
+    ///
+    /// Only one machine may ever try a bad image. An edit needs no majority, so a second machine may try it if three
+    /// things hold: it cannot ask the first machine, it cannot have heard of the failure, and the lease that it has
+    /// granted is over.
     fn audit_trial(&mut self, at: usize, bad: &Bad) {
         let now = self.now;
         let name = NAMES[at];
@@ -184,8 +194,8 @@ impl World {
         }
 
         for (&other, first) in trials.iter().filter(|(other, _)| **other != at) {
-            let is_leased = first.grantors >> at & 1 == 1 && now < first.began + LEASE_SECS;
-            let is_hidden = apart[at][other].is_since(now - SWITCH_SECS) && first.informed >> at & 1 == 0 && !is_leased;
+            let is_leased = includes(first.grantors, at) && now < first.began + LEASE_SECS;
+            let is_hidden = apart[at][other].is_since(now - SWITCH_SECS) && !includes(first.informed, at) && !is_leased;
             // A machine that is unable to switch to a k3s holds up the others for only an hour.
             let has_yielded =
                 matches!(bad, Bad::Binary(_)) && first.is_interrupted && !first.running.is_since(now - HOUR);
@@ -194,6 +204,7 @@ impl World {
         }
     }
 
+    /// Follows the bad changes that the machine `at` starts and ends, and checks that it leaves each in time.
     fn audit_spread(&mut self, at: usize) {
         let running = self.bad_changes(at);
         let before = std::mem::take(&mut self.audit.changes.running[at]);
@@ -226,11 +237,12 @@ impl World {
         }
     }
 
-    /// Only a bad image may keep the owner out, which [`World::audit_spread`] limits to one machine and one hour.
+    /// Checks that exactly the owner's keys log in. Only a bad image may keep the owner out, and
+    /// [`World::audit_spread`] limits that to one machine and one hour.
     fn audit_login(&mut self, at: usize, network: &Network) {
         let name = NAMES[at];
         let changes = &mut self.audit.changes;
-        let is_near = |other: usize| (network.sides[at] & network.running) >> other & 1 == 1;
+        let is_near = |other: usize| includes(network.sides[at] & network.running, other);
         let has_newer = |other: usize| is_near(other) && changes.arrived[other] > changes.arrived[at];
         let is_owed = is_near(at) && (0..MACHINES).any(has_newer) && !network.has_changed;
         assert!(changes.arrival[at].age(is_owed, self.now) <= MAX_DELAY_SECS, "the new keys do not reach {name}");
@@ -287,7 +299,7 @@ impl World {
         assert!(is_supported, "{} goes from k3s 1.{old} to 1.{new}", NAMES[at]);
     }
 
-    /// Whether a machine lacks settings that it has been given, or they do not work.
+    /// Whether a machine does not run the last cluster.yaml that has reached it.
     pub fn is_behind(&self, at: usize) -> bool {
         let Some(edit) = self.audit.changes.arrived[at].map(|arrived| &self.edits[arrived]) else { return false };
         self.machines[at].disk.history.layer().is_none_or(|layer| layer.file != edit.file)
@@ -304,7 +316,7 @@ impl World {
         assert!(delay <= MAX_FAILING_SECS, "the failure of an edit is not reported");
     }
 
-    /// Records a line that says that cluster.yaml is stopped, as seen by `at`, and returns whether it is true.
+    /// Records a line of a post that says that cluster.yaml is stopped, as seen by `at`. Returns whether it is true.
     pub(super) fn is_true_of_stop(&mut self, news: News, at: usize) -> bool {
         let changes = &mut self.audit.changes;
         let record = &self.audit.machines[at];

@@ -3,12 +3,12 @@
 use clusteros_init::cluster::alerts::journal::News;
 
 use super::{MAX_DELAY_SECS, Network, select};
-use crate::calendar::{DAY, HOUR, MACHINES, Machines};
+use crate::calendar::{DAY, HOUR, MACHINES, Machines, includes};
 
 /// Each change of the sender may delay a reminder, and a rollout has up to ten.
 const MAX_REMINDER_DELAY_SECS: u64 = DAY + 4 * HOUR;
 
-/// When something was last true.
+/// When a condition was last true, in seconds since 1970; `u64::MAX` while it still is.
 #[derive(Clone, Copy, Default)]
 pub struct Last(u64);
 
@@ -17,17 +17,18 @@ impl Last {
         self.0 = if is_true { u64::MAX } else { self.0.min(now) };
     }
 
+    /// Whether the condition has been true at any moment since `time`.
     pub fn is_since(self, time: u64) -> bool {
         self.0 >= time
     }
 }
 
-/// Since when a post has been possible and is missing.
+/// A clock for something that is owed, such as a post. It holds the time since which that has been missing.
 #[derive(Clone, Copy, Default)]
 pub struct Debt(Option<u64>);
 
 impl Debt {
-    /// Starts or stops the clock, and returns its time.
+    /// Runs the clock while `is_owed`, and resets it otherwise. Returns the seconds on it.
     pub fn age(&mut self, is_owed: bool, now: u64) -> u64 {
         self.0 = is_owed.then(|| self.0.unwrap_or(now));
         self.0.map_or(0, |since| now - since)
@@ -39,10 +40,11 @@ impl Debt {
 pub struct Truth {
     pub is_present: bool,
     pub is_absent: bool,
-    /// The machines that can both see it and post, and those that can see its end.
+    /// The machines that can both see the fault and post.
     pub witnesses: Machines,
+    /// The machines that can both see its end and post.
     pub end_witnesses: Machines,
-    /// Whether a witness need not post it while it cannot know the last message about it.
+    /// Whether a witness is excused from posting while it cannot know the last message about the fault.
     pub is_excusable: bool,
     pub max_recovery_delay_secs: u64,
 }
@@ -51,24 +53,26 @@ pub struct Truth {
 pub struct Fault {
     pub present: Last,
     pub absent: Last,
-    /// Whether the owner's last message about it is no recovery.
+    /// Whether the owner's last message about it says that it is open.
     pub is_told: bool,
-    /// When that last became so.
+    /// When `is_told` last became true.
     pub told_at: u64,
     /// The machines that cannot know that message, because they have been off or apart since.
     uninformed: Machines,
-    /// Whether that message is a fault, from a sender that knew the one before.
+    /// Whether a recovery is owed: that message reports the fault, and its sender knew the message before it.
     needs_recovery: bool,
+    /// For how long each kind of message has been owed.
     pub post: Debt,
     recovery: Debt,
     reminder: Debt,
 }
 
 impl Fault {
-    /// Records the present state. Fails with the message that is overdue.
+    /// Records the present state. Fails with the kind of message that is overdue.
     pub fn check(&mut self, truth: Truth, network: &Network, now: u64) -> Result<(), News> {
         self.present.record(truth.is_present, now);
         self.absent.record(truth.is_absent, now);
+        // After a quiet round, each running machine has learnt the last message from any informed one on its side.
         if self.uninformed & network.running != 0 && network.is_quiet {
             let informed = network.running & !self.uninformed;
             self.uninformed &= !(network.running & select(0..MACHINES, |at| network.sides[at] & informed != 0));
@@ -102,7 +106,7 @@ impl Fault {
             self.told_at = now;
         }
         self.is_told = news != News::Recovery;
-        self.needs_recovery = self.is_told && self.uninformed >> sender & 1 == 0;
+        self.needs_recovery = self.is_told && !includes(self.uninformed, sender);
         self.uninformed = apart;
     }
 }

@@ -42,7 +42,7 @@ pub enum Matter {
     Workload,
 }
 
-/// The kind under which the owner hears of each, and a part of its key.
+/// For each [`Matter`]: the kind under which the owner hears of it, and a part of its key.
 static MATTERS: [(Matter, Kind, &str); Matter::Workload as usize + 1] = [
     (Matter::Missing, Kind::Missing, ""),
     (Matter::BlockedPort, Kind::Unhealthy, ""),
@@ -68,6 +68,7 @@ static MATTERS: [(Matter, Kind, &str); Matter::Workload as usize + 1] = [
 ];
 
 struct Crash {
+    /// The time of the boot after the crash, which is the key of its finding.
     next_boot: u64,
     is_told: bool,
     post: Debt,
@@ -77,10 +78,11 @@ struct Crash {
 #[derive(Default)]
 pub struct Record {
     faults: [Fault; Matter::Workload as usize + 1],
-    /// When another machine could last not ask it.
+    /// When it was last unreachable for another machine.
     pub away: Last,
+    /// When it was last without the internet.
     pub offline: Last,
-    /// Since when the owner accepts its full disk.
+    /// Since when the owner has muted its full disk.
     muted_since: Option<u64>,
     /// Whether its agent has ended without a shutdown, and has not started since.
     pub has_crashed: bool,
@@ -144,7 +146,7 @@ impl World {
         }
     }
 
-    /// The same for the fault that agents have no server.
+    /// Like [`World::audit_machine`], for the fault that agents have no server.
     pub(super) fn audit_servers(&mut self, network: &Network) {
         let lacking = self.all().filter(|at| self.lacks_api(*at));
         let witnesses = lacking.map(|at| network.reaching[at]).reduce(|all, more| all | more);
@@ -160,6 +162,7 @@ impl World {
         result.unwrap_or_else(|news| panic!("the {news:?} of the servers is not reported"));
     }
 
+    /// Whether the machine `at` has the fault `matter` now, and which machines must report that.
     fn truth(&self, at: usize, matter: Matter, network: &Network) -> Truth {
         let now = self.now;
         let machine = &self.machines[at];
@@ -167,6 +170,8 @@ impl World {
         let system = machine.system.as_ref();
         let is_parted = network.links[at] != network.all;
         let has_units = !self.shows(at, Flaw::DroppedUnits);
+
+        // The usual case: every sender that reaches the machine must report the fault.
         let plain = |is_present: bool| Truth {
             is_present,
             is_absent: !is_present,
@@ -216,13 +221,13 @@ impl World {
             Matter::DroppedUnits => plain(!has_units),
             Matter::ReadOnlyDisk => defect(Defect::ReadOnlyDisk),
             Matter::NoInodes => defect(Defect::NoInodes),
-            // The line about the lack of inodes stands for it.
+            // The line about the lack of inodes covers this one.
             Matter::FewInodes => Truth { witnesses: 0, ..defect(Defect::NoInodes) },
             Matter::FullDisk if self.audit.machines[at].muted_since.is_some() => {
                 Truth { witnesses: 0, ..defect(Defect::FullDisk) }
             }
             Matter::FullDisk => defect(Defect::FullDisk),
-            // A clock is wrong only beside another one.
+            // A machine that reaches no other one cannot notice that its clock is wrong.
             Matter::Clock if network.sides[at] & network.running == 1 << at => {
                 Truth { is_absent: true, witnesses: 0, ..defect(Defect::WrongClock) }
             }
@@ -235,7 +240,7 @@ impl World {
         }
     }
 
-    /// Records a line about a machine, and returns whether it is true; `None` if it is about something else.
+    /// Records a line of a post about a machine. Returns whether it is true, or `None` if it is about something else.
     pub(super) fn is_true_of_machine(&mut self, sender: usize, item: &Item) -> Option<bool> {
         let Item { news, subject: Subject { kind, key, .. }, node, .. } = item;
         if *kind == Kind::Rollback && key == "stopped" {

@@ -1,4 +1,6 @@
 //! Compares what the machines do and say with what has happened to them. It reads no finding, and no journal.
+//!
+//! A *post* is a message to the owner's service for alerts, and a *line* is one item in it.
 
 mod changes;
 mod fault;
@@ -11,7 +13,7 @@ use std::ops::Range;
 use clusteros_init::cluster::alerts::journal::News;
 use clusteros_init::cluster::alerts::post::Post;
 
-use crate::calendar::{DAY, Defect, HOUR, Incident, LAST_PERIODS, MACHINES, MINUTE, Machines, START};
+use crate::calendar::{DAY, Defect, HOUR, Incident, LAST_PERIODS, MACHINES, MINUTE, Machines, START, includes};
 use crate::machine::NAMES;
 use crate::release::Quality;
 use crate::world::World;
@@ -23,23 +25,26 @@ use upgrades::Upgrades;
 
 /// The owner must know of a fault or a rollback after this time.
 const MAX_DELAY_SECS: u64 = 10 * MINUTE;
-/// The silence after which the guide has the outside service complain.
+/// The time without a heartbeat after which the outside service complains, if it is set up as the guide says.
 const MAX_SILENCE_SECS: u64 = 15 * MINUTE;
-/// A post may describe the state of this long ago: gossip lags by a minute, and so does a round.
+/// The maximum age of the state that a post describes: gossip lags by a minute, and so does a round of polls.
 const MAX_AGE_SECS: u64 = 2 * MINUTE;
 
 /// Which machine reaches which.
 pub struct Network {
     all: Machines,
     running: Machines,
+    /// The machines whose Kubernetes node is Ready.
     ready: Machines,
     /// The machines that can post.
     senders: Machines,
-    /// For each machine: those on its side of all partitions, and those of them to which it has a tunnel.
+    /// For each machine: those on its side of all partitions.
     links: [Machines; MACHINES],
+    /// For each machine: those of its `links` to which it has a tunnel.
     sides: [Machines; MACHINES],
-    /// The senders that can ask each machine, and those that can ask a working server.
+    /// For each machine: the senders that can ask it.
     reaching: [Machines; MACHINES],
+    /// The senders that can ask a working server.
     reaching_api: Machines,
     /// Whether a round has passed without an event, so that the journals agree.
     is_quiet: bool,
@@ -58,16 +63,21 @@ pub struct Audit {
     pub machines: [Record; MACHINES],
     pub upgrades: Upgrades,
     pub changes: Changes,
+    /// The fault that agents have no server.
     servers: Fault,
     heartbeat: Debt,
     /// When each machine could last ask no working server.
     without_api: [Last; MACHINES],
+    /// When the network was last partitioned.
     parted: Last,
+    /// The time of the last reminder.
     reminded: u64,
+    /// For the totals: the number of lines of each kind, and the longest delay of a post.
     lines: BTreeMap<News, usize>,
     max_delay_secs: u64,
 }
 
+/// The set of those `machines` for which `is_meant` holds.
 fn select(machines: Range<usize>, is_meant: impl Fn(usize) -> bool) -> Machines {
     machines.filter(|at| is_meant(*at)).map(|at| 1 << at).sum()
 }
@@ -82,9 +92,10 @@ impl World {
 
         let links =
             std::array::from_fn(|at| select(self.all(), |other| at < self.calendar.size && self.is_linked(at, other)));
-        let sides = std::array::from_fn(|at| if open >> at & 1 == 1 { links[at] & open } else { 1 << at });
-        let reaching = std::array::from_fn(|at| if (running & open) >> at & 1 == 1 { senders & sides[at] } else { 0 });
-        let reaching_api = self.calendar.servers.iter().find(|at| ready >> **at & 1 == 1).map_or(0, |at| reaching[*at]);
+        let sides = std::array::from_fn(|at| if includes(open, at) { links[at] & open } else { 1 << at });
+        let reaching = std::array::from_fn(|at| if includes(running & open, at) { senders & sides[at] } else { 0 });
+        let ready_server = self.calendar.servers.iter().find(|at| includes(ready, **at));
+        let reaching_api = ready_server.map_or(0, |at| reaching[*at]);
 
         let is_quiet = self.now >= self.audit.due;
         let has_changed = self.now == self.audit.disturbed;
@@ -117,7 +128,7 @@ impl World {
         assert!(self.audit.heartbeat.age(network.senders != 0, now) <= MAX_SILENCE_SECS, "the heartbeat has stopped");
 
         for at in self.all() {
-            self.audit.without_api[at].record(network.reaching_api >> at & 1 == 0, now);
+            self.audit.without_api[at].record(!includes(network.reaching_api, at), now);
             self.audit_machine(at, &network);
         }
         self.audit_servers(&network);
@@ -125,6 +136,7 @@ impl World {
         self.audit_stop_post(&network);
     }
 
+    /// Checks that a heartbeat is in time, and restarts the clock for the next one.
     pub fn audit_heartbeat(&mut self) {
         assert!(
             self.audit.heartbeat.age(!self.audit.skips_alerts, self.now) <= MAX_SILENCE_SECS,
@@ -195,6 +207,7 @@ impl World {
         self.all().filter(|at| !self.machines[*at].disk.is_dead)
     }
 
+    /// Checks that every living machine has the last edit, and prints the totals of the run.
     pub fn audit_end(&self) {
         let edit = self.edits.last().expect("an edit");
         let has_dead_server = self.servers().any(|at| self.machines[at].disk.is_dead);

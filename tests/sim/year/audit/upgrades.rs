@@ -36,19 +36,22 @@ pub struct Upgrades {
     pub rollbacks: BTreeMap<(usize, Version), Rollback>,
     /// The machine and the start of the last turn of each release.
     last_turns: BTreeMap<Version, (usize, u64)>,
-    /// When the last turn of each machine began.
+    /// When each machine's last turn to upgrade began.
     turns: [u64; MACHINES],
-    /// The machines that have rebooted into each release, and the releases that were posted as done.
+    /// The machines that have rebooted into each release.
     pub tried: BTreeMap<Version, BTreeSet<usize>>,
+    /// The releases that were posted as done.
     done: BTreeSet<Version>,
-    /// It is present while any machine has a fault that can block a rollout.
+    /// The fault that a rollout is blocked. It is present while any machine has a fault that can block one.
     blockage: Fault,
+    /// The fault that the channel cannot be read.
     channel: Fault,
     /// When a disk has died. A fault that only its keeper has seen stays open until the owner removes that machine.
     pub death: u64,
 }
 
 impl Upgrades {
+    /// Checks the posts at the end of a run. `is_complete`: no machine has died, so the last rollout must be done.
     pub fn check_end(&self, is_complete: bool) {
         assert!(!self.blockage.is_told, "the end of a blockage is not reported");
         assert_eq!(self.done.last() == self.tried.keys().next_back(), is_complete, "the result of the last rollout");
@@ -88,6 +91,7 @@ impl World {
         }
     }
 
+    /// Whether the machine `at` has a fault that can block a rollout.
     fn can_block(&self, at: usize) -> bool {
         let machine = &self.machines[at];
         let record = &self.audit.machines[at];
@@ -96,12 +100,13 @@ impl World {
         let is_last = || self.audit.upgrades.last_turns.values().next_back().is_some_and(|(last, _)| *last == at);
         let is_lasting = machine.disk.is_dead || has(Matter::Certificate);
 
-        record.was_unhealthy(self.now) && (machine.is_server || !is_lasting || is_last())
-            || self.calendar.servers.len() == 2
-            || machine.disk.fallback.is_some() && machine.disk.fallback == machine.image
-            || machine.system.as_ref().is_some_and(|system| {
-                self.flaw_of(at, &system.version).is_some() || has(Matter::ReadOnlyDisk) || has(Matter::NoInodes)
-            })
+        let is_unhealthy = record.was_unhealthy(self.now) && (machine.is_server || !is_lasting || is_last());
+        let has_no_spare_server = self.calendar.servers.len() == 2;
+        let runs_failed_image = machine.disk.fallback.is_some() && machine.disk.fallback == machine.image;
+        let runs_with_fault = machine.system.as_ref().is_some_and(|system| {
+            self.flaw_of(at, &system.version).is_some() || has(Matter::ReadOnlyDisk) || has(Matter::NoInodes)
+        });
+        is_unhealthy || has_no_spare_server || runs_failed_image || runs_with_fault
     }
 
     /// Records a line about upgrades, and returns whether it is true.
@@ -230,7 +235,7 @@ impl World {
         is_troubled && (self.audit.upgrades.rollbacks.keys().any(|(it, _)| *it == at) || self.may_have_failed(at))
     }
 
-    /// Whether another fault has met a machine's last upgrade.
+    /// Whether there has been another fault since a machine's last upgrade began, which could have failed that upgrade.
     pub(super) fn may_have_failed(&self, at: usize) -> bool {
         self.audit.changes.trouble.is_since(self.audit.upgrades.turns[at])
     }

@@ -12,6 +12,7 @@ fn cluster(shape: Shape) -> World {
 }
 
 impl World {
+    /// Makes an edit, and waits for an hour.
     fn edit(&mut self, edit: Edit) {
         self.suffer(Incident::Edit(edit));
         self.pass(HOUR);
@@ -204,6 +205,7 @@ fn an_interrupted_agent_lets_the_servers_take_a_minor_version_first() {
 /// An agent writes its history when a version arrives, when the trial begins, and with the verdict.
 #[test]
 fn no_torn_write_loses_a_version_or_a_stop() {
+    // The columns: the edit, the machines that end up with it, and the machines that fail its trial.
     for (edit, followers, victims) in [(Edit::Everything, 3, 0), (Edit::WrongAgentOption, 1, 1)] {
         for tear in (0..3).flat_map(|writes| [(Tear::PowerCut, writes), (Tear::AgentCrash, writes)]) {
             let mut world = cluster((3, 1));

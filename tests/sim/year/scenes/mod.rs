@@ -1,4 +1,7 @@
 //! Short scripts on the world of the year, with fixed seeds.
+//!
+//! A shape such as `(4, 3)` is the number of machines, and how many of them are servers. `cut_power` and `part` take a
+//! set of machines with a bit for each: 1 is pc0, 2 is pc1, and `0b11` is both.
 
 mod alerts;
 mod edits;
@@ -35,6 +38,7 @@ impl World {
         self.suffer(Incident::Begins(Outage::Power(machines)));
     }
 
+    /// Separates these machines from the others. Both sides keep the internet.
     fn part(&mut self, machines: Machines) {
         self.suffer(Incident::Begins(Outage::Partition { machines, is_online: true }));
     }

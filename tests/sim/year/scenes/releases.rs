@@ -25,6 +25,7 @@ impl World {
         self.pass_until(|world| world.versions().contains(&(world.releases.len() - 1)));
     }
 
+    /// The number of the release that each machine has last booted. The first image has the number 0.
     fn versions(&self) -> Vec<usize> {
         let number = |at: usize| self.releases.keys().position(|it| Some(it) == self.machines[at].image.as_ref());
         self.all().filter_map(number).collect()
@@ -328,7 +329,7 @@ fn power_cuts_in_each_trial_boot_bar_no_good_release() {
     assert_eq!(world.versions(), [1, 1]);
 }
 
-/// Of two halves, only that with the first name takes a release, since the other may be alive behind a partition.
+/// Of two halves, only the one with the first name takes a release, since the other may be alive behind a partition.
 #[test]
 fn the_survivor_of_two_takes_a_release_or_says_why_not() {
     for (dead, versions) in [(1, [1, 0]), (0, [0, 0])] {

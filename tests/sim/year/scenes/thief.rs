@@ -13,7 +13,7 @@ use crate::owner::{Edit, FIRST_KEY, login, sign};
 use crate::script::Tear;
 use crate::world::World;
 
-/// The machines before it are the owner's.
+/// The number of the thief's machine. All lower numbers are the owner's.
 const THIEF: usize = 4;
 
 /// The chain with a version by `signer` that lets the thief in.
@@ -31,6 +31,7 @@ fn forge(chain: &Chain, signer: u8) -> Chain {
 }
 
 impl World {
+    /// The number of versions of cluster.yaml on each of the owner's machines.
     fn serials(&self) -> [usize; THIEF] {
         std::array::from_fn(|at| self.chain(at).links.len())
     }

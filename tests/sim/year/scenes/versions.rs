@@ -18,12 +18,14 @@ fn cluster(size: usize) -> World {
 }
 
 impl World {
+    /// Applies and confirms a cluster.yaml with these SSH `keys` and `settings`, signed by the key `signer`.
     fn publish(&mut self, at: usize, signer: u8, keys: &[u8], settings: &str) {
         self.apply(at, signer, &(login(keys) + settings)).expect("a good file");
         self.confirm(at);
         self.pass(3 * MINUTE);
     }
 
+    /// For each running machine: the letters of the keys that log in there.
     fn logins(&self) -> Vec<String> {
         let letter = |line: &String| ('A'..='Z').find(|letter| key_line(*letter as u8) == *line);
         let systems = self.machines.iter().flat_map(|machine| &machine.system);
@@ -39,6 +41,7 @@ impl World {
         self.machines[at].disk.history.chain().clone()
     }
 
+    /// Whether no machine has a finding about cluster.yaml.
     fn agrees(&self) -> bool {
         self.machines.iter().all(|machine| machine.system().config_view.findings().is_empty())
     }
@@ -169,6 +172,8 @@ fn a_repair_brings_back_a_key_that_a_thief_has_removed_on_each_machine() {
 /// The owner has removed Z. A thief has Z and a machine, which the new one reaches before any other.
 #[test]
 fn an_invited_machine_takes_no_version_older_than_its_invitation() {
+    // The columns: whether the new machine has an invitation, the number of versions that the thief publishes, and the
+    // keys that log in on the new machine until the partition heals.
     for (is_invited, stolen_versions, meanwhile) in [(false, 0, "AZ"), (true, 0, "A"), (true, 3, "A")] {
         let mut world = cluster(3);
         world.publish(0, b'A', b"AZ", "");

@@ -93,6 +93,7 @@ fn a_node_whose_network_returns_before_its_gossip_accuses_nobody() {
         notices += house.inbox.posts - 2;
     }
 
+    // In some runs, but not in all, the node posts a notice that it was cut off.
     assert!((1..12).contains(&notices), "{notices}");
 }
 

@@ -78,6 +78,7 @@ impl World {
         self.start_agent(at);
     }
 
+    /// Powers a machine off. `absence` is how gossip then shows it.
     fn off(&mut self, at: usize, absence: Presence) {
         self.cut_power(1 << at);
         self.machines[at].has_left = absence == Presence::Left;

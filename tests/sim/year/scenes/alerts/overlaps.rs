@@ -83,5 +83,6 @@ fn an_open_fault_costs_four_datagrams_an_hour_for_each_node() {
 
     house.inbox.messages = 0;
     house.play(60 * MINUTE);
+    // For each of the two other nodes: a poll and its answer each minute, and the four datagrams.
     assert_eq!(house.inbox.messages, 2 * (2 * 60 + 4));
 }

@@ -113,6 +113,7 @@ fn one_reminder_a_day_lists_what_is_open_whichever_node_sends() {
         }
 
         let reminders = house.news().into_iter().filter(|(news, ..)| *news == News::Reminder).count();
+        // Three reminders of two lines each, after the first post.
         assert_eq!((reminders, house.inbox.posts), (3 * 2, 1 + 3), "{count}");
     }
 }

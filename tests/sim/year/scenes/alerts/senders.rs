@@ -11,6 +11,7 @@ fn a_cluster_at_rest_sends_one_poll_a_minute_and_heartbeats() {
     house.inbox.messages = 0;
     house.inbox.heartbeats = Vec::new();
     house.play(60 * MINUTE);
+    // A poll of nine nodes and its answer each minute, and a heartbeat every five minutes.
     assert_eq!((house.inbox.posts, house.inbox.messages, house.inbox.heartbeats.len()), (0, 60 * 9 * 2, 12));
 }
 
