@@ -12,10 +12,10 @@ use crate::verdict::{Spread, Verdict, compare};
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     Ours,
-    /// Our program with another setting. It gets a row of its own instead of a column.
+    /// Our program with another setting. It is shown in an extra row, not in a column.
     Variant,
     Peer,
-    /// A minimal program that shows the lowest possible cost. No ratio refers to it.
+    /// A minimal program that shows the lowest possible cost. It is not used to compute a ratio.
     Floor,
 }
 
@@ -77,14 +77,17 @@ impl Report {
         let programs = distinct(by_role.iter().map(|series| series.program.as_str()));
         let mut text = format!("| {title} | {} | ours / best | ours is |\n", programs.join(" | "));
         let _ = writeln!(text, "|{}", "---|".repeat(programs.len() + 3));
+
         for name in distinct(all.iter().map(|series| series.row.as_str())) {
             let row: Vec<&Series> = all.iter().copied().filter(|series| series.row == name).collect();
             let median = |series: &Series| Spread::of(&series.samples).median;
             let peers = row.iter().copied().filter(|series| series.role == Role::Peer && !series.samples.is_empty());
             let best = peers.min_by(|one, other| median(one).total_cmp(&median(other)));
             let ours = row.iter().find(|series| series.role == Role::Ours).copied();
-            let of = |program: &&str| row.iter().find(|series| series.program == *program).copied();
-            let cells: Vec<String> = programs.iter().map(|program| of(program).map(cell).unwrap_or_default()).collect();
+
+            let series_of = |program: &&str| row.iter().find(|series| series.program == *program).copied();
+            let cells: Vec<String> =
+                programs.iter().map(|program| series_of(program).map(cell).unwrap_or_default()).collect();
             let _ = writeln!(text, "| {name} | {} | {} |", cells.join(" | "), comparison(ours, best));
             for variant in row.iter().copied().filter(|series| series.role == Role::Variant) {
                 let program = &variant.program;
@@ -120,7 +123,11 @@ fn cell(series: &Series) -> String {
 
 /// The last two cells of a row: the ratio of the medians, and the verdict.
 fn comparison(ours: Option<&Series>, best: Option<&Series>) -> String {
-    let Some((ours, best)) = ours.filter(|ours| !ours.samples.is_empty()).zip(best) else { return " | ".to_owned() };
+    let (Some(ours), Some(best)) = (ours, best) else { return " | ".to_owned() };
+    if ours.samples.is_empty() {
+        return " | ".to_owned();
+    }
+
     let own = Spread::of(&ours.samples);
     let theirs = Spread::of(&best.samples);
     let ratio = match own.median / theirs.median {

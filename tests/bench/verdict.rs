@@ -49,12 +49,15 @@ pub fn compare(ours: &Spread, theirs: &Spread, noisy: bool, counted: bool) -> Ve
     let low = ours.median.min(theirs.median);
     let high = ours.median.max(theirs.median);
     let runs = ours.runs.min(theirs.runs);
-    let near = high <= low * MAX_LEVEL_RATIO;
-    let apart = theirs.high < ours.low || ours.high < theirs.low;
-    let reliable = runs >= RELIABLE_RUNS && !noisy;
-    if near && (counted || reliable) {
+    let is_near = high <= low * MAX_LEVEL_RATIO;
+    let are_spreads_apart = theirs.high < ours.low || ours.high < theirs.low;
+    let is_reliable = runs >= RELIABLE_RUNS && !noisy;
+    let exceeds_noise = is_reliable || high >= low * MIN_NOISY_RATIO;
+    let differs_clearly = !is_near && are_spreads_apart && runs >= MIN_RUNS && exceeds_noise;
+
+    if is_near && (counted || is_reliable) {
         Verdict::Level
-    } else if counted || (!near && apart && runs >= MIN_RUNS && (reliable || high >= low * MIN_NOISY_RATIO)) {
+    } else if counted || differs_clearly {
         if ours.median < theirs.median { Verdict::Better } else { Verdict::Worse }
     } else {
         Verdict::Unclear
@@ -65,6 +68,7 @@ pub fn compare(ours: &Spread, theirs: &Spread, noisy: bool, counted: bool) -> Ve
 pub fn self_test() -> Result<(), String> {
     let spread = |low, median, high, runs| Spread { low, median, high, runs };
     let ours = Spread::of(&[11.0, 9.0, 10.0, 10.0, 10.0, 9.5, 10.5, 9.0, 11.0]);
+    // Each row: the other program's spread, `noisy`, `counted`, and the expected verdict.
     let cases = [
         (spread(11.5, 12.0, 13.0, 9), false, false, Verdict::Better),
         (spread(11.5, 12.0, 13.0, 9), true, false, Verdict::Unclear),

@@ -1,8 +1,10 @@
 //! Counts the system calls of PID 1 per event, by tracing a real PID 1, and its idle wake-ups. Measures both modes of
 //! reaping orphans: by the kernel, and by PID 1's event loop.
 //!
-//! Each event is sent after all effects of the one before have ended. So the figures do not depend on the speed of the
-//! machine, except those of events that come in bursts.
+//! The test triggers each event only after all effects of the previous event have ended. So the figures do not depend
+//! on the speed of the machine, except for events that come in bursts.
+//!
+//! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -22,8 +24,8 @@ const BURST_ORPHANS: usize = 500;
 /// The time for which an idle PID 1 is observed.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 /// PID 1 counts as quiet after this many polls, 5 ms apart, without a new call. That is six times the write interval of
-/// the status document. It also exceeds the 500 ms after which `initctl` trusts that document; before that, `initctl`
-/// sometimes requests a new one.
+/// the status document. It also exceeds the 500 ms after which `initctl` trusts the document. With a younger document,
+/// `initctl` sometimes requests a new one.
 const QUIET_POLLS: usize = 120;
 
 /// The number of calls, by system call number.
@@ -57,7 +59,7 @@ struct Traced<'a> {
     programs: &'a Path,
     reaper: &'static str,
     units: usize,
-    /// The calls of mmap and munmap for one of each event so far. They vary with the layout of the heap.
+    /// The calls of mmap and munmap per event, summed over the kinds of event so far. They vary with the heap's layout.
     heap_calls: Cell<f64>,
 }
 
@@ -69,8 +71,8 @@ const ORPHAN_MAKER: &str = "mkfifo @/storm; exec 3<>@/storm; n=0; while read wor
     end) kill -KILL -$(cat @/group);; \
     esac; n=$((n+1)); echo $n. >> @/said; done";
 
-/// A unit that exits 0.1 s after a stop signal. By then PID 1 has finished its work for the request. Otherwise the
-/// count would depend on the speed of the machine.
+/// A unit that exits 0.1 s after a stop signal. By then PID 1 has finished its work for the request. Without the delay,
+/// the count would depend on the speed of the machine.
 const SLOW_TO_STOP: &str = "exec 3<>@/still; trap 'sleep 0.1; exit' TERM; read word <&3";
 
 impl<'a> Traced<'a> {
@@ -85,12 +87,14 @@ impl<'a> Traced<'a> {
                 "[unit.u{at}]\nexec = [\"sh\", \"-c\", {SLOW_TO_STOP:?}]\nreload-signal = \"WINCH\"\nbackoff = \"10ms..10ms\"\n"
             ));
         }
+
         // The shell that becomes PID 1 waits until the tracer is attached.
         let call = format!(
             "env CLUSTEROS_REAP={reaper} sh -c 'mkfifo @/still @/gate && read go < @/gate && exec \"$@\"' sh {{}}"
         );
         let mut node =
             Plan::new("gate").table(&table).program(&programs.join("clusteros-init")).started_as(&call).launch();
+
         let gate = node.dir.join("gate");
         wait_until("the gate", SOON, || gate.exists() && node.first().is_some());
         let tracer = Tracer::attach(node.first().expect("a process")).expect("to trace it");
@@ -112,20 +116,20 @@ impl<'a> Traced<'a> {
         last
     }
 
-    /// The number of calls since `before`, divided by the number of events. Prints them by name. Those for the
-    /// heap are counted separately.
+    /// The number of calls since `before`, divided by the number of events. Also prints the calls by name. Calls of
+    /// mmap and munmap are not included: they are added to `heap_calls`.
     fn calls_per_event(&self, what: &'static str, before: &Calls, events: usize) -> (&'static str, f64) {
-        let each = |count: u64| (count as f64 / events as f64 * 1000.0).round() / 1000.0;
-        let of = |(call, count): (i64, u64)| (call, count - before.get(&call).copied().unwrap_or(0));
+        let per_event = |count: u64| (count as f64 / events as f64 * 1000.0).round() / 1000.0;
+        let new_calls = |(call, count): (i64, u64)| (call, count - before.get(&call).copied().unwrap_or(0));
         let calls: Vec<(i64, u64)> =
-            self.wait_until_quiet().into_iter().map(of).filter(|(_, count)| *count > 0).collect();
-        let names = calls.iter().map(|(call, count)| format!("{} {}", name(*call), each(*count)));
+            self.wait_until_quiet().into_iter().map(new_calls).filter(|(_, count)| *count > 0).collect();
+        let names = calls.iter().map(|(call, count)| format!("{} {}", name(*call), per_event(*count)));
         eprintln!("gate: {}, {} units: {what}: {}", self.reaper, self.units, names.collect::<Vec<_>>().join(", "));
 
         let is_for_heap = |call: i64| call == libc::SYS_mmap || call == libc::SYS_munmap;
         let sum = |heap| calls.iter().filter(|(call, _)| is_for_heap(*call) == heap).map(|(_, count)| count).sum();
-        self.heap_calls.set(self.heap_calls.get() + each(sum(true)));
-        (what, each(sum(false)))
+        self.heap_calls.set(self.heap_calls.get() + per_event(sum(true)));
+        (what, per_event(sum(false)))
     }
 
     /// The average number of calls for `act`, over several repetitions one after the other.
@@ -140,17 +144,21 @@ impl<'a> Traced<'a> {
 
     /// Measures all events, and shuts the node down.
     fn measure(mut self) -> Vec<(String, f64)> {
+        // The three other children are the units `storm` and `ear`, and the log collector.
         let all = self.units + 3;
         wait_until("all units", SOON, || children(self.node.pid).len() == all);
         self.node.wait_state(&format!("u{}", self.units - 1), "up");
+
         let mut figures =
             vec![self.calls_per_event("start", &Calls::new(), self.units + 2), ("idle-wakeups", self.wakeups())];
         figures.push(self.average_calls("request", |unit| self.initctl("reload", unit)));
         figures.push(self.average_calls("down", |unit| self.initctl("stop", unit)));
         figures.push(self.average_calls("up", |unit| self.initctl("start", unit)));
         figures.push(self.average_calls("restart", |unit| self.restart(unit)));
+
         // This figure follows the layout of the heap, and so the paths and variables of the host. It has no limit.
         crate::line(&format!("# calls/{}/heap-{}: {}", self.reaper, self.units, self.heap_calls.get().round()));
+
         let mut figures: Vec<_> =
             figures.into_iter().map(|(what, calls)| (format!("{what}-{}", self.units), calls)).collect();
         // The following figures do not depend on the number of units.
@@ -164,6 +172,7 @@ impl<'a> Traced<'a> {
             };
             figures.extend(orphans.into_iter().chain([signal]).map(|(what, calls)| (what.to_owned(), calls)));
         }
+
         kill(self.node.pid, libc::SIGTERM);
         self.node.end();
         figures
@@ -184,12 +193,12 @@ impl<'a> Traced<'a> {
         (self.switches() - before) as f64
     }
 
-    /// Detaches the tracer, and counts the wake-ups of PID 1 for each orphan: for orphans one after
-    /// the other, and for a burst.
+    /// Detaches the tracer, and counts the wake-ups of PID 1 per orphan: first for single orphans, then for a burst.
     fn wakeups_per_orphan(&self) -> [(&'static str, f64); 2] {
         self.wait_until_quiet();
         assert!(self.tracer.stop(), "PID 1 is stopped");
         self.tracer.resume(false);
+        // Waits until PID 1 no longer wakes up, and returns its number of context switches.
         let at_rest = || {
             let mut last = 0;
             let mut same = 0;
@@ -201,9 +210,11 @@ impl<'a> Traced<'a> {
             });
             last
         };
+
         let before = at_rest();
         (0..REPETITIONS).for_each(|_| self.make_orphans("one"));
         let lone = (at_rest() - before) as f64 / REPETITIONS as f64;
+
         let others = children(self.node.pid).len();
         self.make_orphans("many");
         wait_until("the orphans", SOON, || children(self.node.pid).len() == others + BURST_ORPHANS);
@@ -227,6 +238,7 @@ impl<'a> Traced<'a> {
         self.make_orphans("many");
         wait_until("the orphans", SOON, || children(self.node.pid).len() == before + BURST_ORPHANS);
         let calls = self.wait_until_quiet();
+
         assert!(self.tracer.stop(), "PID 1 is stopped");
         self.make_orphans("end");
         let living = || children(self.node.pid).len() - zombies(self.node.pid);

@@ -20,22 +20,28 @@ pub fn skip_reason() -> Option<&'static str> {
 /// counts, so that the difference excludes the start of the program.
 pub fn count(modules: &Path) -> Result<Figures, String> {
     let list = run(Command::new(modules))?.0;
+    // Without arguments, the program prints the name and the repetition count of each scenario.
     let scenario =
         |line: &str| Some((line.split_once(' ')?.0.to_owned(), line.split_once(' ')?.1.parse::<u32>().ok()?));
     let scenarios = Mutex::new(list.lines().rev().filter_map(scenario).collect::<Vec<_>>());
     let next = || scenarios.lock().map_or(None, |mut left| left.pop());
-    let counted = || -> Result<Figures, String> {
+
+    let count_remaining = || -> Result<Figures, String> {
         let mut figures = Figures::new();
         while let Some((name, times)) = next() {
-            let [one, two] = [count_run(modules, &name, times)?, count_run(modules, &name, 2 * times)?];
-            let each = |at: usize| two[at].saturating_sub(one[at]) as f64 / f64::from(times);
-            figures.insert(format!("instructions/{name}"), each(0).round());
-            figures.insert(format!("allocations/{name}"), (each(1) * 100.0).round() / 100.0);
+            let [instructions_once, allocations_once] = count_run(modules, &name, times)?;
+            let [instructions_twice, allocations_twice] = count_run(modules, &name, 2 * times)?;
+            let per_repetition = |once: u64, twice: u64| twice.saturating_sub(once) as f64 / f64::from(times);
+            let instructions = per_repetition(instructions_once, instructions_twice);
+            let allocations = per_repetition(allocations_once, allocations_twice);
+            figures.insert(format!("instructions/{name}"), instructions.round());
+            figures.insert(format!("allocations/{name}"), (allocations * 100.0).round() / 100.0);
         }
         Ok(figures)
     };
+
     std::thread::scope(|scope| {
-        let both = [scope.spawn(counted), scope.spawn(counted)];
+        let both = [scope.spawn(count_remaining), scope.spawn(count_remaining)];
         let mut figures = Figures::new();
         for half in both {
             figures.extend(half.join().map_err(|_| "unable to count instructions: a thread panicked".to_owned())??);

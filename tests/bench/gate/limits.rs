@@ -77,8 +77,9 @@ impl Limits {
     /// The highest allowed value of `figure` for code from `compiler`; `None` if it has no limit.
     pub fn max(&self, figure: &str, compiler: &str) -> Option<f64> {
         let limit = self.limits.get(figure)?;
-        let code = ["instructions/", "allocations/", "size/"].iter().any(|group| figure.starts_with(group));
-        let tolerance = if code && compiler != self.compiler {
+        let depends_on_compiler =
+            ["instructions/", "allocations/", "size/"].iter().any(|group| figure.starts_with(group));
+        let tolerance = if depends_on_compiler && compiler != self.compiler {
             limit.tolerance.max(OTHER_COMPILER_TOLERANCE_PERCENT)
         } else {
             limit.tolerance
@@ -106,8 +107,8 @@ impl Limits {
 
     /// The figures of `group` that have a limit but were not measured.
     pub fn missing<'a>(&'a self, group: &'a str, measured: &'a BTreeMap<String, f64>) -> impl Iterator<Item = &'a str> {
-        let of = move |name: &&String| name.starts_with(group) && !measured.contains_key(*name);
-        self.limits.keys().filter(of).map(String::as_str)
+        let is_missing = move |name: &&String| name.starts_with(group) && !measured.contains_key(*name);
+        self.limits.keys().filter(is_missing).map(String::as_str)
     }
 
     /// Lowers the limits of better figures, and adds new figures. No limit is raised, and values of code from
@@ -116,9 +117,9 @@ impl Limits {
         for (name, value) in measured {
             let better = self.check(name, *value, compiler) == Verdict::Improved;
             let value = *value;
-            let of_code = !name.starts_with("calls/");
+            let depends_on_compiler = !name.starts_with("calls/");
             match self.limits.get_mut(name) {
-                Some(limit) if better && (compiler == self.compiler || !of_code) => limit.value = value,
+                Some(limit) if better && (compiler == self.compiler || !depends_on_compiler) => limit.value = value,
                 Some(_) => {}
                 None => {
                     let limit = Limit { value, tolerance: 3.0, source: "measured when it was new".to_owned() };
@@ -134,9 +135,9 @@ impl Limits {
         let _ = write!(text, "\ncompiler {}\n", self.compiler);
         let mut group = "";
         for (name, Limit { value, tolerance, source }) in &self.limits {
-            let of = name.split('/').next().unwrap_or_default();
-            if of != group {
-                group = of;
+            let prefix = name.split('/').next().unwrap_or_default();
+            if prefix != group {
+                group = prefix;
                 text.push('\n');
             }
             let _ = writeln!(text, "{name:<40} {value:>10} {:>5}  {source}", format!("{tolerance}%"));
@@ -145,12 +146,13 @@ impl Limits {
     }
 }
 
-/// Tests this module before each use, with known values. Also checks that `text` has the same limits after it was
-/// parsed and written again.
+/// Tests this module with known values, before each use. Also checks that parsing `text` and writing it again does not
+/// change its limits.
 pub fn self_test(text: &str) -> Result<(), String> {
     let sample = "# words\n\ncompiler 1\n\nsize/a  100  3%  a source\ncalls/b  0  0%  none\n";
     let limits = Limits::parse(sample)?;
     let verdict = |figure, value, compiler| limits.check(figure, value, compiler);
+
     let correct = verdict("size/a", 103.0, "1") == Verdict::Within
         && verdict("size/a", 104.0, "1") == Verdict::Exceeded
         && verdict("size/a", 124.0, "2") == Verdict::Within
@@ -161,11 +163,13 @@ pub fn self_test(text: &str) -> Result<(), String> {
         && Limits::parse("size/a 1 2%\n").is_err()
         && Limits::parse("size/a x 2% s\n").is_err()
         && Limits::parse("a 1 2% s\na 1 2% s\n").is_err();
+
     let mut lowered = limits.clone();
     let measured = [("size/a", 90.0), ("calls/b", 3.0)].map(|(name, value)| (name.to_owned(), value));
     lowered.lower(&BTreeMap::from(measured), "1");
     let lowered =
         lowered.baseline("size/a") == Some((90.0, "a source")) && lowered.baseline("calls/b") == Some((0.0, "none"));
+
     let same = Limits::parse(text).and_then(|limits| Limits::parse(&limits.text()).map(|again| again == limits))?;
     if correct && lowered && same { Ok(()) } else { Err("the gate's self-test failed".to_owned()) }
 }

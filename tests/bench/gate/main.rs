@@ -37,7 +37,8 @@ fn size(paths: &Paths, name: &str) -> Result<Figures, String> {
     Ok(Figures::from([(format!("size/{name}"), metadata.len() as f64)]))
 }
 
-/// The groups to measure. CI has the container's programs as they are shipped, and no release build of the others.
+/// The groups to measure. With `GATE_ONLY_INIT`, as in CI, only the init's programs have a release build, so the
+/// figures of the other programs are left out.
 fn groups() -> Vec<Group> {
     let mut groups: Vec<Group> =
         vec![("calls/loop/", calls::skip_reason(), |paths| calls::count(&paths.programs, "loop"))];
@@ -98,19 +99,22 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
     let mut limits = Limits::parse(&text)?;
     let mut tally = Tally::default();
     let mut measured = Figures::new();
+
+    // All groups are measured at the same time. A skipped group gets no thread, and so has no result.
     let results = std::thread::scope(|scope| {
         let started = Vec::from_iter(groups().into_iter().map(|(group, skip_reason, measure)| {
             (group, skip_reason, skip_reason.is_none().then(|| scope.spawn(move || measure(paths))))
         }));
         Vec::from_iter(started.into_iter().map(|(group, reason, thread)| (group, reason, thread.map(|it| it.join()))))
     });
+
     for (group, skip_reason, result) in results {
         let Some(figures) = result else {
-            let needed = std::env::var("NEED").as_deref() == Ok("all");
-            let how = if needed { "not ok: skipped although NEED=all:" } else { "skipped" };
+            let must_run = std::env::var("NEED").as_deref() == Ok("all");
+            let how = if must_run { "not ok: skipped although NEED=all:" } else { "skipped" };
             line(&format!("{how} {group}: {}", skip_reason.unwrap_or_default()));
-            tally.failed += usize::from(needed);
-            tally.skipped += usize::from(!needed);
+            tally.failed += usize::from(must_run);
+            tally.skipped += usize::from(!must_run);
             continue;
         };
         let figures = figures.map_err(|_| format!("unable to measure {group}: its thread panicked; see above"))??;
@@ -122,11 +126,13 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
         }
         measured.extend(figures);
     }
+
     let bless = std::env::var_os("BLESS").is_some();
     if bless {
         limits.lower(&measured, &compiler);
         std::fs::write(FILE, limits.text()).map_err(|error| format!("unable to write {FILE}: {error}"))?;
     }
+
     for (name, value) in &measured {
         let passes = report(&limits, name, *value, &compiler);
         tally.passed += usize::from(passes);

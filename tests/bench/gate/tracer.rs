@@ -40,7 +40,7 @@ impl Tracer {
         let (release, released) = mpsc::channel();
         let (ready, attached) = mpsc::channel();
         let counted = calls.clone();
-        // Only the thread that attaches can trace. It exits with the process.
+        // ptrace accepts requests only from the thread that attached. This thread ends when the traced process exits.
         std::thread::spawn(move || {
             let attach_result = seize(pid);
             let failed = attach_result.is_err();
@@ -84,9 +84,9 @@ fn follow(
     stop_notices: &mpsc::Sender<()>,
     released: &mpsc::Receiver<bool>,
 ) -> Result<(), Errno> {
-    // `inside`: the last stop was the entry of a system call, so the next one is its exit. `restarted`:
-    // the next entry repeats an interrupted call.
+    // The current system call. If there is one, the next syscall stop is its exit.
     let mut inside = None::<i64>;
+    // Whether the next entry only repeats an interrupted call.
     let mut restarted = false;
     loop {
         let mut signal = None;

@@ -22,6 +22,7 @@ impl Client {
         stream.set_read_timeout(Some(Duration::from_secs(30))).ok()?;
         stream.set_nodelay(true).ok()?;
         let mut client = Client { stream, received: Vec::new(), sequence: 0 };
+        // msgpack for `{"Version": 1}`.
         client.send("handshake", b"\x81\xa7Version\x01")?;
         client.receive(1).map(|_| client)
     }
@@ -29,6 +30,7 @@ impl Client {
     /// Requests a join with another member. [`Client::joined`] waits for the result.
     pub fn join(&mut self, other: SocketAddr) {
         let other = other.to_string();
+        // msgpack for `{"Existing": [other], "Replay": false}`. A short string begins with 0xa0 plus its length.
         let mut body = b"\x82\xa8Existing\x91".to_vec();
         body.push(0xa0 | u8::try_from(other.len()).expect("a short address"));
         body.extend_from_slice(other.as_bytes());
@@ -57,7 +59,9 @@ impl Client {
 
     /// Sends a command with this encoded body.
     fn send(&mut self, command: &str, body: &[u8]) -> Option<()> {
+        // The sequence number stays below 128, so that msgpack encodes it as one byte.
         self.sequence = self.sequence % 100 + 1;
+        // msgpack for the header `{"Command": command, "Seq": sequence}`.
         let mut request = b"\x82\xa7Command".to_vec();
         request.push(0xa0 | u8::try_from(command.len()).ok()?);
         request.extend_from_slice(command.as_bytes());

@@ -72,18 +72,19 @@ fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, direct
     let began = Instant::now();
     clients[1..].iter_mut().for_each(|client| client.join(agents[0].gossip));
     clients[1..].iter_mut().for_each(Client::joined);
-    let all = |client: &mut Client| client.members().values().filter(|status| *status == "alive").count() == nodes;
-    let converged = poll_all(&mut clients, began, Duration::from_millis(1), all);
+    let sees_all_alive =
+        |client: &mut Client| client.members().values().filter(|status| *status == "alive").count() == nodes;
+    let converged = poll_all(&mut clients, began, Duration::from_millis(1), sees_all_alive);
 
     // Waits for the gossip traffic of the joins to subside.
     std::thread::sleep(Duration::from_secs(5));
     let pids: Vec<_> = agents.iter().map(|agent| agent.child.id()).collect();
-    let used = || pids.iter().map(|pid| cpu_time(*pid)).sum::<Duration>();
+    let total_cpu_time = || pids.iter().map(|pid| cpu_time(*pid)).sum::<Duration>();
     let began = Instant::now();
     let before = sent_bytes();
-    let cpu_used = used();
+    let cpu_used = total_cpu_time();
     std::thread::sleep(idle_time);
-    let cpu_used = used() - cpu_used;
+    let cpu_used = total_cpu_time() - cpu_used;
     let bytes = sent_bytes() - before;
     let span = began.elapsed();
     let memory = pids.iter().map(|pid| memory(*pid)).max_by_key(|memory| memory.resident).expect("some");
@@ -93,15 +94,16 @@ fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, direct
     let began = Instant::now();
     victim.child.kill().expect("a process of our own");
     let name = format!("n{}", nodes - 1);
-    let is = |status: &'static str, name: String| {
+    let shows_member_as = |status: &'static str, name: String| {
         move |client: &mut Client| client.members().get(&name).is_some_and(|seen| seen == status)
     };
-    let failed = poll_all(&mut clients, began, Duration::from_millis(5), is("failed", name));
+    let failed = poll_all(&mut clients, began, Duration::from_millis(5), shows_member_as("failed", name));
 
     let mut leaver = clients.pop().expect("some");
     let began = Instant::now();
     leaver.leave();
-    let left = poll_all(&mut clients, began, Duration::from_millis(1), is("left", format!("n{}", nodes - 2)));
+    let left =
+        poll_all(&mut clients, began, Duration::from_millis(1), shows_member_as("left", format!("n{}", nodes - 2)));
     Outcome {
         converged,
         memory,
@@ -136,15 +138,15 @@ fn poll_all(
     pause: Duration,
     condition: impl Fn(&mut Client) -> bool,
 ) -> Duration {
-    let mut when = vec![None; clients.len()];
-    while when.iter().any(Option::is_none) {
+    let mut done_after = vec![None; clients.len()];
+    while done_after.iter().any(Option::is_none) {
         assert!(began.elapsed() < kit::EVENTUALLY, "timeout: not all agents show the expected state");
-        for (client, when) in clients.iter_mut().zip(&mut when) {
-            if when.is_none() && condition(client) {
-                *when = Some(began.elapsed());
+        for (client, done_after) in clients.iter_mut().zip(&mut done_after) {
+            if done_after.is_none() && condition(client) {
+                *done_after = Some(began.elapsed());
             }
         }
         std::thread::sleep(pause);
     }
-    when.into_iter().flatten().max().expect("a client")
+    done_after.into_iter().flatten().max().expect("a client")
 }

@@ -30,6 +30,7 @@ struct BusyLoop(Child);
 
 impl BusyLoop {
     fn start(cpu: &str) -> BusyLoop {
+        // The shell prints a line once it runs, and then spins as long as the benchmark lives.
         let words = ["-c", cpu, "chrt", "--other", "0", "sh", "-c", "echo; while kill -0 $PPID; do :; done"];
         let mut child = Command::new("taskset").args(words).stdout(Stdio::piped()).spawn().expect("taskset");
         child.stdout.take().expect("piped").read_exact(&mut [0]).expect("a loop on this CPU");

@@ -67,7 +67,7 @@ pub const FIGURES: &[Figure] = &[
     Figure { counted: true, ..timed("size", 1, crate::size::size) },
 ];
 
-/// The time for which an init runs before it is stopped. Otherwise the stop would include the rest of its start.
+/// The time for which an init runs before it is stopped. Without it, the stop would include the rest of the start.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// Starts the init with a single command; `None` if it cannot run one.
@@ -134,6 +134,7 @@ fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
 /// Measures ten starts of a command on `cpus`. On busy CPUs, many starts wait for a tick of the scheduler, so the median
 /// needs many samples.
 fn start_without_spare_cpu(paths: &Paths, peer: Peer, cpus: Cpus) -> Vec<Sample> {
+    // The outer `None` means that the init cannot run a command, the inner `None` that the run failed.
     let start = |prefix: &[&str]| {
         paths.clear();
         let run = Run::start_under(prefix, &paths.bin, &paths.file(), &peer.command_args(paths, "once")?);
@@ -157,6 +158,7 @@ fn stop(paths: &Paths, peer: Peer) -> Vec<Sample> {
 /// Measures the time until the first of four services starts.
 fn first_service(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let Some(run) = start_services(paths, peer, 4, "") else { return Vec::new() };
+    // The time counts only if all four services have started.
     let first = time_to_start(&run, 4).and_then(|_| time_to_start(&run, 1));
     vec![Sample::new(SERVICES, "start of the first of 4, ms", first)]
 }
@@ -181,6 +183,7 @@ fn idle_memory(paths: &Paths, peer: Peer) -> Vec<Sample> {
         let Some(args) = peer.waiting_args(paths, count).or_else(args) else { continue };
         let run = Run::start(&paths.bin, &paths.file(), &args);
         let started = run.wait(Event::Started, count.max(1)).is_some();
+
         // The init may free start-up memory later. It counts as idle after 300 ms without a context switch.
         let mut before = 0;
         wait_until(|| {
@@ -190,6 +193,7 @@ fn idle_memory(paths: &Paths, peer: Peer) -> Vec<Sample> {
             before = switches;
             is_idle
         });
+
         let (table, with) = if count == 0 { (COMMAND, String::new()) } else { (SERVICES, format!(" with {count}")) };
         let pss = run.own_processes().into_iter().map(|pid| memory(pid, "Pss")).sum();
         let rows = [
@@ -232,16 +236,19 @@ fn calls_per_orphan(paths: &Paths, peer: Peer) -> Vec<Sample> {
             let run = start_command(paths, peer, task).or_else(|| start_services(paths, peer, 1, task))?;
             run.wait(Event::Started, 1).is_some().then_some(run)
         };
-        // If the kernel reaps, PID 1 makes no call. A tracer would change that, since the kernel reports orphans to a
-        // traced process. So the first run is without a tracer.
+        // If the kernel reaps the orphans, PID 1 makes no call. But the kernel does not reap the children of a traced
+        // process. So a first run without a tracer finds out whether the kernel or PID 1 reaps.
         let Some(run) = start() else { continue };
         // The tracer would see only one of several threads.
         if threads(run.init) != 1 {
             continue;
         }
+
         let done = run.wait(Event::Done, 1).is_some() && wait_until(|| zombies(run.init) == 0);
-        // Each orphan has a page fault. PID 1 itself may reap the first ones, which exit before it has initialised.
+        // Each orphan causes at least one page fault, so fewer faults than orphans mean that the kernel reaped. The
+        // count need not be zero: PID 1 itself may reap the first orphans, which exit before it has initialised.
         let kernel_reaps = done && faults_of_reaped_children(run.init).is_some_and(|faults| faults < count);
+
         drop(run);
         paths.clear();
         let calls =
@@ -251,19 +258,20 @@ fn calls_per_orphan(paths: &Paths, peer: Peer) -> Vec<Sample> {
     samples
 }
 
-/// The number of system calls of PID 1 until the service is done and no orphan is left. With `stopped`, PID 1 is
+/// The number of system calls of PID 1 until the service is done and no orphan is left. With `is_burst`, PID 1 is
 /// stopped until all orphans have exited.
-fn count_calls(run: &Run, stopped: bool) -> Option<u64> {
+fn count_calls(run: &Run, is_burst: bool) -> Option<u64> {
     let tracer = Tracer::attach(run.init).ok()?;
     let total = || tracer.calls().values().sum::<u64>();
     let before = total();
-    if stopped && !tracer.stop() {
+    if is_burst && !tracer.stop() {
         return None;
     }
     let done = run.wait(Event::Done, 1).is_some();
-    if stopped {
+    if is_burst {
         tracer.resume(true);
     }
+
     let mut last = before;
     let quiet = wait_until(|| {
         std::thread::park_timeout(Duration::from_millis(300));
@@ -307,8 +315,10 @@ fn control(paths: &Paths, peer: Peer) -> Vec<Sample> {
     if run.wait(Event::Started, 1).is_none() {
         return vec![Sample::new(SERVICES, ROW, None)];
     }
+
     // Most nodes are idle when a request arrives.
     std::thread::park_timeout(Duration::from_secs(1));
+
     // The control program may fail until the init is ready for it, so it is retried.
     let mut latency = None;
     wait_until(|| {
@@ -338,6 +348,7 @@ fn restart_time(run: &Run) -> Option<f64> {
 fn restart(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let Some(run) = start_services(paths, peer, 1, "") else { return Vec::new() };
     let started = run.wait(Event::Started, 1).is_some();
+    // Each row of the table, with the milliseconds to wait before the kill.
     let ages = [
         ("restart, killed 30 ms after its start, ms", 30),
         ("restart, killed again 30 ms later, ms", 30),
@@ -371,13 +382,15 @@ fn crash_loop(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let started = run.wait(Event::Started, 10).is_some();
     let spent = || run.own_processes().into_iter().map(cpu_time).sum::<u64>();
     let failures = || run.stamps(Event::Failed).len();
-    // The first restarts are left out, since some inits make them at once.
+
+    // The first restarts are not measured, since some inits restart without a delay at first.
     std::thread::park_timeout(Duration::from_millis(300));
     let before = spent();
     let failed_before = failures();
     std::thread::park_timeout(Duration::from_secs(10));
     let after = spent();
     let restarts = failures() - failed_before;
+
     // Without restarts the init has given up on the service.
     let total = (started && restarts > 0).then(|| millis(before, after));
     vec![

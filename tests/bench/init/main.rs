@@ -67,7 +67,8 @@ fn read(file: &Path) -> Result<Report, String> {
     Ok(report)
 }
 
-/// The figures and inits that `selection` names, and ours. If no figure or no init is named, all are selected.
+/// The figures and inits that `selection` names. Our init is always included. If `selection` names no figure, all
+/// figures are selected, and likewise for the inits.
 fn select(selection: &str) -> Result<(Vec<&'static Figure>, Vec<Peer>), String> {
     let mut figures = Vec::new();
     let mut inits = Vec::new();
@@ -98,8 +99,10 @@ fn measure(bin: PathBuf) -> Result<Report, String> {
     let (inits, missing): (Vec<Peer>, Vec<Peer>) = inits.into_iter().partition(|peer| peer.is_installed(&paths));
     missing.iter().for_each(|peer| log(&format!("skipped: {}: it is not installed", peer.name())));
     let scale = var("BENCH_ROUNDS").ok().and_then(|scale| scale.parse::<f64>().ok()).unwrap_or(1.0);
+
     let mut report = Report::default();
     for figure in figures {
+        // `BENCH_ROUNDS` scales the number of rounds, but does not reduce it below `MIN_ROUNDS`.
         let rounds = ((figure.rounds as f64 * scale).round() as usize).max(figure.rounds.min(MIN_ROUNDS));
         let began = Instant::now();
         let (samples, noise) = run_rounds(figure, rounds, &paths, &inits);
@@ -107,6 +110,7 @@ fn measure(bin: PathBuf) -> Result<Report, String> {
         let name = figure.name;
         let seconds = began.elapsed().as_secs();
         log(&format!("{name}: {rounds} rounds in {seconds} s; other load {others:.1} %, steal time {stolen:.1} %"));
+
         for (peer, Sample { table, row, value }) in samples {
             report.add(Series {
                 table: table.to_owned(),
@@ -146,17 +150,21 @@ fn run_rounds(figure: &Figure, rounds: usize, paths: &Paths, inits: &[Peer]) -> 
             threads.into_iter().map(|thread| thread.join().expect("a measurement")).collect()
         })
     };
+
     // `OursLooping` differs from `Ours` only in how it reaps orphans.
     let applies = |peer: &Peer| *peer != Peer::OursLooping || ["orphans", "calls"].contains(&figure.name);
     let mut order: Vec<Peer> = inits.iter().copied().filter(applies).collect();
     let mut samples = Vec::new();
     let mut noise = Noise::default();
     let mut spent = [Duration::ZERO; ALL.len()];
+    // The noise is sampled before each round: for one second in all, and at least 100 ms each time.
     let pause = Duration::from_millis(100).max(Duration::from_secs(1).div_f64(rounds as f64));
+
     for round in 1..=rounds {
         noise.sample(pause);
         for (peer, new, took) in noise.during(|| run_all(&order)) {
             spent[peer as usize] += took;
+            // An init without samples does not support this figure, and skips the remaining rounds.
             if new.is_empty() {
                 order.retain(|other| *other != peer);
             }
@@ -165,10 +173,12 @@ fn run_rounds(figure: &Figure, rounds: usize, paths: &Paths, inits: &[Peer]) -> 
         // During the first `MIN_ROUNDS`, an init is dropped only if it has timed out in every round.
         let budget = if round < MIN_ROUNDS { rig::TIMEOUT.mul_f64(round as f64) } else { TIME_BUDGET };
         order.retain(|peer| spent[*peer as usize] < budget);
+        // Another init goes first in the next round.
         if !order.is_empty() {
             order.rotate_left(1);
         }
     }
+
     noise.sample(pause);
     (samples, noise.fractions())
 }

@@ -171,7 +171,7 @@ impl Peer {
         std::iter::once(self.program(paths)).chain(helper).collect()
     }
 
-    /// Whether it is installed on this machine.
+    /// Whether the init is installed on this machine.
     pub fn is_installed(self, paths: &Paths) -> bool {
         self.program(paths).exists()
     }
@@ -179,7 +179,7 @@ impl Peer {
     /// The command line to run a single service with this task; `None` if the init cannot do that.
     pub fn command_args(self, paths: &Paths, task: &str) -> Option<Vec<String>> {
         let program = self.program(paths).display().to_string();
-        let before: Vec<String> = match self {
+        let prefix: Vec<String> = match self {
             Ours | Wrap | OursGlibc | Before | Tini | TiniStatic | DumbInit | Catatonit => {
                 vec![program, "--".to_owned()]
             }
@@ -190,10 +190,10 @@ impl Peer {
             Horust => vec![program, "--".to_owned()],
             FloorRust | S6 | Runit | Busybox | Supervisor => return None,
         };
-        Some(before.into_iter().chain(paths.service(task)).collect())
+        Some(prefix.into_iter().chain(paths.service(task)).collect())
     }
 
-    /// The same with `-g`; `None` if the init lacks that option.
+    /// Like `command_args`, with the option `-g`; `None` if the init lacks that option.
     pub fn group_args(self, paths: &Paths, task: &str) -> Option<Vec<String>> {
         let has_option = matches!(self, Ours | Wrap | OursGlibc | Before | Tini | TiniStatic | Catatonit);
         if !has_option {
@@ -205,7 +205,7 @@ impl Peer {
         Some(args)
     }
 
-    /// The command line to start `count` services and only wait for them; `None` if the init does more than that.
+    /// The command line to start `count` services and only wait for them; `None` for any init but `floor-rust`.
     pub fn waiting_args(self, paths: &Paths, count: usize) -> Option<Vec<String>> {
         let program = self.program(paths).display().to_string();
         (self == FloorRust).then(|| [vec![program, count.to_string()], paths.service("")].concat())
@@ -227,9 +227,9 @@ impl Peer {
                 let directory = paths.etc().join("cluster-os");
                 fs::create_dir_all(&directory).expect("its directory");
                 fs::write(directory.join("units.toml"), table).expect("the table");
-                let loops = ["/usr/bin/env".to_owned(), "CLUSTEROS_REAP=loop".to_owned()];
-                let before = if self == OursLooping { loops.to_vec() } else { Vec::new() };
-                Some(before.into_iter().chain([program]).collect())
+                let reap_in_loop = ["/usr/bin/env".to_owned(), "CLUSTEROS_REAP=loop".to_owned()];
+                let prefix = if self == OursLooping { reap_in_loop.to_vec() } else { Vec::new() };
+                Some(prefix.into_iter().chain([program]).collect())
             }
             Floor if last.is_empty() => Some([vec![program, count.to_string()], paths.service("")].concat()),
             S6 | Runit => {
@@ -245,8 +245,10 @@ impl Peer {
                     fs::set_permissions(&run, fs::Permissions::from_mode(0o755)).expect("to be run");
                 }
                 // runsvdir waits for a second if this directory has just changed.
-                let before = SystemTime::now() - Duration::from_secs(10);
-                fs::File::open(&services).and_then(|directory| directory.set_modified(before)).expect("an older mtime");
+                let ten_seconds_ago = SystemTime::now() - Duration::from_secs(10);
+                fs::File::open(&services)
+                    .and_then(|directory| directory.set_modified(ten_seconds_ago))
+                    .expect("an older mtime");
                 let services = services.display().to_string();
                 Some(match self {
                     S6 => vec![program, "-c".to_owned(), "1010".to_owned(), services],
@@ -254,7 +256,7 @@ impl Peer {
                 })
             }
             Busybox => {
-                // busybox runs only one of several equal commands, so each one gets another argument.
+                // busybox merges equal commands in its table, so each command gets a different argument.
                 let distinct = |at: usize| if task(at).is_empty() { format!("as{at}") } else { task(at).to_owned() };
                 let line = |at: usize| format!("::respawn:{}\n", paths.service(&distinct(at)).join(" "));
                 fs::write(paths.etc().join("inittab"), (0..count).map(line).collect::<String>()).expect("its table");
@@ -292,7 +294,8 @@ impl Peer {
         }
     }
 
-    /// The command that makes the init with the pid `init` send HUP to its first service; `None` if it has none.
+    /// The command that makes the init with the pid `init` send HUP to its first service; `None` if the init has no
+    /// control program.
     pub fn control(self, paths: &Paths, init: i32) -> Option<Vec<String>> {
         let service = paths.dir.join("services/s0").display().to_string();
         let argv = |argv: &[&str]| Some(argv.iter().map(|word| (*word).to_owned()).collect());

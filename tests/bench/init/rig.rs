@@ -76,15 +76,15 @@ impl Run {
     /// The times of all stamps of this kind, sorted.
     pub fn stamps(&self, kind: Event) -> Vec<u64> {
         let file = fs::File::open(&self.file).expect("the stamps");
-        let size = FILE_BYTES;
-        let each = STAMP_BYTES;
         let mut count = [0; 8];
         file.read_exact_at(&mut count, 0).expect("how many there are");
-        let mut bytes = vec![0; (u64::from_ne_bytes(count) as usize * each).min(size - each)];
-        file.read_exact_at(&mut bytes, each as u64).expect("all of them");
-        let of =
+        let mut bytes = vec![0; (u64::from_ne_bytes(count) as usize * STAMP_BYTES).min(FILE_BYTES - STAMP_BYTES)];
+        file.read_exact_at(&mut bytes, STAMP_BYTES as u64).expect("all of them");
+
+        // A stamp has its kind in the first byte, and its time in the last eight bytes.
+        let time_if_wanted =
             |stamp: &[u8]| (stamp[0] == kind as u8).then(|| u64::from_ne_bytes(stamp[8..].try_into().expect("eight")));
-        let mut stamps: Vec<u64> = bytes.chunks_exact(each).filter_map(of).collect();
+        let mut stamps: Vec<u64> = bytes.chunks_exact(STAMP_BYTES).filter_map(time_if_wanted).collect();
         // Processes do not always write their stamps in the order of the times.
         stamps.sort_unstable();
         stamps
@@ -97,6 +97,7 @@ impl Run {
         let mut kind = [0];
         file.read_exact_at(&mut count, 0).expect("how many there are");
         let count = u64::from_ne_bytes(count) as usize;
+        // The header has the size of one stamp, so the last stamp begins at `count * STAMP_BYTES`.
         file.read_exact_at(&mut kind, (count.min(FILE_BYTES / STAMP_BYTES - 1) * STAMP_BYTES) as u64)
             .expect("the last one");
         (count, count > 0 && kind[0] == Event::Ended as u8)
@@ -107,13 +108,14 @@ impl Run {
     pub fn wait(&self, kind: Event, count: usize) -> Option<Vec<u64>> {
         let mut found = Vec::new();
         wait_until(|| {
-            // Reading all stamps each time would take CPU time from the measured processes.
-            let (all, over) = self.last();
-            if !over && (kind == Event::Ended || all < count) {
+            // Reading all stamps at each poll would take CPU time from the measured processes. So the stamps are read
+            // only if the init has exited, or if the file has enough stamps of any kind.
+            let (stamp_count, has_exited) = self.last();
+            if !has_exited && (kind == Event::Ended || stamp_count < count) {
                 return false;
             }
             found = self.stamps(kind);
-            found.len() >= count || over
+            found.len() >= count || has_exited
         });
         (found.len() >= count).then_some(found)
     }
@@ -181,7 +183,7 @@ pub fn zombies(pid: i32) -> usize {
     children(pid).iter().filter(|pid| dead(pid)).count()
 }
 
-/// The minor page faults of the children that `pid` has waited for. Those that the kernel has reaped do not count.
+/// The minor page faults of the children that `pid` has waited for. Children that the kernel reaped do not count.
 pub fn faults_of_reaped_children(pid: i32) -> Option<u32> {
     const CMINFLT_AFTER_NAME: usize = 8;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;

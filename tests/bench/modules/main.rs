@@ -57,6 +57,7 @@ fn main() -> ExitCode {
         return ExitCode::from(64);
     };
     let mut step = prepare();
+    // The first counter is the number of allocations.
     let before = COUNTED[0].load(Ordering::Relaxed);
     (0..count).for_each(|_| step());
     exit_code(writeln!(out, "{}", COUNTED[0].load(Ordering::Relaxed) - before))

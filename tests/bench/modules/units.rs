@@ -29,6 +29,7 @@ pub fn table(count: usize) -> Step {
 struct Node {
     machine: Machine,
     now: Time,
+    /// The last pid that was assigned.
     pids: i32,
     /// The pid of each unit's main process.
     mains: Vec<i32>,
@@ -79,8 +80,11 @@ impl Node {
                 _ => {}
             }
         }
-        let deadline = black_box(self.machine.deadline());
-        spawned.into_iter().fold(deadline, |_, pid| self.handle(Event::Execed { pid }))
+        let mut deadline = black_box(self.machine.deadline());
+        for pid in spawned {
+            deadline = self.handle(Event::Execed { pid });
+        }
+        deadline
     }
 
     /// The next unit sends a status message.
