@@ -62,8 +62,8 @@ harmless() {
     local before
     before=$(pids gossip node-agent dhcp) || return
     has "$(apply $'network:\n\tmtu: 1400')" 'line 4: network: the line is indented with a tab' 'nothing was changed' || return
-    has "$(apply '# a comment' 'roles: {k3s: true}')" '+ roles.k3s: true' 'only after a reboot' 'stored, and in force' || return
-    has "$(inside env 'EDITOR=sed -i /^roles/d' node-agent config edit)" '- roles.k3s: true' 'stored, and in force' || return
+    has "$(apply '# a comment' 'roles: {k3s: true}')" '+ roles.k3s: true' 'only after a reboot' 'stored, and applied' || return
+    has "$(inside env 'EDITOR=sed -i /^roles/d' node-agent config edit)" '- roles.k3s: true' 'stored, and applied' || return
     [ "$(stored)" = "$(yaml '# a comment')" ] || because "the partition has: $(stored)" || return
     [ "$(pids gossip node-agent dhcp)" = "$before" ] || because "a unit has restarted"
 }
@@ -71,7 +71,7 @@ harmless() {
 confirmed() {
     local before
     before=$(pids gossip dhcp) || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'PC\user' 'SSH starts' 'restart: node-agent' 'in force, on trial' || return
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'PC\user' 'SSH starts' 'restart: node-agent' 'applied, on trial' || return
     within "$generous" has_ssh || because "no SSH: $(inside initctl status ssh)" || return
     within "$generous" status_has 'open ports: 22, ' && status_has 'is on trial' || because "$(inside node-agent status)" || return
     [[ $(stored) != *login* ]] || because "the change is stored before it is confirmed" || return
@@ -94,8 +94,8 @@ old_login() {
     local said
     said=$(yaml "$login" 'firewall: {allow: [80]}' |
         by_ssh 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1) || true
-    has "$said" 'firewall.allow lacks 22' 'in force, on trial' 'this SSH connection is older than the change' || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' || return
+    has "$said" 'firewall.allow lacks 22' 'applied, on trial' 'this SSH connection is older than the change' || return
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and applied' || return
     within "$generous" has_ssh
 }
 
@@ -121,9 +121,9 @@ another_key() {
     other=$(openssl rand -base64 32) || return
     said=$(key=$other apply "$login" 'firewall: {allow: [22]}') || return
     [[ $said != *"$other"* ]] || because "the key is shown" || return
-    has "$said" '+ cluster.auth_key: (not shown)' 'in force, on trial' || return
+    has "$said" '+ cluster.auth_key: (not shown)' 'applied, on trial' || return
     within "$generous" has_other_key || because "the key is not in force: $(inside initctl status)" || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' || return
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and applied' || return
     within "$generous" same_node || return
     within "$generous" is_up
 }
@@ -163,7 +163,7 @@ last_good() {
     said=$(on_partition "printf 'network:\\n\\tntp: 192.168.1.1\\n' >>/mnt/node.yaml; node-agent config; echo \"exit \$?\"")
     has "$said" 'node.yaml on the partition config: line 6: network: the line is indented with a tab' 'exit 78' || return
 
-    has "$(apply)" 'SSH stops' 'in force, on trial' || return
+    has "$(apply)" 'SSH stops' 'applied, on trial' || return
     # Fakes an interrupted store: store.tmp has the file and its checksum, and node.yaml is empty.
     on_partition 'cd /mnt && { cat node.yaml; sha256sum <node.yaml | cut -c -64 | xxd -r -p; } >store.tmp; : >node.yaml; cd /' || return
 
@@ -176,7 +176,7 @@ last_good() {
     has "$(inside node-agent status)" 'has a mistake: line 6: network: ' 'the last good file is used' \
         'not confirmed before the reboot' 'its auth_key is not that of this machine' || return
 
-    has "$(inside env "EDITOR=sed -i /^network/,\$d" node-agent config edit)" 'stored, and in force' || return
+    has "$(inside env "EDITOR=sed -i /^network/,\$d" node-agent config edit)" 'stored, and applied' || return
     within "$generous" is_up
 }
 

@@ -65,7 +65,7 @@ finds_the_serial_number() {
     awaits 1 S4EVNX0R 'node-agent status' || return
 
     { cat "$run/former" && yaml_of '/data:'; } | will_save 1 || return
-    has "$(edits 1)" 'these units restart: data-disks' 'stored, and in force' || return
+    has "$(edits 1)" 'these units restart: data-disks' 'stored, and applied' || return
     take 'df -h' || return
     awaits 1 /dev/vdb "$typed" || return
     within "$generous" inside node-agent status --check
@@ -126,7 +126,7 @@ changes_all_machines() {
     take_own 'edit --all' || return
     typed=${typed/node-agent config edit --all/"'$editor' node-agent config edit --all"} shown=''
     attempt in_lan || return
-    has "$printed" 'is in force on this machine, on trial' || return
+    has "$printed" 'is applied on this machine, on trial' || return
     awaits 1 'open ports: 22, 80, 443' 'node-agent status' || return
     within "$generous" slowly has_no_firewall || because "the version stays without a confirmation" || return
 

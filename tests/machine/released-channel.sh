@@ -43,7 +43,8 @@ END
     said=$(cat "$run"/{cluster.yaml,signature} | by_ssh "$1" "$2" node-agent config apply --all - --timeout 900) ||
         because "$said" || return
     [[ $said != *'on trial'* ]] || awaits "$2" confirmed, node-agent config confirm || return
-    awaits $((3 - $2)) 'is in force' "initctl logs node-agent | grep 'cluster.yaml $3-'"
+    # Up to 0.4.0, the log says "in force".
+    awaits $((3 - $2)) cluster.yaml "initctl logs node-agent | grep -E 'cluster.yaml $3-.* is (applied|in force)'"
 }
 publish() { cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade; }
 # `probe K PORT` prints what the router sees of that port, on which nothing listens. The firewall drops without an answer.
@@ -121,7 +122,7 @@ nothing_is_lost() {
 is_refused() {
     local read='node-agent upgrade --channel && node-agent status'
     publish "$1" || return
-    awaits 1 "${!1} is barred" "$read" || return
+    awaits 1 "${!1} is blocked" "$read" || return
     awaits 2 'nothing to install' "$read" || return
     runs 1 "$new" || return
     runs 2 "$old"

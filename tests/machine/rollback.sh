@@ -51,8 +51,8 @@ tries() {
 }
 panics() {
     tries initcall_blacklist=populate_rootfs || return
-    has "$(inside node-agent status)" 'is not in force: its trial boot has failed' || return
-    finds 'is not in force' || return
+    has "$(inside node-agent status)" 'is not applied: its trial boot has failed' || return
+    finds 'is not applied' || return
     [ "$(grep -c 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "they were not tried three times"
 }
 home_is_kept() { has "$(with_key second cat notes </dev/null)" kept; }

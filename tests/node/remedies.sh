@@ -183,7 +183,7 @@ waiting_settings() {
     cp "$file" "$scratch/settings" || return
     sed -i 's/^discovery:/&\n  node_name: renamed\n  bind_addr: 192.168.1.'$((first_number + 1))/ "$file" || return
     unit "$pc" restart node-agent || return
-    cures "$pc" 'not in force yet: name, bind address' || return
+    cures "$pc" 'not applied yet: name, bind address' || return
     finds "$pc" '^node +renamed' || return
     cp "$scratch/settings" "$file" || return
     restart_node "$pc" || return

@@ -40,7 +40,7 @@ fn post(paths: &Paths, url: &str) -> Option<Finding> {
     let own = Document::read(paths).ok().flatten().map(|document| document.own.name);
     let cause = http::notify(paths, url, Some(&test_text(own.as_deref().unwrap_or("node-agent")))).cause()?;
     let message =
-        format!("a test post to the new alerts.url has failed: {cause}; 'node-agent alerts test' tries again");
+        format!("a test alert to the new alerts.url has failed: {cause}; 'node-agent alerts test' tries again");
     Some(Finding::from_message(Severity::Warning, Kind::Alerts, key(url), message))
 }
 

@@ -113,7 +113,7 @@ machines() {
 
     apply || return
     web_up web 2 || return
-    all_log "$version is in force" 2 3 || return
+    all_log "$version is applied" 2 3 || return
 
     kube create configmap stream || return
     stream >"$checks/stream" 2>&1 &
@@ -177,7 +177,7 @@ good_k3s() {
     kept=$2
     release "$2" || return
     "$1" "$2" || return
-    all_log "$version is in force" 1 2 3 || return
+    all_log "$version is applied" 1 2 3 || return
     all_work || return
     [ "$(tried_by "k3s-$2")" = 3 ] || return
     ls "$LAB_STATE"/node{1,2,3}/rancher/lib/k3s/server/db/before-patch-upgrade.db

@@ -88,9 +88,9 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
         .expect("a mode");
 
     receiver.configure(&mut cluster[1], 1, false, "10s");
-    let fails = || cluster[1].cli(&["status"]).1.contains("\nwarning    posts of alerts from this node fail: ");
+    let fails = || cluster[1].cli(&["status"]).1.contains("\nwarning    alerts from this node fail: ");
     assert!(within(EVENTUALLY, fails), "{}", cluster[1].log());
-    assert!(cluster[1].has_finding("posts of alerts from this node fail"));
+    assert!(cluster[1].has_finding("alerts from this node fail"));
     cluster.run(1, &["status", "--check"]);
     assert!(!cluster[1].log().contains(TOPIC));
 

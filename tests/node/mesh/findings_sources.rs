@@ -149,7 +149,7 @@ fn a_damaged_ledger_stops_the_channel_until_the_owner_removes_it() {
     let refuses =
         || (machine.shell("node-agent upgrade --channel").2 + &machine.console()).contains("begins no upgrade");
     eventually("the refusal", refuses);
-    assert!(machine.status().contains("/c: this machine has lost the list of barred"), "{}", machine.status());
+    assert!(machine.status().contains("/c: this machine has lost the list of blocked"), "{}", machine.status());
     shows(&machine, &format!("rm -r {STATE}/upgrade-ledger.damaged"));
     assert_eq!(machine.run(&format!("cat {STATE}/upgrade-ledger.damaged")), "broken\n");
     assert_eq!(machine.run("ls /esp/loader/entries").lines().count(), 1);
@@ -171,7 +171,7 @@ fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
     let [home, by_cluster_yaml, by_node_yaml, _expelled] = &machines;
     connected(&machines);
     succeeded("sharing", site.share("a", &[&home.address], &(site.laptop.login(&["a", "b"]) + &site.alerts())));
-    eventually("n2 follows", || by_cluster_yaml.log("node-agent").contains(" is in force"));
+    eventually("n2 follows", || by_cluster_yaml.log("node-agent").contains(" is applied"));
 
     home.run("node-agent expel n4");
     for (machine, key) in [(by_cluster_yaml, [2; 32]), (by_node_yaml, [3; 32])] {

@@ -102,7 +102,7 @@ fn a_stopped_version_outlasts_a_power_cut_and_is_tried_again_on_request() {
 
     let said = share(&site, &server, &["a"], "tpyo");
     assert!(said.contains("this file is unchanged, so one machine tries it again"), "{said}");
-    eventually("it is in force", || server.log("node-agent").contains("is in force"));
+    eventually("it is applied", || server.log("node-agent").contains("is applied"));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn no_server_restarts_while_one_of_three_is_off() {
     machines[2].power_on();
     for count in 1..=3 {
         eventually("the next server", || starts(&site, "native").len() >= count);
-        let kept = machines.iter().filter(|machine| machine.log("node-agent").contains("is in force")).count();
+        let kept = machines.iter().filter(|machine| machine.log("node-agent").contains("is applied")).count();
         assert!(kept + 1 >= count, "a server has restarted during the trial of another");
     }
 }

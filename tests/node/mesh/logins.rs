@@ -40,8 +40,8 @@ fn refused((code, out, error): Outcome, cause: &str) {
 
 /// Waits until the version of cluster.yaml with this serial is in effect on the machine.
 #[track_caller]
-fn has_in_force(machine: &Machine, serial: u8) {
-    let script = format!("grep -q 'cluster.yaml {serial}-.* is in force' /var/log/cluster-os/node-agent.log");
+fn has_applied(machine: &Machine, serial: u8) {
+    let script = format!("grep -q 'cluster.yaml {serial}-.* is applied' /var/log/cluster-os/node-agent.log");
     eventually(&script, || machine.shell(&script).0 == Some(0));
 }
 
@@ -158,7 +158,7 @@ fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
         let [first, faulty, absent] = &machines;
         ready(&site, &machines);
         succeeded("adding b", share(&site, "a", first, &["a", "b"], ""));
-        has_in_force(faulty, 1);
+        has_applied(faulty, 1);
 
         // The running agent replaces a damaged file.
         faulty.run(&format!("echo damaged >{VERSIONS}"));
@@ -211,7 +211,7 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
     let [first, second] = &machines;
     ready(&site, &machines);
     succeeded("a harmless firewall", share(&site, "a", first, &["a"], "firewall: {allow: [22, 80]}\n"));
-    has_in_force(second, 1);
+    has_applied(second, 1);
 
     let text = site.laptop.login(&["a"]) + "firewall: {allow: [22, 8080]}\n";
     fs::write(site.shared.join("file"), &text).expect("a file");
@@ -245,7 +245,7 @@ fn a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs_and_keeps_new_ke
     ready(&site, &machines);
 
     succeeded("adding keys", share(&site, "a", new, &["a", "b", "c"], ""));
-    has_in_force(old, 1);
+    has_applied(old, 1);
     eventually("both answer", || new.shell("node-agent nodes").0 == Some(0));
     refused(share(&site, "c", new, &["c"], ""), "upgrade n2 first");
 

@@ -41,13 +41,13 @@ fn a_new_key_outlasts_a_restart_of_the_agent_alone() {
 
     cluster[new].node.auth_key = cluster[1].node.auth_key.clone();
     cluster[new].restart_agent();
-    cluster.shows(new, "these changes of node.yaml are not in force yet: key; run 'initctl restart ");
+    cluster.shows(new, "these changes of node.yaml are not applied yet: key; run 'initctl restart ");
 
     let node = cluster.power_off(new);
     cluster.power_on(new, node);
     cluster.join(new, 1);
     connected(&[&cluster[1], &cluster[new]]);
-    assert!(!cluster.run(new, &["status"]).contains("not in force"));
+    assert!(!cluster.run(new, &["status"]).contains("not applied"));
 }
 
 /// Up to 0.3.0, a restarted agent listed a newly configured key as a former one without ever using it, and the next

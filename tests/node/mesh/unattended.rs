@@ -35,7 +35,7 @@ fn only_the_owners_key_logs_in_also_after_cluster_yaml_has_replaced_it() {
     }
 
     succeeded("adding b", site.share("a", &[&first.address], &site.laptop.login(&["a", "b"])));
-    eventually("the other machine follows", || second.log("node-agent").contains(" is in force"));
+    eventually("the other machine follows", || second.log("node-agent").contains(" is applied"));
     succeeded("removing a", site.share("b", &["-J", &first.address, "n2.mesh"], &site.laptop.login(&["b"])));
     for machine in &machines {
         eventually("a is refused", || is_refused(&site, "a", machine));
@@ -121,16 +121,16 @@ fn an_edit_tries_its_new_addresses_and_a_wrong_one_is_a_finding() {
     // The first version is on trial.
     share(String::new());
     let said = share(site.alerts().replace("/alert", "/alert/404") + &site.channel("3d"));
-    assert!(said.contains("warning: a test post to the new alerts.url has failed"), "{said}");
+    assert!(said.contains("warning: a test alert to the new alerts.url has failed"), "{said}");
     assert!(said.contains("warning: unable to read the channel"), "{said}");
     assert!(!said.contains("secret"), "{said}");
-    machine.finds("a test post to the new alerts.url has failed");
+    machine.finds("a test alert to the new alerts.url has failed");
     machine.finds("unable to use the upgrade channel");
 
     let said = share(site.alerts() + &site.channel("3d"));
-    assert!(!said.contains("warning: a test post"), "{said}");
+    assert!(!said.contains("warning: a test alert"), "{said}");
     assert!(!said.contains("unable to read the channel"), "{said}");
-    assert!(!machine.status().contains("a test post"), "{}", machine.status());
+    assert!(!machine.status().contains("a test alert"), "{}", machine.status());
 }
 
 /// Tags: long
@@ -149,10 +149,10 @@ fn a_failed_test_post_is_repeated_and_is_no_alert_once_it_has_arrived() {
     let rule = format!("tcp dport {} tcp flags syn numgen inc mod 9999 0 reject with tcp reset", site.receiver.port);
     machine.run(&format!("nft 'table inet fault {{ chain c {{ type filter hook output priority -10; {rule}; }}; }}'"));
     let said = share(site.alerts());
-    assert!(said.contains("warning: a test post to the new alerts.url has failed"), "{said}");
+    assert!(said.contains("warning: a test alert to the new alerts.url has failed"), "{said}");
 
     site.receiver.awaits("This is a test");
-    eventually("the end of the finding", || !machine.status().contains("a test post"));
+    eventually("the end of the finding", || !machine.status().contains("a test alert"));
     assert_eq!(site.receiver.posts("has failed"), [""; 0]);
 }
 

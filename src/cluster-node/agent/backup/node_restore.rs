@@ -81,7 +81,7 @@ impl Successor<'_> {
     /// Performs the stages until one does not end, and returns the progress of the last one.
     fn finish(&mut self, remove: impl Fn(&NodeId) -> base::Result<()>) -> base::Result<Progress> {
         if node_restore::pending_path(self.paths).exists() {
-            return Ok(Progress::Waits("its settings are not in force yet; start this node again".to_owned()));
+            return Ok(Progress::Waits("its settings are not applied yet; start this node again".to_owned()));
         }
         let name = local_node::name(self.config)?;
         if name != self.intent.name {

@@ -103,6 +103,6 @@ pub(super) fn shared_advice(settings: &Path, intent: &Intent) -> Option<&'static
     } else if intent.is_new_cluster || intent.was_alone {
         Some("afterwards, sign the saved cluster.yaml for the new cluster: node-agent config edit --all")
     } else {
-        Some("the living cluster's cluster.yaml will replace these keys, and the saved shared settings")
+        Some("the running cluster's cluster.yaml will replace these keys, and the saved shared settings")
     }
 }

@@ -234,7 +234,7 @@ fn advice(snapshot: &Snapshot, target: &Path, is_in_its_place: bool) -> Option<S
     if snapshot.source == ETCD {
         Some(format!("the next backup removes these files; see 'node-agent etcd restore {}/etcd.db'", target.display()))
     } else if !snapshot.is_of_files() {
-        Some("these settings are not in force, and the next backup removes them; copy what you need".to_owned())
+        Some("these settings are not applied, and the next backup removes them; copy what you need".to_owned())
     } else if volume::claim(&snapshot.source).is_some() && !is_in_its_place {
         let remedy =
             "remove this directory, create the claim again, let its pod run once on this node, and restore again";

@@ -68,7 +68,7 @@ pub(super) enum Command {
     /// which logins the file allows, without the hash of the password. Without FILE it checks this node's own file: on
     /// a machine, the one that the next boot reads. '-' is standard input.
     ///
-    /// On a machine, `config apply FILE` and `config edit` check a new file, show the difference, and put it in force.
+    /// On a machine, `config apply FILE` and `config edit` check a new file, show the difference, and apply it.
     /// A change that can cut you off is rolled back after two minutes, or by a reboot, unless you type `config
     /// confirm`.
     ///
@@ -188,7 +188,7 @@ pub(super) enum Command {
     /// Show the open alerts and their sender, mute one, or send a test.
     ///
     /// `test` posts a message from this node to `alerts.url`, and requests `alerts.heartbeat`. It exits with 1 and the
-    /// cause if either fails. `mute ID` ends all posts about a fault, on every node, until `unmute ID`.
+    /// cause if either fails. `mute ID` ends all alerts about a fault, on every node, until `unmute ID`.
     Alerts {
         /// What to do.
         action: Option<super::alerts::Action>,
@@ -608,7 +608,7 @@ pub(super) struct UpgradeArgs {
     /// Read upgrade.channel of node.yaml now, and do what is due; a machine does that by itself.
     #[arg(long, conflicts_with_all = ["file", "all", "confirm"])]
     pub channel: bool,
-    /// With --channel: install its release on all running machines, in spite of wait, the window and a bar.
+    /// With --channel: install its release on all running machines, at once, even if the release is blocked.
     #[arg(long, group = "rollout", requires = "channel", conflicts_with_all = ["file", "confirm"])]
     pub now: bool,
     /// With --now: upgrade only the machine NAME, which then soaks the release.

@@ -67,7 +67,7 @@ pub(super) fn failure(verb: &str, cause: &base::Error) -> Failure {
 }
 
 pub(super) fn required(settings: base::Result<Option<Settings>>) -> base::Result<Settings> {
-    let off = "backups are off; set backup.to and backup.password, or wait until a new cluster.yaml is in force here";
+    let off = "backups are off; set backup.to and backup.password, or wait until a new cluster.yaml is applied here";
     settings?.ok_or_else(|| off.into())
 }
 

@@ -23,7 +23,7 @@ pub(super) const GROUPS: Groups = &[
         &[
             ("config", None),
             ("config edit", Some("Edit node.yaml; with --all, the shared cluster.yaml")),
-            ("config apply", Some("Put a file in force as one of those")),
+            ("config apply", Some("Replace one of those with a file")),
             ("config confirm", Some("Keep a change that is on trial")),
             ("config show", Some("Show each setting, and where it comes from")),
             ("config export", Some("Print cluster.yaml")),

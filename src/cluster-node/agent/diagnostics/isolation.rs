@@ -64,7 +64,7 @@ impl Declarations {
     }
 }
 
-/// The problem to report if this node refuses every living member. Refusals that are [expected](is_expected) do not
+/// The problem to report if this node refuses every online member. Refusals that are [expected](is_expected) do not
 /// count.
 pub(crate) fn refuses_all(roster: &Roster, members: &[Member]) -> Option<String> {
     if roster.verified().any(|peer| peer.status() == Status::Alive) {
@@ -77,7 +77,7 @@ pub(crate) fn refuses_all(roster: &Roster, members: &[Member]) -> Option<String>
         Refusal::Outside(..) => "set the same NODE_SUBNET on all nodes",
         _ => "'node-agent peers' has the reason for each",
     };
-    Some(base::text::printable(&format!("this node refuses every living member, such as {name}: {refusal}; {remedy}")))
+    Some(base::text::printable(&format!("this node refuses every online member, such as {name}: {refusal}; {remedy}")))
 }
 
 /// Whether a member with this refusal has to stay out, or is admitted later by itself.

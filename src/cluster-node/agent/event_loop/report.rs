@@ -132,7 +132,7 @@ impl Agent<'_> {
             return None;
         }
 
-        let text = format!("these changes of node.yaml are not in force yet: {}", waiting.join(", "));
+        let text = format!("these changes of node.yaml are not applied yet: {}", waiting.join(", "));
         let remedy = format!("run '{}'", self.paths.supervisor().restart_command());
         Some(Finding::note(Kind::Mesh, "restart", text, remedy))
     }

@@ -115,7 +115,7 @@ impl FollowerDriver {
         if history != *old_history {
             shared_config::store_or_hold(paths, &lock, &history).map_err(unusable)?;
             log_change("has arrived", old_history.head(), history.head());
-            log_change("is in force", old_history.in_force(), history.in_force());
+            log_change("is applied", old_history.in_force(), history.in_force());
         }
         if state != old_state {
             lock.publish(paths, &state).map_err(config_state::failure)?;

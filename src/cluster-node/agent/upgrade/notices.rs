@@ -42,7 +42,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
 
     let Some(settings) = settings(paths, config) else { return of_machine.collect() };
     let line = match lost_ledger(paths) {
-        Some(_) => format!("{}: this machine has lost the list of barred releases, and begins none", settings.channel),
+        Some(_) => format!("{}: this machine has lost the list of blocked releases, and begins none", settings.channel),
         None => scheduler(paths, removed::names).line(clock::unix_time(), &settings, &ledger),
     };
     let of_channel = findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string);

@@ -92,7 +92,7 @@ impl Post {
     pub(super) fn cut_off(sender: &str, lost: usize) -> Post {
         let name = plain_name(sender);
         let signature = signature(sender);
-        let problem = format!("has been unable to post, and is cut off from {lost} of the members");
+        let problem = format!("has been unable to send alerts, and is cut off from {lost} of the members");
         Post { items: Vec::new(), text: format!("{name}: {problem}; check the network\n{signature}") }
     }
 }

@@ -33,13 +33,13 @@ impl Status {
         let mut notes = Vec::new();
         if let Some(cause) = &self.post_failure {
             let key = "posts-of-alerts-from-this-node-fail";
-            let message = format!("posts of alerts from this node fail: {cause}; 'node-agent alerts test' tries one");
+            let message = format!("alerts from this node fail: {cause}; 'node-agent alerts test' tries one");
             notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         } else if let Some(sender) = &self.sender
             && self.is_failing
         {
             let key = key_of(format!("posts-of-alerts-fail-on {sender}"));
-            let message = format!("posts of alerts fail on {sender}; 'node-agent status' there says why");
+            let message = format!("alerts fail on {sender}; 'node-agent status' there says why");
             notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         }
 

@@ -47,7 +47,7 @@ pub fn remove(paths: &Paths) {
     if let Err(error) = Nftables::open().and_then(|nftables| delete(&nftables))
         && Status::recorded(paths).is_some_and(|status| status.mesh == Mesh::Closed)
     {
-        log::warn!("unable to remove the firewall: {}; its rules stay in force", reason(&error));
+        log::warn!("unable to remove the firewall: {}; its rules stay loaded", reason(&error));
         return;
     }
     node::files::remove_or_warn(&paths.firewall_json(), "the status may show a firewall that is gone");

@@ -60,7 +60,7 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome
             judge_answer(answer.unwrap_or_default().trim_ascii())
         }
         code @ (400 | 415 | 422) if is_plain_text => Err(format!(
-            "the service has not understood the post (HTTP {code}), which was plain text; use a topic of ntfy, or a \
+            "the service has not understood the alert (HTTP {code}), which was plain text; use a topic of ntfy, or a \
              webhook of Slack or Discord"
         )
         .into()),

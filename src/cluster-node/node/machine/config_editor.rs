@@ -91,7 +91,6 @@ pub fn await_activation(paths: &Paths) -> Result<State, Failure> {
         std::thread::sleep(POLL_INTERVAL);
     }
     Err(refusal(
-        "unable to put the change in force: the unit node-yaml has not done it; see 'initctl status node-yaml'"
-            .to_owned(),
+        "unable to apply the change: the unit node-yaml has not done it; see 'initctl status node-yaml'".to_owned(),
     ))
 }

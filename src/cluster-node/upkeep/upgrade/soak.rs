@@ -236,7 +236,7 @@ impl Soak {
         if self.is_excused() {
             "the cause may be another, so this machine tries once more after a day".to_owned()
         } else {
-            format!("the release is barred: publish a corrected one, or insist with '{INSTALL_NOW}'")
+            format!("the release is blocked: publish a corrected one, or insist with '{INSTALL_NOW}'")
         }
     }
 }

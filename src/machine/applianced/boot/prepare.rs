@@ -199,7 +199,7 @@ fn try_kernel_arguments(paths: &Paths, status: &ApplianceStatus, wanted: &[Strin
         Severity::Warning,
         Kind::KernelArguments,
         "kernel_arguments-of-node.yaml-is-not-in-force",
-        format!("kernel_arguments of node.yaml is not in force: {cause}"),
+        format!("kernel_arguments of node.yaml is not applied: {cause}"),
     ))
 }
 

@@ -85,7 +85,7 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
     let note = match state.deadline().map(|deadline| deadline.since(clock::uptime()).as_secs()) {
         Some(left) => format!("another file is on trial for {left} s more; keep it with 'node-agent config confirm'\n"),
         None if Difference::between(state.effective(), &content).lines.is_empty() => String::new(),
-        None => "it is not in force yet: reboot, or run 'node-agent config edit'\n".to_owned(),
+        None => "it is not applied yet: reboot, or run 'node-agent config edit'\n".to_owned(),
     };
     print_text(&(config_summary::summary(Platform::MACHINE_FILE, &file) + &note))
 }
@@ -188,7 +188,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         let text = "unable to keep the change: it has timed out, or another one has replaced it; apply it again";
         return Err(refusal(text.to_owned()));
     }
-    print_text(if procedure == Procedure::Store { "stored, and in force\n" } else { "in force, on trial\n" })
+    print_text(if procedure == Procedure::Store { "stored, and applied\n" } else { "applied, on trial\n" })
 }
 
 /// Validates the file `name`, and decides whether it is stored at once or gets a trial.
@@ -321,7 +321,7 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
         let cause = match why {
             NoTrial::None => "none is on trial; nothing was changed",
             NoTrial::RolledBack => "it has timed out, and is rolled back; apply it again",
-            NoTrial::NotActive => "it is not in force yet; try again",
+            NoTrial::NotActive => "it is not applied yet; try again",
             NoTrial::NotApplied => "the unit dhcp or node-agent has not applied it yet; see 'initctl status'",
             NoTrial::OldLogin => "this SSH connection is older than the change; confirm from a new one",
         };

@@ -55,7 +55,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
         match next_step(paths, &mut connections)? {
             Step::Activate(content, effects) => {
                 let units: Vec<_> = effects.iter().flat_map(|effect| effect.units()).copied().collect();
-                info!("putting node.yaml in force; units that it concerns: [{}]", units.join(", "));
+                info!("applying node.yaml; units that it concerns: [{}]", units.join(", "));
                 let mut awaited = pending.take().unwrap_or_default();
                 activation::activate(paths, &content, &effects, &mut awaited)?;
                 pending = if awaited.is_done() { None } else { Some(awaited) };

@@ -69,7 +69,7 @@ pub fn publish(cluster: &Cluster, number: u8, laptop: &Laptop, arguments: &[&str
         child.try_wait().expect("its status").is_some()
     });
     let said = String::from_utf8_lossy(&child.wait_with_output().expect("its output").stdout).into_owned();
-    assert!(said.contains("is in force on this machine, on trial"), "{said}");
+    assert!(said.contains("is applied on this machine, on trial"), "{said}");
     let paths = Paths::new(node.root.clone());
     let lock = Lock::take(&paths).expect("the lock");
     assert!(shared_config::confirm(&paths, &lock, &mut lock.load().expect("the state")).is_ok());

@@ -90,7 +90,7 @@ fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
     first.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/tmp/signed && node-agent upgrade /tmp/signed");
     first.run("node-agent rollback");
     let line = succeeded("the barred release", read(first));
-    let (_, command) = line.split_once("2 is barred, because a machine has left it; to insist: ").expect(&line);
+    let (_, command) = line.split_once("2 is blocked, because a machine has left it; to insist: ").expect(&line);
     assert!(first.status().contains(&line), "{}", first.status());
 
     // The signature is in a file beside the release.

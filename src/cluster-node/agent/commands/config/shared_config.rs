@@ -231,7 +231,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         let text = "unable to keep the change: it has timed out, or another one has replaced it; apply it again";
         return Err(refusal(text.to_owned()));
     }
-    print_text(&format!("version {version} is in force on this machine, on trial\n"))
+    print_text(&format!("version {version} is applied on this machine, on trial\n"))
 }
 
 /// For a signature by a key other than Ed25519: fails if a machine cannot verify it, unless `is_forced`. Warns of the

@@ -61,7 +61,7 @@ impl Display for GuestRefusal {
             GuestRefusal::Unknown => f.write_str("no guest has that name; 'node-agent guest list' shows them"),
             GuestRefusal::NoGateway(name) => write!(
                 f,
-                "{name} is no living member with an endpoint that admits guests; see 'node-agent peers', upgrade it, or \
+                "{name} is no online member with an endpoint that admits guests; see 'node-agent peers', upgrade it, or \
                  name another with --via"
             ),
             GuestRefusal::NoAddress => f.write_str("the mesh has no free address; remove a guest"),

@@ -100,7 +100,7 @@ impl View {
         };
 
         Some(match obstacle {
-            Obstacle::Turn => note("is not in force yet: the machines take turns"),
+            Obstacle::Turn => note("is not applied yet: the machines take turns"),
             Obstacle::Trial => note("is on trial here: the machine keeps it if its checks pass"),
             Obstacle::TrialBoot => note("waits until the image is marked good"),
             Obstacle::Lease(cause @ lease::Obstacle::Quorum) => blocked(&format!("waits: {cause}")),

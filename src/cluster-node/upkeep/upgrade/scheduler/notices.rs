@@ -183,7 +183,7 @@ impl Scheduler {
         let name = release.name();
         match rollout {
             Rollout::Done(_) => "nothing to install".to_owned(),
-            Rollout::Barred => format!("{name} is barred, because a machine has left it; to insist: {INSTALL_NOW}"),
+            Rollout::Barred => format!("{name} is blocked, because a machine has left it; to insist: {INSTALL_NOW}"),
             Rollout::Trying(Attempt { node, version, .. }) if release.follows(version) => {
                 format!("{name} waits for the result of {version} on {node}")
             }
