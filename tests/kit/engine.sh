@@ -13,7 +13,7 @@ engine_cgroup=clusteros-engine-$$
 # none starts. With ENGINE_NETWORK=host the engine is in the host's network. It would delete docker0 there, so it does
 # not start on a host that has one.
 engine_start() {
-    local words network=(--net) options=''
+    local words said network=(--net) options=''
     [ "${ENGINE_NETWORK:-}" != host ] || network=() options='--bridge=none --iptables=false --ip-forward=false '
     [[ ${#network[@]} != 0 || ! -e /sys/class/net/docker0 ]] || return
     engine=$1
@@ -33,11 +33,12 @@ engine_start() {
         holder=$!
         # On a host that needs the next fallback, this wait times out.
         if within 30 engine_answers; then return 0; fi
+        said=$(tail -n 5 "$engine/log")
         engine_stop
         mkdir -p "$engine"
     done
 
-    tail -n 5 "$engine/log" 2>/dev/null
+    echo "$said"
     return 1
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Follows the guides for a rented server and the laptop, with the Debian package on a server in QEMU. That server has
-# Debian's kernel, systemd, systemd-networkd and ufw. The PCs and the laptop are those of cluster.sh.
+# Debian's kernel, systemd, systemd-networkd and ufw. The PCs and the laptop are those of cluster-guide.sh.
 #
 #   LAB_BIN=DIR tests/node/server-guide.sh     DIR holds the built programs
 #   GUIDES_ROOT=DIR ...                     keep the root file systems in DIR and DIR-server, and reuse them in later runs

@@ -9,7 +9,7 @@ record=(configmap clusteros-removals --namespace=kube-system)
 holds() { [ -n "$(in_network_of "$1" ip -o address show to "$virtual_ip")" ]; }
 
 cordon_is() {
-    local is || return
+    local is
     is=$(kube get node node2 -o 'jsonpath={.spec.unschedulable}') || return
     [ "$is" = "$1" ]
 }

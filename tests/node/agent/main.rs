@@ -243,7 +243,7 @@ fn a_key_in_the_configuration_that_others_could_read_is_closed() {
     assert!(result.err.contains(line), "{}", result.err);
     assert_eq!((node.mode(YAML), node.text(YAML).ends_with(&key)), (0o600, true));
 
-    assert!(!node.run(&["init"], &[]).err.contains("could be read"));
+    assert!(!node.run(&["init"], &[]).err.contains("could read it"));
 }
 
 #[test]

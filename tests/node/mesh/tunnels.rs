@@ -109,7 +109,7 @@ fn a_preshared_key_changes_and_the_session_goes_on() {
     assert!(reaches_in_new_session(&new), "no connectivity with the new key: {:?} {:?}", one.dump(), two.dump());
     assert!(!reaches_in_new_session(&old), "a handshake with a key that only one side has");
     assert!(!reaches_in_new_session(&Psk::none()), "a handshake without the key that the other side has");
-    assert!(reaches_in_new_session(&new), "no connectivity with the old key: {:?} {:?}", one.dump(), two.dump());
+    assert!(reaches_in_new_session(&new), "no connectivity with the new key again: {:?} {:?}", one.dump(), two.dump());
 }
 
 /// Compares the state of the device with the output of `wg`, if that is installed.

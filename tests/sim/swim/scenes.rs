@@ -37,11 +37,10 @@ pub fn gather(seed: u64, nodes: usize) -> Duration {
         }
     }
 
-    let last = world.now;
     let took = world.until(10 * MINUTE, World::is_settled).expect("all know all");
     assert!(world.is_consistent());
     assert!(world.log.iter().all(|line| line.change == Change::Joined), "no member is lost on the way");
-    took + last.since(world.now)
+    took
 }
 
 /// Another node joins. Returns the time until all know it.

@@ -178,7 +178,8 @@ async fn take_down(settings: &Settings, links: &Links) -> Result<(), Error> {
 async fn remove_link(settings: &Settings, links: &Links, link: &Link) -> Result<(), Error> {
     let read = |cause| Error::refused("reading the link", cause);
     let mut changes = changes(&settings.interface).await?;
-    links.set_alias(link.index, &settings.removal_mark()).await.map_err(read)?;
+    let marked = links.set_alias(link.index, &settings.removal_mark()).await;
+    marked.map_err(|cause| Error::refused("marking the link", cause))?;
 
     let gone = async {
         while links.find(&settings.interface).await?.is_some_and(|now| now.index == link.index) {
