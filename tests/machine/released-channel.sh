@@ -122,7 +122,7 @@ nothing_is_lost() {
 is_refused() {
     local read='node-agent upgrade --channel && node-agent status'
     publish "$1" || return
-    awaits 1 "${!1} is blocked" "$read" || return
+    awaits 1 "${!1} is blocked, because a machine has left it" "$read" || return
     awaits 2 'nothing to install' "$read" || return
     runs 1 "$new" || return
     runs 2 "$old"

@@ -120,8 +120,8 @@ finish() {
 
     [ "$failed" = 0 ] || verdict=FAILED
     record "$1" "$verdict" "$passed" "$failed" "$skipped" "${began[$1]}" "$took" "$cpu"
-    # The journal lets an interrupted run continue without this job, even if it has failed. A job that only skipped
-    # tests is not recorded, and so runs again, since the host may have changed.
+    # The journal lets an interrupted run continue without this job, even if it has failed. A job that has skipped a
+    # test and failed none is not recorded, and so runs again, since the host may have changed.
     [[ -z $journal || ($failed = 0 && $skipped != 0) ]] || row "$1" "$verdict" "$passed" "$failed" "$skipped" earlier "$took" "$cpu" >>"$journal"
     say "$1: $verdict, $passed passed, $failed failed, $skipped skipped, $took s"
     show_notes "$out"

@@ -41,7 +41,9 @@ fn refused((code, out, error): Outcome, cause: &str) {
 /// Waits until the version of cluster.yaml with this serial is in effect on the machine.
 #[track_caller]
 fn has_applied(machine: &Machine, serial: u8) {
-    let script = format!("grep -q 'cluster.yaml {serial}-.* is applied' /var/log/cluster-os/node-agent.log");
+    // Up to 0.4.0, the log says "in force".
+    let pattern = format!("cluster.yaml {serial}-.* is (applied|in force)");
+    let script = format!("grep -qE '{pattern}' /var/log/cluster-os/node-agent.log");
     eventually(&script, || machine.shell(&script).0 == Some(0));
 }
 

@@ -157,5 +157,5 @@ fn assert_bars_spoiling_release(command: &str) {
     assert!(post.contains(GIVE_UP), "{post}");
 
     machine.run(command);
-    eventually("the bar", || machine.status().contains("2 is blocked"));
+    eventually("the bar", || machine.status().contains("2 is blocked, because a machine has left it"));
 }
