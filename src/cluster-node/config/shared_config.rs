@@ -23,8 +23,8 @@ const SHARED_KEYS: [&str; 11] = [
     "network.ntp",
     "time_zone",
 ];
-/// The [`SHARED_KEYS`] that are merged only in memory. The others are also copied into node.yaml, as [`inherited`]
-/// values.
+/// The [`SHARED_KEYS`] that are not copied into node.yaml as [`inherited`] values. They are merged only in memory,
+/// except for the SSH keys of `login`, which are copied separately.
 const UNCOPIED_KEYS: [&str; 6] = ["login", "k3s_version", "alerts", "upgrade", "backup", "time_zone"];
 
 /// A cluster.yaml on a machine.

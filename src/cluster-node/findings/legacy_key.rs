@@ -17,8 +17,8 @@ pub fn finding(severity: Severity, kind: Kind, message: impl Display) -> Finding
     Finding::from_message(severity, kind, of(&message), message)
 }
 
-/// The key that [`finding`] derives from `message`. The text after a colon and all numbers are left out, because a
-/// cause or a count may change while the fault stays.
+/// The key that [`finding`] derives from `message`. The text after a colon and the words that start with a digit are
+/// left out, because a cause or a count may change while the fault stays.
 pub fn of(message: &str) -> String {
     key_of(message)
 }

@@ -130,8 +130,7 @@ pub struct Setting {
     pub set: fn(&mut Settings, &str) -> base::Result<()>,
 }
 
-/// Creates a setting that has an effect. The arguments are the fields of [`Setting`], in the order of the columns
-/// below.
+/// Creates a setting that has an effect.
 const fn key(
     flag: &'static str,
     key: &'static str,

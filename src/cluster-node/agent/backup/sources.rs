@@ -72,7 +72,7 @@ pub(super) fn kept_directories(paths: &Paths) -> Vec<PathBuf> {
     all.map(|directory| paths.resolve(Path::new(directory))).collect()
 }
 
-/// The disks that are mounted on or below one of the [`kept_directories`].
+/// The disks that are mounted on or below one of the [`kept_directories`], except for those below [`FURTHER_DISKS`].
 fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf> {
     let resolved = |path: &str| paths.resolve(Path::new(path));
     let kept = kept_directories(paths);

@@ -106,7 +106,7 @@ impl Reasons {
 const OTHER_KEY_ADVICE: &str = "give the one that is to join the key of 'node-agent invite' on a member; if it ignores \
                                 that key, first run 'node-agent keys rotate' in the inviting cluster";
 
-/// Explains a problem, with its remedy. `None` if a single report of the problem proves nothing.
+/// Explains a problem, with its remedy. `None` if the problem is no evidence of a fault by itself.
 fn reason(problem: &Problem) -> Option<Reason> {
     const OTHER: &str = "another node";
     Some(match problem {

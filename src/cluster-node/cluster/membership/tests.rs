@@ -205,7 +205,7 @@ fn concurrent_barriers_leave_no_key_to_use() {
 #[test]
 fn an_expulsion_by_an_expelled_node_is_valid_only_if_a_witness_had_it_first() {
     // node1 expels node3 at 20 s. node3 expels node2 later or earlier than that, with node4 as the witness. Each row
-    // has the time of node3's expulsion, and the members in the end.
+    // has the time at which node3 expels node2, and the members in the end.
     for (witnessed_ms, members) in [(30_000, vec!["node1", "node2", "node4"]), (15_000, vec!["node1", "node4"])] {
         let [mut one, _, mut three, mut four] = four();
         one.at(20_000).expel("node3").unwrap();

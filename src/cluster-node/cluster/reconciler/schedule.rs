@@ -16,7 +16,8 @@ pub(super) const MAX_ATTEMPT_INTERVAL: Duration = ATTEMPT;
 
 /// After a check the device is not read for this many times the duration of the check, even if its interface changes.
 const COOLDOWN_FACTOR: u32 = 2;
-/// If nothing changes, the pause after a check is at least this many times the duration of the check.
+/// If nothing changes, the pause after a check is at least this many times the duration of the check, up to the longest
+/// interval.
 const IDLE_COOLDOWN_FACTOR: u32 = 10;
 
 #[derive(Debug)]

@@ -295,9 +295,9 @@ impl Rollout<'_> {
         Ok(())
     }
 
-    /// Returns the URL from which other nodes download the file. That is the URL of the command if it is plain http,
-    /// and otherwise this node serves the file. So a password never leaves this node, and the other nodes need no
-    /// proxy.
+    /// Returns the URL from which other nodes download the file. That is the URL of the command if it is plain http
+    /// and needs no proxy. Otherwise this node serves the file. So a password never leaves this node, and the other
+    /// nodes need no proxy.
     fn url(&self, upgrade: &UpgradeFile) -> Result<String, Failure> {
         let Peers { paths, own, .. } = self.peers;
         if let Some(url) = upgrade.source.shared_url().filter(|url| !is_proxied(paths, url)) {
