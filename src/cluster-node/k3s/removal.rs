@@ -60,7 +60,7 @@ impl<'a> Server<'a> {
         Some(Server { paths: &host.paths, api: Api::of_admin(&host.paths, config).ok()??, config })
     }
 
-    /// Reads the record of removals from its ConfigMap. [`Server::observe`] checks its signature.
+    /// Reads the record of removals from its ConfigMap. [`Server::observe`] checks whether they still count.
     pub fn record(&self) -> base::Result<Record> {
         let latest = self.latest_serial();
         Record::parse(&self.api.read(&Record::read_request(), deadline())?, latest)

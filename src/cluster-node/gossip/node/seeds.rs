@@ -26,7 +26,7 @@ pub struct Seeds {
     targets: Vec<String>,
     /// Whether to keep joining after a success.
     keep: bool,
-    /// The longest delay after a failed join.
+    /// The configured retry interval: the longest delay after a failed join while this node is alone.
     interval: Duration,
     /// Maximum number of attempts before the first success; 0: no limit.
     max: usize,

@@ -135,7 +135,7 @@ pub struct KeyReport {
     pub keys: Option<BTreeMap<Name, usize>>,
     /// Number of members that were asked.
     pub nodes: usize,
-    /// Number of members that reported an error.
+    /// Number of members that reported an error, or whose response was invalid.
     pub errors: usize,
     /// Number of responses.
     pub responses: usize,

@@ -1,6 +1,6 @@
 //! Decides when this node restarts k3s to renew its certificates. A restart leaves the pods running.
 //!
-//! A node takes the maintenance lease first, and releases it after k3s has passed its checks following the restart. A
+//! A node takes the maintenance lease first, and releases it once the trial of the restart has passed or failed. A
 //! server also takes a lock in Kubernetes, because servers of older versions know only that lock.
 
 pub mod certificates;

@@ -119,8 +119,8 @@ impl Api {
         self.connect()?.read(request, until)
     }
 
-    /// Reads all pages of a list. A paged list is read from etcd, and not from the API's cache, from which a server
-    /// without a quorum would answer with old objects.
+    /// Reads all pages of a list. The read is consistent, so it needs etcd's quorum. If it allowed any cached state, a
+    /// server without a quorum would answer with old objects.
     pub(crate) fn list<T: DeserializeOwned>(&self, request: &Request, until: Instant) -> Result<Vec<T>, Error> {
         let connection = self.connect()?;
         let mut items = Vec::new();

@@ -40,8 +40,8 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
         Ok(None) => Stored::Missing,
         Err(_) => Stored::Unusable,
     };
-    // An expelled server is not joined. The last server of a cluster that has shrunk has no other one to join, and goes
-    // on with its own data.
+    // A server with data forgets a stored server that was expelled. The last server of a cluster that has shrunk has no
+    // other one to join, and goes on with its own data.
     let is_obsolete = has_data && stored.server().is_some_and(|server| is_expelled(paths, plan, server));
     let stored = if is_obsolete { Stored::Unusable } else { stored };
 

@@ -54,8 +54,8 @@ pub(super) fn advance(
     let attempt = K3S_RENEWAL.intact(paths);
     let facts =
         Facts { name: &api.node, role, certificates: &certificates, attempt, now, since_boot: node::clock::uptime() };
-    // The caller has found no trial of a restart. So a lease that this node still holds for the certificates is no
-    // longer needed.
+    // Any trial of an earlier restart is over or has failed. So a lease that this node still holds for the certificates
+    // is no longer needed.
     lease::release(paths, Reason::Certificates);
 
     let mut node = Performer { paths, config, role, api: &api, checks };

@@ -152,7 +152,7 @@ pub struct Scheduler {
     /// Since when this keeper has surveyed without a long break, and without seeing a soak advance.
     #[serde(with = "base::time::seconds")]
     watched_since: UnixTime,
-    /// Whether the last survey has found nothing to do, so that the next one comes after the long interval.
+    /// Whether nothing can be done soon, so that the next survey comes after [`IDLE_SURVEY_INTERVAL`].
     is_idle: bool,
     /// The end of the window in which `troubles` began.
     #[serde(with = "base::time::seconds")]
