@@ -22,8 +22,8 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
         return None;
     }
 
-    let first_cluster = table_offset + field(16, 1)? * table_bytes;
     // The byte offset of the first cluster, which follows all copies of the table.
+    let first_cluster = table_offset + field(16, 1)? * table_bytes;
     let table = read(table_offset, usize::try_from(table_bytes).ok()?)?;
     let mut ranges = vec![Range { start: 0, end: first_cluster.next_multiple_of(BLOCK_BYTES) }];
     // The first two entries stand for no cluster.

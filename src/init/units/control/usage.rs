@@ -70,7 +70,7 @@ pub fn wrap_help() -> String {
 /// Appends a table of options and their descriptions.
 fn rows<'a>(page: &mut String, rows: impl IntoIterator<Item = &'a (&'a str, &'a str)>) {
     for (names, text) in rows {
-        // Descriptions begin 18 columns after the names. Longer names are followed by three spaces.
+        // The names are padded to 18 columns. Names that leave no gap there are followed by three spaces.
         let gap = if names.len() < 18 { 18 - names.len() } else { 3 };
         page.push_str(&format!("  {names}{:gap$}{text}\n", ""));
     }

@@ -49,7 +49,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
         retry: None,
     };
     daemon.configure().await?;
-    // The command that has changed node.yaml waits for a new stamp of this file, but the change may have left its
+    // After a change of node.yaml, the unit `node-yaml` waits for a new stamp of this file. The change may leave its
     // content as it was.
     node::files::touch(&paths.network_json());
 

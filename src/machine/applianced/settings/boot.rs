@@ -129,7 +129,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
 
     let may_rewrite = problem.is_none() && warning.is_none() && !state::may_roll_back(paths);
     let is_stored = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
-    // Some keys are moved to their stored place in the file. The new form is used only if it could be stored.
+    // Some top-level keys are moved below `roles.capabilities`. The new form is used only if it could be stored.
     let moved = match config::virtual_ip::stored_form(content) {
         Some(moved) if may_rewrite && is_stored(&moved) => Some(moved),
         _ => None,

@@ -288,8 +288,8 @@ impl Machine {
                         }
                         Some(_) | None => {}
                     }
-                    // For a supervisord.conf this is no error: `permanent-exit` then has the expected `exitcodes` other
-                    // than 0.
+                    // For a supervisord.conf this is no error: expected `exitcodes` become `permanent-exit` if 0 is
+                    // not among them.
                     let level = if permanent && unit.supervisor.is_some() { Level::Info } else { Level::Error };
                     let text = messages::failed(unit, &why);
                     let because = messages::cause(unit, &why);
