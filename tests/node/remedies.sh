@@ -310,7 +310,7 @@ leave() {
 }
 
 copied_disk() {
-    local copy=${supervisor}copy
+    local copy=${supervisor}copy id
     new_host "$copy" 2 || return
     invite "$copy" || return
     mkdir -p "$scratch/$copy/var/lib/cluster-os" || return
@@ -319,8 +319,9 @@ copied_disk() {
     cures "$copy" '^wrong .*its disk is a copy' || return
     within "$generous" has_nodes "$seed" 3 || because "the copy is no node of its own: $(status "$copy")" || return
 
-    # The ID is that of the table.
-    on_host "$seed" node-agent remove "$(on_host "$seed" node-agent peers | awk -v name="$copy" '$1 == name { print $2 }')" || return
+    # While the copy had its identity, an exchange with $pc may have failed. `remove` refuses for 10 s after that.
+    id=$(on_host "$seed" node-agent peers | awk -v name="$copy" '$1 == name { print $2 }')
+    within 30 on_host "$seed" node-agent remove "$id" || return
     finds "$copy" 'has expelled this node' || return
     unit "$copy" stop gossip || return
     connects
