@@ -120,10 +120,12 @@ nothing_is_lost() {
 }
 # `is_refused BUILD` checks that neither machine wants that release.
 is_refused() {
-    local read='node-agent upgrade --channel && node-agent status'
+    local read='node-agent upgrade --channel && node-agent status' refusal="${!1} is barred, because a machine has left it"
+    [[ $release != 0.[23].0 ]] || refusal='nothing to install'
+
     publish "$1" || return
     awaits 1 "${!1} is blocked, because a machine has left it" "$read" || return
-    awaits 2 'nothing to install' "$read" || return
+    awaits 2 "$refusal" "$read" || return
     runs 1 "$new" || return
     runs 2 "$old"
 }
