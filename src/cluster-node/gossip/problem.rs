@@ -123,28 +123,23 @@ record!(ProblemRecord { "Kind" => kind, "Member" => member, "Addr" => address, "
 
 impl From<Problem> for ProblemRecord {
     fn from(problem: Problem) -> ProblemRecord {
-        let mut tags = Tags::new();
-        let (kind, member, address, failure) = match problem {
-            Problem::OtherTags(other) => {
-                tags = other;
-                ("other-tags", None, None, None)
-            }
-            Problem::UdpRestored(member) => ("udp-restored", Some(member), None, None),
-            Problem::DeclaredFailed => ("declared-failed", None, None, None),
-            Problem::NameConflict(other) => ("name-conflict", None, Some(other), None),
-            Problem::UnknownKey(from) => ("unknown-key", None, from, None),
-            Problem::EncryptionMismatch(from) => ("encryption-mismatch", None, from, None),
-            Problem::NoUdp(member) => ("no-udp", Some(member), None, None),
-            Problem::NoTcp(member, address) => ("no-tcp", Some(member), Some(address), None),
-            Problem::JoinFailed(failure) => ("join-failed", None, None, Some(failure)),
-        };
+        let of_kind = |kind: &str| ProblemRecord { kind: kind.to_owned(), ..ProblemRecord::default() };
+        let text = |address: SocketAddr| address.to_string();
 
-        ProblemRecord {
-            kind: kind.to_owned(),
-            member,
-            address: address.map(|address| address.to_string()),
-            failure,
-            tags,
+        match problem {
+            Problem::OtherTags(tags) => ProblemRecord { tags, ..of_kind("other-tags") },
+            Problem::UdpRestored(member) => ProblemRecord { member: Some(member), ..of_kind("udp-restored") },
+            Problem::DeclaredFailed => of_kind("declared-failed"),
+            Problem::NameConflict(other) => ProblemRecord { address: Some(text(other)), ..of_kind("name-conflict") },
+            Problem::UnknownKey(from) => ProblemRecord { address: from.map(text), ..of_kind("unknown-key") },
+            Problem::EncryptionMismatch(from) => {
+                ProblemRecord { address: from.map(text), ..of_kind("encryption-mismatch") }
+            }
+            Problem::NoUdp(member) => ProblemRecord { member: Some(member), ..of_kind("no-udp") },
+            Problem::NoTcp(member, address) => {
+                ProblemRecord { member: Some(member), address: Some(text(address)), ..of_kind("no-tcp") }
+            }
+            Problem::JoinFailed(failure) => ProblemRecord { failure: Some(failure), ..of_kind("join-failed") },
         }
     }
 }

@@ -63,7 +63,7 @@ mod tests {
     use base::Time;
 
     #[test]
-    fn a_flood_is_a_line_a_minute() {
+    fn a_flood_of_refusals_logs_one_line_a_minute() {
         let mut refusals = Refusals::default();
         let from = "10.0.0.1:7".parse().ok();
         let at = |millis| Time::ZERO + Duration::from_millis(millis);

@@ -13,13 +13,15 @@ pub struct ReplayFilter(Vec<u64>);
 
 impl ReplayFilter {
     /// Stores the tag of a message. Returns false if it was stored already, which means a replay: tags are unique.
-    pub fn is_new(&mut self, seal: &AuthTag) -> bool {
-        let seal = u128::from_be_bytes(*seal);
+    pub fn is_new(&mut self, tag: &AuthTag) -> bool {
+        let bits = u128::from_be_bytes(*tag);
+        let upper_half = (bits >> 64) as u64;
+        let lower_half = bits as u64;
+
         self.0.resize(FILTER_SLOTS, 0);
-        // The upper 64 bits of the tag select the slot, and the slot stores the lower 64 bits.
-        let Some(slot) = self.0.get_mut((seal >> 64) as usize % FILTER_SLOTS) else { return true };
-        let is_new = *slot != seal as u64;
-        *slot = seal as u64;
+        let Some(slot) = self.0.get_mut(upper_half as usize % FILTER_SLOTS) else { return true };
+        let is_new = *slot != lower_half;
+        *slot = lower_half;
         is_new
     }
 }
@@ -31,17 +33,17 @@ mod tests {
     #[test]
     fn replays_are_detected_in_bounded_memory() {
         let mut filter = ReplayFilter::default();
-        let seal = |number: u64| {
+        let tag = |number: u64| {
             let mixed = u128::from(number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
             (mixed ^ (mixed >> 61)).to_be_bytes()
         };
         let few = 100;
 
-        assert!((0..few).all(|number| filter.is_new(&seal(number))));
-        let again = (0..few).rev().filter(|number| !filter.is_new(&seal(*number))).count();
-        assert!(again > 90, "{again}: few share a slot");
+        assert!((0..few).all(|number| filter.is_new(&tag(number))));
+        let detected = (0..few).rev().filter(|number| !filter.is_new(&tag(*number))).count();
+        assert!(detected > 90, "{detected}: few share a slot");
 
-        assert!((few..100_000).all(|number| filter.is_new(&seal(number))));
+        assert!((few..100_000).all(|number| filter.is_new(&tag(number))));
         assert_eq!(filter.0.len(), FILTER_SLOTS);
     }
 }

@@ -29,7 +29,7 @@ pub struct Seeds {
     /// The configured retry interval: the longest delay after a failed join while this node is alone.
     interval: Duration,
     /// Maximum number of attempts before the first success; 0: no limit.
-    max: usize,
+    max_tries: usize,
     replay: bool,
     tries: usize,
     /// Whether any push/pull has succeeded. Before that, gossip alone may have shown only a few of many members.
@@ -54,7 +54,7 @@ impl Seeds {
             targets,
             keep,
             interval,
-            max,
+            max_tries: max,
             replay,
             tries: 0,
             exchanged: false,
@@ -171,19 +171,23 @@ impl Node {
             self.serf.join_intent(now);
             self.log(level, format!("agent: joined: {joined} nodes"));
         } else if !error.is_empty() {
-            let level = match origin {
+            let error_level = match origin {
                 // A node with other members does not depend on this join.
                 Origin::Seeds if self.seeds.exchanged && !self.is_alone() => Level::Debug,
                 Origin::Seeds | Origin::Found => self.seeds.failure_log_level(now, &error),
                 Origin::Client(_) | Origin::Start => Level::Warn,
             };
             let line: Vec<_> = error.split_whitespace().collect();
-            self.log(level, format!("agent: error joining: {}", line.join(" ")));
-            if level == Level::Warn {
+            self.log(error_level, format!("agent: error joining: {}", line.join(" ")));
+            if error_level == Level::Warn {
                 // A mismatch of keys explains the failure better than the errors of the targets do.
-                let targets = || failures.iter().take(MAX_JOIN_PROBLEMS).cloned().map(Problem::JoinFailed).collect();
-                let problems = mismatch.map_or_else(targets, |mismatch| vec![mismatch]);
-                problems.into_iter().for_each(|problem| self.report(now, problem));
+                if let Some(mismatch) = mismatch {
+                    self.report(now, mismatch);
+                } else {
+                    for failure in failures.iter().take(MAX_JOIN_PROBLEMS) {
+                        self.report(now, Problem::JoinFailed(failure.clone()));
+                    }
+                }
             }
         }
 
@@ -194,14 +198,14 @@ impl Node {
                 self.exit(false);
             }
             Origin::Start => {}
-            Origin::Seeds => self.seeded(now, joined, level),
+            Origin::Seeds => self.finish_seed_join(now, joined, level),
             Origin::Found => self.joined_found(now),
         }
     }
 
     /// Handles the result of a join through the seeds: schedules the next one, stops retrying, or exits after too many
     /// attempts.
-    fn seeded(&mut self, now: Time, joined: usize, level: Level) {
+    fn finish_seed_join(&mut self, now: Time, joined: usize, level: Level) {
         let alone = self.is_alone();
         let seeds = &mut self.seeds;
         seeds.answered = joined;
@@ -216,14 +220,18 @@ impl Node {
 
         let pause = if joined == 0 && (alone || !seeds.exchanged) {
             // Only a node that has never joined gives up. An earlier success proves that the seeds are valid.
-            let is_out_of_attempts = seeds.max > 0 && seeds.tries >= seeds.max;
+            let is_out_of_attempts = seeds.max_tries > 0 && seeds.tries >= seeds.max_tries;
             if is_out_of_attempts && alone && !seeds.exchanged {
                 self.log(Level::Err, "agent: maximum retry join attempts made, exiting".to_owned());
                 return self.exit(false);
             }
             let doublings = u32::try_from(seeds.tries.saturating_sub(1)).unwrap_or(u32::MAX).min(16);
             // A limit on the number of attempts assumes the configured interval, so there is no backoff.
-            if seeds.max > 0 { seeds.interval } else { seeds.interval.min(MIN_RETRY_DELAY * 2_u32.pow(doublings)) }
+            if seeds.max_tries > 0 {
+                seeds.interval
+            } else {
+                seeds.interval.min(MIN_RETRY_DELAY * 2_u32.pow(doublings))
+            }
         } else {
             seeds.backoff = (seeds.backoff * 2).min(MAX_REJOIN_INTERVAL.max(seeds.interval));
             seeds.backoff

@@ -57,18 +57,20 @@ impl Node {
         // For each host: the number of its streams, and the id and the address of its oldest stream.
         let mut hosts = BTreeMap::new();
         for (conn_id, peer) in incomplete() {
-            hosts.entry(peer.address.ip()).or_insert((0, Reverse(*conn_id), peer.address)).0 += 1;
+            let (count, ..) = hosts.entry(peer.address.ip()).or_insert((0_usize, Reverse(*conn_id), peer.address));
+            *count += 1;
         }
-        let largest = hosts.into_values().max().filter(|(count, ..)| *count >= SUSPICIOUS_STREAMS_PER_HOST);
-        let largest = largest.map(|(_, Reverse(conn_id), address)| (conn_id, address));
+        if let Some((count, Reverse(oldest), address)) = hosts.into_values().max()
+            && count >= SUSPICIOUS_STREAMS_PER_HOST
+        {
+            return Some((oldest, address));
+        }
 
         // All inbound streams have the same timeout, so the deadline of a stream shows its age.
         let new_deadline = now + self.profile.stream_timeout;
         let slow = incomplete().filter(|(_, peer)| peer.until + REQUEST_GRACE_PERIOD <= new_deadline);
-        largest.or_else(|| {
-            slow.min_by_key(|(conn_id, peer)| (peer.buffered_bytes(), **conn_id))
-                .map(|(conn_id, peer)| (*conn_id, peer.address))
-        })
+        let (conn_id, peer) = slow.min_by_key(|(conn_id, peer)| (peer.buffered_bytes(), **conn_id))?;
+        Some((*conn_id, peer.address))
     }
 
     /// Connects to another node to send `request`. Without a request, a push/pull is sent. `until` is the deadline of
@@ -228,7 +230,7 @@ impl Node {
             let mismatch = text.contains("No installed keys could decrypt").then_some(Problem::UnknownKey(None));
             StreamError { dialing: None, cause: Cause::Other(text), mismatch }
         };
-        self.ended(now, conn_id, result.map_err(error), rng);
+        self.finish_outbound(now, conn_id, result.map_err(error), rng);
     }
 
     /// Merges the state of another node.
@@ -239,7 +241,13 @@ impl Node {
     }
 
     /// Closes an outbound stream, and reports its result to the join, push/pull or probe that opened it.
-    fn ended(&mut self, now: Time, conn_id: ConnectionId, result: Result<(), StreamError>, rng: &mut dyn Rng) {
+    fn finish_outbound(
+        &mut self,
+        now: Time,
+        conn_id: ConnectionId,
+        result: Result<(), StreamError>,
+        rng: &mut dyn Rng,
+    ) {
         let Some(peer) = self.peers.remove(&conn_id) else { return };
         self.actions.push_back(Action::Close(conn_id));
 
@@ -294,7 +302,7 @@ impl Node {
         let Some(peer) = self.peers.get(&conn_id) else { return };
         let Awaiting::OutboundReply { connected, .. } = peer.awaiting else { return self.finish(conn_id) };
         let dialing = (!connected).then_some(peer.address);
-        self.ended(now, conn_id, Err(StreamError { dialing, cause, mismatch }), rng);
+        self.finish_outbound(now, conn_id, Err(StreamError { dialing, cause, mismatch }), rng);
     }
 
     /// Closes the connections that have timed out.

@@ -39,16 +39,18 @@ impl MemberFilter {
             let text = format!("^{}$", std::str::from_utf8(text).ok()?);
             go_regex::compile(&text, MAX_REGEX_BYTES)
         };
-        // The outer `None` is an invalid expression. The inner `None` is an empty one, which admits all members.
-        let optional = |text: &[u8]| if text.is_empty() { Some(None) } else { compile_anchored(text).map(Some) };
-        Some(MemberFilter {
-            name: optional(name)?,
-            status: optional(status)?,
-            tags: tags
-                .iter()
-                .map(|(tag, text)| Some((tag.clone(), compile_anchored(text.bytes())?)))
-                .collect::<Option<_>>()?,
-        })
+
+        let mut filter = MemberFilter::default();
+        if !name.is_empty() {
+            filter.name = Some(compile_anchored(name)?);
+        }
+        if !status.is_empty() {
+            filter.status = Some(compile_anchored(status)?);
+        }
+        for (tag, text) in tags {
+            filter.tags.push((tag.clone(), compile_anchored(text.bytes())?));
+        }
+        Some(filter)
     }
 
     /// Whether a member passes the filter. A missing tag counts as empty.
@@ -90,15 +92,14 @@ impl EventFilter {
         if word == b"*" {
             return Some(EventFilter::Any);
         }
-        let split = word.iter().position(|byte| *byte == b':').and_then(|at| word.split_at_checked(at));
-        let (what, name) = match split {
-            Some((what, rest)) => (what, rest.get(1..).map(Name::from).filter(|name| !name.is_empty())),
-            None => (word, None),
-        };
+        let mut parts = word.splitn(2, |byte| *byte == b':');
+        let what = parts.next()?;
+        let after_colon = parts.next();
+        let name = after_colon.map(Name::from).filter(|name| !name.is_empty());
         match what {
             b"user" => Some(EventFilter::User(name)),
             b"query" => Some(EventFilter::Query(name)),
-            _ if split.is_some() => None,
+            _ if after_colon.is_some() => None,
             _ => MEMBER_EVENT_KINDS.into_iter().find(|kind| kind.as_str().as_bytes() == what).map(EventFilter::Member),
         }
     }

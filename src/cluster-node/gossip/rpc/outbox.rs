@@ -22,7 +22,7 @@ pub struct Outbox {
 #[derive(Debug)]
 struct Chunk {
     /// Whether the chunk is a record of a stream, and so counts towards [`MAX_PENDING_RECORDS`].
-    record: bool,
+    is_record: bool,
     bytes: Vec<u8>,
 }
 
@@ -48,10 +48,10 @@ impl Outbox {
         }
     }
 
-    fn push(&mut self, record: bool, bytes: Vec<u8>) {
+    fn push(&mut self, is_record: bool, bytes: Vec<u8>) {
         self.bytes += bytes.len();
-        self.records += usize::from(record);
-        self.waiting.push_back(Chunk { record, bytes });
+        self.records += usize::from(is_record);
+        self.waiting.push_back(Chunk { is_record, bytes });
     }
 
     /// The bytes to write next; may be empty.
@@ -66,7 +66,7 @@ impl Outbox {
         self.written += count;
         self.bytes -= count;
         if self.written == chunk.bytes.len() {
-            self.records -= usize::from(chunk.record);
+            self.records -= usize::from(chunk.is_record);
             self.waiting.pop_front();
             self.written = 0;
         }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_have_a_bound_and_answers_have_none() {
+    fn query_replies_are_dropped_at_the_limit_but_responses_are_not() {
         let mut outbox = Outbox::default();
         (0..9).for_each(|_| outbox.reply(vec![0; 1 << 20]));
         assert_eq!(outbox.bytes(), MAX_REPLY_BYTES);

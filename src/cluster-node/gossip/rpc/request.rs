@@ -146,9 +146,7 @@ impl RequestBuffer {
 
     /// Decodes the command that belongs to a header; `None` if its body is incomplete.
     pub fn command(&mut self, header: &Header) -> Result<Option<Command>, Malformed> {
-        let keys = |operation: fn(Zeroizing<Vec<u8>>) -> KeyOperation| {
-            move |key: Vec<u8>| Command::NodeRequest(NodeRequest::Keys(operation(key.into())))
-        };
+        let keys = |operation: KeyOperation| Command::NodeRequest(NodeRequest::Keys(operation));
         Ok(match header.command.as_slice() {
             b"handshake" => self.field("Version")?.map(Command::Handshake),
             b"auth" => self.field("AuthKey")?.map(Command::Auth),
@@ -173,10 +171,10 @@ impl RequestBuffer {
             b"leave" => Some(Command::NodeRequest(NodeRequest::Leave)),
             b"query" => self.body()?.map(|query| Command::NodeRequest(NodeRequest::Query(query))),
             b"respond" => self.body()?.map(Command::Respond),
-            b"install-key" => self.field("Key")?.map(keys(KeyOperation::Install)),
-            b"use-key" => self.field("Key")?.map(keys(KeyOperation::Use)),
-            b"remove-key" => self.field("Key")?.map(keys(KeyOperation::Remove)),
-            b"list-keys" => Some(Command::NodeRequest(NodeRequest::Keys(KeyOperation::List))),
+            b"install-key" => self.field("Key")?.map(|key: Vec<u8>| keys(KeyOperation::Install(key.into()))),
+            b"use-key" => self.field("Key")?.map(|key: Vec<u8>| keys(KeyOperation::Use(key.into()))),
+            b"remove-key" => self.field("Key")?.map(|key: Vec<u8>| keys(KeyOperation::Remove(key.into()))),
+            b"list-keys" => Some(keys(KeyOperation::List)),
             b"own-key" => self.body()?.map(OwnKeyBody::command),
             _ => Some(Command::Unknown),
         })
@@ -297,7 +295,7 @@ impl OwnKeyBody {
             b"switch-unsaved" => Some(OwnKey::SwitchUnsaved),
             _ => None,
         };
-        let request = step.zip(key).map(|(step, key)| Command::NodeRequest(NodeRequest::OwnKey(step, key)));
-        request.unwrap_or(Command::Invalid("Invalid key or step"))
+        let (Some(step), Some(key)) = (step, key) else { return Command::Invalid("Invalid key or step") };
+        Command::NodeRequest(NodeRequest::OwnKey(step, key))
     }
 }

@@ -62,9 +62,10 @@ enum ResponseKind {
     Plain,
     /// The response to `respond` for the query with this id, which has no body.
     Response(u64),
-    /// The response to `join`, which has a body even on an error. The flag says whether the client has requested the
-    /// typed failures.
-    Join(bool),
+    /// The response to `join`, which has a body even on an error. The client may have requested the typed failures.
+    Join {
+        with_failures: bool,
+    },
     Keys,
     /// The log lines with which a monitor starts.
     Lines(Level),
@@ -208,7 +209,7 @@ impl Session {
                 self.direct.take_if(|number| *number == stopped);
                 self.problems.take_if(|number| *number == stopped);
                 self.streams.retain(|(number, _)| *number != stopped);
-                self.monitor = self.monitor.filter(|(number, _)| *number != stopped);
+                self.monitor.take_if(|(number, _)| *number == stopped);
                 return self.send_header(seq, "");
             }
             Command::Monitor(word) => {
@@ -243,7 +244,7 @@ impl Session {
                 return self.send_header(seq, "Too many queries are under way");
             }
             Command::NodeRequest(NodeRequest::Join(join)) => {
-                (ResponseKind::Join(join.failures), NodeRequest::Join(join))
+                (ResponseKind::Join { with_failures: join.failures }, NodeRequest::Join(join))
             }
             Command::NodeRequest(request @ NodeRequest::Keys(_)) => (ResponseKind::Keys, request),
             Command::NodeRequest(request) => (ResponseKind::Plain, request),
@@ -279,14 +280,15 @@ impl Session {
                 response::header(seq, "")
             }
             NodeResponse::Refused(error) => match pending {
-                ResponseKind::Join(_) => response::joined(seq, &error, 0, &[]),
+                ResponseKind::Join { .. } => response::joined(seq, &error, 0, &[]),
                 ResponseKind::Keys => response::keys(seq, &KeyReport { error, ..KeyReport::default() }),
                 ResponseKind::Plain | ResponseKind::Response(_) | ResponseKind::Lines(_) => {
                     response::header(seq, &error)
                 }
             },
             NodeResponse::Joined(count, error, failures) => {
-                response::joined(seq, &error, count, if pending == ResponseKind::Join(true) { &failures } else { &[] })
+                let with_failures = matches!(pending, ResponseKind::Join { with_failures: true });
+                response::joined(seq, &error, count, if with_failures { &failures } else { &[] })
             }
             NodeResponse::Members(members) => response::members(seq, &members),
             NodeResponse::Stats(stats) => response::stats(seq, &stats),
@@ -316,16 +318,16 @@ impl Session {
 
     /// Reports an event to the client's streams. A query can be responded to by its id.
     pub fn event(&mut self, now: Time, event: &Event) {
-        let mut id = None;
+        // All streams of the client show the same id for a query: only one response is accepted.
+        let id = self.last_query_id + 1;
+        let mut has_matched = false;
         for (seq, filters) in &self.streams {
-            if !filters.iter().any(|filter| filter.matches(event)) {
-                continue;
+            if filters.iter().any(|filter| filter.matches(event)) {
+                has_matched = true;
+                self.outbox.record(|| record::event(*seq, id, event));
             }
-            // All streams of the client show the same id: only one response is accepted.
-            let number = *id.get_or_insert(self.last_query_id + 1);
-            self.outbox.record(|| record::event(*seq, number, event));
         }
-        if id.is_some() {
+        if has_matched {
             self.offer(now, event);
         }
     }
@@ -479,10 +481,11 @@ mod tests {
         let secret = Secret::new(Zeroizing::new(b"open sesame".to_vec()));
         let version = Fields([("Version", &RPC_VERSION)]);
         let hello = request("handshake", 1, Some(&version));
-        let endless =
+        // An `auth` request whose key announces a length of 65,535 bytes.
+        let long_auth =
             [request("auth", 2, None), vec![0x81, 0xa7], b"AuthKey".to_vec(), vec![0xda, 0xff, 0xff]].concat();
 
-        for (first, then) in [(&[][..], request("stats", 2, None)), (&endless, vec![b'x'])] {
+        for (first, then) in [(&[][..], request("stats", 2, None)), (&long_auth, vec![b'x'])] {
             let mut session = Session::new(secret.clone());
             session.receive(&[&hello, first].concat());
 
@@ -499,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn one_request_after_another() {
+    fn a_request_waits_until_the_previous_one_is_answered() {
         let mut session = handshake_done();
         let join = Fields([("Existing", &vec!["a".to_owned()] as &dyn Pack), ("Replay", &false)]);
         session.receive(&[request("join", 2, Some(&join)), request("leave", 3, None)].concat());
@@ -516,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_is_taken_once_and_in_time() {
+    fn a_query_accepts_only_one_response_and_only_before_its_deadline() {
         let until = Time::ZERO + Duration::from_secs(3);
         for (now, taken) in [(Time::ZERO, true), (until, false)] {
             let mut session = handshake_done();

@@ -39,26 +39,26 @@ impl Timer {
     }
 
     /// Whether the timer has expired. An expired timer is reset.
-    fn over(&mut self, now: Time) -> bool {
-        let over = self.end().is_some_and(|end| end <= now);
-        if over {
+    fn take_expired(&mut self, now: Time) -> bool {
+        let has_expired = self.end().is_some_and(|end| end <= now);
+        if has_expired {
             self.0 = None;
         }
-        over
+        has_expired
     }
 }
 
 /// Delayed member events and user events.
 #[derive(Debug, Default)]
 pub struct Coalescer {
-    members: Timer,
+    member_timer: Timer,
     /// The newest delayed event of each member.
-    latest: BTreeMap<Name, (MemberEventKind, Member)>,
+    member_events: BTreeMap<Name, (MemberEventKind, Member)>,
     /// The last reported event of each member, and the member's record at that time.
     reported: BTreeMap<Name, (MemberEventKind, Arc<Record>)>,
-    users: Timer,
+    user_timer: Timer,
     /// For each name, the newest Lamport time and its events. Several events can have the same time.
-    newest: BTreeMap<Name, (u64, Vec<Event>)>,
+    user_events: BTreeMap<Name, (u64, Vec<Event>)>,
     /// Number of delayed user events.
     delayed: usize,
 }
@@ -68,13 +68,13 @@ impl Coalescer {
     pub fn take(&mut self, now: Time, event: Event) -> Option<Event> {
         match event {
             Event::Members { kind, members } => {
-                self.members.extend(now, MEMBER_EVENT_WINDOW);
-                self.latest.extend(members.into_iter().map(|member| (member.name.clone(), (kind, member))));
+                self.member_timer.extend(now, MEMBER_EVENT_WINDOW);
+                self.member_events.extend(members.into_iter().map(|member| (member.name.clone(), (kind, member))));
                 None
             }
             Event::User { ltime, ref name, coalesce: true, .. } => {
-                self.users.extend(now, USER_EVENT_WINDOW);
-                let (time, events) = self.newest.entry(name.clone()).or_default();
+                self.user_timer.extend(now, USER_EVENT_WINDOW);
+                let (time, events) = self.user_events.entry(name.clone()).or_default();
 
                 if ltime > *time {
                     self.delayed -= events.len();
@@ -87,7 +87,7 @@ impl Coalescer {
                 }
 
                 if self.delayed > MAX_DELAYED_EVENTS {
-                    self.users = Timer(Some((now, now)));
+                    self.user_timer = Timer(Some((now, now)));
                 }
                 None
             }
@@ -98,12 +98,12 @@ impl Coalescer {
     /// The events whose delay has ended.
     pub fn due(&mut self, now: Time) -> Vec<Event> {
         let mut due = Vec::new();
-        if self.members.over(now) {
+        if self.member_timer.take_expired(now) {
             self.flush_members(&mut due);
         }
-        if self.users.over(now) {
+        if self.user_timer.take_expired(now) {
             self.delayed = 0;
-            due.extend(std::mem::take(&mut self.newest).into_values().flat_map(|(_, events)| events));
+            due.extend(std::mem::take(&mut self.user_events).into_values().flat_map(|(_, events)| events));
         }
         due
     }
@@ -115,7 +115,7 @@ impl Coalescer {
 
     /// The time from which [`Coalescer::due`] returns something.
     pub fn deadline(&self) -> Option<Time> {
-        self.members.end().into_iter().chain(self.users.end()).min()
+        self.member_timer.end().into_iter().chain(self.user_timer.end()).min()
     }
 
     /// Reports the members' events, grouped by kind. If the last reported event of a member had the same kind, it is
@@ -123,29 +123,33 @@ impl Coalescer {
     /// not report a member that restarts at once with other tags.
     fn flush_members(&mut self, due: &mut Vec<Event>) {
         let mut by_kind: BTreeMap<MemberEventKind, Vec<Member>> = BTreeMap::new();
-        for (name, (kind, member)) in std::mem::take(&mut self.latest) {
+        for (name, (mut kind, member)) in std::mem::take(&mut self.member_events) {
             let was_reported_alive = self
                 .reported
                 .get(&name)
                 .is_some_and(|(last, _)| matches!(last, MemberEventKind::Join | MemberEventKind::Update));
             // An update of a member that was not reported as alive means that it joined and changed its tags within the
             // delay. That is reported as a join; Serf reports only the update.
-            let kind =
-                if kind == MemberEventKind::Update && !was_reported_alive { MemberEventKind::Join } else { kind };
+            if kind == MemberEventKind::Update && !was_reported_alive {
+                kind = MemberEventKind::Join;
+            }
 
-            let last = match kind {
+            let previous = match kind {
                 MemberEventKind::Reap => self.reported.remove(&name),
                 _ => self.reported.insert(name, (kind, member.record.clone())),
             };
-            let kind = match last {
-                Some((last, record)) if last == kind && kind != MemberEventKind::Update => match kind {
-                    _ if record == member.record => continue,
+            if let Some((previous_kind, previous_record)) = previous
+                && previous_kind == kind
+                && kind != MemberEventKind::Update
+            {
+                if previous_record == member.record {
+                    continue;
+                }
+                if kind == MemberEventKind::Join {
                     // The member restarted with a new record, and its failure or leave was not reported.
-                    MemberEventKind::Join => MemberEventKind::Update,
-                    _ => kind,
-                },
-                _ => kind,
-            };
+                    kind = MemberEventKind::Update;
+                }
+            }
 
             by_kind.entry(kind).or_default().push(member);
         }

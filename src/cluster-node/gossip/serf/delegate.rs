@@ -99,14 +99,16 @@ impl Delegate for Serf {
             return;
         }
         let decoded = Payload::decode(payload).ok().and_then(|payload| Coordinate::try_from(&payload).ok());
-        // `learn` updates this node's own coordinate, and returns false if it rejects the sample.
-        let Some(coordinate) = decoded.filter(|coordinate| self.vivaldi.learn(node, coordinate, rtt, &mut self.rng))
-        else {
-            return self.warn(now, WarningKind::Coordinate, || {
-                format!("serf: Rejected coordinate from node {node} after {} ms", rtt.as_millis())
-            });
-        };
-        self.members.change(node, |entry| entry.coordinate = Some(coordinate));
+        if let Some(coordinate) = decoded {
+            let is_accepted = self.vivaldi.learn(node, &coordinate, rtt, &mut self.rng);
+            if is_accepted {
+                self.members.change(node, |entry| entry.coordinate = Some(coordinate));
+                return;
+            }
+        }
+        self.warn(now, WarningKind::Coordinate, || {
+            format!("serf: Rejected coordinate from node {node} after {} ms", rtt.as_millis())
+        });
     }
 
     fn notice(&mut self, now: Time, notice: &Notice) {

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_does_not_leap() {
+    fn a_time_beyond_the_maximum_step_is_ignored() {
         let mut clock = Clock::default();
         clock.witness(2 + MAX_CLOCK_STEP);
         assert_eq!(clock.time(), 1);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_follows_others_at_the_start() {
+    fn follow_accepts_any_later_time_below_2_to_the_63() {
         let mut clock = Clock::default();
         clock.follow(u64::MAX);
         clock.follow(1 << 63);

@@ -98,9 +98,14 @@ impl Serf {
         rejoin.retain(|(name, _)| *name != config.name);
         shuffle(rng, &mut rejoin);
 
-        let mut clocks = [Clock::default(); 3];
-        clocks.iter_mut().zip([past.clock, past.event_clock, past.query_clock]).for_each(|(c, time)| c.follow(time));
-        let [clock, event_clock, query_clock] = clocks;
+        let clock_after = |time: u64| {
+            let mut clock = Clock::default();
+            clock.follow(time);
+            clock
+        };
+        let clock = clock_after(past.clock);
+        let event_clock = clock_after(past.event_clock);
+        let query_clock = clock_after(past.query_clock);
 
         let mut events = Ring::new(MAX_RECENT_EVENT_BYTES);
         let mut queries = Ring::new(MAX_RECENT_QUERIES);
@@ -422,6 +427,7 @@ pub(super) mod tests {
     #[test]
     fn tags_have_at_most_512_bytes() {
         let mut serf = serf(&[]);
+        // The encoding adds the magic byte, the head of the map, the key `role`, and the head of the value.
         let value = "x".repeat(512 - 1 - 1 - 5 - 3);
         let fits = tags(&[("role", &value)]);
 

@@ -104,8 +104,8 @@ impl Members {
         let before = entry.member.status;
         let result = change(entry);
         let after = entry.member.status;
-        self.count(before, -1);
-        self.count(after, 1);
+        self.adjust_count(before, -1);
+        self.adjust_count(after, 1);
         Some(result)
     }
 
@@ -116,20 +116,20 @@ impl Members {
         }
         let status = entry.member.status;
         if let Some(old) = self.entries.insert(entry.member.name.clone(), entry) {
-            self.count(old.member.status, -1);
+            self.adjust_count(old.member.status, -1);
         }
-        self.count(status, 1);
+        self.adjust_count(status, 1);
         true
     }
 
     pub fn remove(&mut self, name: &Name) -> Option<MemberEntry> {
         let entry = self.entries.remove(name)?;
-        self.count(entry.member.status, -1);
+        self.adjust_count(entry.member.status, -1);
         Some(entry)
     }
 
     /// Adds `by` to the number of members with this status.
-    fn count(&mut self, status: Status, by: isize) {
+    fn adjust_count(&mut self, status: Status, by: isize) {
         if let Some(count) = self.counts.get_mut(status as usize) {
             *count = count.saturating_add_signed(by);
         }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_shown_as_what_it_is() {
+    fn an_ip_address_is_shown_in_the_format_of_go() {
         let record = Record { addr: Addr(vec![10, 0, 0, 1]), ..Record::default() };
         let member = Member { record: record.into(), ..Member::default() };
         assert_eq!(member.shown_ip(), "10.0.0.1");

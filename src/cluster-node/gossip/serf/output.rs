@@ -210,7 +210,7 @@ mod tests {
             (Refusal::Tags(512), "Encoded length of tags exceeds limit of 512 bytes"),
             (Refusal::Base64(4), "illegal base64 data at input byte 4"),
         ];
-        cases.iter().for_each(|(refusal, cases)| assert_eq!(refusal.to_string(), *cases));
+        cases.iter().for_each(|(refusal, text)| assert_eq!(refusal.to_string(), *text));
     }
 
     #[test]

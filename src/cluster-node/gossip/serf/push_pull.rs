@@ -25,8 +25,10 @@ impl Serf {
         // The other node treats each member's time as that of a join intent. For a leaving member it would then ignore
         // the leave intent, which has the same time and may still be on its way. So a leaving member's time is lowered
         // by one.
-        let join_time =
-            |entry: &MemberEntry| entry.status_ltime.saturating_sub(u64::from(entry.member.status == Status::Leaving));
+        let join_time = |entry: &MemberEntry| match entry.member.status {
+            Status::Leaving => entry.status_ltime.saturating_sub(1),
+            _ => entry.status_ltime,
+        };
 
         let state = UserState {
             ltime: self.clock.time(),
@@ -43,17 +45,18 @@ impl Serf {
     pub(super) fn merge(&mut self, now: Time, bytes: &[u8], join: bool) {
         let state = match SerfMessage::decode(bytes) {
             Ok(SerfMessage::State(state)) => state,
-            Ok(_) => return self.not_a_state(now, wire::Malformed("another message")),
-            Err(malformed) => return self.not_a_state(now, malformed),
+            Ok(_) => return self.warn_of_invalid_state(now, wire::Malformed("another message")),
+            Err(malformed) => return self.warn_of_invalid_state(now, malformed),
         };
 
         // A clock holds the time of the next event, so the last event was one earlier.
         let clocks = [&mut self.clock, &mut self.event_clock, &mut self.query_clock];
         for (clock, time) in clocks.into_iter().zip([state.ltime, state.event_ltime, state.query_ltime]) {
-            match time {
-                0 => {}
-                _ if self.has_merged_state => clock.witness(time - 1),
-                _ => clock.follow(time - 1),
+            let Some(last_event) = time.checked_sub(1) else { continue };
+            if self.has_merged_state {
+                clock.witness(last_event);
+            } else {
+                clock.follow(last_event);
             }
         }
 
@@ -95,7 +98,7 @@ impl Serf {
     }
 
     /// Logs that the state of another node cannot be decoded.
-    fn not_a_state(&mut self, now: Time, malformed: wire::Malformed) {
+    fn warn_of_invalid_state(&mut self, now: Time, malformed: wire::Malformed) {
         self.warn(now, WarningKind::Malformed, || {
             format!("serf: unable to merge the state of another node: {malformed}")
         });

@@ -80,7 +80,7 @@ impl<T: Ord + Clone> Ring<T> {
             return Admission::Seen;
         }
         while self.weight.saturating_add(weight) > self.capacity {
-            if !self.forget_before(time) {
+            if !self.evict_oldest_before(time) {
                 return Admission::Full;
             }
         }
@@ -94,7 +94,7 @@ impl<T: Ord + Clone> Ring<T> {
     }
 
     /// Forgets the oldest slot from before `time`. False if there is none.
-    fn forget_before(&mut self, time: u64) -> bool {
+    fn evict_oldest_before(&mut self, time: u64) -> bool {
         let older = self.slots.iter_mut().filter(|slot| slot.time < time && !slot.items.is_empty());
         let Some(oldest) = older.min_by_key(|slot| slot.time) else { return false };
         self.weight -= oldest.weight;
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ring_forgets_its_oldest_and_never_takes_from_that_time_again() {
+    fn a_full_ring_evicts_its_oldest_slot_and_then_refuses_that_time() {
         let mut ring = Ring::new(3);
         for (time, item) in [(1, 'a'), (2, 'a'), (2, 'b')] {
             assert_eq!(ring.admit(time, 3, &item, 1), Admission::New);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_time_takes_no_more() {
+    fn a_ring_filled_by_one_lamport_time_refuses_new_items_of_that_time() {
         let mut ring = Ring::new(2);
         assert_eq!(ring.admit(1, 2, &'a', 1), Admission::New);
         assert_eq!(ring.admit(1, 2, &'b', 1), Admission::New);

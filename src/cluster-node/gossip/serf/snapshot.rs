@@ -106,7 +106,7 @@ impl SnapshotWriter {
         }
         self.state.alive.insert(name.clone(), address);
         self.append(&[b"alive: ", name.bytes(), format!(" {address}\n").as_bytes()].concat());
-        self.clock(clock);
+        self.record_member_clock(clock);
     }
 
     /// Records that a member has failed or left, and the member clock.
@@ -116,7 +116,7 @@ impl SnapshotWriter {
         }
         self.state.alive.remove(name);
         self.append(&[b"not-alive: ", name.bytes(), b"\n"].concat());
-        self.clock(clock);
+        self.record_member_clock(clock);
     }
 
     /// Records the time of a user event.
@@ -146,7 +146,7 @@ impl SnapshotWriter {
     pub fn due(&mut self, now: Time, clock: u64) {
         if self.clock_due.is_some_and(|clock_due| clock_due <= now) {
             self.clock_due = None;
-            self.clock(clock);
+            self.record_member_clock(clock);
         }
     }
 
@@ -175,7 +175,7 @@ impl SnapshotWriter {
     }
 
     /// Records the last used time of the member clock, if it is new. `clock` is the next time, so it is one higher.
-    fn clock(&mut self, clock: u64) {
+    fn record_member_clock(&mut self, clock: u64) {
         let last = clock.saturating_sub(1);
         if last > self.state.clock {
             self.state.clock = last;

@@ -88,13 +88,15 @@ impl Queue {
         let mut chosen = Vec::new();
         let mut used = 0;
         let mut ranks = self.waiting.range(..);
-        while let Some(free) = max_bytes.checked_sub(used + overhead).filter(|free| *free > 0) {
+        while used + overhead < max_bytes {
+            let free = max_bytes - used - overhead;
             let Some((rank, broadcast)) = ranks.next() else { break };
             if broadcast.bytes.len() > free {
                 // Continue with the largest message that fits among those sent equally often. If none fits, continue
                 // with those sent once more.
-                let Rank { size, ticket, .. } = Rank::new(free, Ticket(u64::MAX));
-                ranks = self.waiting.range(Rank { size, ticket, ..*rank }..);
+                let first_fitting =
+                    Rank { is_urgent: rank.is_urgent, sent: rank.sent, ..Rank::new(free, Ticket(u64::MAX)) };
+                ranks = self.waiting.range(first_fitting..);
                 continue;
             }
             used += overhead + broadcast.bytes.len();
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_was_sent_if_it_is_gone_or_was_taken_so_often() {
+    fn was_sent_counts_transmissions_and_is_true_for_a_dropped_message() {
         let mut queue = Queue::default();
         let ticket = queue.push(None, b"a".to_vec());
         assert!(!queue.was_sent(ticket, 1));

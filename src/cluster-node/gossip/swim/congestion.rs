@@ -49,8 +49,12 @@ impl Congestion {
     /// Records an ack or a nack. Without congestion, it arrives at most `expected` after the last request of its probe.
     /// A later one counts as a late answer.
     pub fn answered(&mut self, now: Time, seq: u32, expected: Duration) {
-        let took = self.requests.iter().find(|(own, _)| *own == seq).map(|(_, sent)| now.since(*sent));
-        let Some(took) = took.filter(|took| *took > expected) else { return };
+        let Some(&(_, sent)) = self.requests.iter().find(|(own, _)| *own == seq) else { return };
+        let took = now.since(sent);
+        if took <= expected {
+            return;
+        }
+
         let first_at = self.recent(now).map_or(now, |late| late.first_at);
         // A member that resumes from a hang answers all its old pings at once, while congestion goes on delaying
         // answers. So the round-trip time counts only once the series has lasted longer than `expected`.

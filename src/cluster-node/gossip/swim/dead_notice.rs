@@ -31,13 +31,14 @@ pub(super) struct DeadNotices {
     failed: VecDeque<(Time, Slot)>,
     /// When the next dead notices are sent to failed members.
     at: Time,
-    /// The start of the current interval, and its number of corrections.
-    corrected: (Time, u32),
+    /// The start of the interval in which `corrections` are counted.
+    interval_start: Time,
+    corrections: u32,
 }
 
 impl DeadNotices {
     pub fn new(now: Time) -> DeadNotices {
-        DeadNotices { failed: VecDeque::new(), at: now, corrected: (now, 0) }
+        DeadNotices { failed: VecDeque::new(), at: now, interval_start: now, corrections: 0 }
     }
 
     /// When to call [`Swim::send_dead_notices`]; `None` if no member failed recently.
@@ -76,9 +77,12 @@ impl DeadNotices {
 
     /// Counts a correction. Returns false if there were too many in this interval.
     fn may_correct(&mut self, now: Time, every: Duration) -> bool {
-        let (since, count) = self.corrected;
-        self.corrected = if now.since(since) >= every { (now, 1) } else { (since, count.saturating_add(1)) };
-        self.corrected.1 <= MAX_CORRECTIONS_PER_INTERVAL
+        if now.since(self.interval_start) >= every {
+            self.interval_start = now;
+            self.corrections = 0;
+        }
+        self.corrections = self.corrections.saturating_add(1);
+        self.corrections <= MAX_CORRECTIONS_PER_INTERVAL
     }
 }
 
@@ -101,7 +105,9 @@ impl Swim {
         let from = self.my_name();
         let mut sends = Vec::new();
         for member in self.dead_notices.sample(count, &self.table, cx.rng) {
-            sends.extend(self.route(member).map(|to| (to, member.protocol_max(), dead_notice(member, &from))));
+            if let Some(to) = self.route(member) {
+                sends.push((to, member.protocol_max(), dead_notice(member, &from)));
+            }
         }
         for (to, node_pmax, part) in sends {
             self.send(to, Some(node_pmax), vec![part]);

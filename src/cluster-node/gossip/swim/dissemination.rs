@@ -35,9 +35,9 @@ impl Swim {
             State::Left => false,
         };
 
-        for slot in
-            self.table.pick(profile.gossip_nodes, cx.rng, |_, member| receives_gossip(member.state, member.since))
-        {
+        let receivers =
+            self.table.pick(profile.gossip_nodes, cx.rng, |_, member| receives_gossip(member.state, member.since));
+        for slot in receivers {
             let Some(member) = self.table.get(slot) else { continue };
             let to = self.route(member);
             let node_pmax = member.protocol_max();
@@ -83,9 +83,11 @@ impl Swim {
             return parts;
         }
 
-        let limit = retransmit_limit(self.config.profile.retransmit_multiplier, self.table.len_without_left());
-        let limit = if is_congested { (limit * CONGESTED_RETRANSMIT_PERCENT).div_ceil(100) } else { limit };
-        let own_bytes = used(&parts);
+        let mut limit = retransmit_limit(self.config.profile.retransmit_multiplier, self.table.len_without_left());
+        if is_congested {
+            limit = (limit * CONGESTED_RETRANSMIT_PERCENT).div_ceil(100);
+        }
+        let bytes_without_broadcasts = used(&parts);
 
         let reserved = if cx.delegate.is_leaving() { LEAVE_INTENT_BYTES } else { 0 };
         let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts) + reserved);
@@ -99,7 +101,7 @@ impl Swim {
             parts.extend(messages.map(|message| [&[kind::USER], message.as_slice()].concat()));
         }
 
-        self.congestion.count_sent(cx.now, used(&parts) - own_bytes);
+        self.congestion.count_sent(cx.now, used(&parts) - bytes_without_broadcasts);
         parts
     }
 
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_detour_goes_by_the_name_and_only_for_the_member_itself() {
+    fn a_detour_applies_only_if_both_name_and_address_match_the_member() {
         let mut fixture = Fixture::among(&["b"]);
         let detour = SocketAddr::new([10, 42, 0, 2].into(), address_of("b").port());
         fixture.swim.set_detours(crate::Detours([("b".into(), detour.ip())].into()));

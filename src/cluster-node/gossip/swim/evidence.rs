@@ -20,7 +20,7 @@ pub struct Evidence {
     /// The members whose last answer to a probe came over TCP.
     without_udp: BTreeSet<Name>,
     /// When the last ping arrived.
-    pinged: Option<Time>,
+    last_ping: Option<Time>,
     /// When a ping last arrived after [`SILENT_INTERVALS`] without any.
     silence_ended: Option<Time>,
 }
@@ -38,7 +38,7 @@ impl Evidence {
     }
 
     pub(super) fn pinged(&mut self, now: Time, probe_interval: Duration) {
-        let previous_ping = self.pinged.replace(now);
+        let previous_ping = self.last_ping.replace(now);
         if !is_recent(previous_ping, now, probe_interval) {
             self.silence_ended = Some(now);
         }
@@ -48,7 +48,9 @@ impl Evidence {
     /// have only just resumed. If pings have kept arriving, the fault is the accuser's: a member that loses its own
     /// network declares all others failed.
     pub(super) fn declared_failed(&mut self, now: Time, probe_interval: Duration) {
-        if !is_recent(self.pinged, now, probe_interval) || is_recent(self.silence_ended, now, probe_interval) {
+        let is_silent = !is_recent(self.last_ping, now, probe_interval);
+        let was_just_silent = is_recent(self.silence_ended, now, probe_interval);
+        if is_silent || was_just_silent {
             self.add(Problem::DeclaredFailed);
         }
     }
@@ -83,7 +85,7 @@ mod tests {
     use crate::wire::message::{Message, Ping};
 
     #[test]
-    fn a_declaration_counts_only_during_or_just_after_a_time_without_pings() {
+    fn being_declared_failed_is_a_problem_only_if_pings_are_missing_or_have_just_resumed() {
         let mut fixture = Fixture::among(&["b", "c"]);
         // The columns: seconds without a ping, the pings that follow, and whether being declared dead is then a
         // problem.

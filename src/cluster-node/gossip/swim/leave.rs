@@ -84,29 +84,29 @@ mod tests {
     }
 
     #[test]
-    fn a_leave_is_broadcast_until_every_member_can_know() {
+    fn a_leave_is_broadcast_up_to_the_retransmit_limit() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.handle(Event::Leave { within: TIMEOUT });
         assert_eq!(fixture.queued(), [dead("me", 1, "me")]);
         assert_eq!(fixture.notices(), [("left", "me".into())]);
 
         let mut times = 0;
-        let mut disseminated = None;
+        let mut departure = None;
         let start = fixture.now;
         for (at, action) in fixture.pass(TIMEOUT) {
             match action {
                 Action::Send { parts, .. } => {
                     times += parts.iter().filter(|part| Message::decode(part) == Ok(dead("me", 1, "me"))).count();
                 }
-                Action::Departed { disseminated: yes } => disseminated = Some((at.since(start), yes)),
+                Action::Departed { disseminated } => departure = Some((at.since(start), disseminated)),
                 _ => {}
             }
         }
 
         assert_eq!(times, 12);
         assert!(
-            disseminated.is_some_and(|(after, disseminated)| disseminated && after <= Duration::from_millis(600)),
-            "{disseminated:?}"
+            departure.is_some_and(|(after, disseminated)| disseminated && after <= Duration::from_millis(600)),
+            "{departure:?}"
         );
     }
 

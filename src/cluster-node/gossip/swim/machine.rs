@@ -104,7 +104,7 @@ pub struct Swim {
     /// Counts the periodic push/pulls that were due since a member last changed.
     pub(super) quiet_rounds: usize,
     actions: VecDeque<Action>,
-    warnings: usize,
+    pending_warnings: usize,
 }
 
 impl Swim {
@@ -138,7 +138,7 @@ impl Swim {
             quiet_rounds: 0,
             push_pull_at: stagger(profile.push_pull_interval) + profile.push_pull_interval,
             actions: VecDeque::new(),
-            warnings: 0,
+            pending_warnings: 0,
             config,
         };
 
@@ -168,7 +168,7 @@ impl Swim {
     pub fn next(&mut self) -> Option<Action> {
         let action = self.actions.pop_front();
         if let Some(Action::Warn(_)) = action {
-            self.warnings = self.warnings.saturating_sub(1);
+            self.pending_warnings = self.pending_warnings.saturating_sub(1);
         }
         action
     }
@@ -273,12 +273,12 @@ impl Swim {
 
         let profile = self.config.profile;
         if self.probe_at <= cx.now && self.probe.is_none() {
-            self.probe_at = after(self.probe_at, profile.probe_interval, cx.now);
+            self.probe_at = next_tick(self.probe_at, profile.probe_interval, cx.now);
             self.start_probe(cx);
         }
 
         if self.gossip_at <= cx.now {
-            self.gossip_at = after(self.gossip_at, profile.gossip_interval, cx.now);
+            self.gossip_at = next_tick(self.gossip_at, profile.gossip_interval, cx.now);
             self.gossip(cx);
         }
 
@@ -293,9 +293,9 @@ impl Swim {
     /// Skips the ticks that were due while there were no other members.
     pub(super) fn resume(&mut self, now: Time) {
         let profile = self.config.profile;
-        self.probe_at = after(self.probe_at, profile.probe_interval, now);
-        self.gossip_at = after(self.gossip_at, profile.gossip_interval, now);
-        self.push_pull_at = after(self.push_pull_at, profile.push_pull_interval, now);
+        self.probe_at = next_tick(self.probe_at, profile.probe_interval, now);
+        self.gossip_at = next_tick(self.gossip_at, profile.gossip_interval, now);
+        self.push_pull_at = next_tick(self.push_pull_at, profile.push_pull_interval, now);
     }
 
     pub(super) fn my_name(&self) -> Name {
@@ -309,15 +309,15 @@ impl Swim {
 
     /// Queues a warning for the caller, unless [`MAX_PENDING_WARNINGS`] are pending.
     pub(super) fn warn(&mut self, warning: Warning) {
-        if self.warnings < MAX_PENDING_WARNINGS {
-            self.warnings += 1;
+        if self.pending_warnings < MAX_PENDING_WARNINGS {
+            self.pending_warnings += 1;
             self.actions.push_back(Action::Warn(warning));
         }
     }
 }
 
 /// The first of `at`, `at` + `interval`, ... that is after `now`.
-fn after(at: Time, interval: Duration, now: Time) -> Time {
+fn next_tick(at: Time, interval: Duration, now: Time) -> Time {
     if at > now {
         return at;
     }

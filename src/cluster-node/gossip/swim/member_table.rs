@@ -74,8 +74,8 @@ impl MemberTable {
 
     /// Number of other members that are alive or suspected.
     pub fn present_others(&self) -> usize {
-        let me = self.get(ME).is_some_and(|me| !me.state.is_gone());
-        self.present.saturating_sub(usize::from(me))
+        let is_self_present = self.get(ME).is_some_and(|me| !me.state.is_gone());
+        self.present.saturating_sub(usize::from(is_self_present))
     }
 
     /// The index of a member, by name.
@@ -172,33 +172,34 @@ impl MemberTable {
     /// Returns the next member to probe. Each round covers every other member that is alive or suspected. After a round
     /// the order is shuffled, and members that have been gone for longer than `keep` are forgotten.
     pub fn next_to_probe(&mut self, now: Time, keep: Retention<'_>, rng: &mut dyn Rng) -> Option<Slot> {
-        let mut seen = 0;
-        while seen < self.ring.len() {
+        let mut steps = 0;
+        while steps < self.ring.len() {
             let Some(slot) = self.ring.get(self.cursor).copied() else {
+                // The round is over.
                 self.forget(now, keep);
                 shuffle(rng, &mut self.ring);
                 self.cursor = 0;
-                seen += 1;
+                steps += 1;
                 continue;
             };
             self.cursor += 1;
             if slot != ME && self.get(slot).is_some_and(|member| !member.state.is_gone()) {
                 return Some(slot);
             }
-            seen += 1;
+            steps += 1;
         }
         None
     }
 
     /// Picks up to `count` random other members that `fits` accepts. In a large cluster it may miss some.
     pub fn pick(&self, count: usize, rng: &mut dyn Rng, fits: impl Fn(Slot, &Member) -> bool) -> Vec<Slot> {
-        let suits = |slot: Slot| slot != ME && self.get(slot).is_some_and(|member| fits(slot, member));
+        let is_candidate = |slot: Slot| slot != ME && self.get(slot).is_some_and(|member| fits(slot, member));
         let mut picked = Vec::with_capacity(count.min(8));
 
         if self.ring.len() <= MAX_SCANNED_MEMBERS {
-            let mut fitting: Vec<_> = self.ring.iter().copied().filter(|slot| suits(*slot)).collect();
-            while picked.len() < count && !fitting.is_empty() {
-                picked.push(fitting.swap_remove(rng.below(fitting.len())));
+            let mut candidates: Vec<_> = self.ring.iter().copied().filter(|slot| is_candidate(*slot)).collect();
+            while picked.len() < count && !candidates.is_empty() {
+                picked.push(candidates.swap_remove(rng.below(candidates.len())));
             }
             return picked;
         }
@@ -209,7 +210,7 @@ impl MemberTable {
                 break;
             }
             let Some(slot) = self.ring.get(rng.below(self.ring.len())).copied() else { break };
-            if suits(slot) && !picked.contains(&slot) {
+            if is_candidate(slot) && !picked.contains(&slot) {
                 picked.push(slot);
             }
         }

@@ -28,7 +28,10 @@ pub(super) type Origins = BTreeMap<Name, SocketAddr>;
 impl Swim {
     /// Records that a ping with this `source` has come from the address `from`.
     pub(super) fn note_origin(&mut self, cx: &mut Context, from: SocketAddr, source: Option<&PingSource>) {
-        let Some(source) = source.filter(|source| self.detours.0.contains_key(&source.node)) else { return };
+        let Some(source) = source else { return };
+        if !self.detours.0.contains_key(&source.node) {
+            return;
+        }
         let Some(member) = self.member(&source.node) else { return };
         if member.socket() != source.addr.socket(source.port) {
             // The member has returned at another address, which is accepted only after the old one has failed.
@@ -57,10 +60,14 @@ impl Swim {
     /// Pings a member at its origin, if it has one. A suspected member also gets the suspect message, because only the
     /// member itself can refute the suspicion.
     pub(super) fn ping_origin(&mut self, name: &Name, seq: u32) {
-        let Some((member, source)) = self.member(name).zip(self.me().map(|me| source_of(me))) else { return };
-        let suspect = Suspect { incarnation: member.incarnation, node: name.clone(), from: source.node.clone() };
-        let mut messages = vec![Message::Ping(Ping { seq, node: name.clone(), source: Some(source) })];
-        messages.extend((member.state == State::Suspect).then_some(Message::Suspect(suspect)));
+        let Some(member) = self.member(name) else { return };
+        let Some(me) = self.me() else { return };
+
+        let mut messages = vec![Message::Ping(Ping { seq, node: name.clone(), source: Some(source_of(me)) })];
+        if member.state == State::Suspect {
+            let suspect = Suspect { incarnation: member.incarnation, node: name.clone(), from: me.name.clone() };
+            messages.push(Message::Suspect(suspect));
+        }
         self.send_to_origin(name, &messages);
     }
 
@@ -136,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_ends_with_the_detour_and_with_the_address() {
+    fn an_origin_is_forgotten_when_the_detour_is_removed_or_the_member_moves() {
         let mut plain = behind_nat(&["b"]);
         let mut moved = behind_nat(&["b"]);
         plain.swim.set_detours(Detours::default());

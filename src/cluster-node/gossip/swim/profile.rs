@@ -100,7 +100,8 @@ impl Profile {
     pub fn suspicion_min(&self, nodes: usize) -> Duration {
         let scale = (nodes.max(1) as f64).log10().max(1.0);
         // As in memberlist, the scale is cut to three decimal places.
-        self.probe_interval * self.suspicion_multiplier * (scale * 1000.0) as u32 / 1000
+        let scale_thousandths = (scale * 1000.0) as u32;
+        self.probe_interval * self.suspicion_multiplier * scale_thousandths / 1000
     }
 
     /// The duration of a suspicion that no other member confirms, in a cluster of `nodes`.
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn few_nodes_cannot_confirm() {
+    fn a_small_cluster_expects_no_confirmations() {
         assert_eq!([2, 3, 4, 100].map(|nodes| LAN.confirmations(nodes)), [0, 0, 2, 2]);
         assert_eq!([4, 5, 6].map(|nodes| WAN.confirmations(nodes)), [0, 0, 4]);
         assert_eq!([2, 3].map(|nodes| LOCAL.confirmations(nodes)), [0, 1]);

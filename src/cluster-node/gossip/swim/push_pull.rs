@@ -49,14 +49,22 @@ impl Swim {
     /// skipped: no other node would accept it either.
     fn verify(&self, nodes: &[NodeState]) -> Result<(), Incompatible> {
         let mut common = VersionRange::default();
-        let local = self.table.iter();
-        let remote = || nodes.iter().filter_map(|node| Some((node, versions(&node.vsn)?)));
+        let remote = || nodes.iter().filter_map(|node| versions(&node.vsn).map(|vsn| (node, vsn)));
 
-        local.filter(|member| member.state == State::Alive).for_each(|member| common.narrow(&member.vsn));
-        remote().filter(|(node, _)| node.state == push_pull::State::Alive).for_each(|(_, vsn)| common.narrow(&vsn));
+        for member in self.table.iter().filter(|member| member.state == State::Alive) {
+            common.narrow(&member.vsn);
+        }
+        for (_, vsn) in remote().filter(|(node, _)| node.state == push_pull::State::Alive) {
+            common.narrow(&vsn);
+        }
 
-        remote().try_for_each(|(node, vsn)| common.admit(&node.name, &vsn))?;
-        self.table.iter().try_for_each(|member| common.admit(&member.name, &member.vsn))
+        for (node, vsn) in remote() {
+            common.admit(&node.name, &vsn)?;
+        }
+        for member in self.table.iter() {
+            common.admit(&member.name, &member.vsn)?;
+        }
+        Ok(())
     }
 
     /// Applies the state of one node as if it had been received as a message.
@@ -97,8 +105,9 @@ impl Swim {
     /// Starts a push/pull with a random member.
     pub(super) fn push_pull(&mut self, cx: &mut Context) {
         let picked = self.table.pick_alive(1, cx.rng, None);
-        let chosen = picked.first().and_then(|slot| self.table.get(*slot));
-        if let Some((to, node)) = chosen.and_then(|member| Some((self.route(member)?, member.name.clone()))) {
+        let Some(member) = picked.first().and_then(|slot| self.table.get(*slot)) else { return };
+        if let Some(to) = self.route(member) {
+            let node = member.name.clone();
             self.act(Action::PushPull { to, node });
         }
     }
@@ -149,8 +158,8 @@ mod tests {
         let nodes = nodes.map(|(name, state)| node(name, 1, state));
         assert_eq!(merge(&mut fixture, nodes.into()), Ok(()));
         let states = ["b", "c", "d", "e", "f", "g", "h"].map(|name| fixture.state(name).map(|(state, _)| state));
-        let [s, l, a] = [State::Suspect, State::Left, State::Alive].map(Some);
-        assert_eq!(states, [s, s, l, a, a, None, None]);
+        let [suspected, left, live] = [State::Suspect, State::Left, State::Alive].map(Some);
+        assert_eq!(states, [suspected, suspected, left, live, live, None, None]);
         assert!(fixture.queued().contains(&suspect("b", 1, "me")));
         assert_eq!(fixture.delegate.merged, [(vec![2, 9], true)]);
     }

@@ -67,7 +67,11 @@ impl Swim {
             pending.to = to;
             return;
         }
-        let Some(me) = self.me().filter(|me| !self.is_leaving() && me.addr != to) else { return };
+        let Some(me) = self.me() else { return };
+        if self.is_leaving() || me.addr == to {
+            return;
+        }
+
         let name = me.name.clone();
         let incarnation = me.incarnation;
         let gone = Dead { incarnation, node: name.clone(), from: name.clone() };
@@ -134,12 +138,12 @@ mod tests {
         fixture.handle(Event::Relocate { to: Addr(to.to_vec()), within: TIMEOUT });
     }
 
-    fn at(fixture: &Fixture) -> (Vec<u8>, u32) {
+    fn address_and_incarnation(fixture: &Fixture) -> (Vec<u8>, u32) {
         let me = fixture.swim.me().expect("this node");
         (me.addr.0.clone(), me.incarnation)
     }
 
-    fn mine(incarnation: u32, addr: [u8; 4]) -> Message {
+    fn alive_of_me(incarnation: u32, addr: [u8; 4]) -> Message {
         let addr = Addr(addr.to_vec());
         let vsn = VSN.to_vec();
         Message::Alive(Alive { incarnation, node: "me".into(), addr, port: 7946, meta: b"mine".to_vec(), vsn })
@@ -149,9 +153,12 @@ mod tests {
     fn a_relocation_broadcasts_a_leave_and_then_the_new_address() {
         let mut fixture = Fixture::among(&["b", "c"]);
         relocate(&mut fixture, THERE);
-        assert_eq!((fixture.queued(), at(&fixture)), (vec![dead("me", 1, "me")], (HERE.to_vec(), 1)));
+        assert_eq!(
+            (fixture.queued(), address_and_incarnation(&fixture)),
+            (vec![dead("me", 1, "me")], (HERE.to_vec(), 1))
+        );
         fixture.pass(TIMEOUT);
-        assert_eq!(at(&fixture), (THERE.to_vec(), 2));
+        assert_eq!(address_and_incarnation(&fixture), (THERE.to_vec(), 2));
         assert_eq!(fixture.notices(), [("updated", "me".into())]);
         // The same address again changes nothing.
         fixture.reset();
@@ -184,7 +191,10 @@ mod tests {
         fixture.handle(Event::UpdateMeta(b"mine".to_vec()));
         assert_eq!(fixture.queued(), [dead("me", 1, "me")]);
         fixture.pass(TIMEOUT);
-        assert_eq!((at(&fixture), fixture.state("me")), ((THERE.to_vec(), 7), Some((State::Alive, 7))));
+        assert_eq!(
+            (address_and_incarnation(&fixture), fixture.state("me")),
+            ((THERE.to_vec(), 7), Some((State::Alive, 7)))
+        );
     }
 
     #[test]
@@ -193,18 +203,18 @@ mod tests {
         relocate(&mut fixture, THERE);
         fixture.pass(TIMEOUT);
         fixture.reset();
-        fixture.receive(mine(1, HERE));
-        assert_eq!((fixture.notices(), at(&fixture)), (vec![], (THERE.to_vec(), 2)));
+        fixture.receive(alive_of_me(1, HERE));
+        assert_eq!((fixture.notices(), address_and_incarnation(&fixture)), (vec![], (THERE.to_vec(), 2)));
 
-        fixture.receive(mine(5, HERE));
-        assert_eq!((fixture.notices(), at(&fixture)), (vec![], (THERE.to_vec(), 6)));
-        fixture.receive(mine(5, [10, 0, 9, 9]));
+        fixture.receive(alive_of_me(5, HERE));
+        assert_eq!((fixture.notices(), address_and_incarnation(&fixture)), (vec![], (THERE.to_vec(), 6)));
+        fixture.receive(alive_of_me(5, [10, 0, 9, 9]));
         assert_eq!(fixture.notices(), [("conflict", "me".into())]);
 
         // It may return to a former address.
         relocate(&mut fixture, HERE);
         fixture.pass(TIMEOUT);
-        assert_eq!(at(&fixture).0, HERE);
+        assert_eq!(address_and_incarnation(&fixture).0, HERE);
     }
 
     #[test]
@@ -215,8 +225,8 @@ mod tests {
 
         for (stale, current) in [(1, 2), (5, 6)] {
             fixture.reset();
-            fixture.receive(mine(stale, HERE));
-            assert_eq!(fixture.queued(), [mine(current, THERE), dead("me", stale, "me")]);
+            fixture.receive(alive_of_me(stale, HERE));
+            assert_eq!(fixture.queued(), [alive_of_me(current, THERE), dead("me", stale, "me")]);
         }
 
         // In that order, the second transmission moves the member, and the third changes nothing.
@@ -234,6 +244,6 @@ mod tests {
     fn a_lone_node_relocates_at_once() {
         let mut fixture = Fixture::new();
         relocate(&mut fixture, THERE);
-        assert_eq!(at(&fixture), (THERE.to_vec(), 2));
+        assert_eq!(address_and_incarnation(&fixture), (THERE.to_vec(), 2));
     }
 }

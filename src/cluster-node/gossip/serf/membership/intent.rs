@@ -26,43 +26,43 @@ struct Intent {
 /// The newest intent of each unknown node.
 #[derive(Debug)]
 pub struct Intents {
-    of: BTreeMap<Name, Intent>,
+    by_node: BTreeMap<Name, Intent>,
     capacity: usize,
 }
 
 impl Intents {
     /// Creates a table for up to `capacity` nodes.
     pub fn new(capacity: usize) -> Intents {
-        Intents { of: BTreeMap::new(), capacity }
+        Intents { by_node: BTreeMap::new(), capacity }
     }
 
     /// Stores an intent if it is newer than the node's stored intent. Returns whether to rebroadcast it. An intent that
     /// does not fit into the table is not forwarded: this node would not recognise it when it returns, and it would
     /// circulate for ever.
     pub fn take(&mut self, now: Time, node: &Name, kind: IntentKind, ltime: u64) -> bool {
-        let full = self.of.len() >= self.capacity;
-        match self.of.get_mut(node) {
+        let full = self.by_node.len() >= self.capacity;
+        match self.by_node.get_mut(node) {
             Some(known) if ltime <= known.ltime => return false,
             Some(known) => *known = Intent { kind, ltime, since: now },
             None if full => return false,
-            None => drop(self.of.insert(node.clone(), Intent { kind, ltime, since: now })),
+            None => drop(self.by_node.insert(node.clone(), Intent { kind, ltime, since: now })),
         }
         true
     }
 
     /// Returns the stored announcement of a node, and its Lamport time.
     pub fn get(&self, node: &Name) -> Option<(IntentKind, u64)> {
-        self.of.get(node).map(|intent| (intent.kind, intent.ltime))
+        self.by_node.get(node).map(|intent| (intent.kind, intent.ltime))
     }
 
     /// Removes intents that were stored more than five minutes ago.
     pub fn reap(&mut self, now: Time) {
-        self.of.retain(|_, intent| now.since(intent.since) <= INTENT_TIMEOUT);
+        self.by_node.retain(|_, intent| now.since(intent.since) <= INTENT_TIMEOUT);
     }
 
     /// Number of stored intents.
     pub fn len(&self) -> usize {
-        self.of.len()
+        self.by_node.len()
     }
 }
 

@@ -74,10 +74,10 @@ impl Serf {
     /// Starts memberlist's leave once the intent has been sent often enough, or when no other member is left to receive
     /// it. Called after each read of the queues, and after each failure or leave of a member.
     pub(in crate::serf) fn continue_leave_if_intent_sent(&mut self) {
-        if let Leave::Intent { ticket, until } = self.leave
-            && (ticket.is_none_or(|ticket| self.queues.was_disseminated(ticket, self.members.len()))
-                || self.members.present() <= 1)
-        {
+        let Leave::Intent { ticket, until } = self.leave else { return };
+        let is_sent = ticket.is_none_or(|ticket| self.queues.was_disseminated(ticket, self.members.len()));
+        let is_alone = self.members.present() <= 1;
+        if is_sent || is_alone {
             // `leave_memberlist` computes its deadline from the current time, which not every caller knows. The
             // deadline of the intent is passed instead.
             self.leave_memberlist(until);

@@ -79,11 +79,14 @@ impl Serf {
             Status::Left => Some(self.config.tombstone_timeout),
             Status::None | Status::Alive | Status::Leaving => None,
         };
-        let expired = self.members.iter().filter(|(_, entry)| {
-            let span = entry.gone.zip(timeout(&entry.member));
-            span.is_some_and(|(gone, timeout)| now.since(gone) > timeout)
-        });
-        let expired: Vec<Name> = expired.map(|(name, _)| name.clone()).collect();
+        let mut expired: Vec<Name> = Vec::new();
+        for (name, entry) in self.members.iter() {
+            if let Some(gone) = entry.gone
+                && timeout(&entry.member).is_some_and(|timeout| now.since(gone) > timeout)
+            {
+                expired.push(name.clone());
+            }
+        }
         expired.iter().for_each(|name| self.erase(now, name, false));
     }
 
@@ -98,12 +101,13 @@ impl Serf {
             return self.log(Level::Debug, "serf: forgoing reconnect for random throttling".to_owned());
         }
         let choice = self.rng.below(failed);
-        let chosen = self.members.iter().filter(|(_, entry)| entry.member.status == Status::Failed).nth(choice);
-        let chosen = chosen.and_then(|(name, entry)| Some((name.clone(), entry.member.socket()?)));
-        if let Some((node, to)) = chosen {
-            self.log(Level::Info, format!("serf: attempting reconnect to {node} {to}"));
-            self.out.push_back(Output::Join { to: self.route(&node, to), node });
-        }
+        let picked = self.members.iter().filter(|(_, entry)| entry.member.status == Status::Failed).nth(choice);
+        let Some((name, entry)) = picked else { return };
+        let Some(to) = entry.member.socket() else { return };
+        let node = name.clone();
+
+        self.log(Level::Info, format!("serf: attempting reconnect to {node} {to}"));
+        self.out.push_back(Output::Join { to: self.route(&node, to), node });
     }
 
     /// Warns of long queues, and prunes them.
@@ -242,7 +246,8 @@ mod tests {
             Output::Join { node, to } => *node == "n3".into() && to.to_string() == "10.0.0.5:7946",
             _ => false,
         });
-        let rate = tried.count() as f64 / 2880.0;
+        let intervals_per_day = 2880.0;
+        let rate = tried.count() as f64 / intervals_per_day;
         assert!((rate - 1.0 / 9.0).abs() < 0.02, "{rate}");
     }
 
@@ -309,9 +314,9 @@ mod tests {
     #[test]
     fn members_of_the_snapshot_are_tried_one_by_one() {
         let text = b"alive: a 10.0.0.2:7946\nalive: b 10.0.0.3:7946\nalive: me 10.0.0.1:7946\nalive: c [::1]:7946\n";
-        let of =
+        let restarted =
             |seed| Serf::new(config(), SnapshotState::read(text, false), at(0), &mut SplitMix64(seed)).expect("a node");
-        let mut serf = of(1);
+        let mut serf = restarted(1);
         let mut tried = Vec::new();
         while let [Output::Join { node, .. }] = &drain(&mut serf)[..] {
             tried.push(node.to_string());
@@ -321,7 +326,7 @@ mod tests {
         tried.sort_unstable();
         assert_eq!(tried, ["a", "b", "c"]);
 
-        let mut serf = of(2);
+        let mut serf = restarted(2);
         let outputs = drain(&mut serf);
         let [Output::Join { node, .. }] = &outputs[..] else { panic!("{outputs:?}") };
         serf.join_ended(node, true);
@@ -329,7 +334,7 @@ mod tests {
         serf.join_ended(node, true);
         assert_eq!(drain(&mut serf), []);
         // The order is random.
-        let first = |seed| drain(&mut of(seed)).pop();
+        let first = |seed| drain(&mut restarted(seed)).pop();
         assert!((0..20).any(|seed| first(seed) != first(0)));
     }
 

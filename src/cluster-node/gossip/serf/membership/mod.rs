@@ -106,21 +106,21 @@ impl Serf {
             return false;
         }
 
-        let is_new = self.members.change(&intent.node, |entry| {
-            if intent.ltime <= entry.status_ltime {
-                return false;
-            }
+        let Some(known) = self.members.get(&intent.node) else {
+            return self.intents.take(now, &intent.node, IntentKind::Join, intent.ltime);
+        };
+        if intent.ltime <= known.status_ltime {
+            return false;
+        }
+
+        self.members.change(&intent.node, |entry| {
             entry.status_ltime = intent.ltime;
             if entry.member.status == Status::Leaving {
                 entry.member.status = Status::Alive;
             }
-            true
         });
-
-        if is_new == Some(true) {
-            self.prunes.remove(&intent.node);
-        }
-        is_new.unwrap_or_else(|| self.intents.take(now, &intent.node, IntentKind::Join, intent.ltime))
+        self.prunes.remove(&intent.node);
+        true
     }
 
     /// Handles a leave intent, which comes from the leaving node or from a force-leave. Returns whether to rebroadcast

@@ -54,13 +54,16 @@ impl Serf {
             return self.warn(now, WarningKind::Malformed, || "serf: Invalid conflict query response".to_owned());
         };
         // A member that does not know the name responds with nil.
-        let voted_address = member.and_then(|member| Some((member.addr.ip()?, member.port)));
-        let is_for_this_node =
-            voted_address.is_some() && voted_address == self.config.addr.ip().map(|ip| (ip, self.config.port));
+        let voted_address = member.and_then(|member| member.addr.ip().map(|ip| (ip, member.port)));
+        let own_address = self.config.addr.ip().map(|ip| (ip, self.config.port));
+
         if let Some(Purpose::Conflict(votes)) = self.sent_queries.get_mut(&ltime).map(|sent| &mut sent.purpose) {
             votes.responses += 1;
-            votes.matching += usize::from(is_for_this_node);
-            votes.against += usize::from(voted_address.is_some() && !is_for_this_node);
+            match voted_address {
+                None => {}
+                Some(_) if voted_address == own_address => votes.matching += 1,
+                Some(_) => votes.against += 1,
+            }
         }
     }
 
@@ -106,8 +109,9 @@ mod tests {
         receive(serf, at(0), SerfMessage::Response(response));
     }
 
-    /// The outputs and log lines after these responses.
-    fn judged(votes: &[Option<u8>]) -> (Vec<Output>, Vec<String>) {
+    /// The outputs and log lines after these votes. A vote is the last byte of an address: 1 for this node, 66 for
+    /// the other node. `None` is from a member that does not know the name.
+    fn result_of_vote(votes: &[Option<u8>]) -> (Vec<Output>, Vec<String>) {
         let mut one = serf(&["a", "b", "c"]);
         conflict(&mut one, "me");
         let sent = queued(&mut one);
@@ -144,13 +148,13 @@ mod tests {
 
     #[test]
     fn the_node_with_most_votes_stays() {
-        let (outputs, lines) = judged(&[Some(1), Some(66), Some(1)]);
+        let (outputs, lines) = result_of_vote(&[Some(1), Some(66), Some(1)]);
         assert_eq!((outputs, lines), (vec![], vec!["serf: majority in name conflict resolution [2 / 3]".to_owned()]));
     }
 
     #[test]
     fn the_node_with_few_votes_quits() {
-        let (outputs, lines) = judged(&[Some(66), None, Some(66)]);
+        let (outputs, lines) = result_of_vote(&[Some(66), None, Some(66)]);
         let why = "minority in name conflict resolution, quitting [0 / 3]".to_owned();
         assert_eq!((outputs, lines), (vec![Output::Shutdown { why: why.clone() }], vec![format!("serf: {why}")]));
     }
@@ -165,7 +169,7 @@ mod tests {
             (&[Some(66), None], "0 of 2 answers are for this node, 1 for another"),
         ] {
             let line = format!("serf: unable to settle whose name this is: {counts}; staying, rename one of the two");
-            assert_eq!(judged(votes), (vec![], vec![line]));
+            assert_eq!(result_of_vote(votes), (vec![], vec![line]));
         }
     }
 

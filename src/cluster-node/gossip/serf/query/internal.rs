@@ -117,10 +117,10 @@ impl Serf {
     /// Sends a response about keys. A list of keys that is too long is truncated.
     fn send_keys(&mut self, now: Time, received: &ReceivedQuery, mut response: KeyResponse) {
         let all = response.keys.as_ref().map_or(0, Vec::len);
-        let pack = |serf: &Serf, response: &KeyResponse| -> (QueryResponse, usize) {
-            let response = serf.response(received, SerfMessage::KeyResponse(response.clone()).encode());
-            let length = SerfMessage::Response(response.clone()).encode().len();
-            (response, length)
+        let pack = |serf: &Serf, payload: &KeyResponse| -> (QueryResponse, usize) {
+            let packed = serf.response(received, SerfMessage::KeyResponse(payload.clone()).encode());
+            let length = SerfMessage::Response(packed.clone()).encode().len();
+            (packed, length)
         };
 
         // Drop keys from the end until the encoded response fits.
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disputed_node_does_not_answer_and_an_unknown_one_is_nil() {
+    fn a_conflict_query_gets_no_response_for_the_own_name_and_nil_for_an_unknown_name() {
         assert_eq!(ask(&mut serf(&["a"]), "_serf_conflict", b"me".to_vec()), []);
         let outputs = ask(&mut serf(&["a"]), "_serf_conflict", b"stranger".to_vec());
         assert_eq!(payload(&outputs), SerfMessage::Conflict(None));

@@ -15,12 +15,12 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
     // The current group of four characters: its bits so far, the number of its data characters, and the number of its
     // `=`.
     let mut word: u32 = 0;
-    let mut held: usize = 0;
+    let mut data_chars: usize = 0;
     let mut padding: usize = 0;
 
     for (at, letter) in text.iter().enumerate().filter(|(_, letter)| !b"\r\n".contains(letter)) {
         // No bytes may follow the padding.
-        if held + padding == 4 && padding > 0 {
+        if data_chars + padding == 4 && padding > 0 {
             return Err(at);
         }
 
@@ -30,7 +30,7 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
             b'0'..=b'9' => letter - b'0' + 52,
             b'+' => 62,
             b'/' => 63,
-            b'=' if held >= 2 => {
+            b'=' if data_chars >= 2 => {
                 padding += 1;
                 continue;
             }
@@ -42,25 +42,25 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
         }
 
         word = word << 6 | u32::from(value);
-        held += 1;
-        if held == 4 {
+        data_chars += 1;
+        if data_chars == 4 {
             let [_, whole @ ..] = word.to_be_bytes();
             bytes.extend_from_slice(&whole);
             word = 0;
-            held = 0;
+            data_chars = 0;
         }
     }
 
-    match (held, padding) {
+    match (data_chars, padding) {
         (0, _) => Ok(bytes),
         (2, 2) | (3, 1) => {
-            let [_, whole @ ..] = (word << (6 * (4 - held))).to_be_bytes();
-            bytes.extend(whole.iter().take(held - 1));
+            let [_, whole @ ..] = (word << (6 * (4 - data_chars))).to_be_bytes();
+            bytes.extend(whole.iter().take(data_chars - 1));
             Ok(bytes)
         }
         (2, 1) => Err(text.len()),
         // Go reports the start of the last group of four.
-        _ => Err(text.len() - held),
+        _ => Err(text.len() - data_chars),
     }
 }
 
@@ -79,9 +79,9 @@ impl Serf {
         // The operation waits for the members that are present now, not for later ones.
         let responses = KeyResponses(KeyReport { nodes: self.members.present(), keys, ..KeyReport::default() });
         let request = QueryParams { name: name.into(), payload, ..QueryParams::default() };
-        let key = self.send_query(now, request, Purpose::Keys(responses))?;
+        let id = self.send_query(now, request, Purpose::Keys(responses))?;
         self.record_clock(now);
-        Ok(key)
+        Ok(id)
     }
 
     /// Counts a response about keys. The operation ends when all members have responded.
@@ -135,6 +135,8 @@ mod tests {
     use crate::swim::{Delegate, Notice};
     use crate::wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
 
+    /// In place of the offset of an error: the text is valid base64.
+    const VALID: usize = usize::MAX;
     const KEY: &[u8] = b"dGVzdGtleTE2Ynl0ZXMhIQ==";
 
     fn asked(serf: &mut Serf) -> Query {
@@ -163,7 +165,7 @@ mod tests {
     #[test]
     fn the_error_for_invalid_base64_has_the_same_offset_as_in_go() {
         // From the tests of Go's standard library.
-        let wrong = [
+        let cases = [
             ("!!!!", 0),
             ("====", 0),
             ("x===", 1),
@@ -177,17 +179,17 @@ mod tests {
             ("A=", 1),
             ("A==", 1),
             ("AA=", 3),
-            ("AA==", usize::MAX),
-            ("AAA=", usize::MAX),
-            ("AAAA", usize::MAX),
+            ("AA==", VALID),
+            ("AAA=", VALID),
+            ("AAAA", VALID),
             ("AAAAA=", 5),
             ("A", 0),
             ("AB\nCD E", 5),
             ("YWJjZA=====", 8),
         ];
 
-        for (text, at) in wrong {
-            assert_eq!(base64(text.as_bytes()).err().unwrap_or(usize::MAX), at, "{text}");
+        for (text, at) in cases {
+            assert_eq!(base64(text.as_bytes()).err().unwrap_or(VALID), at, "{text}");
         }
 
         assert_eq!(base64(b""), Ok(vec![].into()));

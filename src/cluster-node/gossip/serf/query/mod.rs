@@ -201,14 +201,14 @@ mod tests {
     use crate::serf::{Event, Output, Refusal, Reply, Serf};
     use crate::swim::{Delegate, Notice};
     use crate::wire::message::Addr;
-    use crate::wire::serf::{Filter, Query, QueryResponse, SerfMessage};
+    use crate::wire::serf::{Filter, Query, QueryResponse, SerfMessage, flag};
 
-    fn load() -> QueryParams {
+    fn load_query() -> QueryParams {
         QueryParams { name: "load".into(), payload: Some(b"hello".to_vec()), ack: true, ..QueryParams::default() }
     }
 
     /// The query as sent.
-    fn asked(serf: &mut Serf) -> Query {
+    fn queued_query(serf: &mut Serf) -> Query {
         match &queued(serf)[..] {
             [SerfMessage::Query(query)] => query.clone(),
             other => panic!("{other:?}"),
@@ -232,11 +232,11 @@ mod tests {
             nodes: vec!["a".into(), "me".into()],
             tags: [("role".into(), "".into())].into(),
             relay: 2,
-            ..load()
+            ..load_query()
         };
         assert_eq!(serf.query(at(0), request), Ok(1));
 
-        let query = asked(&mut serf);
+        let query = queued_query(&mut serf);
         assert!(query.id < 1 << 31);
         let filters = vec![
             Filter::Nodes(vec!["a".into(), "me".into()]),
@@ -249,7 +249,7 @@ mod tests {
             port: 7946,
             source: "me".into(),
             filters: crate::wire::serf::Filters(filters),
-            flags: 1,
+            flags: flag::ACK,
             relay_factor: 2,
             timeout: Duration::from_millis(3200),
             name: "load".into(),
@@ -269,11 +269,11 @@ mod tests {
     #[test]
     fn one_ack_and_one_response_of_each_node_count() {
         let mut serf = serf(&["a", "b"]);
-        let key = serf.query(at(0), load()).expect("a query");
-        let query = asked(&mut serf);
+        let key = serf.query(at(0), load_query()).expect("a query");
+        let query = queued_query(&mut serf);
         drain(&mut serf);
 
-        for (from, flags) in [("a", 1), ("a", 1), ("a", 0), ("a", 0), ("b", 0), ("b", 1)] {
+        for (from, flags) in [("a", flag::ACK), ("a", flag::ACK), ("a", 0), ("a", 0), ("b", 0), ("b", flag::ACK)] {
             receive(&mut serf, at(1), response(&query, from, flags));
         }
         let response_from = |from: &str| Reply::Response(from.into(), b"42".to_vec());
@@ -294,10 +294,10 @@ mod tests {
     #[test]
     fn unwanted_acks_and_foreign_responses_are_dropped() {
         let mut serf = serf(&["a"]);
-        serf.query(at(0), QueryParams { ack: false, ..load() }).expect("a query");
-        let query = asked(&mut serf);
+        serf.query(at(0), QueryParams { ack: false, ..load_query() }).expect("a query");
+        let query = queued_query(&mut serf);
         drain(&mut serf);
-        receive(&mut serf, at(0), response(&query, "a", 1));
+        receive(&mut serf, at(0), response(&query, "a", flag::ACK));
         assert_eq!(drain(&mut serf), []);
         let other = Query { id: query.id ^ 1, ..query.clone() };
         receive(&mut serf, at(0), response(&other, "a", 0));
@@ -318,15 +318,15 @@ mod tests {
         assert_eq!(serf.query_timeout(), Duration::from_millis(3200));
 
         let mut serf = self::serf(&["a"]);
-        let request = QueryParams { timeout: Duration::from_secs(60), ..load() };
+        let request = QueryParams { timeout: Duration::from_secs(60), ..load_query() };
         serf.query(at(0), request).expect("a query");
-        assert_eq!((asked(&mut serf).timeout, serf.deadline()), (Duration::from_secs(60), Some(at(60_000))));
+        assert_eq!((queued_query(&mut serf).timeout, serf.deadline()), (Duration::from_secs(60), Some(at(60_000))));
     }
 
     #[test]
     fn a_query_has_at_most_1024_bytes() {
         let mut serf = serf(&[]);
-        let of = |size: usize| QueryParams { payload: Some(vec![b'x'; size]), ..load() };
+        let of = |size: usize| QueryParams { payload: Some(vec![b'x'; size]), ..load_query() };
         assert_eq!(serf.query(at(0), of(1024)), Err(Refusal::Query(1024)));
         assert_eq!(serf.stats().query_time, 1);
         assert_eq!(serf.query(at(0), of(800)), Ok(1));
@@ -346,19 +346,19 @@ mod tests {
     #[test]
     fn queries_need_protocol_4() {
         let mut serf = serf_with(Config { protocol: 3, ..config() }, &[]);
-        assert_eq!(serf.query(at(0), load()), Err(Refusal::Feature));
+        assert_eq!(serf.query(at(0), load_query()), Err(Refusal::Feature));
     }
 
     #[test]
     fn queries_and_responses_are_bounded() {
         let mut serf = serf(&[]);
-        (1..=1024).for_each(|key| assert_eq!(serf.query(at(0), load()), Ok(key)));
-        assert_eq!(serf.query(at(0), load()), Err(Refusal::Crowded(1024)));
+        (1..=1024).for_each(|key| assert_eq!(serf.query(at(0), load_query()), Ok(key)));
+        assert_eq!(serf.query(at(0), load_query()), Err(Refusal::Crowded(1024)));
         serf.tick(at(3200));
         drain(&mut serf);
         queued(&mut serf);
-        serf.query(at(3200), load()).expect("a query");
-        let query = asked(&mut serf);
+        serf.query(at(3200), load_query()).expect("a query");
+        let query = queued_query(&mut serf);
         (0..300).for_each(|n| receive(&mut serf, at(3200), response(&query, &format!("n{n}"), 0)));
         assert_eq!(replies(&mut serf).len(), 1 + 256);
     }
@@ -366,7 +366,7 @@ mod tests {
     #[test]
     fn a_closed_query_has_no_replies() {
         let mut serf = serf(&["a"]);
-        let key = serf.query(at(0), load()).expect("a query");
+        let key = serf.query(at(0), load_query()).expect("a query");
         drain(&mut serf);
         serf.close_query(key);
         serf.tick(at(4000));

@@ -28,7 +28,7 @@ pub(in crate::serf) struct ReceivedQuery {
     addr: Addr,
     port: u16,
     source: Name,
-    relay: u8,
+    relay_factor: u8,
     until: Time,
     /// Whether this node sent it.
     own: bool,
@@ -99,7 +99,7 @@ impl Serf {
             addr: query.addr,
             port: query.port,
             source: query.source.clone(),
-            relay: query.relay_factor,
+            relay_factor: query.relay_factor,
             until: now + query.timeout,
             own,
             answered: false,
@@ -188,7 +188,7 @@ impl Serf {
         let Some(to) = received.to.map(|to| self.route(&received.source, to)) else { return };
         let message = SerfMessage::Response(response).encode();
 
-        if received.relay > 0 && self.members.len() > usize::from(received.relay) {
+        if received.relay_factor > 0 && self.members.len() > usize::from(received.relay_factor) {
             let relay = Relay {
                 addr: received.addr.clone(),
                 port: received.port,
@@ -198,7 +198,7 @@ impl Serf {
             };
             let bytes = SerfMessage::Relay(relay).encode();
             if bytes.len() <= self.config.response_size {
-                let relays = self.pick_relays(usize::from(received.relay));
+                let relays = self.pick_relays(usize::from(received.relay_factor));
                 let sends = relays.into_iter().map(|to| Output::Send { to, bytes: bytes.clone() });
                 self.out.push_back(Output::Send { to, bytes: message });
                 self.out.extend(sends);
@@ -254,7 +254,7 @@ mod tests {
     use crate::serf::machine::tests::{at, config, drain, lines, queued, receive, serf, serf_with, tags};
     use crate::serf::{Event, Output, Refusal, Serf};
     use crate::wire::message::Addr;
-    use crate::wire::serf::{Filter, Filters, Query, QueryResponse, Relay, SerfMessage};
+    use crate::wire::serf::{Filter, Filters, Query, QueryResponse, Relay, SerfMessage, flag};
 
     fn query(id: u32) -> Query {
         Query {
@@ -304,17 +304,17 @@ mod tests {
     }
 
     #[test]
-    fn flag_2_stops_the_forwarding_of_a_query() {
+    fn a_query_with_the_no_broadcast_flag_is_not_forwarded() {
         let mut serf = serf(&["a"]);
-        assert_eq!(ask(&mut serf, Query { flags: 2, ..query(1) }).len(), 1);
+        assert_eq!(ask(&mut serf, Query { flags: flag::NO_BROADCAST, ..query(1) }).len(), 1);
         assert_eq!(queued(&mut serf), []);
     }
 
     #[test]
-    fn flag_1_requests_an_ack_at_once() {
+    fn a_query_with_the_ack_flag_is_acked_at_once() {
         let mut serf = serf(&["a"]);
-        let outputs = ask(&mut serf, Query { flags: 1, ..query(7) });
-        let ack = QueryResponse { ltime: 5, id: 7, from: "me".into(), flags: 1, payload: vec![] };
+        let outputs = ask(&mut serf, Query { flags: flag::ACK, ..query(7) });
+        let ack = QueryResponse { ltime: 5, id: 7, from: "me".into(), flags: flag::ACK, payload: vec![] };
         assert_eq!(sent(&outputs), [("10.0.0.9:7946".to_owned(), SerfMessage::Response(ack))]);
     }
 
@@ -354,9 +354,9 @@ mod tests {
             (vec![Filter::Other(vec![])], false),
         ];
 
-        for (id, (filters, meant)) in (1..).zip(cases) {
-            let outputs = ask(&mut serf, Query { flags: 1, filters: Filters(filters.clone()), ..query(id) });
-            assert_eq!(outputs.len(), if meant { 2 } else { 0 }, "{filters:?}");
+        for (id, (filters, passes)) in (1..).zip(cases) {
+            let outputs = ask(&mut serf, Query { flags: flag::ACK, filters: Filters(filters.clone()), ..query(id) });
+            assert_eq!(outputs.len(), if passes { 2 } else { 0 }, "{filters:?}");
             // A node that the filter excludes forwards the query, too.
             assert_eq!(queued(&mut serf).len(), 1);
         }
@@ -385,8 +385,8 @@ mod tests {
     #[test]
     fn other_members_relay_a_response() {
         let mut serf = serf(&["a", "b", "c"]);
-        let outputs = ask(&mut serf, Query { flags: 1, relay_factor: 2, ..query(7) });
-        let ack = QueryResponse { ltime: 5, id: 7, from: "me".into(), flags: 1, payload: vec![] };
+        let outputs = ask(&mut serf, Query { flags: flag::ACK, relay_factor: 2, ..query(7) });
+        let ack = QueryResponse { ltime: 5, id: 7, from: "me".into(), flags: flag::ACK, payload: vec![] };
         let ack = SerfMessage::Response(ack);
         let sends = sent(&outputs);
         assert_eq!(sends[0], ("10.0.0.9:7946".to_owned(), ack.clone()));
@@ -403,9 +403,9 @@ mod tests {
         assert_ne!(sends[1].0, sends[2].0);
 
         // Not relayed: there are too few members.
-        let outputs = ask(&mut serf, Query { flags: 1, relay_factor: 4, ..query(8) });
+        let outputs = ask(&mut serf, Query { flags: flag::ACK, relay_factor: 4, ..query(8) });
         assert_eq!(sent(&outputs).len(), 1);
-        let outputs = ask(&mut serf, Query { flags: 1, relay_factor: 3, ..query(9) });
+        let outputs = ask(&mut serf, Query { flags: flag::ACK, relay_factor: 3, ..query(9) });
         assert_eq!(sent(&outputs).len(), 4);
     }
 
@@ -414,7 +414,7 @@ mod tests {
         let mut serf = serf(&["a", "b", "c"]);
         let mut carried = std::collections::BTreeMap::<String, usize>::new();
         for id in 0..300 {
-            let outputs = ask(&mut serf, Query { flags: 1, relay_factor: 1, ..query(id) });
+            let outputs = ask(&mut serf, Query { flags: flag::ACK, relay_factor: 1, ..query(id) });
             *carried.entry(sent(&outputs)[1].0.clone()).or_default() += 1;
         }
         assert_eq!(carried.len(), 3);
@@ -436,9 +436,9 @@ mod tests {
     #[test]
     fn a_query_without_a_return_address_gets_no_response() {
         let mut serf = serf(&["a"]);
-        let outputs = ask(&mut serf, Query { flags: 1, addr: Addr(vec![]), ..query(7) });
+        let outputs = ask(&mut serf, Query { flags: flag::ACK, addr: Addr(vec![]), ..query(7) });
         assert_eq!(serf.respond(at(0), key_of(&outputs), vec![]), Ok(()));
-        let outputs = ask(&mut serf, Query { flags: 1, port: 0, ..query(8) });
+        let outputs = ask(&mut serf, Query { flags: flag::ACK, port: 0, ..query(8) });
         assert_eq!((sent(&outputs), drain(&mut serf)), (vec![], vec![]));
     }
 

@@ -74,7 +74,7 @@ fn sent(serf: &mut Serf) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn an_ack_and_its_relay() {
+fn an_ack_and_its_relayed_copy_match_the_capture() {
     // In the capture, the node that sent the query also received it and relayed its own ack.
     let mut serf = node("a1", "web", &[("a2", 17947)]);
     serf_messages("udp-query-relayfactor").iter().for_each(|message| serf.user_message(at(0), message));
@@ -90,7 +90,7 @@ fn a_relay_forwards_the_inner_message() {
 }
 
 #[test]
-fn filters_of_a_real_agent() {
+fn the_query_filters_of_a_real_agent_are_applied() {
     let outputs = |name: &str, role: &str| {
         let mut serf = node(name, role, &[]);
         serf_messages("udp-query-filters").iter().for_each(|message| serf.user_message(at(0), message));
@@ -148,7 +148,7 @@ fn a_leave_makes_the_same_bytes() {
 }
 
 #[test]
-fn keys_of_a_real_agent() {
+fn the_key_queries_of_a_real_agent_are_answered() {
     let mut serf = node("b1", "", &[("b2", 17947)]);
     serf_messages("udp-enc-install-key").iter().for_each(|message| serf.user_message(at(0), message));
     let outputs = drain(&mut serf);

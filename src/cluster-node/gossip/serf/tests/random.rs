@@ -27,7 +27,7 @@ impl Any {
     }
 
     /// Picks one of the values.
-    fn one<T: Clone>(&mut self, of: &[T]) -> T {
+    fn pick<T: Clone>(&mut self, of: &[T]) -> T {
         of[self.below(of.len())].clone()
     }
 
@@ -37,12 +37,12 @@ impl Any {
             0 => "me".into(),
             1 => Name::from(&[self.0.next() as u8][..]),
             2 => format!("n{}\n", self.0.next()).as_str().into(),
-            _ => self.one(&["a", "b", "c", "d", "", "role"]).into(),
+            _ => self.pick(&["a", "b", "c", "d", "", "role"]).into(),
         }
     }
 
     fn bytes(&mut self) -> Vec<u8> {
-        let max = self.one(&[0, 1, 9, 1500]);
+        let max = self.pick(&[0, 1, 9, 1500]);
         let mut bytes = vec![0; self.below(max + 1)];
         self.0.fill(&mut bytes);
         bytes
@@ -81,7 +81,7 @@ impl Any {
             1 => {
                 let expression = match self.below(3) {
                     0 => Name::from(&self.bytes()[..]),
-                    _ => self.one(&["", ".*", "(a+)+$", "[", "\\pL", "(?i)x{99}{99}", "^(web|db)"]).into(),
+                    _ => self.pick(&["", ".*", "(a+)+$", "[", "\\pL", "(?i)x{99}{99}", "^(web|db)"]).into(),
                 };
                 Filter::Tag { tag: self.name(), expression }
             }
@@ -100,9 +100,9 @@ impl Any {
             source: self.name(),
             filters: Filters(if self.below(3) == 0 { self.list(3, Any::filter) } else { Vec::new() }),
             flags: self.below(4) as u32,
-            relay_factor: self.one(&[0, 0, 0, 1, 3, 255]),
-            timeout: Duration::from_millis(self.one(&[0, 1, 3200, u64::MAX / 2_000_000])),
-            name: if self.below(2) == 0 { self.one(&internal).into() } else { self.name() },
+            relay_factor: self.pick(&[0, 0, 0, 1, 3, 255]),
+            timeout: Duration::from_millis(self.pick(&[0, 1, 3200, u64::MAX / 2_000_000])),
+            name: if self.below(2) == 0 { self.pick(&internal).into() } else { self.name() },
             payload: if self.below(2) == 0 { self.payload().encode() } else { self.bytes() },
         }
     }
@@ -114,7 +114,7 @@ impl Any {
             1 => SerfMessage::Conflict(None),
             2 => {
                 let addr = self.addr();
-                let port = self.one(&[7946, 1]);
+                let port = self.pick(&[7946, 1]);
                 SerfMessage::Conflict(Some(ConflictMember { addr, port, ..ConflictMember::default() }))
             }
             _ => {
@@ -189,7 +189,7 @@ impl Any {
             addr: self.addr(),
             port: self.id() as u16,
             meta: self.bytes(),
-            vsn: self.one(&[[1, 5, 2, 2, 5, 5], [0; 6], [255; 6]]),
+            vsn: self.pick(&[[1, 5, 2, 2, 5, 5], [0; 6], [255; 6]]),
         };
         Member { record: record.into(), ..known("a", 1) }
     }
@@ -203,15 +203,15 @@ impl Any {
         }
     }
 
-    fn request(&mut self) -> QueryParams {
+    fn query_params(&mut self) -> QueryParams {
         QueryParams {
             name: self.name(),
             payload: if self.below(2) == 0 { None } else { Some(self.bytes()) },
             nodes: self.list(2, Any::name),
             tags: self.list(2, |any| (any.name(), any.name())).into_iter().collect(),
             ack: self.below(2) == 0,
-            relay: self.one(&[0, 1, 255]),
-            timeout: Duration::from_millis(self.one(&[0, 1, u64::MAX])),
+            relay: self.pick(&[0, 1, 255]),
+            timeout: Duration::from_millis(self.pick(&[0, 1, u64::MAX])),
         }
     }
 
@@ -249,7 +249,7 @@ impl Any {
                 let coalesce = self.below(2) == 0;
                 let _ = serf.user_event(now, name, payload, coalesce);
             }
-            24 => drop(serf.query(now, self.request())),
+            24 => drop(serf.query(now, self.query_params())),
             25 => {
                 let key = serf.next_key.saturating_sub(self.below(9) as u64);
                 let _ = serf.respond(now, key, self.bytes());
@@ -316,7 +316,7 @@ fn run_random_steps(seed: u64, steps: usize) {
         snapshot: any.below(2) == 0,
         rejoin: any.below(2) == 0,
         encrypted: any.below(2) == 0,
-        protocol: any.one(&[5, 5, 5, 4, 2]),
+        protocol: any.pick(&[5, 5, 5, 4, 2]),
         members: MAX_MEMBERS,
         ..Config::new("me".into(), Addr(vec![10, 0, 0, 1]), 7946)
     };
@@ -327,7 +327,7 @@ fn run_random_steps(seed: u64, steps: usize) {
 
     let mut now = at(0);
     for _ in 0..steps {
-        let millis = any.one(&[0, 0, 0, 1, 200, 5000]);
+        let millis = any.pick(&[0, 0, 0, 1, 200, 5000]);
         // Now and then 25 hours pass, so that failed and left members are reaped.
         now += Duration::from_millis(if any.below(500) == 0 { 90_000_000 } else { millis });
         any.random_step(&mut serf, now);

@@ -54,7 +54,7 @@ impl Cluster {
     }
 
     /// Whether the network loses the next packet.
-    fn lost(&mut self) -> bool {
+    fn loses_packet(&mut self) -> bool {
         self.loss > 0 && self.rng.below(self.loss) == 0
     }
 
@@ -77,7 +77,7 @@ impl Cluster {
     fn perform_output(&mut self, index: usize, output: Output) {
         match output {
             Output::Send { to: SocketAddr::V4(to), bytes } => {
-                let arrives = !self.lost();
+                let arrives = !self.loses_packet();
                 if arrives && let Some(other) = self.nodes.get_mut(usize::from(to.ip().octets()[3])) {
                     other.user_message(self.now, &bytes);
                 }
@@ -121,13 +121,14 @@ impl Cluster {
                 // message.
                 for other in others.iter().take(3) {
                     for bytes in self.nodes[index].broadcasts(3, 1398) {
-                        if !self.lost() {
+                        if !self.loses_packet() {
                             self.nodes[*other].user_message(self.now, &bytes);
                         }
                     }
                 }
 
-                if round % 150 == index
+                let rounds_per_push_pull = 150;
+                if round % rounds_per_push_pull == index
                     && let Some(other) = others.first()
                 {
                     let ours = self.nodes[index].local_state(false);

@@ -72,7 +72,8 @@ impl Swim {
             Retention { dead, left: self.config.tombstone.max(dead), is_listed: &|name| cx.delegate.lists(name) };
         let Some(slot) = self.table.next_to_probe(cx.now, keep, cx.rng) else { return };
         let Some(target) = self.table.get(slot).cloned() else { return };
-        let Some((to, source)) = self.route(&target).zip(self.me().map(|me| source_of(me))) else { return };
+        let Some(to) = self.route(&target) else { return };
+        let Some(source) = self.me().map(|me| source_of(me)) else { return };
 
         let seq = self.unused_seq(cx.rng);
         self.congestion.request_sent(cx.now, seq);
@@ -129,11 +130,11 @@ impl Swim {
         self.congestion.request_sent(cx.now, seq);
         self.ping_origin(&name, seq);
 
-        let slot = self.table.find(&name);
-        let target = slot.and_then(|slot| self.table.get(slot)).map(|member| member.record.clone());
+        let target_slot = self.table.find(&name);
+        let target = target_slot.and_then(|slot| self.table.get(slot)).map(|member| member.record.clone());
         let mut nacks_wanted = 0;
         if let Some((target, source)) = target.zip(self.me().map(|me| source_of(me))) {
-            for slot in self.table.pick_alive(self.config.profile.indirect_checks, cx.rng, slot) {
+            for slot in self.table.pick_alive(self.config.profile.indirect_checks, cx.rng, target_slot) {
                 let Some(peer) = self.table.get(slot).map(|peer| peer.record.clone()) else { continue };
                 let Some(to) = peer.socket() else { continue };
                 let nack = peer.protocol_max() >= MIN_NACK_VERSION;
@@ -160,9 +161,7 @@ impl Swim {
 
     /// Finishes a probe without an ack over UDP: the target is suspected, unless it acked over TCP.
     fn finish_probe(&mut self, cx: &mut Context, probe: Probe) {
-        // The numbers of expected and of received nacks. If none was requested, the failed probe counts as one missing
-        // nack.
-        let (wanted, nacks) = match probe.stage {
+        let missing_nacks = match probe.stage {
             Stage::Indirect { stream: Outcome::Answered, .. } => {
                 self.awareness.improve();
                 self.evidence.answered_over_tcp(&probe.node);
@@ -172,16 +171,17 @@ impl Swim {
                 if let Some(slot) = self.table.find(&probe.node) {
                     self.refusals.ended(probe.seq, slot);
                 }
-                (0, 0)
+                0
             }
             Stage::Indirect { nacks_wanted, nacks, stream: Outcome::Silent } if nacks_wanted > 0 => {
-                (nacks_wanted, nacks)
+                nacks_wanted.saturating_sub(nacks)
             }
-            Stage::Indirect { stream: Outcome::Silent, .. } | Stage::Direct { .. } => (1, 0),
+            // No nack was requested: the failed probe counts as one missing nack.
+            Stage::Indirect { stream: Outcome::Silent, .. } | Stage::Direct { .. } => 1,
         };
 
         // Missing nacks mean that this node's own connectivity is bad. A refused connection proves that it is good.
-        self.awareness.worsen(wanted.saturating_sub(nacks));
+        self.awareness.worsen(missing_nacks);
         let from = self.my_name();
         self.suspect(cx, Suspect { incarnation: probe.incarnation, node: probe.node, from });
     }
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_asked_through_others_and_over_a_stream() {
+    fn a_silent_member_is_pinged_indirectly_and_over_tcp() {
         let mut fixture = Fixture::among(&["b", "c", "d", "e", "f"]);
         let (to, seq) = until_ping(&mut fixture);
         let start = fixture.now;
@@ -434,7 +434,7 @@ mod tests {
         ["b", "c", "d", "e"].into_iter().find(|name| address_of(name) == at).expect("one of them")
     }
 
-    fn streamed(fixture: &mut Fixture, probe: super::ProbeId, outcome: Outcome) {
+    fn end_stream_ping(fixture: &mut Fixture, probe: super::ProbeId, outcome: Outcome) {
         fixture.handle(Event::StreamPinged { probe, outcome });
     }
 
@@ -444,7 +444,7 @@ mod tests {
         let (to, _) = until_ping(&mut fixture);
         let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
 
-        streamed(&mut fixture, probe, Outcome::Refused);
+        end_stream_ping(&mut fixture, probe, Outcome::Refused);
         // The other members get a fifth of the probe timeout.
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(100)));
 
@@ -465,7 +465,7 @@ mod tests {
         let refuse = |fixture: &mut Fixture| {
             let (_, seq) = until_ping(fixture);
             let (probe, ..) = indirect(fixture).1.expect("a stream is asked for");
-            streamed(fixture, probe, Outcome::Refused);
+            end_stream_ping(fixture, probe, Outcome::Refused);
             (seq, probe)
         };
 
@@ -483,18 +483,18 @@ mod tests {
         assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
 
         // Its refusals count again once it accepts a TCP connection, or returns after a failure.
-        streamed(&mut fixture, probe, Outcome::Answered);
+        end_stream_ping(&mut fixture, probe, Outcome::Answered);
         fixture.pass(millis(1));
         refuse(&mut fixture);
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(100)));
     }
 
     #[test]
-    fn an_answer_too_late_for_the_suspicion_is_remembered() {
+    fn after_a_late_ack_refused_connections_are_ignored_until_the_member_rejoins() {
         let mut fixture = Fixture::among(&["b"]);
         let (_, seq) = until_ping(&mut fixture);
         let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
-        streamed(&mut fixture, probe, Outcome::Refused);
+        end_stream_ping(&mut fixture, probe, Outcome::Refused);
         fixture.pass(millis(100));
         assert_eq!(fixture.state("b"), Some((State::Suspect, 1)));
 
@@ -505,7 +505,7 @@ mod tests {
         fixture.reset();
         until_ping(&mut fixture);
         let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
-        streamed(&mut fixture, probe, Outcome::Refused);
+        end_stream_ping(&mut fixture, probe, Outcome::Refused);
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(500)));
 
         // A member that was gone and has returned starts afresh.
@@ -515,7 +515,7 @@ mod tests {
         fixture.reset();
         until_ping(&mut fixture);
         let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
-        streamed(&mut fixture, probe, Outcome::Refused);
+        end_stream_ping(&mut fixture, probe, Outcome::Refused);
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(100)));
     }
 
@@ -532,7 +532,7 @@ mod tests {
             panic!("{actions:?}")
         };
         assert_eq!(ping.seq, seq);
-        streamed(&mut fixture, *probe, Outcome::Refused);
+        end_stream_ping(&mut fixture, *probe, Outcome::Refused);
 
         // A second report changes nothing.
         fixture.handle(Event::PortUnreachable { to });

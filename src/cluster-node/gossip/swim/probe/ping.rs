@@ -35,7 +35,7 @@ impl Relays {
     }
 
     /// Removes the ping to which this ack belongs, and returns it.
-    fn answered(&mut self, seq: u32) -> Option<Relay> {
+    fn take_acked(&mut self, seq: u32) -> Option<Relay> {
         let relay = self.waiting.remove(&seq)?;
         while self.deadlines.front().is_some_and(|(_, seq)| !self.waiting.contains_key(seq)) {
             self.deadlines.pop_front();
@@ -44,7 +44,7 @@ impl Relays {
     }
 
     /// Removes a ping that has timed out, and returns it.
-    fn ended(&mut self, now: Time) -> Option<Relay> {
+    fn take_expired(&mut self, now: Time) -> Option<Relay> {
         while let Some((at, seq)) = self.deadlines.front().copied() {
             if at > now {
                 return None;
@@ -97,7 +97,7 @@ impl Swim {
 
     /// Forwards an ack to the member that requested the ping.
     pub(in crate::swim) fn relay(&mut self, cx: &mut Context, seq: u32) {
-        if let Some(relay) = self.relays.answered(seq) {
+        if let Some(relay) = self.relays.take_acked(seq) {
             let ack = Message::Ack(Ack { seq: relay.seq, payload: Vec::new() });
             self.send_message(cx, relay.to, relay.node.as_ref(), &ack);
             if let Some(name) = &relay.node {
@@ -108,7 +108,7 @@ impl Swim {
 
     /// Expires the indirect pings that have timed out. A requester that asked for nacks gets one.
     pub(in crate::swim) fn end_relays(&mut self, cx: &mut Context) {
-        while let Some(relay) = self.relays.ended(cx.now) {
+        while let Some(relay) = self.relays.take_expired(cx.now) {
             if relay.nack {
                 self.send_message(cx, relay.to, relay.node.as_ref(), &Message::Nack(Nack { seq: relay.seq }));
             }
