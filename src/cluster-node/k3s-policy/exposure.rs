@@ -179,10 +179,13 @@ mod tests {
 
     #[test]
     fn only_a_node_that_is_known_to_be_no_server_lacks_the_ca_keys() {
-        let has_ca =
+        let has_ca_keys =
             |tags: Option<&Tags>| Exposure::new("a", tags, None, false, &[]).holds.contains(&Credential::CaKeys);
-        assert_eq!([has_ca(Some(&tags("server"))), has_ca(None)], [true, true]);
-        assert_eq!([has_ca(Some(&Tags::new())), has_ca(Some(&tags("3")))], [false, false]);
+
+        assert!(has_ca_keys(Some(&tags("server"))));
+        assert!(has_ca_keys(None));
+        assert!(!has_ca_keys(Some(&Tags::new())));
+        assert!(!has_ca_keys(Some(&tags("3"))));
     }
 
     #[test]

@@ -75,26 +75,27 @@ mod tests {
     #[test]
     fn only_evidence_of_a_cluster_makes_a_node_wait_for_ever() {
         let alone = Surroundings::default;
-        let bereft = || Surroundings { missing: vec!["pc2".to_owned()], ..alone() };
+        let peer_missing = || Surroundings { missing: vec!["pc2".to_owned()], ..alone() };
 
         // The seconds after which it creates Kubernetes: without a peer, and with one.
         for (seen, expected) in [
             (alone(), [Some(60), Some(3)]),
             (Surroundings { has_seeds: true, ..alone() }, [Some(300), Some(3)]),
             (Surroundings { has_join_key: true, ..alone() }, [Some(300), Some(3)]),
-            (bereft(), [Some(300), Some(3)]),
+            (peer_missing(), [Some(300), Some(3)]),
             (Surroundings { has_kubelet: true, has_predecessor: true, ..alone() }, [Some(60), Some(3)]),
             (Surroundings { is_superseded: true, ..alone() }, [None, Some(3)]),
-            (Surroundings { has_kubelet: true, ..bereft() }, [None, None]),
-            (Surroundings { has_predecessor: true, ..bereft() }, [None, None]),
+            (Surroundings { has_kubelet: true, ..peer_missing() }, [None, None]),
+            (Surroundings { has_predecessor: true, ..peer_missing() }, [None, None]),
         ] {
-            let end = |peers: u64| {
+            let wait_secs = |has_peer: bool| {
                 (0..4000).find(|secs| {
-                    let [waited, connected] = [*secs, secs * peers].map(Duration::from_secs);
+                    let waited = Duration::from_secs(*secs);
+                    let connected = if has_peer { waited } else { Duration::ZERO };
                     Surroundings { waited, connected, ..seen.clone() }.obstacle().is_none()
                 })
             };
-            assert_eq!([0, 1].map(end), expected, "{seen:?}");
+            assert_eq!([wait_secs(false), wait_secs(true)], expected, "{seen:?}");
         }
     }
 }

@@ -31,9 +31,8 @@ impl Kubeconfig {
         let user = entry(&file, "user", &context["user"])?;
 
         let url = cluster["server"].as_str().unwrap_or_default();
-        let server = url
-            .strip_prefix("https://")
-            .and_then(|rest| rest.trim_end_matches('/').replacen("localhost:", "127.0.0.1:", 1).parse().ok());
+        let address = url.strip_prefix("https://").unwrap_or_default().trim_end_matches('/');
+        let server = address.replacen("localhost:", "127.0.0.1:", 1).parse::<SocketAddr>().ok();
 
         Ok(Kubeconfig {
             server: server.ok_or("its server is not https://ADDRESS:PORT")?,
@@ -119,7 +118,7 @@ users:
     }
 
     #[test]
-    fn the_credentials_stay_and_the_server_changes() {
+    fn a_written_kubeconfig_has_the_new_server_and_the_same_credentials() {
         let kubelet = || parse(KUBELET).unwrap();
         assert_eq!(kubelet().server.to_string(), "127.0.0.1:6444");
 

@@ -21,7 +21,8 @@ const PREFIX: &str = "clusteros-probe-";
 pub fn sandbox_image(configuration: &str) -> Option<String> {
     let mut settings = configuration.lines().filter_map(|line| line.split_once('='));
     let (_, value) = settings.find(|(key, _)| matches!(key.trim(), "sandbox_image" | "sandbox"))?;
-    Some(value.trim().trim_matches(['"', '\'']).to_owned()).filter(|image| !image.is_empty())
+    let image = value.trim().trim_matches(['"', '\'']);
+    if image.is_empty() { None } else { Some(image.to_owned()) }
 }
 
 /// The manifest of the probe `id`. The pod meets the strictest Pod Security Standard. Otherwise the API might refuse
@@ -127,7 +128,7 @@ mod tests {
     use super::{is_full, sandbox_image, workloads};
 
     #[test]
-    fn the_probe_needs_a_place_that_no_other_pod_has() {
+    fn only_other_unfinished_pods_count_against_the_pod_limit() {
         let nodes = [serde_json::from_value(json!({"status": {"allocatable": {"pods": "2"}}})).unwrap()];
         let pod = |name, phase| serde_json::from_value(json!({"metadata": {"name": name}, "status": {"phase": phase}}));
         let is_full_with = |name, phase| is_full(1, &nodes, &[pod("a", "Running").unwrap(), pod(name, phase).unwrap()]);
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_between_two_crashes_serves_but_not_steadily() {
+    fn a_pod_that_has_just_become_ready_serves_but_is_not_settled() {
         let pod = |(status, minute)| {
             let since = format!("2027-01-01T00:{minute}:00Z");
             let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": since});

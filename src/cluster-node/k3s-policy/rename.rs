@@ -30,7 +30,7 @@ pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Optio
     let is_name = |other: &str| other.eq_ignore_ascii_case(name);
     let repair = match (id, split_id(old)) {
         (Some(_), _) if is_name(old) => "remove with-node-id from node.yaml".to_owned(),
-        (Some(_), Some((stem, id))) if is_name(stem) => format!("write {id} into {NODE_ID_FILE}"),
+        (Some(_), Some((stem, old_id))) if is_name(stem) => format!("write {old_id} into {NODE_ID_FILE}"),
         (Some(_), Some((stem, _))) => format!("set NODE_NAME to {stem}"),
         (None, Some((stem, _))) if is_name(stem) => "put 'with-node-id: true' back into node.yaml".to_owned(),
         _ => format!("set NODE_NAME to {old}"),
@@ -52,7 +52,7 @@ pub fn refusal(old: &str, name: &str, id: Option<&str>, has_etcd: bool) -> Optio
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_id_is_a_part_of_the_name() {
+    fn a_changed_name_or_node_id_is_refused_with_its_repair() {
         for (old, name, id, repair) in [
             ("pc-1", "PC-1", None, ""),
             ("pc-0123abcd", "pc", Some("0123abcd"), ""),

@@ -81,9 +81,15 @@ pub fn is_joinable(role: Role, bootstrap: bool, has_data: bool) -> bool {
 }
 
 /// Picks the server to join. `shown` are the servers in gossip, each with its mesh address and whether it answers.
-/// `kept` is the server of the last start. The order of preference is: `kept` if it answers, the smallest address that
-/// answers, `kept` even if it is silent, and the smallest silent address that is not in `gone`. An operator lists the
-/// servers in `gone`, since gossip cannot tell a server that is permanently gone from one that is cut off.
+/// `kept` is the server of the last start. The order of preference is:
+///
+/// 1. `kept`, if it answers;
+/// 2. the smallest address that answers;
+/// 3. `kept`, even if it is silent;
+/// 4. the smallest silent address that is not in `gone`.
+///
+/// An operator lists the servers in `gone`, since gossip cannot tell a server that is permanently gone from one that is
+/// cut off.
 pub fn choose(shown: &[(Ipv4Addr, bool)], kept: Option<Ipv4Addr>, gone: &[Ipv4Addr]) -> Option<Ipv4Addr> {
     if let Some(kept) = kept
         && shown.contains(&(kept, true))

@@ -121,14 +121,18 @@ mod tests {
     }
 
     /// Every combination of role, `NODE_BOOTSTRAP`, `NODE_EXPECT` and data.
-    fn all_nodes() -> impl Iterator<Item = Choice> {
-        (0..16).map(|bits| Choice {
-            role: if bits & 1 == 0 { Role::Server } else { Role::Agent },
-            bootstrap: bits & 2 != 0,
-            expect: (bits & 4 != 0).then_some(3),
-            has_data: bits & 8 != 0,
-            ..server()
-        })
+    fn all_nodes() -> Vec<Choice> {
+        let mut nodes = Vec::new();
+        for has_data in [false, true] {
+            for expect in [None, Some(3)] {
+                for bootstrap in [false, true] {
+                    for role in [Role::Server, Role::Agent] {
+                        nodes.push(Choice { role, bootstrap, expect, has_data, ..server() });
+                    }
+                }
+            }
+        }
+        nodes
     }
 
     #[test]

@@ -42,7 +42,8 @@ pub fn foreign_servers(
 ) -> Vec<Ipv4Addr> {
     if let Some(own) = own {
         let foreign = servers_outside(own, living);
-        if has_data || foreign.len() < living.len() {
+        let are_all_foreign = foreign.len() == living.len();
+        if has_data || !are_all_foreign {
             return foreign;
         }
     }
@@ -102,6 +103,7 @@ mod tests {
             ('n', true, "oo", "oo"),
             ('o', true, "r?o", ""),
         ] {
+            // The last byte of a server's address is its letter, so that the result can be read as letters again.
             let living = Vec::from_iter(servers.chars().map(|it| (Ipv4Addr::from_bits(it.into()), authority(it))));
             let found = foreign_servers(authority(own).as_ref(), has_data, &living);
             assert_eq!(

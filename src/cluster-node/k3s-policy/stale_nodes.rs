@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_right_or_awaits_its_removal_stays() {
+    fn a_node_keeps_its_address_if_that_is_right_or_its_member_is_not_up() {
         assert_eq!(corrected("b", &[host(9, "b", Presence::Up)]), None);
         assert_eq!(corrected("b", &[host(2, "b", |_| Presence::Away)]), None);
         assert_eq!(corrected("b", &[host(2, "b", Presence::Up), host(9, "b", |_| Presence::Away)]), None);

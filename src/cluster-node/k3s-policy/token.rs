@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn it_follows_from_the_key_and_from_nothing_else() {
+    fn the_derived_token_depends_only_on_the_cluster_key() {
         // The expected value was computed with Python's hmac: extract with 32 zero bytes as salt, expand with the label
         // and 1.
         let expected = "72b690b70c6bb10bd5f57dc54f8b901052a96cd9be58013be328eba4aa9f71ea";

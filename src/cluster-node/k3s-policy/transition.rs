@@ -236,15 +236,15 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
         return Ok(());
     }
 
-    let text = |cause: &str, step: &str| format!("k3s {new} {cause}; {step}, or add {name} to k3s.ignore");
-    let newest_of = |minor: u32| format!("first upgrade to the newest k3s 1.{minor}");
+    let text = |cause: &str, remedy: &str| format!("k3s {new} {cause}; {remedy}, or add {name} to k3s.ignore");
+    let upgrade_to_newest = |minor: u32| format!("first upgrade to the newest k3s 1.{minor}");
     let next = old.minor.saturating_add(1);
     let etcd_step = ETCD_STEPS.iter().find(|step| step.first.minor == old.minor);
     let lacks_etcd_step = |version: Version| etcd_step.is_some_and(|step| version < step.first);
-    let refusal = |key: &'static str, cause: &str, step: &str| Refusal { key, message: text(cause, step) };
-    let skip = |step: &str| {
+    let refusal = |key: &'static str, cause: &str, remedy: &str| Refusal { key, message: text(cause, remedy) };
+    let skips_minor = |remedy: &str| {
         let cause = format!("skips a minor version, because this node last ran {old}");
-        refusal("k3s-skips-a-minor-version-because-this-node-last-ran", &cause, step)
+        refusal("k3s-skips-a-minor-version-because-this-node-last-ran", &cause, remedy)
     };
     let servers_first = |server: Version| {
         let cause = format!("is too new for a server that runs {server}");
@@ -252,11 +252,11 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
     };
 
     // An agent has no data that a version could convert, so it may go back, and may catch up in one step.
-    Err(match (change.role, change.oldest_server) {
+    let objection = match (change.role, change.oldest_server) {
         (Role::Agent, _) if new < old => return Ok(()),
         (Role::Agent, Some(server)) if new.minor > server.minor => servers_first(server),
         (Role::Agent, None) if new.minor > next => {
-            Objection::ServersFirst(skip("wait until a server shows that version").message)
+            Objection::ServersFirst(skips_minor("wait until a server shows that version").message)
         }
         (Role::Server, _) if new < old => Objection::NeedsRestore(refusal(
             "k3s-cannot-use-data-that-has-run-with",
@@ -267,18 +267,19 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
             ),
         )),
         (Role::Server, _) if new.minor > next && lacks_etcd_step(old) => {
-            Objection::Refused(skip(&format!("{}, and then to 1.{next}", newest_of(old.minor))))
+            Objection::Refused(skips_minor(&format!("{}, and then to 1.{next}", upgrade_to_newest(old.minor))))
         }
-        (Role::Server, _) if new.minor > next => Objection::Refused(skip(&newest_of(next))),
+        (Role::Server, _) if new.minor > next => Objection::Refused(skips_minor(&upgrade_to_newest(next))),
         (Role::Server, _)
             if let Some(step) = etcd_step
                 && old < step.first =>
         {
-            Objection::Refused(refusal(step.key, step.cause, &newest_of(old.minor)))
+            Objection::Refused(refusal(step.key, step.cause, &upgrade_to_newest(old.minor)))
         }
         (Role::Server, Some(server)) if server.minor < old.minor || lacks_etcd_step(server) => servers_first(server),
         _ => return Ok(()),
-    })
+    };
+    Err(objection)
 }
 
 #[cfg(test)]
@@ -301,6 +302,7 @@ mod tests {
         assert_eq!(judge(&Transition { last: None, ..change.clone() }), Ok(()));
         let Err(objection) = judge(change) else { return "allowed".to_owned() };
 
+        // Each text ends with "add NAME to k3s.ignore".
         let name = objection.text().rsplit(' ').nth(2).unwrap().to_owned();
         assert!(is_override(&name), "{objection:?}");
         assert_eq!(judge(&Transition { ignored: [name].into(), ..change.clone() }), Ok(()));

@@ -65,7 +65,7 @@ mod tests {
     use super::Version;
 
     #[test]
-    fn k3s_tells_its_version() {
+    fn the_version_is_parsed_from_the_output_of_k3s_and_from_a_release_url() {
         let read = |text: &str| Version::parse(text).map(|version| version.to_string());
         assert_eq!(read("k3s version v1.21.3+k3s1 (1d1f220f)\ngo version go1.16.6\n").as_deref(), Some("1.21.3"));
         assert_eq!(read("k3s version v1.36.2-rc1+k3s1 (0f0bc1a8)\n").as_deref(), Some("1.36.2"));

@@ -203,10 +203,10 @@ fn takes_port(service: &Service, own: &OwnPort, nodes: &[Node], members: &Member
 fn claimed_port(objects: &Objects, members: &Members, own: &OwnPort) -> Option<String> {
     let &OwnPort { protocol, number, user } = own;
     let services = objects.services.iter().filter(|service| takes_port(service, own, &objects.nodes, members));
-
     let pods = objects.pods.iter().filter(|pod| uses(pod, own));
-    let services = services.map(|service| format!("Service {}", service.metadata.qualified_name()));
-    let all: Vec<String> = services.chain(pods.map(|pod| format!("pod {}", pod.name()))).collect();
+
+    let service_names = services.map(|service| format!("Service {}", service.metadata.qualified_name()));
+    let all: Vec<String> = service_names.chain(pods.map(|pod| format!("pod {}", pod.name()))).collect();
     (!all.is_empty())
         .then(|| format!("the nodes need {protocol} port {number} for {user}; choose another port for {}", names(&all)))
 }
@@ -229,7 +229,7 @@ fn is_strict(budget: &Budget, pods: &[Pod]) -> bool {
     let surplus = if budget.spec.min_available.is_number() { finished.len() } else { 0 };
     let expected = budget.status.expected_pods.saturating_sub(surplus);
 
-    let needs_every_pod = (1..=budget.status.desired_healthy).contains(&expected);
+    let needs_every_pod = expected > 0 && budget.status.desired_healthy >= expected;
     needs_every_pod && live.into_iter().any(is_plain)
 }
 
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deployment_waits_only_for_a_volume_on_a_member() {
+    fn a_deployment_pod_is_reported_as_waiting_only_with_a_claim_on_a_dead_member() {
         let claim = json!([{"persistentVolumeClaim": {"claimName": "data"}}]);
         for (name, volumes, waits) in [("b", &claim, true), ("b", &json!([]), false), ("expelled", &claim, false)] {
             let pod = json!({"metadata": metadata("ReplicaSet", ""), "spec": {"nodeName": name, "volumes": volumes}});

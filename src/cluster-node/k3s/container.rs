@@ -46,7 +46,10 @@ fn check(paths: &Paths, config: &Config, role: Role) -> base::Result<()> {
     }
 
     let plan = Plan::new(paths, config.clone(), role, binary.as_deref(), true)?;
-    plan.lasting_obstacle(paths).map_or(Ok(()), |obstacle| Err(obstacle.into()))
+    match plan.lasting_obstacle(paths) {
+        Some(obstacle) => Err(obstacle.into()),
+        None => Ok(()),
+    }
 }
 
 fn switch_on(paths: &Paths) -> base::Result<()> {

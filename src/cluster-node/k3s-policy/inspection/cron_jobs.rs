@@ -17,10 +17,11 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
     let Workload { metadata, spec, status, .. } = cron;
     let own = jobs.iter().filter(|job| job.metadata.owner_references.iter().any(|owner| owner.uid == metadata.uid));
     let recent = own.filter(|job| Some(&job.metadata.creation_timestamp) >= status.last_successful_time.as_ref());
-    let last = recent.filter_map(|job| Some((job, end(job)?))).max_by_key(|(job, _)| &job.metadata.creation_timestamp);
+    let finished = recent.filter_map(|job| Some((job, final_condition(job)?)));
+    let last = finished.max_by_key(|(job, _)| &job.metadata.creation_timestamp);
 
     let template = &spec.job_template.spec;
-    let Some((job, end)) = last else {
+    let Some((job, outcome)) = last else {
         // No finished Job is left. That is no failure if a Job is still running, or if Jobs are deleted as soon as they
         // finish: Kubernetes may then miss their success.
         if !status.active.is_empty() || template.ttl_seconds_after_finished == Some(0) {
@@ -34,12 +35,12 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
 
     let name = &job.metadata.name;
     // The logs can be read only if Kubernetes has kept the failed pods, which it does in this case.
-    let has_pods = end.reason == "BackoffLimitExceeded" && template.template.spec.restart_policy == "Never";
+    let has_pods = outcome.reason == "BackoffLimitExceeded" && template.template.spec.restart_policy == "Never";
     let command = if has_pods { format!("logs -l job-name={name}") } else { format!("describe job {name}") };
-    (end.kind == "Failed").then(|| Cause { text: end.reason.clone(), command })
+    (outcome.kind == "Failed").then(|| Cause { text: outcome.reason.clone(), command })
 }
 
 /// The condition with which `job` has finished; `None` while it runs.
-pub(super) fn end(job: &Job) -> Option<&Condition> {
+pub(super) fn final_condition(job: &Job) -> Option<&Condition> {
     job.status.conditions.iter().find(|it| matches!(it.kind.as_str(), "Complete" | "Failed") && it.status == "True")
 }

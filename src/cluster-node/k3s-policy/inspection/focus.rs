@@ -28,21 +28,21 @@ pub type Focus = BTreeSet<Selection>;
 /// that the fewest `workloads` use. Labels with the same key are combined into one request.
 pub fn requests(focus: &Focus, workloads: &[Workload]) -> Vec<Request> {
     let mut all = Vec::new();
-    let mut values = BTreeMap::<&str, Vec<&str>>::new();
+    let mut values_by_key = BTreeMap::<&str, Vec<&str>>::new();
     for selection in focus {
         match selection {
             Selection::Node(name) => all.push(requests::pods_of(name)),
             Selection::Labelled(namespace, labels) => {
                 let usable = labels.iter().filter(|(_, value)| !value.is_empty());
                 match usable.min_by_key(|(key, value)| count_users(workloads, key, value)) {
-                    Some((key, value)) => values.entry(key).or_default().push(value),
+                    Some((key, value)) => values_by_key.entry(key).or_default().push(value),
                     None => all.push(Request::get(format!("/api/v1/namespaces/{namespace}/pods"))),
                 }
             }
         }
     }
 
-    for (key, values) in values {
+    for (key, values) in values_by_key {
         all.push(Request::get(format!("/api/v1/pods?labelSelector={key}+in+({})", values.join(","))));
     }
     if all.len() > MAX_REQUESTS || focus.len() > MAX_SELECTIONS { vec![requests::pods()] } else { all }

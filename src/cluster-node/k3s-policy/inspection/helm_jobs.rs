@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::cron_jobs::end;
+use super::cron_jobs::final_condition;
 use super::pods::Moment;
 use crate::api::Request;
 use crate::drain::objects::{HelmRelease, Job, Pod};
@@ -32,7 +32,7 @@ impl HelmJobs {
     /// Lists the Jobs' pods if a Job is running. They are needed because a Job's status does not count the restarts of
     /// its container.
     pub fn pods_request(&self) -> Option<Request> {
-        let runs = self.jobs.iter().any(|job| end(job).is_none());
+        let runs = self.jobs.iter().any(|job| final_condition(job).is_none());
         runs.then(|| Request::get(format!("/api/v1/pods?labelSelector={CHART_LABEL}")))
     }
 
@@ -55,8 +55,8 @@ impl HelmJobs {
     }
 
     fn keeps_failing(&self, job: &Job, moment: Moment) -> bool {
-        let has_failed = match end(job) {
-            Some(end) => end.kind == "Failed",
+        let has_failed = match final_condition(job) {
+            Some(outcome) => outcome.kind == "Failed",
             None => !is_new(job, moment) || self.failed_runs(job) >= MIN_FAILURES,
         };
         has_failed || self.failed_revisions(job) >= MIN_FAILURES

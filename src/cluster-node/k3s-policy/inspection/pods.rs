@@ -48,16 +48,16 @@ pub(super) fn crash_loop(pod: &Pod, moment: Moment) -> Option<Cause> {
 fn container_crash_loop(pod: &Pod, container: &ContainerStatus, moment: Moment) -> Option<Cause> {
     // An exit with the reason `Unknown` comes from a reboot of the node, and is no crash.
     let end = container.last_state.terminated.as_ref().filter(|end| end.reason != "Unknown")?;
-    let run = match (moment.since(end.started_at.as_deref()), moment.since(end.finished_at.as_deref())) {
-        (Some(started), Some(finished)) => started.saturating_sub(finished),
+    let last_run = match (moment.since(end.started_at.as_deref()), moment.since(end.finished_at.as_deref())) {
+        (Some(since_start), Some(since_exit)) => since_start.saturating_sub(since_exit),
         _ => Duration::ZERO,
     };
 
     // A container has recovered once it has run for `recovery_time`. That time is limited to about half of
     // `alerts.after`, so that waiting for the recovery does not itself cause an alert.
     let limit = Duration::from_secs(moment.after.as_secs() / 2).max(MARGIN.saturating_mul(2));
-    let recovery_time = run.saturating_mul(2).saturating_add(MARGIN).min(limit);
-    let may_crash_again = run < LONG_RUN && moment.uptime(container).is_none_or(|uptime| uptime < recovery_time);
+    let recovery_time = last_run.saturating_mul(2).saturating_add(MARGIN).min(limit);
+    let may_crash_again = last_run < LONG_RUN && moment.uptime(container).is_none_or(|uptime| uptime < recovery_time);
     let is_in_backoff = container.state.waiting.as_ref().is_some_and(|it| it.reason == "CrashLoopBackOff");
     let keeps_exiting = is_in_backoff || (container.restart_count > 1 && may_crash_again);
     if !keeps_exiting {

@@ -29,7 +29,7 @@ fn workload(kind: WorkloadKind, spec: &Value, status: &Value) -> Workload {
 }
 
 /// A StatefulSet with `ready` of `wanted` replicas.
-fn set(ready: u32, wanted: u32) -> Workload {
+fn stateful_set(ready: u32, wanted: u32) -> Workload {
     workload(StatefulSet, &json!({"replicas": wanted}), &json!({"readyReplicas": ready}))
 }
 
@@ -73,23 +73,23 @@ fn a_crash_loop_counts_while_the_pod_is_ready() {
         container["lastState"] =
             json!({"terminated": {"reason": reason, "startedAt": ago(120), "finishedAt": ago(100)}});
 
-        assert_eq!(judge(vec![set(1, 1)], &[pod], &[]).len(), count, "{restarts} {reason} {uptime}");
+        assert_eq!(judge(vec![stateful_set(1, 1)], &[pod], &[]).len(), count, "{restarts} {reason} {uptime}");
     }
 }
 
 #[test]
 fn a_shortage_is_a_note_while_pods_start() {
     for (secs, severity) in [(100, Note), (200, Warning)] {
-        assert_eq!(judge(vec![set(1, 3)], &[ready_pod("up", secs)], &[])[0].severity, severity);
+        assert_eq!(judge(vec![stateful_set(1, 3)], &[ready_pod("up", secs)], &[])[0].severity, severity);
     }
-    assert_eq!(judge(vec![set(0, 0), set(2, 2)], &[], &[]), []);
+    assert_eq!(judge(vec![stateful_set(0, 0), stateful_set(2, 2)], &[], &[]), []);
 }
 
 #[test]
-fn a_pod_of_a_dead_node_is_missed_at_once_unless_it_is_a_daemon() {
+fn a_pod_on_a_dead_node_counts_as_missing_except_in_a_daemon_set() {
     let pods = [ready_pod("dead", 900)];
     assert_eq!(
-        judge(vec![set(2, 2)], &pods, &[])[0].text,
+        judge(vec![stateful_set(2, 2)], &pods, &[])[0].text,
         "the StatefulSet d/w has 1 of 2 pods ready: its node dead is down"
     );
 
@@ -117,7 +117,7 @@ fn a_failed_run_counts_until_the_next_success() {
 
 #[test]
 fn findings_beyond_a_hundred_are_counted() {
-    let all = judge(vec![set(0, 1); 130], &[], &[]);
+    let all = judge(vec![stateful_set(0, 1); 130], &[], &[]);
     assert_eq!((all.len(), all[100].text.as_str()), (101, "30 more workloads have faults"));
 }
 

@@ -31,9 +31,9 @@ impl Workloads {
     pub fn exclude(&mut self, namespaces: &[Namespace]) {
         let excluded: BTreeSet<&String> =
             namespaces.iter().filter(|it| is_excluded(&it.metadata)).map(|it| &it.metadata.name).collect();
-        let counts = |it: &Metadata| !is_excluded(it) && !excluded.contains(&it.namespace);
-        self.all.retain(|it| counts(&it.metadata));
-        self.helm.jobs.retain(|it| counts(&it.metadata));
+        let is_included = |it: &Metadata| !is_excluded(it) && !excluded.contains(&it.namespace);
+        self.all.retain(|it| is_included(&it.metadata));
+        self.helm.jobs.retain(|it| is_included(&it.metadata));
     }
 
     /// Whether a CronJob may have failed.
@@ -149,10 +149,10 @@ fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Mom
     let cause = crash.or_else(|| most_relevant.map(|pod| pods::obstacle(pod, is_down(pod))));
 
     let state = format!("has {ready} of {wanted} pods ready");
-    let finding = finding(workload, &state, &cause.unwrap_or_else(|| uncreated(workload)));
+    let warning = finding(workload, &state, &cause.unwrap_or_else(|| uncreated(workload)));
     // While pods are starting, the finding is only a note, which causes no alert. So each step of a rollout restarts
     // the wait for an alert.
-    Some(if makes_progress { Finding { severity: Severity::Note, ..finding } } else { finding })
+    Some(if makes_progress { Finding { severity: Severity::Note, ..warning } } else { warning })
 }
 
 fn uncreated(Workload { kind, metadata, status, .. }: &Workload) -> Cause {

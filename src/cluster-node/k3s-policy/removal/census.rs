@@ -39,10 +39,11 @@ impl Host {
         matches!(self.presence, Presence::Up(_))
     }
 
+    /// Whether the Node name `node` is this host's name in lower case, with or without the suffix of `with-node-id`.
     pub(crate) fn has_node_name(&self, node: &str) -> bool {
         let is_suffix = |text: &str| text.len() == SUFFIX_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let rest = node.strip_prefix(&self.name.to_ascii_lowercase());
-        rest.is_some_and(|rest| rest.is_empty() || rest.strip_prefix('-').is_some_and(is_suffix))
+        let Some(rest) = node.strip_prefix(&self.name.to_ascii_lowercase()) else { return false };
+        rest.is_empty() || rest.strip_prefix('-').is_some_and(is_suffix)
     }
 }
 

@@ -222,11 +222,15 @@ impl View {
     pub fn cancel(&self, ids: &[NodeId]) -> Result<Record, Refusal> {
         // The performer is not changed. It may be about to cordon the node, so another server that took over could
         // uncordon the node too early.
-        ids.iter().try_fold(self.record.clone(), |record, id| match record.of(id) {
-            None => Err(Refusal::NotRecorded),
-            Some(Removal { stage: Stage::Deleting | Stage::Done, .. }) => Err(Refusal::TooLate),
-            Some(removal) => Ok(record.with(removal, Stage::Cancelled)),
-        })
+        let mut record = self.record.clone();
+        for id in ids {
+            let removal = record.of(id).ok_or(Refusal::NotRecorded)?;
+            if matches!(removal.stage, Stage::Deleting | Stage::Done) {
+                return Err(Refusal::TooLate);
+            }
+            record = record.with(removal, Stage::Cancelled);
+        }
+        Ok(record)
     }
 
     /// What this server watches for a stall.
@@ -260,7 +264,7 @@ impl View {
             return None;
         }
         // A node that has stayed silent for a long time is removed without a drain.
-        if let Some(silent) = record.open().find(|removal| is_stalled && self.step(removal) == Err(Wait::Return)) {
+        if is_stalled && let Some(silent) = record.open().find(|removal| self.step(removal) == Err(Wait::Return)) {
             return Some(Step::Store(record.with(silent, Stage::Drained)));
         }
 

@@ -25,8 +25,12 @@ pub struct Shortfall {
 impl Shortfall {
     /// The shortfall of `members`; `None` if they have a quorum.
     pub(super) fn of(members: impl Iterator<Item = EtcdMember>) -> Option<Shortfall> {
-        let voters = members.filter(|member| member.votes);
-        let (up, voters) = voters.fold((0, 0), |(up, all), member| (up + usize::from(member.is_up), all + 1));
+        let mut up = 0;
+        let mut voters = 0;
+        for member in members.filter(|member| member.votes) {
+            voters += 1;
+            up += usize::from(member.is_up);
+        }
         (up <= voters / 2).then_some(Shortfall { up, voters })
     }
 
@@ -100,6 +104,9 @@ mod tests {
         };
         assert!(first_is_needed(&[true, true, false]));
         assert!(first_is_needed(&[true, true]));
-        assert!(![&[true][..], &[true; 3], &[true, false, false], &[]].into_iter().any(first_is_needed));
+        assert!(!first_is_needed(&[true]));
+        assert!(!first_is_needed(&[true, true, true]));
+        assert!(!first_is_needed(&[true, false, false]));
+        assert!(!first_is_needed(&[]));
     }
 }

@@ -87,7 +87,8 @@ impl Record {
         let text = [SIGNATURE_LABEL, field(KEY)].concat();
         let has_signed =
             |id: &NodeId| from_hex(field("signature")).is_some_and(|it| id.has_signed(text.as_bytes(), &it));
-        let signer = field("signer").parse().ok().filter(|id| record.serial >= latest && has_signed(id));
+        let is_replay = record.serial < latest;
+        let signer = if is_replay { None } else { field("signer").parse::<NodeId>().ok().filter(has_signed) };
         Ok(Record { signer, version: map["metadata"]["resourceVersion"].as_str().map(str::to_owned), ..record })
     }
 

@@ -43,7 +43,7 @@ struct World {
     record: Record,
     writes: usize,
     /// The machines whose removal was stored, and not cancelled.
-    ordered: BTreeSet<usize>,
+    to_be_removed: BTreeSet<usize>,
 }
 
 impl World {
@@ -62,7 +62,7 @@ impl World {
             finalizers: BTreeMap::new(),
             record: Record::default(),
             writes: 0,
-            ordered: BTreeSet::new(),
+            to_be_removed: BTreeSet::new(),
         }
     }
 
@@ -124,9 +124,9 @@ impl World {
         for removal in &record.removals {
             let k = self.named(&removal.name);
             if record.removes(&removal.id) {
-                self.ordered.insert(k);
+                self.to_be_removed.insert(k);
             } else if self.machines.iter().all(|machine| !machine.expelled.contains(&k)) {
-                self.ordered.remove(&k);
+                self.to_be_removed.remove(&k);
             }
         }
         self.writes += 1;
@@ -154,7 +154,7 @@ impl World {
         match step {
             Step::Expel(id) => {
                 let target = self.machines.iter().position(|machine| machine.id == id).unwrap();
-                assert!(self.ordered.contains(&target), "{target} was to stay");
+                assert!(self.to_be_removed.contains(&target), "{target} was to stay");
                 assert!(!self.etcd.contains(&target), "{target} is still needed");
                 self.machines[k].expelled.insert(target);
             }
@@ -163,7 +163,7 @@ impl World {
             Step::Drain(removal, _) => self.store(read.after_drain(&removal, drains, String::new())),
             Step::Delete(name) => {
                 let target = self.named(&name);
-                assert!(self.ordered.contains(&target), "{name} was to stay");
+                assert!(self.to_be_removed.contains(&target), "{name} was to stay");
                 self.nodes.entry(target).and_modify(|is_terminating| *is_terminating = true);
             }
             Step::Finalize(name) => {
@@ -253,13 +253,13 @@ fn removals_complete_and_keep_the_quorum_through_crashes_and_partitions() {
         }
         world.settle();
 
-        let staying: Vec<usize> = (0..world.machines.len()).filter(|k| !world.ordered.contains(k)).collect();
+        let staying: Vec<usize> = (0..world.machines.len()).filter(|k| !world.to_be_removed.contains(k)).collect();
         let staying_servers: Vec<usize> = staying.iter().copied().filter(|k| *k < world.servers).collect();
         assert_eq!(Vec::from_iter(world.nodes.keys().copied()), staying, "{:?}", world.record);
         assert_eq!(world.record.open().next(), None);
         assert_eq!(Vec::from_iter(world.etcd.iter().copied()), staying_servers);
         assert!(world.has_api(staying[0]));
-        assert_eq!(world.machines[staying[0]].expelled, world.ordered);
+        assert_eq!(world.machines[staying[0]].expelled, world.to_be_removed);
         removed_servers += (world.servers - world.etcd.len()) as u64;
     }
 
@@ -277,7 +277,8 @@ fn a_dead_server_leaves_before_a_living_one() {
     assert_eq!([world.admit(1, 0), world.admit(0, 0)], [Err(Refusal::Leaving), Err(Refusal::Leaving)]);
 
     world.settle();
-    assert_eq!((world.etcd, &world.machines[0].expelled), ([0].into(), &[1, 2].into()));
+    assert_eq!(world.etcd, BTreeSet::from([0]));
+    assert_eq!(world.machines[0].expelled, BTreeSet::from([1, 2]));
 }
 
 #[test]
@@ -291,7 +292,8 @@ fn a_drain_that_never_ends_deletes_nothing_and_delays_no_other_removal() {
         world.decide(0, false);
         world.perform(0, false);
     }
-    assert_eq!((world.nodes[&1], &world.machines[0].expelled), (false, &[2].into()));
+    assert!(!world.nodes[&1], "the Node is terminating");
+    assert_eq!(world.machines[0].expelled, BTreeSet::from([2]));
 
     // The node goes off. The first stall may be only a reboot, and does not end the wait. The second one does.
     world.machines[1].is_on = false;

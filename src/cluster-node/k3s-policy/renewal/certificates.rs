@@ -23,6 +23,9 @@ const MAX_SKEW: Duration = Duration::from_secs(3600);
 /// RFC 5280, 4.1: the serial number, the algorithm and the issuer precede the validity, and the subject follows it.
 const VALIDITY_INDEX: usize = 3;
 const SUBJECT_INDEX: usize = 4;
+/// The DER tags of times. A `UTCTime` has a year of two digits, and a `GeneralizedTime` one of four.
+const UTC_TIME: u8 = 0x17;
+const GENERALIZED_TIME: u8 = 0x18;
 
 /// The files of every node, below the data directory.
 const AGENT_FILES: &[&str] = &[
@@ -107,7 +110,10 @@ pub fn node_name(pem: &str) -> Option<String> {
     let subject = field(pem, SUBJECT_INDEX)?;
     let mut attributes = elements(&subject).flat_map(|(_, set)| elements(set));
     // The subject is a list of sets of attributes. Each attribute has a type, and then a value.
-    let name = attributes.find_map(|(_, attribute)| elements(attribute).nth(1)?.1.strip_prefix(b"system:node:"))?;
+    let name = attributes.find_map(|(_, attribute)| {
+        let (_, value) = elements(attribute).nth(1)?;
+        value.strip_prefix(b"system:node:")
+    })?;
     String::from_utf8(name.to_vec()).ok()
 }
 
@@ -136,15 +142,15 @@ fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
             }
             _ => return None,
         };
-        let content;
-        (content, bytes) = rest.split_at_checked(length)?;
+        let (content, after) = rest.split_at_checked(length)?;
+        bytes = after;
         Some((tag, content))
     })
 }
 
 /// Parses a time of Kubernetes, such as `2026-01-02T03:04:05Z`. It is a `GeneralizedTime` with separators.
 pub(crate) fn parse_api_time(text: &str) -> Option<UnixTime> {
-    parse_time((0x18, text.replace(['-', 'T', ':'], "").as_bytes()))
+    parse_time((GENERALIZED_TIME, text.replace(['-', 'T', ':'], "").as_bytes()))
 }
 
 /// Parses a `UTCTime` or a `GeneralizedTime`. A time before 1970 counts as that year's start.
@@ -152,10 +158,9 @@ fn parse_time((tag, text): (u8, &[u8])) -> Option<UnixTime> {
     let digits =
         text.strip_suffix(b"Z").filter(|digits| digits.len() % 2 == 0 && digits.iter().all(u8::is_ascii_digit))?;
     let pairs: Vec<i64> = digits.chunks(2).map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0')).collect();
-    // 0x17 is the tag of `UTCTime`, whose year has two digits, and 0x18 that of `GeneralizedTime`.
     let (year, rest) = match (tag, pairs.as_slice()) {
-        (0x17, [year, rest @ ..]) => (year + if *year < 50 { 2000 } else { 1900 }, rest),
-        (0x18, [century, year, rest @ ..]) => (century * 100 + year, rest),
+        (UTC_TIME, [year, rest @ ..]) => (year + if *year < 50 { 2000 } else { 1900 }, rest),
+        (GENERALIZED_TIME, [century, year, rest @ ..]) => (century * 100 + year, rest),
         _ => return None,
     };
     let &[month @ 1..=12, day @ 1..=31, hour, minute, second] = rest else { return None };
@@ -285,7 +290,9 @@ mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
 
-    use super::{Certificate, Certificates, DAY, Role, Stage, UnixTime, Validity, parse_time};
+    use super::{
+        Certificate, Certificates, DAY, GENERALIZED_TIME, Role, Stage, UTC_TIME, UnixTime, Validity, parse_time,
+    };
 
     const fn midnight(day: u64) -> UnixTime {
         UnixTime::from_secs(day * DAY.as_secs())
@@ -311,9 +318,9 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
     fn the_first_certificate_of_a_file_counts() {
         assert_eq!(Validity::parse(&(pem(BASE64) + &pem("AAAA"))), Some(DATES));
         assert_eq!(Validity::parse(&(pem("AAAA") + &pem(BASE64))), None);
-        assert_eq!(parse_time((0x17, b"691231235959Z")), Some(UnixTime::EPOCH));
-        assert_eq!(parse_time((0x18, b"99991231235959Z")), Some(UnixTime::from_secs(253_402_300_799)));
-        assert_eq!(parse_time((0x17, b"241301000000Z")), None);
+        assert_eq!(parse_time((UTC_TIME, b"691231235959Z")), Some(UnixTime::EPOCH));
+        assert_eq!(parse_time((GENERALIZED_TIME, b"99991231235959Z")), Some(UnixTime::from_secs(253_402_300_799)));
+        assert_eq!(parse_time((UTC_TIME, b"241301000000Z")), None);
     }
 
     #[test]

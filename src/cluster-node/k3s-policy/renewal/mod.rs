@@ -203,7 +203,8 @@ fn next_attempt(&Facts { certificates, attempt, now, .. }: &Facts<'_>) -> Option
     let Some(last) = attempt else { return Some(Attempt { at: now, expiry, count: 1 }) };
 
     let failures = if expiry > last.expiry { 0 } else { last.count };
-    let delay = DAY.saturating_mul(1 << failures.saturating_sub(1).min(16));
+    let doublings = failures.saturating_sub(1).min(16);
+    let delay = DAY.saturating_mul(1 << doublings);
     // An attempt in the future was stored under a wrong clock, and must not block the next one until then.
     (now.abs_diff(last.at) >= delay).then_some(Attempt { at: now, expiry, count: failures.saturating_add(1) })
 }

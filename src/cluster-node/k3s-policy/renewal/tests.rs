@@ -162,7 +162,7 @@ fn servers_restart_once_and_one_at_a_time() {
 }
 
 #[test]
-fn a_server_that_is_off_delays_the_others_even_with_the_lock_but_not_until_the_expiry() {
+fn a_lock_holder_that_is_off_delays_the_others_until_the_renewal_is_urgent() {
     let mut world = World::new(1);
     world.servers[2].is_off = true;
     world.change_lock(&Lock::default(), Some("c"));
@@ -221,7 +221,7 @@ fn an_agent_restarts_while_a_server_answers_or_after_the_expiry() {
     assert!(matches!(step(365, None, refused()), Step::Restart { lock: None, .. }));
 
     // The clock was ten years ahead at the last attempt.
-    let issued = UnixTime::from_secs(ISSUED);
-    let future = Attempt { at: issued + DAY * 3650, expiry: issued + DAY * 365, count: 1 };
+    let issue_time = UnixTime::from_secs(ISSUED);
+    let future = Attempt { at: issue_time + DAY * 3650, expiry: issue_time + DAY * 365, count: 1 };
     assert!(matches!(step(305, Some(future), Ok(Cluster::default())), Step::Restart { .. }));
 }

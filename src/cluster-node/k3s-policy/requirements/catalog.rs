@@ -62,8 +62,10 @@ pub fn all() -> impl Iterator<Item = &'static Entry> {
 
 /// Fails, with advice, unless a requirement or an override has this name.
 pub fn validate(name: &str) -> base::Result<()> {
+    if is_override(name) || name == crate::founding::OVERRIDE {
+        return Ok(());
+    }
     match nearest(name, all().map(|(name, ..)| *name)) {
-        _ if is_override(name) || name == crate::founding::OVERRIDE => Ok(()),
         Some(near) if near == name => Ok(()),
         Some(near) => Err(format!("{name} is not a requirement; did you mean {near}?").into()),
         None => Err(format!("{name} is not a requirement; 'node-agent k3s --check' names them").into()),

@@ -25,13 +25,13 @@ const UNIFIED_REMEDY: &str =
 pub(super) fn all(checker: &Checker<'_>) -> Vec<Finding> {
     let unified = unified(checker);
     if !checker.facts.cgroup.unified {
-        let titles = [
+        let checks = [
             Check(4, "controllers", Need::Must),
             Check(5, "evacuated", Need::Must),
             Check(6, "init-scope", Need::Should),
             Check(7, "cgroup-namespace", Need::Must),
         ];
-        let mut all: Vec<_> = titles.into_iter().map(|check| check.moot("see cgroup-v2")).collect();
+        let mut all: Vec<_> = checks.into_iter().map(|check| check.moot("see cgroup-v2")).collect();
         all.push(environment(checker));
         all.push(unified);
         return all;
@@ -219,21 +219,21 @@ mod tests {
     use base::mounts::read;
 
     #[test]
-    fn a_check_by_hand_judges_the_cgroup_of_the_unit() {
-        let seen = |own: &str, pid1: &str, kernel_root: bool| {
+    fn a_command_in_the_init_scope_of_a_container_checks_the_unit_cgroup() {
+        let unit_cgroup_of = |own: &str, pid1: &str, kernel_root: bool| {
             let cgroup = Cgroup { own: own.into(), pid1: pid1.into(), kernel_root, ..Cgroup::default() };
             unit_cgroup(&cgroup).to_owned()
         };
 
-        assert_eq!(seen("/init.scope", "/init.scope", false), "/k3s.service");
-        assert_eq!(seen("/shell.scope", "/init.scope", false), "/shell.scope");
-        assert_eq!(seen("/init.scope", "/init.scope", true), "/init.scope");
-        assert_eq!(seen("/", "/", false), "/");
+        assert_eq!(unit_cgroup_of("/init.scope", "/init.scope", false), "/k3s.service");
+        assert_eq!(unit_cgroup_of("/shell.scope", "/init.scope", false), "/shell.scope");
+        assert_eq!(unit_cgroup_of("/init.scope", "/init.scope", true), "/init.scope");
+        assert_eq!(unit_cgroup_of("/", "/", false), "/");
     }
 
     #[test]
     fn pods_of_the_host_are_not_this_nodes() {
-        let seen = |container: bool, pid1: &str, root: &str, kernel_root: bool| {
+        let reason = |container: bool, pid1: &str, root: &str, kernel_root: bool| {
             let own = "/init.scope/k3s-pods".to_owned();
             let pid1 = pid1.to_owned();
             let cgroup = Cgroup { own, pid1, kernel_root, ..Cgroup::default() };
@@ -244,15 +244,15 @@ mod tests {
             )
         };
 
-        assert_eq!(seen(true, "/init.scope", "/", false), None);
-        assert_eq!(seen(false, "/init.scope", "/", true), None);
-        assert_eq!(seen(true, "/../..", "/", false), None);
+        assert_eq!(reason(true, "/init.scope", "/", false), None);
+        assert_eq!(reason(false, "/init.scope", "/", true), None);
+        assert_eq!(reason(true, "/../..", "/", false), None);
         assert_eq!(
-            seen(true, "/system.slice/docker-1.scope", "/", true).as_deref(),
+            reason(true, "/system.slice/docker-1.scope", "/", true).as_deref(),
             Some("PID 1 is in /system.slice/docker-1.scope, so this is the host's tree")
         );
         assert_eq!(
-            seen(true, "/", "/../../..", false).as_deref(),
+            reason(true, "/", "/../../..", false).as_deref(),
             Some("/sys/fs/cgroup is \"/../../..\" of the host's tree")
         );
     }

@@ -27,8 +27,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
         return check.moot("k3s does not need it in a user namespace");
     }
 
-    let has_capability = (checker.facts.capabilities >> SYS_RESOURCE.0) & 1 == 1;
-    if has_capability {
+    if checker.facts.has_capability(SYS_RESOURCE) {
         let settings = containerd.settings.as_deref().unwrap_or_default();
         // An earlier start without the capability has written the setting, which is no longer needed.
         if settings.starts_with(HEADER) && settings.contains(RESTRICT_OOM_SCORE) {
@@ -46,10 +45,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     let remedy =
         checker.remedy(Lack::Privilege("start the container with --cap-add SYS_RESOURCE, or with --privileged"));
 
-    let is_generated = |text: &&String| text.starts_with(HEADER);
-    let templates = [(TEMPLATE, &containerd.template), (OLD_TEMPLATE, &containerd.old_template)];
-    let hand_written =
-        templates.into_iter().find_map(|(path, text)| Some((path, text.as_ref().filter(|text| !is_generated(text))?)));
+    let hand_written = hand_written_template(containerd);
     if hand_written.is_some_and(|(_, text)| text.lines().any(|line| normalized(line) == normalized(RESTRICT_OOM_SCORE)))
     {
         return check.fine("containerd's template leaves the OOM score of pods unchanged");
@@ -57,17 +53,13 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
 
     let includes_drop_ins = version.is_none_or(|version| version.includes_files());
     // The template that the operator has to edit, if a drop-in would have no effect.
-    let path = match hand_written {
+    let template_to_edit = match hand_written {
         None if version.is_none_or(|version| version.has_containerd_2()) => None,
         None => Some(OLD_TEMPLATE),
-        Some((TEMPLATE, text))
-            if includes_drop_ins && text.lines().any(|line| normalized(line).contains("{{template\"base\".}}")) =>
-        {
-            None
-        }
+        Some((TEMPLATE, text)) if includes_drop_ins && includes_base(text) => None,
         Some((path, _)) => Some(path),
     };
-    if let Some(path) = path {
+    if let Some(path) = template_to_edit {
         return check.cannot(seen, format!("{remedy}; or write {RESTRICT_OOM_SCORE} for the CRI plugin into {path}"));
     }
 
@@ -94,6 +86,23 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
         return check.fine("containerd leaves the OOM score of pods unchanged");
     }
     checker.todo(check, &seen, fixes, remedy)
+}
+
+/// The path and the text of the first template that `node-agent` has not generated.
+fn hand_written_template(files: &ConfigFiles) -> Option<(&'static str, &str)> {
+    for (path, text) in [(TEMPLATE, &files.template), (OLD_TEMPLATE, &files.old_template)] {
+        if let Some(text) = text
+            && !text.starts_with(HEADER)
+        {
+            return Some((path, text.as_str()));
+        }
+    }
+    None
+}
+
+/// Whether `template` includes k3s's own template.
+fn includes_base(template: &str) -> bool {
+    template.lines().any(|line| normalized(line).contains("{{template\"base\".}}"))
 }
 
 /// The text without blanks, and without a comment at its end.

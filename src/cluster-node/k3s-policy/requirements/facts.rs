@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::advice::NodeKind;
-use super::finding::{Fix, Privilege};
+use super::finding::{Capability, Fix, Privilege};
 use crate::address_change::ETCD_WAL_DIR;
 use crate::role::Role;
 use crate::version::Version;
@@ -186,11 +186,10 @@ pub struct Password {
 impl Facts {
     /// Whether the kernel allows the fix. The error says what is missing.
     pub(super) fn permits(&self, fix: &Fix) -> base::Result<()> {
-        let has_capability = |number: u8| (self.capabilities >> number) & 1 == 1;
         match fix.privilege() {
             Privilege::Unprivileged => Ok(()),
             Privilege::OwnNamespace(capability) | Privilege::InitialNamespace(capability)
-                if !has_capability(capability.0) =>
+                if !self.has_capability(capability) =>
             {
                 Err(format!("needs {}", capability.1).into())
             }
@@ -200,6 +199,10 @@ impl Facts {
             Privilege::Root if self.user != 0 => Err("needs root".into()),
             Privilege::OwnNamespace(_) | Privilege::InitialNamespace(_) | Privilege::Root => Ok(()),
         }
+    }
+
+    pub(super) fn has_capability(&self, Capability(number, _): Capability) -> bool {
+        (self.capabilities >> number) & 1 == 1
     }
 
     pub(super) fn sysctl(&self, key: &str) -> ReadResult<&str> {

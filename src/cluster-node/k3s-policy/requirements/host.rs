@@ -39,8 +39,8 @@ fn open_files(checker: &Checker<'_>) -> Finding {
     if limit >= WANTED_OPEN_FILES {
         return check.fine("enough files can be open");
     }
-    let remedy = format!("start the container with --ulimit nofile={WANTED_OPEN_FILES}:{WANTED_OPEN_FILES}");
-    let remedy = checker.remedy(Lack::Privilege(&remedy));
+    let in_container = format!("start the container with --ulimit nofile={WANTED_OPEN_FILES}:{WANTED_OPEN_FILES}");
+    let remedy = checker.remedy(Lack::Privilege(&in_container));
     checker.todo(check, &format!("{limit} files can be open"), vec![Fix::OpenFiles(WANTED_OPEN_FILES)], remedy)
 }
 

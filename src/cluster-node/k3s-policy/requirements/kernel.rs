@@ -34,9 +34,10 @@ pub(super) fn kmsg(checker: &Checker<'_>) -> Finding {
     let bind = Fix::Bind { from: "/dev/null", over: KMSG };
     // A missing device is created. If that is not permitted, an empty file is created instead. In all other cases
     // /dev/null is bind-mounted over the path.
-    let make = [Fix::Device { path: KMSG, major: 1, minor: 11 }, Fix::File { path: KMSG, text: String::new() }];
-    let next = if number == libc::ENOENT { checker.first_of(make) } else { None };
-    checker.todo(check, &seen, vec![next.unwrap_or(bind)], remedy)
+    let ways_to_create =
+        [Fix::Device { path: KMSG, major: 1, minor: 11 }, Fix::File { path: KMSG, text: String::new() }];
+    let create = if number == libc::ENOENT { checker.first_of(ways_to_create) } else { None };
+    checker.todo(check, &seen, vec![create.unwrap_or(bind)], remedy)
 }
 
 /// In a user namespace kubelet needs a feature gate.
@@ -74,12 +75,14 @@ pub(super) fn sysctls(checker: &Checker<'_>) -> Finding {
 /// The finding with a fix for each sysctl that differs from `wanted`. If /proc/sys is read-only, the first fix remounts
 /// it.
 pub(super) fn differing(checker: &Checker<'_>, check: Check, wanted: &[(&'static str, &'static str)]) -> Finding {
-    let differ: Vec<_> = wanted
-        .iter()
-        .filter_map(|(key, value)| {
-            checker.facts.sysctl(key).ok().filter(|now| now != value).map(|now| (*key, now, *value))
-        })
-        .collect();
+    let mut differ = Vec::new();
+    for &(key, value) in wanted {
+        if let Ok(now) = checker.facts.sysctl(key)
+            && now != value
+        {
+            differ.push((key, now, value));
+        }
+    }
     if differ.is_empty() {
         return check.fine("the values are right");
     }

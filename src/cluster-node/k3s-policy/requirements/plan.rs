@@ -28,7 +28,10 @@ mod tests {
     use crate::requirements::facts::{
         CHECKED_PATHS, Cgroup, ConfigFiles, DataDir, Facts, Link, Network, Password, SYSCTLS,
     };
-    use crate::requirements::finding::{Finding, Fix, Need, State};
+    use crate::requirements::finding::{
+        Capability, Finding, Fix, MKNOD, NET_ADMIN, Need, SYS_ADMIN, SYS_MODULE, SYS_RESOURCE, State,
+    };
+    use crate::requirements::storage::{BTRFS_MAGIC, OVERLAYFS_MAGIC, ZFS_MAGIC};
     use crate::requirements::table;
     use crate::role::Role;
     use crate::settings::ranges::Ranges;
@@ -36,6 +39,7 @@ mod tests {
     use base::mounts;
     use mesh::Subnet;
 
+    const TMPFS_MAGIC: i64 = 0x0102_1994;
     const MOUNTS: &str = "1 0 0:1 / / rw shared:1 - overlay overlay rw\n\
         2 1 0:2 / /proc rw - proc proc rw\n3 1 0:3 / /sys rw - sysfs sysfs rw\n\
         4 3 0:4 / /sys/fs/cgroup rw - cgroup2 cgroup rw\n5 1 0:5 / /run rw - tmpfs tmpfs rw\n\
@@ -123,24 +127,24 @@ mod tests {
         (finding.state, finding.fixes.iter().map(ToString::to_string).collect())
     }
 
-    fn todo(facts: &Facts, name: &str, expected: &[&str]) {
+    fn assert_todo(facts: &Facts, name: &str, expected: &[&str]) {
         assert_eq!(fixes(facts, name), (State::ToDo, expected.iter().map(|fix| (*fix).to_owned()).collect()), "{name}");
     }
 
     /// Checks the error for an obstacle.
-    fn cannot(facts: &Facts, name: &str, expected: &str) {
+    fn assert_cannot(facts: &Facts, name: &str, expected: &str) {
         let finding = find(facts, &Failures::new(), name);
         assert_eq!((finding.state, table::obstacle(&finding).as_str()), (State::Cannot, expected));
         assert!(finding.remedy.is_some_and(|remedy| !remedy.is_empty()), "{name}");
     }
 
-    fn mount(facts: &mut Facts, from: &str, to: &str) {
+    fn edit_mounts(facts: &mut Facts, from: &str, to: &str) {
         let text = MOUNTS.replace(from, to);
         assert_ne!(text, MOUNTS);
         facts.mounts = mounts::read(&text);
     }
 
-    fn drop_right(facts: &mut Facts, number: u8) {
+    fn drop_capability(facts: &mut Facts, Capability(number, _): Capability) {
         facts.capabilities &= !(1 << number);
     }
 
@@ -161,25 +165,25 @@ mod tests {
     #[test]
     fn item_1_kmsg() {
         let of = |number| with(|facts| facts.kmsg = Err(number));
-        todo(&of(libc::ENOENT), "kmsg", &["make the device /dev/kmsg (1:11)"]);
+        assert_todo(&of(libc::ENOENT), "kmsg", &["make the device /dev/kmsg (1:11)"]);
         for number in [libc::EPERM, libc::EACCES] {
-            todo(&of(number), "kmsg", &["bind /dev/null over /dev/kmsg"]);
+            assert_todo(&of(number), "kmsg", &["bind /dev/null over /dev/kmsg"]);
         }
 
         // Without the permission to create devices, a file is created. If that fails, too, /dev/null cannot be bound
         // over a missing file.
         let mut facts = of(libc::ENOENT);
-        drop_right(&mut facts, 27);
-        todo(&facts, "kmsg", &["write /dev/kmsg"]);
+        drop_capability(&mut facts, MKNOD);
+        assert_todo(&facts, "kmsg", &["write /dev/kmsg"]);
         let file = Fix::File { path: "/dev/kmsg", text: String::new() };
         let failed = Failures::from([(file, "read-only file system".into())]);
         assert_eq!(find(&facts, &failed, "kmsg").state, State::ToDo);
-        drop_right(&mut facts, 21);
+        drop_capability(&mut facts, SYS_ADMIN);
         assert_eq!(find(&facts, &failed, "kmsg").state, State::Cannot);
 
         let mut facts = of(libc::EACCES);
-        drop_right(&mut facts, 21);
-        cannot(
+        drop_capability(&mut facts, SYS_ADMIN);
+        assert_cannot(
             &facts,
             "kmsg",
             "unable to start k3s: kmsg: /dev/kmsg does not open: permission denied; to bind /dev/null over /dev/kmsg needs \
@@ -192,7 +196,11 @@ mod tests {
     #[test]
     fn item_2_user_namespace() {
         let mut facts = with(|facts| facts.user_namespace = true);
-        todo(&facts, "user-namespace", &["start k3s with kubelet-arg: feature-gates=KubeletInUserNamespace=true"]);
+        assert_todo(
+            &facts,
+            "user-namespace",
+            &["start k3s with kubelet-arg: feature-gates=KubeletInUserNamespace=true"],
+        );
         facts.arguments.push(("kubelet-arg", "feature-gates=KubeletInUserNamespace=true".into()));
         assert_eq!(find(&facts, &Failures::new(), "user-namespace").state, State::Fine);
     }
@@ -203,12 +211,12 @@ mod tests {
             facts.sysctls.insert("vm.overcommit_memory".into(), Ok("0\n".into()));
             facts.sysctls.insert("kernel.panic".into(), Ok("0\n".into()));
         });
-        todo(&facts, "kernel-sysctls", &["set vm.overcommit_memory to 1", "set kernel.panic to 10"]);
-        mount(&mut facts, "3 1 0:3", "9 2 0:2 /sys /proc/sys ro - proc proc rw\n3 1 0:3");
+        assert_todo(&facts, "kernel-sysctls", &["set vm.overcommit_memory to 1", "set kernel.panic to 10"]);
+        edit_mounts(&mut facts, "3 1 0:3", "9 2 0:2 /sys /proc/sys ro - proc proc rw\n3 1 0:3");
         assert_eq!(fixes(&facts, "kernel-sysctls").1[0], "remount /proc/sys for writing");
 
-        drop_right(&mut facts, 21);
-        cannot(
+        drop_capability(&mut facts, SYS_ADMIN);
+        assert_cannot(
             &facts,
             "kernel-sysctls",
             "unable to start k3s: kernel-sysctls: vm.overcommit_memory is 0, not 1, kernel.panic is 0, not 10; to remount \
@@ -217,7 +225,7 @@ mod tests {
         );
 
         facts.sysctls.insert("kernel.keys.root_maxkeys".into(), Err(libc::ENOENT));
-        cannot(
+        assert_cannot(
             &facts,
             "kernel-sysctls",
             "unable to start k3s: kernel-sysctls: kernel.keys.root_maxkeys cannot be read: no such file or directory; mount \
@@ -231,7 +239,7 @@ mod tests {
     #[test]
     fn items_4_to_9_cgroups() {
         let facts = with(|facts| assert!(facts.cgroup.controllers.remove("cpuset")));
-        cannot(
+        assert_cannot(
             &facts,
             "controllers",
             "unable to start k3s: controllers: /sys/fs/cgroup lacks cpuset; start the container with --cgroupns=private \
@@ -239,20 +247,20 @@ mod tests {
         );
         assert_eq!(find(&facts, &Failures::new(), "evacuated").state, State::Moot);
 
-        let facts = with(|facts| mount(facts, "cgroup rw - cgroup2", "cgroup ro - cgroup2"));
-        todo(&facts, "controllers", &["remount /sys/fs/cgroup for writing"]);
+        let facts = with(|facts| edit_mounts(facts, "cgroup rw - cgroup2", "cgroup ro - cgroup2"));
+        assert_todo(&facts, "controllers", &["remount /sys/fs/cgroup for writing"]);
 
         // PID 1 could not empty the root cgroup either: one cause gives one error.
         let mut facts = with(|facts| facts.cgroup.processes = 3);
-        mount(&mut facts, "cgroup rw - cgroup2", "cgroup ro - cgroup2");
-        drop_right(&mut facts, 21);
+        edit_mounts(&mut facts, "cgroup rw - cgroup2", "cgroup ro - cgroup2");
+        drop_capability(&mut facts, SYS_ADMIN);
         let obstacles = plan(&facts, &Failures::new()).iter().filter(|finding| finding.is_obstacle()).count();
         assert_eq!((obstacles, find(&facts, &Failures::new(), "controllers").state), (1, State::Cannot));
 
         let of_pid_1 = "PID 1 does it: start the container with clusteros-init as its first process, --cgroupns=private and \
                         --privileged";
         let facts = with(|facts| facts.cgroup.processes = 3);
-        cannot(
+        assert_cannot(
             &facts,
             "evacuated",
             &format!(
@@ -260,7 +268,7 @@ mod tests {
             ),
         );
         let facts = with(|facts| assert!(facts.cgroup.enabled.remove("memory")));
-        cannot(
+        assert_cannot(
             &facts,
             "evacuated",
             &format!("unable to start k3s: evacuated: the root cgroup does not delegate memory; {of_pid_1}"),
@@ -269,12 +277,12 @@ mod tests {
         let facts = with(|facts| facts.cgroup.pid1 = "/".into());
         assert_eq!(find(&facts, &Failures::new(), "init-scope").state, State::Fine);
         let facts = with(|facts| facts.cgroup.own = "/k3s.scope".into());
-        todo(&facts, "init-scope", &["start k3s with kubelet-arg: kubelet-cgroups=/k3s.scope"]);
+        assert_todo(&facts, "init-scope", &["start k3s with kubelet-arg: kubelet-cgroups=/k3s.scope"]);
 
         let advice =
             "the host's cgroups are in the container: start it with --cgroupns=private and without -v /sys/fs/cgroup";
-        let facts = with(|facts| mount(facts, "0:4 / /sys/fs/cgroup", "0:4 /../.. /sys/fs/cgroup"));
-        cannot(
+        let facts = with(|facts| edit_mounts(facts, "0:4 / /sys/fs/cgroup", "0:4 /../.. /sys/fs/cgroup"));
+        assert_cannot(
             &facts,
             "cgroup-namespace",
             &format!(
@@ -283,7 +291,7 @@ mod tests {
         );
         assert_eq!(find(&facts, &Failures::new(), "evacuated").state, State::Moot);
         let facts = with(|facts| facts.cgroup.pid1 = "/docker/1234".into());
-        cannot(
+        assert_cannot(
             &facts,
             "cgroup-namespace",
             &format!(
@@ -295,7 +303,7 @@ mod tests {
         assert_eq!(find(&facts, &Failures::new(), "environment").seen, "kept from k3s: INVOCATION_ID");
 
         let facts = with(|facts| facts.cgroup = Cgroup::default());
-        cannot(
+        assert_cannot(
             &facts,
             "cgroup-v2",
             "unable to start k3s: cgroup-v2: the host has cgroup v1, or both, and kubelet 1.35 refuses it; start the host \
@@ -319,7 +327,7 @@ mod tests {
     }
 
     /// Writes the files of the fixes, and returns the finding after that.
-    fn written(facts: &mut Facts) -> Finding {
+    fn apply_oom_score_fixes(facts: &mut Facts) -> Finding {
         for fix in find(facts, &Failures::new(), "oom-score").fixes {
             let Fix::File { path, text } = fix else { panic!("{fix}") };
             let file = match path {
@@ -334,26 +342,26 @@ mod tests {
 
     #[test]
     fn containerd_does_without_oom_scores_where_they_cannot_be_set() {
-        let facts = with(|facts| drop_right(facts, 24));
+        let facts = with(|facts| drop_capability(facts, SYS_RESOURCE));
         let of = |minor, patch| Facts { version: Some(Version { minor, patch, revision: 1 }), ..facts.clone() };
         let template = format!("write {TEMPLATE}");
         let settings = format!("write {DROP_IN}");
 
         for mut newest in [facts.clone(), of(36, 2), of(34, 6)] {
-            todo(&newest, "oom-score", &[&settings]);
-            assert_eq!(written(&mut newest).state, State::Fine);
+            assert_todo(&newest, "oom-score", &[&settings]);
+            assert_eq!(apply_oom_score_fixes(&mut newest).state, State::Fine);
         }
 
         // This version includes further files only if its template says so.
         let mut older = of(34, 3);
-        todo(&older, "oom-score", &[&template, &settings]);
-        assert_eq!(written(&mut older).state, State::Fine);
+        assert_todo(&older, "oom-score", &[&template, &settings]);
+        assert_eq!(apply_oom_score_fixes(&mut older).state, State::Fine);
         assert!(older.containerd.template.as_ref().is_some_and(|text| text.contains("\nimports = [")));
 
         // A second `imports` would be an error in the configuration of a newer one.
         older.version = Some(Version { minor: 36, patch: 0, revision: 1 });
-        todo(&older, "oom-score", &[&template]);
-        assert_eq!(written(&mut older).state, State::Fine);
+        assert_todo(&older, "oom-score", &[&template]);
+        assert_eq!(apply_oom_score_fixes(&mut older).state, State::Fine);
         assert!(older.containerd.template.is_some_and(|text| !text.contains("imports")));
 
         let mut oldest = of(21, 3);
@@ -373,7 +381,7 @@ mod tests {
 
         theirs.containerd =
             ConfigFiles { template: Some("{{ template \"base\" . }}\n".to_owned()), ..ConfigFiles::default() };
-        todo(&theirs, "oom-score", &[&settings]);
+        assert_todo(&theirs, "oom-score", &[&settings]);
     }
 
     #[test]
@@ -389,19 +397,19 @@ mod tests {
 
     #[test]
     fn items_10_to_12_mounts() {
-        let mut facts = with(|facts| mount(facts, " shared:1", ""));
-        todo(&facts, "propagation", &["make / shared"]);
-        drop_right(&mut facts, 21);
+        let mut facts = with(|facts| edit_mounts(facts, " shared:1", ""));
+        assert_todo(&facts, "propagation", &["make / shared"]);
+        drop_capability(&mut facts, SYS_ADMIN);
         assert_eq!(find(&facts, &Failures::new(), "propagation").state, State::Cannot);
 
-        let facts = with(|facts| mount(facts, "k3s rw -", "k3s rw,noexec -"));
+        let facts = with(|facts| edit_mounts(facts, "k3s rw -", "k3s rw,noexec -"));
         assert!(find(&facts, &Failures::new(), "data-dir").is_obstacle());
 
         for (magic, fuse, expected) in [
-            (0x794c_7630, true, "fuse-overlayfs"),
-            (0x794c_7630, false, "native"),
-            (0x2fc1_2fc1, true, "native"),
-            (0x0102_1994, true, "native"),
+            (OVERLAYFS_MAGIC, true, "fuse-overlayfs"),
+            (OVERLAYFS_MAGIC, false, "native"),
+            (ZFS_MAGIC, true, "native"),
+            (TMPFS_MAGIC, true, "native"),
         ] {
             let mut facts = with(|facts| {
                 facts.data.magic = magic;
@@ -410,26 +418,26 @@ mod tests {
                     facts.present.remove("/dev/fuse");
                 }
             });
-            todo(&facts, "snapshotter", &[&format!("start k3s with snapshotter: {expected}")]);
+            assert_todo(&facts, "snapshotter", &[&format!("start k3s with snapshotter: {expected}")]);
             facts.arguments.push(("snapshotter", expected.into()));
             assert_eq!(find(&facts, &Failures::new(), "snapshotter").state, State::Fine);
         }
 
-        let facts = with(|facts| mount(facts, "/run rw - tmpfs", "/run rw - ext4"));
-        cannot(
+        let facts = with(|facts| edit_mounts(facts, "/run rw - tmpfs", "/run rw - ext4"));
+        assert_cannot(
             &facts,
             "mounts",
             "unable to start k3s: mounts: missing: a tmpfs at /run; start the container with --tmpfs /run --tmpfs /tmp",
         );
-        let facts = with(|facts| mount(facts, "/sys rw - sysfs", "/sys ro - sysfs"));
-        todo(&facts, "mounts", &["remount /sys for writing"]);
+        let facts = with(|facts| edit_mounts(facts, "/sys rw - sysfs", "/sys ro - sysfs"));
+        assert_todo(&facts, "mounts", &["remount /sys for writing"]);
     }
 
     #[test]
     fn items_13_and_14_modules_and_network() {
         let mut facts = with(|facts| assert!(facts.modules.remove("vxlan")));
-        todo(&facts, "modules", &["load the module vxlan"]);
-        drop_right(&mut facts, 16);
+        assert_todo(&facts, "modules", &["load the module vxlan"]);
+        drop_capability(&mut facts, SYS_MODULE);
         assert_eq!(find(&facts, &Failures::new(), "modules").remedy.as_deref(), Some("on the host: modprobe -a vxlan"));
         facts.present.remove("/lib/modules");
         let remedy = find(&facts, &Failures::new(), "modules").remedy.expect("a remedy");
@@ -441,14 +449,14 @@ mod tests {
             facts.sysctls.insert("net.bridge.bridge-nf-call-iptables".into(), Err(libc::ENOENT));
         });
         let expected = ["set net.ipv4.conf.all.forwarding to 1", "set net.ipv4.conf.all.rp_filter to 2"];
-        todo(&facts, "forwarding", &expected);
+        assert_todo(&facts, "forwarding", &expected);
 
         for (seconds, count) in [("120\n", 1), ("30\n", 0)] {
             let key = "net.netfilter.nf_conntrack_tcp_timeout_syn_sent";
             let facts = with(|facts| drop(facts.sysctls.insert(key.into(), Ok(seconds.into()))));
             assert_eq!(fixes(&facts, "forwarding").1, vec![format!("set {key} to 5"); count]);
         }
-        drop_right(&mut facts, 12);
+        drop_capability(&mut facts, NET_ADMIN);
         assert_eq!(find(&facts, &Failures::new(), "forwarding").state, State::Cannot);
 
         let finding = find(&with(|facts| facts.routed = false), &Failures::new(), "default-route");
@@ -456,7 +464,7 @@ mod tests {
 
         let mut facts =
             with(|facts| drop(facts.sysctls.insert("fs.inotify.max_user_instances".into(), Ok("128".into()))));
-        todo(&facts, "inotify", &["set fs.inotify.max_user_instances to 512"]);
+        assert_todo(&facts, "inotify", &["set fs.inotify.max_user_instances to 512"]);
         facts.user_namespace = true;
         assert_eq!(find(&facts, &Failures::new(), "inotify").state, State::Cannot);
     }
@@ -464,8 +472,8 @@ mod tests {
     #[test]
     fn item_15_limits() {
         let mut facts = with(|facts| facts.open_files = 1024);
-        todo(&facts, "open-files", &["raise the limit of open files to 1048576"]);
-        drop_right(&mut facts, 24);
+        assert_todo(&facts, "open-files", &["raise the limit of open files to 1048576"]);
+        drop_capability(&mut facts, SYS_RESOURCE);
         assert!(
             find(&facts, &Failures::new(), "open-files").remedy.is_some_and(|text| text.contains("--ulimit nofile="))
         );
@@ -483,18 +491,18 @@ mod tests {
 
         facts.resolv_conf = Some("nameserver 127.0.0.11\n# ExtServers: [10.0.0.2]\n".into());
         let argument = "start k3s with resolv-conf: /run/cluster-os/resolv.conf";
-        todo(&facts, "dns", &["write /run/cluster-os/resolv.conf", argument]);
+        assert_todo(&facts, "dns", &["write /run/cluster-os/resolv.conf", argument]);
 
         let facts = with(|facts| facts.iptables = Some("iptables v1.8.2 (nf_tables)".into()));
-        todo(&facts, "iptables", &["start k3s with prefer-bundled-bin: true"]);
+        assert_todo(&facts, "iptables", &["start k3s with prefer-bundled-bin: true"]);
         let facts = with(|facts| facts.iptables = None);
         assert_eq!(find(&facts, &Failures::new(), "iptables").state, State::Fine);
 
         let remedy = "start the unit wg0 first ('node-agent wg0'), and look at 'initctl logs wg0'";
         let facts = with(|facts| facts.link = None);
-        cannot(&facts, "wg0", &format!("unable to start k3s: wg0: there is no wg0; {remedy}"));
+        assert_cannot(&facts, "wg0", &format!("unable to start k3s: wg0: there is no wg0; {remedy}"));
         let facts = with(|facts| facts.link = Some(Link { up: true, addresses: Vec::new() }));
-        cannot(&facts, "wg0", &format!("unable to start k3s: wg0: wg0 does not have 10.42.133.224; {remedy}"));
+        assert_cannot(&facts, "wg0", &format!("unable to start k3s: wg0: wg0 does not have 10.42.133.224; {remedy}"));
 
         let lan = Network { interface: "eth1".into(), address: [10, 44, 7, 1].into(), prefix_length: 24 };
         let facts = with(|facts| facts.networks = vec![lan]);
@@ -509,7 +517,7 @@ mod tests {
                 facts.last_address = Some("10.42.0.9".parse().expect("an address"));
             })
         };
-        cannot(
+        assert_cannot(
             &moved(Role::Server),
             "node-ip",
             "unable to start k3s: node-ip: this node's mesh address is 10.42.133.224, and its etcd knows it by \
@@ -541,24 +549,24 @@ mod tests {
             let facts = with(|facts| {
                 facts.password = Password { exists: false, is_empty: false, has_directory: false, in_data, joined }
             });
-            todo(&facts, "node-password", &["link /etc/rancher/node to /var/lib/rancher/k3s/node"]);
+            assert_todo(&facts, "node-password", &["link /etc/rancher/node to /var/lib/rancher/k3s/node"]);
         }
 
         let facts = with(|facts| facts.machine_id = None);
-        todo(&facts, "machine-id", &["write /etc/machine-id"]);
+        assert_todo(&facts, "machine-id", &["write /etc/machine-id"]);
         let facts = with(|facts| facts.clock = 0);
         assert!(find(&facts, &Failures::new(), "clock").is_obstacle());
 
         let mut facts = with(|facts| assert!(facts.present.remove("/etc/nsswitch.conf")));
         facts.hosts.clear();
-        todo(&facts, "files", &["write /etc/nsswitch.conf", "write /etc/hosts"]);
+        assert_todo(&facts, "files", &["write /etc/nsswitch.conf", "write /etc/hosts"]);
         let facts = with(|facts| assert!(facts.present.remove("/etc/ssl/certs")));
         assert_eq!(find(&facts, &Failures::new(), "files").state, State::Cannot);
 
         let facts = with(|facts| facts.data.free = 7);
         assert_eq!(find(&facts, &Failures::new(), "disk").state, State::Cannot);
         let facts = with(|facts| {
-            facts.data.magic = 0x9123_683e;
+            facts.data.magic = BTRFS_MAGIC;
             facts.present.remove("/dev/mapper");
         });
         assert_eq!(find(&facts, &Failures::new(), "block-devices").state, State::Cannot);
@@ -584,7 +592,7 @@ mod tests {
             facts.mounts = mounts::read("1 0 0:1 / / ro - overlay overlay ro\n2 1 0:2 / /run rw - tmpfs tmpfs rw\n");
             facts.cgroup.processes = 3;
             facts.pid1 = "sh".into();
-            facts.data.magic = 0x9123_683e;
+            facts.data.magic = BTRFS_MAGIC;
             facts.password =
                 Password { exists: false, is_empty: false, has_directory: true, in_data: false, joined: true };
         });
@@ -615,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_tried_in_vain_is_not_tried_again() {
+    fn a_failed_fix_is_not_tried_again() {
         let facts = with(|facts| facts.kmsg = Err(libc::EPERM));
         let bind = Fix::Bind { from: "/dev/null", over: "/dev/kmsg" };
         let failed = Failures::from([(bind, "permission denied".into())]);

@@ -6,10 +6,10 @@ use super::facts::DATA_DIR;
 use super::finding::{Finding, Fix, Need};
 use base::mounts::{Mount, covering};
 
-const OVERLAYFS_MAGIC: i64 = 0x794c_7630;
+pub(super) const OVERLAYFS_MAGIC: i64 = 0x794c_7630;
 const FUSE_MAGIC: i64 = 0x6573_5546;
-const ZFS_MAGIC: i64 = 0x2fc1_2fc1;
-const BTRFS_MAGIC: i64 = 0x9123_683e;
+pub(super) const ZFS_MAGIC: i64 = 0x2fc1_2fc1;
+pub(super) const BTRFS_MAGIC: i64 = 0x9123_683e;
 
 /// With less than this percentage of free space, kubelet deletes images that no pod uses. At 5 % it evicts pods, until
 /// 15 % are free.
@@ -76,12 +76,9 @@ fn snapshotter(checker: &Checker<'_>) -> Finding {
         None => "overlayfs was not tried there".to_owned(),
     };
 
-    let fuse = matches!(data.magic, OVERLAYFS_MAGIC | FUSE_MAGIC) && checker.facts.has("/dev/fuse");
-    let (value, cost) = match data.magic {
-        ZFS_MAGIC => ("native", "full copies of images, slow and large"),
-        _ if fuse => ("fuse-overlayfs", "slower"),
-        _ => ("native", "full copies of images, slow and large"),
-    };
+    let can_use_fuse = matches!(data.magic, OVERLAYFS_MAGIC | FUSE_MAGIC) && checker.facts.has("/dev/fuse");
+    let (value, cost) =
+        if can_use_fuse { ("fuse-overlayfs", "slower") } else { ("native", "full copies of images, slow and large") };
     let seen = format!("overlayfs cannot be mounted there ({cause}); {cost}, unless {DATA_DIR} is a volume");
     checker.require_argument(check, &seen, key, value.to_owned())
 }

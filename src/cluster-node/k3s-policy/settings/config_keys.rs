@@ -178,11 +178,7 @@ pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
         Role::Server => [SERVER_KEYS, AGENT_KEYS],
         Role::Agent => [AGENT_KEYS, SERVER_KEYS],
     };
-    // The name of the option in a line of the help, such as `--node-ip value, -i value`.
-    let flag = |line: &str| line.trim_start().strip_prefix("--")?.split([' ', ',', '=']).next().map(str::to_owned);
-    if [COMMON_KEYS, own].iter().any(|keys| keys.contains(&key))
-        || help.lines().filter_map(flag).any(|flag| flag == key)
-    {
+    if COMMON_KEYS.contains(&key) || own.contains(&key) || help.lines().any(|line| option_name(line) == Some(key)) {
         return Ok(());
     }
 
@@ -200,6 +196,11 @@ pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
         Some(near) => Err(format!("k3s has no such key; did you mean {near}?").into()),
         None => Err(format!("k3s has no such key; see 'k3s {} --help'", role.word()).into()),
     }
+}
+
+/// The name of the option in a line of the help, such as `--node-ip value, -i value`.
+fn option_name(line: &str) -> Option<&str> {
+    line.trim_start().strip_prefix("--")?.split([' ', ',', '=']).next()
 }
 
 #[cfg(test)]
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_k3s_may_have_more_keys_and_has_lost_some() {
+    fn a_key_from_the_help_is_accepted_and_a_removed_key_is_refused() {
         let help = "OPTIONS:\n   --config FILE, -c FILE  (config)\n   --zebra value           (agent/node) Stripes\n";
         assert_eq!(check(Role::Agent, "zebra", help), Ok(()));
         assert!(check(Role::Agent, "zebra", "").is_err());
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lists_are_sorted_and_what_is_ours_is_known() {
+    fn the_lists_are_sorted_and_disjoint_and_contain_the_reserved_keys() {
         for list in [COMMON_KEYS, SERVER_KEYS, AGENT_KEYS] {
             assert!(list.is_sorted());
         }

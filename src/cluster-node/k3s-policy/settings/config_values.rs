@@ -55,12 +55,12 @@ fn check(key: &str, value: &str, wireguard_port: u16, gossip_port: u16) -> base:
             format!("other nodes and 'node-agent kubeconfig' always use port {API_PORT}")
         }
         ("lb-server-port" | "apiserver-port", _) if port == Some(gossip_port) => format!("gossip has port {value}"),
-        ("node-label", _) => return each(value, label),
-        ("node-taint", _) => return each(value, taint),
+        ("node-label", _) => return check_each(value, check_label),
+        ("node-taint", _) => return check_each(value, check_taint),
         ("kubelet-arg", _) => {
             return match value.trim_start_matches('-').split_once('=') {
-                Some(("node-labels", labels)) => each(labels, label),
-                Some(("register-with-taints", taints)) => each(taints, taint),
+                Some(("node-labels", labels)) => check_each(labels, check_label),
+                Some(("register-with-taints", taints)) => check_each(taints, check_taint),
                 _ => Ok(()),
             };
         }
@@ -72,15 +72,15 @@ fn check(key: &str, value: &str, wireguard_port: u16, gossip_port: u16) -> base:
 
 /// Runs `check` on each comma-separated part of `list`. k3s joins the items of a YAML list with commas, so one item may
 /// itself hold several labels or taints.
-fn each(list: &str, check: fn(&str) -> base::Result<()>) -> base::Result<()> {
+fn check_each(list: &str, check: fn(&str) -> base::Result<()>) -> base::Result<()> {
     list.split(',').filter(|item| !item.is_empty()).try_for_each(check)
 }
 
-fn label(text: &str) -> base::Result<()> {
+fn check_label(text: &str) -> base::Result<()> {
     let (key, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is not a label; write KEY=VALUE"))?;
     let key = key.trim();
     let value = value.trim();
-    pair(key, value)?;
+    check_pair(key, value)?;
 
     // With a leading dot, one suffix matches both a domain and its subdomains.
     let domain = format!(".{}", key.split_once('/').map_or("", |(domain, _)| domain));
@@ -92,16 +92,16 @@ fn label(text: &str) -> base::Result<()> {
     Ok(())
 }
 
-fn taint(text: &str) -> base::Result<()> {
+fn check_taint(text: &str) -> base::Result<()> {
     let Some((rest, "NoSchedule" | "PreferNoSchedule" | "NoExecute")) = text.split_once(':') else {
         bail!("{text:?} is not a taint; write KEY=VALUE:NoSchedule, :PreferNoSchedule or :NoExecute");
     };
     let (key, value) = rest.split_once('=').unwrap_or((rest, ""));
-    pair(key, value)
+    check_pair(key, value)
 }
 
 /// Checks the syntax that labels and taints share.
-fn pair(key: &str, value: &str) -> base::Result<()> {
+fn check_pair(key: &str, value: &str) -> base::Result<()> {
     let name = match key.split_once('/') {
         None => key,
         Some((domain, name))

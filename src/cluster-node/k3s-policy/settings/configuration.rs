@@ -103,10 +103,12 @@ pub fn text(inputs: &Inputs<'_>) -> String {
     }
 
     for (key, value) in inputs.arguments {
-        match value.as_str() {
-            value if LIST_KEYS.contains(key) => add(&mut all, key, vec![value.into()]),
-            "true" => drop(all.insert((*key).to_owned(), true.into())),
-            value => drop(all.insert((*key).to_owned(), value.into())),
+        if LIST_KEYS.contains(key) {
+            add(&mut all, key, vec![value.as_str().into()]);
+        } else if value == "true" {
+            all.insert((*key).to_owned(), true.into());
+        } else {
+            all.insert((*key).to_owned(), value.as_str().into());
         }
     }
 
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_has_no_key_of_a_servers() {
+    fn the_configuration_of_an_agent_has_no_server_keys() {
         let join = Start::Join("10.42.0.9".parse().expect("an address"));
         let arguments = [
             ("kubelet-arg", "feature-gates=KubeletInUserNamespace=true".to_owned()),
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_further_server_joins_and_says_the_same_of_the_cluster() {
+    fn a_joining_server_has_the_same_ranges_and_no_cluster_init() {
         let join = Start::Join("10.42.0.9".parse().expect("an address"));
         let text = written(Role::Server, &join, &[], &ExtraConfig::new());
         assert!(text.contains("server: \"https://10.42.0.9:6443\"\n"), "{text}");
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_adds_is_checked() {
+    fn misspelt_reserved_and_nested_keys_are_mistakes() {
         let added = extra(json!({"disabel": ["traefik"], "node-ip": "1.2.3.4", "node-label": {"a": "b"}, "v": 2}));
         assert_eq!(
             mistakes(Role::Server, &added, ""),

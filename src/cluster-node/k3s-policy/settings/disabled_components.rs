@@ -47,8 +47,8 @@ fn disabled_by(node: &Node) -> Option<BTreeSet<String>> {
     }
 
     // k3s writes `--disable=traefik` as two words.
-    let options = arguments.windows(2).filter(|pair| pair[0] == "--disable");
-    Some(options.flat_map(|pair| named(&pair[1].as_str().into())).collect())
+    let values = arguments.windows(2).filter(|pair| pair[0] == "--disable").map(|pair| Value::from(pair[1].as_str()));
+    Some(values.flat_map(|value| named(&value)).collect())
 }
 
 fn list(names: &BTreeSet<String>) -> String {

@@ -56,7 +56,7 @@ mod tests {
     use super::{is_withheld, path};
 
     #[test]
-    fn k3s_is_not_misled() {
+    fn conflicting_and_secret_variables_are_withheld_and_path_is_completed() {
         for name in [
             "INVOCATION_ID",
             "WATCHDOG_USEC",

@@ -120,12 +120,16 @@ impl Ranges {
     /// An error for each of these networks that does not contain the corresponding `old` network. The cluster's pods
     /// and Services would lose their addresses.
     pub fn moves_from(&self, old: &Ranges) -> Vec<String> {
-        let all = KEYS.into_iter().zip(self.both().into_iter().zip(old.both()));
-        let moved = all.filter(|(_, (new, old))| !new.overlaps(old.0) || new.0.length() > old.0.length());
-        let error = |(key, (new, old))| {
-            format!("k3s.server.{key}: this cluster has {old}, and Kubernetes cannot move to {new}; write {old}")
-        };
-        moved.map(error).collect()
+        let mut errors = Vec::new();
+        for ((key, new), old) in KEYS.into_iter().zip(self.both()).zip(old.both()) {
+            let contains_old = new.overlaps(old.0) && new.0.length() <= old.0.length();
+            if !contains_old {
+                errors.push(format!(
+                    "k3s.server.{key}: this cluster has {old}, and Kubernetes cannot move to {new}; write {old}"
+                ));
+            }
+        }
+        errors
     }
 
     /// The networks of pods and of services.
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_says_is_checked() {
+    fn configured_ranges_must_be_valid_and_must_not_overlap() {
         assert_eq!(chosen("10.42.0.0/16", Some("10.50.0.0/16"), Some("10.51.0.0/16")), "10.50.0.0/16 10.51.0.0/16");
         assert_eq!(
             chosen("10.42.0.0/16", Some("10.42.128.0/17"), None),

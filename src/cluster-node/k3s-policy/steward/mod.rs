@@ -121,7 +121,7 @@ impl Steward {
 
         // If the owner has configured the API server's default toleration, pods are left to Kubernetes.
         let may_replace_pods = !server_arguments.contains("default-unreachable-toleration-seconds");
-        let is_first_back = is_first_back(&view, started);
+        let is_only_node_back = is_first_back(&view, started);
         for node in &view.nodes {
             let name = node.name();
             if node.has_address_in(&self.alive) && node.taint(OUT_OF_SERVICE) == Some(UNTIL_READY) {
@@ -146,7 +146,7 @@ impl Steward {
                 interval = interval.min(if is_silent { BUSY_INTERVAL } else { URGENT_INTERVAL });
 
                 // After a power cut, the first node that is back must not get the pods of those that still boot.
-                let may_be_booting = !is_lost && is_first_back;
+                let may_be_booting = !is_lost && is_only_node_back;
                 if is_silent && !may_be_booting && !has_own_delay(pod, lookup) && can_run_elsewhere(pod, &view) {
                     chores.push(replacement(pod, node));
                 }

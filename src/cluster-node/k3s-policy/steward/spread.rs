@@ -84,9 +84,10 @@ impl Spread {
 
         let Phase::Moving(uids) = &self.phase else { return Vec::new() };
         let mut remaining = movable(view);
-        remaining.retain(|pod| uids.contains(&pod.metadata.uid) && since_change < SPREAD_TIMEOUT);
-        if remaining.is_empty() {
+        remaining.retain(|pod| uids.contains(&pod.metadata.uid));
+        if remaining.is_empty() || since_change >= SPREAD_TIMEOUT {
             self.phase = Phase::Done;
+            return Vec::new();
         }
 
         // A Deployment moves one replica at a time, and only while its other replicas serve.
@@ -121,7 +122,8 @@ impl Spread {
         let mut uids: Vec<_> = crowd.iter().map(|pod| pod.metadata.uid.clone()).enumerate().collect();
         uids.sort_by_key(|(index, _)| index % targets == 0);
         let newcomers = uids.into_iter().map(|(_, uid)| uid).filter(|uid| !self.settled.contains(uid));
-        Phase::Moving(newcomers.take(crowd.len() - crowd.len().div_ceil(targets)).collect())
+        let fair_share = crowd.len().div_ceil(targets);
+        Phase::Moving(newcomers.take(crowd.len() - fair_share).collect())
     }
 }
 

@@ -49,9 +49,9 @@ fn drained(index: usize, mut view: View) -> View {
 }
 
 /// A fake API. The name of a ReplicaSet is a JSON text with the tolerations of its template.
-struct Names;
+struct FakeApi;
 
-impl Lookup for Names {
+impl Lookup for FakeApi {
     fn replica_set(&self, pod: &Pod) -> Option<ReplicaSet> {
         let tolerations: Value = serde_json::from_str(&pod.controller()?.name).ok()?;
         from_value(json!({"spec": {"template": {"spec": {"tolerations": tolerations}}}})).ok()
@@ -68,7 +68,7 @@ fn tick(steward: &mut Steward, secs: u64, alive: &str, view: View) -> Option<Str
         return None;
     }
 
-    let chores = steward.look(now, view, STARTED, "", &Names);
+    let chores = steward.look(now, view, STARTED, "", &FakeApi);
     Some(chores.iter().filter_map(|chore| chore.text.rsplit('/').next()).collect::<Vec<_>>().join(" "))
 }
 
@@ -94,7 +94,7 @@ fn a_pod_is_replaced_when_gossip_and_kubernetes_have_lost_its_node() {
     assert_eq!(tick(steward, 630, "ac", view("b", &pods[1..])).unwrap(), "");
 
     let owners = "default-unreachable-toleration-seconds=300";
-    assert!(steward.look(Duration::from_secs(630), view("b", &pods), STARTED, owners, &Names).is_empty());
+    assert!(steward.look(Duration::from_secs(630), view("b", &pods), STARTED, owners, &FakeApi).is_empty());
     assert_eq!(tick(steward, 1000, "ac", view("b", &pods[1..])), None);
 }
 
@@ -136,7 +136,7 @@ fn a_node_that_dies_in_its_drain_loses_its_pods_too() {
 }
 
 #[test]
-fn data_and_the_owners_tolerations_keep_a_pod() {
+fn a_pod_with_data_or_its_own_toleration_is_not_replaced() {
     fn mount(pod: &mut Pod, path: &str) {
         pod.spec.volumes = from_value(json!([{"name": "v", "hostPath": {"path": path, "type": "File"}}])).unwrap();
         pod.spec.containers = from_value(json!([{"volumeMounts": [{"name": "v"}]}])).unwrap();
@@ -169,7 +169,7 @@ fn data_and_the_owners_tolerations_keep_a_pod() {
 }
 
 #[test]
-fn a_writable_volume_of_any_type_keeps_a_pod() {
+fn a_pod_with_a_writable_volume_of_any_type_is_not_replaced() {
     let writes = json!({"volumeMounts": [{"name": "v"}]});
     for (kind, source, container, expected) in [
         ("persistentVolumeClaim", json!({"claimName": "c"}), &writes, ""),
@@ -223,7 +223,7 @@ fn a_lost_pod_leaves_its_services_only_if_living_nodes_serve_them_all() {
 }
 
 #[test]
-fn a_pod_stays_in_a_service_whose_requests_stay_on_their_node() {
+fn a_pod_stays_in_a_service_with_the_traffic_policy_local() {
     assert_eq!(withdrawn(&mut at_rest(), 5, "ac", 1, &["ia ib", "ea eb", "wa wb"]), "wb");
 }
 
@@ -285,7 +285,7 @@ fn a_withdrawal_is_tried_for_a_minute_and_succeeds_once_for_each_loss() {
 }
 
 #[test]
-fn only_the_advised_taint_ends_with_the_return_of_its_node() {
+fn only_an_until_ready_taint_is_removed_when_its_node_is_back() {
     for (value, alive, silent, expected) in [
         (UNTIL_READY, "abc", "", "out-of-service"),
         (UNTIL_READY, "abc", "b", ""),

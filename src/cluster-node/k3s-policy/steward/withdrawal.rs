@@ -59,20 +59,21 @@ pub(super) fn chores(
         }
     }
 
-    let mut pods = BTreeMap::new();
+    // Whether each pod on a dead node is dispensable, by its node, namespace and name.
+    let mut dispensable = BTreeMap::new();
     for (service, endpoint) in endpoints().filter(|(_, it)| dead.contains(&*it.node_name)) {
         let target = &endpoint.target_ref;
-        let is_dispensable = pods.entry((&endpoint.node_name, &target.namespace, &target.name)).or_insert(true);
+        let is_dispensable = dispensable.entry((&endpoint.node_name, &target.namespace, &target.name)).or_insert(true);
         // A pod with a hostname stays: no other pod answers for a name such as `db-0.db`.
         *is_dispensable &= target.kind == "Pod" && endpoint.hostname.is_empty() && served.contains(&service);
     }
 
-    pods.retain(|_, is_dispensable| *is_dispensable);
-    let mut pods = Vec::from_iter(pods.into_keys());
-    let servers = Names::from_iter(servers(nodes).map(Node::name));
+    dispensable.retain(|_, is_dispensable| *is_dispensable);
+    let mut pods = Vec::from_iter(dispensable.into_keys());
+    let server_names = Names::from_iter(servers(nodes).map(Node::name));
     let on_servers: BTreeSet<_> = pods
         .iter()
-        .filter(|(node, ..)| servers.contains(node.as_str()))
+        .filter(|(node, ..)| server_names.contains(node.as_str()))
         .map(|(_, namespace, name)| (*namespace, *name))
         .collect();
     let edits = slices.iter().filter(|it| follows_pods(it, services)).filter_map(|it| edit(it, &on_servers));

@@ -46,22 +46,22 @@ struct Meta {
 fn meta(file: &[u8], at: usize) -> Option<Meta> {
     // The offsets after the page header: the magic number at 0, the page size at 8, the root page at 16, the id of the
     // transaction at 48, and the checksum at 56.
-    let meta = file.get(at..)?.get(HEADER_BYTES..)?;
-    let sum = base::text::hash(bytes::<META_BYTES>(meta, 0)?);
-    let is_valid = bytes(meta, 0)? == MAGIC.to_ne_bytes() && bytes(meta, META_BYTES)? == sum.to_ne_bytes();
+    let fields = file.get(at..)?.get(HEADER_BYTES..)?;
+    let sum = base::text::hash(bytes::<META_BYTES>(fields, 0)?);
+    let is_valid = bytes(fields, 0)? == MAGIC.to_ne_bytes() && bytes(fields, META_BYTES)? == sum.to_ne_bytes();
     if !is_valid {
         return None;
     }
     Some(Meta {
-        transaction: u64::from_ne_bytes(bytes(meta, 48)?),
-        page_size: size32(meta, 8)?,
-        root: size64(meta, 16)?,
+        transaction: u64::from_ne_bytes(bytes(fields, 48)?),
+        page_size: size32(fields, 8)?,
+        root: size64(fields, 16)?,
     })
 }
 
 /// Returns the key of an element, and the bytes after the key, where a leaf has its value. At the offset `at`, the
 /// element has two 32-bit numbers: the distance from the element to its key, and the key's size.
-fn split(element: &[u8], at: usize) -> Option<(&[u8], &[u8])> {
+fn key_and_rest(element: &[u8], at: usize) -> Option<(&[u8], &[u8])> {
     element.get(size32(element, at)?..)?.split_at_checked(size32(element, at + 4)?)
 }
 
@@ -69,8 +69,8 @@ impl<'a> Bucket<'a> {
     /// The root bucket of the last complete transaction.
     pub(super) fn open(file: &'a [u8]) -> Option<Bucket<'a>> {
         // The file starts with two meta pages, so the page size is the offset of the second.
-        let second = size32(file, HEADER_BYTES + 8)?;
-        let Meta { page_size, root, .. } = meta(file, 0).max(meta(file, second))?;
+        let second_meta_at = size32(file, HEADER_BYTES + 8)?;
+        let Meta { page_size, root, .. } = meta(file, 0).max(meta(file, second_meta_at))?;
         Bucket { file, page_size, root: file }.at(root)
     }
 
@@ -102,13 +102,14 @@ impl<'a> Bucket<'a> {
                 LEAF_PAGE => {
                     // A leaf element has four 32-bit numbers: flags, the key's distance and size, and the value's size.
                     return elements.find_map(|element| {
-                        let (_, rest) = split(element, 4).filter(|(found, _)| *found == key.as_bytes())?;
+                        let (_, rest) = key_and_rest(element, 4).filter(|(found, _)| *found == key.as_bytes())?;
                         rest.get(..size32(element, 12)?)
                     });
                 }
                 BRANCH_PAGE => {
                     // A branch element has the distance and size of the child's first key, and at 8 the child's page.
-                    let child = elements.rfind(|it| split(it, 0).is_some_and(|(first, _)| first <= key.as_bytes()))?;
+                    let child =
+                        elements.rfind(|it| key_and_rest(it, 0).is_some_and(|(first, _)| first <= key.as_bytes()))?;
                     self = self.at(size64(child, 8)?)?;
                 }
                 _ => return None,

@@ -151,10 +151,11 @@ impl Container {
     /// Reads the container `id` from the contents of containerd's `meta.db`.
     pub fn read(database: &[u8], id: &str) -> Option<Container> {
         let path = ["v1", "k8s.io", "containers", id, "extensions"];
-        let any = path.into_iter().try_fold(Bucket::open(database)?, Bucket::bucket)?.get(EXTENSION)?;
+        let extensions = path.into_iter().try_fold(Bucket::open(database)?, Bucket::bucket)?;
         // The value is a protobuf `Any`: the name of a type, and then JSON.
-        let (_, rest) = protobuf_field(any)?;
-        Container::parse(protobuf_field(rest)?.0)
+        let (_type_name, rest) = protobuf_field(extensions.get(EXTENSION)?)?;
+        let (json, _) = protobuf_field(rest)?;
+        Container::parse(json)
     }
 
     fn parse(json: &[u8]) -> Option<Container> {

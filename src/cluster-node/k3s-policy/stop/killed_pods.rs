@@ -81,7 +81,8 @@ impl KilledPods {
     pub fn list(&mut self, boot: &Boot, now: UnixTime, pods: Kills) {
         if !pods.is_empty() {
             self.stops.push(Stop { boot: boot.id.clone(), age: boot.age, at: now, pods });
-            self.stops.drain(..self.stops.len().saturating_sub(MAX_STOPS));
+            let excess = self.stops.len().saturating_sub(MAX_STOPS);
+            self.stops.drain(..excess);
         }
     }
 
@@ -104,7 +105,7 @@ impl Stop {
 
     fn finding(&self, cause: Cause, date: &str) -> Option<Finding> {
         let pods: Vec<String> = self.pods.iter().filter(|(_, it)| **it == cause).map(|(pod, _)| pod.clone()).collect();
-        let (word, text, remedy) = match cause {
+        let (word, what_happened, remedy) = match cause {
             Cause::GracePeriod => (
                 "grace-period",
                 "killed pods at the end of their grace period",
@@ -119,7 +120,7 @@ impl Stop {
         };
 
         let key = format!("{}-{}-{word}", self.boot, self.age.as_secs());
-        let text = format!("before {date}, a stop of this node {text}: {}", names(&pods));
+        let text = format!("before {date}, a stop of this node {what_happened}: {}", names(&pods));
         (!pods.is_empty()).then(|| Finding::event(Kind::PodStop, key, text, remedy))
     }
 }

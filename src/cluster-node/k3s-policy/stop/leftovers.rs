@@ -72,8 +72,9 @@ pub fn mounts(mounts: &[Mount], root: &str) -> Vec<String> {
 fn is_pod_mount(point: &str, root: &str) -> bool {
     let Some(point) = point.strip_prefix(root) else { return false };
     MOUNT_PREFIXES.iter().any(|prefix| {
-        let rest = point.strip_prefix(prefix);
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || prefix.ends_with('-'))
+        let Some(rest) = point.strip_prefix(prefix) else { return false };
+        // A prefix that ends with `-` is the start of a name. Any other prefix is a whole directory.
+        prefix.ends_with('-') || rest.is_empty() || rest.starts_with('/')
     })
 }
 
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn all_generations_below_a_shim_are_its_own() {
+    fn descendants_include_grandchildren_but_not_the_roots() {
         // 10 and 20 are shims. 30 belongs to PID 1.
         let parents = [(10, 1), (11, 10), (12, 11), (5, 12), (20, 1), (21, 20), (30, 1)].into();
         assert_eq!(descendants(&parents, &[10, 20]), [5, 11, 12, 21].into());
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn only_shims_of_k3s_itself() {
+    fn only_programs_in_the_data_directory_count_as_k3s_or_its_shims() {
         assert!(is_shim("/var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2", ""));
         assert!(is_shim("/r/var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2 (deleted)", "/r"));
         assert!(!is_shim("/usr/bin/containerd-shim-runc-v2", ""));

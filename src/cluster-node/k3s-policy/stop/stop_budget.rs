@@ -48,9 +48,8 @@ pub struct StopBudget {
 impl StopBudget {
     /// Creates it from the values of [`REASON_VARIABLE`](base::stop_env::REASON_VARIABLE) and
     /// [`TIMEOUT_VARIABLE`](base::stop_env::TIMEOUT_VARIABLE). Without them, an operator has run the command.
-    pub fn new(reason: Option<&str>, span: Option<&str>) -> StopBudget {
-        let span = span.and_then(|text| text.parse().ok()).map(Duration::from_micros);
-        let within = span.unwrap_or(PODS_STOP_TIMEOUT);
+    pub fn new(reason: Option<&str>, timeout_micros: Option<&str>) -> StopBudget {
+        let within = timeout_micros.and_then(|text| text.parse().ok()).map_or(PODS_STOP_TIMEOUT, Duration::from_micros);
         let timeout = if reason.is_some() { DRAIN_TIMEOUT } else { MANUAL_DRAIN_TIMEOUT };
         StopBudget { shutdown: reason == Some(Reason::Shutdown.word()), within, timeout: timeout.min(within) }
     }

@@ -155,11 +155,11 @@ impl Election {
 
     fn answer(&mut self, now: Time, Claim { mac, name, fitness, intent }: Claim) -> Vec<Action> {
         let holds = self.assigned.is_some();
-        let is_better = (fitness, mac) > (self.fitness, self.mac);
+        let is_sender_better = (fitness, mac) > (self.fitness, self.mac);
         match intent {
             // There are two holders, as after a partition, and this node is the better one. Its announcement makes the
             // other holder release the address, and updates the ARP caches of that holder's clients.
-            Intent::Hold if holds && !is_better => self.hold(now),
+            Intent::Hold if holds && !is_sender_better => self.hold(now),
             Intent::Hold => {
                 self.holder = Some((name, now));
                 self.usage = None;
@@ -170,7 +170,7 @@ impl Election {
                 self.holder = Some((name, now));
                 [self.release(), vec![Action::Send(Intent::Pass(mac))]].concat()
             }
-            Intent::Bid if is_better => {
+            Intent::Bid if is_sender_better => {
                 self.unopposed_bids = 0;
                 Vec::new()
             }
@@ -181,13 +181,20 @@ impl Election {
 
     /// Forgets what is too old. A node that resumes after a hang must not act on what it knew before.
     fn expire(&mut self, now: Time) -> Vec<Action> {
-        self.holder.take_if(|(_, at)| now >= *at + SILENCE_TIMEOUT);
-        self.usage.take_if(|usage| now >= usage.last + MEMORY_TIME);
-        self.last_strange_bid.take_if(|at| now >= *at + MEMORY_TIME);
-        let expired_bid = self.last_bid.take_if(|at| now >= *at + TICK.saturating_mul(BIDS.into()));
-        if expired_bid.is_some() {
+        if self.holder.as_ref().is_some_and(|(_, at)| now >= *at + SILENCE_TIMEOUT) {
+            self.holder = None;
+        }
+        if self.usage.is_some_and(|usage| now >= usage.last + MEMORY_TIME) {
+            self.usage = None;
+        }
+        if self.last_strange_bid.is_some_and(|at| now >= at + MEMORY_TIME) {
+            self.last_strange_bid = None;
+        }
+        if self.last_bid.is_some_and(|at| now >= at + TICK.saturating_mul(BIDS.into())) {
+            self.last_bid = None;
             self.unopposed_bids = 0;
         }
+
         let has_lapsed = self.assigned.is_some_and(|at| now >= at + Duration::from_secs(LIFETIME_SECS.into()));
         if has_lapsed { self.release() } else { Vec::new() }
     }

@@ -127,8 +127,13 @@ impl Frame {
     pub fn decode(frame: &[u8], address: Ipv4Addr, keyring: &Keyring, own: &[Mac]) -> Option<Frame> {
         // Skip the two MAC addresses of the Ethernet header, the fixed part of the ARP header, and the operation.
         let body = frame.get(2 * size_of::<Mac>()..)?.strip_prefix(&ARP_HEADER)?.get(ARP_REQUEST.len()..)?;
-        let (&mac, rest) = body.split_first_chunk().filter(|(mac, _)| !own.contains(mac))?;
-        let (&sender, rest) = rest.split_first_chunk()?;
+        let (&mac, rest) = body.split_first_chunk::<6>()?;
+        if own.contains(&mac) {
+            return None;
+        }
+
+        let (&sender, rest) = rest.split_first_chunk::<4>()?;
+        // The trailer follows the target's MAC address, and the target's IP address, which has to be `address`.
         let trailer = rest.get(size_of::<Mac>()..)?.strip_prefix(&address.octets());
         match trailer.and_then(|trailer| Claim::decode(trailer, mac, address, keyring)) {
             Some((claim, true)) => Some(Frame::Claim(claim)),

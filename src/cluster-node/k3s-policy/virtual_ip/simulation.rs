@@ -125,11 +125,13 @@ impl Lan {
             }
 
             let claim = Claim { mac: mac(from), name: String::new(), fitness, intent };
-            host.inbox.extend(match intent {
-                _ if host.key == key => Some(Frame::Claim(claim)),
-                Intent::Bid => Some(Frame::StrangeBid(fitness)),
-                _ => (intent == Intent::Hold).then_some(Frame::InUse(mac(from))),
-            });
+            if host.key == key {
+                host.inbox.push(Frame::Claim(claim));
+            } else if intent == Intent::Bid {
+                host.inbox.push(Frame::StrangeBid(fitness));
+            } else if intent == Intent::Hold {
+                host.inbox.push(Frame::InUse(mac(from)));
+            }
             // The kernel of a host that has the address answers the probe, even if the agent there hangs.
             if intent != Intent::Hold && host.expiry > self.now {
                 self.hosts[from].inbox.push(Frame::InUse(mac(to)));
@@ -255,7 +257,7 @@ fn after_any_faults_each_side_has_one_holder_which_is_the_fittest_and_stays() {
                 // A hang or its end, a crash, a change of sides, a new fitness, the end of all partitions and hangs, or
                 // a restart.
                 match lan.rng.below(7) {
-                    0 => host.is_hung ^= true,
+                    0 => host.is_hung = !host.is_hung,
                     1 => host.election = None,
                     2 => host.side ^= 1,
                     3 => host.fitness = Fitness::ALL[1 + lan.rng.below(5)],

@@ -75,8 +75,11 @@ impl<'a> Client<'a> {
                 Action::Observe(pause) => {
                     sleep(pause);
                     let view = self.observe(until());
-                    let mut nodes = view.iter().flat_map(|view| &view.nodes);
-                    last_seen_node = nodes.find(|node| node.name() == api.node).cloned().or(last_seen_node);
+                    if let Ok(view) = &view
+                        && let Some(node) = view.nodes.iter().find(|node| node.name() == api.node)
+                    {
+                        last_seen_node = Some(node.clone());
+                    }
                     Event::Observed(view)
                 }
                 Action::Cordon(node) => {

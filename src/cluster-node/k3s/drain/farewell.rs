@@ -44,7 +44,7 @@ impl Farewell {
     /// this waits for that update and withdraws the pods again, which leaves k3s almost 10 s to stop.
     pub(super) fn withdraw_before_stop(&self, until: Instant) {
         let started = Instant::now();
-        if !self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
+        if !self.withdraw_serving_pods(until) {
             return;
         }
 
@@ -52,7 +52,7 @@ impl Farewell {
         let restored_by = Instant::now() + RESTORE_TIMEOUT;
         while Instant::now() < restored_by && Instant::now() + withdrawal_time < until {
             sleep(POLL_INTERVAL);
-            if self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
+            if self.withdraw_serving_pods(until) {
                 break;
             }
         }
@@ -78,6 +78,7 @@ impl Farewell {
     ) -> Option<Result<T, api::Error>> {
         let mut servers = living_servers(paths)?;
         let mut answer = None;
+        // The server that was asked last goes first.
         servers.sort_by_key(|server| Some(*server) != self.server);
         for server in servers {
             *self = Farewell { kubelet: self.kubelet.at(server), proxy: self.proxy.at(server), server: Some(server) };
@@ -104,6 +105,11 @@ impl Farewell {
 
     fn withdrawals(&self, until: Instant) -> Result<Vec<Request>, api::Error> {
         Ok(farewell::withdrawals(&self.proxy.list(&requests::endpoint_slices(), until)?, &self.kubelet.node))
+    }
+
+    /// Lists the pods that are still in their Services, and withdraws them. Returns whether it has found any.
+    fn withdraw_serving_pods(&self, until: Instant) -> bool {
+        self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until))
     }
 
     /// Returns whether there was a pod to withdraw.

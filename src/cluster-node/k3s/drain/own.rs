@@ -56,13 +56,15 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
 
     let text = outcome.text(&api.node);
     let by_hand = std::env::var_os(stop_env::REASON_VARIABLE).is_none();
-    match purpose {
-        _ if outcome.is_complete() && by_hand && !outcome.terminating.is_empty() => {
+    if outcome.is_complete() {
+        if by_hand && !outcome.terminating.is_empty() {
             return Err(Failure { code: EXIT_PODS_TERMINATING, text });
         }
-        _ if outcome.is_complete() => info!("{text}"),
-        Purpose::Shutdown => warn!("{text}; what is left here stops with the node"),
-        _ => return Err(Failure::failed(format!("{text}; what is left here keeps running"))),
+        info!("{text}");
+    } else if purpose == Purpose::Shutdown {
+        warn!("{text}; what is left here stops with the node");
+    } else {
+        return Err(Failure::failed(format!("{text}; what is left here keeps running")));
     }
     Ok(())
 }

@@ -55,8 +55,9 @@ pub(crate) fn probe_members(paths: &Paths, config: &Config, own: Ipv4Addr) -> Op
         return Some(Vec::new());
     };
 
-    let members = servers.into_iter().find_map(|server| peer_members(paths, server))?.addresses()?.into_iter();
-    Some(members.map(|(address, votes)| EtcdMember { address, is_up: listens(address), votes }).collect())
+    let members = servers.into_iter().find_map(|server| peer_members(paths, server))?;
+    let addresses = members.addresses()?.into_iter();
+    Some(addresses.map(|(address, votes)| EtcdMember { address, is_up: listens(address), votes }).collect())
 }
 
 /// Whether the API on this server can read from etcd, which needs a quorum.

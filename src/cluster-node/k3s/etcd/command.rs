@@ -71,7 +71,7 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
         )));
     }
 
-    let epoch = order(paths, &view, if file.is_some() { Source::Snapshot } else { Source::OwnData }, None)?;
+    let epoch = store_intent(paths, &view, if file.is_some() { Source::Snapshot } else { Source::OwnData }, None)?;
     drop(lock);
     if !is_converging(paths) {
         supervisor::restart("k3s")
@@ -95,8 +95,8 @@ pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
 
     let (config, binary) = super::state::server(paths, "restore etcd")?;
     let saved = Version::parse(&std::fs::read_to_string(directory.join(SAVED_VERSION)).unwrap_or_default());
-    let change = transition::to(paths, &config, Role::Server, subprocess::version(&binary));
-    let change = Transition { last: Some(Setup { version: saved, ..change.new }), ..change };
+    let from_present = transition::to(paths, &config, Role::Server, subprocess::version(&binary));
+    let change = Transition { last: Some(Setup { version: saved, ..from_present.new }), ..from_present };
     if let Some(saved) = saved
         && judge(&change).is_err()
     {
@@ -104,7 +104,7 @@ pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
     }
 
     stage(paths, &directory.join(SAVED_SNAPSHOT), &required_token(paths, &config)?, true).map_err(refused)?;
-    order(paths, &view, Source::Snapshot, saved)?;
+    store_intent(paths, &view, Source::Snapshot, saved)?;
     let Some((_, cause)) = view.history.failed else { return Ok(false) };
     // If this restart fails, the stored intent takes effect at the next start of k3s.
     drop(supervisor::restart("k3s"));
@@ -112,7 +112,7 @@ pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
 }
 
 /// Stores the intent, and returns its epoch.
-fn order(paths: &Paths, view: &View, source: Source, version: Option<Version>) -> Result<Epoch, Failure> {
+fn store_intent(paths: &Paths, view: &View, source: Source, version: Option<Version>) -> Result<Epoch, Failure> {
     let mut random = [0; 2];
     // A failure is harmless: the random bits only tell apart two restores within the same second.
     let _: Result<(), _> = getrandom::fill(&mut random);
