@@ -170,9 +170,10 @@ impl Roster {
         }
 
         let claimants = self.claimants(candidates, &mut refused, now);
-        let addresses = shared(claimants.iter().map(|peer| peer.record().address));
-        let contest = claimants.iter().filter(|peer| addresses.contains(&peer.record().address));
-        let holders = self.holders(&contest.collect::<Vec<_>>());
+        let shared_addresses = duplicates(claimants.iter().map(|peer| peer.record().address));
+        let contested: Vec<&Verified> =
+            claimants.iter().filter(|peer| shared_addresses.contains(&peer.record().address)).collect();
+        let holders = self.holders(&contested);
 
         let mut verified = BTreeMap::new();
         for claimant in &claimants {
@@ -223,14 +224,14 @@ impl Roster {
         now: Time,
     ) -> Vec<Verified> {
         let records = || candidates.iter().map(Verified::record);
-        let ids = shared(records().map(|record| &record.node_id));
-        let keys = shared(records().map(|record| record.key));
-        let addresses = shared(records().map(|record| record.address));
-        let shares = |peer: &&Verified| {
+        let shared_ids = duplicates(records().map(|record| &record.node_id));
+        let shared_keys = duplicates(records().map(|record| record.key));
+        let shared_addresses = duplicates(records().map(|record| record.address));
+        let is_contested = |peer: &&Verified| {
             let Record { node_id, key, address, .. } = peer.record();
-            ids.contains(node_id) || keys.contains(key) || addresses.contains(address)
+            shared_ids.contains(node_id) || shared_keys.contains(key) || shared_addresses.contains(address)
         };
-        let (mut contested, others): (Vec<&Verified>, Vec<&Verified>) = candidates.iter().partition(shares);
+        let (mut contested, others): (Vec<&Verified>, Vec<&Verified>) = candidates.iter().partition(is_contested);
 
         let without_first: HashSet<&NodeId> = contested
             .iter()
@@ -247,7 +248,7 @@ impl Roster {
         });
 
         // A shared key stays with the member that is already a peer with this id and key.
-        let known_peers = if keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
+        let known_peers = if shared_keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
         let key_holders: HashMap<WgKey, &Record> = contested
             .iter()
             .filter(|peer| known_peers.contains_key(&identity(peer)))
@@ -264,8 +265,8 @@ impl Roster {
         }
 
         // The contested ids and keys that are taken so far, each with the name of its member.
-        let mut ids: HashMap<&NodeId, &str> = HashMap::new();
-        let mut keys: HashMap<WgKey, &str> = HashMap::new();
+        let mut taken_ids: HashMap<&NodeId, &str> = HashMap::new();
+        let mut taken_keys: HashMap<WgKey, &str> = HashMap::new();
         let mut claimants = Vec::with_capacity(candidates.len());
         let contested_count = contested.len();
         for (at, candidate) in contested.into_iter().chain(others).enumerate() {
@@ -275,7 +276,7 @@ impl Roster {
             let seen = self.newest.get(id).copied().unwrap_or(0);
             let since = self.stale_since.get(id).copied().unwrap_or(now);
 
-            let conflict = if let Some(by) = ids.get(id) {
+            let conflict = if let Some(by) = taken_ids.get(id) {
                 Some(Refusal::IdHeld(String::from(*by)))
             } else if record.generation < seen && now.since(since) < GRACE {
                 stale_since.insert(id.clone(), since);
@@ -283,7 +284,7 @@ impl Roster {
             } else if let Some(holder) = key_holders.get(&record.key).filter(|holder| holder.node_id != *id) {
                 Some(Refusal::KeyHeld(holder.name.clone()))
             } else {
-                keys.get(&record.key).map(|by| Refusal::KeyHeld(String::from(*by)))
+                taken_keys.get(&record.key).map(|by| Refusal::KeyHeld(String::from(*by)))
             };
 
             if let Some(refusal) = conflict {
@@ -295,8 +296,8 @@ impl Roster {
                 self.newest.insert(id.clone(), record.generation);
             }
             if at < contested_count {
-                ids.insert(id, name);
-                keys.insert(record.key, name);
+                taken_ids.insert(id, name);
+                taken_keys.insert(record.key, name);
             }
             claimants.push(candidate.clone());
         }
@@ -538,8 +539,8 @@ impl Roster {
         }
 
         let original_in = |refused: &BTreeMap<String, Refusal>| refused.values().find_map(Refusal::original).cloned();
-        if let Some(original) =
-            original_in(refused).filter(|original| original_in(&self.refused).as_ref() != Some(original))
+        if let Some(original) = original_in(refused)
+            && original_in(&self.refused).as_ref() != Some(&original)
         {
             deltas.push(Delta::Copy(original));
         }
@@ -559,7 +560,7 @@ impl Roster {
 }
 
 /// The values that occur more than once.
-fn shared<T: Copy + Eq + Hash>(values: impl Iterator<Item = T>) -> HashSet<T> {
+fn duplicates<T: Copy + Eq + Hash>(values: impl Iterator<Item = T>) -> HashSet<T> {
     let mut seen = HashSet::with_capacity(values.size_hint().0);
     values.filter(|value| !seen.insert(*value)).collect()
 }
@@ -654,33 +655,33 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_record_of_a_peer_that_answers_says_in_which_run_it_is() {
+    fn the_boot_id_comes_from_the_newest_valid_record_of_a_live_peer() {
         let mut roster = Roster::new(local());
         let other = identity(2);
         let made = |generation: u64, boot_id: Option<u32>| {
             member(&Record { generation, boot_id, ..record(&other, "node2") }, &other)
         };
-        let mut runs = |member: Member| {
+        let mut boot_ids_after = |member: Member| {
             roster.update(&[joined(1, "node1"), member], Time::ZERO);
             roster.verified().filter_map(Verified::boot_id).collect::<Vec<_>>()
         };
-        let is = |boot_id: u32| vec![(other.wireguard_key(), boot_id)];
+        let only = |boot_id: u32| vec![(other.wireguard_key(), boot_id)];
 
-        assert_eq!(runs(made(10, Some(7))), is(7));
-        assert_eq!(runs(Member { status: Status::Failed, ..made(10, Some(7)) }), []);
-        assert_eq!(runs(made(11, Some(8))), is(8));
+        assert_eq!(boot_ids_after(made(10, Some(7))), only(7));
+        assert_eq!(boot_ids_after(Member { status: Status::Failed, ..made(10, Some(7)) }), []);
+        assert_eq!(boot_ids_after(made(11, Some(8))), only(8));
 
         // A replayed record, and then a forged one.
-        assert_eq!(runs(made(10, Some(7))), is(8));
+        assert_eq!(boot_ids_after(made(10, Some(7))), only(8));
         let mut forged = made(11, Some(8));
         Arc::make_mut(&mut forged.tags).insert("up".to_owned(), "00000007".to_owned());
-        assert_eq!(runs(made(11, Some(8))), is(8));
-        assert_eq!(runs(forged), is(8));
-        assert_eq!(runs(made(12, None)), []);
+        assert_eq!(boot_ids_after(made(11, Some(8))), only(8));
+        assert_eq!(boot_ids_after(forged), only(8));
+        assert_eq!(boot_ids_after(made(12, None)), []);
     }
 
     #[test]
-    fn a_gossip_that_forgot_everyone_closes_no_tunnel_at_once() {
+    fn a_peer_that_gossip_forgot_keeps_its_tunnel_for_the_grace_period() {
         let mut roster = Roster::new(local());
         let members = [joined(1, "node1"), joined(2, "node2")];
         roster.update(&members, Time::ZERO);
@@ -707,7 +708,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_record_closes_no_tunnel_and_counts_after_one_grace() {
+    fn an_older_record_closes_no_tunnel_and_is_accepted_after_the_grace_period() {
         let mut roster = Roster::new(local());
         let other = identity(2);
         let made = |generation: u64| {
@@ -747,7 +748,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_no_peer_waits_for_one_grace_with_an_older_record() {
+    fn a_former_peer_with_an_older_record_is_refused_for_the_grace_period() {
         let mut roster = Roster::new(local());
         let other = identity(2);
         let made = |generation: u64| [member(&Record { generation, ..record(&other, "node2") }, &other)];
@@ -763,7 +764,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_judged_is_judged_anew_once_it_shows_something_else() {
+    fn a_member_is_verified_again_when_its_tags_name_or_address_change() {
         let mut roster = Roster::new(local());
         let mut members = [joined(2, "node2")];
         roster.update(&members, Time::ZERO);
@@ -784,11 +785,11 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_is_checked_once_until_this_node_judges_by_something_else() {
+    fn a_verification_is_cached_until_the_local_address_or_keyring_changes() {
         let mut roster = Roster::new(local());
         let members = [joined(2, "node2")];
         // Whether an update with this state of the node verifies the member again, and does not use the cached result.
-        let mut checked = |local: LocalNode| {
+        let mut verifies_again = |local: LocalNode| {
             let before = roster.verified.get("node2").cloned();
             roster.renew(local);
             roster.update(&members, Time::ZERO);
@@ -796,20 +797,20 @@ mod tests {
         };
 
         let base = local().record;
-        assert!(checked(local()));
-        assert!(!checked(local()));
+        assert!(verifies_again(local()));
+        assert!(!verifies_again(local()));
 
         let endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
         let settled = Record { settled: true, generation: 11, endpoints, mtu: Some(1420), ..base.clone() };
-        assert!(!checked(LocalNode { record: settled.clone(), ..local() }));
-        assert!(checked(LocalNode {
+        assert!(!verifies_again(LocalNode { record: settled.clone(), ..local() }));
+        assert!(verifies_again(LocalNode {
             record: Record { address: "10.42.9.9".parse().unwrap(), ..settled.clone() },
             ..local()
         }));
-        assert!(checked(LocalNode { record: settled, ..local() }));
+        assert!(verifies_again(LocalNode { record: settled, ..local() }));
 
         let keyring = Keyring::new([&[7; 32][..], &[8; 32][..]]);
-        assert!(checked(LocalNode { keyring, ..local() }));
+        assert!(verifies_again(LocalNode { keyring, ..local() }));
     }
 
     #[test]
@@ -983,7 +984,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_settles_after_a_while_of_peace_among_others() {
+    fn a_node_settles_after_the_settle_time_with_a_live_peer_and_no_address_conflict() {
         let mut roster = Roster::new(local());
         let mut failed = joined(2, "node2");
         failed.status = Status::Failed;
@@ -1033,7 +1034,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_names_of_one_id_the_living_peer_stays_and_else_the_newest_record_counts() {
+    fn a_duplicate_id_stays_with_the_live_peer_or_else_with_the_newest_record() {
         let other = identity(2);
         let made = |name: &str, generation: u64, settled: bool, status: Status| Member {
             status,
@@ -1130,7 +1131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_does_not_hold_closes_no_tunnel_at_once() {
+    fn a_peer_with_an_invalid_record_keeps_its_tunnel_for_the_grace_period() {
         let mut roster = Roster::new(local());
         let good = joined(2, "node2");
         let mut bad = good.clone();
@@ -1211,7 +1212,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_happens_no_two_peers_share_anything_and_the_order_does_not_matter() {
+    fn random_memberships_give_peers_unique_ids_keys_and_addresses_in_any_order() {
         let identities: Vec<Identity> = (0..10).map(identity).collect();
         let mut peers = 0;
         let mut refused = 0;
@@ -1232,11 +1233,12 @@ mod tests {
                 assert_eq!(roster.update(&shown, Time::from_secs(now)), [], "round {round}, {now}");
 
                 let all: Vec<Verified> = roster.verified().cloned().collect();
-                let holds =
-                    |of: fn(&Record) -> String| all.iter().map(|peer| of(peer.record())).collect::<BTreeSet<_>>();
-                let held =
-                    [holds(|r| r.node_id.to_string()), holds(|r| r.key.to_string()), holds(|r| r.address.to_string())];
-                assert_eq!(held.map(|held| held.len()), [all.len(); 3], "round {round}, {now}");
+                let count_distinct = |field: fn(&Record) -> String| {
+                    all.iter().map(|peer| field(peer.record())).collect::<BTreeSet<_>>().len()
+                };
+                assert_eq!(count_distinct(|it| it.node_id.to_string()), all.len(), "round {round}, {now}");
+                assert_eq!(count_distinct(|it| it.key.to_string()), all.len(), "round {round}, {now}");
+                assert_eq!(count_distinct(|it| it.address.to_string()), all.len(), "round {round}, {now}");
 
                 // The keys of all peers that were added, changed or removed.
                 let differ = |one: &[Verified], other: &[Verified]| {

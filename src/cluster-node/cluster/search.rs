@@ -81,17 +81,17 @@ impl Search {
         let ready_at =
             |address: &String| self.backoff_end(address, MAX_BACKOFF).max(self.pause_end(address, max_pause));
 
-        let Some(first) = lost.iter().map(ready_at).min() else {
+        let Some(earliest) = lost.iter().map(ready_at).min() else {
             self.due = None;
             return None;
         };
-        if first > now {
-            self.due = Some(first);
+        if earliest > now {
+            self.due = Some(earliest);
             return None;
         }
 
         let interval = interval(nodes, lost.iter().filter(|address| self.may_try(address, now)).count());
-        let lost: Vec<&String> = lost.iter().filter(|address| ready_at(address) <= now).collect();
+        let ready: Vec<&String> = lost.iter().filter(|address| ready_at(address) <= now).collect();
         // All nodes lose the same members at the same moment, so each node adds its own jitter to the first attempt.
         let due = self
             .due
@@ -103,7 +103,7 @@ impl Search {
         }
 
         let order = |address: &&String| (self.asked.get(*address).map(|(_, last)| *last), hash(own, address));
-        let address = lost.into_iter().min_by_key(order)?.clone();
+        let address = ready.into_iter().min_by_key(order)?.clone();
         self.due = Some(now + interval);
         let (_, last_try) = self.asked.entry(address.clone()).or_insert((now, now));
         *last_try = now;
@@ -112,8 +112,8 @@ impl Search {
 
     /// Records that the node at `address` answered at `now`, and refused the join.
     pub fn refuse(&mut self, address: &str, now: Time) {
-        let (times, last) = self.refused.entry(address.to_owned()).or_default();
-        *times = times.saturating_add(1);
+        let (count, last) = self.refused.entry(address.to_owned()).or_default();
+        *count = count.saturating_add(1);
         *last = now;
     }
 
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_failed_is_kept_and_one_that_left_is_not() {
+    fn the_address_of_a_failed_member_is_remembered_unless_it_has_left() {
         let gone = addresses(3..4).into_iter().collect();
         let kept = |known: &[String]| super::remembered("a", addresses(1..3), known, &gone);
         let first = kept(&addresses(2..6));
@@ -196,7 +196,7 @@ mod tests {
         let here = addresses(1..51);
         let all = addresses(1..101);
         let mut known = BTreeSet::new();
-        let mut ignorant = 0;
+        let mut nodes_without_seed_there = 0;
 
         for own in (0..50).map(|at| format!("node{at}")) {
             let own = own.as_str();
@@ -208,11 +208,11 @@ mod tests {
 
             let there: Vec<_> =
                 after.into_iter().filter(|address| all.contains(address) && !here.contains(address)).collect();
-            ignorant += usize::from(there.is_empty());
+            nodes_without_seed_there += usize::from(there.is_empty());
             known.extend(there);
         }
 
-        assert!(ignorant < 5, "{ignorant} of 50 remember no other node");
+        assert!(nodes_without_seed_there < 5, "{nodes_without_seed_there} of 50 remember no other node");
         assert!(known.len() > 40, "all of them remember only {}", known.len());
     }
 
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_alone_asks_a_stranger_often_enough_to_say_why() {
+    fn a_node_that_is_alone_retries_a_refusing_address_every_minute() {
         let mut search = Search::default();
         let targets = addresses(1..3);
         let mut asked = 0;
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn it_says_when_the_next_one_is_due() {
+    fn due_returns_the_time_of_the_next_join_attempt() {
         let mut search = Search::default();
         let lost = addresses(1..2);
         assert_eq!((search.next("a", &[], 2, Time::from_secs(99)), search.due().map(Time::secs)), (None, None));

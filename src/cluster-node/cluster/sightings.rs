@@ -91,16 +91,19 @@ impl Sightings {
         self.members.retain(|node, _| ledger.is_member(node) || left_out.iter().any(|join| join.node == *node));
         let mut has_changed = self.members.len() != count;
 
-        let name = ledger.join_of(own).map(|join| &join.name);
-        let namesakes = ledger.members().filter(|join| Some(&join.name) == name && join.node != *own);
+        let own_name = ledger.join_of(own).map(|join| &join.name);
+        let namesakes = ledger.members().filter(|join| Some(&join.name) == own_name && join.node != *own);
         self.predecessors = namesakes.map(|join| join.node.clone()).filter(|id| !living.contains_key(id)).collect();
 
         self.missing.clear();
         for join in ledger.members().filter(|join| join.node != *own).chain(left_out) {
             let unseen = || Sighting { addresses: membership.addresses_of(&join.node), ..Sighting::default() };
-            let present = living.get(&join.node).and_then(|record| Some((record, listed.get(record.name.as_str())?)));
-            let sighting = self.members.entry(join.node.clone());
-            let sighting = if present.is_some() { sighting.or_default() } else { sighting.or_insert_with(unseen) };
+            let present = match living.get(&join.node) {
+                Some(record) => listed.get(record.name.as_str()).map(|member| (record, member)),
+                None => None,
+            };
+            let entry = self.members.entry(join.node.clone());
+            let sighting = if present.is_some() { entry.or_default() } else { entry.or_insert_with(unseen) };
 
             let was_present = sighting.is_present;
             sighting.is_present = present.is_some();
@@ -151,7 +154,7 @@ impl Sightings {
         self.key = key;
 
         // The most recently seen first, then by name. Of several entries with one name, the first stays.
-        self.missing.sort_by(|one, other| (other.last_seen, &one.name).cmp(&(one.last_seen, &other.name)));
+        self.missing.sort_by(|one, other| other.last_seen.cmp(&one.last_seen).then_with(|| one.name.cmp(&other.name)));
         let mut names = BTreeSet::new();
         self.missing.retain(|member| names.insert(member.name.clone()));
 

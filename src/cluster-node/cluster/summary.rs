@@ -99,8 +99,9 @@ pub struct SharedConfig {
 }
 
 impl SharedConfig {
-    /// The length of an entry of `logins` or `own_values`, and the limit of their number.
+    /// The length of an entry of `logins` or `own_values`.
     pub const LOGIN_CHARS: usize = 8;
+    /// The limit of the number of entries in each of these two lists.
     const MAX_LOGINS: usize = 40;
     const MAX_NAME_CHARS: usize = 28;
 
@@ -210,17 +211,18 @@ impl Summary {
 /// The request that the socket `from` sends to the node at `to`. Its MAC covers both addresses, so it is invalid for
 /// any other sender or receiver.
 pub fn request(keyring: &Keyring, from: SocketAddrV4, to: Ipv4Addr, nonce: Nonce) -> Vec<u8> {
-    [&REQUEST[..], &nonce, &keyring.tag(&authenticated(from, to, nonce))].concat()
+    [&REQUEST[..], &nonce, &keyring.tag(&mac_input(from, to, nonce))].concat()
 }
 
 /// The nonce of a request; `None` unless it was made with a key of `keyring`.
 pub fn parse_request(keyring: &Keyring, from: SocketAddrV4, to: Ipv4Addr, datagram: &[u8]) -> Option<Nonce> {
     let (nonce, tag) = datagram.strip_prefix(&REQUEST)?.split_first_chunk()?;
     let tag: &[u8; MAC_BYTES] = tag.try_into().ok()?;
-    keyring.verify_tag(&authenticated(from, to, *nonce), tag).then_some(*nonce)
+    keyring.verify_tag(&mac_input(from, to, *nonce), tag).then_some(*nonce)
 }
 
-fn authenticated(from: SocketAddrV4, to: Ipv4Addr, nonce: Nonce) -> Vec<u8> {
+/// The bytes that the MAC of a request covers.
+fn mac_input(from: SocketAddrV4, to: Ipv4Addr, nonce: Nonce) -> Vec<u8> {
     [LABEL, &from.ip().octets(), &from.port().to_be_bytes(), &to.octets(), &nonce].concat()
 }
 
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_bounded_and_its_text_stays_text() {
+    fn a_reply_fits_into_a_datagram_and_has_no_control_characters() {
         let long = Some("🚀".repeat(9000));
         let datagram = reply(
             [7; 16],

@@ -30,13 +30,14 @@ impl Advertise {
         }
 
         let name = text.strip_suffix('.').unwrap_or(text);
-        let last = name.rsplit('.').next().unwrap_or_default();
+        let last_label = name.rsplit('.').next().unwrap_or_default();
 
         // A name whose last label is a number is a mistyped address. The resolver would read `10.1` as 10.0.0.1.
-        if name.len() > MAX_NAME_BYTES || !name.split('.').all(is_label) || last.bytes().all(|b| b.is_ascii_digit()) {
+        let ends_in_number = last_label.bytes().all(|byte| byte.is_ascii_digit());
+        if name.len() > MAX_NAME_BYTES || !name.split('.').all(is_label) || ends_in_number {
             return Err(format!("{text:?} is neither an IP address nor a DNS name").into());
         }
-        if last.eq_ignore_ascii_case("localhost") {
+        if last_label.eq_ignore_ascii_case("localhost") {
             return Err(format!("{text} cannot be reached by other nodes").into());
         }
 

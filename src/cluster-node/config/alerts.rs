@@ -74,8 +74,7 @@ pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) 
 pub(crate) fn set(config: &mut Config, key: &str, text: &str) -> Result<(), Invalid> {
     match key {
         _ if text.is_empty() => {}
-        "after" if duration::parse(text).is_some_and(|span| (MIN_AFTER..=MAX_AFTER).contains(&span)) => {}
-        "after" => return Err(Invalid::new("not a duration from 10s to 24h", "write one such as 5m")),
+        "after" => check_after(text)?,
         _ => check_url(text)?,
     }
 
@@ -84,6 +83,13 @@ pub(crate) fn set(config: &mut Config, key: &str, text: &str) -> Result<(), Inva
     section.insert(key.to_owned(), text.into());
     config.roles.set_capability(KEY, section.into());
     Ok(())
+}
+
+fn check_after(text: &str) -> Result<(), Invalid> {
+    match duration::parse(text) {
+        Some(span) if (MIN_AFTER..=MAX_AFTER).contains(&span) => Ok(()),
+        _ => Err(Invalid::new("not a duration from 10s to 24h", "write one such as 5m")),
+    }
 }
 
 fn check_url(text: &str) -> Result<(), Invalid> {
@@ -117,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_has_its_place_and_no_url() {
+    fn a_mistake_names_its_line_or_variable_and_hides_the_url() {
         for line in
             ["url: ntfy.sh/secret", "heartbeat: http://a/secret b", "url: http://a:secret", "after: 5", "after: 1s"]
         {

@@ -55,9 +55,10 @@ impl AuthKey {
             return Err(Invalid::new(cause, DAMAGED_KEY_ADVICE));
         }
 
-        let version =
-            word.strip_prefix(UNVERSIONED_PREFIX).and_then(|rest| rest.split_once('.')).map(|(version, _)| version);
-        if version.is_some_and(|version| version.parse::<u32>().is_ok()) {
+        if let Some(rest) = word.strip_prefix(UNVERSIONED_PREFIX)
+            && let Some((version, _)) = rest.split_once('.')
+            && version.parse::<u32>().is_ok()
+        {
             return Err(Invalid::new("the join key is of a newer version of node-agent", "upgrade this node"));
         }
 
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_beginning_is_named() {
+    fn a_missing_misplaced_or_newer_prefix_has_its_own_error() {
         for text in [&JOIN_KEY[PREFIX.len()..], &format!("\"{JOIN_KEY}\""), &format!("CLUSTER_AUTH_KEY={JOIN_KEY}")] {
             assert!(cause(text).starts_with("a join key begins with 'clusteros1.', and has no quotes"), "{text}");
         }

@@ -122,7 +122,13 @@ impl Destination {
                 let (server, _) = url.split_once('/')?;
                 server.split_once(':').unwrap_or((server, "22"))
             }
-            None => (rest.split_once(':').filter(|(_, path)| !path.is_empty())?.0, "22"),
+            None => {
+                let (login, path) = rest.split_once(':')?;
+                if path.is_empty() {
+                    return None;
+                }
+                (login, "22")
+            }
         };
 
         let (user, host) = login.split_once('@')?;
@@ -212,7 +218,9 @@ fn parse(section: &Map<String, Value>) -> (Option<Backup>, Vec<(&'static str, In
     let to = parser.value("to", |value| Destination::parse(text(value)?));
     let password = parser.value("password", |value| text(value).map(str::to_owned));
     let env = parser.value("env", variables).unwrap_or_default();
-    let schedule = parser.value("schedule", |value| schedule(text(value)?)).or_else(|| schedule(DEFAULT_SCHEDULE).ok());
+    let schedule = parser
+        .value("schedule", |value| parse_schedule(text(value)?))
+        .or_else(|| parse_schedule(DEFAULT_SCHEDULE).ok());
     let disks = parser.value("disks", mount_points).unwrap_or_default();
     let retention = Retention {
         days: parser.count("keep_daily", 7),
@@ -237,7 +245,7 @@ fn kept_count(value: &Value) -> Result<usize, Invalid> {
     count.ok_or_else(|| format!("not a whole number from 0 to {MAX_KEPT}").into())
 }
 
-fn schedule(text: &str) -> Result<Schedule, Invalid> {
+fn parse_schedule(text: &str) -> Result<Schedule, Invalid> {
     Schedule::parse(text).map_err(|(cause, _)| {
         Invalid::new(cause, format!("write \"MINUTE HOUR DAY MONTH WEEKDAY\", such as \"{DEFAULT_SCHEDULE}\""))
     })
@@ -287,7 +295,8 @@ fn read_form(reader: &mut Reader, form: &Field) -> Map<String, Value> {
     let written = KEYS.into_iter().map(|key| (key.to_owned(), as_text(&keys.get(key))));
     let values: Map<String, Value> = written.filter(|(_, value)| !value.is_null()).collect();
 
-    for (key, invalid) in parse(&values).1 {
+    let (_, mistakes) = parse(&values);
+    for (key, invalid) in mistakes {
         reader.report(&keys.get(key), invalid);
     }
     values
@@ -366,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_former_free_value_is_only_a_warning_and_yields_to_cluster_yaml() {
+    fn an_unrelated_value_in_the_stored_form_is_only_a_warning_and_yields_to_cluster_yaml() {
         for former in ["true", "nas", "[a]", "{enabled: true}", "{schedule: nightly}"] {
             let own = format!("{KEY}roles: {{capabilities: {{backup: {former}}}}}\n");
             let file = NodeYaml::parse(own.as_bytes());

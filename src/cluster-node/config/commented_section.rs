@@ -25,7 +25,9 @@ pub(super) fn advise<'a>(bytes: &[u8], mistakes: impl Iterator<Item = &'a mut Mi
     }
 
     for mistake in mistakes {
-        if let Some((number, Some(name))) = mistake.line.and_then(|line| starts.range(..=line).next_back()) {
+        let Some(line) = mistake.line else { continue };
+        let enclosing_block = starts.range(..=line).next_back();
+        if let Some((number, Some(name))) = enclosing_block {
             mistake.invalid.remedy = Some(format!("if it belongs to '{name}:', remove the # in line {number} too"));
         }
     }

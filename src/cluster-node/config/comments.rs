@@ -98,7 +98,9 @@ fn comment_of(line: &str) -> Option<&str> {
     for (at, letter) in line.char_indices() {
         match (quote, letter) {
             (None, '#') if previous.is_whitespace() => return line.get(at..).map(str::trim_end),
+            // A quote opens only at the start of a word or item, or after another quote, as in `'Al''s'`.
             (None, '"' | '\'') if previous.is_whitespace() || "[{,'".contains(previous) => quote = Some(letter),
+            // An escaped quote does not end the value.
             (Some('"'), '"') if previous == '\\' => {}
             (Some(opening), _) if opening == letter => quote = None,
             _ => {}

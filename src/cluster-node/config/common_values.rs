@@ -60,8 +60,8 @@ pub fn added(shared: &[u8], own: &[u8], others: &[BTreeSet<String>]) -> Vec<u8> 
     let mut common = chosen(own);
     common.retain(|key, value| others.iter().all(|other| other.contains(&digest(key, value))));
 
-    let taken: String = common.iter().map(|(key, value)| format!(" {}", digest(key, value))).collect();
-    let comment = if taken.is_empty() { taken } else { format!("{TAKEN}{taken}\n") };
+    let listed: String = common.iter().map(|(key, value)| format!(" {}", digest(key, value))).collect();
+    let comment = if listed.is_empty() { String::new() } else { format!("{TAKEN}{listed}\n") };
 
     let edited = tree::edit(shared, |file| {
         for (key, value) in common {
@@ -72,14 +72,14 @@ pub fn added(shared: &[u8], own: &[u8], others: &[BTreeSet<String>]) -> Vec<u8> 
 }
 
 /// The digests in the comment of a cluster.yaml.
-fn taken(shared: &[u8]) -> String {
+fn taken_digests(shared: &[u8]) -> String {
     String::from_utf8_lossy(shared).lines().find_map(|line| line.strip_prefix(TAKEN)).unwrap_or_default().to_owned()
 }
 
 /// Finds a key that the first cluster.yaml takes over from the node.yaml `own` and changes at the same time, although a
 /// change of it needs a trial. node.yaml would override the new value for good, so the trial would test nothing.
 pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
-    let taken = taken(shared);
+    let taken = taken_digests(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
 
     for (key, value) in chosen(own) {
@@ -103,12 +103,13 @@ fn differs(own: &Value, shared: &Value) -> bool {
 /// Returns the node.yaml `own` without the values that the cluster.yaml `shared` makes redundant: those that it has
 /// too, and those that it has taken over and changed. `None` if there are no such values.
 pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
-    let taken = taken(shared);
+    let taken = taken_digests(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
 
     let mut repeated = Vec::new();
     for (key, value) in chosen(own) {
         match (&value, get(&shared, key)) {
+            // A value that has moved and needs no trial is removed even if `shared` has changed it.
             (_, Some(_)) if UNTRIED_KEYS.contains(&key) && taken.contains(&digest(key, &value)) => {
                 repeated.push(stored_key(key))
             }

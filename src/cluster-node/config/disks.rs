@@ -6,6 +6,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::Invalid;
+use crate::document::Kind;
 use crate::reader::{Field, Reader};
 
 /// The directories outside of `/var` that a machine keeps on its data partition.
@@ -36,14 +37,14 @@ pub struct WantedDisk {
 /// Reads the section. An entry with any mistake is left out, because the rest of it might match another disk.
 pub(super) fn read(reader: &mut Reader, section: &Field) -> WantedDisks {
     let mut disks = WantedDisks::new();
-    if section.node.is_some() && section.entries().is_empty() && section.to_value() != Some(serde_json::json!({})) {
+    if section.node.is_some_and(|node| !matches!(node.kind, Kind::Map(_))) {
         let remedy = "write a line such as '/mnt/media: {label: media}' for each disk";
         reader.report(section, Invalid::new("not mount points with disks", remedy));
     }
 
     for entry in section.entries() {
         let field = section.child(&entry.key);
-        let mistakes = reader.count();
+        let mistakes_before = reader.count();
         let point = reader.check(&field, mount_point(&entry.key));
         let keys = reader.fields(&field, &["serial", "label", "format"]);
         let disk = WantedDisk {
@@ -53,10 +54,10 @@ pub(super) fn read(reader: &mut Reader, section: &Field) -> WantedDisks {
         };
 
         let Some(point) = point else { continue };
-        if reader.count() != mistakes {
+        if reader.count() != mistakes_before {
             continue;
         }
-        if reader.check(&field, fits(&point, &disk, &disks)).is_some() {
+        if reader.check(&field, check_entry(&point, &disk, &disks)).is_some() {
             disks.insert(point, disk);
         }
     }
@@ -65,7 +66,7 @@ pub(super) fn read(reader: &mut Reader, section: &Field) -> WantedDisks {
 }
 
 /// Checks an entry as a whole, and against the earlier ones.
-fn fits(point: &str, disk: &WantedDisk, earlier: &WantedDisks) -> Result<(), Invalid> {
+fn check_entry(point: &str, disk: &WantedDisk, earlier: &WantedDisks) -> Result<(), Invalid> {
     if disk.serial.is_none() && disk.label.is_none() {
         return Err(Invalid::new("it names no disk", "write 'serial:' or 'label:' below it"));
     }
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_costs_its_entry_and_not_the_node() {
+    fn a_mistake_drops_only_its_own_entry() {
         for (entry, start) in [
             ("/mnt/b:", "disks./mnt/b: it names no disk; write"),
             ("/mnt/b: sdb", "disks./mnt/b: not keys with values"),

@@ -120,7 +120,7 @@ impl Document {
 
         let mut good = Zeroizing::new(String::with_capacity(text.len()));
         for chunk in chunks {
-            let length = good.len();
+            let good_length = good.len();
             let first = good.matches('\n').count() + 1;
             good.push_str(chunk);
             let parsed = tree(&good);
@@ -146,7 +146,8 @@ impl Document {
             document.unreadable.extend(name);
             // The bad chunk may contain the header of another section that is indented by mistake. That section is
             // reported as unreadable, so that it does not count as absent.
-            for (line, hidden) in (first..).zip(chunk.lines()).filter_map(|(at, line)| Some((at, section_of(line)?))) {
+            for (line, content) in (first..).zip(chunk.lines()) {
+                let Some(hidden) = section_of(content) else { continue };
                 let is_role = name == Some("roles") && matches!(hidden, "k3s" | "virtual_ip");
                 if !is_role && !document.unreadable.contains(&hidden) {
                     document.unreadable.push(hidden);
@@ -155,7 +156,7 @@ impl Document {
                 }
             }
 
-            good.truncate(length);
+            good.truncate(good_length);
             good.extend(chunk.matches('\n'));
         }
 
@@ -172,11 +173,11 @@ pub(super) fn decode(bytes: &[u8]) -> (Zeroizing<String>, bool) {
     if let Ok(text) = text::decode(bytes) {
         return (Zeroizing::new(text.into_owned()), false);
     }
-    let mark = match text::encoding(bytes) {
-        (Encoding::Utf8, mark) => mark,
+    let bom_length = match text::encoding(bytes) {
+        (Encoding::Utf8, length) => length,
         _ => 0,
     };
-    let lossy = Zeroizing::new(String::from_utf8_lossy(bytes.get(mark..).unwrap_or_default()).into_owned());
+    let lossy = Zeroizing::new(String::from_utf8_lossy(bytes.get(bom_length..).unwrap_or_default()).into_owned());
     (Zeroizing::new(text::decode(lossy.as_bytes()).map(Cow::into_owned).unwrap_or_default()), true)
 }
 
@@ -292,7 +293,8 @@ fn located(raw: Spanned<Raw>, source: &str) -> Node {
             let range = span.byte_offset().zip(span.byte_len()).map(|(at, length)| at as usize..(at + length) as usize);
             let written = range.and_then(|range| source.get(range)).map_or_else(|| value.to_string(), str::to_owned);
             // YAML reads `3e4567` as infinity. JSON has no infinity and yields null, so only the text is kept.
-            Kind::Scalar(Zeroizing::new(written), Some(value).filter(|value| !value.is_null()))
+            let typed = if value.is_null() { None } else { Some(value) };
+            Kind::Scalar(Zeroizing::new(written), typed)
         }
         Raw::List(items) => Kind::List(items.into_iter().map(|item| located(item, source)).collect()),
         Raw::Map(entries) => {

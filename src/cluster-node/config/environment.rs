@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_lan_is_no_host_and_goes_with_the_others() {
+    fn lan_in_node_join_sets_discovery_lan_and_is_not_a_bootstrap_peer() {
         let mut config = Config::default();
         let mut join = |value| {
             let changes = apply(&mut config, environment(&[("NODE_JOIN", value)])).unwrap();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_link_of_the_underlay_is_not_the_link_of_the_mesh() {
+    fn node_interface_does_not_rename_the_wireguard_interface() {
         let mut config = Config::default();
         let pairs = [("NODE_ADDRESS", "10.0.0.1/24"), ("NODE_INTERFACE", "eth0")];
         assert_eq!(apply(&mut config, environment(&pairs)).unwrap(), []);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_value_is_as_none() {
+    fn an_empty_variable_counts_as_unset() {
         let mut config = Config::default();
         assert_eq!(apply(&mut config, environment(&[("NODE_JOIN", ""), ("NODE_NAME", " ")])).unwrap(), []);
         assert!(config == Config::default());

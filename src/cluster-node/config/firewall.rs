@@ -102,7 +102,7 @@ fn list<T, E: std::fmt::Display>(
             None | Some(Kind::Null) => Vec::new(),
             // The parser of YAML takes a number with a leading zero for a float, which prints without a fraction.
             Some(Kind::Scalar(_, Some(Value::Number(number)))) => number.as_f64().iter().map(f64::to_string).collect(),
-            Some(Kind::Scalar(text, _)) => entries(text),
+            Some(Kind::Scalar(text, _)) => split_entries(text),
             Some(Kind::List(_) | Kind::Map(_)) => {
                 let remedy = "write 'allow: [22, 53/udp]' or 'trust: [virbr0]'";
                 reader.report(&item, Invalid::new("not a plain list", remedy));
@@ -119,17 +119,18 @@ fn list<T, E: std::fmt::Display>(
 }
 
 /// Splits a text at commas and blanks, except at blanks around the dash of a range or the slash of a protocol.
-fn entries(text: &str) -> Vec<String> {
+fn split_entries(text: &str) -> Vec<String> {
     let mut entries: Vec<String> = Vec::new();
     for group in text.replace('\u{2013}', "-").split([',', '\n']) {
-        let start = entries.len();
+        let mut of_group: Vec<String> = Vec::new();
         for part in parts(group) {
-            let continues = |last: &&mut String| last.ends_with(['-', '/']) || part == "-" || part.starts_with('/');
-            match entries.get_mut(start..).and_then(<[String]>::last_mut).filter(continues) {
-                Some(last) => last.push_str(&part),
-                None => entries.push(part),
+            let is_continuation = part == "-" || part.starts_with('/');
+            match of_group.last_mut() {
+                Some(last) if is_continuation || last.ends_with(['-', '/']) => last.push_str(&part),
+                _ => of_group.push(part),
             }
         }
+        entries.append(&mut of_group);
     }
     entries
 }
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_without_a_readable_list_closes_the_mesh_and_no_port() {
+    fn an_unreadable_allow_list_leaves_the_firewall_on_without_a_list_of_ports() {
         for (text, start) in [
             (
                 "firewall:\n  alow: [2222]\n",

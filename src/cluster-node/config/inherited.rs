@@ -82,11 +82,11 @@ impl Source {
 /// # Errors
 /// `content` has a syntax error.
 pub fn invited(content: &[u8], former: &[u8], version: Option<&str>) -> base::Result<Vec<u8>> {
-    let chosen = settings(&chosen(former));
+    let owners_values = settings(&chosen(former));
     tree::edit(content, |file| {
         let mut marks = get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default();
         for (key, value) in settings(file) {
-            if !chosen.contains_key(&key) && Source::of(file, &key, &value).is_none() {
+            if !owners_values.contains_key(&key) && Source::of(file, &key, &value).is_none() {
                 marks.insert(key, Source::Invitation.mark(&value));
             }
         }
@@ -171,7 +171,7 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
     offered.extend(get(shared, crate::virtual_ip::KEY).map(|address| (VIRTUAL_IP.to_owned(), address.clone())));
 
     let mut marks = Map::new();
-    let lacked_list = lacks_list_of_ports(file);
+    let had_list = !lacks_list_of_ports(file);
     marks.extend(mark_of(file, KEYS_ORIGIN).map(|origin| (KEYS_ORIGIN.to_owned(), origin.clone())));
     // Remove the inherited values that `shared` replaces or no longer has, and renew the marks of those that stay.
     for (key, value) in settings(file) {
@@ -197,7 +197,7 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
 
     // Without `firewall.allow` all ports are open. So a machine that has had the list keeps at least SSH's port in it,
     // and only `firewall: false` opens everything.
-    if !lacked_list && lacks_list_of_ports(file) {
+    if had_list && lacks_list_of_ports(file) {
         marks.retain(|key, _| key != FIREWALL && key != ALLOW);
         set(file, ALLOW, only_ssh());
     }
@@ -223,7 +223,10 @@ fn settings(file: &Sections) -> BTreeMap<String, Value> {
             Some(Value::Object(inner)) if [FIREWALL, "k3s", "k3s.server", "k3s.agent"].contains(&key.as_str()) => {
                 keys.extend(inner.keys().map(|name| format!("{key}.{name}")));
             }
-            value => found.extend(value.map(|value| (key, value.clone()))),
+            Some(value) => {
+                found.insert(key, value.clone());
+            }
+            None => {}
         }
     }
     found
@@ -231,7 +234,7 @@ fn settings(file: &Sections) -> BTreeMap<String, Value> {
 
 /// Whether one of `settings` is at `key`, above it or below it.
 fn overlaps(settings: &BTreeMap<String, Value>, key: &str) -> bool {
-    settings.keys().any(|other| other.split('.').zip(key.split('.')).all(|(one, other)| one == other))
+    settings.keys().any(|other| other.split('.').zip(key.split('.')).all(|(left, right)| left == right))
 }
 
 fn sections(content: &[u8]) -> Sections {

@@ -127,9 +127,13 @@ impl K3sBinary {
 
         let keys = reader.fields(field, &[FIELDS, ARCHITECTURES].concat());
         let named = ARCHITECTURES.into_iter().filter(|name| keys.get(name).line.is_some());
-        K3sBinary::PerArchitecture(
-            named.filter_map(|name| Some((name, read_binary(reader, &keys.get(name))?))).collect(),
-        )
+        let mut binaries = Vec::new();
+        for name in named {
+            if let Some(binary) = read_binary(reader, &keys.get(name)) {
+                binaries.push((name, binary));
+            }
+        }
+        K3sBinary::PerArchitecture(binaries)
     }
 
     /// The binary for a machine of this architecture, such as `amd64`.

@@ -38,7 +38,7 @@ mod tests {
     use crate::virtual_ip::stored_form;
 
     #[test]
-    fn a_version_is_no_decimal_number() {
+    fn a_minor_version_is_parsed_as_text_and_keeps_its_trailing_zero() {
         for (text, minor) in [("1.36", Some(36)), ("1.40", Some(40)), ("v1.36", Some(36)), ("1.36.2", None)] {
             let written = format!("k3s_version: {text}\n");
             let file = NodeYaml::parse(written.as_bytes());

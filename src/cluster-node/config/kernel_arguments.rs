@@ -26,8 +26,10 @@ pub(super) fn read(reader: &mut Reader, field: &Field, has_gpu: bool) -> Vec<Str
     }
 
     for item in items {
-        let words = reader.text(&item).unwrap_or_default().split_whitespace();
-        arguments.extend(words.map_while(|word| reader.check(&item, argument(word))));
+        for word in reader.text(&item).unwrap_or_default().split_whitespace() {
+            let Some(valid) = reader.check(&item, argument(word)) else { break };
+            arguments.push(valid);
+        }
     }
 
     let room = if has_gpu { MAX_BYTES - GPU_ARGUMENT.len() - 1 } else { MAX_BYTES };

@@ -82,11 +82,11 @@ pub struct NodeYaml {
 impl NodeYaml {
     /// Parses the content of a file, in UTF-8 or UTF-16.
     pub fn parse(bytes: &[u8]) -> NodeYaml {
-        let Document { root, unreadable, mistakes } = Document::parse(bytes);
-        let mut reader = Reader::new(mistakes.clone());
+        let Document { root, unreadable, mistakes: syntax_mistakes } = Document::parse(bytes);
+        let mut reader = Reader::new(syntax_mistakes.clone());
         let file = NodeYaml::read(&mut reader, &root, &unreadable);
         // If the file has keys that a later version may know, it is read again, with those keys ignored.
-        let mut file = match reader.ignoring_later_keys(mistakes.clone()) {
+        let mut file = match reader.ignoring_later_keys(syntax_mistakes.clone()) {
             None => NodeYaml { mistakes: reader.finish(), ..file },
             Some(mut reader) => {
                 let file = NodeYaml::read(&mut reader, &root, &unreadable);
@@ -94,7 +94,8 @@ impl NodeYaml {
             }
         };
 
-        let is_misplaced = |it: &&mut Mistake| it.invalid.cause.starts_with(UNKNOWN_KEY) || mistakes.contains(it);
+        let is_misplaced =
+            |it: &&mut Mistake| it.invalid.cause.starts_with(UNKNOWN_KEY) || syntax_mistakes.contains(it);
         commented_section::advise(bytes, file.mistakes.iter_mut().filter(is_misplaced));
         file
     }
@@ -236,7 +237,7 @@ mod tests {
     #[test]
     fn the_examples_of_the_docs_are_good() {
         let settings = include_str!("../../docs/guide/settings.md");
-        for (page, blank) in [
+        for (page, expected_mistakes) in [
             (&settings[settings.find("## Containers and Debian hosts").unwrap()..], 1),
             (include_str!("../../docs/guide/k3s.md"), 0),
             (include_str!("../../docs/guide/lab.md"), 0),
@@ -244,12 +245,12 @@ mod tests {
             let (_, rest) = page.split_once("```yaml\n").unwrap();
             let found = mistakes(rest.split_once("```").unwrap().0);
             // The example in settings.md has a placeholder instead of a key: one mistake.
-            assert_eq!(found.len(), blank, "{found:?}");
+            assert_eq!(found.len(), expected_mistakes, "{found:?}");
         }
     }
 
     #[test]
-    fn a_key_without_a_value_says_nothing() {
+    fn a_key_without_a_value_has_its_default() {
         for text in [
             "",
             "\n",
@@ -392,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_syntax_error_opens_nothing() {
+    fn a_syntax_error_opens_no_port_and_allows_no_login() {
         for broken in [
             "firewall:\n\tallow: [443]",
             "firewall: false\n  allow: [443]",

@@ -43,7 +43,7 @@ impl Login {
         }
 
         let password_hash = reader.unless_empty(&fields.get("password_hash"), |text| {
-            password_hash(text)
+            check_password_hash(text)
                 .map(|()| Zeroizing::new(text.to_owned()))
                 .map_err(|cause| Invalid::new(cause, HASH_ADVICE))
         });
@@ -81,12 +81,17 @@ fn split_keys(line: &str) -> Vec<String> {
     while let Some(word) = words.next() {
         let begins_key = words.peek().is_some_and(|blob| public_key(&format!("{word} {blob}")).is_ok());
         match keys.last_mut() {
-            Some(key) if !begins_key || key.iter().copied().skip(2).any(is_option) => key.push(word),
+            Some(key) if !begins_key || has_option_in_comment(key) => key.push(word),
             _ => keys.push(vec![word]),
         }
     }
 
     keys.iter().map(|key| key.join(" ").trim_end_matches(" -").to_owned()).collect()
+}
+
+/// `key` has the words of one key: its type, its base64, and its comment.
+fn has_option_in_comment(key: &[&str]) -> bool {
+    key.iter().copied().skip(2).any(is_option)
 }
 
 /// Whether a word may be an option of `authorized_keys`, or the start of a comment.
@@ -139,7 +144,7 @@ fn is_valid_blob(mut blob: &[u8], kind: &str) -> bool {
 }
 
 /// Validates a SHA-512 or SHA-256 crypt(3) hash. These are the kinds that busybox supports.
-fn password_hash(text: &str) -> Result<(), &'static str> {
+fn check_password_hash(text: &str) -> Result<(), &'static str> {
     let fits = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'));
     let parts: Vec<&str> = text.split('$').collect();
     let (kind, salt, hash) = match parts.as_slice() {
@@ -170,7 +175,7 @@ fn password_hash(text: &str) -> Result<(), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Login, password_hash};
+    use super::{Login, check_password_hash};
     use crate::{NodeYaml, Part};
 
     fn read(text: &str) -> (Login, Vec<String>) {
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_are_a_number_that_crypt_keeps() {
+    fn invalid_rounds_and_yescrypt_hashes_are_refused() {
         for rounds in ["", "999", "01000", "+1000", "1000000000", "1:x\\nother", "5000 "] {
             let hash = HASH.replace("$6$", &format!("$6$rounds={rounds}$"));
             let expected = "line 2: login.password_hash: rounds= is not a number from 1000 to 999999999; write \
@@ -301,12 +306,12 @@ mod tests {
 
     #[test]
     fn only_whole_hashes_that_busybox_knows_are_good() {
-        assert_eq!(password_hash(HASH), Ok(()));
-        assert_eq!(password_hash(&HASH.replace("$6$", "$6$rounds=100000$")), Ok(()));
+        assert_eq!(check_password_hash(HASH), Ok(()));
+        assert_eq!(check_password_hash(&HASH.replace("$6$", "$6$rounds=100000$")), Ok(()));
         for text in
             ["$1$abcdefgh$abcdefghijklmnopqrstuv", "$y$j9T$abc$def", "*", "!", "x", "$6$$", "root:x", &HASH[..90]]
         {
-            assert!(password_hash(text).is_err(), "{text}");
+            assert!(check_password_hash(text).is_err(), "{text}");
         }
     }
 

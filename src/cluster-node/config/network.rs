@@ -116,12 +116,15 @@ impl Settings {
         let is_address_valid = reader.count() == before;
 
         for item in keys.get("routes").items() {
-            let route = route(reader, &item, &link);
-            link.routes.extend(route);
+            if let Some(parsed) = route(reader, &item, &link) {
+                link.routes.push(parsed);
+            }
         }
         // The gateway is skipped if the address is invalid, because it cannot be checked then. It is also skipped
         // beside `address: dhcp`, where it has no effect.
-        if is_address_valid && (!link.addresses.is_empty() || keys.get("address").node.is_none()) {
+        let is_dhcp_or_none = link.addresses.is_empty() && keys.get("address").node.is_some();
+        if is_address_valid && !is_dhcp_or_none {
+            // Each gateway is stored at once, because the next one is checked against it.
             reader.list(&keys.get("gateway"), |text| gateway(text, &link).map(|found| link.gateways.push(found)));
         }
 
@@ -175,7 +178,7 @@ fn next_hop(text: &str, destination: IpAddr, of: &LinkSettings) -> Result<IpAddr
 
     // The networks of DHCP and of router advertisements are not known here.
     let is_static = of.addresses.iter().any(|(own, _)| own.is_ipv4() == via.is_ipv4());
-    if is_static { router(via, of) } else { Ok(via) }
+    if is_static { check_router(via, of) } else { Ok(via) }
 }
 
 /// Parses the destination of a route: a network, or the address of one host. An IPv4 prefix may be a netmask.
@@ -240,8 +243,9 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
     }
     // The network address and the broadcast address are refused. A /31 and a /32 have neither.
     if let (IpAddr::V4(own), 1..=30) = (address, prefix) {
-        let host = own.to_bits() & (u32::MAX >> prefix);
-        if host == 0 || host == u32::MAX >> prefix {
+        let host_mask = u32::MAX >> prefix;
+        let host = own.to_bits() & host_mask;
+        if host == 0 || host == host_mask {
             return Err(
                 format!("{address} stands for the whole network {text}, and cannot be the address of a link").into()
             );
@@ -260,11 +264,11 @@ fn gateway(text: &str, of: &LinkSettings) -> Result<IpAddr, Invalid> {
     if of.gateways.iter().any(|other| other.is_ipv4() == gateway.is_ipv4()) {
         return Err(format!("{gateway} is a second one").into());
     }
-    router(gateway, of)
+    check_router(gateway, of)
 }
 
 /// Checks that an interface with static addresses can send to a router.
-fn router(router: IpAddr, of: &LinkSettings) -> Result<IpAddr, Invalid> {
+fn check_router(router: IpAddr, of: &LinkSettings) -> Result<IpAddr, Invalid> {
     if of.addresses.iter().any(|(own, _)| *own == router) {
         return Err(format!("{router} is the address of this machine").into());
     }

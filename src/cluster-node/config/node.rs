@@ -284,10 +284,10 @@ impl Config {
     pub(super) fn virtual_ip_conflict(&self) -> Option<Invalid> {
         let address = IpAddr::V4(self.roles.virtual_ip()?);
         let endpoints = self.networking.endpoints.iter().map(SocketAddr::ip);
-        let mut own = endpoints.chain(self.discovery.advertised_address()).chain([self.discovery.bind_addr]);
+        let mut own_addresses = endpoints.chain(self.discovery.advertised_address()).chain([self.discovery.bind_addr]);
         let cause = if self.networking.subnet.contains(address) {
             "is in the mesh"
-        } else if own.any(|own| own == address) {
+        } else if own_addresses.any(|own| own == address) {
             "is also configured as this node's own address"
         } else {
             return None;

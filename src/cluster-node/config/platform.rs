@@ -53,7 +53,10 @@ fn is_separator(letter: char) -> bool {
 /// the separator after it.
 fn reword(piece: &str) -> Option<String> {
     let word = piece.trim_end_matches(is_separator);
-    let (variable, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+    let (variable, value) = match word.split_once('=') {
+        Some((name, value)) => (name, Some(value)),
+        None => (word, None),
+    };
     let mut keys = VARIABLES.into_iter().chain([("NODE_K3S_IGNORE", "k3s.ignore")]);
     let (_, key) = keys.find(|(name, _)| *name == variable)?;
 
@@ -62,7 +65,8 @@ fn reword(piece: &str) -> Option<String> {
         Some(value) => format!("'{key}: {value}'"),
         None => key.to_owned(),
     };
-    Some(format!("{setting} in node.yaml{}", piece.strip_prefix(word)?))
+    let separator = piece.strip_prefix(word)?;
+    Some(format!("{setting} in node.yaml{separator}"))
 }
 
 #[cfg(test)]

@@ -115,14 +115,16 @@ fn parse(text: &str) -> Result<Url, Invalid> {
     }
 
     let url = Url::parse(&format!("{scheme}://{rest}"))?;
+    // The location is `SCHEME://HOST[:PORT]/...`, so its third part has the host and the port.
     let host = url.location.split(['/', '?']).nth(2).unwrap_or_default();
     if !host.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._:[]".contains(letter)) {
         return Err(invalid("its host is not valid"));
     }
 
+    // The colons of an IPv6 address stand before its `]`.
     let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
-    let port = if has_port || url.is_https { "" } else { ":1080" };
-    Ok(Url { location: format!("{}://{host}{port}", scheme.to_ascii_lowercase()), ..url })
+    let default_port = if has_port || url.is_https { "" } else { ":1080" };
+    Ok(Url { location: format!("{}://{host}{default_port}", scheme.to_ascii_lowercase()), ..url })
 }
 
 /// Whether an entry of `no_proxy` applies to a host.

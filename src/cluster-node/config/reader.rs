@@ -55,7 +55,7 @@ impl<'a> Field<'a> {
     }
 
     fn item(&self, node: &'a Node) -> Field<'a> {
-        let value = Some(node).filter(|node| !matches!(node.kind, Kind::Null));
+        let value = if matches!(node.kind, Kind::Null) { None } else { Some(node) };
         Field { key: self.key.clone(), line: Some(node.line), node: value }
     }
 
@@ -125,7 +125,9 @@ impl Reader {
     /// the remedy points that out instead.
     pub fn report(&mut self, field: &Field, invalid: impl Into<Invalid>) {
         let mut invalid = invalid.into();
-        invalid.remedy = field.scalar().and_then(text::lookalike).map(str::to_owned).or(invalid.remedy);
+        if let Some(advice) = field.scalar().and_then(text::lookalike) {
+            invalid.remedy = Some(advice.to_owned());
+        }
         self.mistakes.push(Mistake::new(field.line, &field.key, invalid));
     }
 
@@ -172,8 +174,8 @@ impl Reader {
             }
             let remedy = correction.unwrap_or_else(|| "check its spelling and its indentation".to_owned());
 
-            let is_word = key.len() <= MAX_QUOTED_KEY_BYTES && !key.contains([':', '$', '=', '.']);
-            let path = if is_word { field.child(key).key } else { field.key.clone() };
+            let is_safe_to_show = key.len() <= MAX_QUOTED_KEY_BYTES && !key.contains([':', '$', '=', '.']);
+            let path = if is_safe_to_show { field.child(key).key } else { field.key.clone() };
             let mut mistake = Mistake::new(Some(*line), &path, Invalid::new(expected, remedy));
             if is_unrecognised && self.ignored.contains(key) {
                 mistake.part = Part::Ignored;
@@ -297,7 +299,8 @@ fn may_be_later_key(map: &Field, key: &str) -> bool {
 
     // The key may be an interface that has lost its line `links:`. Ignoring it would lose its address.
     let is_link = map.key == "network" && map.child(key).child("address").node.is_some();
-    is_name && !is_link && (needed.is_empty() || needed.iter().any(|name| map.child(name).node.is_some()))
+    let has_needed_key = needed.is_empty() || needed.iter().any(|name| map.child(name).node.is_some());
+    is_name && !is_link && has_needed_key
 }
 
 /// Whether `is_wanted` accepts any key or scalar within `node`.

@@ -86,9 +86,9 @@ impl Layer {
                 // node.yaml stores a key that older images refuse below `roles.capabilities`. The shared value is then
                 // merged at that place, so that the stored value still overrides it.
                 let stored = format!("roles.capabilities.{key}");
-                let own = |key: &str| file.pointer(&pointer(key)).filter(|value| !value.is_null());
-                let is_stored = own(&stored).is_some_and(|own| own.is_object() == value.is_object());
-                let path = if is_stored && own(key).is_none() { stored.as_str() } else { key };
+                let own_value = |key: &str| file.pointer(&pointer(key)).filter(|value| !value.is_null());
+                let is_stored = own_value(&stored).is_some_and(|found| found.is_object() == value.is_object());
+                let path = if is_stored && own_value(key).is_none() { stored.as_str() } else { key };
                 let nested = path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner}));
                 fill(&mut file, &nested);
             }
@@ -109,11 +109,14 @@ impl Layer {
     /// already. If the result would have a mistake, only the keys are copied.
     pub fn mirrored(&self, own: &[u8]) -> Option<Vec<u8>> {
         let shared = tree::parse(self.file.as_bytes()).ok()?;
-        let copied = tree::edit(own, |sections| {
+        let edited = tree::edit(own, |sections| {
             inherited::end_stand_ins(sections);
             self.copy_into(sections, own, &shared);
         });
-        let copied = copied.ok().filter(|it| it != own)?;
+        let copied = edited.ok()?;
+        if copied == own {
+            return None;
+        }
 
         let [before, after] = [own, &copied].map(|content| NodeYaml::parse(content).mistakes);
         let is_good = after.len() <= before.len() && !before.iter().chain(&after).any(Mistake::invalidates);

@@ -36,8 +36,10 @@ pub(super) fn escape_backslashes(text: &str) -> Zeroizing<String> {
             ('"', None) if begins_key(rest) => fields = Some(0),
             ('"' | '\n', Some(_)) => fields = None,
             (' ', Some(count)) if previous != ' ' => fields = Some(count + 1),
+            // The escape `\n` separates two keys in one string.
             ('\\', Some(_)) if rest.strip_prefix('n').is_some_and(begins_key) => fields = Some(0),
             ('\\', Some(2..)) if previous != ' ' && begins_user_name(rest) => escaped.push('\\'),
+            // Any other escape is copied whole, so that `\"` does not end the key.
             ('\\', Some(_)) => escaped.extend(letters.next()),
             _ => {}
         }

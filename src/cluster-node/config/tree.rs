@@ -60,7 +60,8 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
     let (old, _) = decode(bytes);
     let mut parts: Vec<String> = chunks(&old).into_iter().map(|chunk| chunk.to_owned()).collect();
     let removed = before.keys().filter(|name| !after.contains_key(*name));
-    for name in after.keys().filter(|name| before.get(*name) != after.get(*name)).chain(removed) {
+    let changed = after.keys().filter(|name| before.get(*name) != after.get(*name));
+    for name in changed.chain(removed) {
         let section = match after.get(name) {
             Some(value) => write(&Value::from_iter([(name.clone(), value.clone())]))?,
             None => String::new(),
@@ -68,9 +69,9 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
         match parts.iter_mut().find(|part| part.lines().next().and_then(section_of) == Some(name)) {
             // The comments at the end of a section are kept, because they are mostly about the next section.
             Some(part) => {
-                let comments: usize =
+                let comment_bytes: usize =
                     part.split_inclusive('\n').rev().take_while(|line| !has_content(line)).map(str::len).sum();
-                *part = section + part.get(part.len() - comments..).unwrap_or_default();
+                *part = section + part.get(part.len() - comment_bytes..).unwrap_or_default();
             }
             None => parts.push(format!("\n{section}")),
         }

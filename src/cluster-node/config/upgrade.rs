@@ -63,8 +63,9 @@ pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) 
     for section in [stored, sections.get(KEY)] {
         let keys = reader.fields(&section, &KEYS);
         for key in KEYS {
-            let text = reader.parsed(&keys.get(key), |text| check(key, text).map(|()| Value::from(text)));
-            values.extend(text.map(|text| (key.to_owned(), text)));
+            if let Some(value) = reader.parsed(&keys.get(key), |text| check(key, text).map(|()| Value::from(text))) {
+                values.insert(key.to_owned(), value);
+            }
         }
     }
     if !values.is_empty() {

@@ -92,6 +92,7 @@ pub fn name(text: &str) -> Result<String, Invalid> {
 pub fn target(text: &str) -> Result<String, Invalid> {
     let wrong = || Err(format!("{text:?} is neither host nor host:port").into());
     let (host, port) = match text.rsplit_once(':') {
+        // An IPv6 address has a port only after its `]`.
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port)),
         _ => (text, None),
     };

@@ -41,12 +41,12 @@ pub(crate) fn field<'a>(sections: &Fields<'a>) -> Field<'a> {
 
 /// The mistake of an address that the section `network` shows to be taken.
 pub(crate) fn network_conflict(address: Ipv4Addr, network: &Settings) -> Option<Invalid> {
-    let own = || network.links.iter().flat_map(|link| &link.addresses);
-    let cause = if own().any(|(own, _)| *own == address) {
+    let own_addresses = || network.links.iter().flat_map(|link| &link.addresses);
+    let cause = if own_addresses().any(|(own, _)| *own == address) {
         "this node's own address"
     } else if network.links.iter().any(|link| link.gateways.contains(&address.into())) {
         "the gateway"
-    } else if own().any(|(own, prefix)| is_boundary(address, *own, *prefix)) {
+    } else if own_addresses().any(|(own, prefix)| is_boundary(address, *own, *prefix)) {
         "the network or broadcast address of the LAN"
     } else {
         return None;
@@ -58,8 +58,10 @@ pub(crate) fn network_conflict(address: Ipv4Addr, network: &Settings) -> Option<
 fn is_boundary(address: Ipv4Addr, own: IpAddr, prefix: u8) -> bool {
     match own {
         IpAddr::V4(own) if prefix < 31 => {
-            let hosts = u32::MAX >> prefix;
-            [own.to_bits() & !hosts, own.to_bits() | hosts].contains(&address.to_bits())
+            let host_mask = u32::MAX >> prefix;
+            let network = own.to_bits() & !host_mask;
+            let broadcast = own.to_bits() | host_mask;
+            [network, broadcast].contains(&address.to_bits())
         }
         _ => false,
     }
@@ -71,12 +73,12 @@ pub fn stored_form(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let moved = tree::edit(content, |sections| {
         for key in MOVED_KEYS {
             let Some(mut value) = sections.remove(*key).filter(|value| !value.is_null()) else { continue };
-            let map = |value: Option<&Value>| value.and_then(Value::as_object).cloned().unwrap_or_default();
-            let mut roles = map(sections.get("roles"));
-            let mut capabilities = map(roles.get("capabilities"));
+            let map_or_empty = |value: Option<&Value>| value.and_then(Value::as_object).cloned().unwrap_or_default();
+            let mut roles = map_or_empty(sections.get("roles"));
+            let mut capabilities = map_or_empty(roles.get("capabilities"));
             if let Value::Object(section) = value {
                 let written = section.into_iter().filter(|(_, value)| !value.is_null());
-                value = map(capabilities.get(*key)).into_iter().chain(written).collect();
+                value = map_or_empty(capabilities.get(*key)).into_iter().chain(written).collect();
             }
             capabilities.insert((*key).to_owned(), value);
             roles.insert("capabilities".to_owned(), capabilities.into());

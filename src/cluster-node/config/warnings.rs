@@ -40,30 +40,7 @@ pub fn is_placeholder(warning: &Mistake) -> bool {
 /// All warnings of a file, in the order of the lines. `known` are the warnings that the caller has found already.
 pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mistake>) -> Vec<Mistake> {
     let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));
-    let mut reader = Reader::new(Vec::new());
-    reader.fields(
-        &at("roles.capabilities"),
-        &[
-            "k3s_binary",
-            "ephemeral",
-            "virtual_ip",
-            "alerts",
-            "upgrade",
-            "backup",
-            "time_zone",
-            "k3s_version",
-            "inherited",
-        ],
-    );
-
-    let mut unknown = reader.finish();
-    for warning in &mut unknown {
-        warning.invalid.cause =
-            "ignored, because only k3s_binary, k3s_version, ephemeral, alerts, upgrade, backup, time_zone and virtual_ip \
-             have an effect here"
-                .to_owned();
-    }
-
+    let unknown = unknown_capabilities(&at("roles.capabilities"));
     let mut reader = Reader::new([known, unknown].concat());
     for (setting, form) in [
         (capabilities::ephemeral(&at("roles")), "true or false"),
@@ -144,6 +121,34 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
     }
 
     reader.finish()
+}
+
+/// A warning for each key of `roles.capabilities` that has no effect.
+fn unknown_capabilities(section: &Field) -> Vec<Mistake> {
+    let mut reader = Reader::new(Vec::new());
+    reader.fields(
+        section,
+        &[
+            "k3s_binary",
+            "ephemeral",
+            "virtual_ip",
+            "alerts",
+            "upgrade",
+            "backup",
+            "time_zone",
+            "k3s_version",
+            "inherited",
+        ],
+    );
+
+    let mut unknown = reader.finish();
+    for warning in &mut unknown {
+        warning.invalid.cause =
+            "ignored, because only k3s_binary, k3s_version, ephemeral, alerts, upgrade, backup, time_zone and virtual_ip \
+             have an effect here"
+                .to_owned();
+    }
+    unknown
 }
 
 fn check_role(word: &str) -> Result<(), Invalid> {

@@ -69,7 +69,9 @@ impl Boots {
     /// Records that the agent stops in order, or that the node shuts down. The mark of an earlier boot stays, so that
     /// the next start still finds that crash.
     pub fn stop(&mut self, boot: &Boot) {
-        self.running.take_if(|running| *running == boot.id);
+        if self.running.as_ref() == Some(&boot.id) {
+            self.running = None;
+        }
     }
 
     /// An event for each crash of the last day.
@@ -141,6 +143,7 @@ mod tests {
         boots
     }
 
+    /// The keys of the listed crashes, concatenated. Each is the id of the boot after the crash.
     fn keys(boots: &Boots, boot: &Boot, now: u64) -> String {
         boots
             .findings(boot, UnixTime::from_secs(now), |at| at.secs().to_string())

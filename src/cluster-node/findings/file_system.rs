@@ -30,8 +30,8 @@ impl FileSystem {
     pub fn findings(&self) -> Vec<Finding> {
         let top = if self.point == STATE_DIRECTORY { "/var" } else { &self.point };
         let percent = |used: u64, total: u64| (u128::from(used) * 100).div_ceil(u128::from(total.max(1)));
-        let space = percent(self.used_bytes, self.total_bytes);
-        let inodes = percent(self.used_inodes, self.total_inodes);
+        let space_percent = percent(self.used_bytes, self.total_bytes);
+        let inodes_percent = percent(self.used_inodes, self.total_inodes);
         let severity = if self.is_essential { Severity::Error } else { Severity::Warning };
         let inodes_key = format!("{}:inodes", self.point);
         let mut all = Vec::new();
@@ -46,15 +46,15 @@ impl FileSystem {
             all.push(Finding::new(severity, Kind::Storage, &inodes_key, text, "delete files there"));
         }
 
-        if inodes > MAX_USED_PERCENT {
-            let text = format!("the disk of {top} uses {inodes} % of its inodes");
+        if inodes_percent > MAX_USED_PERCENT {
+            let text = format!("the disk of {top} uses {inodes_percent} % of its inodes");
             let remedy =
                 format!("delete files there: 'find {top} -xdev -type d -size +64k' shows the directories with many");
             all.push(Finding::warning(Kind::DiskFull, inodes_key, text, remedy));
         }
-        if space > MAX_USED_PERCENT {
+        if space_percent > MAX_USED_PERCENT {
             let total = size::format(self.total_bytes);
-            let text = format!("the disk of {top} is {space} % full, of {total}");
+            let text = format!("the disk of {top} is {space_percent} % full, of {total}");
             let remedy = format!("delete files there: 'du -xh -d 3 {top}' shows the large ones");
             all.push(Finding::warning(Kind::DiskFull, &self.point, text, remedy));
         }

@@ -236,9 +236,11 @@ impl From<Finding> for Json {
 impl From<Json> for Finding {
     fn from(Json { kind, key, severity, is_event, is_cluster_wide, is_waiting, text, remedy, peers }: Json) -> Finding {
         // An older version may send no key, and no remedy.
-        let worded = Finding::from_message(severity, kind, key_of(&text), &text);
-        let mut finding = Finding { is_event, is_cluster_wide, is_waiting, peers, ..worded };
-        finding.key = key.unwrap_or(finding.key);
+        let from_text = Finding::from_message(severity, kind, key_of(&text), &text);
+        let mut finding = Finding { is_event, is_cluster_wide, is_waiting, peers, ..from_text };
+        if let Some(key) = key {
+            finding.key = key;
+        }
 
         if let Some(remedy) = remedy
             && let Some(start) = text.strip_suffix(&format!("{SEPARATOR}{remedy}"))

@@ -11,7 +11,7 @@ pub(crate) fn split(message: &str) -> (&str, &str) {
 /// The key for a `pattern` of fixed words and variable parts, such as `format!("unable-to-mount {point} ({name})")`.
 ///
 /// Spaces, commas, parentheses and apostrophes become hyphens. A word that starts with a digit is left out, and so is
-/// all after a `": "` or a `"; "`. Mutes are stored by key, so neither this nor a released pattern can change.
+/// everything after a `": "` or a `"; "`. Mutes are stored by key, so these rules and released patterns cannot change.
 pub fn key_of(pattern: impl AsRef<str>) -> String {
     let (text, _) = split(pattern.as_ref());
     let start = text.split(": ").next().unwrap_or_default();

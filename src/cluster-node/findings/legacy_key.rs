@@ -29,7 +29,7 @@ mod tests {
     use crate::MAX_KEY_CHARS;
 
     #[test]
-    fn a_key_outlasts_a_change_of_the_cause_and_tells_two_subjects_apart() {
+    fn a_key_depends_on_the_subject_and_not_on_the_cause() {
         let key = |message: &str| finding(Severity::Warning, Kind::DataDisks, message).key;
         assert_eq!(key("/data1 is gone for 20s: EIO; wait"), key("/data1 is gone for 3m: ENODEV; look"));
         assert_ne!(key("/data1 is gone"), key("/data2 is gone"));

@@ -42,14 +42,13 @@ impl Findings {
     /// Why the node is not healthy, as one line; `None` if it is.
     pub fn problem(&self) -> Option<String> {
         let first = self.errors().next()?;
-        if let Some(heading) = heading(first) {
-            return Some(format!("{heading}{first}"));
+        if let Some(prefix) = heading(first) {
+            return Some(format!("{prefix}{first}"));
         }
 
-        let heading =
-            if first.kind == Kind::Storage { "unable to use the disk" } else { "this machine is not healthy" };
-        let all: Vec<String> = self.errors().filter(|it| self::heading(it).is_none()).map(Finding::to_string).collect();
-        Some(format!("{heading}: {}", all.join("; also: ")))
+        let prefix = if first.kind == Kind::Storage { "unable to use the disk" } else { "this machine is not healthy" };
+        let all: Vec<String> = self.errors().filter(|it| heading(it).is_none()).map(Finding::to_string).collect();
+        Some(format!("{prefix}: {}", all.join("; also: ")))
     }
 }
 

@@ -66,6 +66,7 @@ impl FailedJobs {
         Some(fault(Kind::Job, &unit.name, text, self.earlier_failure(unit)?.as_deref()))
     }
 
+    /// The stored failure of a job that has not succeeded in this boot. The inner value is its cause, if it has one.
     fn earlier_failure(&self, unit: &UnitStatus) -> Option<&Option<String>> {
         if unit.schedule.is_some() && unit.last_success.is_none() { self.0.get(&unit.name) } else { None }
     }
@@ -81,8 +82,8 @@ fn failed_run(unit: &UnitStatus) -> Option<&HistoryEntry> {
 fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
     // Split the history at the last failure. `run` is the run that it ended, and `after` is what has followed.
     let last_backoff = unit.history.iter().rposition(|entry| entry.state == Backoff)?;
-    let (before, since) = unit.history.split_at(last_backoff);
-    let (failure, after) = since.split_first()?;
+    let (before, from_failure) = unit.history.split_at(last_backoff);
+    let (failure, after) = from_failure.split_first()?;
     let run = before.rsplit(|entry| entry.state == Backoff).next()?;
     let starts = |entries: &[HistoryEntry]| entries.iter().filter(|entry| entry.state == Starting).count();
 
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_series_of_crashes_is_a_fault_until_the_service_has_outlived_it() {
+    fn repeated_crashes_are_a_fault_until_the_service_stays_up_long_enough() {
         let slow = "starting 0, up 0, backoff 600, starting 601, up 601, backoff 1200, starting 1201, up 1201";
         let quick = "starting 0, backoff 200, starting 201, backoff 400, starting 401, up 402";
         for (history, now, is_fault) in [

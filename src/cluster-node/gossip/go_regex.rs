@@ -123,7 +123,8 @@ fn category(letters: &mut Peekable<Chars<'_>>, mut negated: bool) -> Option<Stri
 
     // `start..end` grows over adjacent runs that belong to the result. A run that does not belong to it ends the range.
     for (length, kind) in runs() {
-        if CATEGORIES.get(kind).is_some_and(&is_selected) == negated {
+        let belongs = CATEGORIES.get(kind).is_some_and(&is_selected) != negated;
+        if !belongs {
             write_range(start, end);
             start = end + length;
         }
@@ -140,12 +141,13 @@ fn runs() -> impl Iterator<Item = (u32, usize)> {
     let mut bytes = CATEGORY_RUNS.iter().copied();
     std::iter::from_fn(move || {
         let head = bytes.next()?;
-        let mut length = u32::from(head & 7);
+        let mut length = u32::from(head & 0b111);
         if length == 0 {
             for position in 0..4 {
                 let byte = bytes.next()?;
-                length |= u32::from(byte & 127) << (7 * position);
-                if byte < 128 {
+                length |= u32::from(byte & 0x7f) << (7 * position);
+                let is_last = byte & 0x80 == 0;
+                if is_last {
                     break;
                 }
             }

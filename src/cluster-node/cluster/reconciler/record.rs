@@ -27,9 +27,11 @@ impl Reconciler {
             self.announce();
         }
 
-        let seen = self.membership.take_seen_generation();
-        if let Some(seen) = seen.filter(|seen| *seen > self.own.generation && self.roster.original().is_none()) {
-            self.exceed(seen, Notice::Restored);
+        if let Some(seen) = self.membership.take_seen_generation()
+            && seen > self.own.generation
+            && self.roster.original().is_none()
+        {
+            self.publish_above(seen, Notice::Restored);
             self.pending.turn |= needs_turn;
         }
 
@@ -222,12 +224,12 @@ impl Reconciler {
     /// Makes the record newer than that of a copy of this node, which the other nodes would otherwise prefer.
     fn supersede_copy(&mut self, members: &[Member]) {
         if let Some(generation) = self.copies.follow(members, &self.roster, &self.local) {
-            self.exceed(generation, Notice::CopySuperseded);
+            self.publish_above(generation, Notice::CopySuperseded);
         }
     }
 
     /// Publishes the record with a generation above `generation`, and logs `reason`.
-    fn exceed(&mut self, generation: u64, reason: Notice) {
+    fn publish_above(&mut self, generation: u64, reason: Notice) {
         self.log(reason);
         self.own.generation = self.own.generation.max(generation);
         self.own.renew(self.now.unix_secs());

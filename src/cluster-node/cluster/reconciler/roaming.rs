@@ -52,9 +52,9 @@ impl Roaming {
         let usable = |address: &IpAddr| address.is_ipv4() || !prefers_ipv4;
         let own: Vec<IpAddr> = host.addresses.iter().copied().filter(usable).collect();
         if setup.is_pinned {
-            let has = own.contains(&shown);
-            let is_lost = self.had_pinned && !has;
-            self.had_pinned = has;
+            let has_pinned = own.contains(&shown);
+            let is_lost = self.had_pinned && !has_pinned;
+            self.had_pinned = has_pinned;
             return is_lost.then_some(AddressChange::PinnedLost);
         }
 
@@ -82,9 +82,9 @@ mod tests {
         let mut roaming = Roaming::default();
         let mut went_back = |unix: u64, boot: u64| roaming.clock_went_back(Now::from_millis(boot * 1000, unix * 1000));
         // Each row has the time since boot, how far the clock is behind by then, and whether a step is reported.
-        let looks = [(0, 0, false), (DAY, 0, false), (2 * DAY, DAY, true), (3 * DAY, DAY, false)];
-        for (since_boot, back, reported) in looks {
-            assert_eq!(went_back(NOW + since_boot - back, since_boot), reported, "{since_boot}");
+        let rows = [(0, 0, false), (DAY, 0, false), (2 * DAY, DAY, true), (3 * DAY, DAY, false)];
+        for (since_boot, behind, reported) in rows {
+            assert_eq!(went_back(NOW + since_boot - behind, since_boot), reported, "{since_boot}");
         }
         // A step forward, and a step back that is shorter than the handshake interval, are not reported.
         assert!(!went_back(NOW + 9 * DAY, 4 * DAY));

@@ -50,7 +50,8 @@ impl Schedule {
     pub(super) fn after_check(&mut self, started: Time, now: Time, max_interval: Duration) {
         let cost = now.since(started);
         self.cooldown_end = now + cost.saturating_mul(COOLDOWN_FACTOR).min(max_interval);
-        self.due = now + cost.saturating_mul(IDLE_COOLDOWN_FACTOR).min(max_interval).max(self.interval);
+        let idle_cooldown = cost.saturating_mul(IDLE_COOLDOWN_FACTOR).min(max_interval);
+        self.due = now + idle_cooldown.max(self.interval);
         self.interval = self.interval.saturating_mul(2).min(max_interval);
     }
 

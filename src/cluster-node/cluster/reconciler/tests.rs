@@ -187,7 +187,7 @@ fn members_become_peers_and_seeds_without_another_read_of_the_device() {
     assert_eq!(fake.seeds, ["172.30.0.2:7946", "172.30.0.3:7946"]);
     assert_eq!(fake.peers(), 2);
     assert!(fake.has_done(&Action::Report { device_failed: false, new_members: true }));
-    assert_eq!(fake.take(|action| matches!(action, Action::CheckDevice | Action::ReadDevice)), [0; 0]);
+    assert_eq!(fake.take(|action| matches!(action, Action::CheckDevice | Action::ReadDevice)), Vec::<u64>::new());
 }
 
 #[test]
@@ -304,23 +304,23 @@ fn a_member_is_sought_whether_it_has_failed_or_left() {
 
 #[test]
 fn a_member_is_sought_at_its_other_addresses_unless_a_living_one_has_them() {
-    let with = |mut member: Member, others: &[_]| {
+    let with_addresses = |mut member: Member, others: &[_]| {
         mesh::other_addresses::add(std::sync::Arc::make_mut(&mut member.tags), others);
         member
     };
     let mut fake = FakeHost::with_peers();
-    fake.handle(Event::Members(vec![node(1), node(2), with(node(3), &[ip(8), ip(9)])]));
+    fake.handle(Event::Members(vec![node(1), node(2), with_addresses(node(3), &[ip(8), ip(9)])]));
     fake.pass(60);
 
     // node3 is gone, and node2 has taken over one of its addresses.
-    fake.handle(Event::Members(vec![node(1), with(node(2), &[ip(9)])]));
+    fake.handle(Event::Members(vec![node(1), with_addresses(node(2), &[ip(9)])]));
     fake.pass(60);
 
     assert_eq!([8, 9].map(|host| fake.has_done(&Action::Seek(format!("{}:7946", ip(host))))), [true, false]);
 }
 
 #[test]
-fn a_name_is_looked_up_only_while_a_member_is_missing_and_gossip_need_not_remember_that_member() {
+fn a_dns_target_is_resolved_only_while_a_member_is_missing_even_if_gossip_forgot_it() {
     let mut fake = FakeHost::start(&["server.example"], Observed::default());
     let lookup = Action::LookUp("server.example".to_owned());
 
@@ -343,8 +343,8 @@ fn a_name_is_looked_up_only_while_a_member_is_missing_and_gossip_need_not_rememb
 }
 
 #[test]
-fn a_missing_record_counts_as_damaged_only_if_the_node_had_peers_with_its_key() {
-    let is_lost = |fake: FakeHost, key: u8| {
+fn a_missing_membership_file_counts_as_damaged_only_if_the_node_had_peers_with_its_key() {
+    let counts_as_damaged = |fake: FakeHost, key: u8| {
         let file = serde_json::to_string(fake.reconciler.sightings()).unwrap();
         let read: crate::sightings::Sightings = serde_json::from_str(&file).unwrap();
         read.lost_state(&Secret::new(&[key; 32]).unwrap()).is_some_and(|stored| stored.damaged)
@@ -353,16 +353,17 @@ fn a_missing_record_counts_as_damaged_only_if_the_node_had_peers_with_its_key() 
     alone.handle(Event::Members(vec![node(1)]));
 
     // The nodes use the key 7.
-    assert!(is_lost(FakeHost::with_peers(), 7));
-    assert!(!is_lost(FakeHost::with_peers(), 8));
-    assert!(!is_lost(alone, 7));
+    assert!(counts_as_damaged(FakeHost::with_peers(), 7));
+    assert!(!counts_as_damaged(FakeHost::with_peers(), 8));
+    assert!(!counts_as_damaged(alone, 7));
 }
 
 #[test]
 fn only_abandoned_seeds_are_removed() {
     let fake = FakeHost::with_peers();
     let without = |seed: &str| fake.reconciler.joins.seeds_without(&[seed.parse().unwrap()].into());
-    assert_eq!((without(&fake.seeds[0]), without("192.0.2.9:7946")), (Some(vec![fake.seeds[1].clone()]), None));
+    assert_eq!(without(&fake.seeds[0]), Some(vec![fake.seeds[1].clone()]));
+    assert_eq!(without("192.0.2.9:7946"), None);
 }
 
 #[test]
@@ -378,22 +379,22 @@ fn new_keys_renew_the_record_once() {
 }
 
 #[test]
-fn an_expulsion_closes_the_tunnel_without_a_new_membership_and_others_fetch_it() {
+fn an_expulsion_is_fetched_from_a_peer_closes_the_tunnel_and_is_announced() {
     let mut fake = FakeHost::with_peers();
-    let mut all = Expelled::default();
+    let mut expulsions = Expelled::default();
     let out = identity(3);
     let node_id = out.node_id().clone();
     let key = out.wireguard_key();
-    all.add(Expulsion { node_id, key, at: 1, by: "node2".to_owned(), name: "node3".to_owned() });
+    expulsions.add(Expulsion { node_id, key, at: 1, by: "node2".to_owned(), name: "node3".to_owned() });
 
     let mut informed = node(2);
-    Arc::make_mut(&mut informed.tags).insert(expelled::TAG.to_owned(), all.digest().unwrap());
+    Arc::make_mut(&mut informed.tags).insert(expelled::TAG.to_owned(), expulsions.digest().unwrap());
     fake.handle(Event::Members(vec![node(1), informed, node(3)]));
     assert!(fake.has_done(&Action::FetchExpelled("node2".to_owned())));
 
-    fake.handle(Event::Keys { keyring: None, expelled: Some(all.clone()) });
+    fake.handle(Event::Keys { keyring: None, expelled: Some(expulsions.clone()) });
     assert!(fake.has_done(&Action::WriteDevice(vec![Operation::Remove(key)])), "{:?}", fake.done);
-    assert_eq!(fake.reconciler.tags().get(expelled::TAG), all.digest().as_ref());
+    assert_eq!(fake.reconciler.tags().get(expelled::TAG), expulsions.digest().as_ref());
 }
 
 #[test]

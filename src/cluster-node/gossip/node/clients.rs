@@ -69,8 +69,13 @@ impl Node {
             }
             NodeRequest::Tags(TagChange { set, delete }) => {
                 // If earlier changes are still being saved, this change builds on the newest of them.
-                let mut tags = self.tag_requests.back().map_or(self.serf.tags(), |(_, tags)| tags).clone();
-                delete.iter().for_each(|tag| drop(tags.remove(tag)));
+                let mut tags = match self.tag_requests.back() {
+                    Some((_, newest)) => newest.clone(),
+                    None => self.serf.tags().clone(),
+                };
+                for tag in &delete {
+                    tags.remove(tag);
+                }
                 tags.extend(set);
                 if let Err(refusal) = self.serf.check_tags(&tags) {
                     return Some(NodeResponse::Refused(refusal.to_string()));

@@ -28,7 +28,8 @@ impl Node {
         let until = peer.until;
         let name = Name::from(DIRECT_QUERY);
         let query = serf::Event::Query { key, until, ltime: 0, name, payload, from: Name::default() };
-        if !self.sessions.values_mut().rev().any(|session| session.direct(now, &query)) {
+        let is_taken = self.sessions.values_mut().rev().any(|session| session.direct(now, &query));
+        if !is_taken {
             self.finish(conn_id);
         }
     }

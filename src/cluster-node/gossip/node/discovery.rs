@@ -35,8 +35,8 @@ const MIN_JOINS: usize = 3;
 /// Returns the port for discovery if `target` is the broadcast address 255.255.255.255. The port is 0 if `target` names
 /// none. Returns `None` for any other target.
 pub fn discovery_port(target: &str) -> Option<u16> {
-    let (host, port) = host(target, 0)?;
-    (host.parse() == Ok(Ipv4Addr::BROADCAST)).then_some(port)
+    let (address, port) = host(target, 0)?;
+    (address.parse() == Ok(Ipv4Addr::BROADCAST)).then_some(port)
 }
 
 /// The state of discovery: the schedule of the pings, and the nodes that have answered.
@@ -85,8 +85,8 @@ impl Discovery {
     }
 
     /// Whether this node broadcast the packet with this authentication tag.
-    pub fn is_own(&self, seal: &AuthTag) -> bool {
-        self.own_auth_tags.contains(seal)
+    pub fn is_own(&self, auth_tag: &AuthTag) -> bool {
+        self.own_auth_tags.contains(auth_tag)
     }
 
     /// Whether an ack answers the last ping.
@@ -145,15 +145,11 @@ impl Node {
             let source = PingSource { addr: network.own.into(), port: self.port, node: self.name.clone() };
             let ping = Message::Ping(Ping { seq, source: Some(source), ..Ping::default() });
             let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
-            let to = SocketAddr::new(network.all.ip(), port);
+            let mut to = SocketAddr::new(network.all.ip(), port);
             // The scope id of an IPv6 address selects the interface.
-            let to = match (to, network.all) {
-                (SocketAddr::V6(mut to), SocketAddr::V6(all)) => {
-                    to.set_scope_id(all.scope_id());
-                    to.into()
-                }
-                _ => to,
-            };
+            if let (SocketAddr::V6(to), SocketAddr::V6(all)) = (&mut to, network.all) {
+                to.set_scope_id(all.scope_id());
+            }
 
             for bytes in packet::encode(&[ping.encode()], None, &layers, rng) {
                 self.lan.own_auth_tags.extend(bytes.last_chunk::<{ size_of::<AuthTag>() }>());
@@ -213,7 +209,7 @@ mod tests {
     use crate::node::event::Network;
 
     #[test]
-    fn the_broadcast_address_stands_for_every_host() {
+    fn only_the_broadcast_address_is_a_discovery_target() {
         assert_eq!(discovery_port("255.255.255.255"), Some(0));
         assert_eq!(discovery_port("255.255.255.255:7947"), Some(7947));
         for target in ["10.0.0.255", "lan", "", "255.255.255.255:x"] {
@@ -222,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_its_prefix() {
+    fn a_network_contains_the_addresses_with_its_prefix() {
         let network =
             |own: &str, length| Network { own: own.parse().unwrap(), length, all: "192.0.2.255:1".parse().unwrap() };
         let has = |own, length, ip: &str| network(own, length).contains(ip.parse().unwrap());

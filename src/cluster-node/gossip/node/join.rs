@@ -176,7 +176,9 @@ impl Joins {
                 let text = format!("Failed to join {target}: {error}");
                 let failure = JoinFailure { target, connected: error.dialing.is_none(), cause: error.cause };
                 join.errors.push((attempt.target, text, failure));
-                join.mismatch = join.mismatch.take().or(error.mismatch);
+                if join.mismatch.is_none() {
+                    join.mismatch = error.mismatch;
+                }
             }
         }
     }

@@ -48,7 +48,10 @@ impl Node {
             return self.own_keys_saved(write_error);
         }
         let new = self.unsaved_keys.remove(&operation_id);
-        if let (Some(ring), Some(new), true) = (&mut self.keyring, new, write_error.is_some()) {
+        if write_error.is_some()
+            && let Some(ring) = &mut self.keyring
+            && let Some(new) = new
+        {
             // Fails only for the primary key, which must stay because this node encrypts with it.
             let _ = ring.remove(new.bytes());
         }
@@ -66,8 +69,10 @@ impl Node {
         let mut fallback = ring.clone();
         let done = match step {
             OwnKey::Hear => match ring.install(key.clone()) {
-                Ok(new) => {
-                    self.unlisted_keys.extend(new.then_some(key));
+                Ok(is_new) => {
+                    if is_new {
+                        self.unlisted_keys.push(key);
+                    }
                     return Some(NodeResponse::Done);
                 }
                 Err(error) => Err(error),

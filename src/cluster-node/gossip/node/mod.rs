@@ -360,11 +360,11 @@ impl Node {
         };
 
         // An encrypted packet ends with its authentication tag, which identifies the packet.
-        let seal = self.keyring.as_ref().and_then(|_| bytes.last_chunk());
-        if seal.is_some_and(|seal| self.lan.is_own(seal)) {
+        let auth_tag = if self.keyring.is_some() { bytes.last_chunk() } else { None };
+        if auth_tag.is_some_and(|tag| self.lan.is_own(tag)) {
             return;
         }
-        if seal.is_some_and(|seal| !self.replay_filter.is_new(seal)) {
+        if auth_tag.is_some_and(|tag| !self.replay_filter.is_new(tag)) {
             return self.refuse(now, kind(Refusal::Replayed), Some(from), &Refusal::Replayed.to_string());
         }
 

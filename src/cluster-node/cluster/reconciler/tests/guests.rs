@@ -86,7 +86,7 @@ fn a_new_node_takes_its_address_from_a_guest() {
 }
 
 #[test]
-fn a_guest_of_a_former_subnet_only_needs_a_new_file() {
+fn a_guest_in_a_former_subnet_is_reported_as_renumbered() {
     let mut fake = FakeHost::with_guest_in("10.77.0.0/16".parse().unwrap(), Ok(()));
     fake.pass(60);
     let review = fake.reconciler.membership().status().guests_to_review.remove(0);
