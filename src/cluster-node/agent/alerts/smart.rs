@@ -44,17 +44,18 @@ fn check(paths: &Paths) {
         let mut command = Command::new("smartctl");
         match run::output(command.args(OPTIONS).arg(&device), "", Instant::now() + SMARTCTL_TIMEOUT) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            output => outputs.push((device, output.ok().flatten().map(|output| output.out).unwrap_or_default())),
+            Ok(Some(output)) => outputs.push((device, output.out)),
+            Ok(None) | Err(_) => outputs.push((device, String::new())),
         }
     }
 
     let before = SMART_STATUS.intact(paths).or_else(|| SMART.intact(paths)).unwrap_or_default();
-    let mut after = before.after(outputs);
-    after.expect_verdicts(|device| is_real_disk(paths, device));
+    let mut updated = before.after(outputs);
+    updated.expect_verdicts(|device| is_real_disk(paths, device));
 
-    for (file, value) in [(SMART_STATUS, after.clone()), (SMART, after.lasting())] {
+    for (file, value) in [(SMART_STATUS, updated.clone()), (SMART, updated.lasting())] {
         if let Err(error) = file.update(paths, |stored| *stored = value)
-            && after != before
+            && updated != before
         {
             warn!("unable to write {}: {error}; trying again at the next check", file.path(paths).display());
         }

@@ -24,17 +24,17 @@ pub(crate) fn cancel(host: &Host) -> base::Result<String> {
         Ok(None | Some(Intent { stage: Stage::Done, .. })) => Err("none is under way".into()),
         Ok(Some(intent)) if has_missing_files(&intent) && (has_begun || runs_k3s) => give_up_files(paths),
         Ok(Some(intent)) if runs_k3s => {
-            Ok(format!("no file is missing, so the restore goes on: {}\n", way_out(paths, &intent.name)))
+            Ok(format!("no file is missing, so the restore goes on: {}\n", refusal_advice(paths, &intent.name)))
         }
         Err(error) if runs_k3s && !k3s::has_joined(paths) => {
-            Err(format!("{}: {}; {}", FILE.path(paths).display(), reason(&error), way_out(paths, "NAME")).into())
+            Err(format!("{}: {}; {}", FILE.path(paths).display(), reason(&error), refusal_advice(paths, "NAME")).into())
         }
-        _ => end(paths),
+        _ => cancel_all(paths),
     }
 }
 
 /// Explains why the restore of the node `name` cannot be cancelled, and what the owner can do instead.
-fn way_out(paths: &Paths, name: &str) -> String {
+fn refusal_advice(paths: &Paths, name: &str) -> String {
     format!(
         "without it k3s could found an empty cluster; another 'node-agent restore {name}' replaces it, and to start k3s \
          all the same, remove {}",
@@ -62,14 +62,18 @@ fn give_up_files(paths: &Paths) -> base::Result<String> {
     }
     written.map_err(|error| format!("{}: {}", FILE.path(paths).display(), reason(&error)))?;
 
-    let download_lines =
-        String::from_iter(downloads.iter().map(|path| format!("the files so far {fate} {}\n", path.display())));
-    let lines = names.iter().map(|name| format!("gives up {name}; 'node-agent restore --volume' can bring it later\n"));
-    Ok(lines.collect::<String>() + &download_lines + "what is restored stays, and the rest of the restore goes on\n")
+    let mut report = String::new();
+    for name in &names {
+        report += &format!("gives up {name}; 'node-agent restore --volume' can bring it later\n");
+    }
+    for path in &downloads {
+        report += &format!("the files so far {fate} {}\n", path.display());
+    }
+    Ok(report + "what is restored stays, and the rest of the restore goes on\n")
 }
 
 /// Cancels the whole restore.
-fn end(paths: &Paths) -> base::Result<String> {
+fn cancel_all(paths: &Paths) -> base::Result<String> {
     let _lock = Lock::take_from_restore(paths)?;
 
     // A node that has already adopted its predecessor's settings continues that node's backups. So its intent is marked

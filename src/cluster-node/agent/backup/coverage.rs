@@ -18,7 +18,7 @@ use upkeep::backup::volume;
 /// Part of the path at which kubelet mounts each volume of a pod. The name of the volume plugin follows it.
 const POD_VOLUMES: &str = "/volumes/kubernetes.io~";
 /// Mounts of these types hold no data that a backup would need.
-const VIEWS: [&str; 7] = ["overlay", "nsfs", "squashfs", "iso9660", "proc", "sysfs", "devtmpfs"];
+const DATALESS_TYPES: [&str; 7] = ["overlay", "nsfs", "squashfs", "iso9660", "proc", "sysfs", "devtmpfs"];
 
 /// The directories that a node saves, together with its mount table.
 pub(crate) struct Coverage<'a> {
@@ -96,6 +96,7 @@ impl<'a> Coverage<'a> {
             return true;
         }
 
+        // A source, the destination or the volumes are on the disk, so look for an entry that leads to none of them.
         let mut entries = files::entries(point).map(|entry| entry.path());
         entries.any(|entry| !leads_to_known(&entry) && !entry.ends_with("lost+found"))
     }
@@ -103,7 +104,7 @@ impl<'a> Coverage<'a> {
     /// Whether `mount` holds data that belongs to no source.
     fn is_unsaved(&self, mount: &Mount) -> bool {
         let mut places = self.sources.iter().filter_map(|source| Place::of(&self.table, &source.path));
-        !VIEWS.contains(&mount.fstype.as_str())
+        !DATALESS_TYPES.contains(&mount.fstype.as_str())
             && !mount_table::is_guard(mount)
             && !places.any(|place| place.has(mount))
     }
@@ -140,7 +141,7 @@ impl<'a> Coverage<'a> {
         let mut namesakes = self.sources.iter().filter(|it| volume::name(&it.path.to_string_lossy()) == name);
         let path = self.paths.resolve(Path::new(source));
 
-        // The owner may have taken a disk out of the settings.
+        // A source that the owner has taken out of the settings does not count as vanished.
         let is_wanted = path.parent() == Some(&volumes)
             || volume::claim(source).is_some()
             || self.sources.iter().any(|it| it.path == path);

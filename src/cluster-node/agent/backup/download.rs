@@ -50,7 +50,7 @@ impl From<Failure> for base::Error {
         match failure {
             Failure::Repository(cause) | Failure::Disk(cause) => cause,
             Failure::TooLarge => "its disk has no room for it".into(),
-            Failure::Damaged(missing) => lack(&missing).into(),
+            Failure::Damaged(missing) => damage_text(&missing).into(),
         }
     }
 }
@@ -72,7 +72,7 @@ pub(super) fn require_space(restic: &Restic, snapshot: &Snapshot, place: &Path, 
         return Ok(needed);
     }
 
-    bail!("it needs {}, and its disk has {} free{}", size::format(needed), size::format(free), remains(place));
+    bail!("it needs {}, and its disk has {} free{}", size::format(needed), size::format(free), leftovers_text(place));
 }
 
 /// The free space on the disk of `place`, plus the space that `place` takes already.
@@ -83,7 +83,7 @@ fn room(place: &Path) -> Option<u64> {
 }
 
 /// The part of a message that lists what other restores have left beside `fetched`; empty if there is nothing.
-fn remains(fetched: &Path) -> String {
+fn leftovers_text(fetched: &Path) -> String {
     let all = Vec::from_iter(placement::remains_around(fetched).iter().map(|path| path.display().to_string()));
     if all.is_empty() { String::new() } else { format!(" (earlier restores have left {})", listed(all.iter())) }
 }
@@ -132,7 +132,7 @@ pub(super) fn fetch(
     require_space(restic, snapshot, fetched, 0).map_err(Failure::Disk)?;
     placement::create_stage(stage).map_err(unwritable)?;
 
-    let result = fill(restic, lock, snapshot, stage);
+    let result = restore_with_retries(restic, lock, snapshot, stage);
     if matches!(result, Err(Failure::TooLarge)) {
         placement::clear_stage_or_warn(fetched);
     }
@@ -146,7 +146,7 @@ pub(super) fn fetch(
 }
 
 /// Restores `snapshot` into `stage`, and retries while that makes progress. Returns the files that lack an attribute.
-fn fill(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage: &Path) -> Result<Files, Failure> {
+fn restore_with_retries(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage: &Path) -> Result<Files, Failure> {
     let mut progress = lock.step(format!("restoring {}", volume::name(&snapshot.path)), snapshot.bytes);
     let mut most_bytes = 0;
     let mut idle_attempts = 0;
@@ -201,18 +201,18 @@ fn reconnect(restic: &Restic, timeout: Duration) -> Result<(), Error> {
 
 /// Moves what was `fetched` of a damaged backup out of its stage, and returns the message for the owner.
 pub(super) fn salvage(missing: &Files, fetched: &Path, target: &Path) -> String {
-    let lack = lack(missing);
+    let damage = damage_text(missing);
     if !placement::has_any_file(fetched).unwrap_or(true) {
         placement::clear_stage_or_warn(fetched);
-        return format!("{lack}; {REPAIR}");
+        return format!("{damage}; {REPAIR}");
     }
 
-    let remains = remains(fetched);
+    let leftovers = leftovers_text(fetched);
     let directory = placement::keep_incomplete(fetched, target).unwrap_or_else(|_| fetched.to_owned());
     let mut message = if missing.names.is_empty() {
-        format!("{lack}, and unchecked parts of it are in {}", directory.display())
+        format!("{damage}, and unchecked parts of it are in {}", directory.display())
     } else {
-        format!("{lack}, and the other files are in {}, maybe with damaged copies of those", directory.display())
+        format!("{damage}, and the other files are in {}, maybe with damaged copies of those", directory.display())
     };
 
     if missing.names.len() > MAX_NAMES {
@@ -226,13 +226,13 @@ pub(super) fn salvage(missing: &Files, fetched: &Path, target: &Path) -> String 
     }
 
     format!(
-        "{message}{remains}; if they will do, move away what is in {}, and put them there; {REPAIR}",
+        "{message}{leftovers}; if they will do, move away what is in {}, and put them there; {REPAIR}",
         target.display()
     )
 }
 
 /// The part of a message that says which files the backup cannot provide, and why.
-fn lack(missing: &Files) -> String {
+fn damage_text(missing: &Files) -> String {
     // A semicolon would end the text of a finding.
     let cause = missing.cause.replace("; ", ", ");
     if missing.names.is_empty() {

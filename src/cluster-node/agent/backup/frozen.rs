@@ -62,7 +62,12 @@ fn run_on_snapshot<T: Send>(
 ) -> base::Result<T> {
     let snapshot = take(&place.data, directory).map_err(|error| reason(&error))?;
 
-    let run = || -> base::Result<T> { in_view(&snapshot, place, directory, work).map_err(|error| reason(&error))? };
+    let run = || -> base::Result<T> {
+        match with_snapshot_mounted(&snapshot, place, directory, work) {
+            Ok(result_of_work) => result_of_work,
+            Err(error) => Err(reason(&error).into()),
+        }
+    };
     let result = thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|_| Err("it has crashed".into()));
 
     // A valid snapshot reports its use as USED/TOTAL.
@@ -87,7 +92,8 @@ pub(crate) fn release(_: &Lock) {
 
     // A failure on one disk must not keep the table of another from being restored.
     let restored = Mapped::of_data().map(|data| restore_table(&data)).fold(Ok(()), io::Result::and);
-    if let Err(error) = restored.and(dmsetup(&["remove", "--retry", SNAPSHOT])) {
+    let removed = dmsetup(&["remove", "--retry", SNAPSHOT]);
+    if let Err(error) = restored.and(removed) {
         warn!("unable to end the snapshot of the backup: {}; a reboot ends it", reason(&error));
     }
 }
@@ -139,7 +145,12 @@ fn memory_bytes() -> io::Result<u64> {
 
 /// Runs `work` in a new mount namespace of this thread, in which the snapshot is mounted over `directory`. So restic
 /// records the usual path.
-fn in_view<T>(snapshot: &Mapped, place: &Place, directory: &Path, work: impl FnOnce() -> T) -> io::Result<T> {
+fn with_snapshot_mounted<T>(
+    snapshot: &Mapped,
+    place: &Place,
+    directory: &Path,
+    work: impl FnOnce() -> T,
+) -> io::Result<T> {
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;

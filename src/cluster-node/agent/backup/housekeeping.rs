@@ -27,8 +27,8 @@ pub(super) struct Housekeeping<'a> {
 
 impl Housekeeping<'_> {
     pub(super) fn perform(&self, line: &Line, state: &mut State) {
-        let part = state.part_to_check(clock::unix_time());
-        if let Some(part) = part {
+        let checked_part = state.part_to_check(clock::unix_time());
+        if let Some(part) = checked_part {
             drop(self.lock.step("checking the repository".to_owned(), 0));
             state.end_check(clock::unix_time(), self.restic.check(part).map_err(base::Error::from));
         }
@@ -43,7 +43,7 @@ impl Housekeeping<'_> {
         self.forget(&expired, state);
         self.correct_tags(line, &expired);
 
-        let is_prune_due = part.is_some() || self.is_full || state.prune_failure.is_some();
+        let is_prune_due = checked_part.is_some() || self.is_full || state.prune_failure.is_some();
         if retention.is_some() && state.has_garbage && is_prune_due {
             self.prune(state);
         }

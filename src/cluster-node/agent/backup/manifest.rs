@@ -73,14 +73,14 @@ fn save_partition(directory: &Path) -> io::Result<()> {
 
 fn manifest(paths: &Paths, config: &Config, sources: Option<Vec<String>>) -> Manifest {
     let token = k3s::token(paths, config).ok().flatten().or_else(|| k3s::server_token(paths));
-    let key = gossip_key(paths).map(|key| AuthKey::for_invitation(config.cluster.auth_key.clone(), key, token));
+    let auth_key = gossip_key(paths).map(|key| AuthKey::for_invitation(config.cluster.auth_key.clone(), key, token));
     let address = host_address::reachable(config, config.networking.subnet);
 
     let report = Document::read(paths).ok().flatten();
     let peers = report.iter().flat_map(|report| &report.peers).filter(|peer| peer.verified);
     let missing = report.iter().flat_map(|report| &report.missing).map(|member| member.node_id.to_string());
     Manifest {
-        auth_key: key.map(|key| key.text().to_string()),
+        auth_key: auth_key.map(|key| key.text().to_string()),
         address: address.map(|address| SocketAddr::new(address, config.discovery.bind_port).to_string()),
         seeds: seeds::read(paths),
         members: peers.filter_map(|peer| peer.node_id.clone()).chain(missing).collect(),

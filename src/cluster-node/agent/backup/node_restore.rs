@@ -142,6 +142,7 @@ impl Successor<'_> {
 
         let mut causes = Vec::new();
         for index in 0..self.intent.items.len() {
+            // Each step works on a copy of the item, which is stored if it has changed. An item may take several steps.
             while let Some(mut item) = self.intent.items.get(index).filter(|item| item.is_missing()).cloned() {
                 let result = self.step(&restic, &mut item);
                 let name = volume::name(&item.target);
@@ -234,22 +235,25 @@ impl Successor<'_> {
         }
 
         if self.intent.is_new_cluster || connected.is_empty() {
-            let next = if runs_k3s { self.fetch_etcd().map(|()| Stage::Etcd)? } else { Stage::Done };
-            return Ok(Progress::Next(next));
+            if !runs_k3s {
+                return Ok(Progress::Next(Stage::Done));
+            }
+            self.fetch_etcd()?;
+            return Ok(Progress::Next(Stage::Etcd));
         }
 
         let members = match control::ask(self.paths, &Command::Progress) {
-            Ok(members) => members,
+            Ok(reply) => reply.progress,
             Err(error) => return Ok(Progress::Waits(format!("node-agent does not answer: {error}"))),
         };
 
         // A node of a version before the membership ledger never sends the list of members, so it is not waited for.
-        let is_older = |peer: &Living| members.progress.nodes.iter().any(|it| it.older && it.name == peer.name);
-        if !members.progress.is_synced && !connected.iter().all(is_older) {
+        let is_older = |peer: &Living| members.nodes.iter().any(|it| it.older && it.name == peer.name);
+        if !members.is_synced && !connected.iter().all(is_older) {
             return Ok(Progress::Waits("no member has sent the list of the members yet".to_owned()));
         }
 
-        for member in members.progress.nodes.iter().filter(|member| member.name == self.intent.name) {
+        for member in members.nodes.iter().filter(|member| member.name == self.intent.name) {
             if Some(member.node_id.as_str()) != own_id.as_deref() {
                 self.require_intent()?;
                 drop(self.lock.step(format!("removing the earlier {}", member.name), 0));

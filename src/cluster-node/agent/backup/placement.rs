@@ -174,10 +174,13 @@ pub(super) fn move_in(fetched: &Path, target: &Path) -> io::Result<()> {
 
 /// Moves the files that `to` lacks from `from` into `to`. An existing file or volume is left as it is.
 fn merge(from: &Path, to: &Path) -> io::Result<()> {
-    let (source, present) = match to.symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return fs::rename(from, to),
-        present => (from.symlink_metadata()?, present?),
-    };
+    let present = to.symlink_metadata();
+    if present.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        return fs::rename(from, to);
+    }
+    let source = from.symlink_metadata()?;
+    let present = present?;
+
     // Only two directories on one file system are merged. Another file system that is mounted at `to` is not the one
     // that was saved.
     if !source.is_dir() || !present.is_dir() || source.dev() != present.dev() {
@@ -215,7 +218,8 @@ fn copy_attributes(from: &Path, to: &Path, source: &Metadata) -> io::Result<()> 
 pub(super) fn replace(fetched: &Path, target: &Path) -> io::Result<Option<PathBuf>> {
     if !target.exists() || Obstacles::of(target)?.are_in(&fs::canonicalize(target)?) {
         let aside = set_aside(target)?;
-        return move_in(fetched, target).map(|()| aside);
+        move_in(fetched, target)?;
+        return Ok(aside);
     }
 
     // The former files must never be in the stage, which the next restore overwrites.
@@ -237,7 +241,8 @@ pub(super) fn set_aside(target: &Path) -> io::Result<Option<PathBuf>> {
 
     let aside = new_aside(target, "")?;
     Obstacles::of(target)?.move_away(&fs::canonicalize(target)?, &aside)?;
-    sync(&aside).map(|()| Some(aside))
+    sync(&aside)?;
+    Ok(Some(aside))
 }
 
 /// The directories at and below a target that a rename must not take along.

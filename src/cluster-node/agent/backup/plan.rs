@@ -49,7 +49,9 @@ impl Plan<'_> {
         lines.extend(stays.map(|item| format!("stays from the earlier restore: {}", volume::name(&item.target))));
 
         lines.extend(new.login.keys.iter().map(|key| format!("admits {key}")));
-        lines.extend(new.login.password_hash.map(|_| "admits a password at the console".to_owned()));
+        if new.login.password_hash.is_some() {
+            lines.push("admits a password at the console".to_owned());
+        }
         lines.extend(shared_advice(self.fetched, self.intent).map(str::to_owned));
         lines.iter().map(|line| printable(line) + "\n").collect()
     }
@@ -67,10 +69,10 @@ impl Plan<'_> {
         }
 
         let fetched = placement::fetched(&target, &item.snapshot);
-        let promised = promised.entry(mount_table::device(&fetched)).or_default();
-        match download::require_space(self.restic, &item.snapshot, &fetched, *promised) {
+        let promised_on_disk = promised.entry(mount_table::device(&fetched)).or_default();
+        match download::require_space(self.restic, &item.snapshot, &fetched, *promised_on_disk) {
             Ok(needed) => {
-                *promised += needed;
+                *promised_on_disk += needed;
                 format!("restores {}", item.described())
             }
             Err(cause) => format!("not restored until there is room: {name}: {cause}"),

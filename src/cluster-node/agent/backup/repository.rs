@@ -48,9 +48,10 @@ impl Repository {
             return open_named(&name)?.choose(from);
         }
         if from.len() >= ID_CHARS
-            && let Ok(Ok(own)) = open_named(&settings.node).map(|own| own.choose(from))
+            && let Ok(own) = open_named(&settings.node)
+            && let Ok(chosen) = own.choose(from)
         {
-            return Ok(own);
+            return Ok(chosen);
         }
 
         let other = open_named(from)?;

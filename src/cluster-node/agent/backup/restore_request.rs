@@ -100,10 +100,13 @@ fn open(
     sources::require_destination(paths, config, &settings.backup)?;
     let repository = Repository::open(paths, Settings { node: request.name.to_owned(), ..settings }, None, Some(lock))?;
 
-    let id = request.from.filter(|from| *from != request.name);
-    match id.map(|id| id.strip_prefix(&format!("{}/", request.name)).unwrap_or(id)) {
-        Some(id) => repository.choose(id),
-        None => Ok(repository),
+    match request.from {
+        Some(from) if from != request.name => {
+            // `--from` is either `ID` or `NAME/ID`.
+            let id = from.strip_prefix(&format!("{}/", request.name)).unwrap_or(from);
+            repository.choose(id)
+        }
+        _ => Ok(repository),
     }
 }
 
@@ -147,9 +150,9 @@ fn prepare(
         .context("its saved settings cannot be used")?;
     let new = NodeYaml::parse(&successor.content);
 
-    let earlier = earlier.map(|intent| intent.items.as_slice()).unwrap_or_default();
+    let earlier_items = earlier.map(|intent| intent.items.as_slice()).unwrap_or_default();
     let (mut items, notes) = backups.files(&saved.manifest);
-    items.iter_mut().for_each(|item| item.follow(earlier));
+    items.iter_mut().for_each(|item| item.follow(earlier_items));
 
     let (series, position) = backups.end();
     let Manifest { address, seeds, members, .. } = &saved.manifest;
@@ -172,8 +175,11 @@ fn prepare(
     let key = if is_invited { manifest::gossip_key(paths) } else { new.config.gossip_key() };
     let key = key.unwrap_or_default();
     let mut living = roll_call::living(&intent.addresses, &key, own_id.as_deref());
-    let rival = report.filter(|report| report.name_conflict.is_some());
-    living.extend(rival.map(|report| Living { name: report.own.name, is_server: false }));
+    if let Some(report) = report
+        && report.name_conflict.is_some()
+    {
+        living.push(Living { name: report.own.name, is_server: false });
+    }
     if let Some(objection) = intent.objection(&living) {
         return Err(objection.into());
     }
@@ -186,7 +192,7 @@ fn prepare(
         fetched: &draft(paths).join("settings"),
         successor: &successor,
         notes: &notes,
-        earlier,
+        earlier: earlier_items,
     };
     print_text(&plan.text())?;
     if let Some(address) = address.as_ref().filter(|address| roll_call::has_stranger(address, &key)) {

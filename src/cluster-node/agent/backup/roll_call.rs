@@ -31,9 +31,9 @@ pub(super) fn living(addresses: &[String], key: &[u8], own_id: Option<&str>) -> 
 fn as_living(node: &NodeState, own_id: Option<&str>) -> Option<Living> {
     let tags = tags::decode(&node.meta);
     let tag = |name: &str| tags.get(&Name::from(name)).map(Name::to_string);
-    let is_other = own_id.is_none() || tag("id").as_deref() != own_id;
+    let is_own = own_id.is_some() && tag("id").as_deref() == own_id;
     let is_server = tag(k3s_policy::TAG).as_deref() == Some(Role::Server.word());
-    if !is_other || !matches!(node.state, State::Alive | State::Suspect) {
+    if is_own || !matches!(node.state, State::Alive | State::Suspect) {
         return None;
     }
     Some(Living { name: node.name.to_string(), is_server })

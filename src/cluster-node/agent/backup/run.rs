@@ -172,13 +172,13 @@ impl<'a> Run<'a> {
     }
 
     fn finish(mut self) -> base::Result<()> {
-        let saved = self.save_all();
+        let is_repository_usable = self.save_all().is_ok();
         let result =
             if self.failures.is_empty() { Ok(self.live.clone()) } else { Err(self.failures.join(", and ").into()) };
         self.state.end(clock::unix_time(), result.clone());
         store(self.paths, self.state);
 
-        if saved.is_ok() {
+        if is_repository_usable {
             let may_forget = backup::ignored_settings(self.paths).is_empty();
             let retention = may_forget.then_some(self.settings.backup.retention);
             let housekeeping = Housekeeping {
@@ -228,7 +228,8 @@ impl<'a> Run<'a> {
         let name = volume::name(&path);
         if let Err(cause) = source.prepare(self.paths, self.config, &self.settings.backup) {
             // A claim may have been deleted since the run has listed the volumes.
-            if volume::claim(&path).is_none() || source.path.symlink_metadata().is_ok() {
+            let is_deleted_claim = volume::claim(&path).is_some() && source.path.symlink_metadata().is_err();
+            if !is_deleted_claim {
                 self.failures.push(format!("{name} is not saved: {cause}"));
             }
             return Ok(());
@@ -277,7 +278,9 @@ impl<'a> Run<'a> {
         let path = source.path.to_string_lossy();
         let prepared = source.prepare(self.paths, self.config, &self.settings.backup);
         let kind = if prepared.is_ok() { Kind::Complete } else { Kind::Partial };
-        self.failures.extend(prepared.err().map(|cause| format!("{path} is not saved: {cause}")));
+        if let Err(cause) = prepared {
+            self.failures.push(format!("{path} is not saved: {cause}"));
+        }
 
         let highest = self.state.highest_serial.max(self.state.serial.unwrap_or(0));
         let mut record = self.line().next_record(highest, self.saved.clone());

@@ -97,18 +97,18 @@ impl<'a> Saver<'a> {
     fn read_directly(&mut self, before: &Contents, is_busy: bool) -> Result<Attempt, Error> {
         // A write through mmap changes a timestamp only if its page is clean, so all pages are written back first.
         let synced = File::open(self.path).and_then(|directory| Ok(nix::unistd::syncfs(&directory)?));
-        let best = if synced.is_ok() { Kind::Complete } else { Kind::Live };
+        let kind_if_unchanged = if synced.is_ok() { Kind::Complete } else { Kind::Live };
 
         // For the same reason, a parent of the kind `Live` may have old bytes of a file that looks unchanged. So a copy
         // that is based on such a parent is never accepted as complete: it is made again from the complete parent.
         if is_busy && self.was_live() {
-            let copy = self.copy(self.last, before, Kind::Live, best)?;
+            let copy = self.copy(self.last, before, Kind::Live, kind_if_unchanged)?;
             if copy.kind != Kind::Complete {
                 return Ok(copy);
             }
             self.rejected.push(copy);
         }
-        self.copy(self.complete, before, best, best)
+        self.copy(self.complete, before, kind_if_unchanged, kind_if_unchanged)
     }
 
     fn read_frozen(&mut self) -> Option<Attempt> {
@@ -136,9 +136,15 @@ impl<'a> Saver<'a> {
         }
     }
 
-    /// Runs restic once. The snapshot is tagged as `expected`. `best` is its kind if the source does not change
-    /// meanwhile.
-    fn copy(&self, parent: Option<&Snapshot>, before: &Contents, expected: Kind, best: Kind) -> Result<Attempt, Error> {
+    /// Runs restic once. The snapshot is tagged as `expected`. It turns out as `kind_if_unchanged` if the source does
+    /// not change meanwhile.
+    fn copy(
+        &self,
+        parent: Option<&Snapshot>,
+        before: &Contents,
+        expected: Kind,
+        kind_if_unchanged: Kind,
+    ) -> Result<Attempt, Error> {
         let directory = Path::new(self.path);
         let excluded = Vec::from_iter(OF_RESTORES.into_iter().filter(|name| directory.join(name).exists()));
         let tagged = if before.files == 0 { Kind::Empty } else { expected };
@@ -156,7 +162,7 @@ impl<'a> Saver<'a> {
         let (kind, failure) = match made.gap {
             Some(Gap::Unreadable(error)) => (Kind::Partial, Some(error)),
             Some(Gap::Vanished) if observed == Kind::Complete => (Kind::Live, None),
-            _ if observed == Kind::Complete => (best, None),
+            _ if observed == Kind::Complete => (kind_if_unchanged, None),
             _ => (observed, None),
         };
         Ok(Attempt { id: made.id, bytes: made.bytes, tagged, kind, failure })

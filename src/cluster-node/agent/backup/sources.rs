@@ -78,7 +78,9 @@ fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf>
     let kept = kept_directories(paths);
 
     let further_disks = resolved(FURTHER_DISKS);
-    let covers = |kept: &Path, point: &Path| point == kept || (point.starts_with(kept) && kept != further_disks);
+    let covers = |directory: &Path, point: &Path| {
+        point == directory || (point.starts_with(directory) && directory != further_disks)
+    };
     let is_kept = |point: &PathBuf| kept.iter().any(|directory| covers(directory.as_path(), point.as_path()));
     let named = config.disks.keys().map(|point| resolved(point)).filter(is_kept);
 
@@ -164,7 +166,9 @@ impl Source {
             }
             Origin::Etcd => k3s::etcd::save_with_token(paths, &self.path),
             Origin::Files => {
-                self.path.to_str().ok_or("its path is not UTF-8")?;
+                if self.path.to_str().is_none() {
+                    return Err("its path is not UTF-8".into());
+                }
                 require_disk(paths, config, &self.path)?;
                 let absent = |error| format!("{}; check backup.disks", reason(&error));
                 if !self.path.symlink_metadata().map_err(absent)?.is_dir() {

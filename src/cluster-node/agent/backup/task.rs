@@ -42,7 +42,7 @@ pub(crate) async fn run(paths: Paths) {
         }
         tokio::time::sleep(if is_restoring { RESTORE_INTERVAL } else { INTERVAL }).await;
 
-        let ended = running.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        let ended = running.take_if(|child| !is_still_running(child));
         let has_failed = ended.is_some_and(|mut child| child.wait().is_ok_and(|status| status.code() == Some(1)));
         if has_failed {
             tokio::time::sleep(if is_restoring { INTERVAL } else { FAILURE_PAUSE }).await;
@@ -52,6 +52,10 @@ pub(crate) async fn run(paths: Paths) {
             running = spawn_blocking(move || start_if_due(&Host::new(&paths))).await.ok().flatten();
         }
     }
+}
+
+fn is_still_running(child: &mut Child) -> bool {
+    matches!(child.try_wait(), Ok(None))
 }
 
 /// When the next run is due: by the schedule or after a failure, and on a server not before k3s has had time to start.
@@ -95,7 +99,9 @@ fn start_if_due(host: &Host) -> Option<Child> {
         && !is_restoring
         && let Some(started) = supervisor::run_job(JOB, FAILURE_PAUSE)
     {
-        started.unwrap_or_else(|cause| warn!("unable to start the job {JOB}: {cause}; trying again"));
+        if let Err(cause) = started {
+            warn!("unable to start the job {JOB}: {cause}; trying again");
+        }
         return None;
     }
 

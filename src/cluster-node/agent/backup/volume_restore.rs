@@ -80,7 +80,10 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     let listed_kind = snapshot.kind;
     let Replaced { snapshot, aside, refusal } = match fetch_and_replace(&restic, &lock, snapshot, &target) {
         Ok(replaced) => replaced,
-        Err(cause) => return Err(Vec::from_iter([cause.to_string()].into_iter().chain(notes)).join("; ").into()),
+        Err(cause) => {
+            notes.insert(0, cause.to_string());
+            return Err(notes.join("; ").into());
+        }
     };
 
     let whole_restore = node_restore::unfinished(paths);
@@ -126,7 +129,8 @@ fn choose<'a>(
         }
     };
 
-    let Some((snapshot, line)) = line.and_then(|line| Some((wanted.in_line(&line)?, line))) else {
+    let snapshot = line.as_ref().and_then(|line| wanted.in_line(line));
+    let (Some(line), Some(snapshot)) = (line, snapshot) else {
         let path = paths.resolve(Path::new(wanted.name));
         let is_kept = wanted.name.starts_with('/') && sources::kept_directories(paths).contains(&path);
         if is_kept && !all.iter().any(|it| wanted.matches(it)) {

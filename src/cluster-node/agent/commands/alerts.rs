@@ -70,20 +70,21 @@ fn show(paths: &Paths) -> Result<(), Failure> {
 
 /// Asks the agent of this node to mute or unmute the fault `id`, and waits until it has. The other nodes with a URL get
 /// the change in the next round.
-fn set_muted(host: &Host, id: &str, is_muted: bool) -> Result<(), Failure> {
+fn set_muted(host: &Host, id: &str, should_mute: bool) -> Result<(), Failure> {
     let paths = &host.paths;
-    let verb = if is_muted { "mute" } else { "unmute" };
+    let verb = if should_mute { "mute" } else { "unmute" };
     let failed = |cause: &str| Failure::failed(printable(&format!("unable to {verb} {id}: {cause}")));
     let status = || ALERT_STATUS.intact(paths).unwrap_or_default();
-    let is_listed = || status().muted.iter().any(|muted| muted == id);
+    let is_muted = || status().muted.iter().any(|muted| muted == id);
 
     if host.config()?.alerts().url.is_none() {
         let other = status().sender.unwrap_or_else(|| "one that has it".to_owned());
         return Err(failed(&format!("this node has no alerts.url; run the command on {other}")));
     }
 
-    if !is_listed() && !status().open.contains_key(id) {
-        if !is_muted || !is_id(id) {
+    if !is_muted() && !status().open.contains_key(id) {
+        let is_advance_mute = should_mute && is_id(id);
+        if !is_advance_mute {
             return Err(failed("no open or muted fault has this ID; 'node-agent alerts' lists them"));
         }
         warn!("no fault with this ID is open now; the mute applies when one is");
@@ -91,9 +92,9 @@ fn set_muted(host: &Host, id: &str, is_muted: bool) -> Result<(), Failure> {
 
     let own_address = current::read(paths)?.own.address;
     let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
-    let datagram = Message::Mute(id.to_owned(), is_muted).datagrams(&keyring, own_address, own_address).concat();
+    let datagram = Message::Mute(id.to_owned(), should_mute).datagrams(&keyring, own_address, own_address).concat();
     let deadline = Instant::now() + MUTE_TIMEOUT;
-    while is_listed() != is_muted {
+    while is_muted() != should_mute {
         if Instant::now() >= deadline {
             return Err(failed("the agent does not answer; look at the unit node-agent"));
         }

@@ -680,7 +680,7 @@ pub(crate) fn usage_error(paths: &Paths, name: &str, mistake: &base::Error) -> F
     Failure::usage(format!("unable to read the command line: {message}"))
 }
 
-/// The meaning of a command line.
+/// The meaning of a command line of `node-agent config`.
 pub(super) enum Request<'a> {
     /// Checks a file, or else the node's own.
     Check(Option<&'a OsStr>),
@@ -716,7 +716,7 @@ impl Request<'_> {
     pub(super) fn parse(args: &ConfigArgs) -> base::Result<Request<'_>> {
         let timeout = args.timeout.unwrap_or(CONFIRM_TIMEOUT_SECONDS);
         let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
-        // A single operand is a file.
+        // Only the first of two operands can be a misspelt action: a single one may be the name of a file.
         if args.operands.len() == 2
             && let Some(meant) = nearest(&word, ["apply", "statement"]).filter(|meant| **meant != *word)
         {
@@ -740,19 +740,21 @@ impl Request<'_> {
             _ => return Err("one argument too many after config".into()),
         };
 
+        if args.timeout.is_some() && !matches!(&*word, "apply" | "edit") {
+            return Err("--timeout is for config apply and config edit".into());
+        }
+        if args.force && !matches!(&*word, "apply" | "edit" | "confirm" | "statement") {
+            return Err("--force is for config apply, config edit and config confirm".into());
+        }
+
         let queries = [
             (args.name, "--name", Query::Name),
             (args.k3s, "--k3s", Query::K3s),
             (args.ssh_keys, "--ssh-keys", Query::SshKeys),
             (args.password_hash, "--password-hash", Query::PasswordHash),
         ];
-        match (request, queries.into_iter().find(|(is_given, ..)| *is_given)) {
-            _ if args.timeout.is_some() && !matches!(&*word, "apply" | "edit") => {
-                Err("--timeout is for config apply and config edit".into())
-            }
-            _ if args.force && !matches!(&*word, "apply" | "edit" | "confirm" | "statement") => {
-                Err("--force is for config apply, config edit and config confirm".into())
-            }
+        let given_query = queries.into_iter().find(|(is_given, ..)| *is_given);
+        match (request, given_query) {
             (Request::Check(file), Some((.., query))) => Ok(Request::Print(query, file)),
             (_, Some((_, option, _))) => Err(format!("{option} does not go with config {word}").into()),
             (request, None) => Ok(request),
@@ -784,8 +786,9 @@ mod tests {
 
     #[test]
     fn the_help_has_each_command_in_one_group() {
-        let mut grouped =
-            Vec::from_iter(GROUPS.iter().flat_map(|group| group.1).filter(|it| it.1.is_none()).map(|it| it.0));
+        // A row with a description is an action of a command, such as `config edit`.
+        let rows = GROUPS.iter().flat_map(|(_, rows)| *rows);
+        let mut grouped = Vec::from_iter(rows.filter(|(_, description)| description.is_none()).map(|(name, _)| *name));
         let program = CommandLine::command();
         let mut all = Vec::from_iter(program.get_subcommands().map(clap::Command::get_name));
 

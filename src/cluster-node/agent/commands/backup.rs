@@ -109,7 +109,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     };
     let due = task::next_run(paths, &settings, clock::unix_time());
     let saved = sources::all(paths, config, &settings.backup);
-    let saved = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
+    let source_names = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
     let left_out = Coverage::new(paths, config, &settings.backup).disks();
     let ssh_key = Restic::new(paths, &settings, None).ok().and_then(|restic| restic.public_key());
     let restore = RESTORE.intact(paths);
@@ -119,7 +119,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         let restore = restore.map(|it| json!({"name": it.name, "stage": it.stage, "sources": it.items}));
         return print_json(&json!({
             "version": 1, "repository": state.repository, "succeeded": succeeded, "checked": checked,
-            "due": due, "progress": progress, "sources": saved, "left_out": left_out, "ssh_key": ssh_key,
+            "due": due, "progress": progress, "sources": source_names, "left_out": left_out, "ssh_key": ssh_key,
             "restore": restore, "findings": findings,
         }));
     }
@@ -129,12 +129,15 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         ("repository", state.repository),
         ("last backup", when(state.succeeded)),
         ("last check", when(state.checked)),
-        progress.map_or_else(|| ("next backup", when(due)), |progress| ("running", described(&progress))),
+        match progress {
+            Some(progress) => ("running", described(&progress)),
+            None => ("next backup", when(due)),
+        },
     ];
     for item in restore.iter().flat_map(|intent| &intent.items) {
         rows.push((if item.is_missing() { "to restore" } else { "restore" }, item.described()));
     }
-    rows.extend(saved.into_iter().map(|name| ("saves", name)));
+    rows.extend(source_names.into_iter().map(|name| ("saves", name)));
     rows.extend(left_out.into_iter().map(|point| ("leaves out", format!("{point}; add it to backup.disks"))));
     rows.extend(ssh_key.map(|key| ("SSH key", key)));
     let to_keep = format!("backup.to, backup.password, backup.env and the name {}, off site", settings.node);

@@ -134,23 +134,24 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
     let mut changed = key_change::follow(paths, progress).map_err(failed)?;
     changed.strangers.retain(|stranger| *stranger != name);
 
-    let tags = members.iter().find(|member| member.name == name && !is_name_reused).map(|member| &*member.tags);
+    let member = if is_name_reused { None } else { members.iter().find(|member| member.name == name) };
+    let tags = member.map(|member| &*member.tags);
     let config = host.config_or_warn().cloned().unwrap_or_default();
     let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
     let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
 
     // A member without a record has no node id, so its Kubernetes Node can only be deleted by name.
     let node = name.to_ascii_lowercase();
-    let deleted = match k3s::removal::Server::find(host) {
+    let deleted_by_name = match k3s::removal::Server::find(host) {
         Some(server) if !is_name_reused => Some(server.delete_node(&node)),
         _ => None,
     };
-    let kubernetes = match exposure {
+    let deleted_by_id = match exposure {
         None => Deletion::NoK3s,
         Some(_) if node_ids.is_empty() => Deletion::Pending,
         Some(_) => await_deletion(paths, &members, &node_ids),
     };
-    let (kubernetes, result) = match (kubernetes, deleted) {
+    let (kubernetes, result) = match (deleted_by_id, deleted_by_name) {
         // The advice to delete the Node by hand is left out, because it would name the Node of the current member.
         (Deletion::Pending, _) if is_name_reused => (Deletion::NoK3s, Ok(())),
         (Deletion::Pending, Some(Ok(()))) => (Deletion::Begun, Ok(())),
@@ -209,6 +210,7 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
         for name in done.left.iter().filter(|name| progress.nodes.iter().all(|node| node.name != **name)) {
             let tags = members.iter().find(|member| member.name == *name).map(|member| &*member.tags);
             let Some(exposure) = k3s::exposure(paths, &config, name, tags, is_api_closed(paths)) else { continue };
+            // One wait covers all nodes.
             let deletion = *deleted.get_or_insert_with(|| await_deletion(paths, &members, &done.node_ids));
             done.kubernetes.insert(name.clone(), deletion);
             done.k3s.insert(name.clone(), exposure);
@@ -336,7 +338,7 @@ mod tests {
     use mesh::Identity;
 
     #[test]
-    fn a_node_that_left_is_told_from_its_living_namesake() {
+    fn a_node_that_left_is_listed_with_its_id_if_a_member_has_its_name() {
         let id = |seed: u8| Identity::from_seed(&[seed; 32]).node_id().clone();
         let members = [("node4", 4), ("node6", 6), ("node6", 7)].map(|(name, seed)| NodeProgress {
             name: name.to_owned(),

@@ -1,5 +1,5 @@
 //! `node-agent init`: creates the files that a node needs before gossip and WireGuard start, from the environment and
-//! the existing files. Running it again with the same environment changes nothing. Also `node-agent info`.
+//! the existing files. Running it again with the same environment changes nothing.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -126,14 +126,13 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
         restrict_secret_file(&path, "the cluster's key");
     }
     if exists && changes.is_empty() {
-        return move_virtual_ip(&path);
+        move_virtual_ip(&path);
+        return;
     }
 
     if is_partial {
-        return warn!(
-            "{} has a syntax error or an unknown key, and is not updated; run 'node-agent config'",
-            path.display()
-        );
+        warn!("{} has a syntax error or an unknown key, and is not updated; run 'node-agent config'", path.display());
+        return;
     }
 
     let written = config.text().and_then(|text| {
@@ -159,9 +158,10 @@ fn move_virtual_ip(path: &Path) {
     let content = files::read_bytes(path).ok().flatten();
     let Some(moved) = content.and_then(|content| config::virtual_ip::stored_form(&content)) else { return };
 
-    let written = files::read_bytes(path).ok().flatten().and_then(|content| config::tree::parse(&content).ok());
-    let keys = config::virtual_ip::MOVED_KEYS.iter().filter(|key| written.iter().any(|tree| tree.get(**key).is_some()));
-    let keys = keys.copied().collect::<Vec<_>>().join(", ");
+    let tree = files::read_bytes(path).ok().flatten().and_then(|content| config::tree::parse(&content).ok());
+    let present =
+        config::virtual_ip::MOVED_KEYS.iter().filter(|key| tree.as_ref().is_some_and(|tree| tree.get(**key).is_some()));
+    let keys = present.copied().collect::<Vec<_>>().join(", ");
 
     match files::replace_bytes(path, &moved, true, Location::Configuration) {
         Ok(()) => {

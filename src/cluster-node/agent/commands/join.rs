@@ -51,14 +51,14 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
     let all = targets.join(", ");
     let failed = |cause: String, next: &str| Failure::failed(format!("unable to join {all}: {cause}; {next}"));
     let gossip_advice = "is the unit gossip up?";
-    let self_join = "that is this node itself";
+    let own_node_cause = "that is this node itself";
 
     let port = host.config_or_warn().map_or(GOSSIP_PORT, |config| config.discovery.bind_port);
     let addresses = underlay::own();
     let others: Vec<String> =
         targets.iter().filter(|target| !is_own_socket(target, port, &addresses)).cloned().collect();
     if others.is_empty() {
-        return Err(failed(self_join.to_owned(), OWN_ADDRESS_ADVICE));
+        return Err(failed(own_node_cause.to_owned(), OWN_ADDRESS_ADVICE));
     }
 
     let gossip = Gossip::read(paths).map_err(|cause| failed(cause.to_string(), gossip_advice))?;
@@ -74,7 +74,7 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
             }
             // A host name may also resolve to this node.
             if members.len() < 2 || others.iter().all(|target| resolves_to_own_host(target, port, &addresses)) {
-                break (joined, Err((self_join, OWN_ADDRESS_ADVICE)));
+                break (joined, Err((own_node_cause, OWN_ADDRESS_ADVICE)));
             }
             if started.elapsed() > RETRY_TIMEOUT {
                 break (
@@ -138,7 +138,7 @@ async fn join_with_missed_key(client: &mut Client, paths: &Paths, targets: &[Str
     // probe it.
     let has_refused = failures.iter().any(|failure| failure.cause == Cause::Closed);
     let timeout = if has_refused { FETCH_TIMEOUT / 2 } else { PROBE_TIMEOUT };
-    if !fetches_key(paths, targets, former, timeout).await {
+    if !fetch_missed_key(paths, targets, former, timeout).await {
         return Err(Error::NotJoined(failures));
     }
 
@@ -159,14 +159,19 @@ fn key_after(paths: &Paths, command: &Command) -> Option<Fingerprint> {
 
 /// Makes the agent ask `targets` for a key that this node has missed. Returns whether the agent's key differs from
 /// `former` within `timeout`.
-async fn fetches_key(paths: &Paths, targets: &[String], former: Option<Fingerprint>, mut timeout: Duration) -> bool {
+async fn fetch_missed_key(
+    paths: &Paths,
+    targets: &[String],
+    former: Option<Fingerprint>,
+    mut timeout: Duration,
+) -> bool {
     let Some(present) = key_after(paths, &Command::Probe { targets: targets.to_vec() }) else { return false };
-    let before = former.unwrap_or(present);
+    let old_key = former.unwrap_or(present);
     let started = Instant::now();
     while started.elapsed() < timeout {
         sleep(POLL_INTERVAL).await;
         let Ok(status) = control::ask(paths, &Command::Progress).map(|reply| reply.progress.status) else { continue };
-        if status.key.is_some_and(|now| now != before) {
+        if status.key.is_some_and(|key| key != old_key) {
             return true;
         }
         // The agent has learnt that there is a newer key, so it gets the time to fetch it.

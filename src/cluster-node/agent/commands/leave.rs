@@ -42,10 +42,10 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
     };
     let gossip = Gossip::read(paths).map_err(failed)?;
     let request = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(LEAVE_TIMEOUT).await };
+    let limit = leave_timeout(stop_timeout.as_deref());
+    let request_with_timeout = async { timeout(limit, request).await.unwrap_or(Err(Error::Timeout)) };
     runtime()?
-        .block_on(async {
-            timeout(leave_timeout(stop_timeout.as_deref()), request).await.unwrap_or(Err(Error::Timeout))
-        })
+        .block_on(request_with_timeout)
         .with_context(|| format!("gossip at {}", gossip.rpc_addr))
         .map_err(failed)?;
     info!("left the cluster");
@@ -102,7 +102,7 @@ mod tests {
     use super::leave_timeout;
 
     #[test]
-    fn what_is_granted_is_not_all_used() {
+    fn leaving_takes_at_most_three_quarters_of_the_stop_timeout() {
         assert_eq!(leave_timeout(None), Duration::from_secs(5));
         assert_eq!(leave_timeout(Some("10000000")), Duration::from_secs(5));
         assert_eq!(leave_timeout(Some("1000000")), Duration::from_millis(750));

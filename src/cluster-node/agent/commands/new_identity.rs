@@ -25,7 +25,7 @@ mod tests {
     use node::machine::appliance_status;
 
     #[test]
-    fn the_advice_for_a_copy_is_that_of_its_kind_of_node() {
+    fn a_cloned_node_is_advised_to_run_new_identity_only_on_a_machine() {
         let scratch = tempfile::tempdir().unwrap();
         let paths = Paths::new(scratch.path().to_owned());
         let advice = || crate::event_loop::report::advice(&paths, "/identity.json".as_ref());

@@ -200,7 +200,7 @@ impl<'a> Job<'a> {
         // If the cluster's key has not changed, the node was ephemeral, and was only forgotten.
         let is_forgotten = !self.is_expelled && after.is_some_and(|after| after.target == before.target);
         let away = match after {
-            Some(after) if !is_forgotten => away(after, &self.ids),
+            Some(after) if !is_forgotten => away_members(after, &self.ids),
             _ => Vec::new(),
         };
 
@@ -220,7 +220,7 @@ impl<'a> Job<'a> {
 
 /// The names of the remaining members that were not reached. A reinstalled machine is a member twice, and is not listed
 /// if one of its identities is up.
-fn away(progress: &Progress, leaving: &[NodeId]) -> Vec<String> {
+fn away_members(progress: &Progress, leaving: &[NodeId]) -> Vec<String> {
     let (away, up): (Vec<_>, Vec<_>) = progress.nodes.iter().partition(|node| node.reach == Reach::Away);
     let away = away.iter().filter(|node| !leaving.contains(&node.node_id) && up.iter().all(|it| it.name != node.name));
     away.map(|node| printable(&node.name)).collect()
@@ -246,8 +246,8 @@ fn find_servers(paths: &Paths) -> base::Result<Servers<'_>> {
 
 /// Sends `request` to a k3s server, and returns the volumes that the removal loses.
 fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> base::Result<Vec<LocalVolume>> {
-    let mut living = servers.all.iter().filter(|server| server.is_alive).peekable();
-    if living.peek().is_some() && living.all(|server| leaving.contains(&server.id)) {
+    let living: Vec<_> = servers.all.iter().filter(|server| server.is_alive).collect();
+    if !living.is_empty() && living.iter().all(|server| leaving.contains(&server.id)) {
         return Err(unchanged(Refusal::Leaving));
     }
     match servers.ask(request, leaving) {
@@ -271,7 +271,7 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
             info!("{}", printable(text));
         }
     };
-    let stage = |one: &Departure| one.removal.as_ref().map(|removal| removal.stage);
+    let stage_of = |one: &Departure| one.removal.as_ref().map(|removal| removal.stage);
     let mut last_poll = Instant::now();
 
     loop {
@@ -285,13 +285,14 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
             return Ok(());
         }
 
-        let wait = match find_servers(paths).and_then(|servers| servers.ask(&Request::Progress(ids.to_vec()), ids)) {
+        let obstacle = match find_servers(paths).and_then(|servers| servers.ask(&Request::Progress(ids.to_vec()), ids))
+        {
             Ok(Answer::Progress(all)) => {
                 all.iter().filter_map(|one| one.removal.as_ref()?.drain.as_deref()).for_each(&mut log);
-                if all.iter().any(|one| !one.is_gone && matches!(stage(one), None | Some(Stage::Cancelled))) {
+                if all.iter().any(|one| !one.is_gone && matches!(stage_of(one), None | Some(Stage::Cancelled))) {
                     bail!("the removal was cancelled");
                 }
-                if all.iter().all(|one| matches!(stage(one), None | Some(Stage::Done))) {
+                if all.iter().all(|one| matches!(stage_of(one), None | Some(Stage::Done))) {
                     return Ok(());
                 }
                 all.iter().find_map(Departure::obstacle)
@@ -301,10 +302,10 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
         };
 
         if started.elapsed() >= REMOVAL_TIMEOUT {
-            let wait = wait.as_deref().unwrap_or("a server; see the log of node-agent on the servers");
+            let wait = obstacle.as_deref().unwrap_or("a server; see the log of node-agent on the servers");
             bail!("it is recorded, and goes on by itself, but waits for {wait}");
         }
-        if let Some(wait) = wait {
+        if let Some(wait) = obstacle {
             log(&format!("waiting for {wait}"));
         }
     }

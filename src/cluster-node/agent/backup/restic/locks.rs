@@ -74,12 +74,16 @@ impl Restic<'_> {
 
     /// Runs a command that takes a lock. If a stale lock blocks it, removes that lock and runs the command again.
     pub(super) fn locking(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
-        let ending = match self.as_holder(arguments, output) {
-            Err(Error::Cache) => self.unlock().and_then(|_| self.as_holder(arguments, output))?,
+        let ending = match self.run_as_holder(arguments, output) {
+            // restic was killed because its cache has failed, so it may have left its lock.
+            Err(Error::Cache) => {
+                self.unlock()?;
+                self.run_as_holder(arguments, output)?
+            }
             ending => ending?,
         };
         if ending.result == Err(Error::Locked) && self.unlock()? {
-            return self.as_holder(arguments, output);
+            return self.run_as_holder(arguments, output);
         }
         Ok(ending)
     }
@@ -92,7 +96,7 @@ impl Restic<'_> {
     }
 
     /// Runs a command once, and records its pid for as long as it may hold a lock.
-    fn as_holder(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
+    fn run_as_holder(&self, arguments: &[&str], output: &mut dyn FnMut(String)) -> Result<Ending, Error> {
         let child = self.start(arguments)?;
         let holder = self.holders().join(child.id().to_string());
         // Without the record, as on a read-only disk, a stale lock is removed only when it has expired.

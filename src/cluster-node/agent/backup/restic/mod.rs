@@ -146,7 +146,8 @@ impl<'a> Restic<'a> {
             // The server may be fine: without a cache a long list can exceed the timeout, and damaged files cause as
             // many errors as an absent server. If the server answers a probe, the list is read again without a timeout.
             Err(Error::Silent | Error::Absent(_)) => {
-                self.probe().and_then(|()| self.read(&arguments, Timeout::None))?
+                self.probe()?;
+                self.read(&arguments, Timeout::None)?
             }
             Err(Error::WrongPassword) if self.with_placeholder().probe().is_ok() => return Err(Error::Placeholder),
             Err(Error::Failed(_)) if self.is_too_old() => return Err(Error::TooOld),
@@ -267,13 +268,14 @@ impl<'a> Restic<'a> {
         let arguments = ["restore", "--no-lock", "--sparse", "--verify", &option, &source];
 
         let mut last_report = Report::default();
-        let mut report = |line: String| {
+        let mut on_line = |line: String| {
             if let Ok(report) = serde_json::from_str::<Report>(&line) {
                 progress(report.bytes_done.saturating_add(report.bytes_skipped));
                 last_report = report;
             }
         };
-        let (result, errors) = match self.start(&arguments).and_then(|it| self.finish(it, Timeout::None, &mut report)) {
+        let finished = self.start(&arguments).and_then(|child| self.finish(child, Timeout::None, &mut on_line));
+        let (result, errors) = match finished {
             Ok(ending) => (ending.result, ending.errors),
             Err(Error::Cache) => return self.restore(snapshot, target, progress),
             Err(error) => (Err(error), stderr::Errors::default()),
@@ -281,11 +283,11 @@ impl<'a> Restic<'a> {
 
         let has_tried_all = last_report.message_type == "summary";
         let has_all_files = has_tried_all && errors.missing.names.is_empty();
-        // restic also fails if only attributes were refused. That counts as success.
         Restored {
+            // restic also fails if only attributes were refused. That counts as success.
             result: if has_all_files && !errors.refused.names.is_empty() { Ok(()) } else { result },
             done_bytes: last_report.bytes_done.saturating_add(last_report.bytes_skipped),
-            is_damaged: has_tried_all && !has_all_files && !errors.may_pass,
+            is_damaged: has_tried_all && !has_all_files && !errors.may_be_transient,
             disconnection: errors.disconnection,
             missing: if has_tried_all { errors.missing } else { Files::default() },
             refused: errors.refused,

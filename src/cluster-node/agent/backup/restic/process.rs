@@ -108,17 +108,19 @@ impl Restic<'_> {
         };
 
         let mut command = self.command();
+        // The first argument is restic's subcommand, which precedes `--no-cache`.
         command.args(arguments.first());
         if self.has_cache_failed.load(Ordering::Relaxed) {
             command.arg("--no-cache");
         }
         command.args(arguments.iter().skip(1)).stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
 
-        let spawn = || {
+        let spawn_with_low_priority = || {
             sys::process::lower_priority(NICE_INCREMENT);
             command.spawn()
         };
-        thread::scope(|scope| scope.spawn(spawn).join()).unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+        thread::scope(|scope| scope.spawn(spawn_with_low_priority).join())
+            .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
     }
 
     pub(super) fn start(&self, arguments: &[&str]) -> Result<Child, Error> {
@@ -136,18 +138,19 @@ impl Restic<'_> {
         timeout: Timeout,
         output: &mut dyn FnMut(String),
     ) -> Result<Ending, Error> {
-        let errors = self.follow(&lines_of(&mut child), timeout, output);
-        if errors.is_err() {
+        let followed = self.follow(&lines_of(&mut child), timeout, output);
+        if followed.is_err() {
             drop(child.kill());
         }
         let status = child.wait().map_err(|error| Error::Failed(format!("restic: {}", reason(&error))))?;
 
-        if matches!(errors, Err(Error::Cache)) {
+        if matches!(followed, Err(Error::Cache)) {
             self.has_cache_failed.store(true, Ordering::Relaxed);
             // The next commands run with --no-cache, so they do not read what stays.
             drop(fs::remove_dir_all(self.cache()));
         }
-        errors.map(|errors| Ending { result: errors.result(status.code()), errors })
+        let errors = followed?;
+        Ok(Ending { result: errors.result(status.code()), errors })
     }
 
     /// Runs a command that takes no lock, and returns its output.
@@ -157,7 +160,8 @@ impl Restic<'_> {
             Err(Error::Cache) => return self.read(arguments, timeout),
             ending => ending?,
         };
-        ending.result.map(|()| (text, ending.errors))
+        ending.result?;
+        Ok((text, ending.errors))
     }
 
     pub(super) fn output(&self, arguments: &[&str], timeout: Timeout) -> Result<String, Error> {

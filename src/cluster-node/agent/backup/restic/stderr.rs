@@ -135,7 +135,7 @@ pub(super) struct Errors {
     /// The files that a restore has not brought whole.
     pub missing: Files,
     /// Whether the next attempt may succeed with one of the `missing` files.
-    pub may_pass: bool,
+    pub may_be_transient: bool,
     /// The files that a restore has brought without some attribute.
     pub refused: Files,
     /// When restic first repeated a request on a session that is lost.
@@ -154,10 +154,13 @@ impl Errors {
         }
 
         match &complaint.file {
-            Some(file) if complaint.is_of_attribute() => return self.refused.add(file, &shown),
+            Some(file) if complaint.is_of_attribute() => {
+                self.refused.add(file, &shown);
+                return;
+            }
             Some(file) if complaint.is_of_restore => {
                 self.missing.add(file, &shown);
-                self.may_pass |= !complaint.has(DAMAGE);
+                self.may_be_transient |= !complaint.has(DAMAGE);
             }
             Some(_) => {
                 let is_read_again = complaint.has(DAMAGED_PARENT);
@@ -193,8 +196,9 @@ impl Errors {
 
     /// The result of the command. `code` is `None` if restic was killed.
     pub(super) fn result(&self, code: Option<i32>) -> Result<(), Error> {
-        let said = Vec::from_iter(self.last.iter().filter(|line| !line.is_empty()).map(String::as_str)).join(" / ");
-        let cause = |code| format!("restic has exited with {code}: {said}");
+        let last_lines =
+            Vec::from_iter(self.last.iter().filter(|line| !line.is_empty()).map(String::as_str)).join(" / ");
+        let cause = |code| format!("restic has exited with {code}: {last_lines}");
 
         Err(match code {
             Some(0) => return Ok(()),
@@ -202,8 +206,8 @@ impl Errors {
             Some(EXIT_NO_REPOSITORY) => Error::NoRepository,
             Some(EXIT_LOCKED) => Error::Locked,
             Some(EXIT_WRONG_PASSWORD) => Error::WrongPassword,
-            Some(_) if has(&said, DAMAGED_LOCK) => Error::Locked,
-            Some(_) if has(&said, FULL_DISK) => Error::FullDisk,
+            Some(_) if has(&last_lines, DAMAGED_LOCK) => Error::Locked,
+            Some(_) if has(&last_lines, FULL_DISK) => Error::FullDisk,
             Some(code) => Error::Failed(cause(code)),
             None => Error::Failed("restic was killed, perhaps for lack of memory".to_owned()),
         })

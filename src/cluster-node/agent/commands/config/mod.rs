@@ -24,10 +24,10 @@ use upkeep::settings::origins;
 pub(super) fn command(host: &Host, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     let is_machine = host.is_machine() && !has_root;
-    let applianced = |words: &[&str], stdin| applianced(words, args.force, stdin);
+    let hand_over = |words: &[&str], stdin| exec_applianced(words, args.force, stdin);
     match Request::parse(args).map_err(|mistake| usage_error(paths, "config", &mistake))? {
         Request::Check(Some(source)) => check_file(source),
-        Request::Check(None) if is_machine => Err(applianced(&["check"], Stdio::inherit())),
+        Request::Check(None) if is_machine => Err(hand_over(&["check"], Stdio::inherit())),
         Request::Check(None) => check_own(paths),
         Request::Print(query, source) => print_value(paths, query, source),
         Request::Show => show(host),
@@ -39,10 +39,10 @@ pub(super) fn command(host: &Host, args: &ConfigArgs, has_root: bool) -> Result<
         ))),
         Request::Apply(source, timeout) => {
             let stdin = if source == "-" { Stdio::inherit() } else { open(source)?.into() };
-            Err(applianced(&["apply", &timeout.to_string(), &name_of(source)], stdin))
+            Err(hand_over(&["apply", &timeout.to_string(), &name_of(source)], stdin))
         }
-        Request::Edit(timeout) => Err(applianced(&["edit", &timeout.to_string()], Stdio::inherit())),
-        Request::Confirm => Err(applianced(&["confirm"], Stdio::inherit())),
+        Request::Edit(timeout) => Err(hand_over(&["edit", &timeout.to_string()], Stdio::inherit())),
+        Request::Confirm => Err(hand_over(&["confirm"], Stdio::inherit())),
     }
 }
 
@@ -66,7 +66,7 @@ fn show(host: &Host) -> Result<(), Failure> {
 }
 
 /// Executes `applianced config`. Returns only if that fails.
-fn applianced(words: &[&str], is_forced: bool, stdin: Stdio) -> Failure {
+fn exec_applianced(words: &[&str], is_forced: bool, stdin: Stdio) -> Failure {
     let force = is_forced.then_some("--force");
     let error = Command::new("/usr/bin/applianced").arg("config").args(force).args(words).stdin(stdin).exec();
     Failure::internal(format!("unable to execute /usr/bin/applianced: {}; nothing was changed", reason(&error)))

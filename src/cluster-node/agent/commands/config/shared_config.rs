@@ -45,7 +45,9 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
         SharedConfigRequest::Statement(file) => {
             let content = source::read(file)?;
             let Stored { history, state } = load(paths)?;
-            print_text(&draft(paths, &source::name_of(file), split(&content).0, &history, &state)?.statement.text())
+            let (without_signature, _) = split_signature(&content);
+            let draft = new_draft(paths, &source::name_of(file), without_signature, &history, &state)?;
+            print_text(&draft.statement.text())
         }
         SharedConfigRequest::Apply(file, timeout) => {
             apply(paths, &source::name_of(file), &source::read(file)?, Duration::from_secs(timeout), is_forced)
@@ -126,7 +128,7 @@ fn is_lost(paths: &Paths, history: &History, state: &State) -> bool {
 }
 
 /// Splits a file from the signature that is appended to it.
-fn split(content: &[u8]) -> (&[u8], &[u8]) {
+fn split_signature(content: &[u8]) -> (&[u8], &[u8]) {
     content.split_at(ssh_signature::find(content).unwrap_or(content.len()))
 }
 
@@ -141,7 +143,7 @@ fn unsigned(cause: impl Display) -> Failure {
     ))
 }
 
-fn draft(paths: &Paths, name: &str, content: &[u8], history: &History, state: &State) -> Result<Draft, Failure> {
+fn new_draft(paths: &Paths, name: &str, content: &[u8], history: &History, state: &State) -> Result<Draft, Failure> {
     let view = shared_config::view(paths);
     let cluster = shared_config::cluster(paths)?;
     Draft::new(content, history, state, &view, &cluster).map_err(|cause| unusable(name, cause))
@@ -161,16 +163,19 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State) -> Option<String> {
 }
 
 fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced: bool) -> Result<(), Failure> {
-    let (content, appended) = split(content);
+    let (content, appended) = split_signature(content);
     // The terminal and the SSH agent may block, so neither is used under the lock, which the rollback of a trial needs.
     let Stored { history, state } = load(paths)?;
-    let draft = draft(paths, name, content, &history, &state)?;
+    let draft = new_draft(paths, name, content, &history, &state)?;
 
     if !is_forced && let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state) {
         return Err(unusable(name, format!("{}, or insist with --force", lockout.advice())));
     }
-    let check = |state: &State| obstacle(paths, &draft, state).map_or(Ok(()), |cause| Err(unusable(name, cause)));
-    check(&state)?;
+    let require_no_obstacle = |state: &State| match obstacle(paths, &draft, state) {
+        Some(cause) => Err(unusable(name, cause)),
+        None => Ok(()),
+    };
+    require_no_obstacle(&state)?;
 
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
     k3s::judge_settings(paths, &merged).map_err(|cause| unusable(name, cause))?;
@@ -192,7 +197,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         })?,
     };
     if !is_ed25519(&signature.key) {
-        name_older_machines(paths, name, is_forced)?;
+        check_older_machines(paths, name, is_forced)?;
     }
 
     if draft.procedure == Procedure::Try {
@@ -210,7 +215,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
 
     let lock = Lock::take(paths).map_err(config_state::failure)?;
     let Stored { mut history, mut state } = load_locked(paths, &lock)?;
-    check(&state)?;
+    require_no_obstacle(&state)?;
     let deadline = clock::uptime() + timeout;
     draft.submit(link.clone(), &mut history, &mut state, &cluster, deadline).map_err(|cause| unusable(name, cause))?;
     if draft.procedure == Procedure::Try {
@@ -236,7 +241,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
 
 /// For a signature by a key other than Ed25519: fails if a machine cannot verify it, unless `is_forced`. Warns of the
 /// machines that have not answered, because they may have the same limit.
-fn name_older_machines(paths: &Paths, name: &str, is_forced: bool) -> Result<(), Failure> {
+fn check_older_machines(paths: &Paths, name: &str, is_forced: bool) -> Result<(), Failure> {
     let effect = "an older image verifies only keys of the type ed25519, and takes neither this version nor a \
                   later one until its upgrade";
     let Verifiers { older, mut silent, .. } = nodes::verifiers(paths)

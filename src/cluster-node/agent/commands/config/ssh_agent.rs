@@ -53,9 +53,11 @@ pub(crate) fn sign_to_blobs(keys: &BTreeSet<Key>, data: &[u8]) -> base::Result<(
 
     let mut cause = "the SSH agent has no key that may log in here and is in the file";
     for (_, blob) in usable {
-        let response =
-            ask(&mut agent, &sign_request(blob, data).ok_or("the statement is too long")?).map_err(failed)?;
-        if let Some(signature) = signature(&response).filter(|it| SshSignature::of_blobs(blob, it).is_some()) {
+        let request = sign_request(blob, data).ok_or("the statement is too long")?;
+        let response = ask(&mut agent, &request).map_err(failed)?;
+        if let Some(signature) = parse_signature(&response)
+            && SshSignature::of_blobs(blob, &signature).is_some()
+        {
             return Ok((blob.clone(), signature));
         }
         cause = REFUSED;
@@ -82,7 +84,7 @@ fn sign_request(key: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     Some([vec![SIGN_REQUEST], key.encode_vec().ok()?, data.encode_vec().ok()?, flags.encode_vec().ok()?].concat())
 }
 
-fn signature(response: &[u8]) -> Option<Vec<u8>> {
+fn parse_signature(response: &[u8]) -> Option<Vec<u8>> {
     let body = response.strip_prefix(&[SIGN_RESPONSE])?;
     let mut decoder = Decoder::from_bytes(body).ok()?;
     Vec::<u8>::decode(&mut decoder).ok()
@@ -99,5 +101,6 @@ fn ask(agent: &mut UnixStream, request: &[u8]) -> io::Result<Vec<u8>> {
     }
 
     let mut response = vec![0; length];
-    agent.read_exact(&mut response).map(|()| response)
+    agent.read_exact(&mut response)?;
+    Ok(response)
 }

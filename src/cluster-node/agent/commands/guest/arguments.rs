@@ -95,16 +95,20 @@ fn name(text: &str) -> Result<String, &'static str> {
 pub(super) fn endpoint(text: &str) -> Result<Endpoint, String> {
     config::value::target(text).map_err(|invalid| invalid.to_string())?;
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    let (host, port) = match (bare.parse::<Ipv6Addr>(), text.parse::<SocketAddr>(), text.split_once(':')) {
-        (Ok(address), ..) => (format!("[{address}]"), None),
-        (_, Ok(SocketAddr::V6(socket)), _) => (format!("[{}]", socket.ip()), Some(socket.port())),
-        _ if text.contains(['[', ']']) || text.matches(':').count() > 1 => {
-            return Err(format!("{text:?} is neither host nor host:port"));
-        }
-        (.., Some((host, port))) => (host.to_owned(), port.parse().ok()),
-        (.., None) => (text.to_owned(), None),
-    };
-    Ok(Endpoint { host, port })
+    if let Ok(address) = bare.parse::<Ipv6Addr>() {
+        return Ok(Endpoint { host: format!("[{address}]"), port: None });
+    }
+    if let Ok(SocketAddr::V6(socket)) = text.parse::<SocketAddr>() {
+        return Ok(Endpoint { host: format!("[{}]", socket.ip()), port: Some(socket.port()) });
+    }
+
+    if text.contains(['[', ']']) || text.matches(':').count() > 1 {
+        return Err(format!("{text:?} is neither host nor host:port"));
+    }
+    match text.split_once(':') {
+        Some((host, port)) => Ok(Endpoint { host: host.to_owned(), port: port.parse().ok() }),
+        None => Ok(Endpoint { host: text.to_owned(), port: None }),
+    }
 }
 
 #[cfg(test)]

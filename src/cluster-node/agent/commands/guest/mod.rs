@@ -91,11 +91,17 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
 
     let (key, private_key) = match args.public_key {
         Some(key) => (key, None),
-        None => new_key().map(|(key, private_key)| (key, Some(private_key)))?,
+        None => {
+            let (key, private_key) = new_key()?;
+            (key, Some(private_key))
+        }
     };
 
     let services = if args.services { firewall::service_network(&node.config, node.subnet) } else { None };
-    let via = args.via.clone().or_else(|| args.endpoint.as_ref().map(|_| node.name.clone()));
+    let via = match &args.via {
+        None if args.endpoint.is_some() => Some(node.name.clone()),
+        chosen => chosen.clone(),
+    };
     let key_made_here = private_key.is_some();
     let endpoint = args.endpoint.as_ref().map(|given| match given.port {
         Some(port) => format!("{}:{port}", given.host),
@@ -210,7 +216,9 @@ fn wait(paths: &Paths, mut overview: Overview, timeout: Duration) -> Overview {
     let started = Instant::now();
     while !overview.waiting.is_empty() && started.elapsed() < timeout {
         sleep(POLL_INTERVAL);
-        overview = control::ask(paths, &Command::Progress).map_or(overview, |reply| reply.progress.guests);
+        if let Ok(reply) = control::ask(paths, &Command::Progress) {
+            overview = reply.progress.guests;
+        }
     }
     overview
 }

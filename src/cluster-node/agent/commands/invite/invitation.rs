@@ -129,10 +129,10 @@ impl Invitation {
         // By default a join key would go on a line of its own, and an operator who copies the line `auth_key:` would
         // miss it.
         let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
-        let body = serde_saphyr::to_string_with_options(self, options);
-        let body = Zeroizing::new(body.map_err(base::Error::new)?);
-        let body = Zeroizing::new(inherited::invited(body.as_bytes(), b"", version)?);
-        let body = String::from_utf8_lossy(&body);
+        let plain = Zeroizing::new(serde_saphyr::to_string_with_options(self, options).map_err(base::Error::new)?);
+        let overridable = Zeroizing::new(inherited::invited(plain.as_bytes(), b"", version)?);
+        let body = String::from_utf8_lossy(&overridable);
+
         let virtual_ip_note = if self.virtual_ip().is_some() { VIRTUAL_IP_NOTE } else { "" };
         Ok(Zeroizing::new([HEADER, virtual_ip_note, &body].concat()))
     }
@@ -236,14 +236,14 @@ k3s:
     }
 
     #[test]
-    fn the_variables_set_all_but_the_keys_that_are_named() {
-        let least = format!("cluster: {{auth_key: {}}}", "A".repeat(43));
-        for (text, has_k3s, named) in
-            [(OWN, true, &["discovery.bind_addr", "k3s.server", "firewall"][..]), (&least, false, &[])]
+    fn the_variables_give_the_same_config_as_the_yaml_except_for_yaml_only_keys() {
+        let minimal = format!("cluster: {{auth_key: {}}}", "A".repeat(43));
+        for (text, has_k3s, only_in_yaml) in
+            [(OWN, true, &["discovery.bind_addr", "k3s.server", "firewall"][..]), (&minimal, false, &[])]
         {
             let mut invitation = invitation(text, has_k3s);
             invitation.make_ephemeral();
-            assert_eq!(invitation.only_in_yaml(), named);
+            assert_eq!(invitation.only_in_yaml(), only_in_yaml);
 
             let variables = invitation.variables();
             let mut config = Config::default();

@@ -185,10 +185,12 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
 
     // This host's other addresses are appended, if gossip listens on them. The new node may reach only one of this
     // host's networks, or have only one version of IP.
-    if let Some(own) = members.iter().find(|member| report.is_some_and(|report| report.own.name == member.name)) {
-        let bound = sockets::on_port(own.port);
+    if let Some(report) = report
+        && let Some(own) = members.iter().find(|member| member.name == report.own.name)
+    {
+        let listeners = sockets::on_port(own.port);
         let mut others = other_addresses::read(&own.tags, config.networking.subnet);
-        others.retain(|address| bound.iter().any(|bound| sockets::accepts(*bound, *address)));
+        others.retain(|address| listeners.iter().any(|listener| sockets::accepts(*listener, *address)));
         let others = others.into_iter().map(|address| SocketAddr::new(address, own.port).to_string());
         all.extend(others.filter(|target| !seen.contains(target)));
     }

@@ -55,6 +55,7 @@ pub(crate) fn record(paths: &Paths, command: &Command) -> base::Result<(Recorded
         match control::ask(paths, command) {
             Ok(Reply { outcome: Ok(recorded), progress }) => return Ok((recorded, progress)),
             Ok(Reply { outcome: Err(Refused::NotYet | Refused::Damaged), .. }) if started.elapsed() < AGENT_TIMEOUT => {
+                // The command is sent again.
             }
             Ok(Reply { outcome: Err(refused), .. }) => {
                 return Err(printable(&format!("{refused} (nothing was changed)")).into());
@@ -98,14 +99,13 @@ pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyC
         }
         let timeout = if obstacle.kind == ObstacleKind::Transient { CHANGE_TIMEOUT } else { OBSTACLE_TIMEOUT };
         let has_timed_out = obstacle_since.elapsed() >= timeout || started.elapsed() >= CHANGE_TIMEOUT;
-        if obstacle.kind == ObstacleKind::Fatal || has_timed_out {
-            match obstacle.kind {
-                ObstacleKind::Cosmetic => break,
-                ObstacleKind::Fatal => return Err(obstacle.text.into()),
-                ObstacleKind::Transient | ObstacleKind::Persistent => {
-                    base::bail!("it is recorded, and goes on by itself, but waits for {}", obstacle.text);
-                }
+        match obstacle.kind {
+            ObstacleKind::Fatal => return Err(obstacle.text.into()),
+            ObstacleKind::Cosmetic if has_timed_out => break,
+            ObstacleKind::Transient | ObstacleKind::Persistent if has_timed_out => {
+                base::bail!("it is recorded, and goes on by itself, but waits for {}", obstacle.text);
             }
+            _ => {}
         }
 
         if obstacle_since.elapsed() >= PROGRESS_DELAY && logged.insert(obstacle.text.clone()) {

@@ -244,12 +244,10 @@ fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progres
     // The expelled nodes that can decrypt the request, because they know a key that this node still has.
     let readers = match progress {
         Some(progress) => progress.status.exposed_to.iter().map(String::as_str).collect(),
-        None => ring
-            .keys()
-            .filter_map(Secret::new)
-            .chain(stored.map(|stored| stored.key))
-            .flat_map(|key| exposure(&key))
-            .collect::<BTreeSet<_>>(),
+        None => {
+            let own_keys = ring.keys().filter_map(Secret::new).chain(stored.map(|stored| stored.key));
+            own_keys.flat_map(|own| exposure(&own)).collect::<BTreeSet<_>>()
+        }
     };
     // The expelled nodes that know `key` itself.
     let holders = Secret::parse(&key.text).map(|key| exposure(&key)).unwrap_or_default();
@@ -327,7 +325,7 @@ pub(super) fn change(
     }
 
     for member in census.away() {
-        warn!("{member}: {}", absent(step));
+        warn!("{member}: {}", absent_member_advice(step));
     }
 
     let nodes = session.step(step, &key).map_err(|cause| {
@@ -368,7 +366,7 @@ fn check_step(
     }
     match step {
         Step::Install if census.keys().len() >= MAX_KEYS && !census.keys().contains(&key) => {
-            Err((full(census.keys().len()), "remove one first (nothing was changed)".to_owned()))
+            Err((too_many_keys(census.keys().len()), "remove one first (nothing was changed)".to_owned()))
         }
         Step::Install => Ok(()),
         // Some nodes already have the key: `Session::wait` waits for the records of the others.
@@ -391,7 +389,7 @@ const NO_RECORD_ADVICE: &str = "nothing was changed: if it is a node of yours, s
                      add '--serf-agent NAME'; else a stranger has the cluster's key: 'node-agent expel NAME'";
 
 /// Advice for members that are unreachable during a step.
-const fn absent(step: Step) -> &'static str {
+const fn absent_member_advice(step: Step) -> &'static str {
     match step {
         Step::Install => "run the same command again if it is back before 'use'",
         Step::Use | Step::Remove => {
@@ -401,7 +399,7 @@ const fn absent(step: Step) -> &'static str {
 }
 
 /// The error if the nodes already hold the maximum number of keys.
-fn full(held: usize) -> String {
+fn too_many_keys(held: usize) -> String {
     format!("the nodes hold {held} keys, and {MAX_KEYS} are the most")
 }
 
@@ -500,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_named_in_three_ways_and_never_shown() {
+    fn a_key_argument_is_a_gossip_key_a_fingerprint_or_a_cluster_key_and_errors_do_not_echo_it() {
         let named = |text: &str| {
             KeyArgument::parse(text).map(|named| match named {
                 KeyArgument::Complete(key) => (key.name, Some(key.text.len())),
@@ -548,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_done_everywhere_is_reported() {
+    fn a_partial_failure_reports_the_failed_and_the_silent_nodes() {
         let messages = BTreeMap::from([("node3".to_owned(), "the keyring is full".to_owned())]);
         let answer = KeyAnswer { nodes: 4, answered: 3, failed: 1, messages, keys: Vec::new() };
         assert_eq!(
@@ -561,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_are_as_a_person_reads_them() {
+    fn the_key_table_and_the_step_messages_show_fingerprints_and_node_counts() {
         let table = Listing::new(&census(&[1, 2])).table();
         assert_eq!(
             table,

@@ -139,13 +139,14 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     let stored = membership_file::read(&paths.membership())?;
 
     let mut answers = runtime()?.block_on(query::ask(paths, &document, &keyring));
-    let filtered = runtime()?.block_on(filtered(&document, &answers));
+    let filtered = runtime()?.block_on(filtered_peers(&document, &answers));
 
-    let mut row = |name: &str, address: Option<Ipv4Addr>, silent: Summary| {
+    // Makes the row of a node from its answer, or from `fallback` if it has not answered.
+    let mut row = |name: &str, address: Option<Ipv4Addr>, fallback: Summary| {
         let answer = address.and_then(|address| answers.remove(&address)).map(|(_, summary)| summary);
         let is_own = address == Some(document.own.address);
         let answered = answer.is_some();
-        Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(silent).sanitized() }
+        Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(fallback).sanitized() }
     };
     let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
 
@@ -161,8 +162,8 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
         let problem = if is_filtered { firewall_advice(peer, &document.own.interface) } else { silence(peer) };
         let version = peer.version.clone();
         let commit = peer.commit.clone();
-        let silent = Summary { problem: Some(problem), version, commit, ..Summary::default() };
-        nodes.push(row(&peer.name, peer.address, silent));
+        let fallback = Summary { problem: Some(problem), version, commit, ..Summary::default() };
+        nodes.push(row(&peer.name, peer.address, fallback));
     }
 
     // Adds the members that are not among the peers: a node that has shut down is no peer, and gossip forgets a failed
@@ -197,7 +198,7 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
 }
 
 /// The living peers that have not answered, and to which a firewall lets only pings pass.
-async fn filtered(document: &Document, answers: &BTreeMap<Ipv4Addr, Stage>) -> Vec<Ipv4Addr> {
+async fn filtered_peers(document: &Document, answers: &BTreeMap<Ipv4Addr, Stage>) -> Vec<Ipv4Addr> {
     let own = document.own.address;
     let mut tests = tokio::task::JoinSet::new();
     let living = document.peers.iter().filter(|peer| peer.connected && peer.status == Status::Alive.word());

@@ -18,10 +18,10 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
         .iter()
         .filter_map(|node| node.summary.config.as_ref())
         .any(|it| it.version.is_some() || it.pending.is_some());
-    let last = if has_config { "CONFIG" } else { "" };
-    let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES", last].map(str::to_owned);
-    let row = |node| row(node, has_config);
-    let mut rows: Vec<_> = [head].into_iter().chain(nodes.iter().map(row)).collect();
+    let config_heading = if has_config { "CONFIG" } else { "" };
+    let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES", config_heading]
+        .map(str::to_owned);
+    let mut rows: Vec<_> = [head].into_iter().chain(nodes.iter().map(|node| row(node, has_config))).collect();
 
     for name in DISPENSABLE {
         if table(&rows).lines().any(|line| columns::width(line) > width) {
@@ -94,13 +94,13 @@ fn row(Row { name, answered, summary, .. }: &Row, has_config: bool) -> [String; 
         summary.memory.and_then(usage),
         summary.disk.and_then(usage),
         summary.kubernetes.map(|state| state.word().to_owned()),
-        if has_config { config(summary.config.as_ref()) } else { Some(String::new()) },
+        if has_config { config_cell(summary.config.as_ref()) } else { Some(String::new()) },
     ]
     .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
 
 /// The version of cluster.yaml that is applied on a machine, and the serial of the one that waits.
-fn config(config: Option<&SharedConfig>) -> Option<String> {
+fn config_cell(config: Option<&SharedConfig>) -> Option<String> {
     let SharedConfig { version, pending, .. } = config.filter(|config| config.is_machine)?;
     let serial = pending.as_ref().and_then(|name| name.split('-').next());
     let pending = serial.map(|serial| format!(" ({serial} waits)")).unwrap_or_default();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn absurd_numbers_of_another_node_do_no_harm() {
+    fn extreme_numbers_in_a_summary_neither_panic_nor_widen_the_table() {
         let summary = Summary {
             uptime_seconds: Some(u64::MAX),
             load: Some(f64::MAX),

@@ -41,13 +41,14 @@ pub(crate) fn print(host: &Host) -> Result<(), Failure> {
 
 /// The text of each metric; empty for one without a value.
 fn families(document: Option<&Document>, findings: &Findings, version: &str, uptime: Time) -> Vec<String> {
+    // A metric with at most one sample, which has no labels.
     let single = |name, help, value: Option<f64>| family(name, help, value.map(|value| (String::new(), value)));
-    let found = findings
+    let finding_samples = findings
         .iter()
         .map(|it| (labels(&[("kind", it.kind.word()), ("key", &it.key), ("severity", it.severity.word())]), 1.0));
     let is_healthy = findings.problem().is_none();
     let mut all = vec![
-        family("finding", "Something that 'node-agent status' has found.", found),
+        family("finding", "Something that 'node-agent status' has found.", finding_samples),
         single("healthy", "Whether 'node-agent status --check' succeeds.", Some(flag(is_healthy))),
     ];
 

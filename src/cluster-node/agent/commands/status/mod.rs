@@ -166,13 +166,13 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
     }
     text.push_str(&labelled("virtual ip", &document.virtual_ip.as_ref().map(|status| status.text())));
 
-    let mut end: String = notes(document, uptime).iter().map(|(label, note)| labelled(label, [note])).collect();
-    end.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
+    let mut footer: String = notes(document, uptime).iter().map(|(label, note)| labelled(label, [note])).collect();
+    footer.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
 
     // Some findings already have a line with a label of their own. The texts of those lines are collected, so that no
     // finding is printed twice.
     let printed_texts: BTreeSet<String> =
-        (text.clone() + &end).lines().filter_map(|it| it.get(LABEL_WIDTH + 1..)).map(str::to_owned).collect();
+        (text.clone() + &footer).lines().filter_map(|it| it.get(LABEL_WIDTH + 1..)).map(str::to_owned).collect();
     // Only the first finding about tunnels is printed, because it has the cause of the others.
     let repeats = Vec::from_iter(document.findings.iter().filter(|it| it.kind == Kind::Tunnel).skip(1));
     let is_redundant = |it: &Finding| repeats.contains(&it) || (it.kind == Kind::Membership && it.key == "expelled");
@@ -182,7 +182,7 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
             text.push_str(&labelled(label(finding), [&message]));
         }
     }
-    text.push_str(&end);
+    text.push_str(&footer);
 
     if !document.peers.is_empty() {
         text.push('\n');
@@ -225,7 +225,7 @@ fn row(peer: &Peer, now: UnixTime) -> [String; 11] {
         (None, Some(via)) => format!("{word} through {via}"),
         (None, None) => word.to_owned(),
     };
-    let tunnel = |text: String| if peer.verified { text } else { "-".to_owned() };
+    let if_verified = |text: String| if peer.verified { text } else { "-".to_owned() };
 
     [
         printable(&peer.name),
@@ -235,8 +235,8 @@ fn row(peer: &Peer, now: UnixTime) -> [String; 11] {
         peer.status.clone(),
         or_dash(peer.round_trip_us.map(|micros| format!("{}.{} ms", micros / 1000, micros % 1000 / 100))),
         or_dash(peer.handshake.map(|at| format_secs(now.since(at).as_secs()) + " ago")),
-        tunnel(size::format(peer.rx)),
-        tunnel(size::format(peer.tx)),
+        if_verified(size::format(peer.rx)),
+        if_verified(size::format(peer.tx)),
         or_dash(node::commit::with_version(peer.version.as_deref(), peer.commit.as_deref())),
         printable(&state),
     ]
@@ -251,13 +251,13 @@ mod tests {
     use mesh::overlap::Overlap;
 
     /// The summary of a healthy node, or its first error.
-    fn mesh(document: &Document, is_bootstrap: bool, uptime: Time) -> Result<String, String> {
+    fn mesh_health(document: &Document, is_bootstrap: bool, uptime: Time) -> Result<String, String> {
         let error = network::connection::findings(document, is_bootstrap, uptime).into_iter().find(Finding::is_error);
         error.map_or_else(|| Ok(network::connection::summary(document, uptime)), |error| Err(error.to_string()))
     }
 
     #[test]
-    fn the_tables_are_as_a_person_reads_them() {
+    fn the_status_shows_this_node_and_a_table_of_its_peers() {
         let mut node = document();
         node.peers[0].version = Some("0.2.0".to_owned());
         node.peers[0].commit = Some("1a2b3c4".to_owned());
@@ -293,7 +293,7 @@ mod tests {
         let mut node = document();
         node.findings.push(Finding::warning(Kind::Mesh, "stick", "a\u{1b} stick", ""));
         assert!(status(&node, UnixTime::from_secs(1012), Time::ZERO).contains("1 refused\nwarning    a? stick\n"));
-        assert!(mesh(&node, false, Time::ZERO).is_ok());
+        assert!(mesh_health(&node, false, Time::ZERO).is_ok());
     }
 
     #[test]
@@ -345,7 +345,7 @@ mod tests {
         assert!(status(&first, UnixTime::EPOCH, Time::from_secs(125)).ends_with(&format!("\nalone      {searching}")));
         // This may be the first node, and the others may wait until it is healthy.
         assert_eq!(
-            mesh(&first, false, Time::from_secs(125)).unwrap(),
+            mesh_health(&first, false, Time::from_secs(125)).unwrap(),
             "10.42.133.224 on wg0, 0 of 0 peers connected; searching for other nodes for 25s"
         );
 
@@ -354,7 +354,7 @@ mod tests {
             status(&first, UnixTime::EPOCH, Time::from_secs(125))
                 .ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}"))
         );
-        assert!(mesh(&first, false, Time::from_secs(125)).is_err());
+        assert!(mesh_health(&first, false, Time::from_secs(125)).is_err());
     }
 
     #[test]
@@ -363,56 +363,56 @@ mod tests {
         node.expelled_by = Some("node2".to_owned());
         let text = status(&node, UnixTime::EPOCH, Time::ZERO);
         assert!(text.contains("\nexpelled   node2 has expelled this node: after "));
-        assert!(mesh(&node, true, Time::ZERO).unwrap_err().starts_with("node2 has expelled this node: "));
+        assert!(mesh_health(&node, true, Time::ZERO).unwrap_err().starts_with("node2 has expelled this node: "));
     }
 
     #[test]
     fn a_node_says_whether_it_is_in_the_mesh() {
         let mut node = document();
-        assert_eq!(mesh(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
+        assert_eq!(mesh_health(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
 
         node.peers[0].connected = false;
         assert_eq!(
-            mesh(&node, false, Time::ZERO).unwrap_err(),
+            mesh_health(&node, false, Time::ZERO).unwrap_err(),
             "no tunnel to any of 1 peers; is udp open between the nodes?"
         );
 
         // A peer that gossip has lost does not make this node unhealthy.
         node.peers[0].status = "failed".to_owned();
-        assert_eq!(mesh(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 0 of 0 peers connected");
+        assert_eq!(mesh_health(&node, false, Time::ZERO).unwrap(), "10.42.133.224 on wg0, 0 of 0 peers connected");
         node.asking = vec!["10.0.0.1:7946".to_owned()];
         assert_eq!(
-            mesh(&node, false, Time::ZERO).unwrap_err(),
+            mesh_health(&node, false, Time::ZERO).unwrap_err(),
             "no verified peer is alive, and 10.0.0.1:7946 does not answer; 'node-agent peers' says why one stays out"
         );
 
         node.reasons = vec!["unable to join 10.0.0.1: no route to host".to_owned()];
         assert_eq!(
-            mesh(&node, false, Time::ZERO).unwrap_err(),
+            mesh_health(&node, false, Time::ZERO).unwrap_err(),
             "no verified peer is alive: unable to join 10.0.0.1: no route to host"
         );
         // A lone node is healthy if it is the bootstrap node, or if it has no addresses to join.
-        assert!(mesh(&node, true, Time::ZERO).is_ok());
+        assert!(mesh_health(&node, true, Time::ZERO).is_ok());
         node.asking.clear();
-        assert!(mesh(&node, false, Time::ZERO).is_ok());
+        assert!(mesh_health(&node, false, Time::ZERO).is_ok());
 
         let mut clash =
             Overlap { what: "10.42.126.0/24 is routed over eth0".to_owned(), hides: vec!["node2".to_owned()] };
         node.overlap = Some(clash.clone());
         let message = "10.42.126.0/24 is routed over eth0, which hides node2: take that away";
-        assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), message);
+        assert_eq!(mesh_health(&node, true, Time::ZERO).unwrap_err(), message);
         assert!(status(&node, UnixTime::EPOCH, Time::ZERO).contains(&format!("\noverlap    {message}\n")));
 
         clash.hides.clear();
         node.overlap = Some(clash);
-        let health = mesh(&node, true, Time::ZERO);
+        let health = mesh_health(&node, true, Time::ZERO);
         assert!(health.is_ok(), "{health:?}");
         let text = status(&node, UnixTime::EPOCH, Time::ZERO);
         assert!(text.contains("\noverlap    10.42.126.0/24 is routed over eth0, which "), "{text}");
 
         node.own.mode = "absent".to_owned();
-        assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "wg0 is not up; run 'initctl restart wg0'");
+        assert_eq!(mesh_health(&node, true, Time::ZERO).unwrap_err(), "wg0 is not up; run 'initctl restart wg0'");
         node.findings.push(Finding::error(Kind::Mesh, "a-copied-disk", "a copied disk", ""));
-        assert_eq!(mesh(&node, true, Time::ZERO).unwrap_err(), "a copied disk");
+        assert_eq!(mesh_health(&node, true, Time::ZERO).unwrap_err(), "a copied disk");
     }
 }

@@ -50,22 +50,23 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
     let columns = nodes.iter().flat_map(|node| &node.lines).map(|line| width(line)).max().unwrap_or(0);
     let box_width = to_f64(columns) * text_width("m", FONT_SIZE_PX) + 2.0 * PADDING;
     let radius = MIN_RADIUS.max(to_f64(nodes.len()) * (box_width.max(BOX_HEIGHT) + BOX_GAP) / TAU);
-    let total_width = 2.0 * (radius + MARGIN) + box_width;
+    let circle_width = 2.0 * (radius + MARGIN) + box_width;
     let circle_height = 2.0 * (radius + MARGIN) + BOX_HEIGHT;
-    let legend = State::ALL.map(|state| format!("{} {}", count(document, state), legend(state)));
-    let legend_width = legend.iter().map(|text| text_width(text, FONT_SIZE_PX) + BOX_GAP + 2.0 * MARGIN).sum::<f64>();
-    let total_width = total_width.max(legend_width + MARGIN).max(text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN);
+    let legend_texts = State::ALL.map(|state| format!("{} {}", count(document, state), legend(state)));
+    let legend_width =
+        legend_texts.iter().map(|text| text_width(text, FONT_SIZE_PX) + BOX_GAP + 2.0 * MARGIN).sum::<f64>();
+    let total_width = circle_width.max(legend_width + MARGIN).max(text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN);
 
     let mut svg = Svg::new(total_width, circle_height + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT, &title);
     svg.describe(&description(document, now));
     svg.text("head", MARGIN, MARGIN + 2.0, "font-weight=\"bold\"", &title);
 
-    let x = total_width / 2.0;
-    let y = 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius;
+    let centre_x = total_width / 2.0;
+    let centre_y = 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius;
     // This node is at the top; the others follow clockwise.
     let position = |number: usize| {
         let angle = to_f64(number) * TAU / to_f64(nodes.len()) - FRAC_PI_2;
-        (x + radius * angle.cos(), y + radius * angle.sin())
+        (centre_x + radius * angle.cos(), centre_y + radius * angle.sin())
     };
 
     // The tunnels are drawn first, so that the boxes cover their ends.
@@ -73,7 +74,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
         if let Some(state) = node.state {
             let (from_x, from_y) = position(node.from);
             let (to_x, to_y) = position(number);
-            let (class, dashes) = line(state);
+            let (class, dashes) = line_style(state);
             svg.path(class, &format!("M{from_x:.1} {from_y:.1}L{to_x:.1} {to_y:.1}"), dashes);
         }
     }
@@ -81,7 +82,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
     for (number, node) in nodes.iter().enumerate() {
         let (x, y) = position(number);
         let (class, more) = match node.state {
-            Some(state) => (line(state).0, "rx=\"8\""),
+            Some(state) => (line_style(state).0, "rx=\"8\""),
             None => ("plain", "rx=\"8\" stroke-width=\"3\""),
         };
         svg.rect(
@@ -99,8 +100,8 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
     // The legend, below the circle.
     let mut x = MARGIN;
     let y = circle_height + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT / 2.0;
-    for (state, text) in State::ALL.into_iter().zip(&legend) {
-        let (class, dashes) = line(state);
+    for (state, text) in State::ALL.into_iter().zip(&legend_texts) {
+        let (class, dashes) = line_style(state);
         svg.path(class, &format!("M{x:.1} {:.1}L{:.1} {:.1}", y - 4.0, x + BOX_GAP, y - 4.0), dashes);
         svg.text("small", x + BOX_GAP + 8.0, y, "", text);
         x += BOX_GAP + 2.0 * MARGIN + text_width(text, FONT_SIZE_PX);
@@ -157,7 +158,7 @@ const fn legend(state: State) -> &'static str {
 }
 
 /// The class of the line for a state, and its dashes, which show the state without colours.
-const fn line(state: State) -> (&'static str, &'static str) {
+const fn line_style(state: State) -> (&'static str, &'static str) {
     match state {
         State::Connected => ("good", "stroke-width=\"2\""),
         State::Waiting => ("plain", "stroke-width=\"2\" stroke-dasharray=\"10 5\""),
@@ -242,7 +243,7 @@ mod tests {
     use network::report::Peer;
 
     /// A document with a peer in every state, and a name that must be escaped in SVG.
-    fn every() -> network::report::Document {
+    fn document_with_every_state() -> network::report::Document {
         let mut all = document();
         let peer = all.peers[0].clone();
         let more = [
@@ -264,13 +265,13 @@ mod tests {
 
     #[test]
     fn the_picture_is_as_it_was() {
-        let text = svg(&every(), UnixTime::from_secs(1012));
+        let text = svg(&document_with_every_state(), UnixTime::from_secs(1012));
         assert_golden("mesh.svg", &text);
     }
 
     #[test]
-    fn no_name_is_markup() {
-        let text = svg(&every(), UnixTime::from_secs(1012));
+    fn node_names_are_escaped_in_the_svg() {
+        let text = svg(&document_with_every_state(), UnixTime::from_secs(1012));
 
         assert!(!text.contains("<script"), "{text}");
         assert!(text.contains("&lt;/title&gt;&lt;script&gt;alert(&#39;&amp;&#39;)&lt;/script&gt;"), "{text}");
@@ -292,8 +293,8 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_reported_as_json() {
-        let all = every();
+    fn the_json_has_the_nodes_and_the_state_of_each_edge() {
+        let all = document_with_every_state();
         let json = serde_json::to_value(Mesh::new(&all, UnixTime::from_secs(1012))).unwrap();
 
         assert_eq!(json["nodes"][0]["own"], true);

@@ -132,7 +132,7 @@ impl Redactor {
                 for item in items {
                     let is_flag = item.as_str().is_some_and(is_secret_flag);
                     if follows_flag {
-                        self.take(item);
+                        self.learn_and_hide(item);
                     }
                     follows_flag = is_flag;
                     self.strip(item);
@@ -140,7 +140,11 @@ impl Redactor {
             }
             Value::String(text) => {
                 for range in named_values(text).into_iter().chain(credentials(text)) {
-                    self.add_text(text.get(range).filter(|value| !value.starts_with('$')).unwrap_or_default());
+                    if let Some(secret) = text.get(range)
+                        && !secret.starts_with('$')
+                    {
+                        self.add_text(secret);
+                    }
                 }
                 *text = self.redact(text);
             }
@@ -160,7 +164,7 @@ impl Redactor {
         if name == "alerts" {
             for key in ["url", "heartbeat"] {
                 if let Some(url) = value.get_mut(key) {
-                    self.take(url);
+                    self.learn_and_hide(url);
                 }
             }
         }
@@ -187,15 +191,20 @@ impl Redactor {
         if !is_secret_name(name) || has_unit_keys(value) {
             self.strip(value);
         } else if name != "secrets" {
-            self.take(value);
+            self.learn_and_hide(value);
         }
 
         // Every value of these tables is hidden. Only the long ones that are not paths are learnt as secrets.
         if ["env", "wifi"].contains(&name) && !value.is_string() && !has_unit_keys(value) {
             for_each_scalar(value, &mut |scalar| {
-                let text = std::mem::replace(scalar, REDACTED.into());
-                let is_secret = |text: &&str| text.len() >= WINDOW_BYTES && !text.starts_with('/');
-                self.add_text(text.as_str().filter(is_secret).filter(|text| *text != REDACTED).unwrap_or_default());
+                let original = std::mem::replace(scalar, REDACTED.into());
+                if let Some(text) = original.as_str()
+                    && text.len() >= WINDOW_BYTES
+                    && !text.starts_with('/')
+                    && text != REDACTED
+                {
+                    self.add_text(text);
+                }
             });
         }
 
@@ -205,7 +214,7 @@ impl Redactor {
     }
 
     /// Learns and replaces every string and number in `value`.
-    fn take(&mut self, value: &mut Value) {
+    fn learn_and_hide(&mut self, value: &mut Value) {
         for_each_scalar(value, &mut |scalar| {
             let secret = std::mem::replace(scalar, REDACTED.into());
             self.add_text(&secret.as_str().map_or_else(|| secret.to_string(), str::to_owned));

@@ -20,7 +20,9 @@ const NODE_PASSWORD_PATH: &str = "/etc/rancher/node/password";
 
 /// The content of a small file. Container engines mount secrets as symbolic links, so links are followed.
 pub(super) fn read(path: &Path) -> Option<String> {
-    Some(files::read(&fs::canonicalize(path).ok()?).ok()??.to_string())
+    let target = fs::canonicalize(path).ok()?;
+    let content = files::read(&target).ok().flatten()?;
+    Some(content.to_string())
 }
 
 /// The content of a JSON file; null if it is missing or damaged.
@@ -88,11 +90,11 @@ pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
         }
     }
 
-    let dump = async {
+    let dump_with_timeout = async {
         let dump = async { Device::open(&document.own.interface).await.ok()?.dump().await.ok() };
         tokio::time::timeout(COMMAND_TIMEOUT, dump).await.ok()?
     };
-    let Some(device) = runtime().ok().and_then(|runtime| runtime.block_on(dump)) else { return };
+    let Some(device) = runtime().ok().and_then(|runtime| runtime.block_on(dump_with_timeout)) else { return };
     for peer in device.peers {
         if peer.psk.is_some() {
             redactor.add_bytes(peer.psk.bytes());
@@ -106,6 +108,7 @@ pub(super) fn of_units(paths: &Paths, table: &Value, redactor: &mut Redactor) {
     for unit in table["unit"].as_object().into_iter().flat_map(|units| units.values()) {
         let secrets = unit["secrets"].as_object().into_iter().flat_map(|secrets| secrets.values());
         secrets.filter_map(content).for_each(|secret| redactor.add_text(&secret));
+        // `env-file` is a list of paths, or a single path.
         let env_files = unit["env-file"].as_array().into_iter().flatten().chain([&unit["env-file"]]);
         env_files.filter_map(content).for_each(|text| redactor.add_assignments(&text));
     }

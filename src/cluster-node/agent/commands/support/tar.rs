@@ -10,10 +10,14 @@ pub(super) fn archive(files: &[(String, String)], unix_secs: u64) -> Vec<u8> {
     for (path, content) in files {
         let mut header = path.as_bytes().to_vec();
         header.resize(MAX_PATH_BYTES, 0);
-        // Mode, user, group, size, time, blanks in place of the checksum, and the type.
-        header.extend(
-            format!("0000600\0{0:07o}\0{0:07o}\0{1:011o}\0{unix_secs:011o}\0{2:8}0", 0, content.len(), "").bytes(),
-        );
+        header.extend(b"0000600\0"); // mode
+        header.extend(b"0000000\0"); // user
+        header.extend(b"0000000\0"); // group
+        header.extend(format!("{:011o}\0", content.len()).bytes());
+        header.extend(format!("{unix_secs:011o}\0").bytes());
+        header.extend([b' '; 8]); // blanks in place of the checksum
+        header.push(b'0'); // type: regular file
+
         // The magic string and the version 00 are at offset 257.
         header.resize(257, 0);
         header.extend(b"ustar\x0000");

@@ -9,7 +9,7 @@ use log::{info, warn};
 
 use super::channel_files::{self, Channel};
 use super::legacy_signers;
-use super::rollout::{self, Rollout, Scope, lock};
+use super::rollout::{self, Rollout, Scope};
 use crate::upgrade::install::discard;
 use crate::upgrade::peers::Peers;
 use crate::upgrade::task::SCHEDULED_VARIABLE;
@@ -58,7 +58,7 @@ pub fn install_now(host: &Host, without: &[String], only: Option<&str>) -> Resul
         info!("waiting, because this machine reads the channel or upgrades another one");
         channel_lock.lock().map_err(|error| failed(reason(&error)))?;
     }
-    let _rollout_lock = lock(paths)?;
+    let _rollout_lock = rollout::lock(paths)?;
 
     let refused = |(PollError::Unavailable(cause) | PollError::Refused(cause))| failed(cause);
     let mut index = channel.index().map_err(refused)?;
@@ -86,8 +86,8 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
         ));
     }
 
-    // The rollout lock, once taken, is held until the command ends, so that it covers the turns of all machines.
     let mut scheduler = upgrade_state::scheduler(paths, removed::names);
+    // The rollout lock, once taken, is held until the command ends, so that it covers the turns of all machines.
     let mut rollout_lock = None;
     let is_typed = std::env::var_os(SCHEDULED_VARIABLE).is_none();
     let mut must_read = is_typed;
@@ -110,7 +110,7 @@ pub fn follow(host: &Host) -> Result<(), Failure> {
         match step {
             Step::Survey => {
                 if rollout_lock.is_none() {
-                    rollout_lock = lock(paths).ok();
+                    rollout_lock = rollout::lock(paths).ok();
                 }
                 let lost = upgrade_state::lost_ledger(paths);
                 match (&rollout_lock, &lost) {
@@ -173,8 +173,10 @@ impl Keeper<'_> {
     /// channel, by name, are the keepers. Any other machine reads at most the index.
     fn poll(&mut self, must_read: bool) -> Result<Option<String>, Failure> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
-        let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
-        let is_keeper = self.scheduler.ranked(clock::unix_time(), &self.settings, keepers.take(KEEPERS).count());
+        let earlier_with_channel =
+            earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
+        let is_keeper =
+            self.scheduler.ranked(clock::unix_time(), &self.settings, earlier_with_channel.take(KEEPERS).count());
 
         // Any machine may become a keeper later, and must then know the machines that are off.
         self.scheduler.learn(self.peers.share_with_all(&self.ledger).iter(), &mut self.ledger);
@@ -265,7 +267,10 @@ impl Keeper<'_> {
     fn perform(&mut self, turn: &Turn) {
         let mut files = Vec::new();
         for claim in &turn.files {
-            let Some(file) = self.channel.open(claim) else { return self.scheduler.reread() };
+            let Some(file) = self.channel.open(claim) else {
+                self.scheduler.reread();
+                return;
+            };
             files.push(file);
         }
         info!("upgrading {} to {}, from the channel", turn.attempt.node, turn.attempt.version);
